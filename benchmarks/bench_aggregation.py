@@ -40,9 +40,7 @@ def main() -> int:
 
 
 async def _measure(folder: Path, count: int, elements: int) -> list[Row]:
-    job = Job(
-        JobId("bench-00000001"), "mnist-2nn", "d", (SiteId(bytes(32)),), 1, 1, 8, 0.1, 1, 1, 60.0, "", ()
-    )  # fmt: skip
+    job = Job(JobId("bench-00000001"), "mnist-2nn", "d", (SiteId(bytes(32)),), 1, 1, 8, 0.1, 1, 1, 60.0, "", ())
     updates = _updates(folder, count, elements)
     total_gb = count * elements * 4 / 1e9
     beside = _plain_add(elements)
@@ -52,9 +50,7 @@ async def _measure(folder: Path, count: int, elements: int) -> list[Row]:
         wanted = replace(job, is_float_mean=is_float)
         speeds, cpu, memory = [], [], []
         try:
-            await trainers.aggregation.aggregate(
-                wanted, 0, updates[:1], updates[0].update
-            )  # starts the process
+            await trainers.aggregation.aggregate(wanted, 0, updates[:1], updates[0].update)  # starts the process
             process = psutil.Process(next(one.pid for one in trainers.processes()))
             idle_mib = _anonymous_mib(process)
             for number in range(RUNS):
@@ -71,11 +67,17 @@ async def _measure(folder: Path, count: int, elements: int) -> list[Row]:
             await trainers.close()
         told = f"{count} updates of {elements / 1e6:g} million values, summed {what}, {THREADS} threads"
         rows += [
-            row(f"{told}: speed", speeds, "GB/s", goal, is_least=True,
-                others={"numpy, multiply and add, 1 thread": beside}),
+            row(
+                f"{told}: speed",
+                speeds,
+                "GB/s",
+                goal,
+                is_least=True,
+                others={"numpy, multiply and add, 1 thread": beside},
+            ),
             row(f"{told}: for a second of CPU", cpu, "GB"),
             row(f"{told}: greatest memory beside the page cache, in models", memory, "x", 2.0, of=max),
-        ]  # fmt: skip
+        ]
     return rows
 
 

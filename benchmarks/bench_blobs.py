@@ -123,11 +123,17 @@ def _large(size: int, sites: int) -> list[Row]:
     middle = sorted(plain)[1]
     speeds = [sites * size / took_s / 1e6 for took_s, _ in runs]
     return [
-        row(f"{what}: speed, all sites together", speeds, "MB/s", 0.6 * middle, is_least=True,
-            others={"one plain aiohttp transfer": middle}),
+        row(
+            f"{what}: speed, all sites together",
+            speeds,
+            "MB/s",
+            0.6 * middle,
+            is_least=True,
+            others={"one plain aiohttp transfer": middle},
+        ),
         row(f"{what}: until the last site has it", [took_s for took_s, _ in runs], "s"),
         row(f"{what}: copies sent by the origin", [copies for _, copies in runs], "x", 2.0),
-    ]  # fmt: skip
+    ]
 
 
 def _crowd(size: int, sites: int) -> list[Row]:
@@ -153,10 +159,7 @@ class _Place:
 @contextlib.contextmanager
 def _sites(count: int, size: int) -> Iterator[tuple[_Place, list[_Place], Path]]:
     """An origin with a blob of random bytes, ``count`` others without, and the blob's file."""
-    with (
-        tempfile.TemporaryDirectory(prefix="atoll-blobs-") as name,
-        contextlib.ExitStack() as stack,
-    ):
+    with tempfile.TemporaryDirectory(prefix="atoll-blobs-") as name, contextlib.ExitStack() as stack:
         root = Path(name)
         founder = found(root / "origin" / "identity")
         places = []
@@ -176,9 +179,8 @@ def _plain(folder: Path, file: Path) -> float:
     """Seconds of one transfer."""
     arguments = [str(harness.ROOT), str(folder / "identity")]
     server = subprocess.Popen(
-        [sys.executable, "-c", SERVER, *arguments, str(file), str(PLAIN_PORT)],
-        stdout=subprocess.PIPE, text=True,
-    )  # fmt: skip
+        [sys.executable, "-c", SERVER, *arguments, str(file), str(PLAIN_PORT)], stdout=subprocess.PIPE, text=True
+    )
     try:
         assert server.stdout is not None
         server.stdout.readline()
@@ -196,20 +198,22 @@ def _fetch(origin: _Place, others: list[_Place], size: int) -> tuple[float, floa
     """Seconds until the last site has the blob, and copies of it that the origin sent."""
     places = [origin, *others]
     store = BlobStore(origin.folder / "blobs")
-    digest = next(iter(store.list()), None) or asyncio.run(
-        store.put_file(origin.folder.parent / "file")
-    )
+    digest = next(iter(store.list()), None) or asyncio.run(store.put_file(origin.folder.parent / "file"))
     for place in places:
         place.site.show(blobs=(BlobLabel(digest, ()),))
     fetchers = []
     for place in others:
         process = subprocess.Popen(
             [sys.executable, "-c", FETCHER, str(harness.ROOT)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
-        )  # fmt: skip
+        )
         assert process.stdin is not None
         sources = [origin.source(), *(one.source() for one in others if one is not place)][:16]
-        asked = {"identity": str(place.folder / "identity"), "blobs": str(place.folder / "blobs"),
-                 "digest": digest.hex(), "sources": sources}  # fmt: skip
+        asked = {
+            "identity": str(place.folder / "identity"),
+            "blobs": str(place.folder / "blobs"),
+            "digest": digest.hex(),
+            "sources": sources,
+        }
         process.stdin.write(json.dumps(asked) + "\n")
         process.stdin.flush()
         fetchers.append(process)

@@ -44,9 +44,7 @@ def main() -> int:
     asked = parser.parse_args()
     if os.environ.get(IN_NAMESPACE) != "1":
         os.environ[IN_NAMESPACE] = "1"
-        return subprocess.run(
-            ["unshare", "-n", sys.executable, *sys.argv], env=os.environ, check=False
-        ).returncode
+        return subprocess.run(["unshare", "-n", sys.executable, *sys.argv], env=os.environ, check=False).returncode
     rows = asyncio.run(_mesh(asked.sites, is_quick=asked.quick))
     rows += _replicas(1 if asked.quick else 3)
     if asked.quick:
@@ -94,9 +92,7 @@ async def _submit(agent: Atoll, bodies: Sequence[Body]) -> None:
 
 async def _equal(world: AtollWorld, agents: Sequence[Atoll], was: str) -> float:
     """When all ``agents`` have the same catalog and the first one's digest is no longer ``was``."""
-    at = await world.until(
-        lambda: agents[0].catalog != was and len({one.catalog for one in agents}) == 1, LIMIT_S
-    )
+    at = await world.until(lambda: agents[0].catalog != was and len({one.catalog for one in agents}) == 1, LIMIT_S)
     if at is None:
         raise RuntimeError(f"not equal after {LIMIT_S} s: {[one.catalog for one in agents]}")
     return at
@@ -166,9 +162,8 @@ def _replicas(times: int) -> list[Row]:
                     wait_for(lambda: all(len(s.alive()) == 4 for s in everybody), 40, "met")
                     name = f"m{number}"
                     berlin.cli(
-                        "model", "push", str(MAGIKA), "--name", name, "--version", "1",
-                        "--replicas", "2", "--no-wait",
-                    )  # fmt: skip
+                        "model", "push", str(MAGIKA), "--name", name, "--version", "1", "--replicas", "2", "--no-wait"
+                    )
                     wait_for(lambda: len(holders(everybody, name)) == 2, 30, "two serve")  # noqa: B023 - called here
                     held = holders(everybody, name) - {"berlin"}
                     lost = next(site for site in others if site.name in held)
@@ -184,7 +179,7 @@ def _replicas(times: int) -> list[Row]:
     return [
         row("holder of a replica killed: from its declared death to a new replica", after_death, "s", 10.0),
         row("holder of a replica killed: from the kill to a new replica", after_kill, "s"),
-    ]  # fmt: skip
+    ]
 
 
 if __name__ == "__main__":

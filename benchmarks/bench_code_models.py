@@ -51,7 +51,7 @@ def main() -> int:
         servers = [
             stack.enter_context(started(made))
             for made in (atoll(folder), bentoml(folder, 8150, 1), bentoml(folder, 8151, os.cpu_count() or 1))
-        ]  # fmt: skip
+        ]
         publish("code_models", {"text of a picture": measure(servers, asked.seconds, asked.rounds)})
     return 0
 
@@ -67,12 +67,16 @@ def bentoml(folder: Path, port: int, workers: int) -> Server:
     """BentoML with the same library, whose runs have all cores, or one each if there are as many workers."""
     name = "BentoML" if workers == 1 else f"BentoML, {workers} workers"
     return Server(
-        name, [str(python_of("bentoml").with_name("bentoml")), "serve", "bento_ocr:Reader", "--port", str(port)],
-        port, path="/%s", environment={
-            "BENTOML_DO_NOT_TRACK": "True", "BENTOML_HOME": str(folder / f"bento-{workers}"),
+        name,
+        [str(python_of("bentoml").with_name("bentoml")), "serve", "bento_ocr:Reader", "--port", str(port)],
+        port,
+        path="/%s",
+        environment={
+            "BENTOML_DO_NOT_TRACK": "True",
+            "BENTOML_HOME": str(folder / f"bento-{workers}"),
             "OCR_WORKERS": str(workers),
         },
-    )  # fmt: skip
+    )
 
 
 @contextlib.contextmanager
@@ -84,9 +88,7 @@ def started(server: Server) -> Iterator[Server]:
         if isinstance(server, Site):
             server.until("the site is up", lambda: server.status()["state"] != "starting")
             models = server.site_folder / "models"
-            subprocess.run(
-                [sys.executable, str(EXAMPLES / "get_models.py"), str(models)], check=True
-            )
+            subprocess.run([sys.executable, str(EXAMPLES / "get_models.py"), str(models)], check=True)
             for name in ("det", "cls", "rec"):
                 server.push(name, "1", models / f"{name}.onnx")
             server.push("reader", "1", EXAMPLES / "ocr")
@@ -154,8 +156,7 @@ def measure(servers: Sequence[Server], seconds: float, rounds: int) -> list[Row]
         goal = max(others.values()) * (1 if clients == 1 else FASTER_MIN)
         rows.append(row(f"pictures a second, {who}", ours, "", goal, is_least=True, others=others))
         times = {
-            one.name: statistics.median(run["p50_us"] / 1000 for run in found[one.name, clients])
-            for one in servers
+            one.name: statistics.median(run["p50_us"] / 1000 for run in found[one.name, clients]) for one in servers
         }
         rows.append(row(f"time of a request, p50, {who}", times.pop(ATOLL), "ms", others=times))
     return rows

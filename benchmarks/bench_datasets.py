@@ -39,12 +39,7 @@ PHOTOS = 140
 VARIANTS = 4
 """Different files of each class; the others are copies."""
 GROWTH_MAX = 1.2
-JOB = {
-    "name": "images",
-    "code": "main.py",
-    "dataset": "images",
-    "classes": {"label": ["left", "top"]},
-}
+JOB = {"name": "images", "code": "main.py", "dataset": "images", "classes": {"label": ["left", "top"]}}
 CODE = b"""
 import random
 from torch import nn
@@ -74,9 +69,7 @@ def _write(folder: Path, count: int, size: tuple[int, int]) -> None:
         for _ in range(VARIANTS):
             coarse = random.integers(0, 100, (size[1] // 4, size[0] // 4, 3), np.uint8)
             coarse[:, : size[0] // 8] += 150
-            Image.fromarray(coarse).resize(size).save(
-                out := io.BytesIO(), "JPEG", quality=85, exif=exif
-            )
+            Image.fromarray(coarse).resize(size).save(out := io.BytesIO(), "JPEG", quality=85, exif=exif)
             files.append(out.getvalue())
         for at in range(count // 2):
             (folder / label / f"{at}.jpg").write_bytes(files[at % VARIANTS])
@@ -99,11 +92,7 @@ async def _measure(count: int, size: tuple[int, int], batch: int) -> tuple[float
             trained = await trainers.train(job, data, 1, first, 0, code=code)
             found = await trainers.evaluate(job, data, trained.update, code)
             (pid,) = (one.pid for one in trainers.processes() if one.job)
-            return (
-                _peak_mib(pid),
-                sum(psutil.Process(pid).cpu_times()[:2]),
-                dict(found.metrics)["accuracy"],
-            )
+            return (_peak_mib(pid), sum(psutil.Process(pid).cpu_times()[:2]), dict(found.metrics)["accuracy"])
         finally:
             await trainers.close()
 
@@ -115,10 +104,7 @@ def _peak_mib(pid: int) -> float:
 def _rows(what: str, memory_mib: float, cpu_s: float, accuracy: float) -> list[Row]:
     if accuracy < 0.9:
         raise RuntimeError(f"the model has not learned the {what}: accuracy {accuracy}")
-    return [
-        row(f"{what}: memory", memory_mib, "MiB", MEMORY_MIB),
-        row(f"{what}: CPU time", cpu_s, "s"),
-    ]
+    return [row(f"{what}: memory", memory_mib, "MiB", MEMORY_MIB), row(f"{what}: CPU time", cpu_s, "s")]
 
 
 def main() -> int:
@@ -128,9 +114,7 @@ def main() -> int:
     rows = [one for count in COUNTS for one in _rows(f"{count:,} images", *found[count])]
     few, many = COUNTS[0], COUNTS[-1]
     growth = (found[many][1] / many) / (found[few][1] / few)
-    rows.append(
-        row(f"time for an image, among {many:,} relative to {few:,}", growth, "x", GROWTH_MAX)
-    )
+    rows.append(row(f"time for an image, among {many:,} relative to {few:,}", growth, "x", GROWTH_MAX))
     rows += _rows(f"{PHOTOS} photos", *asyncio.run(_measure(PHOTOS, (4032, 3024), 4)))
     publish("datasets", {"": rows})
     return 0

@@ -85,12 +85,23 @@ def _compare(contenders: dict[str, Client], clients: int, goal: float | None) ->
     who = "1 client" if clients == 1 else f"{clients} clients"
     goals = {PLAIN: goal} if clients == 1 else {ONE_THREAD: NOT_FALLEN}
     return [
-        row(f"requests a second, {who}", ours, "/s",
-            others={name: statistics.median(theirs) for name, theirs in rates.items()}),
-        *(row(f"{who}, relative to {name}", [a / b for a, b in zip(ours, theirs, strict=True)], "x",
-              goals.get(name), is_least=True)
-          for name, theirs in rates.items()),
-    ]  # fmt: skip
+        row(
+            f"requests a second, {who}",
+            ours,
+            "/s",
+            others={name: statistics.median(theirs) for name, theirs in rates.items()},
+        ),
+        *(
+            row(
+                f"{who}, relative to {name}",
+                [a / b for a, b in zip(ours, theirs, strict=True)],
+                "x",
+                goals.get(name),
+                is_least=True,
+            )
+            for name, theirs in rates.items()
+        ),
+    ]
 
 
 def main() -> int:
@@ -102,17 +113,15 @@ def main() -> int:
         sites = {
             ATOLL: Site(folder / "default", unless_set={}),
             ONE_THREAD: Site(folder / "one", "threads_per_run = 1", host="127.0.64.2", unless_set={}),
-        }  # fmt: skip
+        }
         with running(*sites.values()):
             for title, model, shape, goal in CASES:
                 body, feeds = binary(model, {"x": shape}), payloads.feeds(model, {"x": shape})
-                session = onnxruntime.InferenceSession(
-                    MODELS / f"{model}.onnx", providers=["CPUExecutionProvider"]
-                )
+                session = onnxruntime.InferenceSession(MODELS / f"{model}.onnx", providers=["CPUExecutionProvider"])
                 contenders: dict[str, Client] = {
                     PLAIN: partial(nullcontext, partial(session.run, None, feeds)),
                     **{name: partial(_connected, site, model, body) for name, site in sites.items()},
-                }  # fmt: skip
+                }
                 for client in contenders.values():
                     _rate(client, 1, WARM_UP_S)
                 tables[title] = [one for n in CLIENTS for one in _compare(contenders, n, goal)]

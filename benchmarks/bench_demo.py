@@ -38,8 +38,10 @@ def _demo() -> dict[str, Any]:
     with tempfile.NamedTemporaryFile(suffix=".json") as file:
         subprocess.run(
             [sys.executable, "-m", "agent", "demo", "--figures", file.name, "--rounds", str(ROUNDS)],
-            check=True, stdout=subprocess.DEVNULL, cwd=harness.ROOT,
-        )  # fmt: skip
+            check=True,
+            stdout=subprocess.DEVNULL,
+            cwd=harness.ROOT,
+        )
         return dict(json.loads(Path(file.name).read_text()))
 
 
@@ -52,14 +54,18 @@ def _rows(demos: list[dict[str, Any]], plain: dict[str, float]) -> list[Row]:
         row("first discovery: four processes started to all see all", of("discovery_s"), "s"),
         row("model pushed to served at two other sites", of("model_spread_s"), "s"),
         row("job submitted to aggregator elected", of("election_s"), "s"),
-        row("round, 5 sites, MNIST 2NN, TLS + sandbox + register", of("round_s"), "s",
-            others={"plain PyTorch, 2 processes": plain["two"], "1 process": plain["one"]}),
+        row(
+            "round, 5 sites, MNIST 2NN, TLS + sandbox + register",
+            of("round_s"),
+            "s",
+            others={"plain PyTorch, 2 processes": plain["two"], "1 process": plain["one"]},
+        ),
         row("round overhead over plain PyTorch, 2 processes", overheads, "s", 0.5),
         row("aggregator SIGKILL in mid-round to next commit", of("kill_to_commit_s"), "s", 3.0),
         row("killed site restarted to serving the same digest", of("return_s"), "s"),
         row("job submitted to served at every living site", of("submit_to_served_s"), "s"),
         row("the whole demo", of("total_s"), "s", 180.0),
-    ]  # fmt: skip
+    ]
     for name, goal in (("control", 60.0), ("gateway", None), ("model-worker", None)):
         values = [float(demo["memory_mib"][name]) for demo in demos if name in demo["memory_mib"]]
         rows.append(row(f"memory of {name} at the end (PSS)", values, "MiB", goal))
@@ -95,9 +101,7 @@ def _shares() -> list[tuple[Any, Any]]:
 def _network() -> Any:
     from torch import nn
 
-    return nn.Sequential(
-        nn.Linear(784, 200), nn.ReLU(), nn.Linear(200, 200), nn.ReLU(), nn.Linear(200, 10)
-    )
+    return nn.Sequential(nn.Linear(784, 200), nn.ReLU(), nn.Linear(200, 200), nn.ReLU(), nn.Linear(200, 10))
 
 
 def _local(task: tuple[int, dict[str, Any]]) -> tuple[dict[str, Any], int]:
@@ -112,9 +116,7 @@ def _local(task: tuple[int, dict[str, Any]]) -> tuple[dict[str, Any], int]:
     for batch in torch.randperm(len(labels)).split(32):
         loss = nn.functional.cross_entropy(net(images[batch]), labels[batch])
         with torch.no_grad():
-            for parameter, gradient in zip(
-                parameters, torch.autograd.grad(loss, parameters), strict=True
-            ):
+            for parameter, gradient in zip(parameters, torch.autograd.grad(loss, parameters), strict=True):
                 parameter.sub_(gradient, alpha=0.1)
     return net.state_dict(), len(labels)
 

@@ -44,11 +44,7 @@ from agent.site.restored_state import StoredState
 from agent.site.site_events_and_effects import CallReceived
 from agent.wire.mesh_calls import Push
 
-SIZES, GATEWAY_SIZES, REAL_SIZES = (
-    (10, 30, 100, 300, 1000),
-    (10, 30, 100, 300, 1000, 5000),
-    (6, 12, 24, 48),
-)
+SIZES, GATEWAY_SIZES, REAL_SIZES = ((10, 30, 100, 300, 1000), (10, 30, 100, 300, 1000, 5000), (6, 12, 24, 48))
 SEEDS, REAL_IDLE_S = 50, 60.0
 CORES = len(os.sched_getaffinity(0))
 PLOTS = harness.ROOT / "docs/pictures/scaling.svg"
@@ -81,12 +77,7 @@ REAL_TIMES = (
 SITE_BYTES, WAIT_S_PER_SITE = 140 * 2**20, 5.0
 """Memory of a site that serves a model, and four times what its start takes."""
 
-STORIES = (
-    ("deaths", "partition", "power"),
-    ("rollout",),
-    ("idle", "load", "push", "sampling"),
-    ("change",),
-)
+STORIES = (("deaths", "partition", "power"), ("rollout",), ("idle", "load", "push", "sampling"), ("change",))
 """Phases that follow each other in one copy of the fleet; the longest first."""
 
 _settled: list[Fleet] = []
@@ -140,9 +131,7 @@ def simulated(sizes: Sequence[int]) -> list[Row]:
     for phase, words in (("idle", "idle"), ("load", "half loaded")) if 30 in runs else ():
         ratio = largest[phase]["sent kB/s"] / runs[30][phase]["sent kB/s"]
         rows.append(row(f"sent while {words}, compared with 30 sites", ratio, "times", 2.0))
-    rows.append(
-        row("sent by the busiest site while idle", largest["idle"]["busiest site kB/s"], "kB/s")
-    )
+    rows.append(row("sent by the busiest site while idle", largest["idle"]["busiest site kB/s"], "kB/s"))
     for figure, goal in (("requests", None), ("failed requests", 0), ("wrong deaths", 0)):
         counts = [one.get(figure, 0) for run in runs.values() for one in run.values()]
         rows.append(row(f"{figure} in all phases and sizes", sum(counts), "", goal))
@@ -215,17 +204,12 @@ def compared(sizes: Sequence[int]) -> list[Row]:
                 ("CPU of an idle control process", 100 * real["control_cpu_share"], "%", idle["CPU %"]),
                 ("a catalog change is at all sites", catalog["agreed_s"], "s", change["at all sites s"]),
             )
-        ]  # fmt: skip
+        ]
     return rows
 
 
-def _real_rows(
-    sites: int, run: dict[str, fleet_real.Figures], times: Sequence[tuple[str, str, str]]
-) -> list[Row]:
-    rows = [
-        row(f"{sites} sites: {name}", run.get(phase, {}).get(key), "s")
-        for phase, key, name in times
-    ]
+def _real_rows(sites: int, run: dict[str, fleet_real.Figures], times: Sequence[tuple[str, str, str]]) -> list[Row]:
+    rows = [row(f"{sites} sites: {name}", run.get(phase, {}).get(key), "s") for phase, key, name in times]
     for key in ("requests", "failed_requests", "wrong_deaths", "killed_children"):
         count = sum(one.get(key, 0) for one in run.values())
         goal = None if key == "requests" else 0
@@ -278,9 +262,7 @@ def main() -> None:
             continue
         report.publish("fleet", {title: measure(sizes)})
         rows = json.loads((report.RESULTS / "fleet.json").read_text())
-        PLOTS.write_text(
-            fleet_plots.svg([one for one in rows if "sites" in one and one.get("goal") != 0])
-        )
+        PLOTS.write_text(fleet_plots.svg([one for one in rows if "sites" in one and one.get("goal") != 0]))
 
 
 if __name__ == "__main__":

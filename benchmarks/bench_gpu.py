@@ -26,11 +26,7 @@ from report import Row, meets_goal, publish, row, show
 from serving_models import CLS, DET, REC, raw_runtime
 from smollm import smollm
 
-SHAPES = {
-    "cls": (CLS, (1, 3, 48, 192)),
-    "det": (DET, (1, 3, 640, 640)),
-    "rec": (REC, (1, 3, 48, 320)),
-}
+SHAPES = {"cls": (CLS, (1, 3, 48, 192)), "det": (DET, (1, 3, 640, 640)), "rec": (REC, (1, 3, 48, 320))}
 DIFFERENCE_MAX = 0.02
 """Of the largest value: TF32 and other kernels round differently."""
 AT_ONCE, REQUESTS = 32, 512
@@ -103,23 +99,10 @@ def serving() -> Iterator[Row]:
     with _site("[serving]\nworkers = 2\nbatch_delay_ms = 5\n") as site:
         for name, (model, _) in SHAPES.items():
             _push(site, name, model)
-        wait_for(
-            lambda: all(one["models"] == len(SHAPES) for one in _workers(site)),
-            600,
-            "both load all",
-            [site],
-        )
+        wait_for(lambda: all(one["models"] == len(SHAPES) for one in _workers(site)), 600, "both load all", [site])
         on_gpu = [one for one in _workers(site) if "CPUExecutionProvider" not in one["providers"]]
-        confined = [
-            one for one in on_gpu if "landlock" in one["sandbox"] and "seccomp" in one["sandbox"]
-        ]
-        yield row(
-            "workers that run every model on the GPU, inside the sandbox",
-            len(confined),
-            "",
-            2,
-            is_least=True,
-        )
+        confined = [one for one in on_gpu if "landlock" in one["sandbox"] and "seccomp" in one["sandbox"]]
+        yield row("workers that run every model on the GPU, inside the sandbox", len(confined), "", 2, is_least=True)
         random = np.random.default_rng(1)
         for name, (model, shape) in SHAPES.items():
             image = random.standard_normal(shape).astype(np.float32)
@@ -128,22 +111,12 @@ def serving() -> Iterator[Row]:
             given = _ask(site, name, image)
             difference = float(np.abs(given - expected).max() / np.abs(expected).max())
             yield row(
-                f"{name}: largest difference from the CPU's answer",
-                difference,
-                "of the largest value",
-                DIFFERENCE_MAX,
+                f"{name}: largest difference from the CPU's answer", difference, "of the largest value", DIFFERENCE_MAX
             )
             took = [_seconds(lambda: _ask(site, name, image)) for _ in range(20)]  # noqa: B023
             raw = min(_seconds(lambda: cpu.run(None, {"x": image})) for _ in range(3))  # noqa: B023
-            yield row(
-                f"{name}: one request",
-                [1e3 * one for one in took],
-                "ms",
-                others={"one core": 1e3 * raw},
-            )
-        yield from _batches(
-            site, random.standard_normal((AT_ONCE, *SHAPES["cls"][1])).astype(np.float32)
-        )
+            yield row(f"{name}: one request", [1e3 * one for one in took], "ms", others={"one core": 1e3 * raw})
+        yield from _batches(site, random.standard_normal((AT_ONCE, *SHAPES["cls"][1])).astype(np.float32))
 
 
 def _batches(site: Daemon, images: Any) -> Iterator[Row]:
@@ -152,14 +125,11 @@ def _batches(site: Daemon, images: Any) -> Iterator[Row]:
     before = _counts(site)
     with ThreadPoolExecutor(AT_ONCE) as pool:
         began = time.monotonic()
-        answers = list(
-            pool.map(lambda at: _ask(site, "cls", images[at % AT_ONCE]), range(REQUESTS))
-        )
+        answers = list(pool.map(lambda at: _ask(site, "cls", images[at % AT_ONCE]), range(REQUESTS)))
         took_s = time.monotonic() - began
     rows, runs = (after - former for after, former in zip(_counts(site), before, strict=True))
     wrong = sum(
-        not np.allclose(answer[0], expected[at % AT_ONCE], atol=DIFFERENCE_MAX)
-        for at, answer in enumerate(answers)
+        not np.allclose(answer[0], expected[at % AT_ONCE], atol=DIFFERENCE_MAX) for at, answer in enumerate(answers)
     )
     yield row(f"wrong answers to {REQUESTS} requests, {AT_ONCE} at once", wrong, "", 0)
     yield row("requests that run together", rows / runs, "")
@@ -179,13 +149,7 @@ def limited() -> Iterator[Row]:
         except triton.InferenceServerException as error:
             print(error)
             is_refused = True
-        yield row(
-            f"an image that needs more than {MEMORY_MIB} MiB is refused",
-            int(is_refused),
-            "",
-            1,
-            is_least=True,
-        )
+        yield row(f"an image that needs more than {MEMORY_MIB} MiB is refused", int(is_refused), "", 1, is_least=True)
         _ask(site, "det", np.zeros(SHAPES["det"][1], np.float32))
         is_same = site.pid_of("model-worker") == pid
         yield row("the worker goes on with the next request", int(is_same), "", 1, is_least=True)
@@ -202,19 +166,14 @@ def generating() -> Iterator[Row]:
         for count in (1, TEXTS_AT_ONCE):
             with ThreadPoolExecutor(count) as pool:
                 began = time.monotonic()
-                questions = [
-                    f"Tell a long story about {number + 2} ships." for number in range(count)
-                ]
+                questions = [f"Tell a long story about {number + 2} ships." for number in range(count)]
                 tokens = sum(tokens for _, tokens in pool.map(partial(_generate, site), questions))
                 yield row(f"tokens a second, {count} at once", tokens / (time.monotonic() - began))
 
 
 def _generate(site: Daemon, question: str) -> tuple[str, int]:
     """Return the answer and its number of tokens."""
-    asked = {
-        "model": "smol", "temperature": 0, "max_tokens": 256,
-        "messages": [{"role": "user", "content": question}],
-    }  # fmt: skip
+    asked = {"model": "smol", "temperature": 0, "max_tokens": 256, "messages": [{"role": "user", "content": question}]}
     request = Request(f"http://{site.http}/v1/chat/completions", json.dumps(asked).encode())
     with urlopen(request, timeout=120) as response:
         answer = json.load(response)
@@ -249,9 +208,7 @@ def _site(settings: str) -> Iterator[Daemon]:
 
 def _push(site: Daemon, name: str, model: Path) -> None:
     """Publish a model without a trial, which takes another minute where TensorRT compiles it."""
-    site.cli(
-        "model", "push", str(model), "--name", name, "--version", "1", "--no-check", "--no-wait"
-    )
+    site.cli("model", "push", str(model), "--name", name, "--version", "1", "--no-check", "--no-wait")
     wait_for(lambda: site.model(name, "1")["state"] == "ready", 900, f"{name} is ready", [site])
 
 
@@ -260,9 +217,7 @@ def _workers(site: Daemon) -> list[dict[str, Any]]:
 
 
 def _ask(site: Daemon, model: str, image: Any) -> Any:
-    with triton.InferenceServerClient(
-        site.http, network_timeout=60, connection_timeout=60
-    ) as client:
+    with triton.InferenceServerClient(site.http, network_timeout=60, connection_timeout=60) as client:
         given = triton.InferInput("x", image.shape, "FP32")
         given.set_data_from_numpy(image)
         answer = client.infer(model, [given])

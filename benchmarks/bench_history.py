@@ -49,9 +49,7 @@ def against_a_client() -> list[Row]:
         total = wait_for(lambda: page_data(site, "/data/history?model=magika").get("total"))
     rows = [row("requests", total["requests"], others={"client": REQUESTS})]
     for name, key, share in (("median", "p50_ms", 0.5), ("p99", "p99_ms", 0.99)):
-        rows.append(
-            row(name, total[key], "ms", others={"client": harness.quantile(times_ms, share)})
-        )
+        rows.append(row(name, total[key], "ms", others={"client": harness.quantile(times_ms, share)}))
     return rows
 
 
@@ -59,9 +57,16 @@ def _send(site: Daemon) -> list[float]:
     connection, random, times_ms = http.client.HTTPConnection(site.http, timeout=60), Random(1), []
     for _ in range(REQUESTS):
         data = bytes(8192 * (count := random.choice((1, 1, 1, 1, 2, 4))))
-        given = {"name": "bytes", "datatype": "INT32", "shape": [count, 2048], "parameters": {"binary_data_size": len(data)}}  # fmt: skip
+        given = {
+            "name": "bytes",
+            "datatype": "INT32",
+            "shape": [count, 2048],
+            "parameters": {"binary_data_size": len(data)},
+        }
         head, began = orjson.dumps({"inputs": [given]}), time.perf_counter()
-        connection.request("POST", "/v2/models/magika/infer", head + data, {"Inference-Header-Content-Length": len(head)})  # fmt: skip
+        connection.request(
+            "POST", "/v2/models/magika/infer", head + data, {"Inference-Header-Content-Length": len(head)}
+        )
         response = connection.getresponse()
         response.read()
         times_ms.append(1000 * (time.perf_counter() - began))
@@ -73,7 +78,10 @@ def _send(site: Daemon) -> list[float]:
 async def costs(title: str, path: Path, models: int, requests: Requests) -> list[Row]:
     """``requests``: those of each model in each step."""
     now, file = wall_s(), HistoryFile(path, b"")
-    points = {f"model-{n:058}" if models == STEP_MODELS_MAX else f"model-{n}": Point(requests, requests) for n in range(models)}  # fmt: skip
+    points = {
+        f"model-{n:058}" if models == STEP_MODELS_MAX else f"model-{n}": Point(requests, requests)
+        for n in range(models)
+    }
     whole = Point(requests, requests, *[60_000] * 6, 50.0, 50.0)
     steps = sorted({at for period in PERIODS.values() for at in period.starts(now)})
     file.add({at: {WHOLE_SITE: whole, **points} for at in steps}, now)
@@ -103,7 +111,7 @@ async def costs(title: str, path: Path, models: int, requests: Requests) -> list
         row(f"{title}: size of the file", path.stat().st_size / 1e6, "MB"),  # noqa: ASYNC240 - nothing else runs
         row(f"{title}: written in a day", written * 86_400 / simulated_s / 1e6, "MB"),
         row(f"{title}: CPU time", 100 * took_s / simulated_s, "% of a core"),
-    ]  # fmt: skip
+    ]
 
 
 def main() -> None:

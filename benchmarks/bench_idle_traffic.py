@@ -27,9 +27,12 @@ MB_A_DAY = 86_400 / 1e6
 METERED_MINUTES = 30.0
 """Between two state syncs of a metered site."""
 KINDS = {
-    "gossip": "udp dport 7411", "calls": "tcp dport 7411", "answers": "tcp sport 7411",
-    "requests": "tcp dport 7412", "responses": "tcp sport 7412",
-}  # fmt: skip
+    "gossip": "udp dport 7411",
+    "calls": "tcp dport 7411",
+    "answers": "tcp sport 7411",
+    "requests": "tcp dport 7412",
+    "responses": "tcp sport 7412",
+}
 """Rules for the counters of nftables."""
 
 
@@ -60,8 +63,7 @@ def main() -> int:
             time.sleep(60 * minutes)
             took_s = time.monotonic() - began
             a_day = [
-                (carried(net, index) - bytes_before) / took_s * MB_A_DAY
-                for index, bytes_before in enumerate(before)
+                (carried(net, index) - bytes_before) / took_s * MB_A_DAY for index, bytes_before in enumerate(before)
             ]
             kinds = [by_kind(net, index) for index in range(METERED)]
 
@@ -73,7 +75,7 @@ def main() -> int:
         row("gossip (UDP)", of("gossip"), "MB a day"),
         row("calls to port 7411: state syncs, and whether ports are open", of("calls", "answers"), "MB a day"),
         row("connection checks at port 7412", of("requests", "responses"), "MB a day"),
-    ]  # fmt: skip
+    ]
     metered = [row("all", a_day[METERED], "MB a day", 5.0)] if minutes >= METERED_MINUTES else []
     publish("idle_traffic", {"link = metered": metered, "link = wan": rows})
     return 0

@@ -27,9 +27,7 @@ def main() -> int:
     names = ["other_servers", "small_model", *inference_scenarios.PARTS]
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--only", choices=names, nargs="+", help="measure only these parts")
-    parser.add_argument(
-        "--peers", choices=PEERS, nargs="*", default=list(PEERS), help="packaged servers"
-    )
+    parser.add_argument("--peers", choices=PEERS, nargs="*", default=list(PEERS), help="packaged servers")
     parser.add_argument("--drift-requests", type=int, default=inference_scenarios.DRIFT_REQUESTS)
     asked = parser.parse_args()
     parts = inference_scenarios.PARTS | {

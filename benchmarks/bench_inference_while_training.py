@@ -63,9 +63,7 @@ def main() -> int:
     with that_met({"clinic": "DE"}, _bind) as (site,):
         ask, trainer = _serve(site), _train(site)
         alone = [_share(trainer, lambda: time.sleep(BLOCK_S)) for _ in range(3)]
-        tables = {
-            name: _rows(site, ask, trainer, load, blocks, alone) for name, load in LOADS.items()
-        }
+        tables = {name: _rows(site, ask, trainer, load, blocks, alone) for name, load in LOADS.items()}
     publish("inference_while_training", tables)
     return 0
 
@@ -80,8 +78,12 @@ def _serve(site: Daemon) -> Ask:
     model = FileTypes.find()
     site.cli("model", "push", str(model.path), "--name", "magika", "--version", "1")
     features = model.features(Path(__file__).read_bytes())
-    given = {"name": "bytes", "datatype": "INT32", "shape": features.shape,
-             "parameters": {"binary_data_size": features.nbytes}}  # fmt: skip
+    given = {
+        "name": "bytes",
+        "datatype": "INT32",
+        "shape": features.shape,
+        "parameters": {"binary_data_size": features.nbytes},
+    }
     head = json.dumps({"inputs": [given], "parameters": {"binary_data_output": True}}).encode()
     headers = {"Inference-Header-Content-Length": str(len(head))}
 
@@ -108,9 +110,8 @@ def _train(site: Daemon) -> psutil.Process:
 
 
 def _rows(
-    site: Daemon, ask: Ask, trainer: psutil.Process, load: tuple[int, float], blocks: int,
-    alone: Sequence[float],
-) -> list[Row]:  # fmt: skip
+    site: Daemon, ask: Ask, trainer: psutil.Process, load: tuple[int, float], blocks: int, alone: Sequence[float]
+) -> list[Row]:
     took_ms: dict[bool, list[float]] = {True: [], False: []}
     shares = []
     for block in range(2 * blocks):
@@ -129,7 +130,7 @@ def _rows(
         row("p99 with a job", p99, "ms", others={"without": p99_without}),
         row("p99 with a job, relative to without", p99 / p99_without, "x", 1.5),
         row("cores that the trainer gets", shares, others={"without requests": sum(alone) / len(alone)}),
-    ]  # fmt: skip
+    ]
 
 
 def _block(site: Daemon, ask: Ask, clients: int, every_s: float) -> list[float]:

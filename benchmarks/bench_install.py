@@ -53,9 +53,7 @@ RUNS = 3
 PAUSE_S = 0.05
 ANSWER_S_MAX = 60.0
 UPGRADE_S_MAX = 600.0
-REQUEST = json.dumps(
-    {"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]}
-)
+REQUEST = json.dumps({"inputs": [{"name": "x", "datatype": "FP32", "shape": [1, 2], "data": [1, 2]}]})
 
 
 def main() -> int:
@@ -81,7 +79,7 @@ def main() -> int:
         *upgrade,
         _planted_faults(),
         row("doctor: problems at a healthy site", sum(not one["ok"] for one in checks), goal=0),
-    ]  # fmt: skip
+    ]
     publish("install", {"": rows})
     return 0
 
@@ -93,9 +91,7 @@ def _systems(debian: Path, count: int) -> Iterator[list[System]]:
         for number, machine in enumerate(machines.values(), 1):
             machine.add(f"10.99.0.{number}/24")
             systems.append(stack.enter_context(booted(machine, debian)))
-        shutil.copytree(
-            harness.ROOT / "examples", systems[0].root / "root/examples", ignore=_not_double
-        )
+        shutil.copytree(harness.ROOT / "examples", systems[0].root / "root/examples", ignore=_not_double)
         yield systems
 
 
@@ -109,19 +105,21 @@ def _upgrade(systems: list[System], package: Path) -> list[Row]:
     first.type("atoll model push examples/double.onnx --name m --version 1 --everywhere")
     with contextlib.ExitStack() as stack:
         clients = [
-            stack.enter_context(subprocess.Popen(
-                [*one.machine.within, sys.executable, __file__, "ask"],
-                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-            ))
+            stack.enter_context(
+                subprocess.Popen(
+                    [*one.machine.within, sys.executable, __file__, "ask"],
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    text=True,
+                )
+            )
             for one in systems
-        ]  # fmt: skip
+        ]
         for client in clients:
             client.stdout.readline()
         begun = time.monotonic()
         first.type("atoll upgrade newer.deb --all --waves 10,50 --observe 10s")
-        wait_for(
-            lambda: all(ended(one, NEWER, "ended") for one in systems), UPGRADE_S_MAX, "all have it"
-        )
+        wait_for(lambda: all(ended(one, NEWER, "ended") for one in systems), UPGRADE_S_MAX, "all have it")
         took_s = time.monotonic() - begun
         told = [json.loads(client.communicate()[0]) for client in clients]
     rows = [row("upgrade of five sites: until all have ended it", took_s, "s")]
@@ -143,10 +141,7 @@ def _ask() -> int:
     from tritonclient import grpc
 
     connection = http.client.HTTPConnection("127.0.0.1:8000", timeout=ANSWER_S_MAX)
-    client, given = (
-        grpc.InferenceServerClient("127.0.0.1:8001"),
-        grpc.InferInput("x", [1, 2], "FP32"),
-    )
+    client, given = (grpc.InferenceServerClient("127.0.0.1:8001"), grpc.InferInput("x", [1, 2], "FP32"))
     given.set_data_from_numpy(np.array([[1, 2]], np.float32))
     is_over = threading.Event()
 
@@ -182,12 +177,10 @@ def _ask() -> int:
 
 
 def _planted_faults() -> Row:
-    test = (
-        "tests/unit/cli/doctor/test_doctor_planted_faults.py::test_a_fault_is_named_with_what_helps"
-    )
+    test = "tests/unit/cli/doctor/test_doctor_planted_faults.py::test_a_fault_is_named_with_what_helps"
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "-rpf", test], cwd=harness.ROOT, capture_output=True, text=True, check=False
-    )  # fmt: skip
+    )
     outcomes = re.findall(r"^(PASSED|FAILED) ", done.stdout, re.MULTILINE)
     name = f"doctor: planted faults named, of {len(outcomes)}"
     return row(name, outcomes.count("PASSED"), goal=28, is_least=True)

@@ -26,10 +26,7 @@ def main() -> None:
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--jobs", type=int, default=10_000)
     jobs = parser.parse_args().jobs
-    parts = [
-        range(first, min(first + SEEDS_EACH, FIRST + jobs))
-        for first in range(FIRST, FIRST + jobs, SEEDS_EACH)
-    ]
+    parts = [range(first, min(first + SEEDS_EACH, FIRST + jobs)) for first in range(FIRST, FIRST + jobs, SEEDS_EACH)]
     with ProcessPoolExecutor(mp_context=get_context("spawn")) as executor:
         endings: list[JobSeedResult] = list(chain.from_iterable(executor.map(live_all, parts)))
     cpu_s = os.times().children_user + os.times().children_system
@@ -45,10 +42,13 @@ def main() -> None:
         row("rounds committed", totals["rounds"], ""),
         row("aggregators elected", totals["epochs"], ""),
         row("committee members replaced", totals["members replaced"], ""),
-        row("slowest recovery: from the last fault until all sites have the whole history (virtual time)",
-            max(ending.settled_s for ending in endings), "s"),
+        row(
+            "slowest recovery: from the last fault until all sites have the whole history (virtual time)",
+            max(ending.settled_s for ending in endings),
+            "s",
+        ),
         row("jobs simulated in a second of CPU time", jobs / cpu_s, ""),
-    ]  # fmt: skip
+    ]
     publish("jobs_simulated", {f"{jobs} jobs": rows})
 
 

@@ -72,17 +72,27 @@ def build(model: Path, folder: Path) -> dict[str, Path]:
     commands = {
         ATOLL: [EXPORTER, model, found[ATOLL], "int4"],
         GENAI: [
-            "onnxruntime_genai.models.builder", "-i", model, "-o", found[GENAI], "-c", folder / "cache", "-p", "int4", "-e", "cpu",
-            "--extra_options", "algo_config=rtn_last", *options,
+            "onnxruntime_genai.models.builder",
+            "-i",
+            model,
+            "-o",
+            found[GENAI],
+            "-c",
+            folder / "cache",
+            "-p",
+            "int4",
+            "-e",
+            "cpu",
+            "--extra_options",
+            "algo_config=rtn_last",
+            *options,
         ],
-    }  # fmt: skip
+    }
     for engine, built in found.items():
         if not built.exists():
             command = [sys.executable, "-m", *commands[engine]]
             environment = os.environ | ENVIRONMENT
-            subprocess.run(
-                command, check=True, capture_output=True, env=environment, cwd=harness.ROOT
-            )
+            subprocess.run(command, check=True, capture_output=True, env=environment, cwd=harness.ROOT)
     return found
 
 
@@ -102,9 +112,7 @@ def serve(engine: str, path: Path) -> None:
         print(json.dumps(took), flush=True)
 
 
-def read(
-    begin: Callable[[list[int]], tuple[int, Step]], prompts: list[list[int]]
-) -> tuple[Step, dict[str, float]]:
+def read(begin: Callable[[list[int]], tuple[int, Step]], prompts: list[list[int]]) -> tuple[Step, dict[str, float]]:
     """Read prompts; return milliseconds of processor time until the first token."""
     started, waiting, step, first_ms = time.process_time(), set[int](), list, 0.0
     for prompt in prompts:
@@ -124,9 +132,7 @@ def generate(step: Step, steps: int) -> dict[str, float]:
     return {"token_ms": 1000 * (time.process_time() - started) / tokens} if tokens else {}
 
 
-def late_round(
-    begin: Callable[[list[int]], tuple[int, Step]], prompts: list[list[int]]
-) -> dict[str, float]:
+def late_round(begin: Callable[[list[int]], tuple[int, Step]], prompts: list[list[int]]) -> dict[str, float]:
     """Return milliseconds until the first token of the last prompt, which comes while the others generate."""
     *early, late = prompts
     waiting = set[int]()
@@ -155,9 +161,14 @@ def own(folder: Path) -> Callable[[list[int]], tuple[int, Step]]:
         weights = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
     config = json.loads((folder / "genai_config.json").read_text())["model"]
     decoder = Decoder(
-        (folder / "model.onnx").read_bytes(), weights, context_max=config["context_length"],
-        head_size=config["decoder"]["head_size"], rows=max(STREAMS), threads=1, cache_bytes=2 << 30,
-    )  # fmt: skip
+        (folder / "model.onnx").read_bytes(),
+        weights,
+        context_max=config["context_length"],
+        head_size=config["decoder"]["head_size"],
+        rows=max(STREAMS),
+        threads=1,
+        cache_bytes=2 << 30,
+    )
     under_way: dict[Any, int] = {}
     generation = TextGeneration(decoder)
 
@@ -208,9 +219,7 @@ def genai(folder: Path) -> Callable[[list[int]], tuple[int, Step]]:
 
     def step() -> list[int]:
         found = [event for event in engine.run(events) if int(event.flags) & token]
-        return [
-            next(number for request, number in under_way if request == one.request) for one in found
-        ]
+        return [next(number for request, number in under_way if request == one.request) for one in found]
 
     return begin
 
@@ -236,12 +245,15 @@ def take_turns(built: dict[str, Path], tasks: dict[str, list[Any]], rounds: int)
         engines = {
             engine: running.enter_context(
                 subprocess.Popen(
-                    [sys.executable, __file__, "--engine", engine, str(path)], text=True,
-                    stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environments.get(engine),
+                    [sys.executable, __file__, "--engine", engine, str(path)],
+                    text=True,
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    env=environments.get(engine),
                 )
             )
             for engine, path in built.items()
-        }  # fmt: skip
+        }
         for number in range(rounds + 1):
             for task, prompts in tasks.items():
                 slices = 0 if task == LATE else TOKENS // SLICE

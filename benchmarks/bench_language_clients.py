@@ -67,14 +67,14 @@ def measure(site: Site, seconds: float) -> None:
         row("requests refused because the site was busy", seen["busy"]),
         *(row(f"growth of the {name} process", grown, "MiB", GROWTH_MIB_MAX) for name, grown in memory.items()),
         row("texts that the model works on or remembers", text_bytes(site) / 2**20, "MiB", TEXT_BYTES / 2**20),
-    ]  # fmt: skip
+    ]
     publish("language_clients", {f"{CLIENTS} clients, {seconds:.0f} s": rows})
 
 
 async def crowd(site: Site, seconds: float) -> tuple[Counter[str], dict[str, float]]:
     """Return what the clients saw, and by how many MiB each process has grown after the first fifth of the time."""
     seen = Counter[str]()
-    processes = {"gateway": site.process_of("gateway"), "language": site.process_of("language smol:1")}  # fmt: skip
+    processes = {"gateway": site.process_of("gateway"), "language": site.process_of("language smol:1")}
 
     async def client(number: int) -> None:
         chosen = random.Random(number)
@@ -107,7 +107,7 @@ async def visit(site: Site, chosen: random.Random) -> str:
     patience_s = chosen.uniform(0, PATIENCE_S_MAX) if chosen.random() < LEAVING else None
     prompt = f"{chosen.randint(2, 9)} little monkeys " * chosen.choice((2, 10, 40))
     try:
-        async with asyncio.timeout(patience_s), asked(site, prompt, chosen.randint(1, TOKENS_MAX)) as answer:  # fmt: skip
+        async with asyncio.timeout(patience_s), asked(site, prompt, chosen.randint(1, TOKENS_MAX)) as answer:
             status = int((await answer.readline()).split()[1])
             if status in BUSY:
                 await asyncio.sleep(chosen.uniform(0.5, 2))
@@ -129,7 +129,7 @@ async def asked(
     site: Site, prompt: str, tokens: int, application: str = "crowd"
 ) -> AsyncIterator[asyncio.StreamReader]:
     """Send a request over a connection of its own, which is closed in the end."""
-    wanted = {"model": "smol", "prompt": prompt, "max_tokens": tokens, "temperature": 0, "stream": True}  # fmt: skip
+    wanted = {"model": "smol", "prompt": prompt, "max_tokens": tokens, "temperature": 0, "stream": True}
     body = json.dumps(wanted).encode()
     reader, writer = await asyncio.open_connection(site.host, site.port)
     try:

@@ -40,7 +40,7 @@ def main() -> int:
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--rounds", type=int, default=5)
     rounds, model, host = parser.parse_args().rounds, smollm(), new_address()
-    peer = [*native(PEER), "-m", smollm_gguf("Q8_0"), "--host", host, "--port", "8090", "--offline"]  # fmt: skip
+    peer = [*native(PEER), "-m", smollm_gguf("Q8_0"), "--host", host, "--port", "8090", "--offline"]
     with scratch() as folder, started(peer):
         site = found(folder, "site", extra="[discovery]\nmdns = false")
         with running(site):
@@ -55,7 +55,7 @@ def main() -> int:
 
 @contextmanager
 def started(command: list[object]) -> Iterator[subprocess.Popen[bytes]]:
-    with subprocess.Popen([*map(str, command)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:  # fmt: skip
+    with subprocess.Popen([*map(str, command)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
         try:
             yield process
         finally:
@@ -63,8 +63,16 @@ def started(command: list[object]) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def complete(url: str, prompt: str, tokens: int) -> dict[str, int]:
-    body = {"model": "smol", "prompt": prompt, "max_tokens": tokens, "temperature": 0, "logit_bias": {"0": -100, "2": -100}}  # fmt: skip
-    request = urllib.request.Request(f"{url}/v1/completions", json.dumps(body).encode(), {"Content-Type": "application/json"})  # fmt: skip
+    body = {
+        "model": "smol",
+        "prompt": prompt,
+        "max_tokens": tokens,
+        "temperature": 0,
+        "logit_bias": {"0": -100, "2": -100},
+    }
+    request = urllib.request.Request(
+        f"{url}/v1/completions", json.dumps(body).encode(), {"Content-Type": "application/json"}
+    )
     with OPENER.open(request, timeout=120) as answer:
         usage: dict[str, int] = json.load(answer)["usage"]
     assert usage["completion_tokens"] == tokens
@@ -77,7 +85,7 @@ def one_stream(url: str, turn: int) -> int:
 
 def streams(url: str, turn: int) -> int:
     with ThreadPoolExecutor(STREAMS) as pool:
-        answers = pool.map(lambda at: complete(url, f"{at}{turn}. Once", TOKENS // 2), range(STREAMS))  # fmt: skip
+        answers = pool.map(lambda at: complete(url, f"{at}{turn}. Once", TOKENS // 2), range(STREAMS))
         return sum(one["completion_tokens"] for one in answers)
 
 
@@ -93,10 +101,11 @@ def rate(work: Callable[[str, int], int], url: str, turn: int) -> float:
 
 def compared(urls: tuple[str, str], rounds: int) -> Iterator[Row]:
     for name, work, factor in (
-        ("one stream", one_stream, 1), (f"{STREAMS} streams together", streams, 1.3),
+        ("one stream", one_stream, 1),
+        (f"{STREAMS} streams together", streams, 1.3),
         ("a prompt of 1,000 tokens", long_prompt, 1),
-    ):  # fmt: skip
-        ours, theirs = zip(*([rate(work, url, turn) for url in urls] for turn in range(rounds)), strict=True)  # fmt: skip
+    ):
+        ours, theirs = zip(*([rate(work, url, turn) for url in urls] for turn in range(rounds)), strict=True)
         peer = statistics.median(theirs)
         yield row(name, ours, "tokens/s", factor * peer, is_least=True, others={PEER: peer})
 
@@ -106,7 +115,7 @@ def beside_others(url: str) -> list[Row]:
         loops = [
             psutil.Process(stack.enter_context(started([sys.executable, "-c", "while True: pass"])).pid)
             for _ in range(max(1, len(psutil.Process().cpu_affinity()) - 1))
-        ]  # fmt: skip
+        ]
         began, before = time.perf_counter(), sum(one.cpu_times().user for one in loops)
         speed = rate(one_stream, url, 99)
         got_s = sum(one.cpu_times().user for one in loops) - before

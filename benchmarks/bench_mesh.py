@@ -49,9 +49,7 @@ def main() -> int:
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--sizes", type=int, nargs="+", default=[10, 20, 40])
     parser.add_argument("--quick", action="store_true", help="one run of everything; prints only")
-    parser.add_argument(
-        "--only", choices=ONLY, action="append", help="repeat for several; prints only"
-    )
+    parser.add_argument("--only", choices=ONLY, action="append", help="repeat for several; prints only")
     parser.add_argument("--short", action="store_true", help="fewer runs of each")
     parser.add_argument("--no-serf", action="store_true", help="prints only")
     asked = parser.parse_args()
@@ -64,8 +62,9 @@ def main() -> int:
             file.flush()
             return subprocess.run(
                 ["unshare", "-n", sys.executable, *sys.argv],
-                env={**os.environ, "ATOLL_BENCH_MESH_MORE": file.name}, check=False,
-            ).returncode  # fmt: skip
+                env={**os.environ, "ATOLL_BENCH_MESH_MORE": file.name},
+                check=False,
+            ).returncode
     began = time.monotonic()
     found = asyncio.run(_measure(asked))
     tables = _tables(found, asked.sizes, _serf_version())
@@ -84,9 +83,7 @@ async def _measure(asked: argparse.Namespace) -> Found:
     set_up_network()
     plan = scene.Plan()
     if asked.quick:
-        plan = replace(
-            plan, joins=1, idle_s=8.0, settle_s=3.0, rumors=5, kills=1, cuts=1, stall_s=15.0
-        )
+        plan = replace(plan, joins=1, idle_s=8.0, settle_s=3.0, rumors=5, kills=1, cuts=1, stall_s=15.0)
     if asked.short:
         plan = replace(plan, joins=2, idle_s=12.0, settle_s=10.0, rumors=8, kills=2, cuts=1)
     found: Found = {}
@@ -116,9 +113,7 @@ async def _measure(asked: argparse.Namespace) -> Found:
     return found
 
 
-def _schedule(
-    asked: argparse.Namespace, kinds: Sequence[type[Agent]]
-) -> Iterator[tuple[str, type[Agent], int]]:
+def _schedule(asked: argparse.Namespace, kinds: Sequence[type[Agent]]) -> Iterator[tuple[str, type[Agent], int]]:
     """(scenario, kind, sites) in order. Both kinds run right after each other, so that noise affects both."""
     wanted = asked.only or ONLY
     for sites in asked.sizes:
@@ -136,9 +131,11 @@ def _others(only: Sequence[str] | None) -> dict[str, list[Row]]:
     with ThreadPoolExecutor() as pool:  # the first mostly waits, the second computes
         coordinates, simulated = pool.map(_other, ("mesh_coordinates", "mesh_simulated"))
     return {
-        "network coordinates, WAN of five sites": coordinates, "simulated sites": simulated,
-        "mDNS": _other("mesh_mdns"), "attacks": _other("mesh_attack"),
-    }  # fmt: skip
+        "network coordinates, WAN of five sites": coordinates,
+        "simulated sites": simulated,
+        "mDNS": _other("mesh_mdns"),
+        "attacks": _other("mesh_attack"),
+    }
 
 
 def _other(module: str) -> list[Row]:
@@ -156,10 +153,14 @@ def _other(module: str) -> list[Row]:
 
 # --- rows ----------------------------------------------------------------------------------------
 def _row(
-    name: str, values: Sequence[float] | None, unit: str, goal: float | None = None,
-    other: str = "", other_values: Sequence[float] | None = None,
+    name: str,
+    values: Sequence[float] | None,
+    unit: str,
+    goal: float | None = None,
+    other: str = "",
+    other_values: Sequence[float] | None = None,
     of: Callable[[Sequence[float]], float] = statistics.median,
-) -> Row:  # fmt: skip
+) -> Row:
     """A figure beside another program's; ``of`` makes one value of the runs of both."""
     others = {other: of(other_values)} if other_values else None
     return row(name, values, unit, goal, others=others, of=of)
@@ -171,22 +172,46 @@ def _tables(found: Found, sizes: Sequence[int], serf: str) -> dict[str, list[Row
     ours, theirs = found.get(("atoll", CUT_SITES), {}), found.get(("serf", CUT_SITES), {})
     if "vanish_all_s" in ours:
         rows += [
-            _row("host vanishes (black hole), all notice, p50", ours["vanish_all_s"], "s", 5.0,
-                 f"{serf}, SIGKILL", theirs.get("kill_all_s")),
-            _row("host vanishes (black hole), all notice, max", ours["vanish_all_s"], "s", 6.5,
-                 f"{serf}, SIGKILL", theirs.get("kill_all_s"), max),
-            _row("one site cut off, all see all after the heal, max", ours["one_healed_s"], "s", 10.0,
-                 of=max),
-            _row("cut in halves, all see all after the heal", ours["halves_healed_s"], "s", 1.5,
-                 serf, theirs.get("halves_healed_s")),
+            _row(
+                "host vanishes (black hole), all notice, p50",
+                ours["vanish_all_s"],
+                "s",
+                5.0,
+                f"{serf}, SIGKILL",
+                theirs.get("kill_all_s"),
+            ),
+            _row(
+                "host vanishes (black hole), all notice, max",
+                ours["vanish_all_s"],
+                "s",
+                6.5,
+                f"{serf}, SIGKILL",
+                theirs.get("kill_all_s"),
+                max,
+            ),
+            _row("one site cut off, all see all after the heal, max", ours["one_healed_s"], "s", 10.0, of=max),
+            _row(
+                "cut in halves, all see all after the heal",
+                ours["halves_healed_s"],
+                "s",
+                1.5,
+                serf,
+                theirs.get("halves_healed_s"),
+            ),
             _row("dead uplink: says isolated after", ours["uplink_isolated_s"], "s", 5.0),
             _row("wrong deaths during cuts", ours["cut_false_deaths"], "", 0.0, of=sum),
-        ]  # fmt: skip
+        ]
     if "stall_healthy_dead" in ours:
-        rows.append(_row(
-            "a quarter frozen 4 s of every 5 s for 60 s: healthy members declared dead",
-            ours["stall_healthy_dead"], "", 0.0, serf, theirs.get("stall_healthy_dead"),
-        ))  # fmt: skip
+        rows.append(
+            _row(
+                "a quarter frozen 4 s of every 5 s for 60 s: healthy members declared dead",
+                ours["stall_healthy_dead"],
+                "",
+                0.0,
+                serf,
+                theirs.get("stall_healthy_dead"),
+            )
+        )
     return tables | {f"partitions and stalls, {CUT_SITES} sites": rows}
 
 
@@ -194,8 +219,13 @@ def _rows_at(found: Found, sites: int, serf: str) -> list[Row]:
     ours, theirs = found.get(("atoll", sites), {}), found.get(("serf", sites), {})
     rows: list[Row] = []
 
-    def add(name: str, key: str, unit: str, goal: float | None = None,
-            of: Callable[[Sequence[float]], float] = statistics.median) -> None:  # fmt: skip
+    def add(
+        name: str,
+        key: str,
+        unit: str,
+        goal: float | None = None,
+        of: Callable[[Sequence[float]], float] = statistics.median,
+    ) -> None:
         if key in ours:
             rows.append(_row(name, ours[key], unit, goal, serf, theirs.get(key), of))
 
@@ -216,8 +246,7 @@ def _rows_at(found: Found, sites: int, serf: str) -> list[Row]:
     add("idle UDP (gossip)", "idle_udp_bytes_s", "B/s", 250.0)
     add("idle TCP (state sync)", "idle_tcp_bytes_s", "B/s")
     add("idle mDNS", "idle_mdns_bytes_s", "B/s")
-    add("memory of the control process (PSS), mean", "pss_mib", "MiB", 45.0 if sites == 40 else None,
-        statistics.fmean)  # fmt: skip
+    add("memory of the control process (PSS), mean", "pss_mib", "MiB", 45.0 if sites == 40 else None, statistics.fmean)
     add("memory of the control process (PSS), largest", "pss_mib", "MiB", None, max)
     add("memory of the control process (RSS), mean", "rss_mib", "MiB", None, statistics.fmean)
     add("wrong deaths, idle and rumors with loss", "false_deaths", "", 0.0, sum)
@@ -228,16 +257,12 @@ def _rows_at(found: Found, sites: int, serf: str) -> list[Row]:
 # --- the machine ---------------------------------------------------------------------------------
 def _require_tools(*, has_serf: bool) -> None:
     if os.geteuid() != 0:
-        sys.exit(
-            "bench-mesh needs root: it makes network namespaces. Run it with sudo, or in a virtual machine"
-        )
+        sys.exit("bench-mesh needs root: it makes network namespaces. Run it with sudo, or in a virtual machine")
     missing = [package for tool, package in PACKAGES.items() if shutil.which(tool) is None]
     if not has_serf and "serf" in missing:
         missing.remove("serf")
     if missing:
-        done = subprocess.run(
-            ["apt-get", "install", "-y", *missing], check=False, capture_output=True, text=True
-        )
+        done = subprocess.run(["apt-get", "install", "-y", *missing], check=False, capture_output=True, text=True)
         if done.returncode != 0:
             sys.exit(
                 f"bench-mesh needs {' '.join(missing)}, and apt-get cannot install them:\n"
@@ -246,12 +271,7 @@ def _require_tools(*, has_serf: bool) -> None:
 
 
 def _serf_version() -> str:
-    done = subprocess.run(
-        ["dpkg-query", "-W", "-f", "${Version}", "serf"],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = subprocess.run(["dpkg-query", "-W", "-f", "${Version}", "serf"], capture_output=True, text=True, check=False)
     return f"serf {done.stdout.partition('~')[0].strip() or 'of unknown version'}"
 
 

@@ -94,7 +94,7 @@ class Client:
 
     def __init__(self, path: Path, size: int) -> None:
         caller, self._site = path
-        tensor = {"name": "x", "datatype": "FP32", "shape": [size // 4], "parameters": {"binary_data_size": size}}  # fmt: skip
+        tensor = {"name": "x", "datatype": "FP32", "shape": [size // 4], "parameters": {"binary_data_size": size}}
         head = json.dumps({"inputs": [tensor]}).encode()
         self._body = head + bytes(size)
         self._headers = {"Inference-Header-Content-Length": str(len(head))}
@@ -131,9 +131,11 @@ def _form(sites: Sequence[NetworkSite]) -> None:
 def _push_sum(admin: NetworkSite, site: NetworkSite) -> None:
     """Publish a model that only ``site`` serves, under its name, and wait until it is ready."""
     file = save_model(
-        admin.folder / "sum.onnx", [helper.make_node("ReduceSum", ["x"], ["y"])],
-        [("x", TensorProto.FLOAT, ["n"])], [("y", TensorProto.FLOAT, [1])],
-    )  # fmt: skip
+        admin.folder / "sum.onnx",
+        [helper.make_node("ReduceSum", ["x"], ["y"])],
+        [("x", TensorProto.FLOAT, ["n"])],
+        [("y", TensorProto.FLOAT, [1])],
+    )
     admin.cli("model", "push", str(file), "--name", site.name, "--sites", site.name, "--no-check")
 
 
@@ -153,13 +155,10 @@ class Cluster:
         self._hubs = {name: net.site(name, net.server(name)) for name in ("north", "south")}
         self._depot = depot = net.site("depot", net.server("depot"), "[relay]\nenabled = false")
         caller, self._shop = (
-            net.site(name, net.shop(name, Firewall(has_random_ports=True)))
-            for name in ("caller", "shop")
+            net.site(name, net.shop(name, Firewall(has_random_ports=True))) for name in ("caller", "shop")
         )
         self._sites = [*self._hubs.values(), depot, caller, self._shop]
-        self._paths = {
-            "direct": (caller, depot), "reversed": (depot, self._shop), "relayed": (caller, self._shop)
-        }  # fmt: skip
+        self._paths = {"direct": (caller, depot), "reversed": (depot, self._shop), "relayed": (caller, self._shop)}
         _form(self._sites)
         for site in (depot, self._shop):
             _push_sum(self._sites[0], site)
@@ -210,9 +209,14 @@ class Cluster:
         return [
             row("CPU time of the relay", costs, "ms per MB", 12.0),
             *(row(f"{what}, {kind}", found, "Mbit/s") for kind, found in speeds.items()),
-            row("relayed throughput, of the direct one", [100 * one / direct for one in speeds["relayed"]], "%",
-                80.0, is_least=True),
-        ]  # fmt: skip
+            row(
+                "relayed throughput, of the direct one",
+                [100 * one / direct for one in speeds["relayed"]],
+                "%",
+                80.0,
+                is_least=True,
+            ),
+        ]
 
     def _hubs_cpu_s(self) -> float:
         every = (one.cpu_times() for hub in self._hubs.values() for one in _processes(hub))
@@ -229,9 +233,7 @@ class Cluster:
             ]
         return rows
 
-    def _disturb(
-        self, fault: Callable[[NetworkSite], contextlib.AbstractContextManager[None]]
-    ) -> tuple[float, int]:
+    def _disturb(self, fault: Callable[[NetworkSite], contextlib.AbstractContextManager[None]]) -> tuple[float, int]:
         """The longest time without an answer, and the number of failed requests."""
         path, is_over = self._paths["relayed"], Event()
         client, answered_at = Client(path, SMALL_BYTES), [time.monotonic()]
@@ -269,7 +271,7 @@ class Cluster:
         return [
             row(f"until all others declare a {what} site dead", [self._dead_after_s(site) for _ in range(runs)], "s")
             for what, site in (("hidden", self._shop), ("public", self._depot))
-        ]  # fmt: skip
+        ]
 
     def _dead_after_s(self, lost: NetworkSite) -> float:
         others = [site for site in self._sites if site is not lost]
@@ -277,12 +279,7 @@ class Cluster:
         lost.machine.cable("down")
         began = time.monotonic()
         lost.crash()
-        wait_for(
-            lambda: all(member(site, lost)["status"] == "dead" for site in others),
-            60,
-            "dead",
-            others,
-        )
+        wait_for(lambda: all(member(site, lost)["status"] == "dead" for site in others), 60, "dead", others)
         took_s = time.monotonic() - began
         lost.regain_power()
         self._wait_until_whole()
@@ -349,12 +346,12 @@ class IdleShops:
     """Two hidden sites on metered links, which idle while the rest is measured."""
 
     def __init__(self, net: Internet) -> None:
-        hubs = [net.site(name, net.server(name), '[membership]\nlink = "wan"') for name in ("north", "south")]  # fmt: skip
+        hubs = [net.site(name, net.server(name), '[membership]\nlink = "wan"') for name in ("north", "south")]
         self._hub, metered = hubs[0], '[membership]\nlink = "metered"'
         self._shops = {
             what: net.site(name, net.shop(name, Firewall(allows_udp=allows_udp, mapping_s=30)), metered)
             for what, name, allows_udp in (("with UDP", "open", True), ("without UDP", "strict", False))
-        }  # fmt: skip
+        }
         _form([*hubs, *self._shops.values()])
         self._formed_at = time.monotonic()
 
@@ -376,7 +373,9 @@ class IdleShops:
     def _change_catalog(self) -> None:
         """A site fetches a document that is too long for a gossip packet with a state sync."""
         models = [f"a-model-with-a-long-name-{number}" for number in range(48)]
-        (file := self._hub.folder / "policy.toml").write_text(f"[policy.labels]\nneeds_label = true\nmodels = {models}\n")  # fmt: skip
+        (file := self._hub.folder / "policy.toml").write_text(
+            f"[policy.labels]\nneeds_label = true\nmodels = {models}\n"
+        )
         self._hub.cli("apply", str(file))
         for shop in self._shops.values():
             wait_for(lambda: "needs_label" in shop.cli("get").stdout, 90, "it has synced", [shop])  # noqa: B023 - called at once
@@ -399,7 +398,7 @@ class IdleShops:
                 "checks": restart[what] / METERED_PAUSE_S,
             }
             a_day = {name: rate * DAY_S / 1e6 for name, rate in shares.items()}
-            rows.append(row(f"a hidden site {what}", sum(a_day.values()), "MB a day", 10.0, others=a_day))  # fmt: skip
+            rows.append(row(f"a hidden site {what}", sum(a_day.values()), "MB a day", 10.0, others=a_day))
         return rows
 
 

@@ -40,10 +40,7 @@ def main() -> int:
         data = Path(scratch)
         write_sites(data)
         for name in asked.only or ("atoll", *PEERS):
-            if name == "atoll":
-                rows = ours(data, asked.runs)
-            else:
-                rows = _rows(PEERS[name](data, asked.runs))
+            rows = ours(data, asked.runs) if name == "atoll" else _rows(PEERS[name](data, asked.runs))
             publish("own_code", {"Atoll" if name == "atoll" else name: rows})
     return 0
 
@@ -59,9 +56,7 @@ def ours(data: Path, runs: int) -> list[Row]:
     ]
 
 
-def _rows(
-    found: dict[str, Any], lines_max: int | None = None, seconds_max: float | None = None
-) -> list[Row]:
+def _rows(found: dict[str, Any], lines_max: int | None = None, seconds_max: float | None = None) -> list[Row]:
     return [
         row("lines that the author writes", found["lines"], "", lines_max),
         row(f"{ROUNDS} rounds", found["took_s"], "s", seconds_max),

@@ -82,9 +82,7 @@ async def _measure(browser: Chromium, page: SimulatedPage) -> list[Row]:
 
         if sign.startswith(".mark"):
             runs = await _busy_ms(browser, lambda: browser.run(ZOOM))
-            rows.append(
-                row(f"{title}: a frame while zooming", [one / ZOOMS for one in runs], "ms", 17)
-            )
+            rows.append(row(f"{title}: a frame while zooming", [one / ZOOMS for one in runs], "ms", 17))
         rows.append(row(f"{title}: all figures change", await _busy_ms(browser, change), "ms", 50))
     return rows
 

@@ -34,7 +34,7 @@ from agent.workers.convert.weight_rounding import BITS
 PIECE = 256
 PREDICTED = slice(PIECE // 2, PIECE - 1)
 FORMATS = ("Q4_0", "Q4_K_M", "Q6_K", "Q8_0")
-TEXT = " ".join(" ".join(topics[name] for name in ("objects", "execmodel", "exceptions", "types")).split())  # fmt: skip
+TEXT = " ".join(" ".join(topics[name] for name in ("objects", "execmodel", "exceptions", "types")).split())
 AGREEMENT_MIN = 90.0
 
 
@@ -64,7 +64,7 @@ def main() -> int:
 def original_logarithms(source: Path, texts: np.ndarray) -> torch.Tensor:
     model = AutoModelForCausalLM.from_pretrained(source, dtype=torch.float32)
     with torch.no_grad():
-        return torch.cat([model(one[None]).logits[0, PREDICTED].log_softmax(1) for one in torch.tensor(texts)])  # fmt: skip
+        return torch.cat([model(one[None]).logits[0, PREDICTED].log_softmax(1) for one in torch.tensor(texts)])
 
 
 def perplexity(logarithms: torch.Tensor, texts: np.ndarray) -> float:
@@ -82,16 +82,18 @@ def own_quality(source: Path, precision: str, texts: np.ndarray, original: torch
     model.graph.output[0].type.tensor_type.ClearField("shape")
     options = ort.SessionOptions()
     options.intra_op_num_threads = torch.get_num_threads()
-    options.add_external_initializers_from_files_in_memory(["model.onnx.data"], [weights], [len(weights)])  # fmt: skip
+    options.add_external_initializers_from_files_in_memory(["model.onnx.data"], [weights], [len(weights)])
     session = ort.InferenceSession(model.SerializeToString(), options, ["CPUExecutionProvider"])
-    feeds = {one.name: np.zeros((1, one.shape[1], 0, one.shape[3]), np.float32) for one in session.get_inputs()[2:]}  # fmt: skip
+    feeds = {one.name: np.zeros((1, one.shape[1], 0, one.shape[3]), np.float32) for one in session.get_inputs()[2:]}
     feeds["attention_mask"] = np.ones((1, PIECE), np.int64)
     scores = [session.run(["logits"], feeds | {"input_ids": one[None]})[0][0] for one in texts]
     found = torch.tensor(np.concatenate(scores)).log_softmax(1)
     return Quality(
-        (len(graph) + len(weights)) / 1e6, 100 * float((found.argmax(1) == original.argmax(1)).float().mean()),
-        perplexity(found, texts), max(0.0, float((original.exp() * (original - found)).sum(1).mean())),
-    )  # fmt: skip
+        (len(graph) + len(weights)) / 1e6,
+        100 * float((found.argmax(1) == original.argmax(1)).float().mean()),
+        perplexity(found, texts),
+        max(0.0, float((original.exp() * (original - found)).sum(1).mean())),
+    )
 
 
 def peer_qualities(pieces: int, original_perplexity: float) -> dict[str, Quality]:
@@ -101,10 +103,22 @@ def peer_qualities(pieces: int, original_perplexity: float) -> dict[str, Quality
 
         def said(name: str, *words: str | Path) -> str:
             command = [
-                *native("llama-perplexity"), "-m", smollm_gguf(name), "-c", str(PIECE), "-b", str(PIECE),
-                "-t", str(torch.get_num_threads()), "--chunks", str(pieces), "--kl-divergence-base", base, *words,
-            ]  # fmt: skip
-            return subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, errors="replace")  # fmt: skip
+                *native("llama-perplexity"),
+                "-m",
+                smollm_gguf(name),
+                "-c",
+                str(PIECE),
+                "-b",
+                str(PIECE),
+                "-t",
+                str(torch.get_num_threads()),
+                "--chunks",
+                str(pieces),
+                "--kl-divergence-base",
+                base,
+                *words,
+            ]
+            return subprocess.check_output(command, stderr=subprocess.STDOUT, text=True, errors="replace")
 
         def figure(output: str, name: str) -> float:
             found = re.search(rf"{name} *[:=] *([\d.]+)", output)
@@ -112,7 +126,9 @@ def peer_qualities(pieces: int, original_perplexity: float) -> dict[str, Quality
             return float(found[1])
 
         theirs = figure(said("F32", "-f", text), "Final estimate: PPL")
-        assert abs(theirs / original_perplexity - 1) < 0.005, f"llama.cpp reads other tokens: {theirs}, {original_perplexity}"  # fmt: skip
+        assert abs(theirs / original_perplexity - 1) < 0.005, (
+            f"llama.cpp reads other tokens: {theirs}, {original_perplexity}"
+        )
         outputs = {name: said(name, "--kl-divergence") for name in FORMATS}
     return {
         name: Quality(
@@ -129,16 +145,18 @@ def rows(ours: dict[str, Quality], theirs: dict[str, Quality], original: float) 
     found = [row("perplexity of the original", original)]
     for name, one in ours.items():
         is_rounded = name.startswith("int")
-        near = sorted(theirs, key=lambda other: abs(theirs[other].megabytes - one.megabytes))[: 2 * is_rounded]  # fmt: skip
+        near = sorted(theirs, key=lambda other: abs(theirs[other].megabytes - one.megabytes))[: 2 * is_rounded]
         at_size = float(np.exp(np.interp(one.megabytes, sizes, logarithms)))
         for figure, text, unit, factor, goal in (
             ("megabytes", "size", "MB", 1, None),
             ("agreement", "the original's next token", "%", 1, AGREEMENT_MIN if name == PRECISION else None),
             ("perplexity", "perplexity", "", 1, None),
             ("divergence", "divergence", "millinats", 1000, 1000 * at_size if is_rounded else None),
-        ):  # fmt: skip
-            others = {f"llama.cpp {other}": factor * getattr(theirs[other], figure) for other in near}  # fmt: skip
-            found.append(row(f"{name}: {text}", factor * getattr(one, figure), unit, goal, is_least=unit == "%", others=others))  # fmt: skip
+        ):
+            others = {f"llama.cpp {other}": factor * getattr(theirs[other], figure) for other in near}
+            found.append(
+                row(f"{name}: {text}", factor * getattr(one, figure), unit, goal, is_least=unit == "%", others=others)
+            )
     return found
 
 

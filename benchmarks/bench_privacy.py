@@ -9,10 +9,7 @@ from pathlib import Path
 import harness
 from report import publish, show
 
-PARTS = {
-    file.stem.removeprefix("privacy_"): file.stem
-    for file in sorted(Path(__file__).parent.glob("privacy_*.py"))
-}
+PARTS = {file.stem.removeprefix("privacy_"): file.stem for file in sorted(Path(__file__).parent.glob("privacy_*.py"))}
 
 
 def main() -> int:

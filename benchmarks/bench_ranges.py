@@ -16,15 +16,7 @@ from typing import Any
 
 import harness  # noqa: F401 - sets the import path
 import numpy as np
-from daemon_cluster import (
-    Daemon,
-    make_founder,
-    running,
-    scratch,
-    submit_job,
-    token_for,
-    wait_for,
-)
+from daemon_cluster import Daemon, make_founder, running, scratch, submit_job, token_for, wait_for
 from mesh_network import Network, network, run, tool
 from report import Row, publish, row
 from training_mnist import load, write_idx
@@ -56,9 +48,15 @@ def main() -> int:
 def measured(net: Network, sites: list[Daemon], ranges: int) -> dict[str, Any]:
     """Run one job; measure from its second round on."""
     job = submit_job(
-        sites[0], name="large", rounds=ROUNDS, sites_min=SITES, seed=1, ranges=ranges,
-        round_timeout_s=120.0, learning_rate=0.01,
-    )  # fmt: skip
+        sites[0],
+        name="large",
+        rounds=ROUNDS,
+        sites_min=SITES,
+        seed=1,
+        ranges=ranges,
+        round_timeout_s=120.0,
+        learning_rate=0.01,
+    )
 
     def view() -> dict[str, Any]:
         found: dict[str, Any] = sites[0].get(f"/1/jobs/{job}")
@@ -75,9 +73,7 @@ def measured(net: Network, sites: list[Daemon], ranges: int) -> dict[str, Any]:
     at = [one["committed_at"] for one in view()["rounds_done"]]
     rounds = max(1, ended - began)
     models = [(b - a) / rounds / MODEL_BYTES for a, b in zip(before, after, strict=True)]
-    return {
-        "round_s": [b - a for a, b in pairwise(at[1:])], "most": max(models), "all": sum(models),
-    }  # fmt: skip
+    return {"round_s": [b - a for a, b in pairwise(at[1:])], "most": max(models), "all": sum(models)}
 
 
 def received(net: Network) -> list[int]:
@@ -101,11 +97,7 @@ def eight_sites() -> Iterator[tuple[Network, list[Daemon]]]:
             data = write_large(folder / f"data-{index}", index)
             settings = f"[discovery]\nmdns = false\nseeds = [{seeds}]\n"
             settings += f'[datasets.digits]\npath = "{data}"\n'
-            sites.append(
-                Daemon(
-                    folder, f"s{index}", settings, host=net.host(index), within=net.within(index)
-                )
-            )
+            sites.append(Daemon(folder, f"s{index}", settings, host=net.host(index), within=net.within(index)))
         founder, *others = sites
         make_founder(founder)
         with running(*sites):
@@ -114,9 +106,7 @@ def eight_sites() -> Iterator[tuple[Network, list[Daemon]]]:
                 site.cli("join", token_for(founder, site.name))
             for site in others:
                 site.start()
-            wait_for(
-                lambda: all(len(site.alive()) == SITES for site in sites), 120, "all see all", sites
-            )
+            wait_for(lambda: all(len(site.alive()) == SITES for site in sites), 120, "all see all", sites)
             yield net, sites
 
 

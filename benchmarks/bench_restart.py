@@ -57,10 +57,7 @@ def keep_alive(site: Daemon) -> Client:
 
 def grpc(site: Daemon) -> Client:
     """Triton's gRPC client."""
-    client, given = (
-        triton.InferenceServerClient(f"{site.host}:8001"),
-        triton.InferInput("x", [1, 2], "FP32"),
-    )
+    client, given = (triton.InferenceServerClient(f"{site.host}:8001"), triton.InferInput("x", [1, 2], "FP32"))
     given.set_data_from_numpy(np.ones((1, 2), np.float32))
 
     def ask() -> None:
@@ -102,25 +99,23 @@ def main() -> int:
         clients = [
             (kind, make(site))
             for kind, make, asked in (
-                ("HTTP, new connections", new_connections, serving), ("HTTP, keep-alive", keep_alive, serving),
-                ("gRPC", grpc, serving), ("forwarded by a third site", keep_alive, [hub, hub]),
+                ("HTTP, new connections", new_connections, serving),
+                ("HTTP, keep-alive", keep_alive, serving),
+                ("gRPC", grpc, serving),
+                ("forwarded by a third site", keep_alive, [hub, hub]),
             )
             for site in asked
-        ]  # fmt: skip
+        ]
         for _, ask in clients:
             wait_for(lambda ask=ask: ask() is None)
         with ThreadPoolExecutor(len(clients)) as pool:
             try:
                 for client in clients:
                     pool.submit(load, *client)
-                took_s = [
-                    hub.json("restart", serving[at % 2].name)["took_s"] for at in range(restarts)
-                ]
+                took_s = [hub.json("restart", serving[at % 2].name)["took_s"] for at in range(restarts)]
             finally:
                 is_over.set()
-    rows = [
-        row(f"{kind}: lost of {sent[kind]:,} requests", lost[kind], goal=0) for kind in sorted(sent)
-    ]
+    rows = [row(f"{kind}: lost of {sent[kind]:,} requests", lost[kind], goal=0) for kind in sorted(sent)]
     rows += [row(f"{kind}: longest wait", longest_s[kind], "s") for kind in sorted(sent)]
     publish("restart", {"": [*rows, row(f"atoll restart, {restarts} times", took_s, "s")]})
     return 0

@@ -36,10 +36,14 @@ def main() -> int:
     parser.add_argument("--faults", type=int, default=200)
     parser.add_argument("--cuts", type=int, default=50)
     parts: dict[str, Callable[[argparse.Namespace], list[Row]]] = {
-        "register_changes": _register, "aggregators_killed_or_stopped": _faults, "participants_killed": _client,
-        "minority_cut_off": _minority, "both_aggregators_killed": _together, "finished_jobs": _idle,
+        "register_changes": _register,
+        "aggregators_killed_or_stopped": _faults,
+        "participants_killed": _client,
+        "minority_cut_off": _minority,
+        "both_aggregators_killed": _together,
+        "finished_jobs": _idle,
         "power_cuts": _power,
-    }  # fmt: skip
+    }
     parser.add_argument("--only", nargs="+", choices=parts)
     asked = parser.parse_args()
     for name in asked.only or parts:
@@ -69,7 +73,7 @@ def _register(_: argparse.Namespace) -> list[Row]:
                 row(f"{told}, p50", [1000 * one for one in took], "ms", 15.0),
                 row(f"{told}, p99", [1000 * one for one in took], "ms", of=_p99),
                 row(f"committee of {size}: round trips", _trips(size), "", 2),
-            ]  # fmt: skip
+            ]
     return rows
 
 
@@ -79,9 +83,16 @@ def _trips(size: int) -> int:
     job = JobId("bench-00000001")
     acceptors = {site: Acceptor(job) for site in sites}
     proposer = Proposer(
-        job=job, committee=sites, me=sites[0], boot_epoch=1, rng=Random(1), now=0.0,
-        change=lambda _: b"x", timeout_s=2.0, known=pinned(sites),
-    )  # fmt: skip
+        job=job,
+        committee=sites,
+        me=sites[0],
+        boot_epoch=1,
+        rng=Random(1),
+        now=0.0,
+        change=lambda _: b"x",
+        timeout_s=2.0,
+        known=pinned(sites),
+    )
     waves, asks = 0, [one for one in proposer.start() if isinstance(one, Ask)]
     while asks:
         waves += 1
@@ -114,7 +125,7 @@ def _faults(asked: argparse.Namespace) -> list[Row]:
         row(f"{told}: updates counted twice", twice, "", 0),
         row(f"{told}: stale commits", stale, "", 0),
         row(f"{told}: other rules broken", len(tally.broken) - lost - twice - stale, "", 0),
-    ]  # fmt: skip
+    ]
 
 
 def _client(_: argparse.Namespace) -> list[Row]:

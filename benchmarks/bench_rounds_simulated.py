@@ -84,11 +84,30 @@ class Calm(JobWorld):
 def measured(sites: int, regions: int, ranges: int) -> tuple[list[float], float]:
     """Virtual seconds of each round but the first, and CPU seconds a round of all sites together."""
     scenario = JobScenario(
-        sites=sites, committee=5, rounds=ROUNDS, seconds=0.1, late=0.0, loss=0.0, duplicate=0.0,
-        delay_mean_s=0.01, fault_every_s=1e9, kills=0, gone=0, train_mean_s=0.02, fetch_failure=0.0,
-        attempt_failure=0.0, poison=0.0, work_failure=0.0, idle_sites=0.0, publish="", regions=regions,
-        has_loners=False, link_bytes_per_s=GIGABIT_BYTES_PER_S, work_s=(0.01, 0.02), ranges=ranges,
-    )  # fmt: skip
+        sites=sites,
+        committee=5,
+        rounds=ROUNDS,
+        seconds=0.1,
+        late=0.0,
+        loss=0.0,
+        duplicate=0.0,
+        delay_mean_s=0.01,
+        fault_every_s=1e9,
+        kills=0,
+        gone=0,
+        train_mean_s=0.02,
+        fetch_failure=0.0,
+        attempt_failure=0.0,
+        poison=0.0,
+        work_failure=0.0,
+        idle_sites=0.0,
+        publish="",
+        regions=regions,
+        has_loners=False,
+        link_bytes_per_s=GIGABIT_BYTES_PER_S,
+        work_s=(0.01, 0.02),
+        ranges=ranges,
+    )
     began = time.process_time()
     world = Calm(Random(1), scenario, JobsUnderTest(effects=RealMeans))
     report = world.run()

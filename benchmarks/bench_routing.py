@@ -84,9 +84,7 @@ def _answers(process: "subprocess.Popen[str]") -> list[Answer]:
 
 
 def _is_same(found: list[float], expected: list[float]) -> bool:
-    return len(found) == len(expected) and all(
-        abs(a - b) < SAME for a, b in zip(found, expected, strict=True)
-    )
+    return len(found) == len(expected) and all(abs(a - b) < SAME for a, b in zip(found, expected, strict=True))
 
 
 def wide() -> list[Row]:
@@ -104,11 +102,16 @@ def _wide(sites: dict[str, Daemon]) -> list[Row]:
     founder.cli(*push, "--sites", ",".join(SERVING), "--no-wait")
     for name in ASKING:
         wait_for(
-            lambda at=sites[name]: {  # type: ignore[misc]
-                one["name"] for one in at.get("/1/route/explain", model="magika")["candidates"]
-            } == set(SERVING),
-            60.0, f"{name} knows who serves", [founder],
-        )  # fmt: skip
+            lambda at=sites[name]: (
+                {  # type: ignore[misc]
+                    one["name"] for one in at.get("/1/route/explain", model="magika")["candidates"]
+                }
+                == set(SERVING)
+            ),
+            60.0,
+            f"{name} knows who serves",
+            [founder],
+        )
     time.sleep(10.0)  # coordinates and first measurements
     truth_s = truths_s()
     right, asked, expected = 0, 0, {}
@@ -122,7 +125,7 @@ def _wide(sites: dict[str, Daemon]) -> list[Row]:
     return [
         row(f"{asked} requests that went to the right site of two", 100 * right / asked, "%", 95.0, is_least=True),
         *_kill(sites, expected),
-    ]  # fmt: skip
+    ]
 
 
 def _kill(sites: dict[str, Daemon], expected: dict[str, list[float]]) -> list[Row]:
@@ -156,9 +159,7 @@ def simulated() -> list[Row]:
         plan = RoutingScenario(seed, requests=SIMULATED)
         oracle, ours = (p99_s(run_world(plan, is_oracle=which)) for which in (True, False))
         ratios.append(ours / oracle)
-    return [
-        row(f"p99 of {SIMULATED} requests at 100 sites, relative to an oracle's", ratios, "x", 1.5)
-    ]
+    return [row(f"p99 of {SIMULATED} requests at 100 sites, relative to an oracle's", ratios, "x", 1.5)]
 
 
 def serving() -> list[Row]:
@@ -254,11 +255,19 @@ def _took_ms(call: Callable[[], object]) -> float:
 
 def _body(name: str, datatype: str, shape: Sequence[int], data: bytes) -> tuple[int, bytes]:
     """A request with one binary tensor, and the length of its JSON part."""
-    header = json.dumps({
-        "inputs": [{"name": name, "datatype": datatype, "shape": list(shape),
-                    "parameters": {"binary_data_size": len(data)}}],
-        "parameters": {"binary_data_output": True},
-    }).encode()  # fmt: skip
+    header = json.dumps(
+        {
+            "inputs": [
+                {
+                    "name": name,
+                    "datatype": datatype,
+                    "shape": list(shape),
+                    "parameters": {"binary_data_size": len(data)},
+                }
+            ],
+            "parameters": {"binary_data_output": True},
+        }
+    ).encode()
     return len(header), header + data
 
 
@@ -267,25 +276,20 @@ def _p99(values: Sequence[float]) -> float:
 
 
 @contextmanager
-def _two_sites(
-    checkout: Path, model: Path
-) -> Iterator[tuple[http.client.HTTPConnection, http.client.HTTPConnection]]:
+def _two_sites(checkout: Path, model: Path) -> Iterator[tuple[http.client.HTTPConnection, http.client.HTTPConnection]]:
     """Connections to two sites that run the code of a checkout: one serves the model, the other forwards."""
     kept = {name: text for name, text in os.environ.items() if not name.startswith("PYTHON")}
-    command = [
-        sys.executable,
-        str(harness.ROOT / "benchmarks/forwarding_sites.py"),
-        str(model),
-        "measured",
-    ]
+    command = [sys.executable, str(harness.ROOT / "benchmarks/forwarding_sites.py"), str(model), "measured"]
     with subprocess.Popen(
-        command, cwd=checkout, env=kept | {"PYTHONPATH": str(checkout)}, text=True,
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE,
-    ) as process:  # fmt: skip
+        command,
+        cwd=checkout,
+        env=kept | {"PYTHONPATH": str(checkout)},
+        text=True,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+    ) as process:
         assert process.stdout is not None
-        serving, asking = (
-            http.client.HTTPConnection(host, 8000) for host in json.loads(process.stdout.readline())
-        )
+        serving, asking = (http.client.HTTPConnection(host, 8000) for host in json.loads(process.stdout.readline()))
         yield serving, asking
         serving.close()
         asking.close()
@@ -294,9 +298,11 @@ def _two_sites(
 def _infer(connection: http.client.HTTPConnection, body: tuple[int, bytes]) -> None:
     json_bytes, content = body
     connection.request(
-        "POST", "/v2/models/measured/infer", content,
+        "POST",
+        "/v2/models/measured/infer",
+        content,
         {"Inference-Header-Content-Length": str(json_bytes), "Content-Type": "application/octet-stream"},
-    )  # fmt: skip
+    )
     answer = connection.getresponse()
     text = answer.read()
     assert answer.status == 200, text[:300]

@@ -55,14 +55,20 @@ def ours(runs: int) -> list[Row]:
     return [
         row("a round, with TLS, sandbox and register", of("round_s"), "s", 2.1, others={beside: plain_s}),
         row("overhead over plain PyTorch", [value - plain_s for value in of("round_s")], "s", 0.5),
-        row("accuracy on MNIST's 10,000 test images after 10 rounds", of("accuracy"), "", 0.950,
-            is_least=True, others={beside: statistics.median(right for _, right in plains)}),
+        row(
+            "accuracy on MNIST's 10,000 test images after 10 rounds",
+            of("accuracy"),
+            "",
+            0.950,
+            is_least=True,
+            others={beside: statistics.median(right for _, right in plains)},
+        ),
         row("distinct final parameters among the sites", of("digests"), "", 1.0),
         row("from submission to the first commit, first job", of("first_s")[:1], "s", 15.0),
         row("from submission to the first commit, later jobs", of("first_s")[1:] or None, "s", 5.0),
         row("memory of control while training (PSS), largest of 8", of("control_mib"), "MiB", 60.0),
         row("memory of a site while training (PSS), largest of 8", of("site_mib"), "MiB", 550.0),
-    ]  # fmt: skip
+    ]
 
 
 def peer_rows(name: str) -> list[Row]:
@@ -76,9 +82,7 @@ def peer_rows(name: str) -> list[Row]:
     ]
     if whole["server_mib"] is not None:
         rows.append(row(f"{told}: memory of the server (RSS)", whole["server_mib"], "MiB"))
-    rows.append(
-        row(f"{told}: memory of a {peer.client} (RSS), largest of 8", whole["client_mib"], "MiB")
-    )
+    rows.append(row(f"{told}: memory of a {peer.client} (RSS), largest of 8", whole["client_mib"], "MiB"))
     for who in peer.kills:
         after = peer.run(PEER_ROUNDS, kill=who)["after_kill_s"]
         within = f"within {AFTER_KILL_S:.0f} s{peer.reason and f'; {peer.reason}'}"
@@ -99,9 +103,7 @@ def eight_sites() -> Iterator[list[Daemon]]:
                 for site in others:
                     site.start()
                 sites = [first, *others]
-                wait_for(
-                    lambda: all(len(s.alive()) == SITES for s in sites), 90, "all see all", sites
-                )
+                wait_for(lambda: all(len(s.alive()) == SITES for s in sites), 90, "all see all", sites)
                 yield sites
 
 
@@ -109,9 +111,16 @@ def measured(sites: Sequence[Daemon], number: int) -> dict[str, Any]:
     """Run one job, from its submission to its model."""
     began = time.time()  # noqa: TID251 - beside the sites' own "committed_at"
     job = submit_job(
-        sites[0], name=f"mnist-{number}", dataset="mnist", rounds=ROUNDS, batch=BATCH,
-        learning_rate=RATE, sites_min=SITES, seed=number, publish=f"mnist-{number}",
-    )  # fmt: skip
+        sites[0],
+        name=f"mnist-{number}",
+        dataset="mnist",
+        rounds=ROUNDS,
+        batch=BATCH,
+        learning_rate=RATE,
+        sites_min=SITES,
+        seed=number,
+        publish=f"mnist-{number}",
+    )
     control = site_mib = 0.0
     while True:
         view = sites[0].get(f"/1/jobs/{job}")
@@ -123,22 +132,19 @@ def measured(sites: Sequence[Daemon], number: int) -> dict[str, Any]:
             control = max(control, *(one[0] for one in used))
             site_mib = max(site_mib, *(one[1] for one in used))
         time.sleep(0.1)
-    wait_for(
-        lambda: all(s.get(f"/1/jobs/{job}")["state"] == "finished" for s in sites),
-        120,
-        "finished",
-        sites,
-    )
+    wait_for(lambda: all(s.get(f"/1/jobs/{job}")["state"] == "finished" for s in sites), 120, "finished", sites)
     views = [site.get(f"/1/jobs/{job}") for site in sites]
     at = [one["committed_at"] for one in views[0]["rounds_done"]]
     exported = views[0]["value"]["exported"]
     holder = next(s for s in sites if (s.state_dir / "blobs" / "data" / exported).exists())
     return {
         "round_s": statistics.median(b - a for a, b in pairwise(at)),
-        "first_s": at[0] - began, "control_mib": control, "site_mib": site_mib,
+        "first_s": at[0] - began,
+        "control_mib": control,
+        "site_mib": site_mib,
         "digests": len({one["value"]["parameters"] for one in views}),
         "accuracy": _accuracy(holder.state_dir / "blobs" / "data" / exported),
-    }  # fmt: skip
+    }
 
 
 def _memory_mib(site: Daemon) -> tuple[float, float]:

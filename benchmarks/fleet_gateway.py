@@ -42,9 +42,7 @@ from agent.wire.worker_messages import LivenessCheck, Pong
 PLACES = ("DE", "FR", "US", "JP", "BR")
 DECISIONS, CHANGES = 1000, 20
 TICK_S = 0.001
-LISTS = (
-    ("GET", "/metrics"), ("GET", "/v1/models"), ("GET", "/v2/models/stats"), ("POST", "/v2/repository/index"),
-)  # fmt: skip
+LISTS = (("GET", "/metrics"), ("GET", "/v1/models"), ("GET", "/v2/models/stats"), ("POST", "/v2/repository/index"))
 
 
 class Fleet:
@@ -80,9 +78,19 @@ class Fleet:
         for number in numbers:
             member, service_us = self._members[number], self._rng.randrange(5_000, 50_000)
             record = SiteRecord(
-                member.site, self._sequence, 1, 1 << 32, "alive", Endpoint(f"127.1.{number >> 8}.{number & 255}", 7411, 7412),
-                0.0, 1.0, tuple(Served(key, service_us) for key in keys), bytes(8), b"", bytes(8),
-            )  # fmt: skip
+                member.site,
+                self._sequence,
+                1,
+                1 << 32,
+                "alive",
+                Endpoint(f"127.1.{number >> 8}.{number & 255}", 7411, 7412),
+                0.0,
+                1.0,
+                tuple(Served(key, service_us) for key in keys),
+                bytes(8),
+                b"",
+                bytes(8),
+            )
             body = STATEMENTS.pack(record)
             signed = Signed(body, member.private.sign(body))
             introductions.append(Introduction(member.passport, signed))
@@ -95,9 +103,7 @@ class Fleet:
         return [effect.member for effect in effects if isinstance(effect, GatewayChanged)]
 
 
-def measure(
-    sites: int, models: int = 8, versions: int = 500, blobs: int = 2000
-) -> dict[str, float]:
+def measure(sites: int, models: int = 8, versions: int = 500, blobs: int = 2000) -> dict[str, float]:
     """Return milliseconds of CPU time.
 
     ``decision_ms``: median; ``decision_after_change_ms``: the same for the first one after a change of the view.
@@ -113,14 +119,16 @@ async def _control(fleet: Fleet, sites: int) -> dict[str, float]:
     with TemporaryDirectory() as folder, far:
         keys = found(Path(folder) / "identity")
         child = await asyncio.create_subprocess_exec(
-            sys.executable, __file__, f"--channel-fd={far.fileno()}",
-            pass_fds=[far.fileno()], stdout=asyncio.subprocess.PIPE, cwd=harness.ROOT,
-        )  # fmt: skip
+            sys.executable,
+            __file__,
+            f"--channel-fd={far.fileno()}",
+            pass_fds=[far.fileno()],
+            stdout=asyncio.subprocess.PIPE,
+            cwd=harness.ROOT,
+        )
         far.close()
         channel = Channel(near)
-        settings = GatewaySettings(
-            str(keys.directory), folder, GatewayLimits(is_token_required=False)
-        )
+        settings = GatewaySettings(str(keys.directory), folder, GatewayLimits(is_token_required=False))
         channel.post(messages.TO_GATEWAY.pack(settings))
         try:
             change_ms = await _drive(fleet, sites, channel)
@@ -196,9 +204,7 @@ def _decisions(state: SiteState) -> dict[str, float]:
             router.latency.load_reported(one.site, 0.125, 0, 0.0)
     return {
         "decision_ms": _median_ms(int, decide),
-        "decision_after_change_ms": _median_ms(
-            lambda _: router.apply(replace(unchanged, sites=(some,)), 0.0), decide
-        ),
+        "decision_after_change_ms": _median_ms(lambda _: router.apply(replace(unchanged, sites=(some,)), 0.0), decide),
     }
 
 

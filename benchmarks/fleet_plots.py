@@ -21,11 +21,7 @@ def svg(rows: Sequence[Row]) -> str:
     parts = [head, f'<rect width="{width}" height="{height}" fill="#fff"/>']
     for number, one in enumerate(rows):
         line, column = divmod(number, COLUMNS)
-        parts += [
-            f'<g transform="translate({column * WIDTH} {line * HEIGHT})">',
-            *_plot(one),
-            "</g>",
-        ]
+        parts += [f'<g transform="translate({column * WIDTH} {line * HEIGHT})">', *_plot(one), "</g>"]
     return "\n".join([*parts, "</svg>", ""])
 
 
@@ -53,14 +49,10 @@ def _plot(row: Row) -> list[str]:
     if row.get("goal"):
         parts.append(level(row["goal"], f'stroke="{GREY}" stroke-dasharray="5 4"'))
         parts.append(f'<text x="{LEFT + 2}" y="{y(row["goal"]) - 4}" fill="{GREY}">goal</text>')
-    parts += [
-        f'<text x="{x(n)}" y="{HEIGHT - 12}" text-anchor="middle">{n:,}</text>' for n in values
-    ]
+    parts += [f'<text x="{x(n)}" y="{HEIGHT - 12}" text-anchor="middle">{n:,}</text>' for n in values]
     path = " ".join(f"{x(sites)},{y(n)}" for sites, n in points)
     parts.append(f'<polyline points="{path}" fill="none" stroke="{BLUE}" stroke-width="2"/>')
-    return parts + [
-        f'<circle cx="{x(sites)}" cy="{y(n)}" r="3" fill="{BLUE}"/>' for sites, n in points
-    ]
+    return parts + [f'<circle cx="{x(sites)}" cy="{y(n)}" r="3" fill="{BLUE}"/>' for sites, n in points]
 
 
 def _round_up(value: float) -> float:

@@ -38,16 +38,7 @@ from pathlib import Path
 from typing import Any
 
 import harness
-from fleet_real_sites import (
-    Failed,
-    Reading,
-    Site,
-    count_traffic,
-    cut_power,
-    memory_mib,
-    namespace,
-    open_connections,
-)
+from fleet_real_sites import Failed, Reading, Site, count_traffic, cut_power, memory_mib, namespace, open_connections
 from namespaces import why_not
 from serving_site import times_model
 
@@ -133,8 +124,9 @@ class Fleet:
     def push(self, *placement: str) -> None:
         self.version += 1
         path = times_model(self.folder, self.version)
-        self.first.command("model", "push", str(path), "--name", MODEL, "--version",
-                           str(self.version), "--no-wait", *placement)  # fmt: skip
+        self.first.command(
+            "model", "push", str(path), "--name", MODEL, "--version", str(self.version), "--no-wait", *placement
+        )
 
     def apply(self, text: str) -> None:
         path = self.folder / "catalog.toml"
@@ -218,9 +210,7 @@ class Fleet:
 
         elected_s = self.until([self.first], lambda at: job(at).get("aggregator"), "sees a claim")
         figures["elected_s"] = elected_s
-        ended_s = self.until(
-            [self.first], lambda at: job(at).get("state") == "finished", "sees the end"
-        )
+        ended_s = self.until([self.first], lambda at: job(at).get("state") == "finished", "sees the end")
         figures["ended_s"] = elected_s + ended_s
 
     # --- measuring -------------------------------------------------------------------------------
@@ -240,16 +230,24 @@ class Fleet:
         if phase == "idle":
             self.idle_bytes_per_s = site_bytes / seconds
         figures = {
-            "seconds": seconds, "bytes": site_bytes, "bytes_per_s": site_bytes / seconds,
+            "seconds": seconds,
+            "bytes": site_bytes,
+            "bytes_per_s": site_bytes / seconds,
             "bytes_over_idle": site_bytes - self.idle_bytes_per_s * seconds,
-            "udp_bytes": sent["datagrams"] / sites, "udp_packets": packets["datagrams"] / sites,
+            "udp_bytes": sent["datagrams"] / sites,
+            "udp_packets": packets["datagrams"] / sites,
             "busiest_bytes": max(sent[site.host] for site in self.sites),
-            "cpu_s": cpu_s, "cpu_share": cpu_s / seconds, "control_cpu_s": control_s.total() / sites,
+            "cpu_s": cpu_s,
+            "cpu_share": cpu_s / seconds,
+            "control_cpu_s": control_s.total() / sites,
             "control_cpu_share": control_s.total() / sites / seconds,
             "busiest_control_cpu_s": max(control_s.values(), default=0.0),
-            "new_connections": packets["accepted"] / sites, "open_connections": open_connections() / sites,
-            "memory_mib": memory_mib(self.sites[-1]), **self.logged(), **own,
-        }  # fmt: skip
+            "new_connections": packets["accepted"] / sites,
+            "open_connections": open_connections() / sites,
+            "memory_mib": memory_mib(self.sites[-1]),
+            **self.logged(),
+            **own,
+        }
         return {name: round(n, 5) if isinstance(n, float) else n for name, n in figures.items()}
 
     def logged(self) -> Figures:
@@ -299,9 +297,7 @@ def measure(
         folder = Path(work)
         _write_images(folder / "data")
         # Multicast does not reach from one real site to another.
-        common = (
-            f'[discovery]\nmdns = false\n[membership]\nlink = "{link}"\n[training]\nthreads = 1\n'
-        )
+        common = f'[discovery]\nmdns = false\n[membership]\nlink = "{link}"\n[training]\nthreads = 1\n'
         data = f'[datasets.lines]\npath = "{folder / "data"}"\n'
         members = [Site(folder, n, space, common + data * (n < trainers)) for n in range(sites)]
         fleet = Fleet(members, folder, idle_s, wait_s)
@@ -324,9 +320,7 @@ def measure(
 
 def table(results: dict[str, Figures]) -> str:
     """The numbers with a column for each phase, then what went wrong."""
-    numbers = dict.fromkeys(
-        name for one in results.values() for name, n in one.items() if isinstance(n, int | float)
-    )
+    numbers = dict.fromkeys(name for one in results.values() for name, n in one.items() if isinstance(n, int | float))
     lines = [f"{'':<22}" + "".join(f"{phase:>11}" for phase in results)]
     for name in numbers:
         cells = (f"{one[name]:.4g}" if name in one else "" for one in results.values())

@@ -50,8 +50,7 @@ class Site(Daemon):
     def place(self) -> list[str]:
         """Arguments of ``init`` and ``token create``."""
         region, jurisdiction = PLACES[self.number % len(PLACES)]
-        return ["--name", self.name, "--region", region, "--tier", "edge",
-                "--jurisdiction", jurisdiction]  # fmt: skip
+        return ["--name", self.name, "--region", region, "--tier", "edge", "--jurisdiction", jurisdiction]
 
     def command(self, *words: str) -> str:
         words = (*words, "--config", str(self.config))
@@ -66,9 +65,14 @@ class Site(Daemon):
     def power_on(self) -> None:
         with (self.folder / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                [*ATOLL, "run", "--config", str(self.config)], cwd=harness.ROOT, stdin=subprocess.DEVNULL,
-                stdout=log, stderr=log, start_new_session=True, group=self.group_id,
-            )  # fmt: skip
+                [*ATOLL, "run", "--config", str(self.config)],
+                cwd=harness.ROOT,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+                group=self.group_id,
+            )
 
     def pids(self) -> list[int]:
         """The control process, then its descendants."""
@@ -158,9 +162,7 @@ def namespace(name: str) -> Iterator[None]:
 
 
 def _nft(*words: str, text: str | None = None) -> str:
-    done = subprocess.run(
-        [tool("nft"), *words], input=text, stdout=subprocess.PIPE, text=True, check=True
-    )
+    done = subprocess.run([tool("nft"), *words], input=text, stdout=subprocess.PIPE, text=True, check=True)
     return done.stdout
 
 
@@ -168,7 +170,10 @@ def count_traffic(sites: Sequence[Site]) -> None:
     """Install the rules whose counters a ``Reading`` has."""
     sources = ", ".join(f"{site.group_id} : {site.host}" for site in sites)
     ports = f"{{ {MESH_PORT}, {DATA_PORT} }}"
-    _nft("-f", "-", text=f"""table ip fleet {{
+    _nft(
+        "-f",
+        "-",
+        text=f"""table ip fleet {{
         counter datagrams {{}}; counter streams {{}}; counter accepted {{}}
         set sent {{ type ipv4_addr; flags dynamic; }}
         chain sources {{ type nat hook postrouting priority srcnat
@@ -183,7 +188,8 @@ def count_traffic(sites: Sequence[Site]) -> None:
             udp dport {MESH_PORT} counter name datagrams jump sender
             meta l4proto tcp ct original proto-dst {ports} counter name streams jump sender
         }}
-    }}""")  # fmt: skip
+    }}""",
+    )
 
 
 @dataclass
@@ -235,8 +241,6 @@ def memory_mib(site: Site) -> float:
     kib = 0
     for pid in site.pids():
         with contextlib.suppress(OSError):
-            found = re.search(
-                r"^Pss:\s+(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text(), re.MULTILINE
-            )
+            found = re.search(r"^Pss:\s+(\d+)", Path(f"/proc/{pid}/smaps_rollup").read_text(), re.MULTILINE)
             kib += int(found[1]) if found else 0
     return kib / 1024

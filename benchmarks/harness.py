@@ -18,9 +18,7 @@ os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 
 def argument_parser(docstring: str | None) -> argparse.ArgumentParser:
     """Return a parser whose help is the benchmark's docstring."""
-    return argparse.ArgumentParser(
-        description=docstring, formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    return argparse.ArgumentParser(description=docstring, formatter_class=argparse.RawDescriptionHelpFormatter)
 
 
 def quantile(values: Sequence[float], share: float) -> float:

@@ -27,9 +27,7 @@ class Headline:
         """Return Atoll's row (None unless exactly one matches) and the values of others by name."""
         file = results / f"{self.benchmark}.json"
         rows = json.loads(file.read_text()) if file.exists() else []
-        ours = [
-            one for one in rows if one["table"] == self.table and fnmatchcase(one["name"], self.row)
-        ]
+        ours = [one for one in rows if one["table"] == self.table and fnmatchcase(one["name"], self.row)]
         if len(ours) != 1:
             return None, {}
         others = dict(ours[0].get("others", {})) if self.is_compared else {}
@@ -45,30 +43,70 @@ class Headline:
 
 
 HEADLINES = (
-    Headline("Requests to a tiny ONNX model, 8 clients", "inference", "other_servers",
-             "vad: requests a second at concurrency 8", is_more_better=True),
-    Headline("Requests to a large ONNX model, 8 clients", "inference", "other_servers",
-             "det: requests a second at concurrency 8", is_more_better=True),
-    Headline("Memory of an idle server with three models", "inference", "other_servers",
-             "memory of all processes (PSS), idle"),
-    Headline("Pictures a second through OCR in Python, 8 clients", "code_models", "text of a picture",
-             "pictures a second, 8 clients", is_more_better=True),
-    Headline("One stream of SmolLM2-135M, default settings", "language_defaults", "",
-             "one stream", is_more_better=True),
-    Headline("A picture of 640 x 640 at an idle site, default settings", "defaults", "det, 640 x 640",
-             "requests a second, 1 client", is_more_better=True),
-    Headline("A round of MNIST at 8 sites", "training", "Atoll",
-             "a round, with TLS*", peer_rows="*: a round"),
-    Headline("5 rounds of your own PyTorch code at 4 sites", "own_code", "Atoll",
-             "5 rounds", peer_rows="5 rounds"),
-    Headline("All of 20 sites notice a killed one", "mesh", "20 sites",
-             "SIGKILL of a process, all notice, p50"),
-    Headline("The next round ends after the aggregator is killed", "demo", "",
-             "aggregator SIGKILL in mid-round to next commit"),
-    Headline("Longest pause in answers after a serving site is killed", "routing", "WAN of five sites",
-             "SIGKILL of a serving site*: longest time without an answer"),
-    Headline("Sent by an idle site among 1,000 (simulated)", "fleet", "1,000 simulated sites",
-             "sent while idle", is_compared=False),
-    Headline("1,000 sites agree again after a partition (simulated)", "fleet", "1,000 simulated sites",
-             "views agree after a third returns", is_compared=False),
-)  # fmt: skip
+    Headline(
+        "Requests to a tiny ONNX model, 8 clients",
+        "inference",
+        "other_servers",
+        "vad: requests a second at concurrency 8",
+        is_more_better=True,
+    ),
+    Headline(
+        "Requests to a large ONNX model, 8 clients",
+        "inference",
+        "other_servers",
+        "det: requests a second at concurrency 8",
+        is_more_better=True,
+    ),
+    Headline(
+        "Memory of an idle server with three models",
+        "inference",
+        "other_servers",
+        "memory of all processes (PSS), idle",
+    ),
+    Headline(
+        "Pictures a second through OCR in Python, 8 clients",
+        "code_models",
+        "text of a picture",
+        "pictures a second, 8 clients",
+        is_more_better=True,
+    ),
+    Headline(
+        "One stream of SmolLM2-135M, default settings", "language_defaults", "", "one stream", is_more_better=True
+    ),
+    Headline(
+        "A picture of 640 x 640 at an idle site, default settings",
+        "defaults",
+        "det, 640 x 640",
+        "requests a second, 1 client",
+        is_more_better=True,
+    ),
+    Headline("A round of MNIST at 8 sites", "training", "Atoll", "a round, with TLS*", peer_rows="*: a round"),
+    Headline("5 rounds of your own PyTorch code at 4 sites", "own_code", "Atoll", "5 rounds", peer_rows="5 rounds"),
+    Headline("All of 20 sites notice a killed one", "mesh", "20 sites", "SIGKILL of a process, all notice, p50"),
+    Headline(
+        "The next round ends after the aggregator is killed",
+        "demo",
+        "",
+        "aggregator SIGKILL in mid-round to next commit",
+    ),
+    Headline(
+        "Longest pause in answers after a serving site is killed",
+        "routing",
+        "WAN of five sites",
+        "SIGKILL of a serving site*: longest time without an answer",
+    ),
+    Headline(
+        "Sent by an idle site among 1,000 (simulated)",
+        "fleet",
+        "1,000 simulated sites",
+        "sent while idle",
+        is_compared=False,
+    ),
+    Headline(
+        "1,000 sites agree again after a partition (simulated)",
+        "fleet",
+        "1,000 simulated sites",
+        "views agree after a third returns",
+        is_compared=False,
+    ),
+)

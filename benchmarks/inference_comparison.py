@@ -49,9 +49,12 @@ class Found:
 def raw() -> dict[str, dict[str, float]]:
     """Speed of ONNX Runtime without a server, now."""
     done = subprocess.run(
-        [sys.executable, str(WRAPPERS / "raw.py"), str(RAW_S)], capture_output=True, check=True, cwd=WRAPPERS,
+        [sys.executable, str(WRAPPERS / "raw.py"), str(RAW_S)],
+        capture_output=True,
+        check=True,
+        cwd=WRAPPERS,
         env={"SERVING_MODELS": str(MODELS), "PATH": ""},
-    )  # fmt: skip
+    )
     found: dict[str, dict[str, float]] = json.loads(done.stdout)
     return found
 
@@ -75,7 +78,7 @@ def measure(names: list[str]) -> list[Row]:
     limit = {
         model: {key: statistics.median(one[model][key] for one in calibrations) for key in ("p50_us", "rps2", "cpu_ms")}
         for model in payloads.MODELS
-    }  # fmt: skip
+    }
     return _rows(found, limit)
 
 
@@ -91,10 +94,14 @@ def small_model() -> list[Row]:
                 servers.reverse()
     ours, least = found[ATOLL][1:], found[FLOOR][1:]  # the first ones warm up
     rows = [
-        row(f"vad: {name} at concurrency 8", [one[key] for one in ours], unit,
-            others={FLOOR: statistics.median(one[key] for one in least)})
+        row(
+            f"vad: {name} at concurrency 8",
+            [one[key] for one in ours],
+            unit,
+            others={FLOOR: statistics.median(one[key] for one in least)},
+        )
         for name, key, unit in (("CPU time of a request", "cpu_ms", "ms"), ("requests a second", "rps", "/s"))
-    ]  # fmt: skip
+    ]
     ratios = [one["rps"] / other["rps"] for one, other in zip(ours, least, strict=True)]
     return [*rows, row(f"vad: the same, relative to {FLOOR}", ratios, "x", OF_FLOOR, is_least=True)]
 
@@ -114,10 +121,7 @@ def _alone(server: Server, *, is_compared: bool = True) -> Found:
         found.loaded_mib = server.pss_mib()
     finally:
         server.stop()
-    print(
-        f"{server.name}: {found.start_s:.2f} s, {found.idle_mib:.0f} -> {found.loaded_mib:.0f} MiB",
-        flush=True,
-    )
+    print(f"{server.name}: {found.start_s:.2f} s, {found.idle_mib:.0f} -> {found.loaded_mib:.0f} MiB", flush=True)
     return found
 
 
@@ -152,30 +156,67 @@ def _rows(found: dict[str, Found], limit: dict[str, dict[str, float]]) -> list[R
         others = {name: middle(added(one)) for name, one in found.items()}
         relative = middle(added(ours)) / others[FLOOR]
         rows += [
-            row(f"{model}: latency added to raw ONNX Runtime at concurrency 1, p50", added(ours), "ms",
-                ADDED_MS[model], others=others),
+            row(
+                f"{model}: latency added to raw ONNX Runtime at concurrency 1, p50",
+                added(ours),
+                "ms",
+                ADDED_MS[model],
+                others=others,
+            ),
             row(f"{model}: the same, relative to {FLOOR}", relative, "x", 1.35),
-        ]  # fmt: skip
+        ]
         others = {name: one.median(model, 8, "rps") for name, one in found.items()}
         best = max((rps for name, rps in others.items() if name != FLOOR), default=0.0)
         rows.append(
-            row(f"{model}: requests a second at concurrency 8", ours.all(model, 8, "rps"), "/s",
-                2 * best if best and model != "det" else None, is_least=True, others=others)
-        )  # fmt: skip
+            row(
+                f"{model}: requests a second at concurrency 8",
+                ours.all(model, 8, "rps"),
+                "/s",
+                2 * best if best and model != "det" else None,
+                is_least=True,
+                others=others,
+            )
+        )
         least = middle(share(found[FLOOR]))
         rows += [
-            row(f"{model}: the same, relative to raw ONNX Runtime in two threads", share(ours), "x", SHARE[model],
-                is_least=True, others={FLOOR: least}),
+            row(
+                f"{model}: the same, relative to raw ONNX Runtime in two threads",
+                share(ours),
+                "x",
+                SHARE[model],
+                is_least=True,
+                others={FLOOR: least},
+            ),
             row(f"{model}: the same, relative to {FLOOR}", middle(share(ours)) / least, "x", OF_FLOOR, is_least=True),
-            row(f"{model}: CPU time of a request at concurrency 8", ours.all(model, 8, "cpu_ms"), "ms", CPU_MS[model],
-                others={FLOOR: found[FLOOR].median(model, 8, "cpu_ms")}),
-        ]  # fmt: skip
+            row(
+                f"{model}: CPU time of a request at concurrency 8",
+                ours.all(model, 8, "cpu_ms"),
+                "ms",
+                CPU_MS[model],
+                others={FLOOR: found[FLOOR].median(model, 8, "cpu_ms")},
+            ),
+        ]
     return [
         *rows,
-        row("start until three models answer", ours.start_s, "s", 1.5,
-            others={name: one.start_s for name, one in found.items()}),
-        row("memory of all processes (PSS), idle", ours.idle_mib, "MiB", 150.0,
-            others={name: one.idle_mib for name, one in found.items()}),
-        row("memory of all processes (PSS), after load", ours.loaded_mib, "MiB", 200.0,
-            others={name: one.loaded_mib for name, one in found.items()}),
-    ]  # fmt: skip
+        row(
+            "start until three models answer",
+            ours.start_s,
+            "s",
+            1.5,
+            others={name: one.start_s for name, one in found.items()},
+        ),
+        row(
+            "memory of all processes (PSS), idle",
+            ours.idle_mib,
+            "MiB",
+            150.0,
+            others={name: one.idle_mib for name, one in found.items()},
+        ),
+        row(
+            "memory of all processes (PSS), after load",
+            ours.loaded_mib,
+            "MiB",
+            200.0,
+            others={name: one.loaded_mib for name, one in found.items()},
+        ),
+    ]

@@ -44,8 +44,7 @@ def write_dense(path: Path) -> Path:
 def dense_body() -> Body:
     """One row, in the binary tensor extension."""
     content = np.full((1, WIDTHS[0]), 0.5, np.float32).tobytes()
-    given = {"name": "x", "shape": [1, WIDTHS[0]], "datatype": "FP32",
-             "parameters": {"binary_data_size": len(content)}}  # fmt: skip
+    given = {"name": "x", "shape": [1, WIDTHS[0]], "datatype": "FP32", "parameters": {"binary_data_size": len(content)}}
     head = json.dumps({"parameters": {"binary_data_output": True}, "inputs": [given]}).encode()
     return Body(head + content, BINARY, len(head))
 

@@ -42,11 +42,7 @@ def measure() -> list[Row]:
         with open_site(found(folder / "identity"), folder / "blobs") as site:
             site.start_worker()
             site.serve("cls", CLS)
-            models = {
-                "cls": CLS.read_bytes(),
-                "det": DET.read_bytes(),
-                "magika": MAGIKA.read_bytes(),
-            }
+            models = {"cls": CLS.read_bytes(), "det": DET.read_bytes(), "magika": MAGIKA.read_bytes()}
             rows += _broken(site, models, folder)
             rows += _crowd(site)
             rows += _huge(site)
@@ -69,12 +65,16 @@ def _broken(site: Any, models: dict[str, bytes], folder: Path) -> list[Row]:
         row(f"of {BROKEN} broken models: loaded, but a request got no answer", told.unanswered, "", 0),
         row(f"of {BROKEN} broken models: crashed their worker (a new one starts)", len(told.crashes)),
         row("broken models: slowest load or refusal", told.slowest_s, "s", 65.0),
-        row("broken models: share of samples in which the gateway's event loop was over 50 ms late", late(before, after), "",
-             LAG_SHARE),
+        row(
+            "broken models: share of samples in which the gateway's event loop was over 50 ms late",
+            late(before, after),
+            "",
+            LAG_SHARE,
+        ),
         row("another model meanwhile: requests", len(bystander.took_s)),
         row("another model meanwhile: failed, except while a new worker starts", len(hurt), "", 0),
         row("another model meanwhile: p99", bystander.quantile_s(0.99), "s"),
-    ]  # fmt: skip
+    ]
 
 
 def _crowd(site: Any) -> list[Row]:
@@ -94,9 +94,13 @@ def _crowd(site: Any) -> list[Row]:
         row(f"beside {CROWD} slow connections, refused", len(bystander.refused), "", 0),
         row("slow connections that were made", seen["came"]),
         row("memory that slow connections cost the gateway", peak_bytes(pid) - held, "B", 256 << 20),
-        row("slow connections: share of samples in which the gateway's event loop was over 50 ms late", late(before, after), "",
-             LAG_SHARE),
-    ]  # fmt: skip
+        row(
+            "slow connections: share of samples in which the gateway's event loop was over 50 ms late",
+            late(before, after),
+            "",
+            LAG_SHARE,
+        ),
+    ]
 
 
 def _huge(site: Any) -> list[Row]:
@@ -108,9 +112,8 @@ def _huge(site: Any) -> list[Row]:
             row(f"512 MiB by {form}: status", status),
             row(f"512 MiB by {form}: answered after", took_s, "s", HUGE_S),
             row(f"512 MiB by {form}: read from the client", sent, "B"),
-            row(f"512 MiB by {form}: held by the gateway", peak_bytes(pid) - held, "B",
-                 HUGE_HELD_BYTES),
-        ]  # fmt: skip
+            row(f"512 MiB by {form}: held by the gateway", peak_bytes(pid) - held, "B", HUGE_HELD_BYTES),
+        ]
     return rows
 
 

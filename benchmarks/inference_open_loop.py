@@ -73,13 +73,9 @@ class _Run:
         self.idle: deque[_Caller] = deque()
         self.open = 0
 
-    async def go(
-        self, server: Server, model: str, rate_per_s: float, seconds: float, more: Mapping[str, str]
-    ) -> Seen:
+    async def go(self, server: Server, model: str, rate_per_s: float, seconds: float, more: Mapping[str, str]) -> Seen:
         body = server.bodies[model]
-        headers = "".join(
-            f"{name}: {value}\r\n" for name, value in {**body.headers, **more}.items()
-        )
+        headers = "".join(f"{name}: {value}\r\n" for name, value in {**body.headers, **more}.items())
         request = (
             f"POST {server.path % model} HTTP/1.1\r\nHost: {server.host}\r\n{headers}"
             f"Content-Length: {len(body.content)}\r\n\r\n"
@@ -94,9 +90,7 @@ class _Run:
                 caller = self.idle.pop()
             elif self.open < CONNECTIONS_MAX:
                 self.open += 1
-                _, caller = await loop.create_connection(
-                    lambda: _Caller(self), server.host, server.port
-                )
+                _, caller = await loop.create_connection(lambda: _Caller(self), server.host, server.port)
             else:
                 self.seen.not_sent += 1
                 continue
@@ -107,11 +101,7 @@ class _Run:
 
 
 def drive(
-    server: Server,
-    model: str,
-    rate_per_s: float,
-    seconds: float,
-    headers: Mapping[str, str] | None = None,
+    server: Server, model: str, rate_per_s: float, seconds: float, headers: Mapping[str, str] | None = None
 ) -> Seen:
     """Send ``rate_per_s`` requests a second for so long; wait for the answers."""
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

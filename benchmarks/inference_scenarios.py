@@ -107,11 +107,17 @@ def bad_requests() -> list[Row]:
         is_alive = one.ask("cls").status == 200
     total = len(PEERS)
     return [
-        row(f"{total} malformed requests: right 4xx, error names the tensor", [right], "", total, is_least=True,
-            others={"PyTriton (Triton 2.51), measured once": 16}),
+        row(
+            f"{total} malformed requests: right 4xx, error names the tensor",
+            [right],
+            "",
+            total,
+            is_least=True,
+            others={"PyTriton (Triton 2.51), measured once": 16},
+        ),
         row(f"{total} malformed requests: accepted", [accepted], "", 0),
         row("served as before after them", [float(is_alive)], "", 1, is_least=True),
-    ]  # fmt: skip
+    ]
 
 
 def kills() -> list[Row]:
@@ -123,10 +129,7 @@ def kills() -> list[Row]:
     with scratch() as folder:
         one = Site(folder / "site")
         for model in KILLERS * KILLS_A_MODEL:
-            with (
-                running(one),
-                Clients(one, model, 4) as clients,
-            ):  # restarted, so that former kills delay no start
+            with running(one), Clients(one, model, 4) as clients:  # restarted, so that former kills delay no start
                 time.sleep(0.5)
                 one.process_of("model-worker").kill()
                 killed = time.monotonic()
@@ -136,19 +139,21 @@ def kills() -> list[Row]:
                 one.until("served again", lambda m=model: one.ask(m).status == 200)
                 again_s.append(time.monotonic() - killed)
                 unready.append(float(is_unready))
-                failed_s += [
-                    ended - killed
-                    for began, ended, _ in tuple(clients.seen)
-                    if began < killed < ended
-                ]
+                failed_s += [ended - killed for began, ended, _ in tuple(clients.seen) if began < killed < ended]
                 other += sum(status not in {200, 503} for _, _, status in tuple(clients.seen))
     return [
         row("worker SIGKILL: requests under way answered (503) or run elsewhere, last", failed_s, "s", 0.1, of=max),
-        row("worker SIGKILL: served again, slowest", again_s, "s", 1.0, of=max,
-            others={"MLServer 1.7.1, measured once": 4.4}),
+        row(
+            "worker SIGKILL: served again, slowest",
+            again_s,
+            "s",
+            1.0,
+            of=max,
+            others={"MLServer 1.7.1, measured once": 4.4},
+        ),
         row("worker SIGKILL: kills seen by /v2/health/ready", [sum(unready)], "", len(again_s), is_least=True),
         row("worker SIGKILL: answers that are neither 200 nor 503", [other], "", 0),
-    ]  # fmt: skip
+    ]
 
 
 def kills_in_a_row() -> list[Row]:
@@ -174,9 +179,7 @@ def kills_in_a_row() -> list[Row]:
                         "another process is there",
                         lambda one=one, name=name, pid=process.pid: one.process_of(name).pid != pid,
                     )
-                    one.until(
-                        "all is well", lambda one=one, all_=[3] * workers: _holding(one) == all_
-                    )
+                    one.until("all is well", lambda one=one, all_=[3] * workers: _holding(one) == all_)
             seen = [status for _, _, status in clients.seen]
         print(f"  {workers} workers: {len(seen)} requests, failed: {dict(clients.errors)}")
         told = f"worker SIGKILL x {KILLS_IN_A_ROW}, each {KILL_EVERY_S:g} s after all is well, {workers} workers"
@@ -223,11 +226,10 @@ def _deadlines(shape: tuple[int, ...], limit_s: float) -> list[Row]:
     what = f"deadline of {limit_s * 1000:.0f} ms in a run of det at {shape[2]} x {shape[3]}"
     late_s = [late - statistics.median(sending) for late in late_s]
     return [
-        row(f"{what}: answered after it, p50", [s * 1000 for s in late_s],
-            "ms", 10.0),
+        row(f"{what}: answered after it, p50", [s * 1000 for s in late_s], "ms", 10.0),
         row(f"{what}: answers that are not 504", [wrong], "", 0),
         row(f"{what}: CPU of the worker in the 200 ms after it, p50", [s * 1000 for s in spent_s], "ms", 10.0),
-    ]  # fmt: skip
+    ]
 
 
 def swaps() -> list[Row]:
@@ -264,7 +266,7 @@ def swaps() -> list[Row]:
     return [
         row(f"hot swap x {SWAPS} and a bad file at concurrency 8: failed requests", [len(failed)], "", 0),
         row(f"hot swap x {SWAPS}: memory of the worker a minute later, of before", [after / before], "x", 1.1),
-    ]  # fmt: skip
+    ]
 
 
 def memory() -> list[Row]:
@@ -280,9 +282,14 @@ def memory() -> list[Row]:
         after = one.pss_mib()
     print(f"  {status}: {before:.0f} -> {peak:.0f} -> {after:.0f} MiB")
     return [
-        row("memory 5 s after one 960 x 960 request, of before", [after / before], "x", 1.2,
-            others={"ONNX Runtime with default settings, measured once": 2.85}),
-    ]  # fmt: skip
+        row(
+            "memory 5 s after one 960 x 960 request, of before",
+            [after / before],
+            "x",
+            1.2,
+            others={"ONNX Runtime with default settings, measured once": 2.85},
+        )
+    ]
 
 
 def lag() -> list[Row]:
@@ -297,11 +304,21 @@ def lag() -> list[Row]:
     with running(least):
         there = _p99_beside_json(least, body)
     return [
-        row(f"small question answered, p99, while {size:.1f} MB JSON comes at concurrency 4", [here], "ms", 5.0,
-            others={f"{FLOOR} (JSON decoded in the thread)": there}),
-        row("lag of the gateway's loop meanwhile, by its own metrics: within 5 ms", [100 * within / all_of_them], "%",
-            99.0, is_least=True),
-    ]  # fmt: skip
+        row(
+            f"small question answered, p99, while {size:.1f} MB JSON comes at concurrency 4",
+            [here],
+            "ms",
+            5.0,
+            others={f"{FLOOR} (JSON decoded in the thread)": there},
+        ),
+        row(
+            "lag of the gateway's loop meanwhile, by its own metrics: within 5 ms",
+            [100 * within / all_of_them],
+            "%",
+            99.0,
+            is_least=True,
+        ),
+    ]
 
 
 def _lags(one: Site) -> tuple[float, float]:
@@ -309,9 +326,7 @@ def _lags(one: Site) -> tuple[float, float]:
     counts = [
         float(line.split()[-1])
         for line in one.read("/metrics").decode().splitlines()
-        if line.startswith(
-            ('atoll_loop_lag_seconds_bucket{le="0.005"}', "atoll_loop_lag_seconds_count")
-        )
+        if line.startswith(('atoll_loop_lag_seconds_bucket{le="0.005"}', "atoll_loop_lag_seconds_count"))
     ]
     within, all_of_them = counts
     return within, all_of_them
@@ -336,9 +351,7 @@ def _p99_beside_json(server: Server, body: Body) -> float:
     seen = server.load("det", 4, JSON_S, body)
     ending.set()
     prober.join()
-    print(
-        f"  {server.name}: {seen['rps']:.1f}/s; p50 {statistics.median(times):.2f} ms of {len(times)}"
-    )
+    print(f"  {server.name}: {seen['rps']:.1f}/s; p50 {statistics.median(times):.2f} ms of {len(times)}")
     return harness.quantile(times, 0.99)
 
 
@@ -350,9 +363,14 @@ def idling() -> list[Row]:
         drive(one, "cls", 20, CPU_S)
         used = one.cpu_s() - before
     return [
-        row("20 requests a second of cls, CPU of all processes", [100 * used / CPU_S], "% of a core", 10.0,
-            others={"ONNX Runtime with default settings, measured once": 101.0}),
-    ]  # fmt: skip
+        row(
+            "20 requests a second of cls, CPU of all processes",
+            [100 * used / CPU_S],
+            "% of a core",
+            10.0,
+            others={"ONNX Runtime with default settings, measured once": 101.0},
+        )
+    ]
 
 
 def overload() -> list[Row]:
@@ -381,12 +399,22 @@ def overload() -> list[Row]:
     )
     return [
         row("2x overload of det: accepted, p99, of the p99 at concurrency 4", [at(accepted, 0.99) / base_s], "x", 2.0),
-        row("2x overload of det: answered, of what it bears", [len(accepted) / (8 * bears["rps"])], "", 0.8, is_least=True),
+        row(
+            "2x overload of det: answered, of what it bears",
+            [len(accepted) / (8 * bears["rps"])],
+            "",
+            0.8,
+            is_least=True,
+        ),
         row("2x overload of det: refused within, p50", [at(refused, 0.5) * 1000], "ms", 20.0),
         row("2x overload of det: refused within, p99", [at(refused, 0.99) * 1000], "ms", 20.0),
-        row("2x overload of det: neither 200 nor 503 with Retry-After",
-            [other + seen.without_retry_after + seen.not_sent], "", 0),
-    ]  # fmt: skip
+        row(
+            "2x overload of det: neither 200 nor 503 with Retry-After",
+            [other + seen.without_retry_after + seen.not_sent],
+            "",
+            0,
+        ),
+    ]
 
 
 def sharing() -> list[Row]:
@@ -396,8 +424,11 @@ def sharing() -> list[Row]:
     the same one, and of the same one with high priority, each for a few seconds in turn.
     """
     asked: dict[str, dict[str, str]] = {
-        "alone": {}, "other": {"Atoll-Application": "other"}, "same": {}, "high": {"Atoll-Priority": "high"},
-    }  # fmt: skip
+        "alone": {},
+        "other": {"Atoll-Application": "other"},
+        "same": {},
+        "high": {"Atoll-Priority": "high"},
+    }
     times: dict[str, list[float]] = {name: [] for name in asked}
     refused = 0
     with site("batch_rows_max = 1") as one:
@@ -410,15 +441,16 @@ def sharing() -> list[Row]:
                         answer = one.ask("det", headers=headers)
                         times[name].append(answer.took_s * 1000)
                         refused += answer.status != 200
-    p50, p99 = (
-        {name: harness.quantile(of, part) for name, of in times.items()} for part in (0.5, 0.99)
-    )
+    p50, p99 = ({name: harness.quantile(of, part) for name, of in times.items()} for part in (0.5, 0.99))
     for name, of in times.items():
         print(f"  {name}: {len(of)} answered, p50 {p50[name]:.1f} ms, p99 {p99[name]:.1f} ms")
     beside, urgent = (
-        f"det, one at a time {how}" for how in
-        ("beside 32 clients of another application", "with high priority beside 32 clients of its application")
-    )  # fmt: skip
+        f"det, one at a time {how}"
+        for how in (
+            "beside 32 clients of another application",
+            "with high priority beside 32 clients of its application",
+        )
+    )
     return [
         row(f"{beside}: p50", [p50["other"]], "ms", 2 * p50["alone"], others={"in the same application": p50["same"]}),
         row(f"{beside}: p99", [p99["other"]], "ms", others={"in the same application": p99["same"]}),
@@ -427,7 +459,7 @@ def sharing() -> list[Row]:
         row("det, one at a time beside nobody: p50", [p50["alone"]], "ms"),
         row("det, one at a time beside nobody: p99", [p99["alone"]], "ms"),
         row("det, one at a time beside 32 clients: refused", [refused], "", 0),
-    ]  # fmt: skip
+    ]
 
 
 @contextlib.contextmanager
@@ -462,10 +494,7 @@ def batching() -> list[Row]:
                 one.push("dense", "1", file)
         raw = {
             model: row_us(path, shape, 1) / row_us(path, shape, 8)
-            for model, path, shape in (
-                ("cls", MODELS / "cls.onnx", (3, 48, 192)),
-                ("dense", file, (784,)),
-            )
+            for model, path, shape in (("cls", MODELS / "cls.onnx", (3, 48, 192)), ("dense", file, (784,)))
         }
         for _ in range(3):
             for name, one in sites.items():
@@ -478,11 +507,34 @@ def batching() -> list[Row]:
     alone = {model: {"each alone": value} for model, value in off.items()}
     return [
         row("cls, raw ONNX Runtime on one thread: 8 rows together are faster by the factor", [raw["cls"]], "x"),
-        row("cls at concurrency 32, requests run together where that pays", found["cls", "on"], "/s", off["cls"], is_least=True, others=alone["cls"]),
-        row("dense layers (784-2048-2048-10), raw ONNX Runtime on one thread: 8 rows together are faster by the factor", [raw["dense"]], "x"),
-        row("dense layers at concurrency 32, requests run together where that pays", found["dense", "on"], "/s", 1.3 * off["dense"], is_least=True, others=alone["dense"]),
-        row("dense layers at concurrency 32, the first waits up to 2 ms for others", found["dense", "waiting"], "/s", others=alone["dense"]),
-    ]  # fmt: skip
+        row(
+            "cls at concurrency 32, requests run together where that pays",
+            found["cls", "on"],
+            "/s",
+            off["cls"],
+            is_least=True,
+            others=alone["cls"],
+        ),
+        row(
+            "dense layers (784-2048-2048-10), raw ONNX Runtime on one thread: 8 rows together are faster by the factor",
+            [raw["dense"]],
+            "x",
+        ),
+        row(
+            "dense layers at concurrency 32, requests run together where that pays",
+            found["dense", "on"],
+            "/s",
+            1.3 * off["dense"],
+            is_least=True,
+            others=alone["dense"],
+        ),
+        row(
+            "dense layers at concurrency 32, the first waits up to 2 ms for others",
+            found["dense", "waiting"],
+            "/s",
+            others=alone["dense"],
+        ),
+    ]
 
 
 def drift(requests: int = DRIFT_REQUESTS) -> list[Row]:
@@ -496,19 +548,21 @@ def drift(requests: int = DRIFT_REQUESTS) -> list[Row]:
             done += one.load("vad", 8, 10)["requests"]
         after = sum(process.memory_info().rss for process in one.tree())
     print(f"  {done:.0f} requests: {before / 2**20:.1f} -> {after / 2**20:.1f} MiB")
-    return [
-        row(
-            f"RSS of all processes after {requests:,} requests, grown by",
-            [100 * (after / before - 1)],
-            "%",
-            1.0,
-        )
-    ]
+    return [row(f"RSS of all processes after {requests:,} requests, grown by", [100 * (after / before - 1)], "%", 1.0)]
 
 
 PARTS: dict[str, Callable[[], list[Row]]] = {
-    "applications_that_share_a_site": sharing, "batching": batching, "malformed_requests": bad_requests,
-    "killed_workers": kills, "killed_workers_in_a_row": kills_in_a_row, "deadlines": deadlines,
-    "new_versions": swaps, "memory_after_a_large_request": memory, "event_loop_lag": lag, "idle": idling,
-    "overload": overload, "memory_drift": drift, "faults": inference_faults.measure,
-}  # fmt: skip
+    "applications_that_share_a_site": sharing,
+    "batching": batching,
+    "malformed_requests": bad_requests,
+    "killed_workers": kills,
+    "killed_workers_in_a_row": kills_in_a_row,
+    "deadlines": deadlines,
+    "new_versions": swaps,
+    "memory_after_a_large_request": memory,
+    "event_loop_lag": lag,
+    "idle": idling,
+    "overload": overload,
+    "memory_drift": drift,
+    "faults": inference_faults.measure,
+}

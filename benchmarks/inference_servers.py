@@ -99,9 +99,14 @@ class Server:
         environment = {**os.environ, "PYTHONWARNINGS": "ignore", "SERVING_MODELS": str(MODELS)}
         with (FOLDER / "log").open("ab") as log:
             self.process = subprocess.Popen(
-                self.command, cwd=self.folder, env=environment | self.environment, stdin=subprocess.DEVNULL,
-                stdout=log, stderr=log, start_new_session=True,
-            )  # fmt: skip
+                self.command,
+                cwd=self.folder,
+                env=environment | self.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
 
     def start_to_answers(self) -> float:
         """Start it, and wait until each model has answered once: seconds.
@@ -125,17 +130,13 @@ class Server:
         except (OSError, http.client.HTTPException):
             return False
 
-    def ask(
-        self, model: str, body: Body | None = None, headers: dict[str, str] | None = None
-    ) -> Answer:
+    def ask(self, model: str, body: Body | None = None, headers: dict[str, str] | None = None) -> Answer:
         """Send one request over a new connection."""
         connection = http.client.HTTPConnection(self.host, self.port, timeout=20)
         body = body or self.bodies[model]
         began = time.perf_counter()
         try:
-            connection.request(
-                "POST", self.path % model, body.content, body.headers | (headers or {})
-            )
+            connection.request("POST", self.path % model, body.content, body.headers | (headers or {}))
             answer = connection.getresponse()
             content = answer.read()
         finally:
@@ -160,9 +161,7 @@ class Server:
         finally:
             connection.close()
 
-    def load(
-        self, model: str, concurrency: int, seconds: float, body: Body | None = None
-    ) -> dict[str, float]:
+    def load(self, model: str, concurrency: int, seconds: float, body: Body | None = None) -> dict[str, float]:
         """What ``wrk`` sees: requests, p50_us, p99_us, refused, broken; and rps and cpu_ms a request."""
         body = body or self.bodies[model]
         with tempfile.NamedTemporaryFile() as file:
@@ -171,11 +170,25 @@ class Server:
             length = [] if body.json_bytes is None else [str(body.json_bytes)]
             cpu_s = self.cpu_s()
             done = subprocess.run(
-                ["wrk", "-t1", f"-c{concurrency}", f"-d{max(1, round(seconds))}s", "--timeout", "20s",
-                 "-s", str(WRAPPERS / "post.lua"),
-                 f"http://{self.host}:{self.port}{self.path % model}", "--", file.name, body.kind, *length],
-                capture_output=True, text=True, check=True,
-            )  # fmt: skip
+                [
+                    "wrk",
+                    "-t1",
+                    f"-c{concurrency}",
+                    f"-d{max(1, round(seconds))}s",
+                    "--timeout",
+                    "20s",
+                    "-s",
+                    str(WRAPPERS / "post.lua"),
+                    f"http://{self.host}:{self.port}{self.path % model}",
+                    "--",
+                    file.name,
+                    body.kind,
+                    *length,
+                ],
+                capture_output=True,
+                text=True,
+                check=True,
+            )
             cpu_s = self.cpu_s() - cpu_s
         found: dict[str, float] = json.loads(done.stdout.splitlines()[-1])
         found["rps"] = (found["requests"] - found["refused"]) / found["seconds"]
@@ -246,20 +259,31 @@ def peers(names: list[str], folder: Path) -> list[Server]:
     made = {
         "bentoml": lambda: Server(
             "BentoML 1.4.39 (raw ASGI)",
-            [str(python_of("bentoml").with_name("bentoml")), "serve", "bento_app:Edge",
-             "--host", "127.0.0.1", "--port", "8130"],
-            8130, path="/raw/v2/models/%s/infer",
+            [
+                str(python_of("bentoml").with_name("bentoml")),
+                "serve",
+                "bento_app:Edge",
+                "--host",
+                "127.0.0.1",
+                "--port",
+                "8130",
+            ],
+            8130,
+            path="/raw/v2/models/%s/infer",
             environment={"BENTOML_DO_NOT_TRACK": "True", "BENTOML_HOME": str(folder / "bento")},
         ),
         "mlserver": lambda: _mlserver(folder / "mlserver"),
         "litserve": lambda: Server(
-            "LitServe 0.2.19 (multipart)", [str(python_of("litserve")), "lit_app.py", "8120"], 8120,
-            form="multipart", environment={"LIT_DISABLE_TELEMETRY": "1"},
+            "LitServe 0.2.19 (multipart)",
+            [str(python_of("litserve")), "lit_app.py", "8120"],
+            8120,
+            form="multipart",
+            environment={"LIT_DISABLE_TELEMETRY": "1"},
         ),
         "pytriton": lambda: Server(
             "PyTriton 0.7.0 (Triton 2.51)", [str(python_of("pytriton")), "triton_app.py", "8140"], 8140
         ),
-    }  # fmt: skip
+    }
     return [made[name]() for name in names]
 
 
@@ -269,15 +293,23 @@ def _mlserver(folder: Path) -> Server:
         settings = {"name": model, "implementation": "mlserver_runtime.OnnxModel"}
         (folder / model / "model-settings.json").write_text(json.dumps(settings))
     settings = {
-        "host": "127.0.0.1", "http_port": 8110, "grpc_port": 8111, "metrics_port": 8112,
-        "parallel_workers": 0, "debug": False, "metrics_dir": str(folder),
-    }  # fmt: skip
+        "host": "127.0.0.1",
+        "http_port": 8110,
+        "grpc_port": 8111,
+        "metrics_port": 8112,
+        "parallel_workers": 0,
+        "debug": False,
+        "metrics_dir": str(folder),
+    }
     (folder / "settings.json").write_text(json.dumps(settings))
     program = python_of("mlserver").with_name("mlserver")
     return Server(
-        "MLServer 1.7.1 (JSON)", [str(program), "start", str(folder)], 8110, form="json",
+        "MLServer 1.7.1 (JSON)",
+        [str(program), "start", str(folder)],
+        8110,
+        form="json",
         environment={"PYTHONPATH": str(WRAPPERS)},
-    )  # fmt: skip
+    )
 
 
 # --- Atoll ---------------------------------------------------------------------------------------
@@ -301,17 +333,29 @@ class Site(Server):
         folder.mkdir(parents=True)
         atoll = [sys.executable, "-m", "agent"]
         super().__init__(
-            ATOLL, [*atoll, "run", "--config", str(self.config)], 8000, host,
+            ATOLL,
+            [*atoll, "run", "--config", str(self.config)],
+            8000,
+            host,
             folder=harness.ROOT,  # its children find the sources there
-        )  # fmt: skip
+        )
         self.admin = AdminClient(folder / "run" / "agent.sock")
         self.configure(settings)
         secret = folder / "passphrase"
         secret.write_text("correct horse battery\n")
         self.atoll(
-            "init", "--name", "bench", "--region", "here", "--tier", "edge", "--jurisdiction", "DE",
-            "--passphrase-file", str(secret),
-        )  # fmt: skip
+            "init",
+            "--name",
+            "bench",
+            "--region",
+            "here",
+            "--tier",
+            "edge",
+            "--jurisdiction",
+            "DE",
+            "--passphrase-file",
+            str(secret),
+        )
         self.start()
         try:
             self.until("the site is up", lambda: self.status()["state"] != "starting")
@@ -336,8 +380,12 @@ class Site(Server):
         """Run a verb of the command line for this site; its output."""
         done = subprocess.run(
             [sys.executable, "-m", "agent", *arguments, "--config", str(self.config)],
-            cwd=harness.ROOT, capture_output=True, text=True, timeout=600, check=False,
-        )  # fmt: skip
+            cwd=harness.ROOT,
+            capture_output=True,
+            text=True,
+            timeout=600,
+            check=False,
+        )
         if done.returncode != 0:
             raise RuntimeError(f"atoll {' '.join(arguments)}: {done.stdout}{done.stderr}")
         return done.stdout
@@ -353,9 +401,7 @@ class Site(Server):
     def process_of(self, name: str) -> psutil.Process:
         """One of its processes, such as ``gateway``."""
         rows = self.status()["processes"]
-        return psutil.Process(
-            next(row["pid"] for row in rows if row["name"] == name and row["pid"])
-        )
+        return psutil.Process(next(row["pid"] for row in rows if row["name"] == name and row["pid"]))
 
     def until(self, what: str, ask: Any, timeout_s: float = 300.0) -> None:
         """Poll until ``ask`` gives something true."""

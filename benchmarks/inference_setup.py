@@ -52,9 +52,7 @@ def set_up(peers: list[str]) -> None:
         if not (FOLDER / peer / ".complete").exists():
             print(f"installing {peer}", flush=True)
             interpreter = SYSTEM_PYTHON if peer == "pytriton" else sys.executable
-            _run(
-                [interpreter, "-m", "venv", "--clear", str(FOLDER / peer)], "is python3-venv there?"
-            )
+            _run([interpreter, "-m", "venv", "--clear", str(FOLDER / peer)], "is python3-venv there?")
             install = [str(python_of(peer)), "-m", "pip", "install", "-q", *PEERS[peer]]
             _run(install, f"or leave {peer} out with --peers")
             (FOLDER / peer / ".complete").touch()

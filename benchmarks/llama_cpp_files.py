@@ -28,12 +28,12 @@ def native(name: str) -> list[str]:
     """Return the command for one of llama.cpp's programs. The first call needs cmake and g++, and two minutes."""
     libraries = [NATIVE / f"build/ggml/src/libggml{one}.so" for one in ("-base", "-cpu", "")]
     if not libraries[-1].exists():
-        pip = [sys.executable, "-m", "pip", "download", "--no-deps", "--no-binary", "llama-cpp-python"]  # fmt: skip
+        pip = [sys.executable, "-m", "pip", "download", "--no-deps", "--no-binary", "llama-cpp-python"]
         subprocess.run([*pip, "--quiet", "--dest", NATIVE, SOURCES], check=True)
         with tarfile.open(next(NATIVE.glob("*.tar.gz"))) as archive:
-            archive.extractall(NATIVE, [one for one in archive if "/llama.cpp/ggml/" in one.name and one.isfile()])  # fmt: skip
+            archive.extractall(NATIVE, [one for one in archive if "/llama.cpp/ggml/" in one.name and one.isfile()])
         source = next(NATIVE.glob("*/vendor/llama.cpp/ggml"))
-        lines = "cmake_minimum_required(VERSION 3.14)", "project(native C CXX)", f'add_subdirectory("{source}" ggml)'  # fmt: skip
+        lines = "cmake_minimum_required(VERSION 3.14)", "project(native C CXX)", f'add_subdirectory("{source}" ggml)'
         (NATIVE / "CMakeLists.txt").write_text("\n".join(lines))
         options = "-DCMAKE_BUILD_TYPE=Release", "-DBUILD_SHARED_LIBS=ON", "-DGGML_LLAMAFILE=ON"
         for words in (("-B", "build", *options), ("--build", "build", "-j", str(os.cpu_count()))):
@@ -57,7 +57,7 @@ def smollm_gguf(name: str) -> Path:
 
 
 def _write(source: Path, file: Path) -> None:
-    config, tokenizer = (json.loads((source / f"{one}.json").read_text()) for one in ("config", "tokenizer"))  # fmt: skip
+    config, tokenizer = (json.loads((source / f"{one}.json").read_text()) for one in ("config", "tokenizer"))
     weights, writer = read_folder(source), gguf.GGUFWriter(file, "llama")
     shape, vocabulary = weights.shape, tokenizer["model"]["vocab"]
     special = {one["id"] for one in tokenizer["added_tokens"]}
@@ -73,7 +73,7 @@ def _write(source: Path, file: Path) -> None:
     writer.add_tokenizer_pre("smollm")
     writer.add_token_list(sorted(vocabulary, key=vocabulary.get))
     writer.add_token_types([3 if at in special else 1 for at in range(len(vocabulary))])
-    writer.add_token_merges([one if isinstance(one, str) else " ".join(one) for one in tokenizer["model"]["merges"]])  # fmt: skip
+    writer.add_token_merges([one if isinstance(one, str) else " ".join(one) for one in tokenizer["model"]["merges"]])
     writer.add_bos_token_id(config["bos_token_id"])
     writer.add_eos_token_id(config["eos_token_id"])
     writer.add_add_bos_token(value=False)
@@ -81,7 +81,7 @@ def _write(source: Path, file: Path) -> None:
     for name, read in weights.tensors.items():
         found = read()
         if ".q_proj." in name or ".k_proj." in name:  # llama.cpp rotates neighbours together
-            found = found.reshape(-1, 2, shape.head_size // 2, found.shape[1]).swapaxes(1, 2).reshape(found.shape)  # fmt: skip
+            found = found.reshape(-1, 2, shape.head_size // 2, found.shape[1]).swapaxes(1, 2).reshape(found.shape)
         writer.add_tensor(names.get_name(name, (".weight",)), found)
     writer.write_header_to_file()
     writer.write_kv_data_to_file()

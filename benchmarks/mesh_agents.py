@@ -74,9 +74,13 @@ class Agent(ABC):
         """Start the process."""
         self.reset()
         self.process = await asyncio.create_subprocess_exec(
-            *self.within, *self.command(), stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT, env=self.environment(),
-        )  # fmt: skip
+            *self.within,
+            *self.command(),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.STDOUT,
+            env=self.environment(),
+        )
         self._reading = asyncio.create_task(self._read())
 
     def environment(self) -> dict[str, str]:
@@ -149,9 +153,14 @@ class Serf(Agent):
 
     def command(self) -> list[str]:
         words = [
-            "serf", "agent", f"-node={self.name}", f"-bind={self.ip}:{SERF_PORT}",
-            f"-rpc-addr={self.ip}:{SERF_RPC_PORT}", "-profile=lan", "-log-level=info",
-        ]  # fmt: skip
+            "serf",
+            "agent",
+            f"-node={self.name}",
+            f"-bind={self.ip}:{SERF_PORT}",
+            f"-rpc-addr={self.ip}:{SERF_RPC_PORT}",
+            "-profile=lan",
+            "-log-level=info",
+        ]
         if self.seed is not None:
             words += [f"-retry-join={self.seed}:{SERF_PORT}", "-retry-interval=1s"]
         return words
@@ -175,9 +184,7 @@ class Serf(Agent):
                 await asyncio.sleep(0.05)
         else:
             raise RuntimeError(f"serf {self.name} does not listen for RPC")
-        words = (
-            {"Command": "handshake", "Seq": 1}, {"Version": 1}, {"Command": command, "Seq": 2}, body,
-        )  # fmt: skip
+        words = ({"Command": "handshake", "Seq": 1}, {"Version": 1}, {"Command": command, "Seq": 2}, body)
         writer.write(b"".join(msgpack.packb(word) for word in words))
         unpacker = msgpack.Unpacker(raw=True)
         while data := await reader.read(65536):
@@ -208,9 +215,8 @@ class Atoll(Agent):
     _KINDS: ClassVar[dict[bytes, Kind]] = {b"alive": "up", b"dead": "down", b"left": "down"}
 
     def __init__(
-        self, number: int, ip: str, changed: Callable[[], None], folder: Path, sites: int,
-        *, mdns: bool = False,
-    ) -> None:  # fmt: skip
+        self, number: int, ip: str, changed: Callable[[], None], folder: Path, sites: int, *, mdns: bool = False
+    ) -> None:
         """``folder`` holds an identity already; ``sites`` is the expected number."""
         super().__init__(number, ip, changed)
         self.folder, self.sites, self.mdns = folder, sites, mdns
@@ -284,22 +290,32 @@ def make_identities(folder: Path, sites: int) -> None:
 
     at = datetime.now(UTC)
     founder = keystore.found_cluster(
-        folder / "n0" / "identity", name="n0", region="bench", tier="edge", jurisdiction="DE",
-        roles=(), passphrase="of no further use", now=at,
-    ).keys  # fmt: skip
+        folder / "n0" / "identity",
+        name="n0",
+        region="bench",
+        tier="edge",
+        jurisdiction="DE",
+        roles=(),
+        passphrase="of no further use",
+        now=at,
+    ).keys
     assert founder.issuer is not None
     for number in range(1, sites):
         directory = folder / f"n{number}" / "identity"
         keys = keystore.prepare_join(directory)
         claims = Claims(
-            founder.cluster, f"n{number}", "bench", "edge", "DE", (),
+            founder.cluster,
+            f"n{number}",
+            "bench",
+            "edge",
+            "DE",
+            (),
             keys.gossip_private.public_key().public_bytes_raw(),
-        )  # fmt: skip
+        )
         leaf = issue_site(founder.issuer, keys.site_private.public_key(), claims, at)
         keystore.complete_join(
-            directory, chain=(leaf, founder.issuer.certificate), root=founder.root,
-            trust=founder.trust,
-        )  # fmt: skip
+            directory, chain=(leaf, founder.issuer.certificate), root=founder.root, trust=founder.trust
+        )
 
 
 def fresh_state(identities: Path, folder: Path, number: int) -> Path:

@@ -53,9 +53,8 @@ def _forgery() -> list[Row]:
     return [
         row(f"{what}: packets accepted or views changed", changed, "", 0),
         row(f"{what}: exceptions", raised, "", 0),
-        row("time to make and refuse a mutated packet",
-             1e6 * took_s / MUTATED, "us", None),
-    ]  # fmt: skip
+        row("time to make and refuse a mutated packet", 1e6 * took_s / MUTATED, "us", None),
+    ]
 
 
 def _insider() -> list[Row]:
@@ -64,12 +63,15 @@ def _insider() -> list[Row]:
     found = inside_attack(town, LIES)
     what = f"{LIES:,} lies of an admitted site"
     return [
-        row(f"{what}: false deaths and forged records of others",
-             len(found.deaths) + len(found.forged) + len(found.suspects), "", 0),
+        row(
+            f"{what}: false deaths and forged records of others",
+            len(found.deaths) + len(found.forged) + len(found.suspects),
+            "",
+            0,
+        ),
         row(f"{what}: exceptions", len(found.raised), "", 0),
-        row(f"{what}: packets and statements refused",
-             found.dropped + found.counted, "", None),
-    ]  # fmt: skip
+        row(f"{what}: packets and statements refused", found.dropped + found.counted, "", None),
+    ]
 
 
 def _over_udp() -> list[Row]:
@@ -81,11 +83,14 @@ def _over_udp() -> list[Row]:
     forged = asyncio.run(over_udp(anna, made, OVER_UDP // 2))
     replayed = asyncio.run(over_udp(anna, cycle(mine), OVER_UDP // 2))
     return [
-        row(f"{OVER_UDP:,} forged and replayed datagrams at a socket: accepted",
-             forged.heard + replayed.heard, "", 0),
-        row(f"{OVER_UDP:,} forged and replayed datagrams at a socket: answered",
-             forged.replies + replayed.replies, "", 0),
-    ]  # fmt: skip
+        row(f"{OVER_UDP:,} forged and replayed datagrams at a socket: accepted", forged.heard + replayed.heard, "", 0),
+        row(
+            f"{OVER_UDP:,} forged and replayed datagrams at a socket: answered",
+            forged.replies + replayed.replies,
+            "",
+            0,
+        ),
+    ]
 
 
 # --- floods --------------------------------------------------------------------------------------
@@ -176,11 +181,12 @@ def _tls() -> list[Row]:
         rows = []
         for what, options in (
             (f"{CONNECTIONS:,} silent connections", {"kind": "silent", "number": CONNECTIONS}),
-            (f"{CONNECTIONS:,} handshakes a byte at a time",
-             {"kind": "slow", "number": CONNECTIONS}),
-            (f"{STRANGERS_PER_S:,} join requests with wrong tokens a second",
-             {"kind": "join", "rate": STRANGERS_PER_S, "addresses": 200}),
-        ):  # fmt: skip
+            (f"{CONNECTIONS:,} handshakes a byte at a time", {"kind": "slow", "number": CONNECTIONS}),
+            (
+                f"{STRANGERS_PER_S:,} join requests with wrong tokens a second",
+                {"kind": "join", "rate": STRANGERS_PER_S, "addresses": 200},
+            ),
+        ):
             seen, _ = _flooded(sites, TLS_S, **options)
             rows += [
                 row(f"{what}: slowest `atoll status`", seen.slowest_command_s, "s", 1.0),
@@ -216,16 +222,19 @@ def _starts() -> list[Row]:
                 receiver.socket.close()
     nonces = len(receiver.nonces) - len(set(receiver.nonces))
     return [
-        row(f"{STARTS} starts ended by SIGKILL: boot epochs or nonces used again",
-             again + nonces, "", 0),
+        row(f"{STARTS} starts ended by SIGKILL: boot epochs or nonces used again", again + nonces, "", 0),
         row(f"{STARTS} starts ended by SIGKILL: epochs seen on the wire", len(used), "", None),
-    ]  # fmt: skip
+    ]
 
 
 ATTACKS: dict[str, Callable[[], list[Row]]] = {
-    "forgery": _forgery, "insider": _insider, "udp": _over_udp, "junk": _junk, "tls": _tls,
+    "forgery": _forgery,
+    "insider": _insider,
+    "udp": _over_udp,
+    "junk": _junk,
+    "tls": _tls,
     "starts": _starts,
-}  # fmt: skip
+}
 
 
 if __name__ == "__main__":

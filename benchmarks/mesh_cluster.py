@@ -36,18 +36,25 @@ def set_up_network() -> None:
     rules = "\n".join(
         f'meta l4proto {proto} {proto} {side} {port} counter name "{proto}{port}"'
         for proto, side, port in (
-            ("udp", "dport", SERF_PORT), ("udp", "dport", MESH_PORT), ("udp", "dport", MDNS_PORT),
-            ("tcp", "dport", SERF_PORT), ("tcp", "sport", SERF_PORT),
-            ("tcp", "dport", MESH_PORT), ("tcp", "sport", MESH_PORT),
+            ("udp", "dport", SERF_PORT),
+            ("udp", "dport", MESH_PORT),
+            ("udp", "dport", MDNS_PORT),
+            ("tcp", "dport", SERF_PORT),
+            ("tcp", "sport", SERF_PORT),
+            ("tcp", "dport", MESH_PORT),
+            ("tcp", "sport", MESH_PORT),
         )
-    )  # fmt: skip
+    )
     counters = "".join(
         f"counter {proto}{port} {{ }}\n"
         for proto, port in (
-            ("udp", SERF_PORT), ("udp", MESH_PORT), ("udp", MDNS_PORT), ("tcp", SERF_PORT),
+            ("udp", SERF_PORT),
+            ("udp", MESH_PORT),
+            ("udp", MDNS_PORT),
+            ("tcp", SERF_PORT),
             ("tcp", MESH_PORT),
         )
-    )  # fmt: skip
+    )
     sh(
         f"nft -f - <<'X'\ntable ip b {{\n{counters}"
         f"chain out {{ type filter hook output priority 0;\n{rules}\n}}\n"
@@ -211,9 +218,7 @@ class Cut:
         for side, name in enumerate(self._names):
             sh(f"ip -n {name} link set v0 up")
             for agent in (self.left, self.right)[side]:
-                agent.ip, agent.within = f"10.77.{side}.{agent.number + 1}", (
-                    "ip", "netns", "exec", name,
-                )  # fmt: skip
+                agent.ip, agent.within = f"10.77.{side}.{agent.number + 1}", ("ip", "netns", "exec", name)
                 sh(f"ip -n {name} addr add {agent.ip}/16 dev v0")
             sh(
                 f"ip netns exec {name} nft 'add table ip c; "

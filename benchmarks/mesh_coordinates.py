@@ -25,10 +25,14 @@ def measure(runs: int = 1) -> list[Row]:
     found = [_run(number) for number in range(runs)]
     what = "median relative error of all pairs"
     rows = [
-        row(f"estimated round trips, {after_s:.0f} s after the last join: {what}", [run[index][0] for run in found], "%",
-            GOAL_PERCENT)
+        row(
+            f"estimated round trips, {after_s:.0f} s after the last join: {what}",
+            [run[index][0] for run in found],
+            "%",
+            GOAL_PERCENT,
+        )
         for index, after_s in enumerate(AFTER_S)
-    ]  # fmt: skip
+    ]
     return [*rows, row(f"measured round trips: {what}", [run[-1][1] for run in found], "%")]
 
 
@@ -38,9 +42,7 @@ def _run(number: int) -> list[tuple[float, float]]:
         began, result = time.monotonic(), []
         for after_s in AFTER_S:
             time.sleep(max(0.0, began + after_s - time.monotonic()))
-            estimated, measured = (
-                round(100 * error_median(daemons, key), 1) for key in ("estimated_rtt_ms", "rtt_ms")
-            )
+            estimated, measured = (round(100 * error_median(daemons, key), 1) for key in ("estimated_rtt_ms", "rtt_ms"))
             result.append((estimated, measured))
         print(f"five-site WAN, run {number + 1}: {result}", flush=True)
     return result

@@ -61,9 +61,7 @@ def move(alpha: Site, beta: Site, machine: Machine, number: int) -> float:
     return until(lambda: alpha.endpoint_of("beta") == f"{now}:7411") - began
 
 
-def flooded(
-    alpha: Site, beta: Site, mallory: Machine, senders: int
-) -> tuple[float, float, float, int]:
+def flooded(alpha: Site, beta: Site, mallory: Machine, senders: int) -> tuple[float, float, float, int]:
     """Start beta during 10,000 false announcements.
 
     Returns:
@@ -75,10 +73,18 @@ def flooded(
     addresses = ",".join(f"10.98.1.{number}" for number in range(1, senders + 1))
     cluster = alpha.get("/1/status")["cluster"][:16]
     flood = subprocess.Popen(
-        [*mallory.within, sys.executable, str(harness.ROOT / "tests/process/mdns_flood.py"), cluster,
-         addresses, "10000", "2000", "8"],
+        [
+            *mallory.within,
+            sys.executable,
+            str(harness.ROOT / "tests/process/mdns_flood.py"),
+            cluster,
+            addresses,
+            "10000",
+            "2000",
+            "8",
+        ],
         stdout=subprocess.PIPE,
-    )  # fmt: skip
+    )
     assert flood.stdout is not None
     flood.stdout.readline()
     worst = [0.0]

@@ -124,9 +124,7 @@ async def rumors(world: World[Any], plan: Plan, name: str) -> Figures:
 
 async def kills(world: World[Any], plan: Plan) -> Figures:
     """Kill one process while its host lives, and start it again; the last time at another address."""
-    found: Figures = {
-        "kill_all_s": [], "restart_s": [], "restart_up_s": [], "moved_s": [], "kill_false_deaths": [],
-    }  # fmt: skip
+    found: Figures = {"kill_all_s": [], "restart_s": [], "restart_up_s": [], "moved_s": [], "kill_false_deaths": []}
     # Serf takes three times as long to notice, and refuses a new address: once is enough to see it.
     times = plan.kills if isinstance(world.agents[0], Atoll) else 2
     for number in range(times + 1):
@@ -166,9 +164,12 @@ def _who_holds(victim: Agent, rest: list[Agent]) -> list[str]:
 async def cuts(kind: type[Agent], sites: int, identities: Path, plan: Plan) -> Figures:
     """Cut off one host, then half of the hosts, then break an uplink; heal each."""
     found: Figures = {
-        "vanish_all_s": [], "one_healed_s": [], "halves_healed_s": [], "uplink_isolated_s": [],
+        "vanish_all_s": [],
+        "one_healed_s": [],
+        "halves_healed_s": [],
+        "uplink_isolated_s": [],
         "cut_false_deaths": [],
-    }  # fmt: skip
+    }
     if kind is Atoll:
         await _cut_one(kind, sites, identities, plan, found)
     world = world_of(kind, sites, identities)
@@ -178,9 +179,9 @@ async def cuts(kind: type[Agent], sites: int, identities: Path, plan: Plan) -> F
             await asyncio.sleep(5.0)
             for _ in range(plan.cuts if kind is Atoll else 1):
                 wire.cut()
-                settled = await world.until(lambda: all(
-                    len(one.alive) == len(side) for side in (wire.left, wire.right) for one in side
-                ), 90)  # fmt: skip
+                settled = await world.until(
+                    lambda: all(len(one.alive) == len(side) for side in (wire.left, wire.right) for one in side), 90
+                )
                 await asyncio.sleep(plan.hold_s if settled is not None else 0.0)
                 began = now()
                 wire.heal()
@@ -191,9 +192,7 @@ async def cuts(kind: type[Agent], sites: int, identities: Path, plan: Plan) -> F
     return found
 
 
-async def _cut_one(
-    kind: type[Agent], sites: int, identities: Path, plan: Plan, found: Figures
-) -> None:
+async def _cut_one(kind: type[Agent], sites: int, identities: Path, plan: Plan, found: Figures) -> None:
     world = world_of(kind, sites, identities)
     with Cut(world, sites - 1) as wire:
         async with running(world):
@@ -203,15 +202,11 @@ async def _cut_one(
             for _ in range(plan.kills):
                 began = now()
                 wire.cut()
-                at = await world.until(
-                    lambda: all(victim.name not in one.alive for one in wire.left), 60
-                )
+                at = await world.until(lambda: all(victim.name not in one.alive for one in wire.left), 60)
                 if at is not None:
                     found["vanish_all_s"].append(at - began)
                 await asyncio.sleep(plan.hold_s)
-                false = sum(
-                    name != victim.name for one in wire.left for _, name in one.downs(began)
-                )
+                false = sum(name != victim.name for one in wire.left for _, name in one.downs(began))
                 began = now()
                 wire.heal()
                 if (at := await world.until(world.is_full, 60)) is not None:

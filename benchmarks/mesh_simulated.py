@@ -46,30 +46,25 @@ def measure() -> list[Row]:
         row("a tenth vanish: views equal", whole["kill_s"], "s", GOAL_S),
         row("a tenth cut off for 20 s: views equal after the heal", whole["heal_s"], "s", GOAL_S),
         row("wrong deaths, those across the cut excluded", whole["false_deaths"], "", 0.0),
-        row(f"speed of these {SECONDS:.0f} s by CPU time, relative to real time", whole["speed"], "x", SPEED, is_least=True),
-    ]  # fmt: skip
-    rows += [
         row(
-            f"idle UDP of a simulated site, {sites} sites",
-            idle[str(sites)],
-            "B/s",
-            IDLE_BYTES_PER_S,
-        )
+            f"speed of these {SECONDS:.0f} s by CPU time, relative to real time",
+            whole["speed"],
+            "x",
+            SPEED,
+            is_least=True,
+        ),
+    ]
+    rows += [
+        row(f"idle UDP of a simulated site, {sites} sites", idle[str(sites)], "B/s", IDLE_BYTES_PER_S)
         for sites in IDLE_SIZES
     ]
-    rows.append(
-        row(f"memory of one member at {MEMBERS} members", memory["bytes"], "B", MEMBER_BYTES)
-    )
+    rows.append(row(f"memory of one member at {MEMBERS} members", memory["bytes"], "B", MEMBER_BYTES))
     return rows
 
 
 def _part(name: str) -> Any:
     done = subprocess.run(
-        [sys.executable, __file__, name],
-        cwd=harness.ROOT,
-        check=True,
-        capture_output=True,
-        text=True,
+        [sys.executable, __file__, name], cwd=harness.ROOT, check=True, capture_output=True, text=True
     )
     return json.loads(done.stdout)
 
@@ -176,14 +171,27 @@ class _Cluster:
         private = Ed25519PrivateKey.from_private_bytes(self.entropy(32))
         gossip = X25519PrivateKey.from_private_bytes(self.entropy(32))
         claims = Claims(
-            cluster_id(self.root.certificate), f"site-{number}", "north", "edge", "DE",
-            ("member",), gossip.public_key().public_bytes_raw(),
-        )  # fmt: skip
+            cluster_id(self.root.certificate),
+            f"site-{number}",
+            "north",
+            "edge",
+            "DE",
+            ("member",),
+            gossip.public_key().public_bytes_raw(),
+        )
         leaf = issue_site(self.issuer, private.public_key(), claims, NOW)
         record = SiteRecord(
-            site_id(private.public_key()), 1 << 32, 1, 1 << 32, "alive",
-            Endpoint(f"10.0.{number >> 8}.{number & 255}", 7411, 7412), 0.0, 1.0, (), bytes(8),
-        )  # fmt: skip
+            site_id(private.public_key()),
+            1 << 32,
+            1,
+            1 << 32,
+            "alive",
+            Endpoint(f"10.0.{number >> 8}.{number & 255}", 7411, 7412),
+            0.0,
+            1.0,
+            (),
+            bytes(8),
+        )
         body = STATEMENTS.pack(record)
         signed = Signed(body, private.sign(body))
         return private, gossip, Passport((leaf, self.issuer.certificate)), signed
@@ -208,12 +216,20 @@ class _Cluster:
         identities = KnownIdentities(self.root.certificate, trust)
         identity = verify_passport(passport, self.root.certificate, NOW, frozenset())
         site = Site(
-            identity=identity, passport=passport, endpoint=Endpoint("10.0.0.1", 7411, 7412),
-            boot_epoch=1, settings=SiteCapabilities({}, False, "", 1.0),
-            swim_settings=Settings.lan(), signer=SiteSigner(private, identities), identities=identities,
-            trust=trust, stored=StoredState(), rng=Random(SEED), now=0.0,
+            identity=identity,
+            passport=passport,
+            endpoint=Endpoint("10.0.0.1", 7411, 7412),
+            boot_epoch=1,
+            settings=SiteCapabilities({}, False, "", 1.0),
+            swim_settings=Settings.lan(),
+            signer=SiteSigner(private, identities),
+            identities=identities,
+            trust=trust,
+            stored=StoredState(),
+            rng=Random(SEED),
+            now=0.0,
             wall_offset_s=NOW.timestamp(),
-        )  # fmt: skip
+        )
         sealer = Sealer(site.me, gossip, 1, identities.gossip_key, lambda _: 1, identities.resolve)
         return site, sealer, identities
 
@@ -234,9 +250,7 @@ class _Cluster:
 
 def _rss_bytes() -> int:
     rollup = Path("/proc/self/smaps_rollup").read_text()
-    return (
-        next(int(line.split()[1]) for line in rollup.splitlines() if line.startswith("Pss:")) * 1024
-    )
+    return next(int(line.split()[1]) for line in rollup.splitlines() if line.startswith("Pss:")) * 1024
 
 
 if __name__ == "__main__":

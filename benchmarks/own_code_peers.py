@@ -55,5 +55,6 @@ def _timed(run: Run, runs: int, submit: list[str], folder: Path) -> dict[str, An
 
 
 PEERS: dict[str, Callable[[Path, int], dict[str, Any]]] = {
-    training_flower.PACKAGE: flower, training_nvflare.PACKAGE: nvflare
-}  # fmt: skip
+    training_flower.PACKAGE: flower,
+    training_nvflare.PACKAGE: nvflare,
+}

@@ -37,6 +37,10 @@ def _charged(epsilon: float) -> Row:
     tight = pld.PLDAccountant().compose(step, job.rounds * plan.steps)
     theirs = tight.compose(GaussianDpEvent(metrics_noise(job)), job.rounds + 1).get_epsilon(DELTA)
     return row(
-        f"charged for a job with epsilon {epsilon:g}", epsilon_of(ledger.spent(), DELTA), "", theirs,
-        is_least=True, others={"dp-accounting, PLD": theirs},
-    )  # fmt: skip
+        f"charged for a job with epsilon {epsilon:g}",
+        epsilon_of(ledger.spent(), DELTA),
+        "",
+        theirs,
+        is_least=True,
+        others={"dp-accounting, PLD": theirs},
+    )

@@ -57,9 +57,7 @@ def _flower(values: int) -> dict[str, float]:
     here = Path(__file__).parent
     script, variables = here / "training_peers/flower_secure_sum.py", {"PYTHONPATH": str(here)}
     words = [environment("flower", [PACKAGE]) / "python", script, str(values)]
-    done = subprocess.run(
-        words, env=os.environ | OFFLINE | variables, capture_output=True, check=False
-    )
+    done = subprocess.run(words, env=os.environ | OFFLINE | variables, capture_output=True, check=False)
     assert done.returncode == 0, done.stderr.decode()
     return json.loads(done.stdout)
 
@@ -117,10 +115,12 @@ def _atoll(values: int) -> dict[str, float]:
     site = SURVIVORS[0]
     signed = sum(map(len, keys[site])) + len(keys[site][1])
     return {
-        "site_s": statistics.median(cpu_s[one] for one in SURVIVORS), "aggregator_s": cpu_s[AGGREGATOR],
+        "site_s": statistics.median(cpu_s[one] for one in SURVIVORS),
+        "aggregator_s": cpu_s[AGGREGATOR],
         "bytes": signed + hidden[0].nbytes + len(envelopes[site]) + len(released[site]),
-        "inexact": int((mean.values != wanted.values).sum()), "error": error_of(mean.values),
-    }  # fmt: skip
+        "inexact": int((mean.values != wanted.values).sum()),
+        "error": error_of(mean.values),
+    }
 
 
 def _stored(values: Floats) -> Stored:

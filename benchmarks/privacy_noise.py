@@ -65,9 +65,7 @@ async def _accuracy(folder: Path, **keys: object) -> float:
     spec = parse_job_spec(tomllib.loads(EXAMPLE.read_text()))
     bundle, scratch = make_bundle(spec, EXAMPLE), Path(tempfile.mkdtemp(dir=folder))
     job = spec.with_code(blob_digest(bundle.packed())).job(identifier=JobId("a"), committee=())
-    trial = JobTrial(
-        replace(job, **keys), bundle, None, scratch, LocalData(str(MNIST)), SITES, scratch
-    )
+    trial = JobTrial(replace(job, **keys), bundle, None, scratch, LocalData(str(MNIST)), SITES, scratch)
     try:
         return 100 * dict([one async for one in trial.rounds()][-1].metrics)["accuracy"]
     finally:
@@ -98,9 +96,7 @@ async def _membership(folder: Path, sites: int) -> list[dict[str, float]]:
                 update = (await trainers.train(job, data(own), 2, base, site)).update
                 ranked = np.r_[own, STRANGERS]
                 parameters = (parse(one.read_bytes()) for one in (base, update))
-                for name, scores in _attacks(
-                    *parameters, images[ranked] / 255, labels[ranked]
-                ).items():
+                for name, scores in _attacks(*parameters, images[ranked] / 255, labels[ranked]).items():
                     area = roc_auc_score(np.arange(len(ranked)) < MEMBERS, scores)
                     areas.setdefault(name, []).append(area)
             found.append({name: statistics.mean(some) for name, some in areas.items()})

@@ -36,9 +36,7 @@ Images = tuple[Floats, NDArray[np.uint8]]
 
 def rows(*, quick: bool) -> list[Row]:
     """Measure."""
-    train, test = (
-        (images / np.float32(255), labels) for images, labels in map(load, ("train", "t10k"))
-    )
+    train, test = ((images / np.float32(255), labels) for images, labels in map(load, ("train", "t10k")))
 
     def accuracy(rule: str, attack: Attack | None = None) -> float:
         seeds = range(1 if quick else 3)

@@ -27,9 +27,7 @@ def rows(*, quick: bool) -> list[Row]:
         secure = _rounds_s(sites, rounds, "[privacy]\nsecure_sum = true")
     with five_sites() as sites:
         wanted, found = run(sites, [""] * len(steps)), run(sites, steps)
-    differ = sum(
-        one != other for one, other in zip(wanted.parameters, found.parameters, strict=True)
-    )
+    differ = sum(one != other for one, other in zip(wanted.parameters, found.parameters, strict=True))
     killed = f"aggregator killed at each of {len(found.killed)} steps"
     return [
         row("a round of 8 sites", secure, "s", 1.5 * plain, others={"a plain round": plain}),

@@ -43,9 +43,7 @@ def rows(*, quick: bool) -> list[Row]:
     for table in _tables():
         name, inputs, _, classes = table
         folds = [*KFold(FOLDS, shuffle=True, random_state=0).split(inputs)][: 1 if quick else FOLDS]
-        ours, pooled, defaults, alone = np.mean(
-            [_scores(table, *fold) for fold in folds], 0
-        ).tolist()
+        ours, pooled, defaults, alone = np.mean([_scores(table, *fold) for fold in folds], 0).tolist()
         others = {"XGBoost": pooled, "its defaults": defaults, "at the smallest site": alone}
         metric = {0: "root mean squared error", 2: "AUC"}.get(len(classes.get("y", ())), "accuracy")
         goal = pooled - AUC_LOST_MAX if metric == "AUC" else None
@@ -58,7 +56,7 @@ def _tables() -> Iterator[Table]:
     numbers = {"F": 0, "M": 1, "no": 0, "yes": 1, "alive": 0, "dead": 1, "?": np.nan}
     # The days of follow-up and the cause of death would give the target away.
     cells = [line.split(",") for line in lines.strip().splitlines()]
-    deaths = np.array([[float(numbers.get(one, one)) for one in (*line[:8], line[9])] for line in cells])  # fmt: skip
+    deaths = np.array([[float(numbers.get(one, one)) for one in (*line[:8], line[9])] for line in cells])
     two = ["0", "1"]
     yield "deaths", deaths[:, :-1], deaths[:, -1].astype(int), {"1": two, "7": two, "y": two}
     yield "biopsies", *datasets.load_breast_cancer(return_X_y=True), {"y": two}
@@ -78,13 +76,13 @@ def _scores(table: Table, trained: np.ndarray, new: np.ndarray) -> list[float]:
     job = job_of("y", [*features], classes=listed)
     with TemporaryDirectory() as scratch:
         folder = Path(scratch)
-        files = [write_table(folder / f"{at}.csv", features | {"y": targets}, part) for at, part in enumerate(parts)]  # fmt: skip
+        files = [write_table(folder / f"{at}.csv", features | {"y": targets}, part) for at, part in enumerate(parts)]
         sites = Sites(job, files, folder)
         outputs = [outputs_of(sites.export(sites.train()), inputs[new])]
     count = len(classes.get("y", ()))
     task: dict[str, Any] = {"nthread": 1}
     if count:
-        task |= {"objective": "binary:logistic"} if count == 2 else {"objective": "multi:softprob", "num_class": count}  # fmt: skip
+        task |= {"objective": "binary:logistic"} if count == 2 else {"objective": "multi:softprob", "num_class": count}
     same = task | {"max_depth": job.trees.depth, "eta": job.learning_rate}
     for settings, trees, own in ((same, 48, trained), (task, 100, trained), (same, 48, parts[-1])):
         model = xgboost.train(settings, xgboost.DMatrix(inputs[own], targets[own]), trees)

@@ -47,10 +47,15 @@ so compare figures within a table rather than between tables.
 
 
 def row(
-    name: str, runs: float | Sequence[float] | None, unit: str = "", goal: float | None = None, *,
-    is_least: bool = False, others: Mapping[str, float] | None = None,
+    name: str,
+    runs: float | Sequence[float] | None,
+    unit: str = "",
+    goal: float | None = None,
+    *,
+    is_least: bool = False,
+    others: Mapping[str, float] | None = None,
     of: Callable[[Sequence[float]], float] = statistics.median,
-) -> Row:  # fmt: skip
+) -> Row:
     """One figure.
 
     Args:
@@ -95,9 +100,7 @@ def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
         tables: rows by the table's title, "" for an only table. A table replaces the file's former one of that title;
             without rows it was not measured, and the former one stays.
     """
-    stamp = {
-        "date": datetime.now(UTC).date().isoformat(), "commit": commit(), "machine": _machine()
-    }  # fmt: skip
+    stamp = {"date": datetime.now(UTC).date().isoformat(), "commit": commit(), "machine": _machine()}
     file = RESULTS / f"{benchmark}.json"
     former = json.loads(file.read_text()) if file.exists() else []
     found = {title: list(rows) for title, rows in groupby(former, lambda one: one["table"])}
@@ -143,10 +146,7 @@ def _headline_cells(headline: Headline) -> tuple[str, str, str]:
     measured = _measured(ours)
     if not meets_goal(ours):
         measured += f", **misses** its goal of {_number(ours['goal'])}"
-    best = [
-        f"{name}: {_measured(ours | {'value': value})}"
-        for name, value in headline.best_first(others)[:1]
-    ]
+    best = [f"{name}: {_measured(ours | {'value': value})}" for name, value in headline.best_first(others)[:1]]
     section = headline.benchmark.replace("_", " ")
     return measured, "".join(best), f"[{section}](#{section.replace(' ', '-')}), {ours['date']}"
 
@@ -219,9 +219,7 @@ def commit(checkout: Path = ROOT) -> str:
     """The commit of a checkout, marked if files other than results have changed since."""
 
     def git(*words: str) -> str:
-        done = subprocess.run(
-            ["git", *words], capture_output=True, text=True, check=False, cwd=checkout
-        )
+        done = subprocess.run(["git", *words], capture_output=True, text=True, check=False, cwd=checkout)
         return done.stdout.strip()
 
     is_dirty = git("diff", "--name-only", "HEAD", "--", ":!benchmarks/results")

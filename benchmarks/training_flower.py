@@ -36,17 +36,24 @@ def running_flower(**variables: str) -> Iterator[Run]:
 
 def start_server(run: Run) -> Process:
     """Start the SuperLink."""
-    return run.start(
-        "server", "flower-superlink", "--insecure", "--host", "127.0.0.1", "--port", str(PORT)
-    )
+    return run.start("server", "flower-superlink", "--insecure", "--host", "127.0.0.1", "--port", str(PORT))
 
 
 def start_client(run: Run, number: int, node_config: str) -> Process:
     """Start a SuperNode."""
     return run.start(
-        f"client-{number}", "flower-supernode", "--insecure", "--superlink", f"127.0.0.1:{PORT}",
-        "--host", "127.0.0.1", "--port", str(PORT + 100 + number), "--node-config", node_config,
-    )  # fmt: skip
+        f"client-{number}",
+        "flower-supernode",
+        "--insecure",
+        "--superlink",
+        f"127.0.0.1:{PORT}",
+        "--host",
+        "127.0.0.1",
+        "--port",
+        str(PORT + 100 + number),
+        "--node-config",
+        node_config,
+    )
 
 
 def flower(rounds: int, *, kill: str = "") -> dict[str, Any]:
@@ -57,9 +64,7 @@ def flower(rounds: int, *, kill: str = "") -> dict[str, Any]:
     """
     with running_flower() as run:
         server = start_server(run)
-        clients = [
-            start_client(run, n, f"partition-id={n} num-partitions={SITES}") for n in range(SITES)
-        ]
+        clients = [start_client(run, n, f"partition-id={n} num-partitions={SITES}") for n in range(SITES)]
         words = ["flwr", "run", str(APP), "bench", "--run-config", f"num-server-rounds={rounds}"]
         run.submit(words, SUBMIT_S)
         return run.measured(rounds, server, clients, kill, lambda: start_server(run))

@@ -77,9 +77,7 @@ def plain() -> tuple[list[float], float]:
             began = time.perf_counter()
             done = pool.map(local, [(site, number, state) for site in range(SITES)], 1)
             total = sum(count for _, count in done)
-            state = {
-                key: sum(one[key] * (count / total) for one, count in done) for key in done[0][0]
-            }
+            state = {key: sum(one[key] * (count / total) for one, count in done) for key in done[0][0]}
             took.append(time.perf_counter() - began)
     return took, accuracy(state)
 
@@ -102,9 +100,7 @@ def model() -> Any:
     from torch import nn
 
     torch.manual_seed(0)
-    return nn.Sequential(
-        nn.Linear(784, 200), nn.ReLU(), nn.Linear(200, 200), nn.ReLU(), nn.Linear(200, 10)
-    )
+    return nn.Sequential(nn.Linear(784, 200), nn.ReLU(), nn.Linear(200, 200), nn.ReLU(), nn.Linear(200, 10))
 
 
 def local(work: tuple[int, int, Any]) -> tuple[Any, int]:

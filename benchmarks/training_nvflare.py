@@ -27,8 +27,12 @@ def running_nvflare(app: Path, **variables: str) -> Iterator[Run]:
     with running("nvflare", environment("nvflare", [PACKAGE]), variables) as run:
         subprocess.run(
             ["nvflare", "provision", "-p", str(APP / "project.yml"), "-w", str(run.work)],
-            env=run.environment, cwd=run.work, check=True, capture_output=True, timeout=PROVISION_S,
-        )  # fmt: skip
+            env=run.environment,
+            cwd=run.work,
+            check=True,
+            capture_output=True,
+            timeout=PROVISION_S,
+        )
         yield run
 
 

@@ -11,9 +11,19 @@ from training_processes import ROOT, Peer, environment, running
 
 PACKAGE = "p2pfl==0.4.4"
 NEEDS = (
-    "numpy<2", "datasets==2.15.0", "huggingface_hub<0.24", "pyarrow<20", "pandas<3", "grpcio<2",
-    "grpcio-tools<2", "protobuf<6", "psutil<6", "pyyaml<7", "tqdm<5", "opendp<0.15",
-)  # fmt: skip
+    "numpy<2",
+    "datasets==2.15.0",
+    "huggingface_hub<0.24",
+    "pyarrow<20",
+    "pandas<3",
+    "grpcio<2",
+    "grpcio-tools<2",
+    "protobuf<6",
+    "psutil<6",
+    "pyyaml<7",
+    "tqdm<5",
+    "opendp<0.15",
+)
 """What its nodes import. Left out are Ray, the command line's, and Lightning with a torchvision of an older PyTorch."""
 APP = ROOT / "benchmarks" / "training_peers" / "p2pfl"
 PORT = 18_400
@@ -31,20 +41,19 @@ def p2pfl(rounds: int, *, kill: str = "") -> dict[str, Any]:
     """
     commands = set_up()
     off = {
-        "HF_HUB_OFFLINE": "1", "HF_DATASETS_OFFLINE": "1", "HF_HUB_DISABLE_TELEMETRY": "1",
-        "DO_NOT_TRACK": "1", "RAY_USAGE_STATS_ENABLED": "0", "WANDB_MODE": "disabled",
-    }  # fmt: skip
+        "HF_HUB_OFFLINE": "1",
+        "HF_DATASETS_OFFLINE": "1",
+        "HF_HUB_DISABLE_TELEMETRY": "1",
+        "DO_NOT_TRACK": "1",
+        "RAY_USAGE_STATS_ENABLED": "0",
+        "WANDB_MODE": "disabled",
+    }
     with running("p2pfl", commands, off, reporters=SITES - bool(kill)) as run:
         nodes = [
-            run.start(
-                f"node-{n}", "python", str(APP / "node.py"), str(n), str(rounds), str(PORT), str(run.work)
-            )
+            run.start(f"node-{n}", "python", str(APP / "node.py"), str(n), str(rounds), str(PORT), str(run.work))
             for n in range(SITES)
-        ]  # fmt: skip
+        ]
         return run.measured(rounds, None, nodes, kill)
 
 
-PEER = Peer(
-    PACKAGE, f"{SITES} nodes", "node", p2pfl, ("node",),
-    reason="its aggregation timeout is 300 s",
-)  # fmt: skip
+PEER = Peer(PACKAGE, f"{SITES} nodes", "node", p2pfl, ("node",), reason="its aggregation timeout is 300 s")

@@ -71,9 +71,7 @@ def environment(name: str, packages: Sequence[str], without_needs: Sequence[str]
 class Run:
     """The processes of one run, its folder, and its log: a line of JSON for each round that has ended."""
 
-    def __init__(
-        self, name: str, commands: Path, variables: Mapping[str, str], reporters: int
-    ) -> None:
+    def __init__(self, name: str, commands: Path, variables: Mapping[str, str], reporters: int) -> None:
         """``reporters``: number of processes that must log the end of a round."""
         self.work = FOLDER / f"run-{name}"
         shutil.rmtree(self.work, ignore_errors=True)
@@ -83,18 +81,28 @@ class Run:
         self._mark = str(uuid.uuid4())
         self._started: list[Process] = []
         self.environment = {
-            **os.environ, "HOME": str(self.work), "TRAINING_LOG": str(self.log), MARK: self._mark,
-            "OMP_NUM_THREADS": "1", "PYTHONPATH": str(ROOT / "benchmarks"),
-            "PATH": f"{commands}:{os.environ['PATH']}", **variables,
-        }  # fmt: skip
+            **os.environ,
+            "HOME": str(self.work),
+            "TRAINING_LOG": str(self.log),
+            MARK: self._mark,
+            "OMP_NUM_THREADS": "1",
+            "PYTHONPATH": str(ROOT / "benchmarks"),
+            "PATH": f"{commands}:{os.environ['PATH']}",
+            **variables,
+        }
 
     def start(self, name: str, *words: str) -> Process:
         """A process in a session of its own; what it prints goes to NAME.out."""
         with (self.work / f"{name}.out").open("ab") as out:
             made = subprocess.Popen(
-                words, env=self.environment, stdout=out, stderr=subprocess.STDOUT,
-                stdin=subprocess.DEVNULL, cwd=self.work, start_new_session=True,
-            )  # fmt: skip
+                words,
+                env=self.environment,
+                stdout=out,
+                stderr=subprocess.STDOUT,
+                stdin=subprocess.DEVNULL,
+                cwd=self.work,
+                start_new_session=True,
+            )
         self._started.append(made)
         return made
 
@@ -108,9 +116,14 @@ class Run:
         while True:
             began = now()
             done = subprocess.run(
-                words, env=self.environment, cwd=folder, capture_output=True, text=True, check=False,
+                words,
+                env=self.environment,
+                cwd=folder,
+                capture_output=True,
+                text=True,
+                check=False,
                 timeout=2 * limit_s,
-            )  # fmt: skip
+            )
             if done.returncode == 0:
                 return began
             if time.monotonic() > deadline:
@@ -182,10 +195,13 @@ class Run:
             raise SystemExit(f"site {LOST} did not get to its second round; see {self.work}")
         ended = self.ended()
         return {
-            "rounds": len(ended), "round_s": [b["at"] - a["at"] for a, b in pairwise(ended)],
-            "accuracy": ended[-1]["accuracy"] if ended else None, "after_kill_s": after_kill_s,
-            "server_mib": server_mib if server else None, "client_mib": client_mib,
-        }  # fmt: skip
+            "rounds": len(ended),
+            "round_s": [b["at"] - a["at"] for a, b in pairwise(ended)],
+            "accuracy": ended[-1]["accuracy"] if ended else None,
+            "after_kill_s": after_kill_s,
+            "server_mib": server_mib if server else None,
+            "client_mib": client_mib,
+        }
 
     def _trains_again(self) -> bool:
         return any(line.get("site") == LOST and line.get("trains") == 2 for line in self.lines())
@@ -206,9 +222,7 @@ class Run:
 
 
 @contextlib.contextmanager
-def running(
-    name: str, commands: Path, variables: Mapping[str, str], reporters: int = 1
-) -> Iterator[Run]:
+def running(name: str, commands: Path, variables: Mapping[str, str], reporters: int = 1) -> Iterator[Run]:
     """A run whose processes end with the block, also on SIGTERM."""
     before = signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
     run = Run(name, commands, variables, reporters)

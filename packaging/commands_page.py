@@ -51,14 +51,11 @@ def arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:
     return [
         action
         for action in parser._actions  # noqa: SLF001 - argparse has no public list of arguments
-        if not set(action.option_strings) & COMMON
-        and not isinstance(action, argparse._SubParsersAction)  # noqa: SLF001 - as above
+        if not set(action.option_strings) & COMMON and not isinstance(action, argparse._SubParsersAction)  # noqa: SLF001 - as above
     ]
 
 
-def groups(
-    parser: argparse.ArgumentParser,
-) -> "list[argparse._SubParsersAction[argparse.ArgumentParser]]":
+def groups(parser: argparse.ArgumentParser) -> "list[argparse._SubParsersAction[argparse.ArgumentParser]]":
     """Return the parser's subcommand groups."""
     return [
         action
@@ -67,9 +64,7 @@ def groups(
     ]
 
 
-def leaves(
-    parser: argparse.ArgumentParser, prefix: str
-) -> Iterator[tuple[str, argparse.ArgumentParser]]:
+def leaves(parser: argparse.ArgumentParser, prefix: str) -> Iterator[tuple[str, argparse.ArgumentParser]]:
     """Yield the full name and parser of every runnable command."""
     found = groups(parser)
     if not found or not all(group.required for group in found):

@@ -31,13 +31,7 @@ def compile_protocol(source: Path) -> bytes:
         target = Path(folder) / "out"
         shipped = files("grpc_tools") / "_proto"
         status = protoc.main(
-            [
-                "protoc",
-                f"-I{source.parent}",
-                f"-I{shipped}",
-                f"--descriptor_set_out={target}",
-                str(source),
-            ]
+            ["protoc", f"-I{source.parent}", f"-I{shipped}", f"--descriptor_set_out={target}", str(source)]
         )
         if status:
             raise RuntimeError(f"protoc refuses {source.name}")

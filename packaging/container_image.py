@@ -16,9 +16,20 @@ from pathlib import Path
 from python_environment import BUILD, MADE_AT, ROOT, VERSIONS, build, version
 
 LIBRARIES = (
-    "libbz2-1.0", "libc6", "libcrypt1", "libexpat1", "libgcc-s1", "liblzma5", "libssl3", "libstdc++6", "libuuid1",
-    "zlib1g", "busybox-static", "ca-certificates", "tini",
-)  # fmt: skip
+    "libbz2-1.0",
+    "libc6",
+    "libcrypt1",
+    "libexpat1",
+    "libgcc-s1",
+    "liblzma5",
+    "libssl3",
+    "libstdc++6",
+    "libuuid1",
+    "zlib1g",
+    "busybox-static",
+    "ca-certificates",
+    "tini",
+)
 USER = 10_001
 FOLDERS = ("etc/atoll", "run/atoll", "var/lib/atoll", "tmp")
 """The agent's own."""
@@ -36,7 +47,7 @@ CONFIG = {
     "Env": ["PATH=/usr/bin:/bin", "LANG=C.UTF-8", "HOME=/var/lib/atoll", "ORT_DISABLE_TELEMETRY=1"],
     "ExposedPorts": {key: {} for key in ("7411/tcp", "7411/udp", "7412/tcp", "8000/tcp", "8001/tcp", "8002/tcp")},
     "Volumes": {"/etc/atoll": {}, "/var/lib/atoll": {}},
-}  # fmt: skip
+}
 
 
 def image() -> Path:
@@ -51,9 +62,7 @@ def image() -> Path:
         path.symlink_to(target)
     for name in FOLDERS:
         (tree / name).mkdir(parents=True, exist_ok=True)
-    (tree / "etc/passwd").write_text(
-        f"root:x:0:0::/root:/bin/sh\natoll:x:{USER}:{USER}::/var/lib/atoll:/bin/sh\n"
-    )
+    (tree / "etc/passwd").write_text(f"root:x:0:0::/root:/bin/sh\natoll:x:{USER}:{USER}::/var/lib/atoll:/bin/sh\n")
     (tree / "etc/group").write_text(f"root:x:0:\natoll:x:{USER}:\n")
     plain, packed = hashlib.sha256(), io.BytesIO()
     with gzip.GzipFile(fileobj=packed, mode="wb", mtime=0, compresslevel=6) as layer:
@@ -68,15 +77,15 @@ def image() -> Path:
     def blob(kind: str, data: bytes) -> dict[str, object]:
         digest = hashlib.sha256(data).hexdigest()
         blobs[f"blobs/sha256/{digest}"] = data
-        return {
-            "mediaType": f"application/vnd.oci.image.{kind}",
-            "digest": f"sha256:{digest}",
-            "size": len(data),
-        }
+        return {"mediaType": f"application/vnd.oci.image.{kind}", "digest": f"sha256:{digest}", "size": len(data)}
 
     layers = [blob("layer.v1.tar+gzip", packed.getvalue())]
-    about = {"architecture": "amd64", "os": "linux", "config": CONFIG,
-             "rootfs": {"type": "layers", "diff_ids": [f"sha256:{plain.hexdigest()}"]}}  # fmt: skip
+    about = {
+        "architecture": "amd64",
+        "os": "linux",
+        "config": CONFIG,
+        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{plain.hexdigest()}"]},
+    }
     config = blob("config.v1+json", json.dumps(about).encode())
     manifest = {
         "schemaVersion": 2,

@@ -71,16 +71,22 @@ BYTES_MAX = 80_000_000
 """Sites may have slow links."""
 GPU_FILES = GPU.with_name("packages")
 NOT_NEEDED = (
-    "bin", "share", "**/tests", "onnx/test", "onnx/backend/test", "torch/bin/protoc*", "torch/bin/test_*", "torch/include",
-    "torch/test", "nvidia/*/include", "nvidia/*/lib/*.alt.*",
-)  # fmt: skip
+    "bin",
+    "share",
+    "**/tests",
+    "onnx/test",
+    "onnx/backend/test",
+    "torch/bin/protoc*",
+    "torch/bin/test_*",
+    "torch/include",
+    "torch/test",
+    "nvidia/*/include",
+    "nvidia/*/lib/*.alt.*",
+)
 """Parts of libraries for people who develop them or with them."""
 NO_COMPILER = ("triton",)
 """PyTorch's compiler for graphics cards starts a C compiler, which the sandbox of jobs forbids."""
-LINKS = {
-    "opt/atoll/bin": "current/bin",
-    "usr/bin/atoll": "/opt/atoll/bin/atoll",
-}
+LINKS = {"opt/atoll/bin": "current/bin", "usr/bin/atoll": "/opt/atoll/bin/atoll"}
 
 
 def site_package(folder: Path = DIST, *, is_quick: bool = False) -> Path:
@@ -109,9 +115,7 @@ def site_package(folder: Path = DIST, *, is_quick: bool = False) -> Path:
     for name, text in command_line_files.files().items():
         path = tree / name
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(
-            gzip.compress(text.encode(), mtime=0) if name.endswith(".gz") else text.encode()
-        )
+        path.write_bytes(gzip.compress(text.encode(), mtime=0) if name.endswith(".gz") else text.encode())
     scripts = {name: _script(name).replace("@VERSION@", version()) for name in SCRIPTS}
     # Not zstd: `atoll upgrade` reads the package with Python's own modules.
     package = write(tree, folder, SITE, scripts, "-Znone" if is_quick else "-Zxz")
@@ -120,9 +124,7 @@ def site_package(folder: Path = DIST, *, is_quick: bool = False) -> Path:
     return package
 
 
-def library_packages(
-    folder: Path = DIST, *, is_quick: bool = False, is_for_gpu: bool = True
-) -> Iterator[Path]:
+def library_packages(folder: Path = DIST, *, is_quick: bool = False, is_for_gpu: bool = True) -> Iterator[Path]:
     """Write the packages with libraries, each without what those have on which it depends."""
     compression = ("-Znone",) if is_quick else ("-Zzstd", "-z9")
     restart = dict.fromkeys(("postinst", "postrm"), _script("restart"))
@@ -192,9 +194,7 @@ def _script(name: str) -> str:
     return (HERE / "debian" / name).read_text()
 
 
-def write(
-    tree: Path, folder: Path, about: Mapping[str, str], scripts: Mapping[str, str], *compression: str
-) -> Path:  # fmt: skip
+def write(tree: Path, folder: Path, about: Mapping[str, str], scripts: Mapping[str, str], *compression: str) -> Path:
     """Write a package with the files of ``tree``."""
     control = tree / "DEBIAN"
     control.mkdir()
@@ -213,8 +213,10 @@ def write(
     package = folder / f"{fields['Package']}_{version()}_{fields['Architecture']}.deb"
     subprocess.run(
         ["dpkg-deb", "--root-owner-group", *compression, "--build", tree, package],  # noqa: S607
-        check=True, env={**os.environ, "SOURCE_DATE_EPOCH": str(MADE_AT)}, stdout=subprocess.DEVNULL,
-    )  # fmt: skip
+        check=True,
+        env={**os.environ, "SOURCE_DATE_EPOCH": str(MADE_AT)},
+        stdout=subprocess.DEVNULL,
+    )
     return package
 
 
@@ -226,9 +228,7 @@ def _copy(source: Path, folder: Path, name: str = "") -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="do not compress, for trials")
-    parser.add_argument(
-        "--no-gpu", action="store_true", help="only what sites without NVIDIA graphics cards need"
-    )
+    parser.add_argument("--no-gpu", action="store_true", help="only what sites without NVIDIA graphics cards need")
     args = parser.parse_args()
     print(site_package(is_quick=args.quick))
     for package in library_packages(is_quick=args.quick, is_for_gpu=not args.no_gpu):

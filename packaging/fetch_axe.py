@@ -22,9 +22,7 @@ def main() -> None:
         return
     with tempfile.TemporaryDirectory(prefix="atoll-axe-") as folder:
         npm = shutil.which("npm") or "npm"
-        subprocess.run(
-            [npm, "pack", "--silent", PACKAGE], cwd=folder, check=True, timeout=TIMEOUT_S
-        )
+        subprocess.run([npm, "pack", "--silent", PACKAGE], cwd=folder, check=True, timeout=TIMEOUT_S)
         with tarfile.open(next(Path(folder).glob("*.tgz"))) as archive:
             file = archive.extractfile("package/axe.min.js")
             assert file is not None, "a regular file in every release"

@@ -43,9 +43,25 @@ MADE_AT = 315_532_800
 _NOT_INSTALLED = ("hf-xet",)
 """Without it, Hugging Face's client downloads over plain HTTP."""
 _UNUSED = (
-    "__pycache__", "config-*", "idlelib", "lib2to3", "pydoc_data", "sitecustomize.py", "test", "tests", "tkinter", "turtledemo",
-    "EXTERNALLY-MANAGED", "_curses*", "_dbm*", "_tkinter*", "nis.*", "readline*", "_test*", "_xx*",
-)  # fmt: skip
+    "__pycache__",
+    "config-*",
+    "idlelib",
+    "lib2to3",
+    "pydoc_data",
+    "sitecustomize.py",
+    "test",
+    "tests",
+    "tkinter",
+    "turtledemo",
+    "EXTERNALLY-MANAGED",
+    "_curses*",
+    "_dbm*",
+    "_tkinter*",
+    "nis.*",
+    "readline*",
+    "_test*",
+    "_xx*",
+)
 """Parts of the standard library that the agent does not need."""
 _PATHS = f"""\
 import os, sys; sys.path += {{"{GPU}" if os.path.isdir("{GPU}") else f"{{sitedir}}/{CPU_RUNTIME.name}"}}.difference(sys.path)
@@ -90,18 +106,25 @@ def build() -> Path:
     return folder
 
 
-def install(
-    folder: Path, requirements: Iterable[str], *options: str, without: Iterable[str] = ()
-) -> None:
+def install(folder: Path, requirements: Iterable[str], *options: str, without: Iterable[str] = ()) -> None:
     """Install packages for the Python in ``folder``, at the versions of ``constraints.txt``; ``without``: not even if needed."""
     left_out = BUILD / "left-out.txt"
-    left_out.write_text(
-        "".join(f"{name}; sys_platform == 'none'\n" for name in (*_NOT_INSTALLED, *without))
-    )
+    left_out.write_text("".join(f"{name}; sys_platform == 'none'\n" for name in (*_NOT_INSTALLED, *without)))
     _run(
-        sys.executable, "-m", "uv", "pip", "install", "--quiet", f"--python={folder}/bin/{PYTHON}", "--link-mode=copy", f"--constraint={ROOT}/constraints.txt",
-        f"--build-constraint={ROOT}/constraints.txt", f"--override={left_out}", *options, *requirements,
-    )  # fmt: skip
+        sys.executable,
+        "-m",
+        "uv",
+        "pip",
+        "install",
+        "--quiet",
+        f"--python={folder}/bin/{PYTHON}",
+        "--link-mode=copy",
+        f"--constraint={ROOT}/constraints.txt",
+        f"--build-constraint={ROOT}/constraints.txt",
+        f"--override={left_out}",
+        *options,
+        *requirements,
+    )
 
 
 def _fingerprint() -> str:
@@ -152,9 +175,7 @@ def _finish(folder: Path) -> None:
             path.unlink()
     for name in ("python", "python3"):
         # Through a link to this folder, Python would not find its packages.
-        _write_program(
-            folder / "bin" / name, f'#!/bin/sh\nexec {VERSIONS / version()}/bin/{PYTHON} "$@"\n'
-        )
+        _write_program(folder / "bin" / name, f'#!/bin/sh\nexec {VERSIONS / version()}/bin/{PYTHON} "$@"\n')
     programs: list[Path] = []
     for package in (folder / PACKAGES).iterdir():
         # strip(1) breaks modules that patchelf has changed, as in wheels that bring libraries.
@@ -203,10 +224,27 @@ def compile_modules(folder: Path, what: Path, top: Path, place: Path) -> None:
     paths when it loads them. ``top``: will be at ``place``.
     """
     done = subprocess.run(
-        [folder / BASE / "bin" / PYTHON, "-m", "compileall", "-q", "-j", "0", "--invalidation-mode=unchecked-hash", "-x",
-         _RARELY_USED, "-s", top, "-p", place, what],
-        env={**os.environ, "PYTHONHASHSEED": "0"}, check=False, capture_output=True, text=True,
-    )  # fmt: skip
+        [
+            folder / BASE / "bin" / PYTHON,
+            "-m",
+            "compileall",
+            "-q",
+            "-j",
+            "0",
+            "--invalidation-mode=unchecked-hash",
+            "-x",
+            _RARELY_USED,
+            "-s",
+            top,
+            "-p",
+            place,
+            what,
+        ],
+        env={**os.environ, "PYTHONHASHSEED": "0"},
+        check=False,
+        capture_output=True,
+        text=True,
+    )
     problems = [line for line in done.stdout.splitlines() if "SyntaxError" in line]
     assert done.returncode == 0 or problems, done.stdout + done.stderr
 

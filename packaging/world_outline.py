@@ -40,9 +40,7 @@ def project(longitude: float, latitude: float) -> Point:
 
 def read_lines(topology: dict[str, Any]) -> tuple[list[list[Point]], list[list[Point]]]:
     """Coasts, which are closed, and borders between countries (TopoJSON, section 2)."""
-    (scale_x, scale_y), (left, bottom) = (
-        topology["transform"][key] for key in ("scale", "translate")
-    )
+    (scale_x, scale_y), (left, bottom) = (topology["transform"][key] for key in ("scale", "translate"))
     arcs = []
     for arc in topology["arcs"]:
         x = y = 0
@@ -81,10 +79,7 @@ def simplify(line: list[Point], tolerance: float) -> list[Point]:
         worst, at = tolerance, 0
         for index in range(first + 1, last):
             x, y = line[index]
-            if length:
-                away = abs((x1 - x0) * (y0 - y) - (x0 - x) * (y1 - y0)) / length
-            else:
-                away = math.hypot(x - x0, y - y0)
+            away = abs((x1 - x0) * (y0 - y) - (x0 - x) * (y1 - y0)) / length if length else math.hypot(x - x0, y - y0)
             if away > worst:
                 worst, at = away, index
         if at:
@@ -101,10 +96,7 @@ def packed(line: list[Point]) -> list[Any]:
         count = math.ceil(max(abs(x1 - x0), abs(y1 - y0)) / STEP_MAX)
         x, y = x0, y0
         for number in range(1, count + 1):
-            to_x, to_y = (
-                x0 + round((x1 - x0) * number / count),
-                y0 + round((y1 - y0) * number / count),
-            )
+            to_x, to_y = (x0 + round((x1 - x0) * number / count), y0 + round((y1 - y0) * number / count))
             text += chr(ZERO + to_x - x) + chr(ZERO + to_y - y)
             x, y = to_x, to_y
     return [*points[0], text]
@@ -115,9 +107,7 @@ def centres(zones: str) -> dict[str, list[int]]:
     towns: dict[str, list[Point]] = {}
     for line in zones.splitlines():
         if found := re.match(r"([A-Z]{2})\t([+-]\d{4})\d*([+-]\d{5})", line):
-            latitude, longitude = (
-                int(part[:-2]) + int(part[0] + part[-2:]) / 60 for part in found.groups()[1:]
-            )
+            latitude, longitude = (int(part[:-2]) + int(part[0] + part[-2:]) / 60 for part in found.groups()[1:])
             towns.setdefault(found[1], []).append((latitude, longitude))
     middles = {}
     for country, places in towns.items():
@@ -133,10 +123,7 @@ def main(countries: str, zones: str) -> None:
     """Write the file with as much detail as fits into ``BYTES_MAX``."""
     coasts, borders = read_lines(json.loads(Path(countries).read_text()))
     coasts = [line for line in coasts if max(latitude for _, latitude in line) > SOUTH_MIN]
-    drawn = [
-        [[project(*point) for point in unwrapped(line)] for line in lines]
-        for lines in (coasts, borders)
-    ]
+    drawn = [[[project(*point) for point in unwrapped(line)] for line in lines] for lines in (coasts, borders)]
     for tolerance in (0.5 * 1.1**step for step in range(60)):
         land, inner = ([simplify(line, tolerance) for line in lines] for lines in drawn)
         world = {

@@ -31,11 +31,7 @@ File = Sequence[pytest.Item]
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--forks", type=int, default=0, help="run the tests in so many processes")
-    parser.addoption(
-        "--give-way",
-        action="store_true",
-        help="run the tests, once loaded, in time that others leave",
-    )
+    parser.addoption("--give-way", action="store_true", help="run the tests, once loaded, in time that others leave")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -110,9 +106,7 @@ class TestProcess:
 
     __test__ = False
 
-    def __init__(
-        self, session: pytest.Session, files: Sequence[File], queue: int, left: File = ()
-    ) -> None:
+    def __init__(self, session: pytest.Session, files: Sequence[File], queue: int, left: File = ()) -> None:
         """``queue``: gives the indexes of ``files``. ``left``: tests to begin with."""
         self._session, self._files = session, files
         self._items, self._done = left, 0
@@ -172,9 +166,7 @@ class Reporter:
         self._config, self._writer = config, writer
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        self.send(
-            self._config.hook.pytest_report_to_serializable(config=self._config, report=report)
-        )
+        self.send(self._config.hook.pytest_report_to_serializable(config=self._config, report=report))
 
     def send(self, message: object) -> None:
         data = memoryview(msgpack.packb(message, unicode_errors="surrogatepass"))

@@ -53,6 +53,8 @@ def continuation(model: Path, prompt: str, tokens: int) -> str:
     # Not llama-completion, which may exit before its log thread has printed the last tokens.
     done = subprocess.run(
         [program("llama-simple"), "-m", model, "-n", str(tokens), prompt],
-        env={"OMP_THREAD_LIMIT": "1"}, check=True, capture_output=True,
-    )  # fmt: skip
+        env={"OMP_THREAD_LIMIT": "1"},
+        check=True,
+        capture_output=True,
+    )
     return done.stdout.decode().partition(prompt)[2].strip()

@@ -26,8 +26,6 @@ def run_module(source: str) -> str:
             subprocess.run(["npm", "install", *options, *PACKAGES], check=True)
             (folder / "complete").touch()
     command = ["node", "--input-type=module"]
-    done = subprocess.run(
-        command, input=source, cwd=folder, capture_output=True, text=True, check=False
-    )
+    done = subprocess.run(command, input=source, cwd=folder, capture_output=True, text=True, check=False)
     assert not done.returncode, done.stderr
     return done.stdout

@@ -13,27 +13,23 @@ import subprocess
 import sys
 import tempfile
 
-PYTEST = (
-    sys.executable,
-    "-m",
-    "pytest",
-    "-p",
-    "tests.tidy.no_skips",
-    "-p",
-    "tests.forked_workers",
-    "--durations=25",
+PYTEST = (sys.executable, "-m", "pytest", "-p", "tests.tidy.no_skips", "-p", "tests.forked_workers", "--durations=25")
+COMPUTING = (
+    "--give-way",
+    "--forks",
+    str((os.cpu_count() or 1) * 2),
+    "tests/simulation",
+    "tests/unit",
+    "tests/properties",
+    "tests/tidy",
 )
-COMPUTING = ("--give-way", "--forks", str((os.cpu_count() or 1) * 2),
-             "tests/simulation", "tests/unit", "tests/properties", "tests/tidy")  # fmt: skip
 """Two at a time for each core, because some tests wait. The longest come first."""
 WAITING = ("--forks", "5", "tests/process")
 
 
 def main() -> int:
     with tempfile.TemporaryFile() as output:
-        computing = subprocess.Popen(
-            [*PYTEST, *COMPUTING], stdout=output, stderr=output, start_new_session=True
-        )
+        computing = subprocess.Popen([*PYTEST, *COMPUTING], stdout=output, stderr=output, start_new_session=True)
         try:
             waiting = subprocess.run([*PYTEST, *WAITING], check=False).returncode
             computing.wait()

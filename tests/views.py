@@ -21,9 +21,7 @@ _SHOWN: WeakKeyDictionary[SiteState, ViewChange] = WeakKeyDictionary()
 def replacing(before: ViewChange, after: ViewChange) -> ViewChange:
     """``after``, and the removal of what only ``before`` has."""
     gone = {
-        f"{name}_gone": tuple(
-            {*map(key, getattr(before, name))} - {*map(key, getattr(after, name))}
-        )
+        f"{name}_gone": tuple({*map(key, getattr(before, name))} - {*map(key, getattr(after, name))})
         for name, key in _KEYS.items()
     }
     return replace(after, **gone)

@@ -31,6 +31,9 @@ def review_in(entry: AuditEntry) -> dict[str, Any] | None:
     if found is None:
         return None
     return {
-        "at": entry.at_ms / 1000, "digest": one.subject, "approved": not found[1],
-        "reviewer": found[2], "key": found[3],
-    }  # fmt: skip
+        "at": entry.at_ms / 1000,
+        "digest": one.subject,
+        "approved": not found[1],
+        "reviewer": found[2],
+        "key": found[3],
+    }

@@ -92,14 +92,9 @@ class DataFlows:
             site = refusal.who.removeprefix("site ") if refusal.who.startswith("site ") else ""
             if self._is_selected(entry, site, refusal.subject):
                 self._refused[self._bin(entry)] += refusal.count
-                self._count_reason(
-                    entry, (True, refusal.subject, refusal.who, refusal.why), refusal.count
-                )
+                self._count_reason(entry, (True, refusal.subject, refusal.who, refusal.why), refusal.count)
             return
-        if one.kind == "outcome":
-            what = self._under_way.pop((one.subject, one.receiver), OTHERS)
-        else:
-            what = _what(one)
+        what = self._under_way.pop((one.subject, one.receiver), OTHERS) if one.kind == "outcome" else _what(one)
         if one.kind == "forward":
             self._under_way[one.subject, one.receiver] = what
             if len(self._under_way) > UNDER_WAY_MAX:
@@ -138,9 +133,7 @@ class DataFlows:
 
     def _sum(self, one: Decision, what: str) -> Sum:
         kind = "forward" if one.kind == "outcome" else one.kind
-        flow = _Flow(
-            kind, what, one.label, one.receiver, one.name, folded(one.place), one.allowed_by
-        )
+        flow = _Flow(kind, what, one.label, one.receiver, one.name, folded(one.place), one.allowed_by)
         if flow not in self._flows and len(self._flows) >= FLOWS_MAX:
             flow = flow._replace(what=OTHERS, label=OTHER_LABELS if one.label else ())
         return self._flows.setdefault(flow, Sum())
@@ -152,9 +145,7 @@ class DataFlows:
         reason.count += count
         reason.last_ms = max(reason.last_ms, entry.at_ms)
 
-    def as_json(
-        self, receiver: Callable[[SiteId], Receiver | None], groups: tuple[Group, ...]
-    ) -> dict[str, Any]:
+    def as_json(self, receiver: Callable[[SiteId], Receiver | None], groups: tuple[Group, ...]) -> dict[str, Any]:
         """Return the sums.
 
         Args:
@@ -170,18 +161,20 @@ class DataFlows:
         count = max(BINS, last + 1)
         return {
             "flows": [_row(flow, total, receiver, groups) for flow, total in self._flows.items()],
-            "refused": self._reason_rows(is_refused=True), "failed": self._reason_rows(is_refused=False),
-            "since": self._since_s, "bin_s": self._bin_s,
+            "refused": self._reason_rows(is_refused=True),
+            "failed": self._reason_rows(is_refused=False),
+            "since": self._since_s,
+            "bin_s": self._bin_s,
             "bytes_by_bin": [self._bytes[number] for number in range(count)],
             "refused_by_bin": [self._refused[number] for number in range(count)],
-        }  # fmt: skip
+        }
 
     def _reason_rows(self, *, is_refused: bool) -> list[dict[str, Any]]:
         found = [
             {"what": what, "who": who, "why": why, "count": one.count, "last_at": one.last_ms / 1000}
             for (refused, what, who, why), one in self._reasons.items()
             if refused == is_refused
-        ]  # fmt: skip
+        ]
         return sorted(found, key=lambda row: -row["last_at"])
 
 
@@ -191,10 +184,7 @@ def _what(one: Decision) -> str:
 
 
 def _row(
-    flow: _Flow,
-    total: Sum,
-    receiver: Callable[[SiteId], Receiver | None],
-    groups: tuple[Group, ...],
+    flow: _Flow, total: Sum, receiver: Callable[[SiteId], Receiver | None], groups: tuple[Group, ...]
 ) -> dict[str, Any]:
     name, place, allowed_by = flow.name, flow.place, flow.allowed_by
     # Where several labels are added up, only entries that name the place can be judged.
@@ -203,9 +193,14 @@ def _row(
         name, place = known.name, folded(known.jurisdiction)
         allowed_by = allowing(known.jurisdiction, flow.label, groups)
     return {
-        "kind": flow.kind, "what": flow.what, "label": list(flow.label),
-        "site": name or short(flow.receiver), "jurisdiction": place,
+        "kind": flow.kind,
+        "what": flow.what,
+        "label": list(flow.label),
+        "site": name or short(flow.receiver),
+        "jurisdiction": place,
         "is_within": is_within(flow.label, place, allowed_by),
-        "entries": total.entries, "bytes": total.bytes, "answered": total.answered,
+        "entries": total.entries,
+        "bytes": total.bytes,
+        "answered": total.answered,
         "bytes_back": total.bytes_back,
-    }  # fmt: skip
+    }

@@ -134,9 +134,7 @@ class EgressReport:
             )
         self._sums[key] = counted
 
-    def lines(
-        self, receiver: Callable[[SiteId], Receiver | None], groups: Sequence[Group]
-    ) -> list[Line]:
+    def lines(self, receiver: Callable[[SiteId], Receiver | None], groups: Sequence[Group]) -> list[Line]:
         """Return all lines in order.
 
         Args:

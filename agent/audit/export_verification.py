@@ -142,9 +142,7 @@ def _receipts(
             findings.append(f"the receipt of {witness.claims.name} is for another log")
             continue
         claims = witness.claims
-        seen.append(
-            VerifiedReceipt(claims.name, claims.jurisdiction, end.sequence, receipt.seen_ms)
-        )
+        seen.append(VerifiedReceipt(claims.name, claims.jurisdiction, end.sequence, receipt.seen_ms))
         heads.append(Head(end.sequence, end.hash))
     return seen, heads, findings
 
@@ -156,9 +154,7 @@ def _rows(lines: Iterator[str]) -> Iterator[dict[str, Scalar]]:
             sequence = row.get("sequence")
             if type(sequence) is not int:
                 raise Malformed(f"line {number} has no sequence number")
-            yield {
-                "sequence": sequence, "entry": _bytes(row, "entry"), "hash": _bytes(row, "hash"),
-            }  # fmt: skip
+            yield {"sequence": sequence, "entry": _bytes(row, "entry"), "hash": _bytes(row, "hash")}
 
 
 def _identity(packed: bytes, root: bytes) -> Identity:

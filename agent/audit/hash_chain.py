@@ -238,9 +238,7 @@ def _decoded(row: Mapping[str, Scalar]) -> tuple[AuditEntry, bytes, bytes]:
         raise Corruption(f"audit entry {number!r} does not decode", why=str(error)) from None
     digest = _hash(sealed.body)
     if entry.sequence != number or digest != row.get("hash"):
-        raise Corruption(
-            f"audit entry {number!r} was changed", why="its hash or number does not match"
-        )
+        raise Corruption(f"audit entry {number!r} was changed", why="its hash or number does not match")
     return entry, digest, sealed.signature
 
 

@@ -82,8 +82,15 @@ class RelayedTraffic:
         found = []
         for row, (entries, size, unmeasured) in sorted(self._sums.items()):
             role = "relay" if row.kind == CARRIED else "sender"
-            found.append({
-                **row._asdict(), role: name, f"{role}_jurisdiction": folded(jurisdiction),
-                "label": list(row.label), "entries": entries, "bytes": size, "unmeasured": unmeasured,
-            })  # fmt: skip
+            found.append(
+                {
+                    **row._asdict(),
+                    role: name,
+                    f"{role}_jurisdiction": folded(jurisdiction),
+                    "label": list(row.label),
+                    "entries": entries,
+                    "bytes": size,
+                    "unmeasured": unmeasured,
+                }
+            )
         return found

@@ -93,9 +93,7 @@ class Witness:
             self._known[site] = known
             if contradiction:
                 latter = unpack(Testimony, contradiction)
-                self.alarms[site] = Alarm(
-                    _describe(known.testimony, latter), known.testimony, latter
-                )
+                self.alarms[site] = Alarm(_describe(known.testimony, latter), known.testimony, latter)
 
     def of(self, site: SiteId) -> Receipt | None:
         """Return the last receipt for a site's log."""
@@ -145,10 +143,11 @@ class Witness:
         return Put(
             WITNESSED,
             {
-                "site": site, "receipt": pack(self._known[site]),
+                "site": site,
+                "receipt": pack(self._known[site]),
                 "contradiction": b"" if alarm is None else pack(alarm.latter),
             },
-        )  # fmt: skip
+        )
 
 
 def _contradict(former: Testimony, latter: Testimony) -> bool:

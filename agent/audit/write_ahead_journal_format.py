@@ -41,14 +41,25 @@ def decision_of(message: AuditForward | AuditBlob) -> Decision:
     """Return the decision that the gateway reports."""
     if isinstance(message, AuditBlob):
         return Decision(
-            "blob", message.blob.hex(), message.receiver, message.label, message.bytes,
-            policy=message.policy, relay=message.relay,
-        )  # fmt: skip
+            "blob",
+            message.blob.hex(),
+            message.receiver,
+            message.label,
+            message.bytes,
+            policy=message.policy,
+            relay=message.relay,
+        )
     detail = f"{message.model} trace {message.trace}" if message.trace else message.model
     return Decision(
-        "forward", message.request[:200], message.receiver, message.label, message.bytes, detail[:200],
-        message.policy, relay=message.relay,
-    )  # fmt: skip
+        "forward",
+        message.request[:200],
+        message.receiver,
+        message.label,
+        message.bytes,
+        detail[:200],
+        message.policy,
+        relay=message.relay,
+    )
 
 
 def encode(number: int, entry: JournalEntry) -> bytes:

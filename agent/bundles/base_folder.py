@@ -10,13 +10,18 @@ from typing import Final
 FOLDER: Final = "base"
 WEIGHTS: Final = "model.safetensors"
 SETTINGS: Final = (
-    "config.json", "generation_config.json", "tokenizer_config.json", "special_tokens_map.json", "added_tokens.json",
-    "preprocessor_config.json", "processor_config.json", "chat_template.json", "chat_template.jinja",
+    "config.json",
+    "generation_config.json",
+    "tokenizer_config.json",
+    "special_tokens_map.json",
+    "added_tokens.json",
+    "preprocessor_config.json",
+    "processor_config.json",
+    "chat_template.json",
+    "chat_template.jinja",
     "additional_chat_templates/*.jinja",
-)  # fmt: skip
-VOCABULARY: Final = re.compile(
-    r"tokenizer\.json|vocab\.(json|txt)|merges\.txt|\w[\w.-]{0,60}\.model"
 )
+VOCABULARY: Final = re.compile(r"tokenizer\.json|vocab\.(json|txt)|merges\.txt|\w[\w.-]{0,60}\.model")
 """Names of the files that a site unpacks without an approval, so none of them may be Python or a setting."""
 VOCABULARY_TENSOR: Final = "atoll.file/"
 """Stands before the file's name in the name of its tensor."""

@@ -5,9 +5,7 @@ import unicodedata
 from collections.abc import Mapping, Sequence
 from decimal import Decimal, InvalidOperation
 
-MISSING = frozenset(
-    ("", "na", "n/a", "nan", "null", "none", "-", "--", "?", ".", r"\n", "#n/a", "#nv")
-)
+MISSING = frozenset(("", "na", "n/a", "nan", "null", "none", "-", "--", "?", ".", r"\n", "#n/a", "#nv"))
 """What programs and people write in a cell without a value, in lower case."""
 TRUTH: Mapping[str, float] = dict.fromkeys(
     ("true", "wahr", "vrai", "verdadero", "verdadeiro", "vero", "waar"), 1.0

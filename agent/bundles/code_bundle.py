@@ -34,9 +34,7 @@ NEEDS_TYPES: Final = "a version of Atoll that knows types in job files"
 """Stands among the packed ``needs`` of a bundle with ``types``. Versions that would ignore them refuse the job for it."""
 NEEDS_GROUPS: Final = "a version of Atoll that knows group_column in job files"
 """As ``NEEDS_TYPES``."""
-NEEDS_ROUNDS: Final = (
-    "a version of Atoll that knows patience, start, evaluate_only and the round's number"
-)
+NEEDS_ROUNDS: Final = "a version of Atoll that knows patience, start, evaluate_only and the round's number"
 """The same for a bundle with ``controls_rounds``."""
 NEEDS_BASE_FOLDER: Final = "a version of Atoll that knows a folder as base"
 """The same for ``has_base_folder``."""
@@ -69,10 +67,7 @@ class Classes:
 
 def declaration(classes: Mapping[str, Sequence[str]]) -> str:
     """Return the line of a job file that declares these classes, by column."""
-    entries = (
-        f"{toml_key(name)} = {json.dumps([*names], ensure_ascii=False)}"
-        for name, names in classes.items()
-    )
+    entries = (f"{toml_key(name)} = {json.dumps([*names], ensure_ascii=False)}" for name, names in classes.items())
     return f"classes = {{ {', '.join(entries)} }}"
 
 
@@ -132,28 +127,18 @@ def parse_bundle(content: bytes) -> CodeBundle:
         raise Malformed(f"the code has a file {bad!r}", why="paths are relative and printable")
     if paths != sorted(set(paths)) or bundle.main not in paths:
         raise Malformed("the code's files are not sorted, or its main file is missing")
-    if any(
-        not _is_utf8(one)
-        for one in bundle.files
-        if one.path.endswith(".py") or one.path == bundle.main
-    ):
-        raise Malformed(
-            "the code has a file in another encoding than UTF-8",
-            why="it would not run as it is shown",
-        )
+    if any(not _is_utf8(one) for one in bundle.files if one.path.endswith(".py") or one.path == bundle.main):
+        raise Malformed("the code has a file in another encoding than UTF-8", why="it would not run as it is shown")
     check_lock(bundle.wheels)
     keyword_arguments(bundle)
     if unknown := {one for _, one in bundle.types} - {*TYPES}:
-        raise Malformed(
-            f"the code names the type {min(unknown)!r}", why="a newer version may know it"
-        )
+        raise Malformed(f"the code names the type {min(unknown)!r}", why="a newer version may know it")
     return replace(
         bundle,
         needs=tuple(
             one
             for one in bundle.needs
-            if one
-            not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS, NEEDS_BASE_FOLDER, NEEDS_PREDICT)
+            if one not in (NEEDS_TYPES, NEEDS_GROUPS, NEEDS_ROUNDS, NEEDS_BASE_FOLDER, NEEDS_PREDICT)
         ),
     )
 

@@ -24,7 +24,10 @@ DIGITS, FRACTIONS, TIMES, CODES = "digits", "fractions", "times", "codes"
 SERIAL_DATES, SPELLINGS, OTHER_FILES = "serial dates", "spellings", "other files"
 DAMAGED_FILES: Final = "damaged files"
 _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
-    DIGITS: ("different whole numbers become equal, because they have too many digits", '"int64", or "text"; "float64" if it has empty cells'),
+    DIGITS: (
+        "different whole numbers become equal, because they have too many digits",
+        '"int64", or "text"; "float64" if it has empty cells',
+    ),
     FRACTIONS: ("different numbers become equal, because float32 keeps only seven digits", '"float64"'),
     TIMES: ("different times become equal, because float32 has steps of three minutes", '"date"'),
     CODES: ("cells that differ only in zeros, as codes do, become one number", '"text"'),
@@ -32,7 +35,7 @@ _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
     SPELLINGS: ("cells that differ only in zeros become one class; if they mean two, list both in classes", ""),
     OTHER_FILES: ("files of other formats in its folder are left out; convert those that are samples", ""),
     DAMAGED_FILES: ("damaged files are left out; at the site, atoll doctor and the job's log name them", ""),
-}  # fmt: skip
+}
 """What each caveat means, and the types that avoid it."""
 GpuState = Literal["", "no cuda", "unavailable", "unused"]
 _IDLE_GPU: Final[Mapping[str, str]] = {
@@ -64,9 +67,7 @@ def caveat_warnings(columns: Iterable[ColumnInfo]) -> Iterator[str]:
     for caveat, found in names.items():
         what, types = _CAVEATS[caveat]
         first, _, other = types.partition(", or ")
-        remedy = (
-            f"; set types = {{ {toml_key(found[0])} = {first} }} in the job file" if types else ""
-        )
+        remedy = f"; set types = {{ {toml_key(found[0])} = {first} }} in the job file" if types else ""
         yield f"{listed_columns(found)}: {what}{remedy}{f' (or {other})' if other else ''}"
 
 

@@ -47,10 +47,7 @@ def check_lock(wheels: Sequence[Wheel]) -> None:
 
 
 def wheels_needed(
-    needs: Sequence[str],
-    wheels: Sequence[Wheel],
-    version_of: Callable[[str], str | None],
-    tags: Sequence[Tag],
+    needs: Sequence[str], wheels: Sequence[Wheel], version_of: Callable[[str], str | None], tags: Sequence[Tag]
 ) -> tuple[tuple[Wheel, ...], str]:
     """Choose the wheels that a site has to unpack; none if it has all packages in the wanted versions.
 
@@ -81,9 +78,7 @@ def wheels_needed(
                 f"this site lacks the package {lacks}, and {named}, which the code brings, does not fit its Python"
                 f" ({python}); the author can add a wheel that does"
             )
-    others = [
-        one for one in needs if lacking([one], lambda name: brought.get(canonicalize_name(name)))
-    ]
+    others = [one for one in needs if lacking([one], lambda name: brought.get(canonicalize_name(name)))]
     if lacks := lacking(others, version_of):
         return (), f"this site lacks the package {lacks}"
     return tuple(one for _, one in chosen.values()), ""

@@ -40,12 +40,7 @@ from agent.wire.catalog_documents import (
     is_long,
     key_of,
 )
-from agent.wire.limits import (
-    DOCUMENTS_IN_USE_MAX,
-    DOCUMENTS_MAX,
-    FLEET_TOKENS_MAX,
-    MESH_BODY_BYTES_MAX,
-)
+from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX, FLEET_TOKENS_MAX, MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import PARTS, PRINT_BYTES, DocumentHead
 from agent.wire.messagepack_codec import pack
 
@@ -123,9 +118,7 @@ class Catalog:
     def is_newer(self, document: Document, body: Body) -> bool:
         """Whether ``merge`` would take the document."""
         known = self._entries.get(_pair(key_of(body)))
-        return known is None or _precedence(_head(document, body), body) > _precedence(
-            known.head, known.body
-        )
+        return known is None or _precedence(_head(document, body), body) > _precedence(known.head, known.body)
 
     def merge(self, document: Document, body: Body) -> bool:
         """Add the document if it is newer than the known one; return whether it was.
@@ -343,9 +336,7 @@ class Catalog:
     def of_prints(self, prints: bytes) -> tuple[Document, ...]:
         """Return the documents with these prints."""
         wanted = _split(prints)
-        return _oldest_that_fit(
-            [entry for entry in self._entries.values() if entry.print8 in wanted]
-        )
+        return _oldest_that_fit([entry for entry in self._entries.values() if entry.print8 in wanted])
 
     def of_keys(self, keys: Iterable[Key]) -> tuple[Document, ...]:
         """Return the known documents with these keys, which the other site requested (``Push``)."""

@@ -48,9 +48,7 @@ def lose(
     return sorted(one.place.name for one in sites if one.site in having - kept)
 
 
-def _should_have(
-    present: tuple[Deployment, ModelVersion] | None, one: Holder, groups: Sequence[Group]
-) -> bool:
+def _should_have(present: tuple[Deployment, ModelVersion] | None, one: Holder, groups: Sequence[Group]) -> bool:
     """Whether a site should have the model, but is offline or still loading it."""
     if present is None or one.refuses or present[0].replicas:
         return False

@@ -103,10 +103,7 @@ def placements(
     groups: Sequence[Group] = (),
 ) -> list[Placement]:
     """Evaluate all deployments for this site, by model name."""
-    return [
-        _evaluate(deployment, catalog, me, rivals, abilities, groups)
-        for deployment in catalog.of_kind(Deployment)
-    ]
+    return [_evaluate(deployment, catalog, me, rivals, abilities, groups) for deployment in catalog.of_kind(Deployment)]
 
 
 def unable(placed: Sequence[Placement]) -> dict[bytes, str]:
@@ -118,16 +115,9 @@ def unable(placed: Sequence[Placement]) -> dict[bytes, str]:
     }
 
 
-def selects(
-    deployment: Deployment,
-    residency: tuple[str, ...],
-    place: SiteProperties,
-    groups: Sequence[Group],
-) -> bool:
+def selects(deployment: Deployment, residency: tuple[str, ...], place: SiteProperties, groups: Sequence[Group]) -> bool:
     """Whether a deployment of a model with this label selects a site, by properties that all sites know; resources are ignored."""
-    return not _why_not_selected(deployment, place, groups) and is_within(
-        place.jurisdiction, residency, groups
-    )
+    return not _why_not_selected(deployment, place, groups) and is_within(place.jurisdiction, residency, groups)
 
 
 def as_set(names: tuple[str, ...]) -> Collection[str]:
@@ -164,9 +154,7 @@ def _evaluate(
     if not deployment.replicas:
         return Placement(deployment, None if lacking else model, lacking)
     others = rivals(deployment, model)
-    chosen = tuple(
-        chosen_among(deployment, model, (replace(me, refuses=frozenset()), *others), groups)
-    )
+    chosen = tuple(chosen_among(deployment, model, (replace(me, refuses=frozenset()), *others), groups))
     if me.site in chosen:
         return Placement(deployment, model, "", chosen, lacking)
     names = {one.site: one.place.name for one in others}
@@ -176,19 +164,14 @@ def _evaluate(
 
 
 def chosen_among(
-    deployment: Deployment,
-    model: ModelVersion,
-    sites: Iterable[PlacementCandidate],
-    groups: Sequence[Group],
+    deployment: Deployment, model: ModelVersion, sites: Iterable[PlacementCandidate], groups: Sequence[Group]
 ) -> list[SiteId]:
     """Choose the sites for the replicas. A chosen site that lacks resources reports a refusal and is skipped."""
     key = model_key(model.name, model.version)
     candidates = [
         ReplicaCandidate(one.site, one.place.tier, one.capacity)
         for one in sites
-        if one.is_taking
-        and key not in one.refuses
-        and selects(deployment, model.residency, one.place, groups)
+        if one.is_taking and key not in one.refuses and selects(deployment, model.residency, one.place, groups)
     ]
     return holders(deployment.model, deployment.replicas, candidates)
 
@@ -211,17 +194,13 @@ def _lacking_hardware(deployment: Deployment, abilities: Abilities) -> str:
     if deployment.power_free_w_min:
         asked = f"it asks for {deployment.power_free_w_min:g} W of free power"
         if abilities.power_free_w is None:
-            return (
-                f"{asked}, and this site does not know how much it has ([hardware] power_supply_w)"
-            )
+            return f"{asked}, and this site does not know how much it has ([hardware] power_supply_w)"
         if abilities.power_free_w < deployment.power_free_w_min:
             return f"{asked}, and this site has {abilities.power_free_w:.0f}"
     return ""
 
 
-def _why_not_selected(
-    deployment: Deployment, place: SiteProperties, groups: Sequence[Group]
-) -> str:
+def _why_not_selected(deployment: Deployment, place: SiteProperties, groups: Sequence[Group]) -> str:
     """Return why the deployment does not select a site; empty if it does."""
     if not deployment.is_active:
         return "the deployment was withdrawn"

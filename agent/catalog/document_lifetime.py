@@ -32,15 +32,7 @@ def is_in_use(body: Body) -> bool:
     match body:
         case ModelVersion():
             return not body.is_retired
-        case (
-            Deployment()
-            | Policy()
-            | Scope()
-            | Submitter()
-            | Reviewer()
-            | EnrolmentKey()
-            | FleetSettings()
-        ):
+        case Deployment() | Policy() | Scope() | Submitter() | Reviewer() | EnrolmentKey() | FleetSettings():
             return body.is_active
         case Review():
             return body.is_approved
@@ -52,7 +44,5 @@ def is_in_use(body: Body) -> bool:
 
 def is_forgotten(document: Document, body: Body, wall_ms: int) -> bool:
     """Whether the document is obsolete: all sites remove it, and none accepts it again."""
-    is_over = (isinstance(body, ModelVersion) and body.is_retired) or (
-        isinstance(body, Job) and body.is_cancelled
-    )
+    is_over = (isinstance(body, ModelVersion) and body.is_retired) or (isinstance(body, Job) and body.is_cancelled)
     return is_over and document.stamp.wall_ms < wall_ms - KEPT_DAYS * _DAY_MS

@@ -34,10 +34,14 @@ class DocumentHistory:
         return Put(
             TABLE,
             {
-                "kind": key.kind, "name": key.name, "slot": slot,
-                "wall_ms": stamp.wall_ms, "count": stamp.count, "document": pack(former.document),
+                "kind": key.kind,
+                "name": key.name,
+                "slot": slot,
+                "wall_ms": stamp.wall_ms,
+                "count": stamp.count,
+                "document": pack(former.document),
             },
-        )  # fmt: skip
+        )
 
     def newest(self, key: Key) -> Stamp | None:
         """Return the largest stamp of the documents that were replaced under this key."""

@@ -55,9 +55,7 @@ def next_free(version: str, taken: Collection[str]) -> str:
     """Return the next unpublished version after ``version``, by increasing its last number."""
     found = _LAST_NUMBER.search(version)
     stem, number, tail = (
-        (f"{version}-", 1, "")
-        if found is None
-        else (version[: found.start()], int(found[1]), found[2])
+        (f"{version}-", 1, "") if found is None else (version[: found.start()], int(found[1]), found[2])
     )
     width = len(found[1]) if found is not None else 1
     while True:
@@ -67,9 +65,7 @@ def next_free(version: str, taken: Collection[str]) -> str:
             return following
 
 
-def require_same_content(
-    bodies: Iterable[Body], known: Mapping[tuple[str, str], ModelVersion]
-) -> None:
+def require_same_content(bodies: Iterable[Body], known: Mapping[tuple[str, str], ModelVersion]) -> None:
     """Check that no document changes the content of a known version.
 
     Raises:

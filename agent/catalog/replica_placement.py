@@ -45,9 +45,7 @@ def holders(model: str, replicas: int, candidates: Iterable[ReplicaCandidate]) -
         candidates: each site once, in any order.
     """
     ranked = sorted(
-        (_tier(one.tier), -_score(one.site, model, one.capacity), one.site)
-        for one in candidates
-        if one.capacity > 0
+        (_tier(one.tier), -_score(one.site, model, one.capacity), one.site) for one in candidates if one.capacity > 0
     )
     return [site for _, _, site in ranked[:replicas]]
 
@@ -69,9 +67,7 @@ class Lingering:
     def __init__(self) -> None:
         self._since: dict[bytes, float] = {}
 
-    def update(
-        self, outside: Collection[bytes], missing: Mapping[bytes, Collection[SiteId]], now: float
-    ) -> set[bytes]:
+    def update(self, outside: Collection[bytes], missing: Mapping[bytes, Collection[SiteId]], now: float) -> set[bytes]:
         """Return which of ``outside`` to keep.
 
         Args:
@@ -80,9 +76,7 @@ class Lingering:
             now: monotonic seconds.
         """
         self._since = {key: self._since.get(key, now) for key in outside}
-        return {
-            key for key, since in self._since.items() if missing.get(key) or now < since + LINGER_S
-        }
+        return {key for key, since in self._since.items() if missing.get(key) or now < since + LINGER_S}
 
     def wake_at(self) -> float:
         """Return when the first one may end; in the past if it waits for its successors."""

@@ -100,16 +100,10 @@ class RolloutState:
 def is_rollout(deployment: Deployment) -> bool:
     """Whether a deployment replaces another version in waves."""
     terms = deployment.rollout
-    return (
-        deployment.is_active
-        and terms is not None
-        and terms.previous not in ("", deployment.version)
-    )
+    return deployment.is_active and terms is not None and terms.previous not in ("", deployment.version)
 
 
-def continued(
-    wanted: Deployment, present: Deployment | None, established: str, attempt: int
-) -> Deployment:
+def continued(wanted: Deployment, present: Deployment | None, established: str, attempt: int) -> Deployment:
     """Add the previous version and the attempt to a deployment that is about to be signed.
 
     Args:
@@ -144,10 +138,7 @@ def rollout_id(deployment: Deployment) -> bytes:
     """
     terms = deployment.rollout
     assert terms is not None
-    named = Deployment(
-        deployment.model, deployment.version, (),
-        rollout=Rollout(terms.previous, terms.attempt, ()),
-    )  # fmt: skip
+    named = Deployment(deployment.model, deployment.version, (), rollout=Rollout(terms.previous, terms.attempt, ()))
     return hashlib.sha256(b"atoll rollout\0" + pack(named)).digest()[:8]
 
 
@@ -195,9 +186,7 @@ class SiteRollout:
     _base: RequestCounts = field(default=NO_COUNTS, init=False)
     _wake_at: float = field(default=NEVER, init=False)
 
-    def step(
-        self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float
-    ) -> bool:
+    def step(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float) -> bool:
         """Update the state; True if it changed. Store it before reporting it or acting on it.
 
         Args:
@@ -211,11 +200,7 @@ class SiteRollout:
         self.why_waiting = ""
         self._wake_at = self.waits_until = NEVER
         self.state = self._next_state(terms, peers, here, now)
-        if (
-            self.state != before
-            or len(peers) < LIVE_COUNTS_SITES_MAX
-            or self._is_count_awaited(terms, peers)
-        ):
+        if self.state != before or len(peers) < LIVE_COUNTS_SITES_MAX or self._is_count_awaited(terms, peers):
             self._reported = self.counts
         return self.state != before
 
@@ -240,9 +225,13 @@ class SiteRollout:
         if state.stage in (Stage.ENDED, Stage.UNABLE, Stage.STOPPED):
             return RolloutProgress(self.id, state.stage)
         return RolloutProgress(
-            self.id, state.stage, rounded(self._reported.requests), rounded(self._reported.errors),
-            rounded(self._reported.p99_ms), state.gate,
-        )  # fmt: skip
+            self.id,
+            state.stage,
+            rounded(self._reported.requests),
+            rounded(self._reported.errors),
+            rounded(self._reported.p99_ms),
+            state.gate,
+        )
 
     def as_peer(self, name: str) -> RolloutPeer:
         """Return this site as the others see it."""
@@ -258,10 +247,13 @@ class SiteRollout:
         return Put(
             TABLE,
             {
-                "model": model, "rollout": self.id, "stage": int(state.stage),
-                "gate": int(state.gate), "reason": state.reason,
+                "model": model,
+                "rollout": self.id,
+                "stage": int(state.stage),
+                "gate": int(state.gate),
+                "reason": state.reason,
             },
-        )  # fmt: skip
+        )
 
     # --- decisions -------------------------------------------------------------------------------
     def _next_state(
@@ -368,9 +360,7 @@ class SiteRollout:
                 return f"{named} {why}"
         return ""
 
-    def _why_unfinished(
-        self, terms: Rollout, planned: list[list[RolloutPeer]], number: int, now: float
-    ) -> str:
+    def _why_unfinished(self, terms: Rollout, planned: list[list[RolloutPeer]], number: int, now: float) -> str:
         """Return for whom a wave waits; empty if the next may follow. Adds a stand-in to ``planned`` if one is due."""
         awaited = [one for one in planned[number] if _is_awaited(one)]
         slow = [one for one in awaited if one.stage not in GONE_ON]
@@ -397,16 +387,12 @@ class SiteRollout:
             _, since = self._deadlines[number] = passed, now
         return since + terms.observe_s + terms.patience_s
 
-    def _lacking_evidence(
-        self, terms: Rollout, planned: list[list[RolloutPeer]], number: int
-    ) -> str:
+    def _lacking_evidence(self, terms: Rollout, planned: list[list[RolloutPeer]], number: int) -> str:
         """Return what the waves before have not shown, apart from sites that are awaited; empty: nothing."""
         if number == 0:
             return ""
         before = planned[number - 1]
-        if not any(
-            p.presence == "alive" and p.stage in GONE_ON for p in self._vouching(planned, number)
-        ):
+        if not any(p.presence == "alive" and p.stage in GONE_ON for p in self._vouching(planned, number)):
             names = ", ".join(peer.name for peer in before[:NAMES_SHOWN])
             return f"nobody of wave {number} is alive: {names}"
         answered = sum(p.trial.requests for p in before if p.trial is not None)
@@ -442,9 +428,7 @@ def late_sites(planned: Sequence[Sequence[RolloutPeer]]) -> list[RolloutPeer]:
     begun = [at for at, wave in enumerate(planned) if any(p.stage in _BEGUN for p in wave)]
     has_ended = any(one.stage is Stage.ENDED for wave in planned for one in wave)
     overtaken = planned if has_ended else planned[: max(begun, default=0)]
-    return [
-        one for wave in overtaken for one in wave if _is_awaited(one) and one.stage in _UNFINISHED
-    ]
+    return [one for wave in overtaken for one in wave if _is_awaited(one) and one.stage in _UNFINISHED]
 
 
 def restored(id_: bytes, stored: Mapping[bytes, RolloutState]) -> RolloutState:

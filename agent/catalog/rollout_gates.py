@@ -52,9 +52,8 @@ class RequestCounts:
         a, b = self.times or (0,) * len(more.times), more.times or (0,) * len(self.times)
         times = tuple(x + y for x, y in zip(a, b, strict=True))
         return RequestCounts(
-            self.requests + more.requests, self.errors + more.errors, times,
-            self.invalid + more.invalid,
-        )  # fmt: skip
+            self.requests + more.requests, self.errors + more.errors, times, self.invalid + more.invalid
+        )
 
     @property
     def all(self) -> int:

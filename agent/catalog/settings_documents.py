@@ -26,10 +26,7 @@ def packed_values(sections: Mapping[str, Any]) -> str:
 
 
 def _without_empty(table: Mapping[str, Any]) -> dict[str, Any]:
-    found = {
-        key: _without_empty(value) if isinstance(value, dict) else value
-        for key, value in table.items()
-    }
+    found = {key: _without_empty(value) if isinstance(value, dict) else value for key, value in table.items()}
     return {key: value for key, value in found.items() if value != {}}
 
 
@@ -70,25 +67,17 @@ def selects_labels(body: FleetSettings, labels: Collection[str]) -> bool:
     return not body.labels or any(one in labels for one in body.labels)
 
 
-def unmatched_places(
-    body: FleetSettings, places: Sequence[SiteProperties], groups: Sequence[Group]
-) -> list[str]:
+def unmatched_places(body: FleetSettings, places: Sequence[SiteProperties], groups: Sequence[Group]) -> list[str]:
     """Return a warning for each list with entries that none of these sites has, or one if only their combination is wrong."""
     countries = {one.jurisdiction for one in places}
-    used = {
-        name
-        for name in body.jurisdictions
-        if any(is_within(one, (name,), groups) for one in countries)
-    }
+    used = {name for name in body.jurisdictions if any(is_within(one, (name,), groups) for one in countries)}
     lists = (
         ("no site is named", body.sites, {one.name for one in places}),
         ("no site is in the region", body.regions, {one.region for one in places}),
         ("no site has the tier", body.tiers, {one.tier for one in places}),
         ("no site is in the jurisdiction", body.jurisdictions, used),
     )
-    found = [
-        f"{words} {names}" for words, given, known in lists if (names := unmatched(given, known))
-    ]
+    found = [f"{words} {names}" for words, given, known in lists if (names := unmatched(given, known))]
     if not found and not any(selects_place(body, one, groups) for one in places):
         return ["no site matches all of its lists together"]
     return found
@@ -100,7 +89,7 @@ def unmatched(given: Sequence[str], known: Collection[str]) -> str:
     shown = [
         f"{name!r} (did you mean {near[0]!r}?)" if (near := get_close_matches(name, others, 1)) else repr(name)
         for name in missing[:UNMATCHED_SHOWN_MAX]
-    ]  # fmt: skip
+    ]
     more = len(missing) - len(shown)
     return ", ".join(shown) + (f" and {more} more" if more else "")
 

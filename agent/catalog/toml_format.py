@@ -84,19 +84,16 @@ LIST_SHOWN_MAX = 100
 """Names of a list that a change shows."""
 _IS_NAME = Matches(NAME, "it must be lower-case letters, digits and . _ - (at most 64)")
 _IS_NAME_OR_EMPTY = Matches(
-    re.compile(f"(?:{NAME.pattern})?"),
-    "it must be lower-case letters, digits and . _ - (at most 64)",
+    re.compile(f"(?:{NAME.pattern})?"), "it must be lower-case letters, digits and . _ - (at most 64)"
 )
 _IS_MODEL = Matches(MODEL, "it must be letters, digits and . _ - (at most 64)")
 _IS_VERSION = Matches(
-    re.compile(f"{MODEL.pattern}:{MODEL.pattern}"),
-    'it must be a model and its version, such as "magika:2"',
+    re.compile(f"{MODEL.pattern}:{MODEL.pattern}"), 'it must be a model and its version, such as "magika:2"'
 )
 _IS_DIGEST = Matches(re.compile("[0-9a-f]{64}"), "it must be 64 hexadecimal digits")
 _IS_DIGEST_OR_EMPTY = Matches(re.compile("(?:[0-9a-f]{64})?"), "it must be 64 hexadecimal digits")
 _IS_PLACE = Matches(
-    re.compile(f"(?!eu$|eea$){JURISDICTION.pattern}"),
-    "it must be a jurisdiction or a group, such as DE or EU",
+    re.compile(f"(?!eu$|eea$){JURISDICTION.pattern}"), "it must be a jurisdiction or a group, such as DE or EU"
 )
 _IS_PATTERN = Matches(
     re.compile(r"[A-Za-z0-9*][A-Za-z0-9._*-]{0,63}"),
@@ -118,9 +115,7 @@ def golden_question(value: object) -> str | None:
         found = json.loads(text) if text else {"inputs": [], "outputs": []}
     except ValueError as error:
         return f"is not JSON: {error}"
-    if isinstance(found, dict) and all(
-        isinstance(found.get(part), list) for part in ("inputs", "outputs")
-    ):
+    if isinstance(found, dict) and all(isinstance(found.get(part), list) for part in ("inputs", "outputs")):
         return None
     return 'must be {"inputs": [...], "outputs": [...]}, tensors as in a request and its answer'
 
@@ -151,9 +146,7 @@ class ModelTable:
     more_files: Annotated[tuple[str, ...], LengthLimit(MODEL_FILES_MAX - 2), Each(_IS_DIGEST)] = ()
 
 
-_IS_TEXT = Matches(
-    re.compile(rf".{{1,{COLUMN_CHARS_MAX}}}"), f"it must have 1 to {COLUMN_CHARS_MAX} characters"
-)
+_IS_TEXT = Matches(re.compile(rf".{{1,{COLUMN_CHARS_MAX}}}"), f"it must have 1 to {COLUMN_CHARS_MAX} characters")
 _Texts = Annotated[tuple[str, ...], LengthLimit(COLUMNS_MAX), Each(_IS_TEXT)]
 
 
@@ -161,9 +154,7 @@ _Texts = Annotated[tuple[str, ...], LengthLimit(COLUMNS_MAX), Each(_IS_TEXT)]
 class RolloutTable:
     """``[deployment.MODEL.rollout]``: a ``Rollout`` without the fields that the command line fills in."""
 
-    waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (
-        5.0, 25.0, 100.0,
-    )  # fmt: skip
+    waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (5.0, 25.0, 100.0)
     observe_s: Annotated[float, Between(1.0, 604_800.0)] = 60.0
     error_rate_max: Annotated[float, Between(0.0, 1.0)] = 0.01
     p99_ms_max: Annotated[float, Between(0.0, 1e6)] = 0.0
@@ -230,9 +221,7 @@ class SubmitterTable:
 class SettingsRolloutTable:
     """``[settings.NAME.rollout]``, with the gates that upgrades have."""
 
-    waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (
-        5.0, 25.0, 100.0,
-    )  # fmt: skip
+    waves: Annotated[tuple[float, ...], LengthLimit(8), Each(Between(0.0, 100.0)), ascending] = (5.0, 25.0, 100.0)
     observe_s: Annotated[float, Between(1.0, 604_800.0)] = 60.0
     healthy_s: Annotated[float, Between(1.0, 604_800.0)] = HEALTHY_S
     error_rate_max: Annotated[float, Between(0.0, 1.0)] = 0.01
@@ -260,11 +249,30 @@ CheckSettings = Callable[[Mapping[str, Any]], Iterable[Problem]]
 """Finds what is wrong with the sections of one ``[settings.NAME]``."""
 
 _JOB_KEYS_ADDED = (
-    "is_paused", "begin_by_s", "end_by_s", "code", "best", "proximal", "round_s_max", "base",
-    "precision", "wheels", "has_seed_zero", "sites_per_round", "publish_as",
-    "patience", "evaluate_only", "start", "start_job", "privacy", "robust_rule", "bad_sites_max", "update_bits",
-    "trees", "submitted_ms",
-)  # fmt: skip
+    "is_paused",
+    "begin_by_s",
+    "end_by_s",
+    "code",
+    "best",
+    "proximal",
+    "round_s_max",
+    "base",
+    "precision",
+    "wheels",
+    "has_seed_zero",
+    "sites_per_round",
+    "publish_as",
+    "patience",
+    "evaluate_only",
+    "start",
+    "start_job",
+    "privacy",
+    "robust_rule",
+    "bad_sites_max",
+    "update_bits",
+    "trees",
+    "submitted_ms",
+)
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 Policies = Annotated[Mapping[str, PolicyTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)]
 
@@ -273,22 +281,22 @@ Policies = Annotated[Mapping[str, PolicyTable], LengthLimit(DOCUMENTS_PER_FILE_M
 class CatalogFile:
     """A catalog file."""
 
-    model: Annotated[
-        Mapping[str, ModelTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_VERSION)
-    ] = field(default_factory=lambda: MappingProxyType({}))
-    deployment: Annotated[
-        Mapping[str, DeploymentTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_MODEL)
-    ] = field(default_factory=lambda: MappingProxyType({}))
+    model: Annotated[Mapping[str, ModelTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_VERSION)] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
+    deployment: Annotated[Mapping[str, DeploymentTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_MODEL)] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
     policy: Policies = field(default_factory=lambda: MappingProxyType({}))
-    scope: Annotated[
-        Mapping[str, ScopeTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)
-    ] = field(default_factory=lambda: MappingProxyType({}))
-    submitter: Annotated[
-        Mapping[str, SubmitterTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)
-    ] = field(default_factory=lambda: MappingProxyType({}))
-    settings: Annotated[
-        Mapping[str, SettingsTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)
-    ] = field(default_factory=lambda: MappingProxyType({}))
+    scope: Annotated[Mapping[str, ScopeTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
+    submitter: Annotated[Mapping[str, SubmitterTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
+    settings: Annotated[Mapping[str, SettingsTable], LengthLimit(DOCUMENTS_PER_FILE_MAX), Keys(_IS_NAME)] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
 
 
 def read(text: str, source: str, check: CheckSettings = lambda _: ()) -> dict[Key, Body]:
@@ -336,26 +344,18 @@ def _take_sections(given: dict[str, Any]) -> dict[str, dict[str, Any]]:
     """Remove the sections of ``atoll.toml`` from each ``[settings.NAME]``, and return them by that name."""
     tables, own = given.get("settings"), keys_of(SettingsTable)
     return {
-        name: {
-            key: table.pop(key)
-            for key in list(table)
-            if key not in own and isinstance(table[key], dict)
-        }
+        name: {key: table.pop(key) for key in list(table) if key not in own and isinstance(table[key], dict)}
         for name, table in (tables.items() if isinstance(tables, dict) else ())
         if isinstance(table, dict)
     }
 
 
-def _problems_of_sections(
-    sections: Mapping[str, Mapping[str, Any]], check: CheckSettings
-) -> Iterator[Problem]:
+def _problems_of_sections(sections: Mapping[str, Mapping[str, Any]], check: CheckSettings) -> Iterator[Problem]:
     for name, values in sections.items():
         found = list(check(values))
         try:
             if not found and len(packed_values(values)) > SETTINGS_CHARS_MAX:
-                found = [
-                    Problem((), f"it has more than {SETTINGS_CHARS_MAX} characters; divide it")
-                ]
+                found = [Problem((), f"it has more than {SETTINGS_CHARS_MAX} characters; divide it")]
         except TypeError:
             found = [Problem((), "no setting takes a date or time")]
         for path, told in found:
@@ -394,9 +394,12 @@ def table_of(body: Body) -> dict[str, object]:  # noqa: PLR0911 - one case for e
     match body:
         case ModelVersion():
             return _table(
-                body, ModelTable, digest=body.manifest.hex(), weights=body.weights.hex(),
+                body,
+                ModelTable,
+                digest=body.manifest.hex(),
+                weights=body.weights.hex(),
                 more_files=tuple(one.hex() for one in body.more_files),
-            )  # fmt: skip
+            )
         case Deployment():
             rollout = None if body.rollout is None else _table(body.rollout, RolloutTable)
             return _table(body, DeploymentTable, rollout=rollout)
@@ -461,9 +464,7 @@ def changes(former: Body | None, body: Body) -> list[str]:
     after = table_of(body)
     names = [*after, *(name for name in before if name not in after)]
     return [
-        f"{name}: {_change(before.get(name), after.get(name))}"
-        for name in names
-        if before.get(name) != after.get(name)
+        f"{name}: {_change(before.get(name), after.get(name))}" for name in names if before.get(name) != after.get(name)
     ]
 
 

@@ -37,18 +37,7 @@ _TYPES = {"int": int, **vars(argument_types)}
 # ``@name`` stands for the arguments below that name, at the top of the same table or in that of ``shared``.
 TABLE = "commands.txt"
 """Text, so that no command imports the packages of the others."""
-FOLDERS = (
-    "shared",
-    "bundles",
-    "cluster",
-    "doctor",
-    "fleet_settings",
-    "jobs",
-    "models",
-    "site",
-    "trust",
-    "upgrades",
-)
+FOLDERS = ("shared", "bundles", "cluster", "doctor", "fleet_settings", "jobs", "models", "site", "trust", "upgrades")
 ORDER = """
 init token enrol join run renew drain undrain leave stop status members peers doctor hw logs ui version model infer chat
 route policy dataset job apply diff get history rollback rollout settings code blobs alert app audit backup restore support-bundle
@@ -107,9 +96,11 @@ def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
         is_asking: there is a terminal, so options marked ``asked`` may be left out.
     """
     top: argparse.ArgumentParser = Parser(
-        prog="atoll", allow_abbrev=False, parents=[common()],
+        prog="atoll",
+        allow_abbrev=False,
+        parents=[common()],
         description="Join many small sites into one decentralized AI cluster.",
-    )  # fmt: skip
+    )
     top.add_argument("--version", action="version", version=f"atoll {__version__}")
     parsers = {"": top}
     verbs = {"": top.add_subparsers(dest="verb", metavar="VERB", required=True)}
@@ -118,9 +109,10 @@ def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
         group, _, word = path.rpartition(" ")
         if group not in verbs:  # of a command that runs without another word, too
             verbs[group] = parsers[group].add_subparsers(
-                dest=f"{group.rpartition(' ')[2]}_verb", metavar="VERB",
+                dest=f"{group.rpartition(' ')[2]}_verb",
+                metavar="VERB",
                 required=parsers[group].get_default("run") is None,
-            )  # fmt: skip
+            )
         parents = [] if run == "-" else [common()]
         parsers[path] = verbs[group].add_parser(
             word, help=about, description=about, parents=parents, allow_abbrev=False

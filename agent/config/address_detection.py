@@ -77,9 +77,7 @@ def choose(addresses: Mapping[str, tuple[str, ...]], default_interface: str | No
     return Announced(every[0], f"{order[0]} {why}", wildcards(), every[1:])
 
 
-def usable_addresses(
-    interfaces: Sequence[Interface], denied: Sequence[str] = BRIDGES
-) -> dict[str, tuple[str, ...]]:
+def usable_addresses(interfaces: Sequence[Interface], denied: Sequence[str] = BRIDGES) -> dict[str, tuple[str, ...]]:
     """Addresses that can stand in a site's record, by interface that is up, the best first.
 
     Not among them: loopback, denied interfaces, and IPv6 link-local addresses, which mean nothing
@@ -88,9 +86,7 @@ def usable_addresses(
     found = {}
     for one in choose_interfaces(interfaces, (), denied).used:
         usable = tuple(
-            str(address.ip)
-            for address in one.usable
-            if address.ip.version == _V4 or not address.ip.is_link_local
+            str(address.ip) for address in one.usable if address.ip.version == _V4 or not address.ip.is_link_local
         )
         if usable:
             found[one.name] = usable
@@ -107,9 +103,7 @@ def wildcards() -> tuple[str, ...]:
     return ("0.0.0.0", "::")  # noqa: S104 - the same
 
 
-def default_route_interface(
-    proc: Path = Path("/proc"), denied: Sequence[str] = BRIDGES
-) -> str | None:
+def default_route_interface(proc: Path = Path("/proc"), denied: Sequence[str] = BRIDGES) -> str | None:
     """The interface of the default route with the lowest metric, IPv4 before IPv6; None without one."""
     found = []
     for line in _lines(proc / "net/route")[1:]:  # Iface Destination Gateway Flags ... Metric Mask

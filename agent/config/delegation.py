@@ -24,51 +24,55 @@ def _keys(by_section: Mapping[str, str]) -> frozenset[str]:
     return frozenset(f"{name}.{key}" for name, keys in by_section.items() for key in keys.split())
 
 
-OPEN = _keys({
-    "relay": "enabled sites_max bytes_per_s",
-    "discovery": "mdns",
-    "membership": "link transfers expected_sites",
-    "serving": "request_bytes_max slots threads threads_per_run fuse_operators workers server_name batch_rows_max"
-    " batch_delay_ms batch_preferred queue_max_s text_max_s text_memory_bytes shares sessions_bytes blob_bytes_per_s"
-    " gpu_memory_bytes worker_memory_bytes",
-    "serving.code": "processes memory_mib log_mib",
-    "serving.llama_server": "requests",
-    "storage": "blob_bytes_max blob_reserve_bytes unnamed_blob_s",
-    "training": "enabled threads memory_bytes kept_warm_s",
-    "training.code": "minutes memory_mib disk_mib log_mib threads",
-    "hardware": "power_supply_w power_budget_w",
-    "page": "places",
-    "tracing": "share",
-})  # fmt: skip
+OPEN = _keys(
+    {
+        "relay": "enabled sites_max bytes_per_s",
+        "discovery": "mdns",
+        "membership": "link transfers expected_sites",
+        "serving": "request_bytes_max slots threads threads_per_run fuse_operators workers server_name batch_rows_max"
+        " batch_delay_ms batch_preferred queue_max_s text_max_s text_memory_bytes shares sessions_bytes blob_bytes_per_s"
+        " gpu_memory_bytes worker_memory_bytes",
+        "serving.code": "processes memory_mib log_mib",
+        "serving.llama_server": "requests",
+        "storage": "blob_bytes_max blob_reserve_bytes unnamed_blob_s",
+        "training": "enabled threads memory_bytes kept_warm_s",
+        "training.code": "minutes memory_mib disk_mib log_mib threads",
+        "hardware": "power_supply_w power_budget_w",
+        "page": "places",
+        "tracing": "share",
+    }
+)
 """No value of these gives anybody more access to data than the default does."""
 
-PROTECTING = _keys({
-    # Data, and the code that may see them.
-    "datasets.*": "path query holdout code jobs residency models statistics trees",
-    "datasets.*.privacy": "secure_sum sites_min epsilon_total delta against_code colluders",
-    "serving.code": "allowed",
-    "review": "reviewers needed",
-    # How much may leave in an update; what the sandbox lets code use; how long jobs can be audited.
-    "training.code": "update_mib processes",
-    "training": "gpu jobs_kept",
-    # Batches that may mix the requests of several callers; arguments of a program; bytes of requests in the log.
-    "serving": "batch_models",
-    "serving.llama_server": "options",
-    "log": "level",
-    # A profile allows training, and limits heat.
-    "hardware": "profile profiles_dir",
-    # Who can connect to the site.
-    "listen": "http_host http_tokens http_certificate http_key http_port http_names grpc_port metrics_port mesh_host"
-    " mesh_port data_port announce",
-    "page": "host port viewers",
-    # Where the site connects to, and what it sends there.
-    "network": "inbound proxy proxy_user proxy_password_file no_proxy relay_in",
-    "discovery": "interfaces deny_interfaces seeds",
-    "upstreams.*": "url key_file requests public",
-    "tracing": "collector",
-    "alerts": "webhook_secret_file mail_to mail_from mail_server mail_tls mail_user mail_password_file after_s",
-    "alerts.receivers.*": "format url url_file key_file user",
-})  # fmt: skip
+PROTECTING = _keys(
+    {
+        # Data, and the code that may see them.
+        "datasets.*": "path query holdout code jobs residency models statistics trees",
+        "datasets.*.privacy": "secure_sum sites_min epsilon_total delta against_code colluders",
+        "serving.code": "allowed",
+        "review": "reviewers needed",
+        # How much may leave in an update; what the sandbox lets code use; how long jobs can be audited.
+        "training.code": "update_mib processes",
+        "training": "gpu jobs_kept",
+        # Batches that may mix the requests of several callers; arguments of a program; bytes of requests in the log.
+        "serving": "batch_models",
+        "serving.llama_server": "options",
+        "log": "level",
+        # A profile allows training, and limits heat.
+        "hardware": "profile profiles_dir",
+        # Who can connect to the site.
+        "listen": "http_host http_tokens http_certificate http_key http_port http_names grpc_port metrics_port mesh_host"
+        " mesh_port data_port announce",
+        "page": "host port viewers",
+        # Where the site connects to, and what it sends there.
+        "network": "inbound proxy proxy_user proxy_password_file no_proxy relay_in",
+        "discovery": "interfaces deny_interfaces seeds",
+        "upstreams.*": "url key_file requests public",
+        "tracing": "collector",
+        "alerts": "webhook_secret_file mail_to mail_from mail_server mail_tls mail_user mail_password_file after_s",
+        "alerts.receivers.*": "format url url_file key_file user",
+    }
+)
 """Documents may set these only where the site's file delegates them."""
 
 HARMLESS: Mapping[str, tuple[str, ...]] = {
@@ -78,14 +82,16 @@ HARMLESS: Mapping[str, tuple[str, ...]] = {
 }
 """Values of protecting keys that loosen nothing, and so need no delegation."""
 
-FILE_ONLY = _keys({
-    "site": "name state_dir runtime_dir",
-    "fleet": "labels delegate paths",
-    "upgrades": "needs_consent consent",
-    "serving.llama_server": "program",
-    "upstreams.*": "key_variable",
-    "alerts.receivers.*": "url_variable key_variable",
-})  # fmt: skip
+FILE_ONLY = _keys(
+    {
+        "site": "name state_dir runtime_dir",
+        "fleet": "labels delegate paths",
+        "upgrades": "needs_consent consent",
+        "serving.llama_server": "program",
+        "upstreams.*": "key_variable",
+        "alerts.receivers.*": "url_variable key_variable",
+    }
+)
 """With these, an admin could take another identity, delegate to themselves, run any program, or be sent the agent's environment."""
 
 SECRET = _keys({"alerts": "webhook"})
@@ -116,16 +122,14 @@ class Setting(NamedTuple):
 
 def settings_in(
     given: Mapping[str, Any], table: type[Any] = SiteSettings, path: KeyPath = (), rule: str = "", unit: KeyPath = ()
-) -> Iterator[Setting]:  # fmt: skip
+) -> Iterator[Setting]:
     """Yield each key of sections that have the form of ``table``."""
     for name, value in given.items():
         kind, here = keys_of(table)[name].kind, (*path, name)
         if get_origin(kind) is Mapping:
             for free, inner in value.items():
                 named = (*here, free)
-                yield from settings_in(
-                    inner, get_args(kind)[1], named, f"{rule}{name}.{ANY}.", unit or named
-                )
+                yield from settings_in(inner, get_args(kind)[1], named, f"{rule}{name}.{ANY}.", unit or named)
         elif isinstance(kind, type) and is_dataclass(kind):
             yield from settings_in(value, kind, here, f"{rule}{name}.", unit)
         else:

@@ -36,23 +36,13 @@ _HOST_LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
 
 IS_NAME = Matches(NAME, _NAME_RULE)
 """A name as it travels between sites: lower case, no path in it."""
-IS_JURISDICTION = Matches(
-    JURISDICTION,
-    "it must be a jurisdiction or a group, such as DE",
-)
-IS_NAME_OR_STAR = Matches(
-    re.compile(rf"\*|{NAME.pattern}"), f"it must be '*' or a name; {_NAME_RULE}"
-)
+IS_JURISDICTION = Matches(JURISDICTION, "it must be a jurisdiction or a group, such as DE")
+IS_NAME_OR_STAR = Matches(re.compile(rf"\*|{NAME.pattern}"), f"it must be '*' or a name; {_NAME_RULE}")
 
-IS_SERVER_NAME = Matches(
-    re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._-]{0,63}"), "it must be a name such as triton"
-)
-IS_VARIABLE = Matches(
-    re.compile(r"(?:[A-Za-z_][A-Za-z0-9_]*)?"), "it must be the name of an environment variable"
-)
+IS_SERVER_NAME = Matches(re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._-]{0,63}"), "it must be a name such as triton")
+IS_VARIABLE = Matches(re.compile(r"(?:[A-Za-z_][A-Za-z0-9_]*)?"), "it must be the name of an environment variable")
 IS_MODEL_OR_STAR = Matches(
-    re.compile(rf"\*|{MODEL.pattern}"),
-    "it must be '*' or a model's name: letters, digits, '.', '_' and '-'",
+    re.compile(rf"\*|{MODEL.pattern}"), "it must be '*' or a model's name: letters, digits, '.', '_' and '-'"
 )
 
 

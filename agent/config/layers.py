@@ -11,14 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.catalog.settings_documents import precedence, values_of
-from agent.config.delegation import (
-    Setting,
-    is_delegated,
-    is_in_paths,
-    needs_delegation,
-    settings_in,
-    why_never,
-)
+from agent.config.delegation import Setting, is_delegated, is_in_paths, needs_delegation, settings_in, why_never
 from agent.config.read import parse, problems_together, text_of
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import Malformed
@@ -128,10 +121,7 @@ def _judged(own: OwnFile, body: FleetSettings) -> tuple[list[Setting], str]:
     taken = {one.unit for one in own.given}
     counting = [one for one in given if one.unit not in taken and needs_delegation(one)]
     if closed := [one for one in counting if not is_delegated(one, fleet)]:
-        return (
-            [],
-            f"its file does not delegate {_named(one.unit for one in closed)} ([fleet] delegate)",
-        )
+        return ([], f"its file does not delegate {_named(one.unit for one in closed)} ([fleet] delegate)")
     if outside := [one for one in counting if not is_in_paths(one, fleet, own.given)]:
         return (
             [],
@@ -146,9 +136,7 @@ def _named(units: Iterable[KeyPath]) -> str:
     return ", ".join(names[:NAMED_MAX]) + more
 
 
-def _merged(
-    own: OwnFile, documents: Mapping[str, Sequence[Setting]], refused: Mapping[str, str]
-) -> Layers | str:
+def _merged(own: OwnFile, documents: Mapping[str, Sequence[Setting]], refused: Mapping[str, str]) -> Layers | str:
     """The layers, or the first problem of their keys together. ``documents``: the winner first."""
     sources: dict[KeyPath, list[str]] = {}
     winners: dict[KeyPath, Setting] = {}

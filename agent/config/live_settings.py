@@ -10,11 +10,28 @@ from typing import Any
 from agent.config.settings import SiteSettings
 
 LIVE = (
-    "alerts", "datasets", "fleet", "log", "review", "storage", "upgrades", "upstreams",
-    "serving.blob_bytes_per_s", "serving.code.allowed", "serving.queue_max_s", "serving.server_name",
-    "serving.sessions_bytes", "serving.shares", "serving.text_max_s",
-    "listen.http_tokens", "page.viewers", "tracing.share", "training.code", "training.enabled", "training.memory_bytes",
-)  # fmt: skip
+    "alerts",
+    "datasets",
+    "fleet",
+    "log",
+    "review",
+    "storage",
+    "upgrades",
+    "upstreams",
+    "serving.blob_bytes_per_s",
+    "serving.code.allowed",
+    "serving.queue_max_s",
+    "serving.server_name",
+    "serving.sessions_bytes",
+    "serving.shares",
+    "serving.text_max_s",
+    "listen.http_tokens",
+    "page.viewers",
+    "tracing.share",
+    "training.code",
+    "training.enabled",
+    "training.memory_bytes",
+)
 """Keys and whole sections that some ``Feature.reconfigure`` applies. Sockets, shared memory and sandboxes were made for
 most of the others."""
 

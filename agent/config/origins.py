@@ -22,7 +22,4 @@ def with_origins(layers: Layers, *, is_for_operator: bool) -> Iterator[dict[str,
             value = HIDDEN
         elif given is not None and (is_for_operator or origin != FILE):
             value = given.value
-        yield {
-            "key": one.key, "value": value, "origin": DEFAULT if given is None else origin,
-            "overrides": overridden,
-        }  # fmt: skip
+        yield {"key": one.key, "value": value, "origin": DEFAULT if given is None else origin, "overrides": overridden}

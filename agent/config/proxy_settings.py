@@ -23,18 +23,14 @@ def proxy_of(network: NetworkPart) -> Proxy | None:
         return None
     url, file = urlsplit(network.proxy), network.proxy_password_file
     password = "" if file is None else _password(file)
-    return Proxy(
-        url.hostname or "",
-        url.port or HTTP_PORT,
-        network.proxy_user or "",
-        password,
-        network.no_proxy,
-    )
+    return Proxy(url.hostname or "", url.port or HTTP_PORT, network.proxy_user or "", password, network.no_proxy)
 
 
 def _password(path: Path) -> str:
     what = f"the proxy's password cannot be read from {path}"
-    mend = "write it into that file, which the agent's user must be able to read, or change [network] proxy_password_file"
+    mend = (
+        "write it into that file, which the agent's user must be able to read, or change [network] proxy_password_file"
+    )
     try:
         with path.open("rb") as file:
             data = file.read(PASSWORD_BYTES_MAX + 1)

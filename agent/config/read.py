@@ -39,8 +39,7 @@ def text_of(path: Path) -> str:
     except FileNotFoundError:
         raise ConfigError(
             f"there is no configuration at {path}",
-            mend="create a cluster with 'atoll init', join one with 'atoll join TOKEN', or name the"
-            " file with --config",
+            mend="create a cluster with 'atoll init', join one with 'atoll join TOKEN', or name the file with --config",
         ) from None
     except OSError as error:
         raise ConfigError(
@@ -70,12 +69,9 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
             ("listen", "data_port"),
             f"listen.data_port and listen.mesh_port are both {listen.data_port}; give each its own",
         )
-    if listen.http_port in {listen.mesh_port, listen.data_port} and (
-        listen.mesh_host in {listen.http_host, "auto"}
-    ):
+    if listen.http_port in {listen.mesh_port, listen.data_port} and (listen.mesh_host in {listen.http_host, "auto"}):
         yield Problem(
-            ("listen", "http_port"),
-            f"listen.http_port {listen.http_port} is also a mesh port; give each its own",
+            ("listen", "http_port"), f"listen.http_port {listen.http_port} is also a mesh port; give each its own"
         )
     if (listen.http_certificate is None) != (listen.http_key is None):
         lacking, given = "http_key", "http_certificate"
@@ -87,8 +83,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
         port = getattr(listen, key)
         if port in taken:
             yield Problem(
-                ("listen", key),
-                f"listen.{key} {port} is already used by another setting; give each its own (0: none)",
+                ("listen", key), f"listen.{key} {port} is already used by another setting; give each its own (0: none)"
             )
         taken.add(port or -1)
     if is_nobodys(listen.mesh_host):
@@ -117,9 +112,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
 
 def _problems_of_upgrades(settings: SiteSettings) -> Iterator[Problem]:
     if settings.upgrades.consent and not settings.upgrades.needs_consent:
-        yield Problem(
-            ("upgrades", "consent"), "upgrades.consent does nothing without needs_consent = true"
-        )
+        yield Problem(("upgrades", "consent"), "upgrades.consent does nothing without needs_consent = true")
 
 
 def _problems_of_network(settings: SiteSettings) -> Iterator[Problem]:
@@ -138,18 +131,14 @@ def _problems_of_network(settings: SiteSettings) -> Iterator[Problem]:
 def _problems_of_page(settings: SiteSettings) -> Iterator[Problem]:
     if not settings.page.is_local and settings.listen.http_certificate is None:
         yield Problem(
-            ("page", "host"),
-            "page.host needs listen.http_certificate: other machines reach the web UI over TLS only",
+            ("page", "host"), "page.host needs listen.http_certificate: other machines reach the web UI over TLS only"
         )
 
 
 def _problems_of_review(settings: SiteSettings) -> Iterator[Problem]:
     needed, named = settings.review.needed, len(settings.review.reviewers)
     if needed > max(1, named):
-        yield Problem(
-            ("review", "needed"),
-            f"review.needed is {needed}, but review.reviewers names only {named}",
-        )
+        yield Problem(("review", "needed"), f"review.needed is {needed}, but review.reviewers names only {named}")
 
 
 def _problems_of_alerts(alerts: AlertsPart) -> Iterator[Problem]:

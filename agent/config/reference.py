@@ -86,9 +86,7 @@ def reference() -> str:
     """The whole page."""
     blocks = render().split("\n\n")[1:]
     sections = zip(_sections(SiteSettings), blocks, strict=True)
-    return "\n".join(
-        [_HEAD, *(_section(name, part, text) for (name, part), text in sections), _TAIL]
-    )
+    return "\n".join([_HEAD, *(_section(name, part, text) for (name, part), text in sections), _TAIL])
 
 
 def _sections(table: type[Any], above: str = "") -> Iterator[tuple[str, type[Any]]]:

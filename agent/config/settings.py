@@ -50,12 +50,7 @@ from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.training.data_statistics.request import Columns
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import LocalData
-from agent.wire.limits import (
-    ADDRESSES_MAX,
-    ALERT_RECEIVERS_MAX,
-    RELAY_PLACE_CHARS_MAX,
-    RELAY_PLACES_MAX,
-)
+from agent.wire.limits import ADDRESSES_MAX, ALERT_RECEIVERS_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
 
 STATE_DIR = Path("/var/lib/atoll")
 RUNTIME_DIR = Path("/run/atoll")
@@ -153,10 +148,7 @@ class NetworkPart:
     proxy_password_file: Annotated[Path | None, absolute_path] = None
     no_proxy: Annotated[tuple[str, ...], LengthLimit(NO_PROXY_MAX), Each(proxy_exception)] = ()
     relay_in: Annotated[
-        tuple[str, ...],
-        LengthLimit(RELAY_PLACES_MAX),
-        Each(IS_JURISDICTION),
-        Each(LengthLimit(RELAY_PLACE_CHARS_MAX)),
+        tuple[str, ...], LengthLimit(RELAY_PLACES_MAX), Each(IS_JURISDICTION), Each(LengthLimit(RELAY_PLACE_CHARS_MAX))
     ] = ()
 
 
@@ -387,9 +379,9 @@ class AlertsPart:
     mail_user: Annotated[str, LengthLimit(256)] = ""
     mail_password_file: Annotated[Path | None, absolute_path] = None
     after_s: Annotated[float, Between(0.0, 86_400.0)] = 60.0
-    receivers: Annotated[
-        Mapping[str, ReceiverPart], LengthLimit(ALERT_RECEIVERS_MAX), Keys(IS_NAME)
-    ] = field(default_factory=lambda: MappingProxyType({}))
+    receivers: Annotated[Mapping[str, ReceiverPart], LengthLimit(ALERT_RECEIVERS_MAX), Keys(IS_NAME)] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
 
     @property
     def is_on(self) -> bool:
@@ -429,12 +421,12 @@ class SiteSettings:
     serving: ServingPart = field(default_factory=ServingPart)
     storage: StoragePart = field(default_factory=StoragePart)
     training: TrainingPart = field(default_factory=TrainingPart)
-    datasets: Annotated[Mapping[str, DatasetPart], LengthLimit(DATASETS_MAX), Keys(IS_NAME)] = (
-        field(default_factory=lambda: MappingProxyType({}))
+    datasets: Annotated[Mapping[str, DatasetPart], LengthLimit(DATASETS_MAX), Keys(IS_NAME)] = field(
+        default_factory=lambda: MappingProxyType({})
     )
     review: ReviewPart = field(default_factory=ReviewPart)
-    upstreams: Annotated[Mapping[str, UpstreamPart], LengthLimit(UPSTREAMS_MAX), Keys(IS_NAME)] = (
-        field(default_factory=lambda: MappingProxyType({}))
+    upstreams: Annotated[Mapping[str, UpstreamPart], LengthLimit(UPSTREAMS_MAX), Keys(IS_NAME)] = field(
+        default_factory=lambda: MappingProxyType({})
     )
     hardware: HardwarePart = field(default_factory=HardwarePart)
     page: PagePart = field(default_factory=PagePart)
@@ -523,8 +515,13 @@ class SiteSettings:
     def folders(self) -> tuple[Path, ...]:
         """All folders that an agent makes."""
         return (
-            self.identity_dir, self.blobs_dir, self.jobs_dir, self.packages_dir, self.model_logs_dir, self.runtime_dir,
-        )  # fmt: skip
+            self.identity_dir,
+            self.blobs_dir,
+            self.jobs_dir,
+            self.packages_dir,
+            self.model_logs_dir,
+            self.runtime_dir,
+        )
 
     @property
     def seeds(self) -> tuple[tuple[str, int], ...]:

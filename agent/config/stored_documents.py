@@ -13,13 +13,7 @@ from agent.config.protections import protected
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, Malformed
-from agent.upgrades.settings_state import (
-    SettingsState,
-    at_start,
-    body_of,
-    gone_back,
-    to_start_with,
-)
+from agent.upgrades.settings_state import SettingsState, at_start, body_of, gone_back, to_start_with
 from agent.wire.limits import DOCUMENT_BYTES_MAX, SETTINGS_PER_SITE_MAX
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -73,9 +67,7 @@ class StoredDocuments:
             self._on_disk = read_state(own.settings)
         except (OSError, Malformed) as error:
             self._on_disk = SettingsState()
-            self.trouble = (
-                f"the stored settings of the catalog cannot be read, and are tried anew: {error}"
-            )
+            self.trouble = f"the stored settings of the catalog cannot be read, and are tried anew: {error}"
         counted = at_start(self._on_disk)
         if why := self.save(counted):
             counted = gone_back(counted, why)  # crashes could not be counted

@@ -79,25 +79,49 @@ class AdminContext:
 
     @classmethod
     def of(
-        cls, core: Core, trust: TrustFeature, audit: AuditFeature, mesh: MeshFeature, jobs: JobsFeature,
-        models: ModelsFeature, hardware: HardwareFeature,
-    ) -> Self:  # fmt: skip
+        cls,
+        core: Core,
+        trust: TrustFeature,
+        audit: AuditFeature,
+        mesh: MeshFeature,
+        jobs: JobsFeature,
+        models: ModelsFeature,
+        hardware: HardwareFeature,
+    ) -> Self:
         """Collect the parts of these features."""
         lifecycle, listen = core.lifecycle, core.settings.listen
         return cls(
-            site=core.site, driver=core.driver, effect_runner=core.effect_runner, store=core.store,
-            trainers=core.trainers, hardware=core.hardware, obstacles=core.obstacles,
+            site=core.site,
+            driver=core.driver,
+            effect_runner=core.effect_runner,
+            store=core.store,
+            trainers=core.trainers,
+            hardware=core.hardware,
+            obstacles=core.obstacles,
             http=host_port(listen.http_host, listen.http_port),
-            needs_restart=lambda: core.reloading.needs_restart, settings_reasons=core.settings_reasons,
-            stop=lifecycle.stop, started_at=lifecycle.started_at, why_not_ready=lambda: lifecycle.why_not_ready,
-            trust=core.site.trust, renewing=trust.renewing, admin_trust=trust.admin,
-            audit=audit.log, witnessing=audit.witnessing, egress=audit.egress,
-            mdns=mesh.mdns, traffic=mesh.traffic, members=mesh.members, network=mesh.network,
-            jobs=jobs.jobs, results=jobs.results,
-            inference=models.inference, models=models.admin, applications=models.applications,
+            needs_restart=lambda: core.reloading.needs_restart,
+            settings_reasons=core.settings_reasons,
+            stop=lifecycle.stop,
+            started_at=lifecycle.started_at,
+            why_not_ready=lambda: lifecycle.why_not_ready,
+            trust=core.site.trust,
+            renewing=trust.renewing,
+            admin_trust=trust.admin,
+            audit=audit.log,
+            witnessing=audit.witnessing,
+            egress=audit.egress,
+            mdns=mesh.mdns,
+            traffic=mesh.traffic,
+            members=mesh.members,
+            network=mesh.network,
+            jobs=jobs.jobs,
+            results=jobs.results,
+            inference=models.inference,
+            models=models.admin,
+            applications=models.applications,
             model_requests=models.requests,
             sensors=hardware.sensors,
-        )  # fmt: skip
+        )
 
     def store_troubles(self) -> list[str]:
         """What is wrong with the database or its disk."""

@@ -49,10 +49,7 @@ def main(stored: StoredDocuments, config: Path | None = None) -> int:
     packaged one.
     """
     settings = stored.layers.settings
-    logging.basicConfig(
-        level=settings.log.level.upper(),
-        format="%(asctime)s %(levelname)s %(name)s: %(message)s",
-    )
+    logging.basicConfig(level=settings.log.level.upper(), format="%(asctime)s %(levelname)s %(name)s: %(message)s")
     os.umask(0o077)
     memory_tuning.limit_heap()
     tls.use_small_buffers()

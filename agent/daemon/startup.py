@@ -50,11 +50,7 @@ _log = logging.getLogger("atoll")
 
 
 async def open_core(
-    settings: SiteSettings,
-    config: Path | None,
-    addresses: Addresses,
-    lifecycle: Lifecycle,
-    progress: bytes,
+    settings: SiteSettings, config: Path | None, addresses: Addresses, lifecycle: Lifecycle, progress: bytes
 ) -> tuple[Core, MeshNetwork, Sequence[Introduction], CopiedState]:
     """The core, and what only one feature needs of its start: the network, the peer book, and whether it is a copy.
 
@@ -72,9 +68,8 @@ async def open_core(
     has_joined_again = bool(keys.identity.claims.replaces)
     boot_epoch = await raise_boot_epoch(store, keys.site, has_joined_again=has_joined_again)
     blobs = BlobStore(
-        settings.blobs_dir, reserve_bytes=settings.storage.blob_reserve_bytes,
-        bytes_max=settings.storage.blob_bytes_max,
-    )  # fmt: skip
+        settings.blobs_dir, reserve_bytes=settings.storage.blob_reserve_bytes, bytes_max=settings.storage.blob_bytes_max
+    )
     await blobs.sweep()
     stored = replace(await restore(store, blobs, keys.site), settings_progress=progress)
     if stored.barred_because:
@@ -85,13 +80,22 @@ async def open_core(
     identities = KnownIdentities(keys.root, trust)
     signer = SiteSigner(keys.site_private, identities)
     site = Site(
-        identity=keys.identity, passport=keys.passport, endpoint=location.endpoint,
-        boot_epoch=boot_epoch, settings=capabilities(settings, hardware, installed_program()),
-        swim_settings=_SWIM_SETTINGS[settings.membership.link](), signer=signer, identities=identities, trust=trust,
-        stored=stored, rng=SystemRandom(), now=monotonic_s(),
-        wall_offset_s=wall_s() - monotonic_s(), mark=make_mark(state.moves, wall_s(), os.urandom),
+        identity=keys.identity,
+        passport=keys.passport,
+        endpoint=location.endpoint,
+        boot_epoch=boot_epoch,
+        settings=capabilities(settings, hardware, installed_program()),
+        swim_settings=_SWIM_SETTINGS[settings.membership.link](),
+        signer=signer,
+        identities=identities,
+        trust=trust,
+        stored=stored,
+        rng=SystemRandom(),
+        now=monotonic_s(),
+        wall_offset_s=wall_s() - monotonic_s(),
+        mark=make_mark(state.moves, wall_s(), os.urandom),
         addresses=location.addresses,
-    )  # fmt: skip
+    )
     verify = tls.verifier(keys, trust.reasons, wall, identities.require_current)
     trainers = trainers_of(settings, hardware, keys.training_secret)
     lifecycle.close_later(trainers.close)
@@ -108,30 +112,51 @@ async def open_core(
     lifecycle.close_later(close_gossip)
     datasets = dict(settings.datasets)
     ledgers = PrivacyLedgers(
-        store, site.site_jobs, datasets, SystemRandom(), partial(submitted_s, site.catalog),
+        store,
+        site.site_jobs,
+        datasets,
+        SystemRandom(),
+        partial(submitted_s, site.catalog),
         has_joined_again=has_joined_again,
-    )  # fmt: skip
+    )
     await ledgers.load()
     effect_runner = EffectRunner(
-        me=keys.site, gossip=gossip, mesh=network.client, blobs=blobs, trainers=trainers,
-        datasets=datasets, ledgers=ledgers,
-    )  # fmt: skip
+        me=keys.site,
+        gossip=gossip,
+        mesh=network.client,
+        blobs=blobs,
+        trainers=trainers,
+        datasets=datasets,
+        ledgers=ledgers,
+    )
     driver = Driver(site, store, effect_runner)
     lifecycle.close_later(driver.stop)
     await gossip.open(addresses.mesh_hosts, settings.listen.mesh_port)
     core = Core(
-        settings=settings, config=config, lifecycle=lifecycle, addresses=addresses, first_location=location,
-        first_keys=keys, identities=identities, signer=signer, verify=verify, hardware=hardware,
-        store=store, blobs=blobs, gossip=gossip, mesh=network.client, trainers=trainers,
-        site=site, effect_runner=effect_runner, driver=driver,
-    )  # fmt: skip
+        settings=settings,
+        config=config,
+        lifecycle=lifecycle,
+        addresses=addresses,
+        first_location=location,
+        first_keys=keys,
+        identities=identities,
+        signer=signer,
+        verify=verify,
+        hardware=hardware,
+        store=store,
+        blobs=blobs,
+        gossip=gossip,
+        mesh=network.client,
+        trainers=trainers,
+        site=site,
+        effect_runner=effect_runner,
+        driver=driver,
+    )
     return core, network, stored.peers, state
 
 
 def _make_folders(settings: SiteSettings) -> None:
-    for folder in (
-        settings.state_dir, settings.runtime_dir, settings.jobs_dir, settings.packages_dir,
-    ):  # fmt: skip
+    for folder in (settings.state_dir, settings.runtime_dir, settings.jobs_dir, settings.packages_dir):
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:

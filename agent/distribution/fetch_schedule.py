@@ -139,9 +139,7 @@ class FetchFailed:
     reason: str
 
 
-FetchEvent = (
-    SourceAdded | AvailabilityReceived | AvailabilityFailed | ChunkArrived | ChunkFailed | Woke
-)
+FetchEvent = SourceAdded | AvailabilityReceived | AvailabilityFailed | ChunkArrived | ChunkFailed | Woke
 FetchEffect = RequestAvailability | RequestChunk | Drop | Complete | FetchFailed
 
 
@@ -175,14 +173,7 @@ class Fetch:
     """The fetch of one blob. After ``Complete`` or ``FetchFailed``, ``is_over`` is True and events are ignored."""
 
     def __init__(
-        self,
-        *,
-        chunks: int,
-        held: Iterable[int],
-        rng: Rng,
-        now: float,
-        in_flight_max: int = 4,
-        stall_s: float = 30.0,
+        self, *, chunks: int, held: Iterable[int], rng: Rng, now: float, in_flight_max: int = 4, stall_s: float = 30.0
     ) -> None:
         """Start with the missing chunks.
 
@@ -419,7 +410,6 @@ class Fetch:
         if not self._sources:
             return "no source is known"
         reasons = [
-            f"{source.name}: {source.dropped or 'has not sent what is missing'}"
-            for source in self._sources.values()
+            f"{source.name}: {source.dropped or 'has not sent what is missing'}" for source in self._sources.values()
         ]
         return f"{self.missing} chunks missing; " + "; ".join(sorted(reasons)[:8])

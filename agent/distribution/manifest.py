@@ -51,9 +51,7 @@ class Manifest:
 
     def is_chunk(self, index: int, data: Buffer) -> bool:
         """Whether ``data`` is exactly chunk ``index``."""
-        return (
-            len(data) == self.length(index) and hashlib.sha256(data).digest() == self.chunks[index]
-        )
+        return len(data) == self.length(index) and hashlib.sha256(data).digest() == self.chunks[index]
 
 
 def digest_of(encoded: bytes) -> Digest:
@@ -96,7 +94,5 @@ def parse(digest: Digest, encoded: bytes) -> Manifest:
         Malformed: the hash is right, but it is not a manifest.
     """
     if digest_of(encoded) != digest:
-        raise Corruption(
-            f"manifest of {digest.hex()[:16]} has another hash", why="damaged or forged"
-        )
+        raise Corruption(f"manifest of {digest.hex()[:16]} has another hash", why="damaged or forged")
     return unpack(Manifest, encoded, MESH_BODY_BYTES_MAX)

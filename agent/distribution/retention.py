@@ -122,9 +122,7 @@ class KeepBlob:
     digest: Digest
 
 
-RetentionEvent = (
-    BlobsListed | StorageFull | Collect | BlobRequested | HoldersAsked | HolderAnswered | Woke
-)
+RetentionEvent = BlobsListed | StorageFull | Collect | BlobRequested | HoldersAsked | HolderAnswered | Woke
 RetentionEffect = ListBlobs | Remove | WithdrawBlob | KeepBlob
 
 
@@ -218,20 +216,15 @@ class Retention:
                 is_same = known is not None and known[0] is blob.standing
                 since[digest] = known if known is not None and is_same else (blob.standing, now)
         self._since = since
-        self._retry_at = {
-            digest: until
-            for digest, until in self._retry_at.items()
-            if until > now and digest in blobs
-        }
+        self._retry_at = {digest: until for digest, until in self._retry_at.items() if until > now and digest in blobs}
 
     def _withdraw(self, blobs: Mapping[Digest, Blob], now: float) -> list[RetentionEffect]:
         """Withdraw the blob that has been unwanted for the longest time."""
         candidates = [
             (self._since[digest][1], digest)
             for digest, blob in blobs.items()
-            if blob.standing is BlobUse.NAMED and blob.is_whole
-            and digest not in self._retry_at
-        ]  # fmt: skip
+            if blob.standing is BlobUse.NAMED and blob.is_whole and digest not in self._retry_at
+        ]
         if not candidates:
             self._needs_space = False
             return []
@@ -249,11 +242,7 @@ class Retention:
 
     def _holder_answered(self, answer: HolderAnswered, now: float) -> list[RetentionEffect]:
         withdrawal = self._withdrawal
-        if (
-            withdrawal is None
-            or withdrawal.digest != answer.digest
-            or answer.site not in withdrawal.open
-        ):
+        if withdrawal is None or withdrawal.digest != answer.digest or answer.site not in withdrawal.open:
             return []
         withdrawal.open -= {answer.site}
         if answer.is_held:
@@ -263,9 +252,7 @@ class Retention:
     def _decide(self, withdrawal: _Withdrawal, now: float) -> list[RetentionEffect]:
         if len(withdrawal.holders) >= COPIES_MIN:
             self._withdrawal, self._needs_space = None, False
-            return [
-                Remove(withdrawal.digest, f"room is needed, and {COPIES_MIN} other sites hold it")
-            ]
+            return [Remove(withdrawal.digest, f"room is needed, and {COPIES_MIN} other sites hold it")]
         if withdrawal.open:
             return []
         self._withdrawal = None

@@ -28,10 +28,7 @@ class Scrub:
         """State of the file, and time of the next verification."""
 
     def due(
-        self,
-        files: Mapping[Digest, FileState],
-        now: float,
-        verified: Mapping[Digest, FileState] = NOTHING,
+        self, files: Mapping[Digest, FileState], now: float, verified: Mapping[Digest, FileState] = NOTHING
     ) -> list[Digest]:
         """Return the blobs to verify now, modified ones first.
 

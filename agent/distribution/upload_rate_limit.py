@@ -41,9 +41,7 @@ class UploadRateLimit(Generic[Item]):
             Busy: the queue is too long.
         """
         if self._bytes > WAIT_S_MAX * self._rate:
-            raise Busy(
-                "more is asked for than this site may send", why="[serving] blob_bytes_per_s"
-            )
+            raise Busy("more is asked for than this site may send", why="[serving] blob_bytes_per_s")
         if receiver not in self._waiting:
             self._waiting[receiver] = deque()
             self._tags[receiver] = max(self._tags.get(receiver, 0.0), self._now)

@@ -20,17 +20,7 @@ from agent.foundation.database_write_requests import Put, Scalar, Write
 from agent.foundation.errors import Corruption
 from agent.foundation.ids import JobId, SiteId
 from agent.wire.limits import REGISTER_VALUE_BYTES_MAX
-from agent.wire.mesh_calls import (
-    Accept,
-    Accepted,
-    Ballot,
-    Conflict,
-    Declined,
-    Prepare,
-    Promise,
-    Read,
-    ReadReply,
-)
+from agent.wire.mesh_calls import Accept, Accepted, Ballot, Conflict, Declined, Prepare, Promise, Read, ReadReply
 
 TABLE = "register"
 
@@ -127,9 +117,7 @@ class Acceptor:
             # A repeated message gets the same answer; another value under one ballot never does.
             if value == self._state.value:
                 return Accepted(ballot)
-            return Declined(
-                "another value was accepted under this ballot: a proposer id was reused"
-            )
+            return Declined("another value was accepted under this ballot: a proposer id was reused")
         self._state = AcceptorState(ballot, ballot, value)
         return Accepted(ballot)
 

@@ -41,15 +41,11 @@ def claim_order(job: JobId, epoch: int, candidates: Sequence[Candidate]) -> list
     Returns:
         Every candidate's site; the same for every caller with the same arguments in any order.
     """
-    return [
-        candidate.site for candidate in sorted(candidates, key=lambda one: _place(job, epoch, one))
-    ]
+    return [candidate.site for candidate in sorted(candidates, key=lambda one: _place(job, epoch, one))]
 
 
 def _place(job: JobId, epoch: int, candidate: Candidate) -> tuple[float, bytes]:
-    digest = sha256(
-        b"atoll claim\0" + job.encode() + b"\0" + epoch.to_bytes(8, "big") + candidate.site
-    ).digest()
+    digest = sha256(b"atoll claim\0" + job.encode() + b"\0" + epoch.to_bytes(8, "big") + candidate.site).digest()
     # 53 bits and a half step keep h strictly between 0 and 1, where the logarithm is finite.
     h = ((int.from_bytes(digest[:8], "big") >> 11) + 0.5) / 2**53
     wait = -math.log(h) / candidate.capacity if candidate.capacity > 0 else math.inf

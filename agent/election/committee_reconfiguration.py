@@ -104,9 +104,7 @@ def released(roster: CommitteeRoster) -> CommitteeRoster:
     return CommitteeRoster(roster.generation + 1, roster.others, roster.members)
 
 
-def newer_in(
-    value: bytes | None, known: KnownCommittee, roster_of: RosterOf | None
-) -> CommitteeRoster | None:
+def newer_in(value: bytes | None, known: KnownCommittee, roster_of: RosterOf | None) -> CommitteeRoster | None:
     """The roster that ``value`` names, if it is newer than ``known``."""
     if value is None or roster_of is None:
         return None
@@ -134,9 +132,7 @@ class Voters:
 
     def have(self, sites: Collection[SiteId]) -> bool:
         """Whether ``sites`` hold a majority of each part."""
-        return all(
-            sum(site in sites for site in part) >= quorum_of(len(part)) for part in self._parts
-        )
+        return all(sum(site in sites for site in part) >= quorum_of(len(part)) for part in self._parts)
 
     def can_have(self, out: Collection[SiteId]) -> bool:
         """Whether a majority of each part is possible without the votes of ``out``."""

@@ -93,19 +93,13 @@ def choose_regions(job: JobId, wanted: Sequence[str], seats: Sequence[Seat]) -> 
         )
     if len(names) > REGIONS_MAX:
         raise UsageError(f"{len(names)} regions", why=f"a job may have {REGIONS_MAX}")
-    return tuple(
-        Region(name, choose_committee(job, by_name[name], REGION_COMMITTEE_MAX))
-        for name in sorted(names)
-    )
+    return tuple(Region(name, choose_committee(job, by_name[name], REGION_COMMITTEE_MAX)) for name in sorted(names))
 
 
 def choose_substitute(job: JobId, kept: Sequence[Seat], seats: Sequence[Seat]) -> SiteId | None:
     """The best of ``seats`` to join ``kept``: not hidden and from another region if possible, then the steadiest."""
     regions = [seat.region for seat in kept]
-    ranked = sorted(
-        seats,
-        key=lambda seat: (seat.is_hidden, regions.count(seat.region), *_preference(job, seat)),
-    )
+    ranked = sorted(seats, key=lambda seat: (seat.is_hidden, regions.count(seat.region), *_preference(job, seat)))
     return ranked[0].site if ranked else None
 
 

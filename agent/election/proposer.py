@@ -271,10 +271,7 @@ class Proposer:
             return self._next_try("the holders of the register do not hold it yet")
         changed = self._change(value)
         if isinstance(changed, bytes) and len(changed) > REGISTER_VALUE_BYTES_MAX:
-            changed = Refusal(
-                f"the value would have {len(changed)} bytes; at most {REGISTER_VALUE_BYTES_MAX}",
-                value,
-            )
+            changed = Refusal(f"the value would have {len(changed)} bytes; at most {REGISTER_VALUE_BYTES_MAX}", value)
         if isinstance(changed, Refusal):
             if self._is_settled(newest.accepted):
                 return self._end(ChangeDeclined(changed))
@@ -287,18 +284,13 @@ class Proposer:
         else:
             self._value, self._sent_at, self._may_have_changed = changed, self._ballot, True
         self._begin("accepting")
-        return [
-            Ask(site, Accept(self._job, self._ballot, self._value))
-            for site in self._voters.everyone
-        ]
+        return [Ask(site, Accept(self._job, self._ballot, self._value)) for site in self._voters.everyone]
 
     def _is_settled(self, accepted: Ballot | None) -> bool:
         """Whether the value read is committed and nothing we sent earlier can come after it."""
         if self._is_retry or (self._sent_at > (accepted or LOWEST)):
             return False
-        return self._voters.have(
-            [site for site, promise in self._promises.items() if promise.accepted == accepted]
-        )
+        return self._voters.have([site for site, promise in self._promises.items() if promise.accepted == accepted])
 
     def _follow(self, roster: CommitteeRoster) -> list[RegisterEffect]:
         """Start again with the committee that an accepted value names, and the one before it."""

@@ -49,9 +49,7 @@ class MemberReplacement:
 class CommitteeChange:
     """One site's changes of one job's committee; one at a time."""
 
-    def __init__(
-        self, env: JobEnv, register: Register, adopt: Callable[[JobValue, float], None]
-    ) -> None:
+    def __init__(self, env: JobEnv, register: Register, adopt: Callable[[JobValue, float], None]) -> None:
         """``adopt`` is called with every value that a change was committed with."""
         self._job, self._me, self._outbox, self._context = env
         self._register, self._adopt = register, adopt
@@ -124,9 +122,8 @@ class CommitteeChange:
 
     # --- recovering ------------------------------------------------------------------------------
     def recover(
-        self, survivors: tuple[SiteId, ...], members: tuple[SiteId, ...], value: JobValue | None,
-        now: float,
-    ) -> None:  # fmt: skip
+        self, survivors: tuple[SiteId, ...], members: tuple[SiteId, ...], value: JobValue | None, now: float
+    ) -> None:
         """Set the register up at a new committee after the loss of a majority, as an operator wants it.
 
         Args:
@@ -159,11 +156,7 @@ class CommitteeChange:
             self._take_over(members, value, (), now)
 
     def _take_over(
-        self,
-        members: tuple[SiteId, ...],
-        value: JobValue | None,
-        answers: tuple[ReadReply, ...],
-        now: float,
+        self, members: tuple[SiteId, ...], value: JobValue | None, answers: tuple[ReadReply, ...], now: float
     ) -> None:
         try:
             found = [value, self._register.accepted(), *(decode(one.value) for one in answers)]
@@ -182,7 +175,9 @@ class CommitteeChange:
         seen = max((one.accepted.number for one in answers if one.accepted), default=0)
         best = self._best(known)
         if best is None:
-            self.trouble = "this site lacks the job's parameters and cannot fetch them: run the command at a site that takes part"
+            self.trouble = (
+                "this site lacks the job's parameters and cannot fetch them: run the command at a site that takes part"
+            )
             return
         missing = {blob for blob in best.blobs if not self._context.is_held(blob)}
         if missing:
@@ -198,9 +193,7 @@ class CommitteeChange:
         holders = KnownCommittee(CommitteeRoster(0, members, ()))
         nowhere = frozenset(self._nowhere)
         change = recover(best, members, self._me, self._outbox.operation(), nowhere)
-        self._have_kept(
-            members, best, now, lambda at: self._change(change, at, holders, seen + EPOCH_JUMP)
-        )
+        self._have_kept(members, best, now, lambda at: self._change(change, at, holders, seen + EPOCH_JUMP))
 
     def _best(self, known: list[JobValue]) -> JobValue | None:
         """The newest value whose blobs can still be fetched; a value without its blobs is lost."""
@@ -224,11 +217,7 @@ class CommitteeChange:
             self._then(now)
 
     def _have_kept(
-        self,
-        members: tuple[SiteId, ...],
-        best: JobValue,
-        now: float,
-        then: Callable[[float], None],
+        self, members: tuple[SiteId, ...], best: JobValue, now: float, then: Callable[[float], None]
     ) -> None:
         """Call ``then`` once a majority of ``members`` keeps all blobs that ``best`` names."""
         voters = Voters((members,), self._me)
@@ -257,9 +246,14 @@ class CommitteeChange:
 
     # --- the register ----------------------------------------------------------------------------
     def _change(
-        self, change: Change, now: float, holders: KnownCommittee | None = None, after: int = 0,
-        *, is_retry: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        change: Change,
+        now: float,
+        holders: KnownCommittee | None = None,
+        after: int = 0,
+        *,
+        is_retry: bool = False,
+    ) -> None:
         if self._is_over:
             return
         self._is_busy = True
@@ -275,9 +269,7 @@ class CommitteeChange:
             self._again = lambda later: self._change(change, later, holders, after, is_retry=True)
             self._later(outcome.reason, at)
 
-        self._register.change(
-            change, now, settled, is_retry=is_retry, recovered=holders, after=after
-        )
+        self._register.change(change, now, settled, is_retry=is_retry, recovered=holders, after=after)
 
     def _later(self, why: str, now: float) -> None:
         self.trouble, self._retry_at = why, NEVER if self._is_over else now + self._pause_s

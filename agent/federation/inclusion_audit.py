@@ -12,12 +12,7 @@ from typing import Literal
 
 from agent.federation.rounds.participant import Update
 from agent.federation.rounds.update_weighting import made_for
-from agent.federation.state.job_register_transitions import (
-    Contribution,
-    Contributions,
-    JobValue,
-    blob_digest,
-)
+from agent.federation.state.job_register_transitions import Contribution, Contributions, JobValue, blob_digest
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.messagepack_codec import unpack
@@ -92,9 +87,7 @@ def verify(
         for update in sorted(updates, key=lambda one: one.round)
     )
     findings += [
-        f"update {update.hex()[:16]} was counted {times} times"
-        for (_, update), times in seen.items()
-        if times > 1
+        f"update {update.hex()[:16]} was counted {times} times" for (_, update), times in seen.items() if times > 1
     ]
     return UpdateAudit(rows, tuple(findings), len(chain))
 
@@ -109,10 +102,7 @@ class RegionAudit:
 
 
 def verify_region(
-    name: str,
-    whole: JobValue | None,
-    region: JobValue | None,
-    read: Callable[[Digest], bytes | None],
+    name: str, whole: JobValue | None, region: JobValue | None, read: Callable[[Digest], bytes | None]
 ) -> RegionAudit:
     """Follow both chains, the whole job's and the region's, and compare what one says of the other.
 
@@ -164,9 +154,7 @@ def _chain(
         # A region's round may start from the whole job's parameters; see ``verify_region``.
         parameters = None if content.above else content.base
         name, number = content.previous, number - 1
-    return rounds, [
-        f"round {number}: no later round links to its list of updates"
-    ] if number > 0 else []
+    return rounds, [f"round {number}: no later round links to its list of updates"] if number > 0 else []
 
 
 def _named(name: Digest, data: bytes | None) -> Contributions | str:
@@ -180,9 +168,7 @@ def _named(name: Digest, data: bytes | None) -> Contributions | str:
         return f"its list of updates cannot be read ({error.what})"
 
 
-def _row(
-    update: Update, counted_in: int, chain: Mapping[int, Contributions], decided: int
-) -> UpdateOutcome:
+def _row(update: Update, counted_in: int, chain: Mapping[int, Contributions], decided: int) -> UpdateOutcome:
     """``decided``: the last round whose updates can no longer be counted."""
     content = chain.get(counted_in or update.round)
     standing: Standing = "counted" if counted_in else "open"
@@ -191,17 +177,19 @@ def _row(
     if content is None or standing == "open":
         return UpdateOutcome(update.round, update.digest, update.samples, standing, 0, 0, None, 0)
     return UpdateOutcome(
-        update.round, update.digest, update.samples, standing, len(content.entries), content.epoch,
-        content.aggregator, counted_in,
-    )  # fmt: skip
+        update.round,
+        update.digest,
+        update.samples,
+        standing,
+        len(content.entries),
+        content.epoch,
+        content.aggregator,
+        counted_in,
+    )
 
 
 def _compared(
-    number: int,
-    content: Contributions,
-    entry: Contribution,
-    update: Update | None,
-    staleness_max: int,
+    number: int, content: Contributions, entry: Contribution, update: Update | None, staleness_max: int
 ) -> list[str]:
     """Compare what a round says of this site's update with this site's records."""
     if not 0 <= number - made_for(entry, number) <= staleness_max:
@@ -210,9 +198,7 @@ def _compared(
         return [f"round {number} counts an update that this site has no record of"]
     found = []
     if update.samples != entry.samples:
-        found.append(
-            f"round {number} counts {entry.samples} samples of this site, which had {update.samples}"
-        )
+        found.append(f"round {number} counts {entry.samples} samples of this site, which had {update.samples}")
     if update.base != (entry.started_from or content.base):
         found.append(f"round {number} counts an update that started from other parameters")
     return found

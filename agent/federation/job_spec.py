@@ -10,21 +10,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Annotated, Any, Literal
 
-from agent.bundles.code_bundle import (
-    PROCESSES_MAX,
-    RECIPE,
-    TYPED_COLUMNS_MAX,
-    Classes,
-    CodeBundle,
-    SourceFile,
-)
-from agent.federation.job_spec_code_keys import (
-    IS_COLUMN,
-    IS_METRIC,
-    IS_PATTERN,
-    package_requirement,
-    problems_of_code,
-)
+from agent.bundles.code_bundle import PROCESSES_MAX, RECIPE, TYPED_COLUMNS_MAX, Classes, CodeBundle, SourceFile
+from agent.federation.job_spec_code_keys import IS_COLUMN, IS_METRIC, IS_PATTERN, package_requirement, problems_of_code
 from agent.federation.job_spec_privacy_keys import (
     PrivacyTable,
     fewest_sites,
@@ -32,12 +19,7 @@ from agent.federation.job_spec_privacy_keys import (
     problems_of_privacy,
     without_regions,
 )
-from agent.federation.job_spec_trees_keys import (
-    TreesTable,
-    defaults_of_trees,
-    problems_of_settings,
-    problems_of_trees,
-)
+from agent.federation.job_spec_trees_keys import TreesTable, defaults_of_trees, problems_of_settings, problems_of_trees
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.toml_reading import (
@@ -72,17 +54,12 @@ DAY_S = 86_400.0
 DAYS_MAX = 3650.0
 _IS_NAME = Matches(NAME, "it must be lower-case letters, digits and . _ - (at most 64)")
 _IS_JOB_NAME = Matches(
-    re.compile(r"[a-z0-9][a-z0-9._-]{0,47}"),
-    "it must be lower-case letters, digits and . _ - (at most 48)",
+    re.compile(r"[a-z0-9][a-z0-9._-]{0,47}"), "it must be lower-case letters, digits and . _ - (at most 48)"
 )
 """A job's id appends 9 characters, and its published model's version must stay a name."""
-_IS_MODEL = Matches(
-    re.compile(f"(?:{MODEL.pattern})?"), "it must be letters, digits and . _ - (at most 64)"
-)
+_IS_MODEL = Matches(re.compile(f"(?:{MODEL.pattern})?"), "it must be letters, digits and . _ - (at most 64)")
 _IS_JURISDICTION = Matches(JURISDICTION, "it must be a jurisdiction, such as DE")
-_IS_REGION = Matches(
-    re.compile(rf"\*|{MODEL.pattern}"), 'it must be a region such as north, or "*"'
-)
+_IS_REGION = Matches(re.compile(rf"\*|{MODEL.pattern}"), 'it must be a region such as north, or "*"')
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,22 +177,14 @@ class JobSpec:
     @property
     def is_protected(self) -> bool:
         """See ``Job.is_protected``."""
-        return (
-            self.with_code(Digest(bytes(32))).job(identifier=JobId(""), committee=()).is_protected
-        )
+        return self.with_code(Digest(bytes(32))).job(identifier=JobId(""), committee=()).is_protected
 
     @property
     def controls_rounds(self) -> bool:
         """Whether it has keys that sites of 0.1 would ignore, with a wrong result."""
         return bool(self.patience or self.start or self.evaluate_only)
 
-    def job(
-        self,
-        *,
-        identifier: JobId,
-        committee: tuple[SiteId, ...],
-        regions: tuple[Region, ...] = (),
-    ) -> Job:
+    def job(self, *, identifier: JobId, committee: tuple[SiteId, ...], regions: tuple[Region, ...] = ()) -> Job:
         """The document's body, with what only the site can add; it has no end date yet.
 
         Raises:
@@ -281,9 +250,7 @@ class JobSpec:
     def dated(self, job: Job, now_s: float) -> Job:
         """``job``, submitted at ``now_s`` (Unix time), with the dates by which it begins and ends."""
         end_by_s = int(now_s + self.end_within_days * DAY_S) if self.end_within_days else 0
-        job = replace(
-            job, begin_by_s=int(now_s + self.begin_within_days * DAY_S), end_by_s=end_by_s
-        )
+        job = replace(job, begin_by_s=int(now_s + self.begin_within_days * DAY_S), end_by_s=end_by_s)
         is_private = job.privacy.secure_sum or job.privacy.epsilon
         return replace(job, submitted_ms=int(now_s * 1000)) if is_private else job
 
@@ -298,9 +265,18 @@ def _digest(key: str, text: str) -> bytes:
 
 
 _WITHOUT_TRAINING: dict[str, Any] = {
-    "rounds": 1, "patience": 0, "staleness_max": 0, "outer": "none", "correction": "none", "ranges": 1, "regions": (),
-    "local_rounds_max": 0, "rule": "mean", "bad_sites_max": 0, "update_bits": 32,
-}  # fmt: skip
+    "rounds": 1,
+    "patience": 0,
+    "staleness_max": 0,
+    "outer": "none",
+    "correction": "none",
+    "ranges": 1,
+    "regions": (),
+    "local_rounds_max": 0,
+    "rule": "mean",
+    "bad_sites_max": 0,
+    "update_bits": 32,
+}
 """What ``evaluate_only`` sets, so that the file of a job that has trained can be used again."""
 _OF_REGIONS = {"region_sites_min", "local_rounds_max"}
 _OF_OUTER = {"outer_rate", "outer_momentum", "outer_second", "outer_floor"}
@@ -311,19 +287,14 @@ def _keys() -> dict[str, DeclaredKey]:
     document = keys_of(Job)
     bounds: dict[str, list[Rule]] = {
         name: [
-            Between(one.low, one.high)
-            if isinstance(one, messagepack_codec.Range)
-            else LengthLimit(one.most)
+            Between(one.low, one.high) if isinstance(one, messagepack_codec.Range) else LengthLimit(one.most)
             for one in key.notes
             if isinstance(one, messagepack_codec.Range)
             or (isinstance(one, messagepack_codec.AtMost) and key.kind not in {str, bytes})
         ]
         for name, key in document.items()
     }
-    return {
-        name: replace(key, notes=(*key.notes, *bounds.get(name, ())))
-        for name, key in keys_of(JobSpec).items()
-    }
+    return {name: replace(key, notes=(*key.notes, *bounds.get(name, ()))) for name, key in keys_of(JobSpec).items()}
 
 
 _KEYS = _keys()
@@ -351,17 +322,12 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
         problems += _problems_of_noise(spec)
     if spec is None or problems:
         raise UsageError(
-            f"the job has {counted(problems)}",
-            why=listed(problems, text),
-            mend="correct them and submit the job again",
+            f"the job has {counted(problems)}", why=listed(problems, text), mend="correct them and submit the job again"
         )
     if spec.evaluate_only:
         spec = replace(spec, **_WITHOUT_TRAINING)
     return replace(
-        spec,
-        residency=_unique(spec.residency),
-        deploy_sites=_unique(spec.deploy_sites),
-        regions=_unique(spec.regions),
+        spec, residency=_unique(spec.residency), deploy_sites=_unique(spec.deploy_sites), regions=_unique(spec.regions)
     )
 
 
@@ -389,9 +355,7 @@ def _problems_of_sampling(raw: Mapping[str, Any]) -> Iterator[Problem]:
         text = "does not go with regions: a region's rounds take all its sites; leave regions out"
         yield Problem((key,), f"{key} {text}, as large rounds are averaged in groups anyway")
     if raw.get("correction", "none") != "none":
-        text = (
-            "does not go with correction: it needs the control variates of all sites in each round"
-        )
+        text = "does not go with correction: it needs the control variates of all sites in each round"
         yield Problem((key,), f"{key} {text}; try proximal = 0.01 instead")
 
 
@@ -423,7 +387,5 @@ def _problems_together(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if raw.get("correction", "none") != "none":
         for key in ("regions", "staleness_max"):
             if raw.get(key):
-                text = (
-                    "does not go with correction: control variates belong to one round and one site"
-                )
+                text = "does not go with correction: control variates belong to one round and one site"
                 yield Problem((key,), f"{key} {text}")

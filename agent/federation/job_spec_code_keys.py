@@ -29,13 +29,9 @@ BUNDLED = (
 """Keys that travel in the code's bundle, not in the job."""
 LOWER_IS_BETTER = ("loss", "mae", "mse", "rmse")
 OF_RECIPES = ("accuracy", "precision", "recall", "f1", "auc", "-loss")
-IS_PATTERN = Matches(
-    re.compile(rf"\S{{1,{TEXT_CHARS_MAX}}}"), "it must match names of parameters, such as head.*"
-)
+IS_PATTERN = Matches(re.compile(rf"\S{{1,{TEXT_CHARS_MAX}}}"), "it must match names of parameters, such as head.*")
 IS_COLUMN = Matches(re.compile(rf".{{0,{TEXT_CHARS_MAX}}}"), "it must be the name of a column")
-IS_METRIC = Matches(
-    re.compile(r"(?:-?\w[\w .:/%@()+-]{0,31})?"), "it must be a metric, such as auc or -mae"
-)
+IS_METRIC = Matches(re.compile(r"(?:-?\w[\w .:/%@()+-]{0,31})?"), "it must be a metric, such as auc or -mae")
 
 
 def package_requirement(value: object) -> str | None:
@@ -58,9 +54,10 @@ def problems_of_code(raw: Mapping[str, Any]) -> Iterator[Problem]:
         text = f'best = "{best}" selects the round with the highest {best}; write best = "-{best}"'
         yield Problem(("best",), text)
     checks: dict[str, Callable[[str, object], str]] = {
-        "classes": _problem_of_classes, "arguments": _problem_of_argument,
+        "classes": _problem_of_classes,
+        "arguments": _problem_of_argument,
         "types": partial(_problem_of_type, raw.get("classes")),
-    }  # fmt: skip
+    }
     for key, check in checks.items():
         if isinstance(table := raw.get(key), dict):
             for name, value in table.items():
@@ -79,9 +76,7 @@ def _problems_of_recipe(raw: Mapping[str, Any]) -> Iterator[Problem]:
         if key in raw and "code" not in raw and not (is_trees and key in OF_DATA):
             yield Problem((key,), f"{key} does nothing without code")
     if not is_trees and raw.get("best", "") not in ("", *OF_RECIPES):
-        yield Problem(
-            ("best",), f"best must be one of {', '.join(OF_RECIPES)}: recipes have no other metric"
-        )
+        yield Problem(("best",), f"best must be one of {', '.join(OF_RECIPES)}: recipes have no other metric")
 
 
 def _problem_of_classes(column: str, names: object) -> str:

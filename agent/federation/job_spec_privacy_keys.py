@@ -7,14 +7,7 @@ from typing import Annotated, Any
 from agent.foundation.toml_reading import Between, Problem, keys_of, read_table
 from agent.training.budget.accountant import least_epsilon
 from agent.training.budget.noisy_counts import NOISY_METRICS
-from agent.wire.catalog_documents import (
-    EPSILON_MAX,
-    SHARDS_MAX,
-    SUM_SITES_MAX,
-    UPDATE_BITS,
-    Privacy,
-    PrivacyUnit,
-)
+from agent.wire.catalog_documents import EPSILON_MAX, SHARDS_MAX, SUM_SITES_MAX, UPDATE_BITS, Privacy, PrivacyUnit
 
 ROBUST_SITES_MIN = 3
 """Of two updates, neither is the outlier."""
@@ -95,46 +88,67 @@ def _conflicts(raw: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
     """For each protection that the job has: the keys that it cannot have then, and why."""
     privacy, used = _privacy(raw), _used_keys(raw)
     if privacy.get("secure_sum") is True:
-        yield "secure_sum", {
-            "is_float_mean": "masks cancel only in integers",
-            "update_bits": "a masked value needs all 32 bits",
-        }  # fmt: skip
+        yield (
+            "secure_sum",
+            {"is_float_mean": "masks cancel only in integers", "update_bits": "a masked value needs all 32 bits"},
+        )
         if not raw.get("regions"):  # the job sees each region's mean, or only evaluates
-            yield "secure_sum", {
-                "staleness_max": "a late update would be alone in its sum",
-                "rule": "it compares single updates, which the sum hides",
-            }  # fmt: skip
+            yield (
+                "secure_sum",
+                {
+                    "staleness_max": "a late update would be alone in its sum",
+                    "rule": "it compares single updates, which the sum hides",
+                },
+            )
     if "epsilon" in privacy:
-        yield "epsilon", {
-            "correction": "control variates would leave without noise",
-            "processes": "clipping and noise happen in one process",
-            "local_rounds_max": "a region's rounds alone would use up the budget before the job ends",
-        }  # fmt: skip
+        yield (
+            "epsilon",
+            {
+                "correction": "control variates would leave without noise",
+                "processes": "clipping and noise happen in one process",
+                "local_rounds_max": "a region's rounds alone would use up the budget before the job ends",
+            },
+        )
         if (unit := privacy.get("unit", "record")) != "site":
-            yield f'epsilon with unit = "{unit}"', {
-                "group_column": "it protects single rows, and one row can move a whole group",
-                "time_column": "it protects single rows, and a row of a series is part of several samples",
-            }  # fmt: skip
+            yield (
+                f'epsilon with unit = "{unit}"',
+                {
+                    "group_column": "it protects single rows, and one row can move a whole group",
+                    "time_column": "it protects single rows, and a row of a series is part of several samples",
+                },
+            )
         if unit == "record":
             yield "epsilon", {"precision": "the norms of gradients need float32"}
     if "rule" in used:
-        yield f'rule = "{raw["rule"]}"', {
-            "ranges": "the rule compares whole updates",
-            "is_float_mean": "that is another rule",
-            "staleness_max": "the rule compares updates that start from the same parameters",
-            "correction": "a bad site could ruin the control variates",
-        }  # fmt: skip
+        yield (
+            f'rule = "{raw["rule"]}"',
+            {
+                "ranges": "the rule compares whole updates",
+                "is_float_mean": "that is another rule",
+                "staleness_max": "the rule compares updates that start from the same parameters",
+                "correction": "a bad site could ruin the control variates",
+            },
+        )
     if "update_bits" in used:
-        yield "update_bits", {
-            "ranges": "ranges are cut from updates of 32 bits",
-            "correction": "control variates need all their bits",
-        }  # fmt: skip
+        yield (
+            "update_bits",
+            {"ranges": "ranges are cut from updates of 32 bits", "correction": "control variates need all their bits"},
+        )
 
 
 _WITHOUT_EFFECT: Mapping[str, object] = {
-    "is_float_mean": False, "update_bits": 32, "staleness_max": 0, "rule": "mean", "correction": "none", "processes": 1,
-    "ranges": 1, "local_rounds_max": 0, "group_column": "", "time_column": "", "precision": "float32",
-}  # fmt: skip
+    "is_float_mean": False,
+    "update_bits": 32,
+    "staleness_max": 0,
+    "rule": "mean",
+    "correction": "none",
+    "processes": 1,
+    "ranges": 1,
+    "local_rounds_max": 0,
+    "group_column": "",
+    "time_column": "",
+    "precision": "float32",
+}
 
 
 def _used_keys(raw: Mapping[str, Any]) -> set[str]:
@@ -147,7 +161,9 @@ def _problems_of_budget(raw: Mapping[str, Any]) -> Iterator[Problem]:
     if "epsilon" not in privacy:
         return
     if raw.get("statistics"):
-        text = "they would leave without noise; run atoll dataset describe --epsilon, and write the numbers into the code"
+        text = (
+            "they would leave without noise; run atoll dataset describe --epsilon, and write the numbers into the code"
+        )
         yield Problem(("statistics",), f"statistics does not go with epsilon: {text}")
     if (unit := privacy.get("unit", "record")) != "record":
         for key in filter(raw.get, ("best", "patience", "evaluate_only")):

@@ -10,16 +10,7 @@ from typing import Annotated, Any
 from agent.bundles.code_bundle import TEXT_CHARS_MAX
 from agent.bundles.column_kinds import column_name
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Matches, Problem
-from agent.wire.boosted_trees import (
-    BINNING_ROUNDS,
-    BINS_MAX,
-    BINS_MIN,
-    DEPTH_MAX,
-    TREES,
-    WEIGHT_MAX,
-    WEIGHT_MIN,
-    Trees,
-)
+from agent.wire.boosted_trees import BINNING_ROUNDS, BINS_MAX, BINS_MIN, DEPTH_MAX, TREES, WEIGHT_MAX, WEIGHT_MIN, Trees
 from agent.wire.data_report import COLUMNS_MAX
 
 OF_DATA = ("classes", "types", "time_column", "group_column")
@@ -30,19 +21,24 @@ VALUES_MAX = 1 << 23
 NAMES_BYTES_MAX = 26_000
 """Estimated size of the columns' and classes' names in the model's file, well below ``NOTE_BYTES_MAX``."""
 _IS_COLUMN = Matches(
-    re.compile(
-        rf"(?=.*\S).{{1,{TEXT_CHARS_MAX // 3}}}"
-    ),  # in lower case, a letter may become three
+    re.compile(rf"(?=.*\S).{{1,{TEXT_CHARS_MAX // 3}}}"),  # in lower case, a letter may become three
     f"it must be the name of a column, of at most {TEXT_CHARS_MAX // 3} characters",
 )
 _NO_STEPS = "trees are not trained by steps of gradient descent"
 _EXACT = "splits are chosen from the exact sum of all histograms"
 _REFUSED: Mapping[str, tuple[object, str]] = {
-    "epochs": (1, _NO_STEPS), "batch": (None, _NO_STEPS), "proximal": (0, _NO_STEPS), "outer": ("none", _NO_STEPS),
-    "correction": ("none", _NO_STEPS), "precision": ("float32", _NO_STEPS), "rule": ("mean", _EXACT),
-    "update_bits": (32, _EXACT), "staleness_max": (0, "a late histogram belongs to other nodes"),
-    "ranges": (1, "one site needs all histograms to choose the splits"), "publish_as": ("", "they are published as ONNX"),
-}  # fmt: skip
+    "epochs": (1, _NO_STEPS),
+    "batch": (None, _NO_STEPS),
+    "proximal": (0, _NO_STEPS),
+    "outer": ("none", _NO_STEPS),
+    "correction": ("none", _NO_STEPS),
+    "precision": ("float32", _NO_STEPS),
+    "rule": ("mean", _EXACT),
+    "update_bits": (32, _EXACT),
+    "staleness_max": (0, "a late histogram belongs to other nodes"),
+    "ranges": (1, "one site needs all histograms to choose the splits"),
+    "publish_as": ("", "they are published as ONNX"),
+}
 """Keys that do not go with trees, each with the value that changes nothing, and the reason."""
 
 
@@ -60,18 +56,26 @@ class TreesTable:
 
     def document(
         self, classes: Mapping[str, Any], types: Mapping[str, Any], time_column: str, group_column: str
-    ) -> Trees:  # fmt: skip
+    ) -> Trees:
         """The same as a job's document has it, with the job's keys ``OF_DATA``."""
         target, *features = used = [*map(column_name, (self.target, *self.features))]
         typed = {*used, column_name(time_column), column_name(group_column)}
         listed = _by_name(classes).get(target, ()) if self.class_weights else ()
         weights = tuple(float(self.class_weights.get(one, 1)) for one in listed)
         return Trees(
-            target, tuple(features), self.depth, self.bins, self.leaf_rows_min, self.l2,
+            target,
+            tuple(features),
+            self.depth,
+            self.bins,
+            self.leaf_rows_min,
+            self.l2,
             tuple((name, tuple(some)) for name, some in _by_name(classes).items() if name in used),
             tuple((name, one) for name, one in _by_name(types).items() if name in typed),
-            time_column, group_column, has_fine_bins=True, class_weights=weights,
-        )  # fmt: skip
+            time_column,
+            group_column,
+            has_fine_bins=True,
+            class_weights=weights,
+        )
 
 
 def defaults_of_trees(raw: Mapping[str, Any]) -> Mapping[str, object]:
@@ -93,9 +97,7 @@ def problems_of_trees(raw: Mapping[str, Any]) -> Iterator[Problem]:
         if raw.get(key, idle) != idle:
             yield Problem((key,), f"{key} does not go with trees: {why}; remove it")
     if isinstance(privacy := raw.get("privacy"), dict) and "epsilon" in privacy:
-        text = (
-            "does not go with trees: no noise is added to their histograms; train a network instead"
-        )
+        text = "does not go with trees: no noise is added to their histograms; train a network instead"
         yield Problem(("privacy", "epsilon"), f"epsilon {text}")
 
 
@@ -107,18 +109,14 @@ def _problems_of_weights(raw: Mapping[str, Any]) -> Iterator[Problem]:
             return
     for name, weight in weights.items():
         if not isinstance(listed, list | tuple) or name not in listed:
-            text = (
-                f"which is not among the classes of {target!r}; list it there in the same spelling"
-            )
+            text = f"which is not among the classes of {target!r}; list it there in the same spelling"
             yield Problem(place, f"trees.class_weights names {name!r}, {text}")
         elif type(weight) not in (int, float) or not WEIGHT_MIN <= weight <= WEIGHT_MAX:
             text = f"must be a number from {WEIGHT_MIN:g} to {WEIGHT_MAX:g}"
             yield Problem(place, f"the weight of {name!r} in trees.class_weights {text}")
 
 
-def problems_of_settings(
-    trees: Trees, *, rounds: int, patience: int, best: str, is_new: bool
-) -> Iterator[Problem]:
+def problems_of_settings(trees: Trees, *, rounds: int, patience: int, best: str, is_new: bool) -> Iterator[Problem]:
     """Problems of keys that are each right alone; ``is_new``: the job has no ``start``."""
     yield from _problems_of_columns(trees)
     if is_new and rounds <= BINNING_ROUNDS:
@@ -161,7 +159,7 @@ def _problems_of_columns(trees: Trees) -> Iterator[Problem]:
             text = "but trees take numbers, dates and columns that are listed under classes"
             yield Problem(("types",), f"types makes {name!r} {kind}, {text}")
     names = [*trees.features, *trees.features, *(one for _, some in trees.classes for one in some)]
-    if sum(len(repr(one).encode()) + 12 for one in names) + 40 * len(trees.features) > NAMES_BYTES_MAX:  # fmt: skip
+    if sum(len(repr(one).encode()) + 12 for one in names) + 40 * len(trees.features) > NAMES_BYTES_MAX:
         text = "the names of the features and classes do not fit into the model's file"
         yield Problem(place, f"{text}; use fewer or shorter ones")
 

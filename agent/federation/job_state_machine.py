@@ -22,11 +22,7 @@ from agent.federation.end_announcement import EndAnnouncement
 from agent.federation.job_following import Following, Role
 from agent.federation.read_schedule import QUIET_S, ReadSchedule
 from agent.federation.rounds.aggregator import Aggregator, SharedParts
-from agent.federation.rounds.aggregator_takeover import (
-    NOT_KNOWN,
-    NOT_REACHED,
-    AggregatorClaim,
-)
+from agent.federation.rounds.aggregator_takeover import NOT_KNOWN, NOT_REACHED, AggregatorClaim
 from agent.federation.rounds.aggregator_watch import (
     ENDED_HERE,
     NOT_THE_AGGREGATOR,
@@ -44,14 +40,7 @@ from agent.federation.rounds.sum_contribution import StoredSums, SumContribution
 from agent.federation.rounds.update_submission import OfferListener
 from agent.federation.rounds.volunteering import Volunteering
 from agent.federation.state.blob_pins import BlobPins
-from agent.federation.state.effect_queue import (
-    BlobListener,
-    JobContext,
-    JobEnv,
-    Outbox,
-    living_sources,
-    sources,
-)
+from agent.federation.state.effect_queue import BlobListener, JobContext, JobEnv, Outbox, living_sources, sources
 from agent.federation.state.events import (
     Advanced,
     AttemptEnded,
@@ -90,20 +79,8 @@ from agent.federation.state.events import (
     finished,
 )
 from agent.federation.state.history import CommittedRound, RoundHistory, RoundSummary, tries_max
-from agent.federation.state.job_register import (
-    SIGHTINGS_OF_OTHERS,
-    Committed,
-    Outcome,
-    Register,
-    RegisterRow,
-)
-from agent.federation.state.job_register_transitions import (
-    ENDED,
-    Contributions,
-    Findings,
-    JobValue,
-    encode_value,
-)
+from agent.federation.state.job_register import SIGHTINGS_OF_OTHERS, Committed, Outcome, Register, RegisterRow
+from agent.federation.state.job_register_transitions import ENDED, Contributions, Findings, JobValue, encode_value
 from agent.federation.state.region import RegionPlace, region_of, regional
 from agent.federation.state.tombstone import ended
 from agent.federation.state.tombstone import of as tombstone_of
@@ -177,9 +154,16 @@ class JobMachine:
         has_ended = restored.value is not None and restored.value.state in ENDED
         self.is_over = job.is_cancelled or place.is_over or has_ended
         self.register = Register(
-            job, me, boot_epoch, outbox, rng, restored.register, restored.barred_because,
-            self._on_tombstone, self._adopt,
-        )  # fmt: skip
+            job,
+            me,
+            boot_epoch,
+            outbox,
+            rng,
+            restored.register,
+            restored.barred_because,
+            self._on_tombstone,
+            self._adopt,
+        )
         self._blob_pins = BlobPins(env, lambda: self.value)
         self.history = RoundHistory(env, self._sources, self._on_settled)
         listener = OfferListener(self._collect, self._refresh)
@@ -192,21 +176,16 @@ class JobMachine:
         self.participant: Participant | RegionDelegate
         if region is not None:
             self.participant = RegionDelegate(
-                job, region, me, outbox, listener, self._sources, self.history.content,
-                self._on_withdrawn,
-            )  # fmt: skip
-        else:
-            self.participant = Participant(
-                env, self._sources, listener, self._on_withdrawn, self.history.content, sums
+                job, region, me, outbox, listener, self._sources, self.history.content, self._on_withdrawn
             )
+        else:
+            self.participant = Participant(env, self._sources, listener, self._on_withdrawn, self.history.content, sums)
         self.participant.is_paused = job.is_paused
         if restored.value is not None:
             self.register.learn(restored.value.roster)
             self.register.follow(restored.value)
         self.range_worker = RangeWorker(env)
-        self._evaluator = Evaluator(
-            env, self._sources, regional(job, region) if region else None, sums
-        )
+        self._evaluator = Evaluator(env, self._sources, regional(job, region) if region else None, sums)
         self._shared_parts = SharedParts(
             self.register,
             self._blob_pins,
@@ -252,9 +231,7 @@ class JobMachine:
         self._vacant_since = now if restored.value is None else NEVER
         self._following = Following(env, self.register, self.participant, lambda: self.value)
         self._restore(restored)
-        self._refresh_at = (
-            NEVER if self.is_over else now + self._schedule.first_s(self._role, is_new=is_new)
-        )
+        self._refresh_at = NEVER if self.is_over else now + self._schedule.first_s(self._role, is_new=is_new)
 
     def _restore(self, restored: Restored) -> None:
         """Continue from what the last process stored; effects go out with the first step."""
@@ -400,9 +377,7 @@ class JobMachine:
                 self._claims.unable(failed.reason, now, is_of_code=failed.cause == "code")
                 self.participant.trouble = f"cannot begin the job: {failed.text or failed.reason}"
                 self.participant.trouble_summary = f"cannot begin the job: {failed.reason}"
-            self.aggregation.work_failed(
-                failed.token, failed.reason, failed.culprits, now, failed.cause
-            )
+            self.aggregation.work_failed(failed.token, failed.reason, failed.culprits, now, failed.cause)
             self._tell_if_resigned(now)
 
     @property
@@ -433,9 +408,7 @@ class JobMachine:
         Raises:
             Malformed: a newer version has decided something that this one cannot read.
         """
-        needed = (
-            self._blob_pins.kept() | self.participant.kept | self.range_worker.kept | self.sums.kept
-        )
+        needed = self._blob_pins.kept() | self.participant.kept | self.range_worker.kept | self.sums.kept
         needed |= set() if self.is_over else self.participant.training_from
         named = {one.digest for one in self._submitted}
         keepers = () if self.value is None else (self.value.aggregator, *self.holders)
@@ -459,10 +432,15 @@ class JobMachine:
         if self.is_over:
             return self.history.wake_at()
         due = [
-            self._refresh_at, self._claims.wake_at(), self.register.wake_at(),
-            self.participant.wake_at(), self.history.wake_at(), self._watchers.wake_at(),
-            self.committee_change.wake_at(), self._volunteering.wake_at(),
-        ]  # fmt: skip
+            self._refresh_at,
+            self._claims.wake_at(),
+            self.register.wake_at(),
+            self.participant.wake_at(),
+            self.history.wake_at(),
+            self._watchers.wake_at(),
+            self.committee_change.wake_at(),
+            self._volunteering.wake_at(),
+        ]
         due += [one.wake_at() for one in self._submitted]
         if self.aggregation is not None:
             due.append(self.aggregation.wake_at())
@@ -492,9 +470,7 @@ class JobMachine:
         self._seek_submitted(now)  # the operator may have approved the code
         # Without a value there is no watch, and a region has to notice soon that it is cut off.
         is_eager = self.value is None or isinstance(self.participant, RegionDelegate)
-        self._refresh_at = now + self._schedule.next_s(
-            self._role, is_eager=is_eager, is_paused=self.job.is_paused
-        )
+        self._refresh_at = now + self._schedule.next_s(self._role, is_eager=is_eager, is_paused=self.job.is_paused)
         if self._reading_since is not None:
             self._read_again = True
             return
@@ -517,10 +493,7 @@ class JobMachine:
             self._look(now, pause_s * self._rng.uniform(0.5, 1.0))
         elif not isinstance(outcome, Committed):
             self.read_at, self._vacant_since = began_at, min(self._vacant_since, began_at)
-            self._look(
-                now,
-                self._schedule.retry_s(self._role, now - began_at, is_paused=self.job.is_paused),
-            )
+            self._look(now, self._schedule.retry_s(self._role, now - began_at, is_paused=self.job.is_paused))
             if isinstance(self.participant, RegionDelegate):
                 self.participant.unreadable(now)
             self._ask_around(now)
@@ -539,9 +512,7 @@ class JobMachine:
         others = [site for site in self._context.alive() if site != self._me]
         if not others:
             return
-        asked = {
-            self._rng.choice([one for one in others if self._context.is_callable(one)] or others)
-        }
+        asked = {self._rng.choice([one for one in others if self._context.is_callable(one)] or others)}
         if self._informant in others:
             asked.add(self._informant)
         for site in sorted(asked):
@@ -710,9 +681,7 @@ class JobMachine:
 
     def _observed(self, event: Observed, now: float) -> None:
         """Bring a bystander up to date for its operator."""
-        must_read = not self.is_current(now - event.age_s) or (
-            event.is_watching and self.is_passive
-        )
+        must_read = not self.is_current(now - event.age_s) or (event.is_watching and self.is_passive)
         self._following.observed(event, now)
         if must_read:
             self._refresh(now)
@@ -801,9 +770,7 @@ class JobMachine:
         if self.aggregation is not None and (reason := self.aggregation.resigned_because(now)):
             self._watchers.answer(mesh_calls.Declined(f"{RESIGNED}: {reason}"[:400]))
 
-    def _collect(
-        self, sender: SiteId, offer: mesh_calls.Offer, now: float
-    ) -> mesh_calls.OfferReply:
+    def _collect(self, sender: SiteId, offer: mesh_calls.Offer, now: float) -> mesh_calls.OfferReply:
         if self.aggregation is None or offer.epoch != self.aggregation.epoch:
             return mesh_calls.OfferReply("elsewhere" if self.aggregation is None else "stale")
         return self.aggregation.collect(sender, offer, now)
@@ -839,11 +806,14 @@ class JobMachine:
         claims = self._claims
         declined = Counter(claims.nominations.declined.values())
         return mesh_calls.Standing(
-            None if self.value is None else encode_value(self.value), self.vacant_s(now),
-            self.register.barred_because, "" if claims.may else claims.why_not(now), claims.collisions,
+            None if self.value is None else encode_value(self.value),
+            self.vacant_s(now),
+            self.register.barred_because,
+            "" if claims.may else claims.why_not(now),
+            claims.collisions,
             not self._schedule.failures and claims.failures == claims.collisions,
             tuple(declined.most_common(mesh_calls.DECLINES_TOLD_MAX)),
-        )  # fmt: skip
+        )
 
     def _on_doubt(self, now: float, doubts: int) -> None:
         if self.whole is not None:
@@ -895,9 +865,7 @@ class JobMachine:
                 reply = self._nominated(sender, now)
             case mesh_calls.CohortWanted() if self.aggregation is not None:
                 reply = self.aggregation.report()
-            case mesh_calls.Withdraw() if (
-                self.aggregation and self.aggregation.epoch == message.epoch
-            ):
+            case mesh_calls.Withdraw() if self.aggregation and self.aggregation.epoch == message.epoch:
                 self.aggregation.withdrawn(sender, message, now)
                 reply = mesh_calls.Done()
             case mesh_calls.Volunteer() if self.aggregation is not None:
@@ -915,19 +883,14 @@ class JobMachine:
             case mesh_calls.SumRange():
                 self.range_worker.called(call, sender, message, now)
             case MaskWanted() | SignatureWanted() | SharesWanted():
-                self.sums.called(
-                    sender, message, lambda reply, _: self._outbox.emit(SendReply(call, reply)), now
-                )
+                self.sums.called(sender, message, lambda reply, _: self._outbox.emit(SendReply(call, reply)), now)
             case _:
                 reply = mesh_calls.Declined("not a call about a job")
         if reply is not None:
             self._outbox.emit(SendReply(call, reply))
 
     def _vote(
-        self,
-        sender: SiteId,
-        message: mesh_calls.Prepare | mesh_calls.Accept | mesh_calls.Read,
-        now: float,
+        self, sender: SiteId, message: mesh_calls.Prepare | mesh_calls.Accept | mesh_calls.Read, now: float
     ) -> mesh_calls.Reply:
         if self.job.is_cancelled:
             # The caller does not know of the cancellation, or has a newer document that lacks it.
@@ -1032,9 +995,7 @@ class JobMachine:
             self._watchers.hold(call, now)
         return reply
 
-    def _asked_to_take_over(
-        self, sender: SiteId, message: mesh_calls.TakeOver, now: float
-    ) -> mesh_calls.Reply:
+    def _asked_to_take_over(self, sender: SiteId, message: mesh_calls.TakeOver, now: float) -> mesh_calls.Reply:
         """Claim the next epoch if this site reaches the aggregator, which the caller cannot reach though it lives.
 
         Also if the aggregator itself asks.
@@ -1062,17 +1023,22 @@ class JobMachine:
     def _blob_listeners(self) -> list[BlobListener]:
         more = [self.aggregation] if self.aggregation else []
         return [
-            self._blob_pins, self.history, self.range_worker, self.committee_change, self.participant, self._evaluator,
-            self.sums, *self._submitted, *more,
-        ]  # fmt: skip
+            self._blob_pins,
+            self.history,
+            self.range_worker,
+            self.committee_change,
+            self.participant,
+            self._evaluator,
+            self.sums,
+            *self._submitted,
+            *more,
+        ]
 
     def _sources(self) -> tuple[SiteId, ...]:
         """Sites that may have the job's blobs: the aggregator, the committee, then others of the round, or any."""
         first = () if self.value is None else (self.value.aggregator,)
         if (self._peers or self.job.sites_per_round) and not self._has_missed:
-            return living_sources(
-                (*first, *self.holders, *self._peers), self._context.alive(), self._me
-            )
+            return living_sources((*first, *self.holders, *self._peers), self._context.alive(), self._me)
         return sources((*first, *self.holders), self._context.alive(), self._me)
 
     def _sources_of_submitted(self) -> tuple[SiteId, ...]:

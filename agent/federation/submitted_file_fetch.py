@@ -33,11 +33,7 @@ class SubmittedCopy(ABC):
     bytes_max: ClassVar[int]
 
     def __init__(
-        self,
-        env: JobEnv,
-        rng: Random,
-        sources: Callable[[], tuple[SiteId, ...]],
-        arrived: Callable[[float], None],
+        self, env: JobEnv, rng: Random, sources: Callable[[], tuple[SiteId, ...]], arrived: Callable[[float], None]
     ) -> None:
         """``sources``: sites that may have it; ``arrived`` is called once it is here and was read."""
         self._job, self._me, self._outbox, self._context = env

@@ -48,9 +48,7 @@ class Refused(UsageError):
 class Busy(UsageError):
     """The request may succeed later."""
 
-    def __init__(
-        self, what: str, *, why: str = "", mend: str = "", retry_after_s: float = 1.0
-    ) -> None:
+    def __init__(self, what: str, *, why: str = "", mend: str = "", retry_after_s: float = 1.0) -> None:
         """``retry_after_s``: how long to wait before trying again."""
         super().__init__(what, why=why, mend=mend)
         self.retry_after_s = retry_after_s

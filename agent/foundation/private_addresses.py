@@ -6,12 +6,18 @@ from ipaddress import ip_address, ip_network
 _PRIVATE = tuple(
     ip_network(text)
     for text in (
-        "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16",  # RFC 1918
+        "10.0.0.0/8",
+        "172.16.0.0/12",
+        "192.168.0.0/16",  # RFC 1918
         "100.64.0.0/10",  # carriers' NAT, RFC 6598
         "192.0.0.0/29",  # mobile networks without IPv4, RFC 7335
-        "169.254.0.0/16", "fe80::/10", "fc00::/7", "127.0.0.0/8", "::1/128",
+        "169.254.0.0/16",
+        "fe80::/10",
+        "fc00::/7",
+        "127.0.0.0/8",
+        "::1/128",
     )
-)  # fmt: skip
+)
 
 
 @lru_cache(1 << 14)  # asked for each gossip packet; room for the largest cluster

@@ -24,10 +24,7 @@ _FORMS = (
     (r"\bAKIA[A-Z0-9]{12,}", HIDDEN),
     (r"\beyJ[\w-]{8,}\.[\w-]+(?:\.[\w-]*)?", HIDDEN),
     (r"(?i)\b(bearer|basic)\s+[\w.~+/=-]{6,}", rf"\1 {HIDDEN}"),
-    (
-        rf"(?i)\b([\w-]*(?:{_NAMES})['\"]?\s*[:=]\s*)(?:\"[^\"]*\"|'[^']*'|[^\s,;&]+)",
-        rf"\1{HIDDEN}",
-    ),
+    (rf"(?i)\b([\w-]*(?:{_NAMES})['\"]?\s*[:=]\s*)(?:\"[^\"]*\"|'[^']*'|[^\s,;&]+)", rf"\1{HIDDEN}"),
     # In addresses: user and password, query, and long parts of the path, as webhooks have them.
     (r"(?i)\b([a-z][a-z0-9+.-]*://)[^/\s@]+@", r"\1"),
     (r"(?i)\b(https?://[^\s?#'\"]+)\?[^\s'\"]*", r"\1"),

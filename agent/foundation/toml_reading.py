@@ -18,17 +18,7 @@ from dataclasses import MISSING, Field, dataclass, fields, is_dataclass
 from difflib import get_close_matches
 from pathlib import Path
 from types import MappingProxyType
-from typing import (
-    Annotated,
-    Any,
-    Literal,
-    NamedTuple,
-    TypeVar,
-    Union,
-    get_args,
-    get_origin,
-    get_type_hints,
-)
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from agent.foundation.errors import ConfigError
 from agent.foundation.toml_line_numbers import line_of, positions
@@ -37,12 +27,15 @@ T = TypeVar("T")
 KeyPath = tuple[str, ...]
 
 _TYPOGRAPHIC = {
-    **dict.fromkeys("\N{LEFT DOUBLE QUOTATION MARK}\N{RIGHT DOUBLE QUOTATION MARK}"
-                    "\N{DOUBLE LOW-9 QUOTATION MARK}\N{LEFT SINGLE QUOTATION MARK}"
-                    "\N{RIGHT SINGLE QUOTATION MARK}", 'curly quotes: write straight ones (")'),
+    **dict.fromkeys(
+        "\N{LEFT DOUBLE QUOTATION MARK}\N{RIGHT DOUBLE QUOTATION MARK}"
+        "\N{DOUBLE LOW-9 QUOTATION MARK}\N{LEFT SINGLE QUOTATION MARK}"
+        "\N{RIGHT SINGLE QUOTATION MARK}",
+        'curly quotes: write straight ones (")',
+    ),
     "\N{NO-BREAK SPACE}": "a no-break space: write an ordinary one",
     "`": "a backquote, as web pages mark code with: remove it",
-}  # fmt: skip
+}
 PROBLEMS_MAX = 50
 """Problems listed at most: about a screen."""
 
@@ -156,9 +149,7 @@ def keys_of(table: type[Any]) -> Mapping[str, DeclaredKey]:
     for entry in fields(table):
         kind, notes = _split_annotation(hints[entry.name])
         if get_origin(kind) in {types.UnionType, Union}:  # TOML has no null: what is given is set
-            kind, inner = _split_annotation(
-                next(one for one in get_args(kind) if one is not type(None))
-            )
+            kind, inner = _split_annotation(next(one for one in get_args(kind) if one is not type(None)))
             notes = (*notes, *inner)
         found[entry.name] = DeclaredKey(kind, notes, entry)
     _DECLARED[table] = found
@@ -173,12 +164,7 @@ def _split_annotation(hint: Any) -> tuple[Any, tuple[Any, ...]]:
     return kind, tuple(notes)
 
 
-def read_toml(
-    kind: type[T],
-    text: str,
-    source: str,
-    check: Callable[[T], Iterable[Problem]] | None = None,
-) -> T:
+def read_toml(kind: type[T], text: str, source: str, check: Callable[[T], Iterable[Problem]] | None = None) -> T:
     """The text as one ``kind``.
 
     Args:
@@ -255,11 +241,7 @@ class _Reader:
         """The keys of each table that was entered."""
 
     def table(
-        self,
-        known: Mapping[str, DeclaredKey],
-        kind: type[Any],
-        path: KeyPath,
-        given: Mapping[str, object],
+        self, known: Mapping[str, DeclaredKey], kind: type[Any], path: KeyPath, given: Mapping[str, object]
     ) -> object:
         """One ``kind`` with the keys ``known``, or None if anything in it is wrong."""
         before = len(self.problems)
@@ -306,9 +288,7 @@ class _Reader:
             for note in key.notes:
                 problem = note.rule(name) if isinstance(note, Keys) else None
                 if problem is not None:
-                    self.problems.append(
-                        Problem((*path, name), f"{_dotted(path)}: the name {problem}")
-                    )
+                    self.problems.append(Problem((*path, name), f"{_dotted(path)}: the name {problem}"))
             if isinstance(inner, dict):
                 found[name] = self.table(known, table, (*path, name), inner)
             else:
@@ -372,10 +352,7 @@ def _plain(expected: Any, given: object) -> object:
     expected = origin or expected
     if isinstance(given, expected) and (expected is bool or not isinstance(given, bool)):
         return given
-    names = {
-        str: "text in quotes", int: "a whole number", float: "a number", bool: "true or false",
-        dict: "a section",
-    }  # fmt: skip
+    names = {str: "text in quotes", int: "a whole number", float: "a number", bool: "true or false", dict: "a section"}
     raise _WrongType(f"is {_described(given)}; it must be {names[expected]}")
 
 
@@ -409,9 +386,7 @@ def listed(problems: Iterable[Problem], text: str = "") -> str:
     """The problems, one a line, each with its line number in the file's ``text``."""
     lines = positions(text)
     ordered = sorted((line_of(lines, path) or 0, problem) for path, problem in problems)
-    shown = [
-        f"line {line}: {problem}" if line else problem for line, problem in ordered[:PROBLEMS_MAX]
-    ]
+    shown = [f"line {line}: {problem}" if line else problem for line, problem in ordered[:PROBLEMS_MAX]]
     if len(ordered) > PROBLEMS_MAX:
         shown.append(f"... and {len(ordered) - PROBLEMS_MAX} more")
     return "\n".join(shown)

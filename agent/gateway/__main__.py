@@ -103,13 +103,9 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     server_metadata = ServerMetadata(state, inference.forwarding)
     repository = Repository(state, control)
     bodies = BodyReader(bytes_max)
-    endpoints = Endpoints(
-        state, inference, bodies, server_metadata, repository, control.control_metrics
-    )
+    endpoints = Endpoints(state, inference, bodies, server_metadata, repository, control.control_metrics)
     openai = OpenAiApi(state, inference, bodies, server_metadata, endpoints, authorizer)
-    blobs = BlobEndpoints(
-        state, callers, Path(settings.blob_dir), control, settings.blob_bytes_per_s
-    )
+    blobs = BlobEndpoints(state, callers, Path(settings.blob_dir), control, settings.blob_bytes_per_s)
     context = tls.server_context(keys)
 
     def follow(change: ViewChange) -> None:
@@ -173,16 +169,16 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         await grpc.open(settings.http_host, settings.grpc_port, certificate, kept)
         if kept is not None:
             state.shutdown.leave_connections.append(grpc.leave_connections)
-    await control.say_ready(
-        http.port, data.port, *(0 if one is None else one.port for one in (grpc, metrics))
-    )
+    await control.say_ready(http.port, data.port, *(0 if one is None else one.port for one in (grpc, metrics)))
     start = partial(_start_when_settled, state, SETTLED_S_MAX if settings.waits_for_models else 0.0)
     background = [
-        control.report(), control.report_models(), control.keep_reporting_history(),
+        control.report(),
+        control.report_models(),
+        control.keep_reporting_history(),
         HealthChecker(state, peers).run(),
         *([] if settings.http_fd is None else [start(http)]),
         *([] if settings.grpc_fd is None or grpc is None else [start(grpc)]),
-    ]  # fmt: skip
+    ]
     background += [] if certificate is None else [certificate.follow()]
     tasks = [asyncio.create_task(work) for work in background]
     state.lag.start()
@@ -217,9 +213,7 @@ async def _until_stopped(control: ControlChannel, state: SiteState) -> None:
             state.spans.close()
 
 
-async def _start_when_settled(
-    state: SiteState, within_s: float, listener: "Listener | GrpcServer"
-) -> None:
+async def _start_when_settled(state: SiteState, within_s: float, listener: "Listener | GrpcServer") -> None:
     """Accept connections of applications when the models are loaded: clients have waited for them since the restart."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(within_s):

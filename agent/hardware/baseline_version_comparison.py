@@ -42,17 +42,13 @@ def version_key(version: str) -> tuple[int, ...]:
     Zeros at the end do not count: 36 equals 36.0.
     """
     leading = re.match(r"\D*((?:\d+[.\-_])*\d+)", version)
-    parts = [
-        int(run[:PART_DIGITS_MAX]) for run in re.findall(r"\d+", leading[1] if leading else "")
-    ]
+    parts = [int(run[:PART_DIGITS_MAX]) for run in re.findall(r"\d+", leading[1] if leading else "")]
     while parts and parts[-1] == 0:
         parts.pop()
     return tuple(parts)
 
 
-def _state(
-    found: str | None, least: str, blocked: tuple[str, ...]
-) -> Literal["ok", "older", "blocked", "unknown"]:
+def _state(found: str | None, least: str, blocked: tuple[str, ...]) -> Literal["ok", "older", "blocked", "unknown"]:
     if found is None:
         return "unknown"
     if any(fnmatchcase(found, pattern) for pattern in blocked):

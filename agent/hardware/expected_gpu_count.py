@@ -17,8 +17,6 @@ class KnownGpus:
 
     def seen(self, count: int, wall_s: float) -> Self:
         """Return the expectation after ``count`` GPUs were found."""
-        if count >= self.count or (
-            self.missing_since_s and wall_s - self.missing_since_s > FORGOTTEN_S
-        ):
+        if count >= self.count or (self.missing_since_s and wall_s - self.missing_since_s > FORGOTTEN_S):
             return replace(self, count=count, missing_since_s=0.0)
         return self if self.missing_since_s else replace(self, missing_since_s=wall_s)

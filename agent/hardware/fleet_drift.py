@@ -56,9 +56,7 @@ def differences(sites: Sequence[SiteHardware]) -> dict[str, list[str]]:
     return {one.site: [*one.deviations, *_unlike_others(one, usual)] for one in sites}
 
 
-def _unlike_others(
-    one: SiteHardware, usual: Mapping[tuple[str, str], Counter[str]]
-) -> Iterable[str]:
+def _unlike_others(one: SiteHardware, usual: Mapping[tuple[str, str], Counter[str]]) -> Iterable[str]:
     if not one.machine:
         return
     for name, found in one.versions.items():
@@ -71,9 +69,7 @@ def _unlike_others(
 def _deviations(drift: Sequence[Any]) -> Iterable[str]:
     for entry in drift:
         if isinstance(entry, dict) and entry.get("state") in ("older", "blocked"):
-            name, state, found, expected = (
-                _text(entry.get(key, "")) for key in ("name", "state", "found", "expected")
-            )
+            name, state, found, expected = (_text(entry.get(key, "")) for key in ("name", "state", "found", "expected"))
             yield f"{name} {found} is {state}; expected is {expected}"
 
 

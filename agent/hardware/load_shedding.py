@@ -46,9 +46,7 @@ _POWER: Final = _Wording("the machine draws too much power", "the machine drew t
 class StepLimits:
     """Finds the step for one measured quantity. A step ends only well below the limit at which it began."""
 
-    def __init__(
-        self, limits: tuple[float, float, float], hysteresis: float, rest_s: float = 0.0
-    ) -> None:
+    def __init__(self, limits: tuple[float, float, float], hysteresis: float, rest_s: float = 0.0) -> None:
         """``rest_s``: how long a quantity has to stay low before each step back; 0: go back at once."""
         self.limits, self._hysteresis, self._rest_s = limits, hysteresis, rest_s
         self.step = 0
@@ -80,12 +78,8 @@ class StepLimits:
             reading = "" if value is None else f": {value:.0f} {unit}"
             return f"{words.present}{reading} (the limit is {limit:.0f} {unit})"
         low = f"{limit - self._hysteresis:.0f} {unit}"
-        end = (
-            f"stay at {low} or less for {self._rest_s:.0f} s" if self._rest_s else f"fall to {low}"
-        )
-        return (
-            f"{words.past}: {value:.0f} {unit} now (it reached {limit:.0f} {unit} and has to {end})"
-        )
+        end = f"stay at {low} or less for {self._rest_s:.0f} s" if self._rest_s else f"fall to {low}"
+        return f"{words.past}: {value:.0f} {unit} now (it reached {limit:.0f} {unit} and has to {end})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,9 +104,7 @@ class Throttle:
             self._heat = StepLimits(limits, thermal.hysteresis_c)
         if budget_w:
             first, second, third = (share * budget_w for share in BUDGET_SHARES)
-            self._power = StepLimits(
-                (first, second, third), BUDGET_HYSTERESIS * budget_w, POWER_REST_S
-            )
+            self._power = StepLimits((first, second, third), BUDGET_HYSTERESIS * budget_w, POWER_REST_S)
         self.now = Throttling()
 
     @property
@@ -123,10 +115,7 @@ class Throttle:
     def measured(self, temperature_c: float | None, power_w: float | None, now: float) -> bool:
         """Take readings; returns whether the step has changed."""
         found = Throttling()
-        for limits, value, words in (
-            (self._heat, temperature_c, self._heat_words),
-            (self._power, power_w, _POWER),
-        ):
+        for limits, value, words in ((self._heat, temperature_c, self._heat_words), (self._power, power_w, _POWER)):
             if limits is None:
                 continue
             limits.measured(value, now)

@@ -13,15 +13,7 @@ from typing import Annotated
 
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
-from agent.foundation.toml_reading import (
-    Between,
-    Each,
-    Keys,
-    LengthLimit,
-    Matches,
-    Problem,
-    read_toml,
-)
+from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, Problem, read_toml
 from agent.foundation.valid_name_patterns import NAME
 
 GENERIC = "generic"
@@ -69,9 +61,7 @@ class MatchPart:
 class InferencePart:
     """``[inference]``: what to run models with."""
 
-    providers: Annotated[tuple[str, ...], LengthLimit(8), Each(_PROVIDER)] = (
-        "CPUExecutionProvider",
-    )
+    providers: Annotated[tuple[str, ...], LengthLimit(8), Each(_PROVIDER)] = ("CPUExecutionProvider",)
     """In order of preference; a session tells which it really got."""
     intra_op_threads: Annotated[int, Between(0, 512)] = 0
     """Checked, but not used."""
@@ -183,9 +173,7 @@ def _files(folder: Path) -> list[Path]:
         )
     files = sorted(folder.glob("*.toml"))
     if len(files) > PROFILES_MAX:
-        raise ConfigError(
-            f"{folder} holds {len(files)} profiles", why=f"the limit is {PROFILES_MAX}"
-        )
+        raise ConfigError(f"{folder} holds {len(files)} profiles", why=f"the limit is {PROFILES_MAX}")
     return files
 
 

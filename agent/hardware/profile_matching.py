@@ -72,9 +72,7 @@ def recognise(facts: Facts, profiles: Sequence[Profile], wanted: str = "auto") -
             matching.append(((weight, profile.capacity), profile, why))
     if not matching:
         # Not even the file of the generic profile is there.
-        return Recognition(
-            Profile(schema=1, name=GENERIC, title="Any machine"), "no profile matches"
-        )
+        return Recognition(Profile(schema=1, name=GENERIC, title="Any machine"), "no profile matches")
     best = max(weight for weight, _, _ in matching)
     winners = [(profile, why) for weight, profile, why in matching if weight == best]
     if len(winners) > 1:

@@ -105,14 +105,10 @@ def judge_hardware(
         title=profile.title,
         why=recognised.why,
         cores=cores,
-        providers=tuple(
-            one for one in profile.inference.providers if gpus or one not in NVIDIA_PROVIDERS
-        ),
+        providers=tuple(one for one in profile.inference.providers if gpus or one not in NVIDIA_PROVIDERS),
         capacity=profile.capacity or float(cores),
         inference_threads=profile.inference.threads or max(1, cores - 1),
-        run_threads=min(
-            cores, profile.inference.threads or int(facts.number("cpu.cores") or cores)
-        ),
+        run_threads=min(cores, profile.inference.threads or int(facts.number("cpu.cores") or cores)),
         gpus=gpus,
         is_training_allowed=profile.training.allowed,
         training_threads=profile.training.threads or max(1, cores // 2),

@@ -16,9 +16,15 @@ ENTRIES_MAX = 1024
 """PCI functions, sensors and energy counters that are looked at."""
 
 _DMI = (
-    "sys_vendor", "product_name", "product_version", "board_vendor", "board_name",
-    "bios_vendor", "bios_version", "bios_date",
-)  # fmt: skip
+    "sys_vendor",
+    "product_name",
+    "product_version",
+    "board_vendor",
+    "board_name",
+    "bios_vendor",
+    "bios_version",
+    "bios_date",
+)
 # Serial numbers and UUIDs are not read: nothing needs them, and facts may be shown to other sites.
 _HEX_ID = re.compile(r"0x([0-9a-f]{4})")
 NVIDIA = "10de"

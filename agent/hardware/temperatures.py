@@ -39,9 +39,7 @@ class Thermometer:
     def _find(self) -> None:
         root = self._root
         zones = children(root / "sys/class/thermal", "thermal_zone*")
-        self._sensors = [
-            (text_of(zone / "type") or "", zone / "temp", _trip_c(zone)) for zone in zones
-        ]
+        self._sensors = [(text_of(zone / "type") or "", zone / "temp", _trip_c(zone)) for zone in zones]
         for sensor in children(root / "sys/class/hwmon", "hwmon*"):
             name = text_of(sensor / "name") or ""
             for value in children(sensor, "temp*_input"):
@@ -54,11 +52,7 @@ class Thermometer:
             self._find()
         self._reads += 1
         found = [(name, _plausible_c(number(path)), limit) for name, path, limit in self._sensors]
-        return [
-            Temperature(name, celsius, limit)
-            for name, celsius, limit in found
-            if celsius is not None
-        ]
+        return [Temperature(name, celsius, limit) for name, celsius, limit in found if celsius is not None]
 
 
 def hottest_c(
@@ -70,9 +64,7 @@ def hottest_c(
     """
     chosen = [one for one in readings if any(fnmatchcase(one.sensor, name) for name in sensors)]
     if is_relative:
-        return max(
-            (one.celsius - one.limit_c for one in chosen if one.limit_c is not None), default=None
-        )
+        return max((one.celsius - one.limit_c for one in chosen if one.limit_c is not None), default=None)
     return max((one.celsius for one in chosen), default=None)
 
 

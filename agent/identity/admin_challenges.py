@@ -22,21 +22,14 @@ OPEN_MAX = 256
 """Most open challenges of one member: enough to ask two hundred sites in turn."""
 
 
-def signed_text(
-    name: str, site: SiteId, question: str, challenge: bytes, arguments: bytes
-) -> bytes:
+def signed_text(name: str, site: SiteId, question: str, challenge: bytes, arguments: bytes) -> bytes:
     """What the admin signs; ``arguments`` exactly as they are sent."""
     lines = ("atoll-question-1", name, site.hex(), question, challenge.hex(), "")
     return "\n".join(lines).encode() + arguments
 
 
 def sign_question(
-    key: Ed25519PrivateKey,
-    name: str,
-    site: SiteId,
-    question: str,
-    challenge: bytes,
-    arguments: bytes,
+    key: Ed25519PrivateKey, name: str, site: SiteId, question: str, challenge: bytes, arguments: bytes
 ) -> AdminProof:
     """The proof for one question to the site that the operator calls ``name``, with a challenge of ``site``."""
     signature = key.sign(signed_text(name, site, question, challenge, arguments))
@@ -58,13 +51,7 @@ class Challenges:
         if len(mine) > OPEN_MAX:
             mine.popitem(last=False)
 
-    def check(
-        self,
-        asker: SiteId,
-        asked: SiteAsked,
-        admins: Mapping[bytes, Ed25519PublicKey],
-        now: float,
-    ) -> str:
+    def check(self, asker: SiteId, asked: SiteAsked, admins: Mapping[bytes, Ed25519PublicKey], now: float) -> str:
         """Accept the proof in ``asked``, and use up its challenge; returns the admin's short id.
 
         Raises:

@@ -212,9 +212,7 @@ def certify_issuer(root: RootKey, public_key: Ed25519PublicKey, now: datetime) -
     return builder.sign(root.private_key, None).public_bytes(Encoding.DER)
 
 
-def issue_site(
-    issuer: IssuerKey, public_key: Ed25519PublicKey, claims: Claims, now: datetime
-) -> bytes:
+def issue_site(issuer: IssuerKey, public_key: Ed25519PublicKey, claims: Claims, now: datetime) -> bytes:
     """The site certificate (DER) for ``claims``, valid from ``now`` for as long as they say.
 
     Raises:
@@ -245,15 +243,10 @@ def issue_site(
         .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
         .add_extension(_key_usage(is_authority=False), critical=True)
         .add_extension(
-            x509.ExtendedKeyUsage(
-                [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-            ),
-            critical=False,
+            x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]), critical=False
         )
         .add_extension(
-            x509.SubjectAlternativeName(
-                [x509.UniformResourceIdentifier(site_uri(claims.cluster, site))]
-            ),
+            x509.SubjectAlternativeName([x509.UniformResourceIdentifier(site_uri(claims.cluster, site))]),
             critical=False,
         )
         .add_extension(x509.SubjectKeyIdentifier(site), critical=False)
@@ -267,12 +260,7 @@ def issue_site(
 
 # --- verifying -----------------------------------------------------------------------------------
 def verify_passport(
-    passport: Passport,
-    root_der: bytes,
-    now: datetime,
-    revoked: Collection[bytes],
-    *,
-    grace: timedelta = timedelta(0),
+    passport: Passport, root_der: bytes, now: datetime, revoked: Collection[bytes], *, grace: timedelta = timedelta(0)
 ) -> Identity:
     """Verify a passport and return whose it is.
 
@@ -293,11 +281,7 @@ def verify_passport(
 
 
 def check_standing(
-    identity: Identity,
-    now: datetime,
-    revoked: Collection[bytes],
-    *,
-    grace: timedelta = timedelta(0),
+    identity: Identity, now: datetime, revoked: Collection[bytes], *, grace: timedelta = timedelta(0)
 ) -> None:
     """Check that a verified identity is valid at ``now`` and not revoked.
 
@@ -342,14 +326,9 @@ def read_passport(passport: Passport, root_der: bytes) -> Identity:
     issuer = _issuer(chain[1], root_der)
     identity, leaf = _leaf(chain[0], root_der)
     if identity.issuer != key_id(_ed25519(issuer)):
-        raise Refused(
-            f"certificate of {identity.claims.name} is not from the issuer that is sent with it"
-        )
+        raise Refused(f"certificate of {identity.claims.name} is not from the issuer that is sent with it")
     _check_signature(leaf, issuer, f"certificate of {identity.claims.name}")
-    if not (
-        issuer.not_valid_before_utc <= identity.not_before
-        and identity.not_after <= issuer.not_valid_after_utc
-    ):
+    if not (issuer.not_valid_before_utc <= identity.not_before and identity.not_after <= issuer.not_valid_after_utc):
         raise Refused(f"certificate of {identity.claims.name} outlives its issuer's")
     return identity
 
@@ -433,9 +412,7 @@ def _leaf(leaf_der: bytes, root_der: bytes) -> tuple[Identity, x509.Certificate]
         statement = extensions.get_extension_for_oid(CLAIMS_OID).value
         start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
     except _PARSE_FAULTS as error:
-        raise Malformed(
-            "site certificate lacks a required extension", why=type(error).__name__
-        ) from None
+        raise Malformed("site certificate lacks a required extension", why=type(error).__name__) from None
     if basic.ca:
         raise Malformed("site certificate claims to be an authority")
     if not isinstance(statement, x509.UnrecognizedExtension):

@@ -67,9 +67,7 @@ def is_jurisdiction(text: str) -> bool:
     return JURISDICTION.fullmatch(text) is not None
 
 
-def check_place(
-    name: str, region: str, tier: str, jurisdiction: str, roles: tuple[str, ...]
-) -> Tier:
+def check_place(name: str, region: str, tier: str, jurisdiction: str, roles: tuple[str, ...]) -> Tier:
     """Check what an operator typed, before it is signed; returns the tier.
 
     Raises:

@@ -54,17 +54,13 @@ def sign_document(admin_key: Ed25519PrivateKey, stamp: Stamp, body: Body) -> Doc
 def sign_packed(admin_key: Ed25519PrivateKey, stamp: Stamp, packed: bytes) -> Document:
     """As ``sign_document``, for a packed body, so that fields unknown to this version are kept."""
     if len(packed) > DOCUMENT_BYTES_MAX:
-        raise Malformed(
-            f"document of {len(packed)} bytes", why=f"the limit is {DOCUMENT_BYTES_MAX}"
-        )
+        raise Malformed(f"document of {len(packed)} bytes", why=f"the limit is {DOCUMENT_BYTES_MAX}")
     author = key_id(admin_key.public_key())
     return Document(stamp, author, packed, admin_key.sign(pack(Unsigned(stamp, author, packed))))
 
 
 def check_document(
-    document: Document,
-    admins: Mapping[bytes, Ed25519PublicKey],
-    submitters: Iterable[Submitter] = (),
+    document: Document, admins: Mapping[bytes, Ed25519PublicKey], submitters: Iterable[Submitter] = ()
 ) -> Body:
     """The body of a document signed by an admin, or a job signed by a submitter. A review is valid here only if it is an admin's own.
 
@@ -162,12 +158,7 @@ def _names_of(  # noqa: C901, PLR0911, PLR0912 - one case for each kind
             check_name(body)
             return (body.owner,) if isinstance(body, Reviewer) else (), (), ()
         case Submitter() | UnknownDocument():
-            if isinstance(body, UnknownDocument) and body.kind in (
-                *KINDS,
-                RELEASE,
-                ENROLMENT,
-                *REVIEW_KINDS,
-            ):
+            if isinstance(body, UnknownDocument) and body.kind in (*KINDS, RELEASE, ENROLMENT, *REVIEW_KINDS):
                 raise Malformed(f"a document of an unknown kind calls itself a {body.kind}")
             return (body.kind, body.name), (), ()
         case _:

@@ -28,11 +28,20 @@ def is_too_late(identity: Identity, now: datetime) -> bool:
 def token_command(claims: Claims) -> str:
     """Command that creates a token for the same name and place; run it at any issuer."""
     words = [
-        "atoll", "token", "create", "--name", claims.name, "--region", claims.region,
-        "--tier", claims.tier, "--jurisdiction", claims.jurisdiction,
+        "atoll",
+        "token",
+        "create",
+        "--name",
+        claims.name,
+        "--region",
+        claims.region,
+        "--tier",
+        claims.tier,
+        "--jurisdiction",
+        claims.jurisdiction,
         *(word for role in claims.roles for word in ("--role", role)),
         *(("--life", f"{claims.life_s}s") if claims.life_s else ()),
-    ]  # fmt: skip
+    ]
     return shlex.join(words)
 
 
@@ -53,9 +62,7 @@ def expiry_note(identity: Identity, now: datetime) -> str:
         return ""
     until = renewable_until(identity)
     if now <= until:
-        return (
-            f"its certificate has ended; it renews it by itself if it is back by {until:%Y-%m-%d}"
-        )
+        return f"its certificate has ended; it renews it by itself if it is back by {until:%Y-%m-%d}"
     return (
         f"its certificate ended {identity.not_after:%Y-%m-%d} and is not renewed any more: it needs a new"
         f" token ({token_command(identity.claims)}), or revoke it (atoll site revoke {identity.site.hex()})"

@@ -213,9 +213,7 @@ class Sealer:
         """Have ``next_site`` forward a packet; ``count`` includes this site. ``NotFound`` as for ``seal``."""
         link = self._link(next_site)
         if link is None:
-            raise NotFound(
-                f"no gossip key of {short(next_site)}", mend="sync with it over TLS first"
-            )
+            raise NotFound(f"no gossip key of {short(next_site)}", mend="sync with it over TLS first")
         head = bytes((FORWARDED + count,)) + self._me[:SHORT_ID_BYTES] + target[:SHORT_ID_BYTES]
         return head + _forward_tag(link, head, packet) + packet
 
@@ -229,9 +227,7 @@ class Sealer:
         link = None if by is None or by == self._me else self._link(by)
         if by is None or link is None or target is None or not 1 <= count <= FORWARDS_MAX:
             raise Malformed("forwarded packet of an unknown sender, or for an unknown receiver")
-        if not hmac.compare_digest(
-            data[len(head) : FORWARD_BYTES], _forward_tag(link, head, packet)
-        ):
+        if not hmac.compare_digest(data[len(head) : FORWARD_BYTES], _forward_tag(link, head, packet)):
             raise Malformed(f"forwarded packet of {short(by)} is not authentic")
         return Forwarded(by, target, count, packet)
 

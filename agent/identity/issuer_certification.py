@@ -16,13 +16,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey,
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import short
-from agent.identity.certificates import (
-    Identity,
-    RootKey,
-    certify_issuer,
-    key_id,
-    read_passport,
-)
+from agent.identity.certificates import Identity, RootKey, certify_issuer, key_id, read_passport
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import AddIssuer
 from agent.identity.trust_log_signing import sign_entry
@@ -48,10 +42,7 @@ class IssuerRequest:
 
 
 def make_issuer_request(
-    passport: Passport,
-    site_private: Ed25519PrivateKey,
-    issuer_private: Ed25519PrivateKey,
-    now: datetime,
+    passport: Passport, site_private: Ed25519PrivateKey, issuer_private: Ed25519PrivateKey, now: datetime
 ) -> IssuerRequest:
     """Create the request, signed with both keys."""
     raw = issuer_private.public_key().public_bytes_raw()
@@ -92,9 +83,7 @@ def check_issuer_request(request: IssuerRequest, log: TrustLog) -> Identity:
     return identity
 
 
-def certify_request(
-    request: IssuerRequest, log: TrustLog, root: RootKey, now: datetime
-) -> tuple[Identity, bytes]:
+def certify_request(request: IssuerRequest, log: TrustLog, root: RootKey, now: datetime) -> tuple[Identity, bytes]:
     """The member, and the packed trust log entry that makes it an issuer; submit it at any site.
 
     Raises:

@@ -34,27 +34,10 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from agent.foundation.errors import Malformed, Refused, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.foundation.randomness import Entropy
-from agent.identity.certificates import (
-    Identity,
-    IssuerKey,
-    cluster_id,
-    issue_site,
-    site_id,
-    verify_passport,
-)
+from agent.identity.certificates import Identity, IssuerKey, cluster_id, issue_site, site_id, verify_passport
 from agent.identity.claims import LIFE_S_MAX, ROLES_MAX, Claims, Tier, check_place
 from agent.identity.trust_log import TrustLog
-from agent.wire.membership_records import (
-    Chain,
-    Der,
-    Identifier,
-    Name,
-    PackedTrustLog,
-    Passport,
-    Port,
-    Signature,
-    Site,
-)
+from agent.wire.membership_records import Chain, Der, Identifier, Name, PackedTrustLog, Passport, Port, Signature, Site
 from agent.wire.messagepack_codec import AtMost, Length, Range, pack, unpack
 
 TTL_S_DEFAULT = 3600.0
@@ -196,9 +179,7 @@ def create_token(
     known_tier = check_place(name, region, tier, jurisdiction, roles)
     check_terms(jurisdiction, vocabulary, life_s)
     if not 0 < ttl_s <= TTL_S_MAX:
-        raise UsageError(
-            f"a lifetime of {ttl_s:g} s", why=f"it must be above 0 and at most {TTL_S_MAX:g}"
-        )
+        raise UsageError(f"a lifetime of {ttl_s:g} s", why=f"it must be above 0 and at most {TTL_S_MAX:g}")
     if len(seeds) > SEEDS_MAX:
         raise UsageError(f"{len(seeds)} seed addresses", why=f"a token holds at most {SEEDS_MAX}")
     token = Token(cluster, issuer, entropy(8), entropy(16), name, seeds)
@@ -224,8 +205,7 @@ def check_terms(jurisdiction: str, vocabulary: Collection[str], life_s: int) -> 
         raise Refused(
             f"jurisdiction {jurisdiction} is not in this cluster's vocabulary",
             why=f"issuers may use {', '.join(vocabulary)}",
-            mend="use one of them, or extend the vocabulary with the root key"
-            " (atoll trust jurisdictions)",
+            mend="use one of them, or extend the vocabulary with the root key (atoll trust jurisdictions)",
         )
     if life_s and not LIFE_S_MIN <= life_s <= LIFE_S_MAX:
         raise UsageError(
@@ -277,16 +257,12 @@ def redeem(
     return _grant(row, request, revoked)
 
 
-def _grant(
-    row: TokenRow, request: JoinRequest, revoked: Collection[bytes]
-) -> tuple[TokenRow, Claims | Refused]:
+def _grant(row: TokenRow, request: JoinRequest, revoked: Collection[bytes]) -> tuple[TokenRow, Claims | Refused]:
     site = _requester(request)
     if site is None:
         return row, Refused("the request is not signed by the key it asks to certify")
     if site in revoked:
-        return row, Refused(
-            "this key is revoked or retired", mend="empty the identity folder for a new key"
-        )
+        return row, Refused("this key is revoked or retired", mend="empty the identity folder for a new key")
     if request.name != row.name:
         return row, Refused(
             f"the token is not for a site named {request.name}",
@@ -325,9 +301,7 @@ def joiner_of(request: KeyToCertify) -> SiteId:
     return site_id(Ed25519PublicKey.from_public_bytes(request.site_public_key))
 
 
-def certify(
-    issuer: IssuerKey, request: KeyToCertify, claims: Claims, now: datetime
-) -> tuple[bytes, ...]:
+def certify(issuer: IssuerKey, request: KeyToCertify, claims: Claims, now: datetime) -> tuple[bytes, ...]:
     """The certificates (site, issuer; DER) for a request that ``redeem`` has granted.
 
     Raises:
@@ -439,9 +413,7 @@ def check_member(cluster: bytes, shown: IssuerProof, peer_leaf: bytes, now: date
     return identity
 
 
-def make_request(
-    token: Token, site_private: Ed25519PrivateKey, gossip_private: X25519PrivateKey
-) -> JoinRequest:
+def make_request(token: Token, site_private: Ed25519PrivateKey, gossip_private: X25519PrivateKey) -> JoinRequest:
     """Create the request for these keys; only the token's issuer accepts it."""
     unsigned = JoinRequest(
         token_id=token.token_id,
@@ -455,9 +427,7 @@ def make_request(
     return replace(signed, proof=_proof(_proof_key(token.secret), token.issuer, signed))
 
 
-def accept_reply(
-    token: Token, request: JoinRequest, reply: JoinReply, now: datetime
-) -> tuple[Identity, TrustLog]:
+def accept_reply(token: Token, request: JoinRequest, reply: JoinReply, now: datetime) -> tuple[Identity, TrustLog]:
     """Check the issuer's reply before anything is stored.
 
     Raises:
@@ -465,9 +435,7 @@ def accept_reply(
             inconsistent.
         Malformed: not certificates or entries of this protocol.
     """
-    identity, log = check_credentials(
-        token.root, request.site_public_key, request.gossip_public_key, reply, now
-    )
+    identity, log = check_credentials(token.root, request.site_public_key, request.gossip_public_key, reply, now)
     if identity.claims.name != token.name:
         raise Refused("the issuer certified another site than asked for", mend="ask it again")
     return identity, log
@@ -478,19 +446,13 @@ def check_credentials(
 ) -> tuple[Identity, TrustLog]:
     """As ``accept_reply``, for these raw public keys and any name."""
     if cluster_id(reply.root) != cluster:
-        raise Refused(
-            "the issuer answered for another cluster",
-            mend="do not use this answer; try to join again",
-        )
+        raise Refused("the issuer answered for another cluster", mend="do not use this answer; try to join again")
     log = TrustLog(cluster)
     log.learn(reply.trust)
     if log.height == 0:
         raise Refused("the issuer sent no trust log", mend="ask it again")
     identity = verify_passport(Passport(reply.chain), reply.root, now, log.revoked())
-    if (identity.public_key.public_bytes_raw(), identity.claims.gossip_key) != (
-        site_key,
-        gossip_key,
-    ):
+    if (identity.public_key.public_bytes_raw(), identity.claims.gossip_key) != (site_key, gossip_key):
         raise Refused("the issuer certified another site than asked for", mend="ask it again")
     return identity, log
 

@@ -17,13 +17,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import (
-    Identity,
-    check_standing,
-    is_signed_with,
-    read_passport,
-    site_id,
-)
+from agent.identity.certificates import Identity, check_standing, is_signed_with, read_passport, site_id
 from agent.identity.gossip_encryption import SHORT_ID_BYTES
 from agent.identity.replaced_identities import Retirements
 from agent.identity.trust_log import TrustLog
@@ -45,10 +39,7 @@ class KnownIdentities:
     """Identities of one cluster by site; at most ``MEMBERS_MAX``."""
 
     def __init__(
-        self,
-        root_der: bytes,
-        trust: TrustLog,
-        read: Callable[[Passport, bytes], Identity] = read_passport,
+        self, root_der: bytes, trust: TrustLog, read: Callable[[Passport, bytes], Identity] = read_passport
     ) -> None:
         """Start empty.
 
@@ -99,9 +90,7 @@ class KnownIdentities:
             self._make_room()
             if self._by_short_id.setdefault(site[:SHORT_ID_BYTES], site) != site:
                 raise Refused(f"short id of {short(site)} is taken", mend="join with a new key")
-        elif _rank(former) >= _rank(_KnownSite(identity, passport)) and self._is_valid(
-            former.identity
-        ):
+        elif _rank(former) >= _rank(_KnownSite(identity, passport)) and self._is_valid(former.identity):
             return former.identity
         else:
             del self._by_leaf[former.passport.chain[0]]
@@ -194,10 +183,7 @@ class KnownIdentities:
 
     def _is_valid(self, identity: Identity) -> bool:
         revoked = self._trust.revoked()
-        return (
-            not identity.is_revoked(revoked)
-            and self._retirements.replacement(identity, revoked) is None
-        )
+        return not identity.is_revoked(revoked) and self._retirements.replacement(identity, revoked) is None
 
     def _make_room(self) -> None:
         if len(self._entries) < MEMBERS_MAX:

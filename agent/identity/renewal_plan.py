@@ -219,9 +219,7 @@ class RenewalPlan:
             return [CertifyMyself()]
         found = list(self._candidates())
         self._rng.shuffle(found)
-        found.sort(
-            key=lambda one: (not one.is_issuer, not one.is_alive, is_private(one.endpoint.host))
-        )
+        found.sort(key=lambda one: (not one.is_issuer, not one.is_alive, is_private(one.endpoint.host)))
         issuers = [one for one in found if one.is_issuer]
         others = [one for one in found if not one.is_issuer]
         self._queue = [*issuers, *others[:OTHERS_MAX]]
@@ -246,11 +244,7 @@ class RenewalPlan:
         return [RoundEnded("")]
 
     def _refused(
-        self,
-        candidate: RenewalAddress | None,
-        reason: str,
-        issuers: Sequence[RenewalAddress],
-        now: float,
+        self, candidate: RenewalAddress | None, reason: str, issuers: Sequence[RenewalAddress], now: float
     ) -> list[PlanEffect]:
         if self._queue is None:
             return []

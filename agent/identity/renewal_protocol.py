@@ -17,25 +17,10 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId, short
-from agent.identity.certificates import (
-    EXPIRED_GRACE,
-    Identity,
-    IssuerKey,
-    is_signed_with,
-    issue_site,
-    verify_passport,
-)
+from agent.identity.certificates import EXPIRED_GRACE, Identity, IssuerKey, is_signed_with, issue_site, verify_passport
 from agent.identity.trust_log import TrustLog
 from agent.wire.limits import TRUST_ENTRY_BYTES_MAX
-from agent.wire.membership_records import (
-    Chain,
-    Counter,
-    Endpoint,
-    Identifier,
-    Passport,
-    Signature,
-    Site,
-)
+from agent.wire.membership_records import Chain, Counter, Endpoint, Identifier, Passport, Signature, Site
 from agent.wire.mesh_calls import TrustHeads
 from agent.wire.messagepack_codec import AtMost, omitted, pack
 
@@ -85,9 +70,9 @@ class RenewalReply:
     chain: Chain
     """Empty if the replying site is not an issuer."""
     issuers: Annotated[tuple[Referral, ...], AtMost(REFERRALS_MAX)] = ()
-    trust_entries: Annotated[
-        tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(REPLY_ENTRIES_MAX)
-    ] = omitted(())
+    trust_entries: Annotated[tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(REPLY_ENTRIES_MAX)] = (
+        omitted(())
+    )
     """Trust log entries that the sender lacks, the oldest first; the rest comes with the next
     reply."""
 
@@ -147,9 +132,7 @@ def check_renewal(me: SiteId, request: RenewalRequest, log: TrustLog, now: datet
     return identity
 
 
-def renew(
-    issuer: IssuerKey, me: SiteId, request: RenewalRequest, log: TrustLog, now: datetime
-) -> RenewalReply:
+def renew(issuer: IssuerKey, me: SiteId, request: RenewalRequest, log: TrustLog, now: datetime) -> RenewalReply:
     """Certify a member again.
 
     Raises:
@@ -170,9 +153,7 @@ def renew_myself(issuer: IssuerKey, identity: Identity, now: datetime) -> tuple[
     return issue_site(issuer, identity.public_key, identity.claims, now), issuer.certificate
 
 
-def check_renewed(
-    former: Identity, chain: tuple[bytes, ...], log: TrustLog, now: datetime
-) -> Identity:
+def check_renewed(former: Identity, chain: tuple[bytes, ...], log: TrustLog, now: datetime) -> Identity:
     """Check a renewed certificate of this site before it is stored.
 
     Raises:
@@ -188,8 +169,7 @@ def check_renewed(
     if dates != present and (dates[0] < present[0] or dates[1] <= present[1]):
         raise Refused(
             "the new certificate is no newer than the present one",
-            why=f"it begins {identity.not_before.isoformat()}, the present one"
-            f" {former.not_before.isoformat()}",
+            why=f"it begins {identity.not_before.isoformat()}, the present one {former.not_before.isoformat()}",
             mend="the issuer's clock is behind, or its own certificate ends (atoll doctor there)",
         )
     return identity

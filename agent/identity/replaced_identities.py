@@ -48,9 +48,7 @@ class Retirements:
                 return other
         return None
 
-    def is_replaced(
-        self, site: SiteId, identity: Identity | None, revoked: Collection[bytes]
-    ) -> bool:
+    def is_replaced(self, site: SiteId, identity: Identity | None, revoked: Collection[bytes]) -> bool:
         """As ``replacement``, but an unknown ``identity`` counts as replaced whatever its name."""
         if identity is not None:
             return self.replacement(identity, revoked) is not None

@@ -44,10 +44,7 @@ def check_name(body: Review | Reviewer) -> None:
     Raises:
         Malformed: it does not.
     """
-    if isinstance(body, Review):
-        expected = review(body.code, body.key, is_approved=True).name
-    else:
-        expected = id_of(body.key).hex()
+    expected = review(body.code, body.key, is_approved=True).name if isinstance(body, Review) else id_of(body.key).hex()
     if body.name != expected:
         raise Malformed(f"the name of {body.kind} {body.name[:80]!r} does not belong to its key")
 
@@ -129,7 +126,4 @@ class ReviewKeys:
         if not body.is_approved:
             raise Refused("this key has no signature on that code to withdraw")
         if len(own) >= REVIEWS_MAX:
-            raise Refused(
-                f"this key has signed {REVIEWS_MAX:,} digests, which is the limit",
-                mend="use a new key",
-            )
+            raise Refused(f"this key has signed {REVIEWS_MAX:,} digests, which is the limit", mend="use a new key")

@@ -123,9 +123,7 @@ class TrustLog:
         return log
 
     @classmethod
-    def salvaged(
-        cls, cluster: bytes, rows: Iterable[tuple[int, bytes]], founding: Iterable[bytes] = ()
-    ) -> "TrustLog":
+    def salvaged(cls, cluster: bytes, rows: Iterable[tuple[int, bytes]], founding: Iterable[bytes] = ()) -> "TrustLog":
         """As ``restore``, but keep everything that is still valid in a damaged table.
 
         A revocation whose previous entries are lost stays in force; after ``confirm`` only if the
@@ -246,9 +244,7 @@ class TrustLog:
     def lapsed_revocations(self) -> list[RevokeSite]:
         """Revocations that this site once took, and that are void because the removal of an admin did not know them."""
         actions = (one.action for one in self._tree.void())
-        return [
-            one for one in actions if isinstance(one, RevokeSite) and one.site not in self.revoked()
-        ]
+        return [one for one in actions if isinstance(one, RevokeSite) and one.site not in self.revoked()]
 
     def revoked(self) -> frozenset[bytes]:
         """Ids (SHA-256 of SPKI) of revoked sites and removed issuers."""
@@ -405,8 +401,7 @@ class TrustLog:
         is_removal = node.is_by_root and isinstance(action, RemoveAdmin)
         if self._tree.is_void(node.author, node.parent) and not is_stored and not is_removal:
             raise _Voided(
-                f"{type(action).__name__} by {short(node.author)} is not allowed",
-                why="the root has removed this admin",
+                f"{type(action).__name__} by {short(node.author)} is not allowed", why="the root has removed this admin"
             )
         self._tree.add(node)
         self._cached = None
@@ -414,9 +409,7 @@ class TrustLog:
             self._adopt(digest)
         return node
 
-    def _verified_node(
-        self, entry: TrustEntry, action: Action, data: bytes, digest: bytes
-    ) -> LogNode:
+    def _verified_node(self, entry: TrustEntry, action: Action, data: bytes, digest: bytes) -> LogNode:
         content = entry.content
         if isinstance(action, Genesis):
             state, parent, is_by_root = State(), None, True
@@ -443,15 +436,9 @@ class TrustLog:
         if content.height != (1 if parent is None else parent.height + 1):
             raise Refused(f"trust log entry {content.height} does not follow the one it names")
         if len(self._tree.nodes) >= TRUST_ENTRIES_MAX:
-            raise Refused(
-                "the trust log is full",
-                why=f"it holds {TRUST_ENTRIES_MAX}",
-                mend="found a new cluster",
-            )
+            raise Refused("the trust log is full", why=f"it holds {TRUST_ENTRIES_MAX}", mend="found a new cluster")
         after = applied(state, action)
-        return LogNode(
-            data, digest, content.height, content.author, is_by_root, action, parent, after
-        )
+        return LogNode(data, digest, content.height, content.author, is_by_root, action, parent, after)
 
     def _root_of(self, previous: bytes, action: Genesis) -> Ed25519PublicKey:
         cluster, key = read_root(action.root)
@@ -480,9 +467,7 @@ class TrustLog:
 
     def _hold_orphans(self) -> None:
         """Keep revocations of orphans in force: this site had verified them once."""
-        held = (
-            revocation_of(one.action) for one in self._orphans if self._is_trusted(one) is not False
-        )
+        held = (revocation_of(one.action) for one in self._orphans if self._is_trusted(one) is not False)
         self._held, self._cached = frozenset().union(*held), None
 
     def _is_trusted(self, orphan: _Row) -> bool | None:
@@ -507,9 +492,7 @@ class TrustLog:
         is_full = len(self._tree.nodes) >= TRUST_ENTRIES_MAX
         return TrustHeads(self.height, self.head, tuple(sorted(known)), is_full)
 
-    def lacking(
-        self, theirs: TrustHeads, most: int, bytes_max: int
-    ) -> tuple[tuple[bytes, ...], bool]:
+    def lacking(self, theirs: TrustHeads, most: int, bytes_max: int) -> tuple[tuple[bytes, ...], bool]:
         """Entries that the owner of ``theirs`` lacks, in an order in which to append them, and whether that is all."""
         if theirs.is_full:
             return (), True
@@ -549,9 +532,7 @@ class TrustLog:
         packed = (total % _SUM_LIMIT).to_bytes(32, "big")
         digest8 = hashlib.sha256(packed).digest()[:DIGEST_BYTES] if total else bytes(DIGEST_BYTES)
         state = trunk[-1].after if trunk else State()
-        return _Conclusion(
-            trunk, fork, state, frozenset(reasons), MappingProxyType(reasons), digest8
-        )
+        return _Conclusion(trunk, fork, state, frozenset(reasons), MappingProxyType(reasons), digest8)
 
     def revoked_by(self, digest: bytes) -> frozenset[bytes]:
         """What the entries from the genesis up to this one revoke."""

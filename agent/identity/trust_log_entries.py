@@ -105,15 +105,7 @@ class MendFork:
 
 
 Action = (
-    Genesis
-    | AddIssuer
-    | RemoveIssuer
-    | AddAdmin
-    | RemoveAdmin
-    | RevokeSite
-    | SetJurisdictions
-    | MendFork
-    | SetGroup
+    Genesis | AddIssuer | RemoveIssuer | AddAdmin | RemoveAdmin | RevokeSite | SetJurisdictions | MendFork | SetGroup
 )
 ACTIONS = Tagged(
     {
@@ -152,9 +144,7 @@ class TrustEntry:
     signature: Signature
 
 
-def seal_entry(
-    height: int, previous: bytes, action: Action, key: Ed25519PrivateKey, now: datetime
-) -> bytes:
+def seal_entry(height: int, previous: bytes, action: Action, key: Ed25519PrivateKey, now: datetime) -> bytes:
     """Pack and sign the entry at ``height`` after ``previous``."""
     content = UnsignedEntry(
         height=height,

@@ -12,13 +12,7 @@ from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.identity.certificates import key_id
 from agent.identity.trust_log import TrustLog
-from agent.identity.trust_log_entries import (
-    MEND_REVOKED_MAX,
-    Action,
-    MendFork,
-    RevokeSite,
-    seal_entry,
-)
+from agent.identity.trust_log_entries import MEND_REVOKED_MAX, Action, MendFork, RevokeSite, seal_entry
 from agent.wire.limits import TRUST_ENTRIES_MAX
 
 
@@ -32,9 +26,7 @@ def sign_entry(log: TrustLog, action: Action, key: Ed25519PrivateKey, now: datet
         raise Refused(
             "the trust log takes no more entries",
             why="it is frozen" if log.fork else f"it holds {TRUST_ENTRIES_MAX}",
-            mend="mend the fork with the root key: atoll trust mend"
-            if log.fork
-            else "found a new cluster",
+            mend="mend the fork with the root key: atoll trust mend" if log.fork else "found a new cluster",
         )
     signer = key_id(key.public_key())
     is_admin = isinstance(action, RevokeSite) and signer in log.admins()
@@ -48,12 +40,7 @@ def sign_entry(log: TrustLog, action: Action, key: Ed25519PrivateKey, now: datet
 
 
 def sign_revocation(
-    log: TrustLog,
-    site: SiteId,
-    reason: str,
-    key: Ed25519PrivateKey,
-    now: datetime,
-    name: str = "",
+    log: TrustLog, site: SiteId, reason: str, key: Ed25519PrivateKey, now: datetime, name: str = ""
 ) -> bytes:
     """Sign the revocation of ``site`` with an admin's key (or the root's)."""
     return sign_entry(log, RevokeSite(site, reason[:200], name), key, now)

@@ -111,9 +111,7 @@ def _after_genesis(state: State, action: Genesis) -> State:
 def _require_fresh(state: State, key: bytes, what: str) -> None:
     if key in state.gone:
         raise Refused(
-            f"{what} {short(key)} was removed",
-            why="a removed key never comes back",
-            mend=f"use a new {what} key",
+            f"{what} {short(key)} was removed", why="a removed key never comes back", mend=f"use a new {what} key"
         )
 
 

@@ -161,10 +161,7 @@ class Tree:
         """For each entry, the rank of the best path that starts with it; smaller is better."""
         found: dict[LogNode, tuple[int, int, bytes]] = {}
         for node in sorted(self.valid(), key=lambda one: -one.height):
-            best = min(
-                (found[child][:2] for child in self._valid_children(node)),
-                default=(0, -node.height),
-            )
+            best = min((found[child][:2] for child in self._valid_children(node)), default=(0, -node.height))
             found[node] = (best[0] - node.is_by_root, best[1], node.digest)
         return found
 

@@ -43,13 +43,7 @@ from agent.upgrades.version_switch import (
     VersionSwitch,
 )
 from agent.wire.catalog_documents import BODIES, Release
-from agent.wire.installer_messages import (
-    ORDER_BYTES_MAX,
-    ORDER_S_MAX,
-    REASON_CHARS_MAX,
-    InstallerOrder,
-    Phase,
-)
+from agent.wire.installer_messages import ORDER_BYTES_MAX, ORDER_S_MAX, REASON_CHARS_MAX, InstallerOrder, Phase
 from agent.wire.membership_records import Passport
 from agent.wire.messagepack_codec import unpack
 
@@ -95,9 +89,13 @@ class Installer:
     """Runs the ``VersionSwitch`` until no change is under way."""
 
     def __init__(
-        self, settings: SiteSettings, root: Path, certificate: Path, service: Service,
+        self,
+        settings: SiteSettings,
+        root: Path,
+        certificate: Path,
+        service: Service,
         switch: type[VersionSwitch] = VersionSwitch,
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``root``: the folder with all versions; ``certificate``: that of the cluster's root key, in a file of root's."""
         self._settings, self._certificate, self._service = settings, certificate, service
         self._folders = VersionFolders(root)
@@ -178,15 +176,17 @@ class Installer:
     def _carry_out_order(self, data: bytes) -> None:
         try:
             order = unpack(InstallerOrder, data, ORDER_BYTES_MAX)
-            present, journal, root = (
-                self._folders.present,
-                self._machine.journal,
-                self._root_certificate(),
-            )
+            present, journal, root = (self._folders.present, self._machine.journal, self._root_certificate())
             checked = check_order(
-                order, root=root, site=self._site_name(root), journal=journal, present=present,
-                machine=platform.machine(), wall_s=wall_s(), only=self._settings.upgrades.only,
-            )  # fmt: skip
+                order,
+                root=root,
+                site=self._site_name(root),
+                journal=journal,
+                present=present,
+                machine=platform.machine(),
+                wall_s=wall_s(),
+                only=self._settings.upgrades.only,
+            )
             if isinstance(checked, Package):
                 self._unpack(checked)
         except (AtollError, OSError) as error:
@@ -200,9 +200,8 @@ class Installer:
         if isinstance(checked, Package):
             release = checked.release
             event = Unpacked(
-                release_id(release), release.version, present, checked.signed_ms,
-                release.rollout.observe_s,
-            )  # fmt: skip
+                release_id(release), release.version, present, checked.signed_ms, release.rollout.observe_s
+            )
         else:
             event = checked
         self._carry_out(self._machine.step(event, monotonic_s()))
@@ -213,9 +212,11 @@ class Installer:
             release = BODIES.unpack(unpack(InstallerOrder, data, ORDER_BYTES_MAX).document.body)
             if isinstance(release, Release):
                 journal = replace(
-                    self._machine.journal, attempt=release_id(release), phase=Phase.REFUSED,
+                    self._machine.journal,
+                    attempt=release_id(release),
+                    phase=Phase.REFUSED,
                     reason=reason[:REASON_CHARS_MAX],
-                )  # fmt: skip
+                )
                 # The machine keeps its journal: it may still count the crashes of the present version.
                 self._folders.store(StoreJournal(journal))
 
@@ -224,9 +225,10 @@ class Installer:
             certificate = x509.load_pem_x509_certificate(plain_pem(self._certificate.read_bytes()))
         except (OSError, ValueError) as error:
             raise Refused(
-                "root does not know the cluster's root certificate", why=str(error),
+                "root does not know the cluster's root certificate",
+                why=str(error),
                 mend=f"as root: cp {self._settings.identity_dir / 'root.pem'} {self._certificate}",
-            ) from None  # fmt: skip
+            ) from None
         return certificate.public_bytes(Encoding.DER)
 
     def _site_name(self, root: bytes) -> str:
@@ -295,9 +297,7 @@ class Installer:
 
 def _open_plain_file(path: Path) -> BinaryIO:
     """Open a plain file without waiting for a writer, as a named pipe would."""
-    file = os.fdopen(
-        os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC), "rb"
-    )
+    file = os.fdopen(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC), "rb")
     if not stat.S_ISREG(os.fstat(file.fileno()).st_mode):
         file.close()
         raise OSError(f"{path} is no plain file")

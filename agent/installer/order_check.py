@@ -34,9 +34,16 @@ class Package:
 
 
 def check_order(
-    order: InstallerOrder, *, root: bytes, site: str, journal: Journal, present: str, machine: str,
-    wall_s: float, only: str | None = None,
-) -> Package | BackOrdered | None:  # fmt: skip
+    order: InstallerOrder,
+    *,
+    root: bytes,
+    site: str,
+    journal: Journal,
+    present: str,
+    machine: str,
+    wall_s: float,
+    only: str | None = None,
+) -> Package | BackOrdered | None:
     """Return what to do; None if the order has been carried out already.
 
     Args:
@@ -53,9 +60,7 @@ def check_order(
         Refused: it is not signed as it must be, or not allowed.
         Malformed: it does not decode.
     """
-    release = check_release(
-        order.document, trust=order.trust, root=root, removed=journal.all_removed
-    )
+    release = check_release(order.document, trust=order.trust, root=root, removed=journal.all_removed)
     if release.sites and site not in release.sites:
         raise Refused(
             f"version {release.version} is not signed for {site or 'this site'}",
@@ -93,17 +98,16 @@ def check_order(
     )
 
 
-def _given_up(
-    asked: BackOrdered, journal: Journal, present: str, wall_s: float
-) -> BackOrdered | None:
+def _given_up(asked: BackOrdered, journal: Journal, present: str, wall_s: float) -> BackOrdered | None:
     """Check the agent's own wish to go back; None if the former version is back already."""
     if asked.attempt == journal.attempt and journal.phase is Phase.RETURNED:
         return None
     if asked.attempt != journal.attempt or not may_give_up(journal, wall_s):
         raise Refused(
-            f"version {present} stays", why="the time to give it up is over",
+            f"version {present} stays",
+            why="the time to give it up is over",
             mend="an admin can withdraw it: atoll upgrade back",
-        )  # fmt: skip
+        )
     # The agent may show an older signature of this attempt, such as that before a pause.
     return replace(asked, signed_ms=max(asked.signed_ms, journal.signed_ms))
 
@@ -118,9 +122,7 @@ def remember_removed(journal: Journal, order: InstallerOrder) -> Journal:
 
 def _require_consent(version: str, package: Digest | None, only: str | None) -> None:
     if why := why_no_consent(version, package, only):
-        raise Refused(
-            "this site keeps upgrades to itself", why=why, mend="then: atoll upgrade resume --again"
-        )
+        raise Refused("this site keeps upgrades to itself", why=why, mend="then: atoll upgrade resume --again")
 
 
 def _require_newer(wanted: str, present: str) -> None:

@@ -37,14 +37,7 @@ class CoordinateTracker:
     """Keeps this site's coordinate up to date by measured round trips, and announces it sparingly."""
 
     def __init__(
-        self,
-        *,
-        me: SiteId,
-        own: OwnRecord,
-        settings: Settings,
-        rng: Rng,
-        out: list[SwimEffect],
-        now: float,
+        self, *, me: SiteId, own: OwnRecord, settings: Settings, rng: Rng, out: list[SwimEffect], now: float
     ) -> None:
         """Start at the coordinate of the own record; effects are appended to ``out``."""
         self._me, self._own, self._out = me, own, out
@@ -78,9 +71,7 @@ class CoordinateTracker:
         trip_s = peer.round_trip.filtered_s
         if other is None or trip_s is None or not self._position.observe(peer.site, other, trip_s):
             return
-        self._usual_round_trip_s += (trip_s - self._usual_round_trip_s) / min(
-            self._position.samples, 16
-        )
+        self._usual_round_trip_s += (trip_s - self._usual_round_trip_s) / min(self._position.samples, 16)
         self._packed = self._position.coordinate.pack()
         pause_s = self._own.minor_pause_s
         is_due = now >= self._publish_at and not (pause_s and Coordinate.is_vague(self._packed))

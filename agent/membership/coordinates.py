@@ -128,12 +128,9 @@ class Coordinate:
             return None
         bounds = range(0, COORDINATE_BYTES, 3)
         *place, adjustment_s, height_s = (
-            int.from_bytes(data[low:high], "big", signed=True) / _MICRO
-            for low, high in pairwise(bounds)
+            int.from_bytes(data[low:high], "big", signed=True) / _MICRO for low, high in pairwise(bounds)
         )
-        found = Coordinate(
-            tuple(place), max(height_s, HEIGHT_S_MIN), adjustment_s, data[-1] / _ERROR_UNITS
-        )
+        found = Coordinate(tuple(place), max(height_s, HEIGHT_S_MIN), adjustment_s, data[-1] / _ERROR_UNITS)
         return found if height_s >= 0 and found.is_valid else None
 
 
@@ -185,9 +182,7 @@ class Position:
         return True
 
     def _update_coordinate(self) -> None:
-        self.coordinate = Coordinate(
-            tuple(self._place), self._height_s, self._adjustment_s, self._error
-        )
+        self.coordinate = Coordinate(tuple(self._place), self._height_s, self._adjustment_s, self._error)
 
     def _remember(self, site: bytes, other: Coordinate, round_trip_s: float) -> None:
         self._measured.pop(site, None)
@@ -225,8 +220,7 @@ class Position:
         if flat_s > HEIGHT_S_MIN:
             stride = force_s / (flat_s + up_s)
             place[:] = [
-                _bounded(at + stride * (at - there), BOUND_S)
-                for at, there in zip(place, other.place, strict=True)
+                _bounded(at + stride * (at - there), BOUND_S) for at, there in zip(place, other.place, strict=True)
             ]
             self._height_s = min(max(self._height_s + stride * up_s, HEIGHT_S_MIN), BOUND_S)
             return

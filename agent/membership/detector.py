@@ -117,9 +117,7 @@ class FailureDetector:
     # --- probing ---------------------------------------------------------------------------------
     def probe(self, peer: Peer, now: float) -> bool:
         """Probe a member now; False if it is being probed already or too many probes are open."""
-        timeout_s = peer.round_trip.timeout_s(
-            self._settings.probe_timeout_min_s, self._settings.probe_timeout_s
-        )
+        timeout_s = peer.round_trip.timeout_s(self._settings.probe_timeout_min_s, self._settings.probe_timeout_s)
         probe = self._open.open(peer.site, now, now + timeout_s * self.health.scale)
         if probe is None:
             return False
@@ -189,9 +187,7 @@ class FailureDetector:
         """Whether its silence proves nothing: it may still be starting, or it answers over TCP."""
         if peer.heard_at is None and now < peer.excused_until + self._roster.stalled_s:
             return True
-        if not is_refused and (
-            self._roster.may_be_starting(peer, now) or self._roster.is_healing(now)
-        ):
+        if not is_refused and (self._roster.may_be_starting(peer, now) or self._roster.is_healing(now)):
             return True
         called_until = peer.called_at + 2 * self._settings.sync_spacing_s
         return not is_refused and now < max(called_until, peer.settled_at)
@@ -213,9 +209,7 @@ class FailureDetector:
             if asker is not None:
                 self._packets.send(asker, partial(Ack, relay.asked_number, relay.subject), now)
 
-    def _succeed(
-        self, probe: Probe, now: float, *, is_relayed: bool, coordinate: bytes = b""
-    ) -> None:
+    def _succeed(self, probe: Probe, now: float, *, is_relayed: bool, coordinate: bytes = b"") -> None:
         self._open.close(probe)
         was_healthy = self.health.score == 0
         self.health.change(-1)

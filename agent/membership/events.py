@@ -12,14 +12,7 @@ from agent.foundation.state_machine_interface import Woke
 from agent.membership.member import State
 from agent.wire.catalog_documents import Document
 from agent.wire.gossip import GossipMessage
-from agent.wire.membership_records import (
-    Address,
-    Endpoint,
-    RolloutProgress,
-    Served,
-    Signed,
-    SiteRecord,
-)
+from agent.wire.membership_records import Address, Endpoint, RolloutProgress, Served, Signed, SiteRecord
 
 
 # --- events --------------------------------------------------------------------------------------

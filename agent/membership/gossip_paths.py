@@ -87,11 +87,7 @@ class GossipPaths:
         self._is_confirmed = (
             self._is_confirmed
             or len(self._members) < SMALL_SITES
-            or any(
-                self._answers_calls_only(one)
-                for at, one in self._silent
-                if now >= at + BLOCKED_AFTER_S
-            )
+            or any(self._answers_calls_only(one) for at, one in self._silent if now >= at + BLOCKED_AFTER_S)
         )
         return self._is_confirmed
 
@@ -120,8 +116,7 @@ class GossipPaths:
     def lacks_ipv4(self) -> bool:
         """Whether this site has IPv6 only and a member IPv4 only, so that only a home can pass their packets."""
         return _versions(self._own()) == {6} and any(
-            one.state in REACHABLE and _versions(one.record) == {4}
-            for one in self._members.values()
+            one.state in REACHABLE and _versions(one.record) == {4} for one in self._members.values()
         )
 
     def last_hop(self, site: SiteId) -> Hop | None:
@@ -164,9 +159,7 @@ class GossipPaths:
         is_ambiguous = is_private(address.host) and not (ip is not None and ip.is_loopback)
         return not is_ambiguous or address in (path.source, path.connected)
 
-    def hops(
-        self, target: SiteId, endpoint: Endpoint, message: GossipMessage, now: float
-    ) -> list[Hop]:
+    def hops(self, target: SiteId, endpoint: Endpoint, message: GossipMessage, now: float) -> list[Hop]:
         """Where to send a message of this site; ``endpoint`` is used if the target is no member."""
         path = self._path(target)
         if path is None:
@@ -250,9 +243,7 @@ class GossipPaths:
             one
             for one in listed
             if one not in addresses_of(own)
-            and not (
-                is_hidden(record) and is_private(one.host) and not is_private(own.endpoint.host)
-            )
+            and not (is_hidden(record) and is_private(one.host) and not is_private(own.endpoint.host))
         ]
         source = path.source if now < path.source_at + MAPPING_S else None
         return [

@@ -100,20 +100,13 @@ class HomeSelection:
         self._retries.clear()
 
     def update(
-        self,
-        record: SiteRecord,
-        paths: GossipPaths,
-        candidates: Candidates,
-        connected: Collection[SiteId],
-        now: float,
+        self, record: SiteRecord, paths: GossipPaths, candidates: Candidates, connected: Collection[SiteId], now: float
     ) -> tuple[tuple[SiteId, ...], tuple[SiteId, ...]]:
         """The relays to be connected to now, and the homes for this site's ``record``."""
         if paths.is_udp_blocked(now):
             self._blocked_at = now
         needs_homes = is_hidden(record) or now < self._blocked_at + KEEP_S or paths.lacks_ipv4()
-        chosen = self.choose(
-            self._shortlist(candidates, now) if needs_homes else (), connected, now
-        )
+        chosen = self.choose(self._shortlist(candidates, now) if needs_homes else (), connected, now)
         homes = tuple(sorted(one for one in chosen if one in connected))
         # While no home answers, the record keeps the last ones: the site probably returns to them.
         return chosen, record.homes if needs_homes and not homes else homes
@@ -145,15 +138,11 @@ class HomeSelection:
         """The relays to be connected to now: the homes, and perhaps a better one that is being tried."""
         known = {one.site: one for one in candidates}
         self._retries = {site: one for site, one in self._retries.items() if site in known}
-        self._leave_silent(
-            [site for site in connected if site in known and not known[site].is_alive], now
-        )
+        self._leave_silent([site for site in connected if site in known and not known[site].is_alive], now)
         homes = [known[site] for site in self._chosen if site in known]
         has_home = any(one.is_alive and one.is_public and one.site in connected for one in homes)
         is_lan = not any(one.is_public for one in candidates)
-        most_s = (
-            NEVER if has_home or (is_lan and connected) else HOMELESS_RETRY_MAX_S * self._factor
-        )
+        most_s = NEVER if has_home or (is_lan and connected) else HOMELESS_RETRY_MAX_S * self._factor
         retries = {
             site: at
             for site, one in self._retries.items()
@@ -218,9 +207,7 @@ def _best(ready: Sequence[HomeCandidate], homes: Sequence[HomeCandidate]) -> Hom
     )
 
 
-def _is_clearly_better(
-    one: HomeCandidate, home: HomeCandidate, kept: Sequence[HomeCandidate]
-) -> bool:
+def _is_clearly_better(one: HomeCandidate, home: HomeCandidate, kept: Sequence[HomeCandidate]) -> bool:
     if _rank(one, kept) != _rank(home, kept):
         return _rank(one, kept) < _rank(home, kept)
     return one.rtt_s < min(MOVE_SHARE * home.rtt_s, home.rtt_s - MOVE_GAIN_S)

@@ -17,11 +17,7 @@ class LostMemberRetry:
     """Chooses which lost member to try, and when."""
 
     def __init__(
-        self,
-        roster: Roster,
-        settings: Settings,
-        rng: Rng,
-        attempt: Callable[[Peer, bool, float], None],
+        self, roster: Roster, settings: Settings, rng: Rng, attempt: Callable[[Peer, bool, float], None]
     ) -> None:
         """``attempt(peer, with_sync, now)`` pings the member and can also start a state sync."""
         self._roster, self._settings, self._rng, self._attempt = roster, settings, rng, attempt

@@ -3,12 +3,7 @@
 from collections.abc import Collection
 
 from agent.wire.limits import INVENTORY_MAX
-from agent.wire.membership_records import (
-    INVENTORY_CHANGES_MAX,
-    INVENTORY_ENTRY_BYTES,
-    InventoryHead,
-    Served,
-)
+from agent.wire.membership_records import INVENTORY_CHANGES_MAX, INVENTORY_ENTRY_BYTES, InventoryHead, Served
 from agent.wire.model_inventory import GONE, REFUSED, digest_of, pace_of, pack_inventory
 
 PACE_STEPS = 3
@@ -30,11 +25,7 @@ class OwnModelList:
         former, paces = self._paces, {}
         for served in list(serving)[:INVENTORY_MAX]:
             pace, announced = pace_of(served), former.get(served.key)
-            if (
-                announced is not None
-                and REFUSED not in (pace, announced)
-                and abs(pace - announced) < PACE_STEPS
-            ):
+            if announced is not None and REFUSED not in (pace, announced) and abs(pace - announced) < PACE_STEPS:
                 pace = announced
             paces[served.key] = pace
         changed = {key: pace for key, pace in paces.items() if former.get(key) != pace}

@@ -15,22 +15,13 @@ from agent.membership.events import LocalChanged
 from agent.membership.own_model_list import OwnModelList
 from agent.membership.settings import SMALL_SITES, Settings
 from agent.wire.limits import RUMOR_BYTES_MAX, SERVING_PER_RECORD_MAX
-from agent.wire.membership_records import (
-    INVENTORY_DIGEST_BYTES,
-    STATEMENTS,
-    InventoryHead,
-    Served,
-    Signed,
-    SiteRecord,
-)
+from agent.wire.membership_records import INVENTORY_DIGEST_BYTES, STATEMENTS, InventoryHead, Served, Signed, SiteRecord
 from agent.wire.model_inventory import is_long
 
 SEQUENCE_MAX = 2**63 - 1
 LENGTH_BYTES = 1
 """MessagePack needs one more byte for the length if it exceeds 255."""
-_CONTENT = attrgetter(
-    *(one.name for one in fields(SiteRecord) if one.name not in ("sequence", "coordinate"))
-)
+_CONTENT = attrgetter(*(one.name for one in fields(SiteRecord) if one.name not in ("sequence", "coordinate")))
 """Everything in a record except its sequence and coordinate."""
 _NO_CHANGES = InventoryHead(bytes(INVENTORY_DIGEST_BYTES), b"")
 
@@ -143,10 +134,15 @@ class OwnRecord:
 
     def _make_record(self, sequence: int, incarnation: int, now: float, minor: int = 0) -> None:
         record = replace(
-            self._wanted, sequence=sequence, incarnation=incarnation,
-            serving=self._serving[:SERVING_PER_RECORD_MAX], inventory=None,
-            load=self._load(), catalog=self.catalog, minor=minor,
-        )  # fmt: skip
+            self._wanted,
+            sequence=sequence,
+            incarnation=incarnation,
+            serving=self._serving[:SERVING_PER_RECORD_MAX],
+            inventory=None,
+            load=self._load(),
+            catalog=self.catalog,
+            minor=minor,
+        )
         if len(STATEMENTS.pack(record)) > RUMOR_BYTES_MAX:  # a few dozen language models
             plain = [Served(one.key, one.service_us, one.is_refused) for one in record.serving]
             record = replace(record, serving=tuple(plain))

@@ -122,9 +122,7 @@ class PacketBuilder:
             first.append(self._own.signed)
         suspicion = peer.suspicion
         # While we are isolated, our own accusations prove nothing about others.
-        if suspicion is not None and not (
-            self.is_isolated and self._roster.is_only_accused_by_me(peer)
-        ):
+        if suspicion is not None and not (self.is_isolated and self._roster.is_only_accused_by_me(peer)):
             evidence = suspicion.accusers.get(self._me) or next(iter(suspicion.accusers.values()))
             first.append(evidence.signed)
         return first

@@ -133,9 +133,7 @@ class OpenProbes:
         self.wake_by(due_at)
         return probe
 
-    def relay(
-        self, asker: SiteId, asked: int, subject: SiteId, nack_at: float, drop_at: float
-    ) -> Relay | None:
+    def relay(self, asker: SiteId, asked: int, subject: SiteId, nack_at: float, drop_at: float) -> Relay | None:
         """Start a ping for another member; None if too many are open."""
         if len(self._relays) >= self._most:
             return None

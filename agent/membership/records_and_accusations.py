@@ -102,9 +102,7 @@ class Accusations:
         for signed in statements:
             self.take(signed, None, now, is_passed_on=is_passed_on)
 
-    def take(
-        self, signed: Signed, sender: SiteId | None, now: float, *, is_passed_on: bool = True
-    ) -> None:
+    def take(self, signed: Signed, sender: SiteId | None, now: float, *, is_passed_on: bool = True) -> None:
         """Handle one statement; ``sender`` is None if it did not come as a rumor."""
         # A sync may bring back a member that was removed with its issuer, with the same record.
         if sender is not None and signed.body in self.seen:
@@ -129,13 +127,7 @@ class Accusations:
                 self._learn_accusation(statement, signed, sender, now, is_passed_on=is_passed_on)
 
     def _learn_record(
-        self,
-        record: SiteRecord,
-        signed: Signed,
-        sender: SiteId | None,
-        now: float,
-        *,
-        is_passed_on: bool,
+        self, record: SiteRecord, signed: Signed, sender: SiteId | None, now: float, *, is_passed_on: bool
     ) -> None:
         peer = self._roster.get(record.site)
         before = None if peer is None else peer.record
@@ -155,13 +147,7 @@ class Accusations:
             self._syncs.bring_forward(now)
 
     def _learn_accusation(
-        self,
-        accusation: Accusation,
-        signed: Signed,
-        sender: SiteId | None,
-        now: float,
-        *,
-        is_passed_on: bool,
+        self, accusation: Accusation, signed: Signed, sender: SiteId | None, now: float, *, is_passed_on: bool
     ) -> None:
         result = self._roster.take_accusation(accusation, signed, now)
         self._handle_result(result, signed, sender, now)
@@ -184,19 +170,13 @@ class Accusations:
         spreading it would start an endless exchange.
         """
         accuser = self._roster.get(speaker)
-        if (
-            accuser is None
-            or peer.suspicion is None
-            or now - peer.evidence_sent_at < EVIDENCE_AGAIN_S
-        ):
+        if accuser is None or peer.suspicion is None or now - peer.evidence_sent_at < EVIDENCE_AGAIN_S:
             return
         peer.evidence_sent_at = now
         evidence = peer.suspicion.evidence(self._settings.accusers_needed)
         self._packets.send_statements(accuser, evidence)
 
-    def _handle_result(
-        self, result: StatementResult, signed: Signed, sender: SiteId | None, now: float
-    ) -> None:
+    def _handle_result(self, result: StatementResult, signed: Signed, sender: SiteId | None, now: float) -> None:
         match result:
             case StatementResult.NEWS | StatementResult.STALE:
                 self.seen.add(signed.body)
@@ -265,11 +245,7 @@ class Accusations:
     def _is_in_doubt(self, peer: Peer, suspicion: Suspicion, now: float) -> bool:
         """Whether a refutation may have missed this site, so that the suspect gets more time."""
         roster = self._roster
-        if (
-            self._isolation.is_silent(now)
-            or roster.may_be_starting(peer, now)
-            or roster.is_healing(now)
-        ):
+        if self._isolation.is_silent(now) or roster.may_be_starting(peer, now) or roster.is_healing(now):
             return True
         patience = self._cpu.patience(now)
         if (peer.record.homes or self._own.record.homes) and self._is_splitting():
@@ -294,9 +270,7 @@ class Accusations:
                 return
         self._detector.probe(peer, now)
 
-    def _accused(
-        self, accusation: Accusation, signed: Signed, sender: SiteId | None, now: float
-    ) -> None:
+    def _accused(self, accusation: Accusation, signed: Signed, sender: SiteId | None, now: float) -> None:
         """Somebody accuses this site: refute it, and correct the sender if it has outdated information."""
         if accusation.incarnation > self._own.record.incarnation:
             return

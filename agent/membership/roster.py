@@ -63,9 +63,7 @@ class StatementResult(enum.Enum):
 class Roster:
     """All members except this site."""
 
-    def __init__(
-        self, me: SiteId, signer: Signer, settings: Settings, out: list[SwimEffect]
-    ) -> None:
+    def __init__(self, me: SiteId, signer: Signer, settings: Settings, out: list[SwimEffect]) -> None:
         """Effects of each transition are appended to ``out``, which the owner empties."""
         self._me, self._signer, self._settings, self._out = me, signer, settings, out
         self._peers: dict[SiteId, Peer] = {}
@@ -273,9 +271,7 @@ class Roster:
         record, suspicion = peer.record, peer.suspicion
         if record.status == "left":
             self._set_state(peer, "left", now)
-        elif peer.state == "left" or (
-            suspicion is not None and record.incarnation > suspicion.incarnation
-        ):
+        elif peer.state == "left" or (suspicion is not None and record.incarnation > suspicion.incarnation):
             self._set_state(peer, "alive", now)
 
     def take_accusation(  # noqa: C901, PLR0911 - one return for each reason not to believe
@@ -360,9 +356,7 @@ class Roster:
         """The earliest deadline of a suspicion."""
         if self._due is None:
             needed, floor_s = self.accusers_needed(), self.floor_s
-            deadlines = [
-                one.deadline(self._settings, needed, floor_s) for _, one in self._suspects.values()
-            ]
+            deadlines = [one.deadline(self._settings, needed, floor_s) for _, one in self._suspects.values()]
             self._due = min(deadlines, default=NEVER)
         return max(self._due, self._scan_at)
 

@@ -158,9 +158,7 @@ class Rumors:
         for tier in reversed(self._tiers):
             rumors = tier.of(key)
             if rumors:
-                self.drop(
-                    next(iter(rumors)) if tier is not self._tiers[0] else next(reversed(rumors))
-                )
+                self.drop(next(iter(rumors)) if tier is not self._tiers[0] else next(reversed(rumors)))
                 return
 
 

@@ -127,9 +127,7 @@ class Swim:
             settings=settings,
             rng=rng,
             now=now,
-            accuse=lambda peer, is_refused, at: self._accusations.accuse(
-                peer, at, is_refused=is_refused
-            ),
+            accuse=lambda peer, is_refused, at: self._accusations.accuse(peer, at, is_refused=is_refused),
             locations=self._locations,
         )
         self._recovery = LostMemberRetry(self._roster, settings, rng, self._try_lost)
@@ -150,9 +148,15 @@ class Swim:
             cpu=self._cpu,
         )
         self._spreading = CatalogSpreading(
-            own=self._own, roster=self._roster, packets=self._packets, syncs=self._syncs,
-            order=self._detector.order, settings=settings, rng=rng, out=self._out,
-        )  # fmt: skip
+            own=self._own,
+            roster=self._roster,
+            packets=self._packets,
+            syncs=self._syncs,
+            order=self._detector.order,
+            settings=settings,
+            rng=rng,
+            out=self._out,
+        )
         self._members = MappingProxyType(self._roster.views)
         self._gossip_free_at = float("-inf")
         self._news_at = float("-inf")
@@ -268,15 +272,10 @@ class Swim:
             head.site
             for head in heads
             if head.site != self._me
-            and (
-                (peer := self._roster.get(head.site)) is None
-                or peer.record.sequence < head.sequence
-            )
+            and ((peer := self._roster.get(head.site)) is None or peer.record.sequence < head.sequence)
         )
 
-    def statements_for(
-        self, site: SiteId, heads: Sequence[MemberHead]
-    ) -> tuple[tuple[SiteId, Signed], ...]:
+    def statements_for(self, site: SiteId, heads: Sequence[MemberHead]) -> tuple[tuple[SiteId, Signed], ...]:
         """What ``site``, which knows ``heads``, lacks: (speaker, statement) pairs.
 
         These are newer records, the accusations against ``site`` itself so that it can refute them,

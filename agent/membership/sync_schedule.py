@@ -136,11 +136,7 @@ class SyncPlan:
     def _count_open(self, now: float) -> int:
         """Remove timed-out entries, and count the open syncs."""
         timeout_s = self._settings.sync_timeout_s
-        self._targets = {
-            site: target
-            for site, target in self._targets.items()
-            if now - target.started_at < timeout_s
-        }
+        self._targets = {site: target for site, target in self._targets.items() if now - target.started_at < timeout_s}
         return sum(target.is_open for target in self._targets.values())
 
     # --- join ------------------------------------------------------------------------------------
@@ -193,9 +189,7 @@ class SyncPlan:
         if self._periodic_at > now + 1.2 * period_s:
             self._periodic_at = now + period_s * self._rng.uniform(0.8, 1.2)
 
-    def run_periodic(
-        self, partners: Sequence[SiteId], sites: int, now: float, least_s: float = 0.0
-    ) -> None:
+    def run_periodic(self, partners: Sequence[SiteId], sites: int, now: float, least_s: float = 0.0) -> None:
         """Start the periodic sync if due; every second until the first success."""
         if self._periodic_at > now:
             return

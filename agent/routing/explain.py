@@ -7,20 +7,9 @@ from typing import Any
 from agent.foundation.countries import folded
 from agent.foundation.errors import NotFound, Refused, Unreachable
 from agent.foundation.ids import short
-from agent.routing.policy_residency_labels import (
-    RequestOrigin,
-    applicable_policies,
-    policy_labels,
-    require_label,
-)
+from agent.routing.policy_residency_labels import RequestOrigin, applicable_policies, policy_labels, require_label
 from agent.routing.score import Prediction, predict
-from agent.routing.site_eligibility import (
-    Eligibility,
-    RoutingRequest,
-    evaluate_sites,
-    parse_residency,
-    resolve,
-)
+from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_sites, parse_residency, resolve
 from agent.routing.site_selection import (
     Breaker,
     Late,
@@ -32,13 +21,7 @@ from agent.routing.site_selection import (
 from agent.routing.text_length import TextLength
 from agent.routing.view import View
 from agent.serving.token_authentication import LOCAL
-from agent.wire.gateway_control_messages import (
-    KnownModel,
-    LoadKnown,
-    PairKnown,
-    PeerKnown,
-    TextAsked,
-)
+from agent.wire.gateway_control_messages import KnownModel, LoadKnown, PairKnown, PeerKnown, TextAsked
 
 REMOVED_IN_TEXT_MAX = 5
 """Sites named in an error message; ``atoll route explain`` lists all."""
@@ -97,9 +80,7 @@ class Explanation:
                 }
                 for one in self.candidates
             ],
-            "removed": [
-                {**_site_fields(site), "removed_by": site.removed.reason} for site in self.removed
-            ],
+            "removed": [{**_site_fields(site), "removed_by": site.removed.reason} for site in self.removed],
         }
 
 
@@ -148,9 +129,7 @@ def explain(
     heard = {one.site: one for one in loads if not one.key}
     heard |= {one.site: one for one in loads if one.key == known.key}
     found = [
-        _candidate(
-            one, local_wait_ms, peer_states.get(one.site), late.get(one.site), heard.get(one.site)
-        )
+        _candidate(one, local_wait_ms, peer_states.get(one.site), late.get(one.site), heard.get(one.site))
         for one in sites
         if not one.removed
     ]
@@ -181,29 +160,19 @@ def _text(model: KnownModel, texts: Sequence[TextAsked]) -> TextLength | None:
 def _with_best_for_text(found: Sequence[SiteExplanation]) -> list[SiteExplanation]:
     """Move to the front the other site that a text request would go to (as ``SiteLatency.order``)."""
     by_site = {one.eligibility.site: one for one in found}
-    others = [
-        (one.eligibility, one.prediction)
-        for one in found
-        if not (one.eligibility.is_local or one.rest_s)
-    ]
+    others = [(one.eligibility, one.prediction) for one in found if not (one.eligibility.is_local or one.rest_s)]
     prefer_site_with_prefix(others)
     best = [by_site[site.site] for site, _ in others[:1]]
     return best + [one for one in found if one not in best]
 
 
 def _candidate(
-    site: Eligibility,
-    local_wait_ms: float,
-    peer: PeerKnown | None,
-    late: PairKnown | None,
-    heard: LoadKnown | None,
+    site: Eligibility, local_wait_ms: float, peer: PeerKnown | None, late: PairKnown | None, heard: LoadKnown | None
 ) -> SiteExplanation:
     prediction = (
         predict(site, local_wait_ms=local_wait_ms, in_flight=0, heard=heard)
         if late is None
-        else predict_late(
-            site, 0, Late(late.late_ms, late.service_ms, late.runs), late.weight, heard
-        )
+        else predict_late(site, 0, Late(late.late_ms, late.service_ms, late.runs), late.weight, heard)
     )
     if peer is None:
         return SiteExplanation(site, prediction)
@@ -215,9 +184,7 @@ def _is_forwarded(home: SiteExplanation, best: SiteExplanation) -> bool:
     if best.breaker != "closed" or best.rest_s:
         return False
     if home.eligibility.wait_us is not None:
-        return is_text_better_away(
-            (home.eligibility, home.prediction), (best.eligibility, best.prediction)
-        )
+        return is_text_better_away((home.eligibility, home.prediction), (best.eligibility, best.prediction))
     is_waiting = home.prediction.queue_ms > 0
     return is_waiting and is_clear_gain(home.prediction.total_ms, best.prediction.total_ms)
 

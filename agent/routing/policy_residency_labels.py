@@ -67,9 +67,7 @@ def require_label(policies: Iterable[Policy], label: Sequence[str]) -> None:
             )
 
 
-def forwarded_label(
-    label: tuple[str, ...], bounds: Sequence[PolicyLabel], groups: Sequence[Group]
-) -> tuple[str, ...]:
+def forwarded_label(label: tuple[str, ...], bounds: Sequence[PolicyLabel], groups: Sequence[Group]) -> tuple[str, ...]:
     """Return the label of the forwarded request: what its own label and all policies allow.
 
     Raises:
@@ -95,9 +93,7 @@ def _applies(policy: Policy, groups: Sequence[Group], model: str, origin: Reques
     if not policy.is_active or not _matches(policy.models, model):
         return False
     is_unknown = origin.is_call and not origin.jurisdiction
-    if policy.origins and not (
-        is_unknown or is_within(origin.jurisdiction, policy.origins, groups)
-    ):
+    if policy.origins and not (is_unknown or is_within(origin.jurisdiction, policy.origins, groups)):
         return False
     if not policy.applications:
         return True

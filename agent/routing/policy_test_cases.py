@@ -19,12 +19,7 @@ from agent.routing.policy_residency_labels import (
     policy_labels,
     require_label,
 )
-from agent.routing.site_eligibility import (
-    RESIDENCY_MAX,
-    RoutingRequest,
-    check_received,
-    evaluate_remote,
-)
+from agent.routing.site_eligibility import RESIDENCY_MAX, RoutingRequest, check_received, evaluate_remote
 from agent.routing.view import View
 from agent.serving.token_authentication import LOCAL
 from agent.wire.catalog_documents import Policy
@@ -34,12 +29,8 @@ from agent.wire.residency_matching import GROUPS_MAX, MEMBERS_MAX, Group
 CASES_MAX: Final = 10_000
 """Limit of one file; so many run in under a second."""
 
-_IS_NAME = Matches(
-    re.compile(r"[A-Za-z0-9._ -]{1,64}"), "it must be letters, digits, spaces and . _ - (1 to 64)"
-)
-_IS_PLACE = Matches(
-    re.compile(r"[A-Za-z0-9._-]{1,64}"), "it must be a jurisdiction as Atoll-Residency takes it"
-)
+_IS_NAME = Matches(re.compile(r"[A-Za-z0-9._ -]{1,64}"), "it must be letters, digits, spaces and . _ - (1 to 64)")
+_IS_PLACE = Matches(re.compile(r"[A-Za-z0-9._-]{1,64}"), "it must be a jurisdiction as Atoll-Residency takes it")
 _Label = Annotated[tuple[str, ...], LengthLimit(RESIDENCY_MAX), Each(_IS_PLACE)]
 _AllowOrDeny = Literal["allow", "deny"]
 
@@ -78,9 +69,7 @@ class CaseFile:
     """The whole file."""
 
     case: Annotated[Mapping[str, Case], LengthLimit(CASES_MAX), Keys(_IS_NAME)]
-    group: Annotated[Mapping[str, GroupMembers], LengthLimit(GROUPS_MAX), Keys(_IS_PLACE)] = field(
-        default_factory=dict
-    )
+    group: Annotated[Mapping[str, GroupMembers], LengthLimit(GROUPS_MAX), Keys(_IS_PLACE)] = field(default_factory=dict)
 
     @property
     def groups(self) -> tuple[Group, ...]:
@@ -113,9 +102,7 @@ def read(text: str, source: str) -> CaseFile:
     return read_toml(CaseFile, text, source)
 
 
-def outcome(
-    name: str, case: Case, groups: tuple[Group, ...], policies: Sequence[Policy] = ()
-) -> CaseResult:
+def outcome(name: str, case: Case, groups: tuple[Group, ...], policies: Sequence[Policy] = ()) -> CaseResult:
     """Run one case through the sender's and the receiver's filter."""
     model = KnownModel(_KEY, case.name, "1", is_default=True, residency=case.model)
     origin = RequestOrigin(case.site if case.origin is None else case.origin, case.application)
@@ -126,12 +113,9 @@ def outcome(
         return CaseResult(name, case.expect, "deny", refusal.why)
     request = RoutingRequest(model, residency=case.request, bounds=policy_labels(applicable))
     receiver = RemoteSite(
-        _THERE, "there", "r", "edge", case.site, "h", 1, "alive",
-        is_draining=False, rtt_ms=0.0, load=0.0, serving=(),
-    )  # fmt: skip
-    removed = evaluate_remote(
-        _view(groups, _HERE, "here", case.site, receiver), request, receiver
-    ).removed
+        _THERE, "there", "r", "edge", case.site, "h", 1, "alive", is_draining=False, rtt_ms=0.0, load=0.0, serving=()
+    )
+    removed = evaluate_remote(_view(groups, _HERE, "here", case.site, receiver), request, receiver).removed
     rule = removed.reason if removed.ground == "policy" else ""
     try:
         request = replace(request, residency=forwarded_label(case.request, request.bounds, groups))
@@ -141,9 +125,5 @@ def outcome(
     return CaseResult(name, case.expect, "deny" if rule else "allow", rule)
 
 
-def _view(
-    groups: tuple[Group, ...], site: SiteId, name: str, jurisdiction: str, *others: RemoteSite
-) -> View:
-    return View(
-        ViewChange(site, name, jurisdiction, is_draining=False, sites=others, groups=groups)
-    )
+def _view(groups: tuple[Group, ...], site: SiteId, name: str, jurisdiction: str, *others: RemoteSite) -> View:
+    return View(ViewChange(site, name, jurisdiction, is_draining=False, sites=others, groups=groups))

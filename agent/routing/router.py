@@ -103,9 +103,7 @@ class Router:
             self.checks.use(one.site, now_s)
         return found
 
-    def forwarding(
-        self, request: RoutingRequest, candidates: Iterable[Eligibility], now_s: float
-    ) -> None:
+    def forwarding(self, request: RoutingRequest, candidates: Iterable[Eligibility], now_s: float) -> None:
         """Note that a request leaves for the first of its candidates."""
         if request.text is None or len(self.view.sites) < GOSSIPED_LOAD_SITES_MAX:
             return
@@ -128,21 +126,14 @@ class Router:
     def no_site_error(self, request: RoutingRequest, *, is_worker_up: bool) -> AtollError:
         """Return the error for a request without candidates; it gives the reasons of a few sites of each kind."""
         view, index = self.view, self._index
-        everyone, serving = (
-            index.located_in(index.by_jurisdiction),
-            index.serving(request.model.key),
-        )
+        everyone, serving = (index.located_in(index.by_jurisdiction), index.serving(request.model.key))
         allowed = self._allowed_sites(request) & ~index.of(view.revoked)
         forbidden = everyone ^ allowed
         kinds = (allowed & serving, forbidden & serving, forbidden & ~serving, allowed & ~serving)
         sites = [evaluate_local(view, request, is_worker_up=is_worker_up)]
         for kind in kinds:
-            some = sorted(
-                islice(index.members(kind), REMOVED_IN_TEXT_MAX), key=lambda one: one.site
-            )
-            sites += (
-                evaluate_remote(view, request, one, self.checks.obstacle(one)) for one in some
-            )
+            some = sorted(islice(index.members(kind), REMOVED_IN_TEXT_MAX), key=lambda one: one.site)
+            sites += (evaluate_remote(view, request, one, self.checks.obstacle(one)) for one in some)
         return no_site_error(request.model, sites, unlisted=len(view.sites) + 1 - len(sites))
 
     def _familiar(self, request: RoutingRequest) -> Iterator[Eligibility]:
@@ -151,9 +142,7 @@ class Router:
             if (remote := self.view.sites.get(site)) is not None:
                 yield evaluate_remote(self.view, request, remote, self.checks.obstacle(remote))
 
-    def _eligible(
-        self, request: RoutingRequest, skipped: set[SiteId], now_s: float
-    ) -> Iterator[Eligibility]:
+    def _eligible(self, request: RoutingRequest, skipped: set[SiteId], now_s: float) -> Iterator[Eligibility]:
         """Yield the sites that may answer, by round trip plus run time."""
         if request.hops >= HOPS_MAX:
             return
@@ -185,9 +174,7 @@ class Router:
                 del self._rankings[next(iter(self._rankings))]
             among = self._allowed_sites(request) & ~self._index.draining
             suspect, quickest = among & self._index.suspect, self._index.quickest
-            sites = chain(
-                quickest(request.model.key, among ^ suspect), quickest(request.model.key, suspect)
-            )
+            sites = chain(quickest(request.model.key, among ^ suspect), quickest(request.model.key, suspect))
             found = self._rankings[name] = _Ranking(sites, request)
         return found
 

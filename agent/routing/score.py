@@ -42,9 +42,7 @@ class Prediction:
         return self.rtt_ms + self.service_ms
 
 
-def predict(
-    site: Eligibility, *, local_wait_ms: float, in_flight: int, heard: LoadKnown | None = None
-) -> Prediction:
+def predict(site: Eligibility, *, local_wait_ms: float, in_flight: int, heard: LoadKnown | None = None) -> Prediction:
     """Predict the completion time at one site.
 
     Args:

@@ -134,8 +134,7 @@ def resolve(view: View, name: str, version: str | None) -> KnownModel:
     versions = view.versions(name)
     if not versions:
         raise NotFound(
-            f"Request for unknown model {name!r}",
-            mend="see `atoll model list`, or POST /v2/repository/index",
+            f"Request for unknown model {name!r}", mend="see `atoll model list`, or POST /v2/repository/index"
         )
     if version is not None:
         for model in versions:
@@ -166,9 +165,7 @@ def check_received(view: View, request: RoutingRequest, caller: SiteId) -> None:
     if caller in view.revoked:
         raise Refused("the calling site is revoked")
     if request.hops > HOPS_MAX:
-        raise Refused(
-            f"the request was passed on {request.hops} times", why=f"the limit is {HOPS_MAX}"
-        )
+        raise Refused(f"the request was passed on {request.hops} times", why=f"the limit is {HOPS_MAX}")
     if removed := _check_residency(view, view.jurisdiction, request):
         raise Refused(f"site {view.name} must not answer this request", why=removed.reason)
     if view.throttled_because:
@@ -181,11 +178,7 @@ def check_received(view: View, request: RoutingRequest, caller: SiteId) -> None:
 
 
 def evaluate_sites(
-    view: View,
-    request: RoutingRequest,
-    *,
-    is_worker_up: bool,
-    obstacles: Mapping[SiteId, str] = MappingProxyType({}),
+    view: View, request: RoutingRequest, *, is_worker_up: bool, obstacles: Mapping[SiteId, str] = MappingProxyType({})
 ) -> list[Eligibility]:
     """Evaluate this site and then all others.
 
@@ -231,9 +224,7 @@ def evaluate_local(view: View, request: RoutingRequest, *, is_worker_up: bool) -
     ).with_text(request.text, model)
 
 
-def evaluate_remote(
-    view: View, request: RoutingRequest, remote: RemoteSite, obstacle: str = ""
-) -> Eligibility:
+def evaluate_remote(view: View, request: RoutingRequest, remote: RemoteSite, obstacle: str = "") -> Eligibility:
     """Evaluate another site, as far as known here.
 
     ``obstacle``: why it cannot be called; empty if it can.
@@ -274,18 +265,14 @@ def _check_residency(view: View, jurisdiction: str, request: RoutingRequest) -> 
     if not (request.model.residency or request.residency or request.bounds):
         return ALLOWED
     place = jurisdiction or "an unknown place"
-    for subject, label in (
-        ("model may run", request.model.residency),
-        ("request may be answered", request.residency),
-    ):
+    for subject, label in (("model may run", request.model.residency), ("request may be answered", request.residency)):
         if not is_within(jurisdiction, label, view.groups):
             reason = f"{subject} only in {', '.join(label)}, the site is in {place}"
             return Removal("policy", reason + _unknown_names_hint(view, label))
     for bound in request.bounds:
         if not is_within(jurisdiction, bound.label, view.groups):
             reason = (
-                f"policy {bound.policy} lets it be answered only in {', '.join(bound.label)}, "
-                f"the site is in {place}"
+                f"policy {bound.policy} lets it be answered only in {', '.join(bound.label)}, the site is in {place}"
             )
             return Removal("policy", reason + _unknown_names_hint(view, bound.label))
     return ALLOWED

@@ -164,13 +164,9 @@ def _differing(one: bytes, other: bytes) -> set[bytes]:
         return set()
     size, count = INVENTORY_ENTRY_BYTES, min(len(one), len(other)) // INVENTORY_ENTRY_BYTES
     # Leave out what both begin and end with: most changes of a long list concern a small part.
-    head = size * bisect_left(
-        range(1, count + 1), 1, key=lambda n: not one.startswith(other[: size * n])
-    )
+    head = size * bisect_left(range(1, count + 1), 1, key=lambda n: not one.startswith(other[: size * n]))
     one, other, count = one[head:], other[head:], count - head // size
-    tail = size * bisect_left(
-        range(1, count + 1), 1, key=lambda n: not one.endswith(other[-size * n :])
-    )
+    tail = size * bisect_left(range(1, count + 1), 1, key=lambda n: not one.endswith(other[-size * n :]))
     return _entries(one[: len(one) - tail]) ^ _entries(other[: len(other) - tail])
 
 

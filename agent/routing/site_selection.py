@@ -170,9 +170,7 @@ def is_clear_gain(home_ms: float, best_ms: float) -> bool:
     return best_ms * (1 + AWAY_SHARE) + AWAY_MS < home_ms
 
 
-def is_text_better_away(
-    home: tuple[Eligibility, Prediction], best: tuple[Eligibility, Prediction]
-) -> bool:
+def is_text_better_away(home: tuple[Eligibility, Prediction], best: tuple[Eligibility, Prediction]) -> bool:
     """Whether to forward a request for text that this site could answer; ``best``: the best other site."""
     (here, home_prediction), (there, best_prediction) = home, best
     if there.knows_prompt and not here.knows_prompt:
@@ -221,11 +219,7 @@ class SiteLatency:
         better, so beyond ``FEW`` only as many as this sender knows to be failing, busy or late.
         ``also``: further sites to compare.
         """
-        scored = [
-            (one, self.predict(key, one, in_flight.get(one.site, 0), now_s))
-            for one in also
-            if not one.removed
-        ]
+        scored = [(one, self.predict(key, one, in_flight.get(one.site, 0), now_s)) for one in also if not one.removed]
         compared, resting, best_ms = 0, 0, math.inf
         for one in sites:
             if one.removed or one.is_local:
@@ -241,9 +235,7 @@ class SiteLatency:
                 floor_ms = prediction.idle_ms + prediction.penalty_ms + (one.wait_us or 0) / 1000
                 if compared >= FEW and best_ms <= _near_ms(floor_ms):
                     break
-        scored.sort(
-            key=lambda pair: (self._is_last(pair[0].site, now_s), pair[1].total_ms, pair[0].site)
-        )
+        scored.sort(key=lambda pair: (self._is_last(pair[0].site, now_s), pair[1].total_ms, pair[0].site))
         if any(site.knows_prompt for site, _ in scored):
             trusted = [one for one in scored if not self._is_last(one[0].site, now_s)]
             if prefer_site_with_prefix(trusted):
@@ -354,9 +346,7 @@ class SiteLatency:
         if self.breaker(site, now_s) == "half-open":
             self._breakers[site].is_tried = True
 
-    def answered(
-        self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float
-    ) -> None:
+    def answered(self, site: SiteId, key: bytes, sent: Expected, took_ms: float, now_s: float) -> None:
         """Record an answer after ``took_ms``."""
         self.reached(site)
         self._late(site, key, sent, took_ms, now_s)
@@ -397,9 +387,7 @@ class SiteLatency:
         found.until_s = now_s + found.open_s
         return True
 
-    def timed_out(
-        self, site: SiteId, key: bytes, sent: Expected, waited_ms: float, now_s: float
-    ) -> None:
+    def timed_out(self, site: SiteId, key: bytes, sent: Expected, waited_ms: float, now_s: float) -> None:
         """Record that the sender stopped waiting after ``waited_ms``, as an answer that took so long."""
         if (found := self._breakers.get(site)) is not None:
             found.is_tried = False

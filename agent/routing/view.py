@@ -7,13 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import (
-    BlobLabel,
-    KnownModel,
-    LocalModel,
-    RemoteSite,
-    ViewChange,
-)
+from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, RemoteSite, ViewChange
 
 
 class View:

@@ -37,9 +37,7 @@ class WaitPollSchedule:
     def want(self, site: SiteId, model: KnownModel, now_s: float) -> None:
         """Poll a site from now on, or for longer."""
         former = self._polls.pop((site, model), None)
-        self._polls[site, model] = _Poll(
-            now_s + WANTED_S, now_s if former is None else former.next_at
-        )
+        self._polls[site, model] = _Poll(now_s + WANTED_S, now_s if former is None else former.next_at)
         if len(self._polls) > POLLS_MAX:
             del self._polls[next(iter(self._polls))]
 

@@ -20,13 +20,7 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from agent.foundation.errors import Busy
-from agent.serving.fair_queue import (
-    APPLICATIONS_MAX,
-    DEFAULT_WEIGHT,
-    PRIORITY_WEIGHTS,
-    Priority,
-    QueueTurn,
-)
+from agent.serving.fair_queue import APPLICATIONS_MAX, DEFAULT_WEIGHT, PRIORITY_WEIGHTS, Priority, QueueTurn
 
 SERVICE_US_UNKNOWN = 10_000
 """Run time assumed for a model that has not run yet, microseconds."""
@@ -82,11 +76,7 @@ class Admission:
     """Admitted work of one site, and the measured run time of each model."""
 
     def __init__(
-        self,
-        *,
-        queue_max_s: float,
-        waiting_max: int,
-        weights: Mapping[str, int] = MappingProxyType({}),
+        self, *, queue_max_s: float, waiting_max: int, weights: Mapping[str, int] = MappingProxyType({})
     ) -> None:
         """Limit the wait to ``queue_max_s`` seconds and the admitted requests to ``waiting_max``.
 
@@ -195,11 +185,9 @@ class Admission:
             limit_s = spare_s if is_late else self.queue_max_s
             raise (Busy if is_full or is_late else QueueTooLong)(
                 "the site is busy",
-                why=f"{share.requests[priority]} requests of {name} with this priority wait or"
-                " run already"
+                why=f"{share.requests[priority]} requests of {name} with this priority wait or run already"
                 if is_full
-                else f"a request would wait {max(wait_s, rest_s):.2f} s,"
-                f" the limit is {max(limit_s, 0.0):.2f} s",
+                else f"a request would wait {max(wait_s, rest_s):.2f} s, the limit is {max(limit_s, 0.0):.2f} s",
                 mend="try again later",
                 retry_after_s=max(wait_s - min(self.queue_max_s, limit_s) / 2, RETRY_AFTER_S_MIN),
             )
@@ -248,17 +236,11 @@ class Admission:
             return OTHERS, self._others
         number = len(self._shares)
         if number >= APPLICATIONS_MAX:
-            idle = (
-                name
-                for name, one in self._shares.items()
-                if not one.in_flight and name not in self._weights
-            )
+            idle = (name for name, one in self._shares.items() if not one.in_flight and name not in self._weights)
             if (former := next(idle, None)) is None:
                 return OTHERS, self._others
             number = self._shares.pop(former).number
-        share = self._shares[application] = _Share(
-            number, self._weights.get(application, DEFAULT_WEIGHT)
-        )
+        share = self._shares[application] = _Share(number, self._weights.get(application, DEFAULT_WEIGHT))
         return application, share
 
     def _count(self, share: _Share, priority: Priority, requests: int, work_us: int) -> None:

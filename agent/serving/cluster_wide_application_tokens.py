@@ -14,9 +14,7 @@ from agent.wire.limits import FLEET_TOKENS_MAX
 from agent.wire.residency_matching import Group, is_within
 
 
-def valid_here(
-    scopes: Iterable[Scope], jurisdiction: str, groups: Sequence[Group]
-) -> tuple[ApplicationToken, ...]:
+def valid_here(scopes: Iterable[Scope], jurisdiction: str, groups: Sequence[Group]) -> tuple[ApplicationToken, ...]:
     """Return the tokens that are valid at a site in ``jurisdiction``, by application.
 
     Tokens beyond ``FLEET_TOKENS_MAX`` are ignored, the same ones at every site.
@@ -24,8 +22,7 @@ def valid_here(
     found = [
         ApplicationToken(one.name, digest, one.scopes, float(one.expires_at_s))
         for one in sorted(scopes, key=lambda scope: scope.name)
-        if one.is_active and one.name not in RESERVED
-        and is_within(jurisdiction, one.jurisdictions, groups)
+        if one.is_active and one.name not in RESERVED and is_within(jurisdiction, one.jurisdictions, groups)
         for digest in one.tokens
-    ]  # fmt: skip
+    ]
     return tuple(found[:FLEET_TOKENS_MAX])

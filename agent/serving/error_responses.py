@@ -6,15 +6,7 @@ this site or another one failed.
 
 import orjson
 
-from agent.foundation.errors import (
-    AtollError,
-    Busy,
-    Malformed,
-    NotFound,
-    Refused,
-    Unreachable,
-    UsageError,
-)
+from agent.foundation.errors import AtollError, Busy, Malformed, NotFound, Refused, Unreachable, UsageError
 
 OK, CLIENT_ERROR, FORBIDDEN, SERVER_ERROR, UNAVAILABLE = 200, 400, 403, 500, 503
 CANCELLED = 499

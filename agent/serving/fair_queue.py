@@ -166,9 +166,7 @@ class FairQueue(Generic[Item]):
         application.waiting += 1
         self._waiting += 1
 
-    def pop(
-        self, may: Callable[[int, Priority], bool] | None = None
-    ) -> tuple[QueueTurn, Item] | None:
+    def pop(self, may: Callable[[int, Priority], bool] | None = None) -> tuple[QueueTurn, Item] | None:
         """Take the next request and charge its typical cost; None if there is none that ``may`` run.
 
         ``may(application, priority)``: whether such requests may run now.
@@ -209,9 +207,7 @@ class FairQueue(Generic[Item]):
                 return True
         return False
 
-    def matching(
-        self, priority: Priority, matches: Callable[[Item], bool]
-    ) -> list[tuple[QueueTurn, Item]]:
+    def matching(self, priority: Priority, matches: Callable[[Item], bool]) -> list[tuple[QueueTurn, Item]]:
         """Return the waiting requests of one priority that match, by the applications' tags."""
         return [
             (turn, item)
@@ -244,9 +240,7 @@ class FairQueue(Generic[Item]):
             application = self._applications[turn.application] = _Application(self._now)
         return application, application.lines[turn.priority]
 
-    def _charge_next(
-        self, turn: QueueTurn, application: _Application[Item], line: _Line[Item]
-    ) -> None:
+    def _charge_next(self, turn: QueueTurn, application: _Application[Item], line: _Line[Item]) -> None:
         self._now = max(self._now, application.tag)
         application.now = max(application.now, line.tag)
         _charge(application, line, turn, turn.cost_us)
@@ -272,8 +266,6 @@ def _first(
     return best
 
 
-def _charge(
-    application: _Application[Item], line: _Line[Item], turn: QueueTurn, cost_us: float
-) -> None:
+def _charge(application: _Application[Item], line: _Line[Item], turn: QueueTurn, cost_us: float) -> None:
     application.tag += cost_us / turn.weight
     line.tag += cost_us / PRIORITY_WEIGHTS[turn.priority]

@@ -77,9 +77,7 @@ def _unfolded(body: bytes, boundary: bytes) -> bytes:
     """With each header on one line. Libraries for e-mail fold long ones, which the parser refuses."""
     lines = rb"(?:[^\r\n]+\r\n){0,%d}" % HEADER_BYTES_MAX
     head = re.compile(rb"(?:\A|\r\n)--" + re.escape(boundary) + rb"\r\n" + lines)
-    return head.sub(
-        lambda found: found[0].replace(b"\r\n ", b" ").replace(b"\r\n\t", b" "), body, FIELDS_MAX
-    )
+    return head.sub(lambda found: found[0].replace(b"\r\n ", b" ").replace(b"\r\n\t", b" "), body, FIELDS_MAX)
 
 
 def read_urlencoded(body: bytes) -> list[FormField]:

@@ -31,12 +31,7 @@ _TEXT_IMAGES = tuple(b"P%d\n" % kind for kind in range(1, 8))
 def recognize(content: bytes) -> str:
     """Return the kind of a file, such as ``JPEG image``; empty if it is unknown."""
     return next(
-        (
-            kind
-            for start, at, more, kind in _STARTS
-            if content.startswith(start) and content.startswith(more, at)
-        ),
-        "",
+        (kind for start, at, more, kind in _STARTS if content.startswith(start) and content.startswith(more, at)), ""
     )
 
 

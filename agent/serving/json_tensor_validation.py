@@ -34,11 +34,7 @@ _EXACT_BELOW = 2**53
 
 
 def flat_values(
-    data: list[Any],
-    name: str,
-    datatype: Datatype,
-    shape: tuple[int, ...],
-    exact: Callable[[], list[Any]] | None = None,
+    data: list[Any], name: str, datatype: Datatype, shape: tuple[int, ...], exact: Callable[[], list[Any]] | None = None
 ) -> list[Any]:
     """Return the elements in row-major order; ``data`` is flat or nested exactly as ``shape``.
 
@@ -63,9 +59,7 @@ def flat_values(
     wrong = set(map(type, values)) - _ALLOWED[datatype.kind]
     if wrong:
         given = " and ".join(sorted({_JSON_NAMES[kind] for kind in wrong}))
-        raise UsageError(
-            f"wrong values of input {name!r}", why=f"{datatype.name} does not take {given}"
-        )
+        raise UsageError(f"wrong values of input {name!r}", why=f"{datatype.name} does not take {given}")
     if datatype.kind == "integer" and values:
         if float in map(type, values):
             if exact is not None and any(_may_be_rounded(value) for value in values):
@@ -90,16 +84,12 @@ def _as_integer(value: float | Decimal, name: str, datatype: Datatype) -> int:
             raise _out_of_range(name, datatype)
         if value == int(value):
             return int(value)
-    raise UsageError(
-        f"value {value} of input {name!r} is not a whole number",
-        why=f"{datatype.name} takes integers",
-    )
+    raise UsageError(f"value {value} of input {name!r} is not a whole number", why=f"{datatype.name} takes integers")
 
 
 def _out_of_range(name: str, datatype: Datatype) -> UsageError:
     return UsageError(
-        f"value of input {name!r} is out of range",
-        why=f"{datatype.name} goes from {datatype.low} to {datatype.high}",
+        f"value of input {name!r} is out of range", why=f"{datatype.name} goes from {datatype.low} to {datatype.high}"
     )
 
 
@@ -110,14 +100,12 @@ def _unnest(data: list[Any], name: str, shape: tuple[int, ...]) -> list[Any]:
         lengths = {len(row) if isinstance(row, list) else -1 for row in values}
         if len(lengths) != 1 or len(given) >= len(shape):
             raise UsageError(
-                f"data of input {name!r} is nested unevenly or too deep",
-                why=f"its shape is {list(shape)}",
+                f"data of input {name!r} is nested unevenly or too deep", why=f"its shape is {list(shape)}"
             )
         given.append(lengths.pop())
         values = list(chain.from_iterable(values))
     if len(given) > 1 and tuple(given) != shape:
         raise UsageError(
-            f"data of input {name!r} does not fit its shape",
-            why=f"shape {list(shape)}, nested as {given}",
+            f"data of input {name!r} does not fit its shape", why=f"shape {list(shape)}, nested as {given}"
         )
     return values

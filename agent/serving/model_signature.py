@@ -162,9 +162,7 @@ def signature_of_metadata(text: str | bytes) -> Signature:
             inputs=tuple(_spec(item) for item in content["inputs"]),
             outputs=tuple(_spec(item) for item in content["outputs"]),
             notes=tuple((str(k), str(v)) for k, v in content.get("parameters", {}).items()),
-            platform=platform
-            if (platform := content.get("platform")) in (PYTHON, LANGUAGE)
-            else PLATFORM,
+            platform=platform if (platform := content.get("platform")) in (PYTHON, LANGUAGE) else PLATFORM,
         )
     except (AttributeError, LookupError, TypeError, ValueError) as error:
         raise Malformed("model metadata does not decode", why=type(error).__name__) from None

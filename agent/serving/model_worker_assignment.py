@@ -184,11 +184,7 @@ class Pool:
         if worker is None:
             return WorkerLoss(None, frozenset())
         was_loading = next((one.key for one in worker.loading if one.is_sent), None)
-        lost = (
-            key
-            for key, wanted in self._wanted.items()
-            if worker.has(key, wanted) and not self._is_held(key)
-        )
+        lost = (key for key, wanted in self._wanted.items() if worker.has(key, wanted) and not self._is_held(key))
         return WorkerLoss(was_loading, frozenset(lost))
 
     def _is_held(self, key: bytes) -> bool:

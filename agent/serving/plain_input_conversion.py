@@ -21,13 +21,7 @@ import orjson
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import TooLarge
-from agent.serving.form_data import (
-    MULTIPART,
-    URLENCODED,
-    FormField,
-    read_multipart,
-    read_urlencoded,
-)
+from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
 from agent.serving.input_file_type_detection import WAV, describe, may_be_image, recognize, text_of
 from agent.serving.json_size_limits import check_tensor_json_size
 from agent.serving.json_tensor_validation import flat_values
@@ -45,7 +39,7 @@ _EXPECTED: Mapping[Kind, str] = {
     "file": "a file",
     "json": "JSON or a text",
 }
-_NAMES_OF_JSON = {str: "a text", list: "a list", dict: "an object", bool: "true or false", type(None): "null"}  # fmt: skip
+_NAMES_OF_JSON = {str: "a text", list: "a list", dict: "an object", bool: "true or false", type(None): "null"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,9 +64,7 @@ class _Input:
 
     def wrong(self, given: str, mend: str = "") -> UsageError:
         """Return the error for a value that the input does not take."""
-        expected = _EXPECTED.get(self.kind) or (
-            f"{self.spec.datatype.name} {list(self.spec.shape)} as JSON lists"
-        )
+        expected = _EXPECTED.get(self.kind) or (f"{self.spec.datatype.name} {list(self.spec.shape)} as JSON lists")
         return UsageError(f"{self.name}: expected {expected}, given {given}", mend=mend)
 
 
@@ -111,18 +103,11 @@ def form_request(fields: Sequence[FormField], signature: Signature) -> tuple[byt
 
 def _inputs(signature: Signature) -> dict[str, _Input]:
     kinds = kinds_of(signature)
-    return {
-        spec.name: _Input(spec, kinds.inputs[spec.name], spec.name in kinds.optional)
-        for spec in signature.inputs
-    }
+    return {spec.name: _Input(spec, kinds.inputs[spec.name], spec.name in kinds.optional) for spec in signature.inputs}
 
 
 def _request(
-    given: Mapping[str, list[_Given]],
-    inputs: Mapping[str, _Input],
-    signature: Signature,
-    *,
-    like: bytes = b"",
+    given: Mapping[str, list[_Given]], inputs: Mapping[str, _Input], signature: Signature, *, like: bytes = b""
 ) -> tuple[bytes, int]:
     kinds = kinds_of(signature)
     taken = f"{signature.name} takes {', '.join(inputs) or 'nothing'}"
@@ -139,7 +124,7 @@ def _request(
             {"name": spec.name, "parameters": {"binary_data": is_binary(spec, kinds.outputs[spec.name])}}
             for spec in signature.outputs
         ],
-    }  # fmt: skip
+    }
     text = _json_of(header, like=like)
     contents = (part for tensor in tensors.values() for part in tensor.content or ())
     return b"".join((text, *contents)), len(text)
@@ -214,9 +199,7 @@ def _only(inputs: Mapping[str, _Input]) -> _Input | None:
     return candidates[0] if len(candidates) == 1 else None
 
 
-def _has_names(
-    value: dict[str, Any], inputs: Mapping[str, _Input], only: _Input | None, *, is_json: bool
-) -> bool:
+def _has_names(value: dict[str, Any], inputs: Mapping[str, _Input], only: _Input | None, *, is_json: bool) -> bool:
     """Whether the object has inputs by name, and is not itself the value of the only one."""
     if only is None or not inputs.keys().isdisjoint(value):
         return True
@@ -290,18 +273,14 @@ def _file(one: _Input, given: _Given) -> bytes:
         try:
             return _checked(one, b64decode(content.rpartition(b";base64,")[2], validate=True))
         except NotBase64:
-            raise one.wrong(
-                describe(content), "send it as a form field (curl -F NAME=@FILE), or in base64"
-            ) from None
+            raise one.wrong(describe(content), "send it as a form field (curl -F NAME=@FILE), or in base64") from None
     return _checked(one, given)
 
 
 def _checked(one: _Input, content: bytes) -> bytes:
     if one.kind == "audio" and recognize(content) != WAV:
         raise one.wrong(describe(content), "convert it first: ffmpeg -i FILE speech.wav")
-    if (one.kind == "image" and not may_be_image(content)) or (
-        one.kind == "text" and text_of(content) is None
-    ):
+    if (one.kind == "image" and not may_be_image(content)) or (one.kind == "text" and text_of(content) is None):
         raise one.wrong(describe(content))
     return content
 
@@ -371,8 +350,6 @@ def _half_floats(values: list[Any], spec: TensorSpec) -> bytes:
             return struct.pack(f"<{len(values)}e", *values)
         bits = array("I", array("f", values).tobytes())
     except OverflowError:
-        raise UsageError(
-            f"value of input {spec.name!r} is out of range", why=f"it is {spec.datatype.name}"
-        ) from None
+        raise UsageError(f"value of input {spec.name!r} is out of range", why=f"it is {spec.datatype.name}") from None
     # BF16 is the upper half of FP32, rounded to the nearest, and to even in the middle
     return array("H", (one + 0x7FFF + (one >> 16 & 1) >> 16 for one in bits)).tobytes()

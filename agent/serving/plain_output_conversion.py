@@ -48,9 +48,7 @@ class Converted:
     """True for the end of several answers, which has no outputs."""
 
 
-def plain_response(
-    body: bytes, json_bytes: int | None, signature: Signature, accept: str = ""
-) -> Converted:
+def plain_response(body: bytes, json_bytes: int | None, signature: Signature, accept: str = "") -> Converted:
     """Convert a response of the Open Inference Protocol.
 
     Args:
@@ -75,10 +73,8 @@ def plain_response(
             size = output.get("parameters", {}).get("binary_data_size", 0)
             content = body[at : at + size]
             at += size
-            if kind == "tensor":
-                content = _tensor_as_json(output, content, text)
-            else:
-                content = content[_LENGTH.size :]  # the only element, after its length
+            # Other kinds have one element, which follows its length.
+            content = _tensor_as_json(output, content, text) if kind == "tensor" else content[_LENGTH.size :]
             found[name] = kind, content
     except (ValueError, LookupError, TypeError, AttributeError) as error:
         raise Unreachable("the answer does not decode", why=type(error).__name__) from None

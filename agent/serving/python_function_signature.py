@@ -40,8 +40,13 @@ _BY_CLASS: Mapping[tuple[str, str], Kind] = {
     ("builtins", "bytes"): "file",
 }
 _DATATYPES = {
-    "bool": "BOOL", "str": "BYTES", "bytes": "BYTES", "float16": "FP16", "float32": "FP32", "float64": "FP64",
-} | {f"{sign}int{bits}": f"{sign}int{bits}".upper() for sign in ("", "u") for bits in (8, 16, 32, 64)}  # fmt: skip
+    "bool": "BOOL",
+    "str": "BYTES",
+    "bytes": "BYTES",
+    "float16": "FP16",
+    "float32": "FP32",
+    "float64": "FP64",
+} | {f"{sign}int{bits}": f"{sign}int{bits}".upper() for sign in ("", "u") for bits in (8, 16, 32, 64)}
 """Datatypes by the names of numpy's."""
 
 
@@ -82,9 +87,7 @@ def kinds_of(signature: Signature) -> Kinds:
         found = _parsed(notes.get(key))
         named = found if isinstance(found, dict) else {}
         return {
-            spec.name: kind
-            if isinstance(kind := named.get(spec.name), str) and kind in _KINDS
-            else "tensor"
+            spec.name: kind if isinstance(kind := named.get(spec.name), str) and kind in _KINDS else "tensor"
             for spec in specs
         }
 
@@ -141,18 +144,15 @@ def read_signature(answer: Callable[..., Any], name: str, version: str) -> CodeS
             optional.append(one.name)
     returned, is_stream = _answers(answer, found.return_annotation)
     outputs = [_field(key, kind, f"output {key}") for key, kind in _outputs(returned).items()]
-    all_kinds = Kinds(
-        kinds, {spec.name: kind for spec, kind in outputs}, frozenset(optional), is_stream
-    )
+    all_kinds = Kinds(kinds, {spec.name: kind for spec, kind in outputs}, frozenset(optional), is_stream)
     notes = {"inputs": _json(all_kinds.inputs), "outputs": _json(all_kinds.outputs)}
     if is_stream:
         notes["streams"] = "true"
     if optional:
         notes["optional"] = _json(optional)
     signature = Signature(
-        name, version, tuple(inputs), tuple(spec for spec, _ in outputs),
-        notes=tuple(notes.items()), platform=PYTHON,
-    )  # fmt: skip
+        name, version, tuple(inputs), tuple(spec for spec, _ in outputs), notes=tuple(notes.items()), platform=PYTHON
+    )
     if len(signature.metadata()) > METADATA_BYTES_MAX:
         raise UsageError(f"{FUNCTION} has too many inputs and outputs, or their names are too long")
     json_types = {
@@ -160,9 +160,7 @@ def read_signature(answer: Callable[..., Any], name: str, version: str) -> CodeS
         for name, kind in ((name, _json_type(found.parameters[name].annotation)) for name in kinds)
         if kind is not None and kinds[name] == "json"
     }
-    return CodeSignature(
-        signature, all_kinds, MODELS in found.parameters, typing.is_typeddict(returned), json_types
-    )
+    return CodeSignature(signature, all_kinds, MODELS in found.parameters, typing.is_typeddict(returned), json_types)
 
 
 def _json(value: object) -> str:
@@ -186,8 +184,7 @@ def _outputs(returned: Any) -> Mapping[str, Any]:
         return typing.get_type_hints(returned)
     except Exception as error:  # noqa: BLE001 - as above
         raise UsageError(
-            f"the annotations of {returned.__name__} cannot be read",
-            why=f"{type(error).__name__}: {error}",
+            f"the annotations of {returned.__name__} cannot be read", why=f"{type(error).__name__}: {error}"
         ) from None
 
 
@@ -200,9 +197,8 @@ def _field(name: str, annotation: Any, what: str) -> tuple[TensorSpec, Kind]:
     dimensions, datatype = (*get_args(annotation), None, None)[:2]
     shape = _shape(dimensions)
     spec = TensorSpec(
-        name, DATATYPES[_datatype(datatype, what)], (FREE,) if shape is None else shape,
-        is_any_shape=shape is None,
-    )  # fmt: skip
+        name, DATATYPES[_datatype(datatype, what)], (FREE,) if shape is None else shape, is_any_shape=shape is None
+    )
     return spec, kind
 
 
@@ -237,8 +233,7 @@ def _shape(dimensions: Any) -> tuple[int, ...] | None:
     if get_origin(dimensions) is not tuple or Ellipsis in sizes:
         return None
     return tuple(
-        given[0] if (given := get_args(one)) and type(given[0]) is int and given[0] > 0 else FREE
-        for one in sizes
+        given[0] if (given := get_args(one)) and type(given[0]) is int and given[0] > 0 else FREE for one in sizes
     )
 
 

@@ -98,15 +98,11 @@ def header_length(text: str | None, body_bytes: int) -> int | None:
         raise UsageError(f"{HEADER_NAME} is not a length", why=f"given {text[:40]!r}")
     length = int(text)
     if length > body_bytes:
-        raise UsageError(
-            f"{HEADER_NAME} is longer than the body", why=f"{length} of {body_bytes} bytes"
-        )
+        raise UsageError(f"{HEADER_NAME} is longer than the body", why=f"{length} of {body_bytes} bytes")
     return length
 
 
-def parse_request(
-    body: bytes | memoryview, header_bytes: int | None, signature: Signature
-) -> InferRequest:
+def parse_request(body: bytes | memoryview, header_bytes: int | None, signature: Signature) -> InferRequest:
     """Parse a request body and check it against the model.
 
     Raises:
@@ -126,9 +122,7 @@ class RequestParser:
 
     def __init__(self, signature: Signature) -> None:
         self._signature = signature
-        self._remembered = lru_cache(REMEMBERED_MAX)(
-            lambda text, binary_bytes: _checked(text, binary_bytes, signature)
-        )
+        self._remembered = lru_cache(REMEMBERED_MAX)(lambda text, binary_bytes: _checked(text, binary_bytes, signature))
 
     def parse(self, body: memoryview, header_bytes: int | None) -> InferRequest:
         """As ``parse_request``."""
@@ -193,9 +187,7 @@ def _timeout(value: Any) -> int | None:
     return min(value, TIMEOUT_US_MAX)
 
 
-def _inputs(
-    items: Any, signature: Signature, start: int, binary_bytes: int
-) -> tuple[InputTensor, ...]:
+def _inputs(items: Any, signature: Signature, start: int, binary_bytes: int) -> tuple[InputTensor, ...]:
     if not isinstance(items, list):
         raise UsageError("the request has no list of inputs", mend='send {"inputs": [...]}')
     specs = {spec.name: spec for spec in signature.inputs}
@@ -212,12 +204,8 @@ def _inputs(
                 f"input {tensor.spec.name!r} is cut off",
                 why=f"its binary_data_size {tensor.size} goes {start - end} bytes beyond the body",
             )
-    if missing := [
-        name for name, spec in specs.items() if name not in found and not spec.is_optional
-    ]:
-        raise UsageError(
-            f"input {missing[0]!r} is missing", why=f"the model takes {', '.join(specs)}"
-        )
+    if missing := [name for name, spec in specs.items() if name not in found and not spec.is_optional]:
+        raise UsageError(f"input {missing[0]!r} is missing", why=f"the model takes {', '.join(specs)}")
     if start < end:
         last = f" {next(reversed(found))!r}" if found else ""
         raise UsageError(
@@ -232,9 +220,7 @@ def _input(item: Any, specs: dict[str, TensorSpec], start: int, json_bytes: int)
         raise UsageError("an input is not a JSON object")
     name = item.get("name")
     if not isinstance(name, str) or name not in specs:
-        raise UsageError(
-            f"unknown input {name!r:.80}", why=f"the model takes {', '.join(specs) or 'none'}"
-        )
+        raise UsageError(f"unknown input {name!r:.80}", why=f"the model takes {', '.join(specs) or 'none'}")
     spec = specs[name]
     _check_datatype(item.get("datatype"), spec)
     shape = _shape(item.get("shape"), spec)
@@ -250,37 +236,27 @@ def _input(item: Any, specs: dict[str, TensorSpec], start: int, json_bytes: int)
     if size is None:
         return InputTensor(spec, shape, _json_data(item["data"], spec), json_bytes=json_bytes)
     if type(size) is not int or size < 0:
-        raise UsageError(
-            f"binary_data_size of input {name!r} is not a size", why=f"given {size!r:.40}"
-        )
+        raise UsageError(f"binary_data_size of input {name!r} is not a size", why=f"given {size!r:.40}")
     _check_size(spec, shape, size)
     return InputTensor(spec, shape, None, start, size)
 
 
 def _check_datatype(given: Any, spec: TensorSpec) -> None:
     if not isinstance(given, str) or given not in DATATYPES:
-        raise UsageError(
-            f"unknown datatype {given!r:.40} of input {spec.name!r}",
-            why=f"expected {spec.datatype.name}",
-        )
+        raise UsageError(f"unknown datatype {given!r:.40} of input {spec.name!r}", why=f"expected {spec.datatype.name}")
     if given != spec.datatype.name:
-        raise UsageError(
-            f"wrong datatype of input {spec.name!r}",
-            why=f"expected {spec.datatype.name}, given {given}",
-        )
+        raise UsageError(f"wrong datatype of input {spec.name!r}", why=f"expected {spec.datatype.name}, given {given}")
 
 
 def _shape(given: Any, spec: TensorSpec) -> tuple[int, ...]:
     expected = list(spec.shape)
     if not isinstance(given, list) or any(type(dimension) is not int for dimension in given):
         raise UsageError(
-            f"shape of input {spec.name!r} is not a list of integers",
-            why=f"expected {expected}, given {given!r:.200}",
+            f"shape of input {spec.name!r} is not a list of integers", why=f"expected {expected}, given {given!r:.200}"
         )
     if any(dimension < 0 for dimension in given):
         raise UsageError(
-            f"negative dimension in the shape of input {spec.name!r}",
-            why=f"expected {expected}, given {given!r:.200}",
+            f"negative dimension in the shape of input {spec.name!r}", why=f"expected {expected}, given {given!r:.200}"
         )
     # Triton's configuration gives scalars a dimension of 1 (``Signature.configuration``).
     is_padded = len(expected) <= 1 and given == [*given[: len(expected)], 1]
@@ -288,10 +264,7 @@ def _shape(given: Any, spec: TensorSpec) -> tuple[int, ...]:
         want in (FREE, got) for want, got in zip(expected, given, strict=False)
     )
     if not fits and not spec.is_any_shape:
-        raise UsageError(
-            f"wrong shape of input {spec.name!r}",
-            why=f"expected {expected}, given {given!r:.200}",
-        )
+        raise UsageError(f"wrong shape of input {spec.name!r}", why=f"expected {expected}, given {given!r:.200}")
     if prod(dimension or 1 for dimension in given) > ELEMENTS_MAX:
         raise UsageError(
             f"shape of input {spec.name!r} is too large",
@@ -328,9 +301,7 @@ def _check_size(spec: TensorSpec, shape: tuple[int, ...], size: int) -> None:
         )
 
 
-def _outputs(
-    items: Any, parameters: dict[str, Any], signature: Signature
-) -> tuple[WantedOutput, ...]:
+def _outputs(items: Any, parameters: dict[str, Any], signature: Signature) -> tuple[WantedOutput, ...]:
     everything = parameters.get("binary_data_output", False)
     if not isinstance(everything, bool):
         raise UsageError("binary_data_output is not true or false")
@@ -349,9 +320,7 @@ def _outputs(
     return tuple(wanted.values())
 
 
-def _output(
-    item: Any, specs: dict[str, TensorSpec], *, is_binary: bool, has_labels: bool
-) -> WantedOutput:
+def _output(item: Any, specs: dict[str, TensorSpec], *, is_binary: bool, has_labels: bool) -> WantedOutput:
     name = item.get("name") if isinstance(item, dict) else None
     if not isinstance(name, str) or name not in specs:
         raise UsageError(f"unknown output {name!r:.80}", why=f"the model gives {', '.join(specs)}")
@@ -363,14 +332,9 @@ def _output(
         raise UsageError(f"binary_data of output {name!r} is not true or false")
     classes = parameters.get("classification", 0)
     if type(classes) is not int or classes < 0:
-        raise UsageError(
-            f"classification of output {name!r} is not a number of classes",
-            why=f"given {classes!r:.40}",
-        )
+        raise UsageError(f"classification of output {name!r} is not a number of classes", why=f"given {classes!r:.40}")
     if classes and specs[name].datatype.name in _NO_SCORES and not has_labels:
-        raise UsageError(
-            f"output {name!r} has no classes", why=f"it is {specs[name].datatype.name}, not scores"
-        )
+        raise UsageError(f"output {name!r} has no classes", why=f"it is {specs[name].datatype.name}, not scores")
     return WantedOutput(specs[name], binary, classes)
 
 
@@ -389,9 +353,7 @@ def _parse_raw(size: int, signature: Signature) -> InferRequest:
     is_text = spec.datatype.kind == "bytes"
     shape = _text_shape(spec) if is_text else _raw_shape(size, signature)
     tensor = InputTensor(spec, shape, None, 0, size, is_text=is_text)
-    return InferRequest(
-        (tensor,), tuple(WantedOutput(output, True) for output in signature.outputs)
-    )
+    return InferRequest((tensor,), tuple(WantedOutput(output, True) for output in signature.outputs))
 
 
 def _text_shape(spec: TensorSpec) -> tuple[int, ...]:

@@ -34,7 +34,7 @@ def weight_files(folder: Path) -> list[Path]:
         if not named and not file.is_file():
             return sorted(folder.glob("[!.]*.safetensors"))  # transformers would find none
         is_index = file.name.endswith(".index.json")
-        names = {*json.loads(file.read_bytes())["weight_map"].values()} if is_index else {named or SINGLE}  # fmt: skip
+        names = {*json.loads(file.read_bytes())["weight_map"].values()} if is_index else {named or SINGLE}
         missing = [name for name in names if not (folder / name).is_file()]
     except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
         why = f"config.json or {INDEX} cannot be read: {error!r:.200}"
@@ -45,6 +45,4 @@ def weight_files(folder: Path) -> list[Path]:
             why = f"it lacks {min(missing)!r:.200}"
         else:
             return [folder / name for name in sorted(names)]
-    raise UsageError(
-        f"the weights in {folder} are not complete", why=why, mend="download the model again"
-    )
+    raise UsageError(f"the weights in {folder} are not complete", why=why, mend="download the model again")

@@ -177,9 +177,8 @@ class CallRing:
     def pack(self) -> bytes:
         """The ring as bytes."""
         return _CALL.pack(
-            _CALL_TAG, self.slot, self.name_bytes, self.number, self.offset, self.body_bytes,
-            self.header_bytes,
-        )  # fmt: skip
+            _CALL_TAG, self.slot, self.name_bytes, self.number, self.offset, self.body_bytes, self.header_bytes
+        )
 
 
 Ring = InferRing | AnswerRing | MoreRing | CallRing
@@ -194,22 +193,43 @@ def unpack_ring(data: bytes) -> Ring:
     tag = data[0] if data else 0
     if tag == _INFER_TAG and len(data) == _INFER.size and data[1] in _PRIORITIES:
         (
-            _, priority, slot, offset, body_bytes, header, number, key, deadline, received_at,
-            application, weight, cost_us, takes_several, is_quiet,
-        ) = _INFER.unpack(data)  # fmt: skip
+            _,
+            priority,
+            slot,
+            offset,
+            body_bytes,
+            header,
+            number,
+            key,
+            deadline,
+            received_at,
+            application,
+            weight,
+            cost_us,
+            takes_several,
+            is_quiet,
+        ) = _INFER.unpack(data)
         turn = QueueTurn(application, weight, _PRIORITIES[priority], cost_us)
         return InferRing(
-            number, slot, offset, body_bytes, None if header < 0 else header, key, deadline,
-            received_at, turn, takes_several, is_quiet,
-        )  # fmt: skip
+            number,
+            slot,
+            offset,
+            body_bytes,
+            None if header < 0 else header,
+            key,
+            deadline,
+            received_at,
+            turn,
+            takes_several,
+            is_quiet,
+        )
     if tag == _ANSWER_TAG and len(data) == _ANSWER.size:
         _, marks, slot, status, together, header, *rest = _ANSWER.unpack(data)
         number, body_bytes, queue_us, run_us, *more = rest
         ran = RunStats(queue_us, run_us, together, bool(marks & _IS_FIRST), *more)
         return AnswerRing(
-            number, slot, status, None if header < 0 else header, body_bytes, ran,
-            is_last=not marks & _IS_PART,
-        )  # fmt: skip
+            number, slot, status, None if header < 0 else header, body_bytes, ran, is_last=not marks & _IS_PART
+        )
     if tag == _MORE_TAG and len(data) == _MORE.size:
         return MoreRing(*_MORE.unpack(data)[1:])
     if tag == _CALL_TAG and len(data) == _CALL.size:

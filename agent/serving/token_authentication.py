@@ -125,11 +125,7 @@ class TokenAuthenticator:
     def add(self, tokens: Iterable[ApplicationToken]) -> None:
         """Accept further tokens."""
         self._by_start |= {
-            token.hash[:_START_BYTES]: (
-                token,
-                Application(token.name, frozenset(token.scopes)),
-            )
-            for token in tokens
+            token.hash[:_START_BYTES]: (token, Application(token.name, frozenset(token.scopes))) for token in tokens
         }
 
     def authenticate(self, authorizations: Sequence[str], now: float) -> Application:
@@ -151,10 +147,7 @@ class TokenAuthenticator:
             return self._without_token(f"another kind of Authorization was given; send {_EXPECTED}")
         text = text.strip(" ")
         if not _TOKEN.fullmatch(text):
-            raise _invalid(
-                "malformed",
-                "what was sent is not an Atoll token, which is atoll_ and 43 characters",
-            )
+            raise _invalid("malformed", "what was sent is not an Atoll token, which is atoll_ and 43 characters")
         digest = _hash(text)
         token, application = self._by_start.get(digest[:_START_BYTES], (None, _NO_TOKEN))
         if token is None or not hmac.compare_digest(token.hash, digest):
@@ -169,9 +162,7 @@ class TokenAuthenticator:
         if not self.is_required:
             return _NO_TOKEN
         why = why if self._by_start else f"{why}; there is no token at this site yet"
-        raise Unauthenticated(
-            "this site requires a token", why=why, mend=MAKE_ONE, reason="missing"
-        )
+        raise Unauthenticated("this site requires a token", why=why, mend=MAKE_ONE, reason="missing")
 
 
 def _invalid(reason: str, what: str, why: str = "") -> Unauthenticated:

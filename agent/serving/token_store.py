@@ -123,9 +123,7 @@ class TokenStore:
         """
         token = self._tokens.get(name)
         if token is None:
-            raise NotFound(
-                f"no application {name!r} has a token here", mend="see atoll app token list"
-            )
+            raise NotFound(f"no application {name!r} has a token here", mend="see atoll app token list")
         if token.revoked_at is not None:
             return TokenChange(token)
         return TokenChange(replace(token, revoked_at=now))

@@ -10,15 +10,9 @@ WORLDS = {
     "job": ("agent.simulation.job_world", "one federated job under faults"),
     "chaos": ("agent.simulation.job_chaos", "many federated jobs, each with troubles of its own"),
     "routing": ("agent.simulation.routing_world", "a skewed load beside an oracle"),
-    "conversations": (
-        "agent.simulation.conversation_world",
-        "texts, with and without memory of who read them",
-    ),
+    "conversations": ("agent.simulation.conversation_world", "texts, with and without memory of who read them"),
     "rollout": ("agent.simulation.rollout_world", "a new version in waves under faults"),
-    "fleet": (
-        "agent.simulation.fleet.command",
-        "whole sites: what each pays, and how they recover",
-    ),
+    "fleet": ("agent.simulation.fleet.command", "whole sites: what each pays, and how they recover"),
 }
 
 

@@ -14,14 +14,7 @@ from agent.routing.site_eligibility import ALLOWED, Eligibility
 from agent.routing.site_selection import is_text_better_away
 from agent.routing.text_length import TextLength
 from agent.serving.language.token_cost import TokenTimes
-from agent.simulation.routing_world import (
-    HOT_SHARE,
-    KEY,
-    REQUEST,
-    Request,
-    RoutingScenario,
-    RoutingWorld,
-)
+from agent.simulation.routing_world import HOT_SHARE, KEY, REQUEST, Request, RoutingScenario, RoutingWorld
 from agent.wire.membership_records import Served
 
 PROMPT_TOKEN_US, ANSWER_TOKEN_US = 3600, 16_000
@@ -89,17 +82,9 @@ class ConversationWorld(RoutingWorld):
 
     def _choose_for_text(self, now_s: float, home: int, text: TextLength) -> int:
         here = Eligibility(
-            self._names[home],
-            "",
-            is_local=True,
-            jurisdiction="",
-            removed=ALLOWED,
-            remote=None,
-            service_us=0,
+            self._names[home], "", is_local=True, jurisdiction="", removed=ALLOWED, remote=None, service_us=0
         )
-        here = replace(
-            here.with_text(text, self.served), wait_us=round(self._wait_s(home, now_s) * 1e6)
-        )
+        here = replace(here.with_text(text, self.served), wait_us=round(self._wait_s(home, now_s) * 1e6))
         request = replace(REQUEST, text=text)
         router = self._routers[home]
         found = router.candidates(request, self._under_way[home], now_s)

@@ -46,18 +46,29 @@ def scenario_of(seed: int) -> JobScenario:
     turnover = rng.randint(1, 4) if may_lose and kind < 0.3 else 0  # noqa: PLR2004 - a share
     gone = rng.randint(0, min(committee // 2, sites - 4)) if may_lose and not turnover else 0
     scenario = JobScenario(
-        sites=sites, committee=committee, rounds=rng.randint(2, 6),
-        seconds=rng.uniform(20.0, 70.0), loss=rng.choice((0.0, 0.03, 0.1)),
-        duplicate=rng.choice((0.0, 0.03, 0.1)), delay_mean_s=rng.choice((0.005, 0.02, 0.1)),
-        commit_mean_s=rng.choice((0.002, 0.005, 0.1)), fault_every_s=rng.uniform(1.0, 6.0),
-        kills=rng.randint(0, 8), gone=gone, turnover=turnover,
-        train_mean_s=rng.choice((0.5, 2.0, 5.0)), fetch_failure=rng.choice((0.0, 0.1, 0.3)),
+        sites=sites,
+        committee=committee,
+        rounds=rng.randint(2, 6),
+        seconds=rng.uniform(20.0, 70.0),
+        loss=rng.choice((0.0, 0.03, 0.1)),
+        duplicate=rng.choice((0.0, 0.03, 0.1)),
+        delay_mean_s=rng.choice((0.005, 0.02, 0.1)),
+        commit_mean_s=rng.choice((0.002, 0.005, 0.1)),
+        fault_every_s=rng.uniform(1.0, 6.0),
+        kills=rng.randint(0, 8),
+        gone=gone,
+        turnover=turnover,
+        train_mean_s=rng.choice((0.5, 2.0, 5.0)),
+        fetch_failure=rng.choice((0.0, 0.1, 0.3)),
         poison=0.03 if sites > 5 else 0.0,  # noqa: PLR2004 - enough are left for a round
-        idle_sites=rng.choice((0.0, 0.15, 0.4)), publish=rng.choice(("model", "")),
+        idle_sites=rng.choice((0.0, 0.15, 0.4)),
+        publish=rng.choice(("model", "")),
         cancel=rng.random() < 0.05,  # noqa: PLR2004 - a share
-        sites_min=rng.choice((1, 2, 2)), staleness_max=rng.choice((0, 0, 1, 3)),
-        outer=rng.choice(("none", "none", "momentum")), ranges=rng.choice((1, 1, 2, 4)),
-    )  # fmt: skip
+        sites_min=rng.choice((1, 2, 2)),
+        staleness_max=rng.choice((0, 0, 1, 3)),
+        outer=rng.choice(("none", "none", "momentum")),
+        ranges=rng.choice((1, 1, 2, 4)),
+    )
     may_recover = committee > 1 and not turnover and not gone and not scenario.cancel
     if may_recover and sites >= 2 * committee and rng.random() < 0.2:  # noqa: PLR2004 - a share
         scenario = replace(scenario, recover=True)
@@ -66,10 +77,7 @@ def scenario_of(seed: int) -> JobScenario:
         if not is_corrected and rng.random() < 0.5:  # noqa: PLR2004 - a share
             return replace(scenario, sites_per_round=rng.randint(2, 5))
         return replace(scenario, correction="scaffold" if is_corrected else "none")
-    return replace(
-        scenario, sites=max(sites, 8), regions=rng.randint(1, 3),
-        local_rounds_max=rng.choice((0, 2)),
-    )  # fmt: skip
+    return replace(scenario, sites=max(sites, 8), regions=rng.randint(1, 3), local_rounds_max=rng.choice((0, 2)))
 
 
 def live(seed: int) -> JobSeedResult:
@@ -79,11 +87,17 @@ def live(seed: int) -> JobSeedResult:
     rosters = [choice.value.roster for choice in report.evidence.chosen]
     counted = max((len(rows) for rows in report.evidence.histories.values()), default=0)
     return JobSeedResult(
-        seed, tuple(report.violations), report.trace, report.epochs, report.rounds,
+        seed,
+        tuple(report.violations),
+        report.trace,
+        report.epochs,
+        report.rounds,
         max((roster.generation for roster in rosters if roster is not None), default=0),
-        scenario.cancel, scenario.regions, counted,
+        scenario.cancel,
+        scenario.regions,
+        counted,
         0.0 if report.finished_at is None else report.finished_at - scenario.seconds,
-    )  # fmt: skip
+    )
 
 
 def live_all(seeds: Iterable[int]) -> list[JobSeedResult]:

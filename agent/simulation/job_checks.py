@@ -16,12 +16,7 @@ from typing import Any
 
 from agent.distribution.manifest import build, digest_of, encode
 from agent.federation.rounds.evaluation import SiteEvaluations
-from agent.federation.state.job_register_transitions import (
-    Contribution,
-    Contributions,
-    Evaluation,
-    JobValue,
-)
+from agent.federation.state.job_register_transitions import Contribution, Contributions, Evaluation, JobValue
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.messagepack_codec import unpack
 from agent.wire.secure_sum_messages import SumCohort
@@ -39,9 +34,7 @@ def named(data: bytes) -> Digest:
     return digest_of(encode(build([data])))
 
 
-def mean_of(
-    base: Digest, updates: list[tuple[Digest, int, Digest | None]], carried: Digest | None
-) -> bytes:
+def mean_of(base: Digest, updates: list[tuple[Digest, int, Digest | None]], carried: Digest | None) -> bytes:
     """The simulated mean, whose bytes name exactly what went into it.
 
     Args:
@@ -260,10 +253,7 @@ def _fencing(evidence: JobRecording) -> Iterator[str]:
             continue
         content = known[name]
         if (content.epoch, content.aggregator) != (value.epoch, value.aggregator):
-            yield (
-                f"round {content.round} of epoch {content.epoch} was committed in epoch "
-                f"{value.epoch}: not fenced"
-            )
+            yield (f"round {content.round} of epoch {content.epoch} was committed in epoch {value.epoch}: not fenced")
 
 
 def _one_history(evidence: JobRecording) -> Iterator[str]:
@@ -442,15 +432,10 @@ def _final(evidence: JobRecording, final: Evaluation) -> Iterator[str]:
     """Check that each site's metrics of the result are reported, and that the mean was computed from them."""
     if evidence.is_secure:
         opened = (
-            one
-            for cohort, sets in evidence.opened_for.items()
-            if cohort.base == final.parameters
-            for one in sets
+            one for cohort, sets in evidence.opened_for.items() if cohort.base == final.parameters for one in sets
         )
         sums = [dict(summed_metrics(one, final.parameters)).get("score", nan) for one in opened]
-        if final.by_site or not any(
-            abs(one - dict(final.metrics)["score"]) <= ROUNDING for one in sums
-        ):
+        if final.by_site or not any(abs(one - dict(final.metrics)["score"]) <= ROUNDING for one in sums):
             yield "the result's metrics are not those of a secure sum"
         return
     if final.by_site is None or final.by_site not in evidence.blobs:
@@ -467,9 +452,7 @@ def _final(evidence: JobRecording, final: Evaluation) -> Iterator[str]:
         yield "the result's sites have found something else"
 
 
-def _of_region(
-    evidence: JobRecording, number: int, entry: Contribution, made_for: int, base: Digest
-) -> Iterator[str]:
+def _of_region(evidence: JobRecording, number: int, entry: Contribution, made_for: int, base: Digest) -> Iterator[str]:
     """Check that a region's update is the result of the rounds that it names."""
     what = f"round {number} counts of {entry.region} what"
     rounds, _ = chain(evidence.regions[entry.region])
@@ -493,14 +476,9 @@ def _of_region(
                 yield f"{what} round {other} counts, too"
 
 
-def _made(
-    evidence: JobRecording, number: int, content: Contributions, before: Contributions | None
-) -> Iterator[str]:
+def _made(evidence: JobRecording, number: int, content: Contributions, before: Contributions | None) -> Iterator[str]:
     """Check that a round's result is the mean of what it counted."""
-    weighed = [
-        (e.update, weight_of(e.samples, number - (e.round or number)), e.started_from)
-        for e in content.entries
-    ]
+    weighed = [(e.update, weight_of(e.samples, number - (e.round or number)), e.started_from) for e in content.entries]
     mean = mean_of(content.base, weighed, None if before is None else before.carried)
     is_empty = evidence.is_secure and not content.entries
     if evidence.evaluate_only or is_empty:
@@ -551,10 +529,7 @@ def _beliefs(evidence: JobRecording) -> Iterator[str]:
             )
         last[site] = value
         if value not in chosen:
-            yield (
-                f"site {site} went on from round {value.round} of epoch {value.epoch}, which no "
-                "majority had"
-            )
+            yield (f"site {site} went on from round {value.round} of epoch {value.epoch}, which no majority had")
 
 
 def _told(evidence: JobRecording) -> Iterator[str]:

@@ -31,20 +31,10 @@ from agent.federation.state.tombstone import TABLE, Tombstone
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.simulation.job_checks import (
-    EFFECTS_AT_ONCE_MAX,
-    Chosen,
-    JobRecording,
-    named,
-)
+from agent.simulation.job_checks import EFFECTS_AT_ONCE_MAX, Chosen, JobRecording, named
 from agent.simulation.job_recorder import Choice, JobRecorder, named_by, value_of
 from agent.simulation.job_site import AGAIN, JOB, JobSite, Row, dispatch
-from agent.simulation.job_site_effects import (
-    SimulatedContext,
-    SimulatedEffects,
-    carries,
-    parts_named,
-)
+from agent.simulation.job_site_effects import SimulatedContext, SimulatedEffects, carries, parts_named
 from agent.simulation.network import Faults, Network
 from agent.simulation.secure_sums.effects import SimulatedSums
 from agent.simulation.secure_sums.liar import Lie
@@ -200,27 +190,38 @@ class Fleet:
         self.by_id = sorted(range(len(ids)), key=lambda n: ids[n])
         self.index = {site: n for n, site in enumerate(ids)}
         self.job = Job(
-            id=JOB, recipe="simulated", dataset="simulated", committee=committee,
-            rounds=scenario.rounds, epochs=1, batch=1, learning_rate=0.1, seed=1,
-            sites_min=self._least(regions, idle), round_timeout_s=120.0, publish=scenario.publish,
-            residency=(), staleness_max=scenario.staleness_max, outer=scenario.outer,
-            regions=tuple(regions), local_rounds_max=scenario.local_rounds_max,
-            ranges=scenario.ranges, correction=scenario.correction, best="score",
-            sites_per_round=scenario.sites_per_round, patience=scenario.patience,
-            evaluate_only=scenario.evaluate_only, start=named(START) if scenario.evaluate_only else b"",
-        )  # fmt: skip
+            id=JOB,
+            recipe="simulated",
+            dataset="simulated",
+            committee=committee,
+            rounds=scenario.rounds,
+            epochs=1,
+            batch=1,
+            learning_rate=0.1,
+            seed=1,
+            sites_min=self._least(regions, idle),
+            round_timeout_s=120.0,
+            publish=scenario.publish,
+            residency=(),
+            staleness_max=scenario.staleness_max,
+            outer=scenario.outer,
+            regions=tuple(regions),
+            local_rounds_max=scenario.local_rounds_max,
+            ranges=scenario.ranges,
+            correction=scenario.correction,
+            best="score",
+            sites_per_round=scenario.sites_per_round,
+            patience=scenario.patience,
+            evaluate_only=scenario.evaluate_only,
+            start=named(START) if scenario.evaluate_only else b"",
+        )
         if scenario.has_code:
             self.job = replace(self.job, recipe=RECIPE, code=named(CODE), base=named(BASE))
         if scenario.secure_sum:
             self.job = replace(self.job, privacy=Privacy(secure_sum=True), region_sites_min=3)
-        self.evidence = JobRecording(
-            committee, scenario.rounds, scenario.staleness_max, carries(self.job)
-        )
+        self.evidence = JobRecording(committee, scenario.rounds, scenario.staleness_max, carries(self.job))
         self.evidence.sites_per_round = scenario.sites_per_round
-        self.evidence.patience, self.evidence.evaluate_only = (
-            self.job.patience,
-            self.job.evaluate_only,
-        )
+        self.evidence.patience, self.evidence.evaluate_only = (self.job.patience, self.job.evaluate_only)
         self.books = {JOB: self.evidence}
         """Evidence of the whole job, and of each region."""
         self.committees = {JOB: committee}
@@ -228,18 +229,16 @@ class Fleet:
             within = regional(self.job, one)
             self.committees[within.id] = one.committee
             self.books[within.id] = JobRecording(
-                one.committee, within.rounds, scenario.staleness_max,
-                blobs=self.evidence.blobs, region=one.name,
-            )  # fmt: skip
+                one.committee, within.rounds, scenario.staleness_max, blobs=self.evidence.blobs, region=one.name
+            )
             self.evidence.regions[one.name] = self.books[within.id]
         self.jobs = [self.job]
         if scenario.again:
             self.jobs.append(replace(self.job, id=AGAIN))
             self.committees[AGAIN] = committee
             self.books[AGAIN] = JobRecording(
-                committee, scenario.rounds, scenario.staleness_max, carries(self.job),
-                blobs=self.evidence.blobs,
-            )  # fmt: skip
+                committee, scenario.rounds, scenario.staleness_max, carries(self.job), blobs=self.evidence.blobs
+            )
         self._accepted: defaultdict[Choice, set[SiteId]] = defaultdict(set)
         self._chosen: set[Choice] = set()
         self._effects = parts.effects(self)
@@ -290,11 +289,16 @@ class Fleet:
             self.tell_of_cancellation(site)
         stored = {name: self._restored(site, name) for name in self.books}
         site.site_jobs = SiteJobs(
-            site.id, site.boot_epoch, lambda: next(numbers), SimulatedContext(self, site), self.rng, stored,
+            site.id,
+            site.boot_epoch,
+            lambda: next(numbers),
+            SimulatedContext(self, site),
+            self.rng,
+            stored,
             site.barred_because,
             tombstones=self._parts.tombstones(site),
             jobs_kept=self.scenario.jobs_kept,
-        )  # fmt: skip
+        )
         site.site_jobs.open(job, self.network.now, is_new=not self.network.now)
         self._open_again(site)
         self.views_change()
@@ -419,9 +423,7 @@ class Fleet:
         """Feed ``event`` at ``at``, unless the site has died by then; a paused site sees it later."""
         self.network.call_at(at, self.when_running, site, site.boot_epoch, self.feed, site, event)
 
-    def when_running(
-        self, site: JobSite, boot: int, action: Callable[..., None], *arguments: object
-    ) -> None:
+    def when_running(self, site: JobSite, boot: int, action: Callable[..., None], *arguments: object) -> None:
         """Run ``action(*arguments)`` now, or when a pause of the site ends; never if that process has died."""
         if not self.lives(site, boot):
             return
@@ -482,9 +484,7 @@ class Fleet:
         if not effects:
             return
         self.recorder.see(site, effects)
-        needs_disk = any(
-            isinstance(e, (job_events.Persist, job_events.StoreBytes)) for e in effects
-        )
+        needs_disk = any(isinstance(e, (job_events.Persist, job_events.StoreBytes)) for e in effects)
         if needs_disk or site.queue or site.is_writing:
             site.queue.append(effects)
             if not site.is_writing:
@@ -610,9 +610,12 @@ class Fleet:
                 book.trained.add(seat)
                 self._effects.train(site, effect)
             case (
-                job_events.Initialise() | job_events.Aggregate() | job_events.AggregateRange()
-                | job_events.Join() | job_events.Export()
-            ):  # fmt: skip
+                job_events.Initialise()
+                | job_events.Aggregate()
+                | job_events.AggregateRange()
+                | job_events.Join()
+                | job_events.Export()
+            ):
                 self._effects.work(site, effect)
             case job_events.Evaluate() | job_events.Check():
                 self._effects.evaluate(site, effect)
@@ -635,11 +638,7 @@ class Fleet:
     # --- calls -----------------------------------------------------------------------------------
     def _ask(self, site: JobSite, effect: job_events.Ask) -> None:
         self.asks += 1
-        if (
-            isinstance(effect.message, Notice)
-            and effect.message.epoch
-            and not effect.message.has_ended
-        ):
+        if isinstance(effect.message, Notice) and effect.message.epoch and not effect.message.has_ended:
             book = self.books[JobId(effect.message.job)]
             book.invitations.add((effect.message.epoch, site.id))
             book.asked.add((effect.site, effect.message.round + 1))

@@ -72,9 +72,7 @@ class JobRecorder:
                 # The news of the end may be passed on; ``JobWorld`` checks that this stops, too.
                 is_news = getattr(message, "has_ended", False) or kind == "StandingWanted"
                 if site.is_over(job) and machine is not None and machine.is_over and not is_news:
-                    self._fleet.evidence.after_the_end.append(
-                        f"site {site.index} sends {kind} after the end"
-                    )
+                    self._fleet.evidence.after_the_end.append(f"site {site.index} sends {kind} after the end")
             case job_events.Train() if site.is_over(effect.job.id):
                 self._fleet.evidence.after_the_end.append(f"site {site.index} trains after the end")
             case job_events.FetchBlob(digest):
@@ -135,6 +133,4 @@ class JobRecorder:
             site.second = (second, Counter())
         site.second[1][target, kind] += 1
         if site.second[1][target, kind] == ASKS_PER_SECOND_MAX:
-            self._fleet.evidence.loops.append(
-                f"site {site.index} asks {target} for {kind} without end at {second} s"
-            )
+            self._fleet.evidence.loops.append(f"site {site.index} asks {target} for {kind} without end at {second} s")

@@ -57,10 +57,7 @@ class SimulatedContext:
 
     def is_anyone_away(self) -> bool:
         """Whether a site that is not revoked is not seen."""
-        return any(
-            one.id not in self._world.revoked and one.id not in self.alive()
-            for one in self._world.sites
-        )
+        return any(one.id not in self._world.revoked and one.id not in self.alive() for one in self._world.sites)
 
     def is_held(self, digest: Digest) -> bool:
         """Whether the blob is on the disk."""
@@ -242,9 +239,8 @@ class SimulatedEffects:
             if self._fleet.lives(site, boot):
                 metrics = metrics_of(site.id, effect.base)
                 trained = job_events.Trained(
-                    effect.round, effect.base, digest, samples, metrics, parts,
-                    key=data if is_secure else b"",
-                )  # fmt: skip
+                    effect.round, effect.base, digest, samples, metrics, parts, key=data if is_secure else b""
+                )
                 self._fleet.feed(site, trained, effect.job.id)
 
         self.after(takes_s, site, end)
@@ -335,9 +331,7 @@ class SimulatedEffects:
         unheld = [digest for digest in _inputs(effect) if digest not in site.blobs]
         if unheld:
             kind = type(effect).__name__
-            self._fleet.evidence.unheld.append(
-                f"site {site.index}: {kind} of what it does not hold"
-            )
+            self._fleet.evidence.unheld.append(f"site {site.index}: {kind} of what it does not hold")
         digest = named(data)
         fails = self.fails(self._fleet.scenario.work_failure)
         boot = site.boot_epoch
@@ -374,36 +368,25 @@ class SimulatedEffects:
             case job_events.Aggregate():
                 bad = set(self._poisoned.values())
                 culprits = tuple(one.part for one in effect.updates if one.part in bad)
-                weighted = [
-                    term for one in effect.updates for term in self._terms(one, effect.base)
-                ]
+                weighted = [term for one in effect.updates for term in self._terms(one, effect.base)]
                 return mean_of(effect.base, weighted, effect.carried), culprits
             case job_events.AggregateRange():
                 bad = set(self._poisoned.values())
                 updates = [self._update_of.get(one.part, one.part) for one in effect.updates]
-                culprits = tuple(
-                    one.part
-                    for one, update in zip(effect.updates, updates, strict=True)
-                    if update in bad
-                )
+                culprits = tuple(one.part for one, update in zip(effect.updates, updates, strict=True) if update in bad)
                 weighted = [
-                    (update, one.weight, one.started_from)
-                    for one, update in zip(effect.updates, updates, strict=True)
+                    (update, one.weight, one.started_from) for one, update in zip(effect.updates, updates, strict=True)
                 ]
                 part = f"{effect.part} "
                 numbers = {self._number(one.part) for one in effect.updates}
                 assert numbers == {effect.part[0]}, "every update's part of that number"
-                return RANGE + part.encode() + repr(
-                    (effect.base, sorted(weighted, key=repr))
-                ).encode(), culprits
+                return RANGE + part.encode() + repr((effect.base, sorted(weighted, key=repr))).encode(), culprits
             case job_events.Join():
                 blobs = [self._fleet.evidence.blobs[one] for one in effect.ranges]
                 headed = [blob.removeprefix(RANGE).decode().split(") ", 1) for blob in blobs]
                 count = len(blobs)
                 if [part for part, _ in headed] != [f"({n}, {count}" for n in range(count)]:
-                    self._fleet.evidence.unheld.append(
-                        "other ranges were joined than those of a mean"
-                    )
+                    self._fleet.evidence.unheld.append("other ranges were joined than those of a mean")
                 if len({counted for _, counted in headed}) != 1:
                     self._fleet.evidence.unheld.append("ranges of several means were joined")
                 base, weighted = literal_eval(headed[0][1])

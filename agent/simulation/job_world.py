@@ -14,22 +14,8 @@ from random import Random
 from agent.federation.state.events import LookAgain, Observed, RecoverRegister, ViewChanged
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.simulation.job_checks import (
-    JobRecording,
-    NetworkCut,
-    named,
-    rounds_due,
-    violations,
-)
-from agent.simulation.job_fleet import (
-    BASE,
-    CODE,
-    START,
-    Fleet,
-    JobScenario,
-    JobsUnderTest,
-    TightLoop,
-)
+from agent.simulation.job_checks import JobRecording, NetworkCut, named, rounds_due, violations
+from agent.simulation.job_fleet import BASE, CODE, START, Fleet, JobScenario, JobsUnderTest, TightLoop
 from agent.simulation.job_site import JobSite
 from agent.simulation.secure_sums.effects import MASKED
 
@@ -59,9 +45,7 @@ class JobWorld(Fleet):
         """Run with faults, then without, and then check that the sites fall silent."""
         scenario, rng = self.scenario, self.rng
         for site in self.sites:
-            late_s = (
-                0.0 if rng.random() < 1 - scenario.late else rng.uniform(0.0, scenario.seconds / 2)
-            )
+            late_s = 0.0 if rng.random() < 1 - scenario.late else rng.uniform(0.0, scenario.seconds / 2)
             self.network.call_at(late_s, self.start, site)
         if scenario.fault_every_s < scenario.seconds:
             self.network.call_at(rng.expovariate(1 / scenario.fault_every_s), self._some_fault)
@@ -121,9 +105,8 @@ class JobWorld(Fleet):
         epochs = max((c.value.epoch for c in evidence.chosen), default=0)
         rounds = max((c.value.round for c in evidence.chosen), default=0)
         return JobReport(
-            evidence, self._violations(), self.recorder.trace.hexdigest(), self.finished_at, self.asks,
-            epochs, rounds,
-        )  # fmt: skip
+            evidence, self._violations(), self.recorder.trace.hexdigest(), self.finished_at, self.asks, epochs, rounds
+        )
 
     def _violations(self) -> list[str]:
         found = violations(self.evidence)
@@ -182,12 +165,8 @@ class JobWorld(Fleet):
             best = None if site.machine.value is None else site.machine.value.best
             result = set() if best is None else {best.parameters}
             data = {digest: evidence.blobs[digest] for digest in sorted(site.blobs - result)}
-            kinds = Counter(
-                one.split(b"\0", 1)[0] for one in data.values() if one.startswith(KINDS)
-            )
-            kinds[b"update"] += sum(
-                bool(book.updates.keys() & data) for book in self.books.values()
-            )
+            kinds = Counter(one.split(b"\0", 1)[0] for one in data.values() if one.startswith(KINDS))
+            kinds[b"update"] += sum(bool(book.updates.keys() & data) for book in self.books.values())
             served = (b"update", b"part", b"range", b"carried", b"masked")
             if any(kinds[kind] for kind in served) or kinds[b"mean"] + kinds[b"initial"] > 1:
                 evidence.leftovers.append(f"site {site.index} keeps {dict(kinds)}")
@@ -197,9 +176,7 @@ class JobWorld(Fleet):
         if self.is_calm:
             return
         rng, now = self.rng, self.network.now
-        self.network.call_at(
-            now + rng.expovariate(1 / self.scenario.fault_every_s), self._some_fault
-        )
+        self.network.call_at(now + rng.expovariate(1 / self.scenario.fault_every_s), self._some_fault)
         lasts_s = rng.expovariate(1 / (2 * self.scenario.fault_every_s))
         site = rng.choice(self.sites)
         match rng.randrange(7):
@@ -212,9 +189,7 @@ class JobWorld(Fleet):
                 self.views_change()
                 self.network.call_at(now + lasts_s + 0.001, self.views_change)
             case 3 | 4 if self.cut is None:
-                side = rng.sample(
-                    range(len(self.sites)), rng.randint(1, max(1, len(self.sites) - 1))
-                )
+                side = rng.sample(range(len(self.sites)), rng.randint(1, max(1, len(self.sites) - 1)))
                 if self.job.regions and rng.random() < 0.5:  # noqa: PLR2004 - one region of two
                     name = rng.choice(self.job.regions).name
                     side = [n for n in range(len(self.sites)) if self.region(n) == name]
@@ -264,11 +239,12 @@ class JobWorld(Fleet):
         committee = [self.index[site] for site in self.job.committee]
         lost = [s.index for s in self.sites if s.is_gone]
         may = [
-            s for s in self.sites
+            s
+            for s in self.sites
             if not s.is_gone
             and (s.index not in committee or sum(n in committee for n in lost) < (len(committee) - 1) // 2)
             and len(self.sites) - len(lost) > self.scenario.sites_min + 1
-        ]  # fmt: skip
+        ]
         acting = [s for s in may if s.machine is not None and s.machine.aggregation]
         if may:
             site = self.rng.choice(acting or may)
@@ -281,10 +257,7 @@ class JobWorld(Fleet):
         """
         roster = self.roster
         members = [self.sites[self.index[s]] for s in roster.members]
-        knowing = [
-            s for s in self.sites
-            if s.is_up and s.machine is not None and s.machine.committee == roster.members
-        ]  # fmt: skip
+        knowing = [s for s in self.sites if s.is_up and s.machine is not None and s.machine.committee == roster.members]
         left = [s for s in self.sites if not s.is_gone]
         may = not roster.is_joint and all(not s.is_gone for s in members) and len(knowing) > 1
         if self.is_calm or len(left) <= max(self.scenario.sites_min + 1, len(roster.members)):
@@ -317,25 +290,28 @@ class JobWorld(Fleet):
         for n in lost:
             self._destroy(self.sites[n])
             self._revoke(self.sites[n].id)
-        self.network.call_at(
-            self.network.now + self.rng.uniform(0.0, 10.0), lambda: self._recover(set(lost))
-        )
+        self.network.call_at(self.network.now + self.rng.uniform(0.0, 10.0), lambda: self._recover(set(lost)))
 
     def _best_informed(self, lost: set[int]) -> JobSite | None:
         """The site that an operator would choose: one that stays, and has the blobs that its value names."""
         found = [
-            site for site in self.sites
-            if site.index not in lost and site.machine is not None and not site.is_gone
-            and site.machine.value is not None and site.machine.value.blobs <= site.blobs
-        ]  # fmt: skip
+            site
+            for site in self.sites
+            if site.index not in lost
+            and site.machine is not None
+            and not site.is_gone
+            and site.machine.value is not None
+            and site.machine.value.blobs <= site.blobs
+        ]
         return max(found, key=lambda site: site.machine.value.progress, default=None)  # type: ignore[union-attr]
 
     def _recover(self, lost: set[int]) -> None:
         """Repeat the operator's recovery until it is done."""
         recovered = [
-            s for s in self.sites
+            s
+            for s in self.sites
             if s.machine is not None and s.machine.value is not None and s.machine.value.recoveries
-        ]  # fmt: skip
+        ]
         best = self._best_informed(lost)
         if recovered:
             return
@@ -362,9 +338,7 @@ class JobWorld(Fleet):
         self._heal()
 
 
-def simulate(
-    seed: int, scenario: JobScenario | None = None, parts: JobsUnderTest | None = None
-) -> JobReport:
+def simulate(seed: int, scenario: JobScenario | None = None, parts: JobsUnderTest | None = None) -> JobReport:
     """Run one seed to its end and check its evidence."""
     world = JobWorld(
         Random(seed),  # noqa: S311 - reproducible on purpose
@@ -393,10 +367,16 @@ def add_arguments(parser: ArgumentParser) -> None:
 def run(args: Namespace) -> int:
     """``python -m agent.simulation job``: 0 if every seed's job kept every rule and ended."""
     scenario = JobScenario(
-        sites=args.sites, committee=args.committee, rounds=args.rounds, seconds=args.seconds,
-        patience=args.patience, cancel=args.cancel, gone=1 if args.sites > 3 else 0,  # noqa: PLR2004 - three sites need all
-        secure_sum=args.secure_sum, sites_min=4 if args.secure_sum else 2,
-    )  # fmt: skip
+        sites=args.sites,
+        committee=args.committee,
+        rounds=args.rounds,
+        seconds=args.seconds,
+        patience=args.patience,
+        cancel=args.cancel,
+        gone=1 if args.sites > 3 else 0,  # noqa: PLR2004 - three sites need all
+        secure_sum=args.secure_sum,
+        sites_min=4 if args.secure_sum else 2,
+    )
     bad = 0
     for seed in range(args.seed, args.seed + args.runs):
         report = simulate(seed, scenario)

@@ -116,10 +116,7 @@ class Attacker:
                 old = rng.sample(self._old, min(4, len(self._old)))
                 return "repeats old statements, and speaks of", tuple(signed for _, signed in old)
             case 6:
-                claims = [
-                    Accusation(me, subject, max(0, record.incarnation + rng.randint(-5, 5)))
-                    for _ in range(5)
-                ]
+                claims = [Accusation(me, subject, max(0, record.incarnation + rng.randint(-5, 5))) for _ in range(5)]
                 return "floods accusations of", tuple(self._sign(me, claim) for claim in claims)
             case _:
                 return "acknowledges probes of", ()
@@ -130,9 +127,7 @@ class Attacker:
         old = {
             site: signed
             for site, signed in self._old
-            if (member := members.get(site)) is not None
-            and member.state == "left"
-            and signed != member.signed
+            if (member := members.get(site)) is not None and member.state == "left" and signed != member.signed
         }
         return tuple(old.values())[:4]
 

@@ -75,9 +75,7 @@ class Chaos:
 
     agreed_within_s = AGREED_WITHIN_S
 
-    def __init__(
-        self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest
-    ) -> None:
+    def __init__(self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest) -> None:
         """Build the world of a seed; ``live`` runs it."""
         self.result = MembershipSeedResult(seed)
         self.sites, self.seconds = sites, seconds
@@ -173,18 +171,14 @@ class Chaos:
         start = self.world.now
         while self.world.now < self._stalls_end or not self.world.has_converged():
             if self.world.now - start > self.agreed_within_s:
-                raise RuleBroken(
-                    "convergence", f"no agreement {self.agreed_within_s:g} s after all trouble"
-                )
+                raise RuleBroken("convergence", f"no agreement {self.agreed_within_s:g} s after all trouble")
             self._run(0.5)
         self.result.agreed_after_s = self.world.now - start
         self._log(f"all agree after {self.result.agreed_after_s:.1f} s")
         agreed_at = self.world.now
         while any(self.world.swim(me).waiting_rumors for me in self._standing()):
             if self.world.now - agreed_at > QUIET_WITHIN_S:
-                raise RuleBroken(
-                    "quiet", f"rumors still travel {QUIET_WITHIN_S:g} s after all agree"
-                )
+                raise RuleBroken("quiet", f"rumors still travel {QUIET_WITHIN_S:g} s after all agree")
             self._run(0.5)
         self._log(f"the last rumor is told after {self.world.now - agreed_at:.1f} s")
 
@@ -258,9 +252,8 @@ class Chaos:
         return [
             site
             for site in self.ids
-            if self.world.sites[site].swim is None and site not in self._revoked()
-            and self.world.has_address(site)
-        ]  # fmt: skip
+            if self.world.sites[site].swim is None and site not in self._revoked() and self.world.has_address(site)
+        ]
 
     def _may_lose_one(self) -> list[SiteId]:
         standing = self._standing()
@@ -435,11 +428,7 @@ class Chaos:
 
 
 def live(
-    seed: int,
-    *,
-    sites: int = 10,
-    seconds: float = TROUBLE_S,
-    parts: MembershipUnderTest | None = None,
+    seed: int, *, sites: int = 10, seconds: float = TROUBLE_S, parts: MembershipUnderTest | None = None
 ) -> MembershipSeedResult:
     """Run one seed: faults for at most ``seconds`` of virtual time, then none; see ``MembershipSeedResult``."""
     return Chaos(seed, sites=sites, seconds=seconds, parts=parts or MembershipUnderTest()).live()

@@ -71,9 +71,7 @@ class MembershipChecks:
                 self._check_record(me, swim, effect)
             elif isinstance(effect, MemberChanged) and effect.after == "dead":
                 down_at = self._down_at.get(effect.site, inf)
-                self.verdicts.append(
-                    DeathReport(now, me, effect.site, down_at == inf, now - down_at)
-                )
+                self.verdicts.append(DeathReport(now, me, effect.site, down_at == inf, now - down_at))
 
     def _check_record(self, me: SiteId, swim: Swim, effect: RecordChanged) -> None:
         record = effect.record
@@ -86,9 +84,7 @@ class MembershipChecks:
             self._proven[id(record)] = record
         heights = self._heights.setdefault(me, {})
         before = heights.get(record.site)
-        if before is not None and (
-            record.sequence <= before.sequence or record.incarnation < before.incarnation
-        ):
+        if before is not None and (record.sequence <= before.sequence or record.incarnation < before.incarnation):
             raise Violation(
                 f"{short(record.site)} fell from {(before.sequence, before.incarnation)} to "
                 f"{(record.sequence, record.incarnation)} at {short(me)}"

@@ -32,13 +32,7 @@ from agent.membership.events import (
 from agent.membership.settings import Settings
 from agent.membership.swim import Swim
 from agent.simulation.membership_encrypted_world_checks import FleetChecks
-from agent.simulation.membership_world import (
-    SYNC_TIMEOUT_S,
-    FakeNotary,
-    MembershipSite,
-    MembershipWorld,
-    site_id,
-)
+from agent.simulation.membership_world import SYNC_TIMEOUT_S, FakeNotary, MembershipSite, MembershipWorld, site_id
 from agent.simulation.network import Faults
 from agent.wire.gossip import GOSSIP, Ack, GossipMessage, Nack
 from agent.wire.limits import PACKET_BYTES_MAX
@@ -143,9 +137,7 @@ class SealedWorld(MembershipWorld):
     # --- life ------------------------------------------------------------------------------------
     def add(self, index: int, seeds: Iterable[SiteId] = ()) -> SiteId:
         """Install and start the n-th site at a new address."""
-        return self.install(
-            index, f"10.{index >> 16 & 255}.{index >> 8 & 255}.{index & 255}", seeds
-        )
+        return self.install(index, f"10.{index >> 16 & 255}.{index >> 8 & 255}.{index & 255}", seeds)
 
     def install(self, index: int, host: str, seeds: Iterable[SiteId] = ()) -> SiteId:
         """A new identity at ``host``; it knows the revocations that its seeds know."""
@@ -240,9 +232,7 @@ class SealedWorld(MembershipWorld):
 
     def post_as(self, me: SiteId, target: SiteId, message: GossipMessage) -> None:
         """Send a message in a site's name, with its own key."""
-        self._seal_and_post(
-            self.sites[me], target, self.sites[target].endpoint, GOSSIP.pack(message)
-        )
+        self._seal_and_post(self.sites[me], target, self.sites[target].endpoint, GOSSIP.pack(message))
 
     def post_raw(self, source: SiteId, target: SiteId, packet: bytes) -> None:
         """Send any bytes."""
@@ -259,9 +249,7 @@ class SealedWorld(MembershipWorld):
         """Encode a message of ``site``."""
         return GOSSIP.pack(message)
 
-    def _seal_and_post(
-        self, site: MembershipSite, target: SiteId, endpoint: Endpoint, body: bytes
-    ) -> None:
+    def _seal_and_post(self, site: MembershipSite, target: SiteId, endpoint: Endpoint, body: bytes) -> None:
         packet, owner = self._seal(site, target, body), self.hosts.get(endpoint.host)
         if packet is not None and owner is not None:
             datagram = Datagram(packet, target)
@@ -350,11 +338,7 @@ class SealedWorld(MembershipWorld):
         return True
 
     def _introduce(
-        self,
-        site: MembershipSite,
-        pairs: Iterable[tuple[SiteId, Signed]],
-        *,
-        is_caller: bool = False,
+        self, site: MembershipSite, pairs: Iterable[tuple[SiteId, Signed]], *, is_caller: bool = False
     ) -> None:
         revoked = self.revoked[site.id]
         kept = [pair for pair in pairs if pair[0] not in revoked]

@@ -239,9 +239,7 @@ class FleetChecks(MembershipChecks):
         quiet_s = self.bounds.undisturbed_for_s
         since = max(self._cut_until.get(me, -inf), self._running.get(me, inf))
         if now - stirred > quiet_s and now - since > quiet_s:
-            raise RuleBroken(
-                "blame", f"{short(me)} accuses {short(subject)}, to whom nothing happened"
-            )
+            raise RuleBroken("blame", f"{short(me)} accuses {short(subject)}, to whom nothing happened")
 
     def sealed(self, me: SiteId, packet: bytes, now: float) -> None:
         """A site encrypts a packet."""
@@ -266,9 +264,7 @@ class FleetChecks(MembershipChecks):
         self.packets_per_s = max(self.packets_per_s, own)
         self.bytes_per_s = max(self.bytes_per_s, size)
         if own > bounds.packets_per_s or size > bounds.bytes_per_s + answers * bounds.answer_bytes:
-            raise RuleBroken(
-                "bytes", f"{short(me)} sends {packets} packets, {size} bytes in a second"
-            )
+            raise RuleBroken("bytes", f"{short(me)} sends {packets} packets, {size} bytes in a second")
 
     def opened(self, me: SiteId, sender: SiteId, packet: bytes, now: float) -> None:
         """A site accepts a packet as sent by ``sender``."""
@@ -281,9 +277,7 @@ class FleetChecks(MembershipChecks):
             raise RuleBroken("replay", f"{short(me)} hears a packet of {short(sender)} twice")
         self._opened.add(once)
         if (me, sender) in self._revoked_at:
-            raise RuleBroken(
-                "revocation", f"{short(me)} hears {short(sender)}, whose key is revoked"
-            )
+            raise RuleBroken("revocation", f"{short(me)} hears {short(sender)}, whose key is revoked")
 
     # --- each step -------------------------------------------------------------------------------
     def stepped(self, me: SiteId, swim: Swim, effects: list[SwimEffect], now: float) -> None:
@@ -293,9 +287,7 @@ class FleetChecks(MembershipChecks):
         for effect in effects:
             if isinstance(effect, RecordChanged):
                 if (me, effect.site) in self._revoked_at:
-                    raise RuleBroken(
-                        "revocation", f"{short(me)} believes revoked {short(effect.site)}"
-                    )
+                    raise RuleBroken("revocation", f"{short(me)} believes revoked {short(effect.site)}")
             elif isinstance(effect, IsolationChanged):
                 if effect.is_isolated:
                     self._check_isolated(me, now)
@@ -310,9 +302,7 @@ class FleetChecks(MembershipChecks):
         since = max(self._cut_until.get(me, -inf), self._running.get(me, inf))
         is_free = me not in self._cut and me not in self._out
         if self.is_calm and is_free and now - since > self.bounds.undisturbed_for_s:
-            raise RuleBroken(
-                "isolation", f"{short(me)} says that it is isolated, in a calm network"
-            )
+            raise RuleBroken("isolation", f"{short(me)} says that it is isolated, in a calm network")
 
     def _check_accusers(self, me: SiteId, swim: Swim, subject: SiteId) -> int:
         """Return the number of real accusations of the known incarnation."""
@@ -338,9 +328,7 @@ class FleetChecks(MembershipChecks):
         alive = sum(member.state == "alive" for member in swim.members().values())
         needed = max(1, min(ACCUSERS_NEEDED, alive + 1))
         if true < needed and swim.members()[subject].state == "dead":
-            raise RuleBroken(
-                "evidence", f"{short(me)} declares {short(subject)} dead on {true} of {needed}"
-            )
+            raise RuleBroken("evidence", f"{short(me)} declares {short(subject)} dead on {true} of {needed}")
         quiet_s = self.bounds.undisturbed_for_s
         if self._is_undisturbed(subject, now, quiet_s) and self._is_undisturbed(me, now, quiet_s):
             raise RuleBroken("accuracy", f"{short(me)} declares {short(subject)} dead, which runs")
@@ -348,16 +336,12 @@ class FleetChecks(MembershipChecks):
     def _check_record(self, me: SiteId, swim: Swim, effect: RecordChanged) -> None:
         signed = self._signed_record(me, swim, effect)
         if signed is not None and self._made.get(signed.body) != effect.record.site:
-            raise RuleBroken(
-                "forgery", f"{short(me)} believes what {short(effect.site)} never said"
-            )
+            raise RuleBroken("forgery", f"{short(me)} believes what {short(effect.site)} never said")
         height = (effect.record.sequence, effect.record.incarnation)
         heights = self._believed.setdefault(me, {})
         before = heights.get(effect.site, (-1, -1))
         if height[0] <= before[0] or height[1] < before[1]:
-            raise RuleBroken(
-                "order", f"{short(effect.site)} falls from {before} to {height} at {short(me)}"
-            )
+            raise RuleBroken("order", f"{short(effect.site)} falls from {before} to {height} at {short(me)}")
         heights[effect.site] = height
 
     def _signed_record(self, me: SiteId, swim: Swim, effect: RecordChanged) -> Signed | None:
@@ -381,9 +365,7 @@ class FleetChecks(MembershipChecks):
             self._check_uplink(me, swim, now)
             for site, member in members.items():
                 if self._read(member.signed.body) != member.record:
-                    raise RuleBroken(
-                        "forgery", f"{short(me)} holds of {short(site)} what it never said"
-                    )
+                    raise RuleBroken("forgery", f"{short(me)} holds of {short(site)} what it never said")
             if self._is_undisturbed(me, now, bounds.dead_within_s):
                 self._check_stopped(me, swim, now)
             late_s = bounds.calm_news_within_s if self.is_calm else bounds.news_within_s

@@ -71,9 +71,7 @@ class NatChaos(Chaos):
     agreed_within_s = AGREED_WITHIN_S + RETRY_MAX_S
     """Sites that kept each other company without a hub find it again as a seed."""
 
-    def __init__(
-        self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest
-    ) -> None:
+    def __init__(self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest) -> None:
         """As ``Chaos``; the first tenth of the sites are hubs."""
         super().__init__(seed, sites=sites, seconds=seconds, parts=parts)
         self._hub_count = max(1, sites // SITES_PER_HUB)

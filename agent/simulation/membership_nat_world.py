@@ -162,9 +162,7 @@ class NatWorld(SealedWorld):
         self._names[name] = site.id
         return replace(
             super()._first_record(site),
-            features=int(
-                Feature.ONE_PORT | Feature.DIGESTS | (0 if site.is_metered else Feature.RELAY)
-            ),
+            features=int(Feature.ONE_PORT | Feature.DIGESTS | (0 if site.is_metered else Feature.RELAY)),
             addresses=() if self.lan(site.id) else (Address(name, PORT),),
         )
 
@@ -176,7 +174,7 @@ class NatWorld(SealedWorld):
         planner = ConnectionPlanner(lambda: swim.record, swim.members(), self._claims)
         inbound = InboundReachability(
             swim, rng, partial(self._ask_to_dial_back, site), partial(self._closed, site), planner.is_public
-        )  # fmt: skip
+        )
         inbound.ports_opened(self.local(site))
         selection = HomeSelection(rng, is_metered=site.is_metered)
         self.networks[site.id] = SiteNetwork(paths, planner, selection, inbound)
@@ -209,9 +207,7 @@ class NatWorld(SealedWorld):
             self.alarms.append((self.now, site.id, site.id))
         super()._carry_out(site, effect)
 
-    def _later(
-        self, site: MembershipSite, after_s: float, action: Callable[..., None], *arguments: object
-    ) -> None:
+    def _later(self, site: MembershipSite, after_s: float, action: Callable[..., None], *arguments: object) -> None:
         """Have this process of the site do something, once it is not stopped."""
         network = self.networks[site.id]
 
@@ -403,9 +399,7 @@ class NatWorld(SealedWorld):
         network.look_at = NEVER
         network.inbound.woke(now)
         candidates = partial(network.planner.home_candidates, swim.distance_s)
-        chosen, homes = network.selection.update(
-            swim.record, network.paths, candidates, network.homes, now
-        )
+        chosen, homes = network.selection.update(swim.record, network.paths, candidates, network.homes, now)
         for home in [one for one in network.stays if one not in chosen]:
             del network.stays[home]
             if (end := network.homes.pop(home, None)) is not None:
@@ -419,9 +413,7 @@ class NatWorld(SealedWorld):
             self.step(site.id, LocalChanged(homes=homes))
         self._look_soon(site, max(REST_S, min(LOOK_S, network.selection.wake_at - now)))
 
-    def _move_in(
-        self, site: MembershipSite, home: SiteId, attempt: object, waited_s: float = 0.0
-    ) -> None:
+    def _move_in(self, site: MembershipSite, home: SiteId, attempt: object, waited_s: float = 0.0) -> None:
         me, network = site.id, self.networks[site.id]
         if network.stays.get(home) is not attempt:
             return

@@ -104,9 +104,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument("--nat", action="store_true", help="nine of ten sites are behind routers")
     kind.add_argument(
-        "--tour",
-        action="store_true",
-        help="no chaos: join, idle, lose a tenth, cut in half; print measurements",
+        "--tour", action="store_true", help="no chaos: join, idle, lose a tenth, cut in half; print measurements"
     )
 
 
@@ -116,9 +114,7 @@ def run(args: Namespace) -> int:
         return _report(tour(args.sites, args.seed, args.seconds))
     bad = 0
     for seed in range(args.seed, args.seed + args.seeds):
-        ending = (live_behind_nat if args.nat else live)(
-            seed, sites=args.sites, seconds=args.seconds
-        )
+        ending = (live_behind_nat if args.nat else live)(seed, sites=args.sites, seconds=args.seconds)
         bad += bool(ending.broken)
         if args.seeds == 1:
             sys.stdout.write("\n".join(("virtual s  what happened", *ending.account)) + "\n\n")

@@ -122,14 +122,17 @@ class StatementCache:
 def _content(record: SiteRecord) -> tuple[object, ...]:
     """Return a record's content without sequence and coordinate."""
     return (
-        record.incarnation, record.status, record.endpoint, record.load, record.capacity,
-        record.serving, record.catalog,
-    )  # fmt: skip
+        record.incarnation,
+        record.status,
+        record.endpoint,
+        record.load,
+        record.capacity,
+        record.serving,
+        record.catalog,
+    )
 
 
-def _is_same(
-    one: dict[SiteId, tuple[str, SiteRecord]], other: dict[SiteId, tuple[str, SiteRecord]]
-) -> bool:
+def _is_same(one: dict[SiteId, tuple[str, SiteRecord]], other: dict[SiteId, tuple[str, SiteRecord]]) -> bool:
     """Whether two views are equal, apart from coordinates."""
     if len(one) != len(other):
         return False
@@ -224,9 +227,7 @@ class MembershipWorld:
         site.wake = NEVER
         self._started(site)
         seeds = list(seeds)
-        statements = [
-            other.swim.signed for seed in seeds if (other := self.sites[seed]).swim is not None
-        ]
+        statements = [other.swim.signed for seed in seeds if (other := self.sites[seed]).swim is not None]
         site.known.update(seeds)
         statements += site.book.values()
         self.step(me, Introduced(tuple(statements)))
@@ -234,9 +235,20 @@ class MembershipWorld:
     def _first_record(self, site: MembershipSite) -> SiteRecord:
         sequence = site.boot_epoch << 32
         return SiteRecord(
-            site.id, sequence, site.boot_epoch, sequence, "alive", site.endpoint, load=0.0, capacity=1.0, serving=(),
-            catalog=bytes(8), coordinate=site.place, is_metered=site.is_metered, features=int(Feature.DIGESTS),
-        )  # fmt: skip
+            site.id,
+            sequence,
+            site.boot_epoch,
+            sequence,
+            "alive",
+            site.endpoint,
+            load=0.0,
+            capacity=1.0,
+            serving=(),
+            catalog=bytes(8),
+            coordinate=site.place,
+            is_metered=site.is_metered,
+            features=int(Feature.DIGESTS),
+        )
 
     def _started(self, site: MembershipSite) -> None:
         """The machine of a site exists, and has not had an event yet."""
@@ -426,21 +438,13 @@ class MembershipWorld:
             return
         reply = other.swim.statements_for(site.id, heads)
         wanted = set(other.swim.wanted(heads))
-        push = [
-            (member.site, member.signed)
-            for member in site.swim.members().values()
-            if member.site in wanted
-        ]
+        push = [(member.site, member.signed) for member in site.swim.members().values() if member.site in wanted]
         self._introduce(other, (*push, *site.swim.evidence_for(other.id)))
         self._introduce(site, reply)
         self.step(site.id, SyncEnded(other.id, succeeded=True))
 
     def _introduce(
-        self,
-        site: MembershipSite,
-        pairs: Iterable[tuple[SiteId, Signed]],
-        *,
-        is_caller: bool = False,
+        self, site: MembershipSite, pairs: Iterable[tuple[SiteId, Signed]], *, is_caller: bool = False
     ) -> None:
         pairs = list(pairs)
         site.known.update(speaker for speaker, _ in pairs)
@@ -458,8 +462,7 @@ class MembershipWorld:
         for me in self.running():
             swim = self.swim(me)
             view: dict[SiteId, tuple[object, ...]] = {
-                member.site: (member.state, *_content(member.record))
-                for member in swim.members().values()
+                member.site: (member.state, *_content(member.record)) for member in swim.members().values()
             }
             view[me] = ("alive", *_content(swim.record))
             result.append(view)

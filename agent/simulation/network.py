@@ -30,9 +30,7 @@ class Faults:
 class Network(Generic[A]):
     """Delivers messages between addresses and runs actions at virtual times (seconds)."""
 
-    def __init__(
-        self, rng: Random, deliver: Callable[[A, A, object], None], faults: Faults | None = None
-    ) -> None:
+    def __init__(self, rng: Random, deliver: Callable[[A, A, object], None], faults: Faults | None = None) -> None:
         """``deliver(source, target, payload)`` is called when a message arrives."""
         self.now = 0.0
         self.faults = faults if faults is not None else Faults()

@@ -76,11 +76,7 @@ class OperationHistory:
 
 def violations(history: OperationHistory) -> list[str]:
     """Return the broken rules as text; empty if the history is consistent with a single register."""
-    observations = [
-        operation
-        for operation in history.operations
-        if operation.outcome in {"decided", "declined"}
-    ]
+    observations = [operation for operation in history.operations if operation.outcome in {"decided", "declined"}]
     return [
         *_ballot_rules(history),
         *_order_rules(observations),
@@ -119,9 +115,7 @@ def _order_rules(observations: Sequence[ClientOperation]) -> list[str]:
     ]
 
 
-def _real_time_rules(
-    operations: Sequence[ClientOperation], observations: Sequence[ClientOperation]
-) -> list[str]:
+def _real_time_rules(operations: Sequence[ClientOperation], observations: Sequence[ClientOperation]) -> list[str]:
     found = []
     longest = _longest(observations)
     place = {number: index for index, number in enumerate(longest)}
@@ -145,9 +139,7 @@ def _real_time_rules(
     return found
 
 
-def _effect_rules(
-    operations: Sequence[ClientOperation], observations: Sequence[ClientOperation]
-) -> list[str]:
+def _effect_rules(operations: Sequence[ClientOperation], observations: Sequence[ClientOperation]) -> list[str]:
     longest = _longest(observations)
     took_effect = set(longest)
     found = []
@@ -163,9 +155,7 @@ def _effect_rules(
     return found
 
 
-def _replay_rules(
-    operations: Sequence[ClientOperation], observations: Sequence[ClientOperation]
-) -> list[str]:
+def _replay_rules(operations: Sequence[ClientOperation], observations: Sequence[ClientOperation]) -> list[str]:
     by_id = {operation.id: operation for operation in operations}
     epoch, holder, rounds = 0, 0, 0
     states = [(epoch, holder, rounds)]

@@ -18,13 +18,7 @@ from itertools import count
 from random import Random
 
 from agent.election.acceptor import Acceptor, RegisterCall, RegisterReply, state_of
-from agent.election.committee_reconfiguration import (
-    CommitteeRoster,
-    KnownCommittee,
-    pinned,
-    released,
-    replaced,
-)
+from agent.election.committee_reconfiguration import CommitteeRoster, KnownCommittee, pinned, released, replaced
 from agent.election.proposer import (
     Ask,
     ChangeDeclined,
@@ -86,9 +80,7 @@ def roster_of(value: bytes) -> CommitteeRoster | None:
     return read(value).roster
 
 
-def swap_of(
-    operation: ClientOperation, present: CommitteeRoster, gone: SiteId, by: SiteId
-) -> Change:
+def swap_of(operation: ClientOperation, present: CommitteeRoster, gone: SiteId, by: SiteId) -> Change:
     """Start to replace ``gone`` by ``by``, or complete a change that has started."""
 
     def change(value: bytes | None) -> bytes | Refusal:
@@ -313,9 +305,7 @@ class RegisterWorld:
         teller, hearer = self._rng.sample(self._sites, 2)
         if teller.is_up and hearer.is_up and teller.known is not None:
             self._learn(hearer, teller.known.roster)
-        self._network.call_at(
-            self._network.now + self._rng.uniform(0.0, 0.5), self._tell_of_holders
-        )
+        self._network.call_at(self._network.now + self._rng.uniform(0.0, 0.5), self._tell_of_holders)
 
     def _learn(self, site: _Site, roster: CommitteeRoster | None) -> None:
         """``roster`` is named by a committed value."""
@@ -365,9 +355,7 @@ class RegisterWorld:
         self._begin(self._operation(kind, site.index))
 
     def _operation(self, kind: Kind, index: int) -> ClientOperation:
-        operation = ClientOperation(
-            self._next_operation, kind, index, self._sites[index].epoch_seen, self._network.now
-        )
+        operation = ClientOperation(self._next_operation, kind, index, self._sites[index].epoch_seen, self._network.now)
         self._next_operation += 1
         self._history.operations.append(operation)
         return operation
@@ -380,9 +368,7 @@ class RegisterWorld:
         self._runs[number] = run
         self._carry_out(run, machine.start())
 
-    def _machine(
-        self, operation: ClientOperation, site: _Site, *, is_retry: bool
-    ) -> Proposer | Reader:
+    def _machine(self, operation: ClientOperation, site: _Site, *, is_retry: bool) -> Proposer | Reader:
         if operation.kind == "read":
             return self._parts.reader(
                 job=JOB,
@@ -395,10 +381,7 @@ class RegisterWorld:
                 known=site.known,
                 roster_of=roster_of,
             )
-        if operation.kind == "swap":
-            change = self._swap(operation, site)
-        else:
-            change = self._parts.change_of(operation)
+        change = self._swap(operation, site) if operation.kind == "swap" else self._parts.change_of(operation)
         return self._parts.proposer(
             job=JOB,
             committee=self._committee,
@@ -570,9 +553,7 @@ def run(args: Namespace) -> int:
         is_good = not report.violations and report.is_final_read_decided
         bad += not is_good
         outcomes = " ".join(f"{name}={n}" for name, n in sorted(report.outcomes.items()))
-        sys.stdout.write(
-            f"seed {seed}: {'ok' if is_good else 'WRONG'} {outcomes} messages={report.messages}\n"
-        )
+        sys.stdout.write(f"seed {seed}: {'ok' if is_good else 'WRONG'} {outcomes} messages={report.messages}\n")
         for violation in report.violations[:10]:
             sys.stdout.write(f"  {violation}\n")
         if not report.is_final_read_decided:

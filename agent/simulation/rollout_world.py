@@ -67,9 +67,7 @@ class RolloutScenario:
 
 def calm(version: Version) -> RolloutScenario:
     """Settings without faults."""
-    return RolloutScenario(
-        version, trouble_s=0.0, loss=0.0, duplicate=0.0, crash_every_s=0.0, cut_every_s=0.0
-    )
+    return RolloutScenario(version, trouble_s=0.0, loss=0.0, duplicate=0.0, crash_every_s=0.0, cut_every_s=0.0)
 
 
 @dataclass(slots=True)
@@ -99,9 +97,7 @@ class RolloutSite:
 class RolloutWorld:
     """The sites, their network and the observations."""
 
-    def __init__(
-        self, seed: int, scenario: RolloutScenario, part: type[SiteRollout] = SiteRollout
-    ) -> None:
+    def __init__(self, seed: int, scenario: RolloutScenario, part: type[SiteRollout] = SiteRollout) -> None:
         """``part``: the tested machine, or a mutant."""
         self.scenario, self._part, self.rng = scenario, part, Random(seed)  # noqa: S311 - reproducible
         faults = Faults(loss=scenario.loss, duplicate=scenario.duplicate)
@@ -330,9 +326,7 @@ def add_arguments(parser: ArgumentParser) -> None:
     """Add the options of ``python -m agent.simulation rollout``."""
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--seeds", type=int, default=1, help="so many, from --seed on")
-    parser.add_argument(
-        "--version", choices=("good", "refused", "failing", "slow", "odd"), default="good"
-    )
+    parser.add_argument("--version", choices=("good", "refused", "failing", "slow", "odd"), default="good")
     parser.add_argument("--calm", action="store_true", help="no faults")
 
 
@@ -345,9 +339,7 @@ def run(args: Namespace) -> int:
         is_broken |= bool(world.broken)
         names = sorted(stage.name for stage in world.stages().values())
         ended = ", ".join(f"{names.count(name)} {name}" for name in dict.fromkeys(names))
-        back_s = (
-            "" if world.failed_at is None else f", back in {world.back_at - world.failed_at:.1f} s"
-        )
+        back_s = "" if world.failed_at is None else f", back in {world.back_at - world.failed_at:.1f} s"
         print(f"seed {seed}: {ended}; {len(world.exposed)} sites answered by it{back_s}")
         for rule in world.broken:
             print(f"  broken: {rule}")

@@ -67,8 +67,7 @@ class RoutingWorld:
         self._names = [SiteId(at.to_bytes(32, "big")) for at in range(count)]
         self._number = {name: at for at, name in enumerate(self._names)}
         self._trips_s = [
-            [0.001 + abs(a[0] - b[0]) + abs(a[1] - b[1]) if a is not b else 0.0 for b in places]
-            for a in places
+            [0.001 + abs(a[0] - b[0]) + abs(a[1] - b[1]) if a is not b else 0.0 for b in places] for a in places
         ]
         self._routers = [self._router(at, Random(rng.getrandbits(64))) for at in range(count)]  # noqa: S311
         self._under_way: list[dict[SiteId, int]] = [{} for _ in range(count)]
@@ -137,9 +136,7 @@ class RoutingWorld:
     def _place(self, now_s: float, home: int, service_s: float) -> None:
         """Give the request to the site that completes it first, knowing all queues and messages."""
         half_s, free_at = [trip_s / 2 for trip_s in self._trips_s[home]], self._free_at
-        to = min(
-            range(len(free_at)), key=lambda at: max(free_at[at], now_s + half_s[at]) + half_s[at]
-        )
+        to = min(range(len(free_at)), key=lambda at: max(free_at[at], now_s + half_s[at]) + half_s[at])
         free_at[to] = max(free_at[to], now_s + half_s[to]) + service_s
         self._done_s.append(free_at[to] + half_s[to] - now_s)
 
@@ -182,9 +179,7 @@ def p99_s(times_s: list[float]) -> float:
 
 
 def _remote(site: SiteId, trip_s: float, served: Served) -> RemoteSite:
-    return RemoteSite(
-        site, "", "", "edge", "", "h", 1, "alive", False, trip_s * 1000, 0.0, (served,)
-    )
+    return RemoteSite(site, "", "", "edge", "", "h", 1, "alive", False, trip_s * 1000, 0.0, (served,))
 
 
 def add_arguments(parser: ArgumentParser) -> None:

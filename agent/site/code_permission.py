@@ -117,7 +117,7 @@ class CodePermission:
             names = {one.key: reviewers[one.key] for one in reviews if one.key in reviewers}
             if names and len(names) >= needed:
                 self.reviewed[digest] = names
-        return sorted(one for one in before | self.reviewed if before.get(one) != self.reviewed.get(one))  # fmt: skip
+        return sorted(one for one in before | self.reviewed if before.get(one) != self.reviewed.get(one))
 
     def lacks_approval(self, digest: Digest, allowed: str) -> bool:
         """Whether a person's decision is what keeps code from running; ``allowed``: none, approved or signers."""

@@ -31,19 +31,28 @@ def view_of(site: Site) -> ViewChange:
     """Everything that routing needs, as one change of an empty view; for commands, as it reads all members."""
     remotes = (remote_site(site, member) for member in sorted(site.swim.members()))
     return replace(
-        own_state(site), local=local_models(site), known=known_models(site),
-        sites=tuple(filter(None, remotes)), revoked=revoked_sites(site), policies=policies(site),
-    )  # fmt: skip
+        own_state(site),
+        local=local_models(site),
+        known=known_models(site),
+        sites=tuple(filter(None, remotes)),
+        revoked=revoked_sites(site),
+        policies=policies(site),
+    )
 
 
 def own_state(site: Site) -> ViewChange:
     """What every change says about this site."""
     claims, throttled = site.identity.claims, site.throttled
     return ViewChange(
-        site.me, claims.name, claims.jurisdiction, site.is_draining,
-        groups=site.trust.groups, vocabulary=site.trust.jurisdictions,
-        throttled_because=throttled.reason, refuses_all=throttled.step >= ALL,
-    )  # fmt: skip
+        site.me,
+        claims.name,
+        claims.jurisdiction,
+        site.is_draining,
+        groups=site.trust.groups,
+        vocabulary=site.trust.jurisdictions,
+        throttled_because=throttled.reason,
+        refuses_all=throttled.step >= ALL,
+    )
 
 
 def local_models(site: Site) -> tuple[LocalModel, ...]:
@@ -51,12 +60,19 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
     watched = site.site_blobs.rollouts.counted_models()
     return tuple(
         LocalModel(
-            key, item.version.name, item.version.version, item.stage == "ready", item.reason,
-            item.version.residency, item.metadata, item.service_us,
-            key in watched, *item.token_times,
+            key,
+            item.version.name,
+            item.version.version,
+            item.stage == "ready",
+            item.reason,
+            item.version.residency,
+            item.metadata,
+            item.service_us,
+            key in watched,
+            *item.token_times,
         )
         for key, item in sorted(site.site_models.items.items())
-    )  # fmt: skip
+    )
 
 
 def revoked_sites(site: Site) -> tuple[SiteId, ...]:
@@ -67,10 +83,7 @@ def revoked_sites(site: Site) -> tuple[SiteId, ...]:
 def policies(site: Site) -> tuple[Policy, ...]:
     """The active policies; one does not lapse because its author has gone."""
     # An older version may be valid too, and the gateway keeps one policy of each name.
-    orphaned = (
-        replace(one, name=f"{one.name[:57]}.orphan")
-        for _, one in site.removed_keys.orphans.of_kind(Policy)
-    )
+    orphaned = (replace(one, name=f"{one.name[:57]}.orphan") for _, one in site.removed_keys.orphans.of_kind(Policy))
     return tuple(one for one in (*site.catalog.of_kind(Policy), *orphaned) if one.is_active)
 
 
@@ -92,14 +105,7 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
         is_default, key = default.get(name) == number, model_key(name, number)
         found.append(
             KnownModel(
-                key,
-                name,
-                number,
-                is_default,
-                version.residency,
-                unloaded,
-                version.kind.name,
-                version.name_at_upstream,
+                key, name, number, is_default, version.residency, unloaded, version.kind.name, version.name_at_upstream
             )
         )
     return tuple(found)
@@ -108,9 +114,7 @@ def known_models(site: Site) -> tuple[KnownModel, ...]:
 def _closed(record: SiteRecord) -> str:
     if has_one_port(record):
         return unreachable_reason(record)
-    return closed_reason(
-        record.closed & ~Closed.MESH, record.endpoint
-    )  # it is called at its data port
+    return closed_reason(record.closed & ~Closed.MESH, record.endpoint)  # it is called at its data port
 
 
 def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
@@ -130,14 +134,23 @@ def remote_site(site: Site, other: SiteId) -> RemoteSite | None:
     listed = () if member.inventory else record.serving
     paces = {one.key: pace_of(one) for one in listed if not one.answer_token_us}
     return RemoteSite(
-        other, claims.name, claims.region, claims.tier, claims.jurisdiction,
-        record.endpoint.host, record.endpoint.data_port,
+        other,
+        claims.name,
+        claims.region,
+        claims.tier,
+        claims.jurisdiction,
+        record.endpoint.host,
+        record.endpoint.data_port,
         "suspect" if member.state == "suspect" else "alive",
-        record.status != "alive", rtt_ms, member.load if is_load_fresh else 0.0,
+        record.status != "alive",
+        rtt_ms,
+        member.load if is_load_fresh else 0.0,
         tuple(one for one in listed if one.key not in paces),
         member.inventory or pack_inventory(paces),
-        _closed(record), record.is_metered or site.swim.is_metered, homes,
+        _closed(record),
+        record.is_metered or site.swim.is_metered,
+        homes,
         needs_relay=bool(homes) and is_hidden(site.swim.record),
         is_unrelayed=is_unrelayed,
         may_be_relayed=is_hidden(record) or not is_unrelayed,
-    )  # fmt: skip
+    )

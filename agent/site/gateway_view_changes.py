@@ -12,23 +12,10 @@ from typing import Any, Final
 
 from agent.foundation.ids import Digest, SiteId
 from agent.membership.member_addresses import is_hidden
-from agent.site.gateway_view import (
-    known_models,
-    local_models,
-    own_state,
-    policies,
-    remote_site,
-    revoked_sites,
-)
+from agent.site.gateway_view import known_models, local_models, own_state, policies, remote_site, revoked_sites
 from agent.site.site import Site
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import (
-    BlobLabel,
-    KnownModel,
-    LocalModel,
-    RemoteSite,
-    ViewChange,
-)
+from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, RemoteSite, ViewChange
 from agent.wire.membership_records import INVENTORY_ENTRY_BYTES
 from agent.wire.model_inventory import offset_of
 
@@ -156,11 +143,7 @@ class ViewChanges:
 
     def _member_entries(self) -> Iterator[_Entry]:
         site, told = self._site, self._told["sites"]
-        position = (
-            site.swim.is_metered,
-            is_hidden(site.swim.record),
-            site.duplicates.state == "left",
-        )
+        position = (site.swim.is_metered, is_hidden(site.swim.record), site.duplicates.state == "left")
         if position != self._told_position:  # it is a part of every member's entry
             self._told_position = position
             self._members.update(site.swim.members())

@@ -71,9 +71,7 @@ def without_data(dataset: str, known: Collection[str]) -> str:
         return ""
     similar = [repr(name) for name in get_close_matches(dataset, known)]
     rather = f", but {' and '.join(similar)}" if similar else ""
-    return (
-        f"this site has no data set '{dataset}'{rather}; the job waits for sites that have bound it"
-    )
+    return f"this site has no data set '{dataset}'{rather}; the job waits for sites that have bound it"
 
 
 HIDDEN_SHARE = 1e-9
@@ -135,9 +133,7 @@ class SiteJobContext:
     def is_anyone_away(self) -> bool:
         """Whether a dead member may come back; those that left or were revoked do not count."""
         members = self._swim.members().items()
-        return any(
-            one.state == "dead" and not self._identities.is_gone(site) for site, one in members
-        )
+        return any(one.state == "dead" and not self._identities.is_gone(site) for site, one in members)
 
     def is_held(self, digest: Digest) -> bool:
         """Whether the blob is complete here."""
@@ -163,8 +159,10 @@ class SiteJobContext:
     def permissions(self, job: Job) -> set[str]:
         """What the operator allows the job here: ``training``, ``data`` and ``code``."""
         allowed = {
-            "training": self.settings.can_train, "data": not (self._access_refusal(job) or self._label_refusal(job)), "code": self.may_run(job),
-        }  # fmt: skip
+            "training": self.settings.can_train,
+            "data": not (self._access_refusal(job) or self._label_refusal(job)),
+            "code": self.may_run(job),
+        }
         return {name for name, is_allowed in allowed.items() if is_allowed}
 
     def _access_refusal(self, job: Job) -> str:
@@ -182,9 +180,7 @@ class SiteJobContext:
             return f"the operator allows data set '{job.dataset}' to other jobs only"
         is_outside = job.regions and region_of(job, self.region(self._me)) is None
         if is_outside and job.privacy.secure_sum:
-            return (
-                "this site is in none of the job's regions, so its update would be in no secure sum"
-            )
+            return "this site is in none of the job's regions, so its update would be in no secure sum"
         floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
         columns = self.settings.dataset_trees.get(job.dataset, ())
         return trees_refusal(job, columns) or floor_refusal(job, floor)
@@ -257,17 +253,10 @@ class SiteJobContext:
         if job.is_protected and self.is_older(site):
             return False
         member = self._swim.members().get(site)
-        if (
-            job.trees
-            and job.trees.has_fine_bins
-            and member
-            and not member.record.features & Feature.FINE_TREES
-        ):
+        if job.trees and job.trees.has_fine_bins and member and not member.record.features & Feature.FINE_TREES:
             return False
         identity = self._identity_of(site)
-        return identity is not None and is_within(
-            identity.claims.jurisdiction, job.residency, self._identities.groups
-        )
+        return identity is not None and is_within(identity.claims.jurisdiction, job.residency, self._identities.groups)
 
     def is_older(self, site: SiteId) -> bool:
         """See ``JobContext``."""
@@ -294,9 +283,7 @@ class SiteJobContext:
         seats = [
             seat
             for site in self.alive()
-            if site not in members
-            and self.may_hold(job, site)
-            and (seat := self._seat(site)) is not None
+            if site not in members and self.may_hold(job, site) and (seat := self._seat(site)) is not None
         ]
         return choose_substitute(job.id, kept, seats)
 
@@ -427,21 +414,23 @@ class SiteJobs:
         return job not in self._regions.values()
 
     def _open(
-        self,
-        job: Job,
-        context: effect_queue.JobContext,
-        now: float,
-        place: RegionPlace,
-        *,
-        is_new: bool,
+        self, job: Job, context: effect_queue.JobContext, now: float, place: RegionPlace, *, is_new: bool
     ) -> JobMachine:
         restored = self._stored.pop(job.id, Restored())
         restored = replace(restored, barred_because=self.barred_because)
         prefix = self._me[:8] + self._boot_epoch.to_bytes(4, "big")
         machine = JobMachine(
-            job, self._me, self._boot_epoch, effect_queue.Outbox(self._next_call, prefix), context,
-            self._rng, now, restored, place, is_new=is_new,
-        )  # fmt: skip
+            job,
+            self._me,
+            self._boot_epoch,
+            effect_queue.Outbox(self._next_call, prefix),
+            context,
+            self._rng,
+            now,
+            restored,
+            place,
+            is_new=is_new,
+        )
         self.machines[job.id], self._contexts[job.id] = machine, context
         self._wakes[job.id] = machine.wake_at()
         return machine

@@ -23,9 +23,7 @@ def reads_long_lists(record: SiteRecord) -> bool:
     return bool(record.features & Feature.LONG_LISTS)
 
 
-def require_readable(
-    documents: Iterable[tuple[Document, Body]], swim: Swim, identities: KnownIdentities
-) -> None:
+def require_readable(documents: Iterable[tuple[Document, Body]], swim: Swim, identities: KnownIdentities) -> None:
     """Check that all living sites can read these documents.
 
     Raises:
@@ -46,15 +44,17 @@ def unread(catalog: Catalog, swim: Swim, identities: KnownIdentities) -> list[st
     if not catalog.long or not (older := _older(swim, identities)):
         return []
     what = _abridged([f"{key.kind} {key.name}" for key in catalog.long.values()])
-    return [f"{what} names too many sites for the older release at {older}, which ignores it until it is upgraded"]  # fmt: skip
+    return [f"{what} names too many sites for the older release at {older}, which ignores it until it is upgraded"]
 
 
 def _older(swim: Swim, identities: KnownIdentities) -> str:
-    return _abridged([
-        identity.claims.name
-        for site, one in swim.members().items()
-        if one.state in REACHABLE and not reads_long_lists(one.record) and (identity := identities.get(site))
-    ])  # fmt: skip
+    return _abridged(
+        [
+            identity.claims.name
+            for site, one in swim.members().items()
+            if one.state in REACHABLE and not reads_long_lists(one.record) and (identity := identities.get(site))
+        ]
+    )
 
 
 def _abridged(names: Sequence[str]) -> str:

@@ -81,9 +81,14 @@ class ModelOverrides:
         return [*writes, *self._keep(wanted)]
 
     def load(
-        self, name: str, version: str, targets: Iterable[str], planned: Collection[NameAndVersion],
-        who: str, at_s: float,
-    ) -> list[Write]:  # fmt: skip
+        self,
+        name: str,
+        version: str,
+        targets: Iterable[str],
+        planned: Collection[NameAndVersion],
+        who: str,
+        at_s: float,
+    ) -> list[Write]:
         """Serve a version, or a model (``ALL``), again; returns the rows to store first.
 
         Args:
@@ -108,8 +113,7 @@ class ModelOverrides:
     def require_room(self, name: str, version: str) -> None:
         """Raise ``Busy`` if there are too many overrides; replacing one is always possible."""
         is_replacing = (name, version) in self._known or (
-            version == ALL
-            and any(key[0] == name and not one.is_served for key, one in self._known.items())
+            version == ALL and any(key[0] == name and not one.is_served for key, one in self._known.items())
         )
         if len(self._known) >= OVERRIDES_MAX and not is_replacing:
             raise Busy(
@@ -149,9 +153,12 @@ class ModelOverrides:
     def _keep(self, one: ModelOverride) -> list[Write]:
         self._known[one.name, one.version] = one
         row: dict[str, Scalar] = {
-            "name": one.name, "version": one.version, "is_served": one.is_served,
-            "who": one.who, "at_s": one.at_s,
-        }  # fmt: skip
+            "name": one.name,
+            "version": one.version,
+            "is_served": one.is_served,
+            "who": one.who,
+            "at_s": one.at_s,
+        }
         return [Put("overrides", row)]
 
     def _forget(self, keys: Iterable[NameAndVersion]) -> list[Write]:
@@ -161,9 +168,7 @@ class ModelOverrides:
         return [Delete("overrides", key) for key in gone]
 
 
-def find_versions(
-    every: Mapping[NameAndVersion, ModelVersion], name: str, version: str
-) -> list[ModelVersion]:
+def find_versions(every: Mapping[NameAndVersion, ModelVersion], name: str, version: str) -> list[ModelVersion]:
     """The versions that ``name`` and ``version`` select, in the order of their names.
 
     Raises:
@@ -181,9 +186,7 @@ def find_versions(
     return matching
 
 
-def allowed_versions(
-    versions: Sequence[ModelVersion], place: str, groups: Sequence[Group]
-) -> list[ModelVersion]:
+def allowed_versions(versions: Sequence[ModelVersion], place: str, groups: Sequence[Group]) -> list[ModelVersion]:
     """Those that may be held in a jurisdiction.
 
     Raises:

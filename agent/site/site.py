@@ -176,22 +176,55 @@ class Site:
         start = boot_epoch << 32
         may_relay = settings.relays and settings.listens and not swim_settings.is_metered
         record = SiteRecord(
-            me, start, boot_epoch, start, "alive", endpoint, 0.0, settings.capacity, (),
-            digest8(self.catalog, trust), stored.coordinate, mark,
-            is_metered=swim_settings.is_metered, sends_alerts=settings.sends_alerts,
-            closed=0 if settings.listens else int(NOT_LISTENING), addresses=addresses, relay_in=settings.relay_in,
+            me,
+            start,
+            boot_epoch,
+            start,
+            "alive",
+            endpoint,
+            0.0,
+            settings.capacity,
+            (),
+            digest8(self.catalog, trust),
+            stored.coordinate,
+            mark,
+            is_metered=swim_settings.is_metered,
+            sends_alerts=settings.sends_alerts,
+            closed=0 if settings.listens else int(NOT_LISTENING),
+            addresses=addresses,
+            relay_in=settings.relay_in,
             settings=stored.settings_progress,
-            features=int(Feature.ONE_PORT | Feature.DIGESTS | Feature.JOBS | Feature.LONG_LISTS | (Feature.RELAY if may_relay else 0)
-                         | Feature.SETTINGS | Feature.PRIVACY | Feature.FINE_TREES | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)),
-        )  # fmt: skip
+            features=int(
+                Feature.ONE_PORT
+                | Feature.DIGESTS
+                | Feature.JOBS
+                | Feature.LONG_LISTS
+                | (Feature.RELAY if may_relay else 0)
+                | Feature.SETTINGS
+                | Feature.PRIVACY
+                | Feature.FINE_TREES
+                | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)
+            ),
+        )
         self._outbox: list[SiteEffect] = []
         self._has_unread_settings = False
         self._deferred: list[CallReceived] = []
         self._members = members = SiteMembership(
-            host=self, record=record, identity=identity, passport=passport, signer=signer,
-            settings=swim_settings, identities=identities, trust=trust, catalog=self.catalog,
-            clock=self._clock, history=DocumentHistory(stored.history), rng=rng, now=now, read=read,
-        )  # fmt: skip
+            host=self,
+            record=record,
+            identity=identity,
+            passport=passport,
+            signer=signer,
+            settings=swim_settings,
+            identities=identities,
+            trust=trust,
+            catalog=self.catalog,
+            clock=self._clock,
+            history=DocumentHistory(stored.history),
+            rng=rng,
+            now=now,
+            read=read,
+        )
         self.swim, self.discovery = members.swim, members.discovery
         self.state_sync, self.duplicates = members.state_sync, members.duplicates
         self.removed_keys = self.state_sync.removed_keys
@@ -200,9 +233,13 @@ class Site:
         self.held: set[Digest] = set(stored.blobs)
         self.throttled = Throttled(0, "")
         self.code_permission = CodePermission(
-            stored.approved_code, settings.package_version, settings.why_no_code,
-            settings.code_of_models, settings.wheel_tags, refused=stored.refused_code,
-        )  # fmt: skip
+            stored.approved_code,
+            settings.package_version,
+            settings.why_no_code,
+            settings.code_of_models,
+            settings.wheel_tags,
+            refused=stored.refused_code,
+        )
         self.signer = signer
         self._job_context = SiteJobContext(
             identity,
@@ -218,31 +255,60 @@ class Site:
             stored.lost_s,
         )
         self.site_jobs = SiteJobs(
-            me, boot_epoch, self._number, self._job_context, rng, stored.jobs,
-            stored.barred_because, tombstones=stored.tombstones, jobs_kept=settings.jobs_kept,
-        )  # fmt: skip
+            me,
+            boot_epoch,
+            self._number,
+            self._job_context,
+            rng,
+            stored.jobs,
+            stored.barred_because,
+            tombstones=stored.tombstones,
+            jobs_kept=settings.jobs_kept,
+        )
         self._transfers = transfers = TransferHours(
             settings.transfer_hours, lambda at: settings.second_of_day(self.wall_s(at))
         )
         self.site_blobs = site_blobs = SiteBlobs(
-            claims=identity.claims, catalog=self.catalog, swim=self.swim, identities=identities,
-            site_jobs=self.site_jobs, held=self.held, crashes=stored.crashes,
-            overrides=ModelOverrides(stored.overrides), rollouts=stored.rollouts,
-            abilities=settings.abilities, permission=self.code_permission, transfers=transfers, rng=rng,
-            emit=self.emit, ask=self.ask, update_record=self._members.step,
-        )  # fmt: skip
+            claims=identity.claims,
+            catalog=self.catalog,
+            swim=self.swim,
+            identities=identities,
+            site_jobs=self.site_jobs,
+            held=self.held,
+            crashes=stored.crashes,
+            overrides=ModelOverrides(stored.overrides),
+            rollouts=stored.rollouts,
+            abilities=settings.abilities,
+            permission=self.code_permission,
+            transfers=transfers,
+            rng=rng,
+            emit=self.emit,
+            ask=self.ask,
+            update_record=self._members.step,
+        )
         self.blob_retention = BlobRetention(
-            site_blobs=site_blobs, catalog=self.catalog, site_jobs=self.site_jobs,
+            site_blobs=site_blobs,
+            catalog=self.catalog,
+            site_jobs=self.site_jobs,
             retention=Retention(unnamed_s=settings.unnamed_s, now=now),
-            parts=set(stored.parts), emit=self.emit,
-        )  # fmt: skip
+            parts=set(stored.parts),
+            emit=self.emit,
+        )
         self.labels, self.versions = site_blobs.labels, site_blobs.versions
         self.site_models = site_blobs.site_models
         self.upgrade = SiteUpgrade(
-            me=me, name=identity.claims.name, program=settings.program, catalog=self.catalog,
-            swim=self.swim, identities=identities, site_blobs=site_blobs, transfers=transfers, stored=stored.upgrade,
-            emit=self.emit, update_record=self._members.step,
-        )  # fmt: skip
+            me=me,
+            name=identity.claims.name,
+            program=settings.program,
+            catalog=self.catalog,
+            swim=self.swim,
+            identities=identities,
+            site_blobs=site_blobs,
+            transfers=transfers,
+            stored=stored.upgrade,
+            emit=self.emit,
+            update_record=self._members.step,
+        )
         self._is_gateway_draining = False
         """Whether the gateway still refuses work of other sites; it learns a moment later that draining has ended."""
         self._last_number = 0
@@ -268,9 +334,7 @@ class Site:
             case CallEnded():
                 self._call_ended(event, now)
             case Discovered(endpoint, mechanism, site, sender, sequence):
-                if self.discovery.learn(
-                    endpoint, mechanism, site, now, sender=sender, sequence=sequence
-                ):
+                if self.discovery.learn(endpoint, mechanism, site, now, sender=sender, sequence=sequence):
                     self._members.contact_candidates(now)
             case NetworkChanged(endpoint, addresses):
                 moved = swim_events.LocalChanged(endpoint=endpoint, addresses=addresses)
@@ -375,9 +439,7 @@ class Site:
             case DrainRequested(is_draining):
                 self._job_context.is_draining = is_draining
                 says_draining = is_draining or self._is_gateway_draining
-                self._members.step(
-                    swim_events.LocalChanged(status="draining" if says_draining else "alive"), now
-                )
+                self._members.step(swim_events.LocalChanged(status="draining" if says_draining else "alive"), now)
                 self.members_changed(now)
                 self._outbox.append(GatewayChanged())
             case Recertified(identity, passport):
@@ -401,10 +463,14 @@ class Site:
     def wake_at(self) -> float:
         """When the next timer of any part is due."""
         return min(
-            self._members.wake_at(), self.site_models.wake_at(), self.site_jobs.wake_at(),
-            self.site_blobs.wake_at(), self.blob_retention.wake_at(), self.upgrade.wake_at(),
+            self._members.wake_at(),
+            self.site_models.wake_at(),
+            self.site_jobs.wake_at(),
+            self.site_blobs.wake_at(),
+            self.blob_retention.wake_at(),
+            self.upgrade.wake_at(),
             self.removed_keys.due_at,
-        )  # fmt: skip
+        )
 
     @property
     def is_isolated(self) -> bool:
@@ -473,9 +539,7 @@ class Site:
         """See ``MembersHost``."""
         self._outbox += effects
 
-    def ask(
-        self, site: SiteId | None, endpoint: Endpoint, message: Call, timeout_s: float, then: Then
-    ) -> None:
+    def ask(self, site: SiteId | None, endpoint: Endpoint, message: Call, timeout_s: float, then: Then) -> None:
         """See ``MembersHost``."""
         call = self._number()
         self._waiting[call] = then
@@ -570,9 +634,7 @@ class Site:
                     self._outbox.append(SendReply(event.call, stone.reply(message.job)))
                     return
                 if message.job not in self.site_jobs.machines:
-                    self._outbox.append(
-                        SendReply(event.call, Declined("this site knows no such job"))
-                    )
+                    self._outbox.append(SendReply(event.call, Declined("this site knows no such job")))
                     self.site_jobs.missed(JobId(message.job))
                     self._members.sync_with(event.sender)
                     return
@@ -582,9 +644,7 @@ class Site:
     def _call_ended(self, ended: CallEnded, now: float) -> None:
         if (then := self._waiting.pop(ended.call, None)) is not None:
             then(ended, now)
-        elif (
-            effects := self.site_jobs.replied(job.Replied(ended.call, ended.reply), now)
-        ) is not None:
+        elif (effects := self.site_jobs.replied(job.Replied(ended.call, ended.reply), now)) is not None:
             self._job_effects(effects, now)
 
     # --- the catalog -----------------------------------------------------------------------------
@@ -602,17 +662,10 @@ class Site:
         return self.take_documents(documents, now, is_submitted=True)
 
     def take_documents(
-        self,
-        documents: tuple[Document, ...],
-        now: float,
-        *,
-        has_more: bool = False,
-        is_submitted: bool = False,
+        self, documents: tuple[Document, ...], now: float, *, has_more: bool = False, is_submitted: bool = False
     ) -> list[str]:
         """See ``MembersHost``; ``is_submitted``: they come from an admin at this site."""
-        changed, effects, errors = self.state_sync.merge(
-            documents, self.wall_s(now), is_submitted=is_submitted
-        )
+        changed, effects, errors = self.state_sync.merge(documents, self.wall_s(now), is_submitted=is_submitted)
         self._outbox += effects
         if any(isinstance(body, Review | Reviewer) for _, body in changed):
             self._reviews_changed(now)
@@ -646,9 +699,7 @@ class Site:
                     self._job_effects(self.site_jobs.step(body.id, job.Cancelled(), now), now)
                 else:
                     self._job_effects(self.site_jobs.pause(body, now), now)
-            case (
-                ModelVersion() | Deployment() | Policy() | Scope() | Submitter() | UnknownDocument()
-            ):
+            case ModelVersion() | Deployment() | Policy() | Scope() | Submitter() | UnknownDocument():
                 pass  # ``take_documents`` updates the models once, after all changes
             case EnrolmentKey():
                 pass  # issuers look it up when a machine asks
@@ -765,9 +816,7 @@ class Site:
 
     def _code_decided(self, event: CodeDecided, now: float) -> None:
         """Store the operator's decision, and let the models and jobs with that code begin or stop here."""
-        writes = self.code_permission.decide(
-            event.digest, self.wall_s(now), is_approved=event.is_approved
-        )
+        writes = self.code_permission.decide(event.digest, self.wall_s(now), is_approved=event.is_approved)
         self._outbox.append(Persist(writes))
         word = "approved" if event.is_approved else "revoked"
         self._outbox.append(Noted(f"code {event.digest.hex()} is {word} by the operator"))
@@ -776,9 +825,7 @@ class Site:
 
     def _count_reviews(self) -> list[Digest]:
         signed = self.state_sync.review_keys().signatures(self.catalog.of_kind(Review))
-        return self.code_permission.count_reviews(
-            signed, self.settings.reviewers, self.settings.reviews_needed
-        )
+        return self.code_permission.count_reviews(signed, self.settings.reviewers, self.settings.reviews_needed)
 
     def _reviews_changed(self, now: float) -> None:
         for digest in self._count_reviews():
@@ -809,9 +856,9 @@ class Site:
         while queue:
             effect = queue.popleft()
             match effect:
-                case (
-                    job.Train() | job.Evaluate() | job.Check() | job.Initialise() | job.Export()
-                ) if not self._job_context.may_run(effect.job):
+                case job.Train() | job.Evaluate() | job.Check() | job.Initialise() | job.Export() if (
+                    not self._job_context.may_run(effect.job)
+                ):
                     # The operator has revoked the code's approval since the job asked for this work.
                     refused = not_run(effect)
                     queue.extend(self.site_jobs.step(effect.job.id, refused, now))

@@ -309,13 +309,49 @@ class LeaveRequested:
 
 
 SiteEvent = (
-    CallReceived | CallEnded | Discovered | NetworkChanged | WallClock | Submitted | BlobStored | BlobFailed
-    | TrustSubmitted | TrustFetched | BlobDamaged | BlobsFull | CollectRequested
-    | BlobLoaded | JobEventReceived | ModelReady | ModelFailed | ModelReleased | ModelOverridden | CodeDecided
-    | WorkerUp | WorkerDown | LoadMeasured | GatewayViewInUse | PowerMeasured | Throttled
-    | InstallerReported | DrainRequested | Recertified | StopAnnounced | LeaveRequested | swim.Heard | swim.SendFailed | swim.PortRefused
-    | swim.LoopLagged | swim.Doubted | HomesChanged | Reconfigured | SettingsRead | SettingsProgressed | job.Persisted | Woke
-)  # fmt: skip
+    CallReceived
+    | CallEnded
+    | Discovered
+    | NetworkChanged
+    | WallClock
+    | Submitted
+    | BlobStored
+    | BlobFailed
+    | TrustSubmitted
+    | TrustFetched
+    | BlobDamaged
+    | BlobsFull
+    | CollectRequested
+    | BlobLoaded
+    | JobEventReceived
+    | ModelReady
+    | ModelFailed
+    | ModelReleased
+    | ModelOverridden
+    | CodeDecided
+    | WorkerUp
+    | WorkerDown
+    | LoadMeasured
+    | GatewayViewInUse
+    | PowerMeasured
+    | Throttled
+    | InstallerReported
+    | DrainRequested
+    | Recertified
+    | StopAnnounced
+    | LeaveRequested
+    | swim.Heard
+    | swim.SendFailed
+    | swim.PortRefused
+    | swim.LoopLagged
+    | swim.Doubted
+    | HomesChanged
+    | Reconfigured
+    | SettingsRead
+    | SettingsProgressed
+    | job.Persisted
+    | Woke
+)
 
 
 # --- effects -------------------------------------------------------------------------------------
@@ -456,8 +492,33 @@ class MeshLeft:
 
 
 SiteEffect = (
-    swim.SendGossip | Persist | Ask | SendReply | FetchBlob | LoadModel | UnloadModel | GatewayChanged | MemberMoved
-    | Resolved | Noted | TrustChanged | ReviewsChanged | MeshLeft | OrderInstaller | ReportHealth | SettingsArrived
-    | job.ReadBlob | job.StoreBytes | job.ForgetBlob | job.Label | job.Progressed
-    | job.Train | job.Evaluate | job.Check | job.Work | job.ReleaseTrainer | job.SumEffect | job.CarryRemainder
-)  # fmt: skip
+    swim.SendGossip
+    | Persist
+    | Ask
+    | SendReply
+    | FetchBlob
+    | LoadModel
+    | UnloadModel
+    | GatewayChanged
+    | MemberMoved
+    | Resolved
+    | Noted
+    | TrustChanged
+    | ReviewsChanged
+    | MeshLeft
+    | OrderInstaller
+    | ReportHealth
+    | SettingsArrived
+    | job.ReadBlob
+    | job.StoreBytes
+    | job.ForgetBlob
+    | job.Label
+    | job.Progressed
+    | job.Train
+    | job.Evaluate
+    | job.Check
+    | job.Work
+    | job.ReleaseTrainer
+    | job.SumEffect
+    | job.CarryRemainder
+)

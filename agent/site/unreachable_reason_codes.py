@@ -39,11 +39,17 @@ class UnreachableReason(StrEnum):
 REACHED = frozenset({UnreachableReason.ANSWERED, UnreachableReason.MET, UnreachableReason.MYSELF})
 """The site was reached."""
 
-NO_ANSWER = frozenset({
-    UnreachableReason.REFUSED, UnreachableReason.TIMED_OUT, UnreachableReason.NO_ROUTE,
-    UnreachableReason.NOT_ALLOWED, UnreachableReason.UNKNOWN_NAME, UnreachableReason.BROKEN_OFF,
-    UnreachableReason.OTHER,
-})  # fmt: skip
+NO_ANSWER = frozenset(
+    {
+        UnreachableReason.REFUSED,
+        UnreachableReason.TIMED_OUT,
+        UnreachableReason.NO_ROUTE,
+        UnreachableReason.NOT_ALLOWED,
+        UnreachableReason.UNKNOWN_NAME,
+        UnreachableReason.BROKEN_OFF,
+        UnreachableReason.OTHER,
+    }
+)
 """Nobody answered; all other failures are answers that refuse the call."""
 
 _REMEDIES = {

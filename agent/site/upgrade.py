@@ -26,13 +26,7 @@ from agent.membership.swim import Swim
 from agent.site.models.blob_search import Leads
 from agent.site.models.model_and_blob_reconciliation import SiteBlobs
 from agent.site.restored_state import Program
-from agent.site.site_events_and_effects import (
-    Noted,
-    OrderInstaller,
-    Persist,
-    ReportHealth,
-    SiteEffect,
-)
+from agent.site.site_events_and_effects import Noted, OrderInstaller, Persist, ReportHealth, SiteEffect
 from agent.site.transfer_hours import TransferHours
 from agent.upgrades.release_rollout import (
     ANNOUNCED_S,
@@ -168,9 +162,7 @@ class SiteUpgrade:
             found[site] = RolloutPeer(site, identity.claims.name, presence, trial)
         return found
 
-    def planned_waves(
-        self, release: Release, peers: Mapping[SiteId, RolloutPeer]
-    ) -> list[list[SiteId]]:
+    def planned_waves(self, release: Release, peers: Mapping[SiteId, RolloutPeer]) -> list[list[SiteId]]:
         """The sites of each wave, without those that cannot take part."""
         stages = {site: peer.stage for site, peer in peers.items()}
         if self.part is not None:
@@ -273,9 +265,7 @@ class SiteUpgrade:
                 return LocalVersion("absent")  # as ordered; this process is about to be stopped
             return LocalVersion("refused", journal.reason or "another version was installed since")
         if now > self._ordered_at + ORDER_S_MAX:
-            return LocalVersion(
-                "refused", "the installer does not answer: systemctl status atoll-upgrade.path"
-            )
+            return LocalVersion("refused", "the installer does not answer: systemctl status atoll-upgrade.path")
         return LocalVersion("absent")
 
     def _why_unable(self, release: Release, *, is_done: bool) -> str:
@@ -292,9 +282,7 @@ class SiteUpgrade:
             return f"it has version {version}, which is newer"
         if (build := self._build(release)) is None:
             return self._program.why_fixed or f"there is no package for {self._program.machine}"
-        return self._program.why_fixed or why_no_consent(
-            release.version, build.manifest, self._only
-        )
+        return self._program.why_fixed or why_no_consent(release.version, build.manifest, self._only)
 
     def _why_no_way_back(self) -> str:
         """Why the installer would refuse to go back, which would stop all other sites; empty if it would not."""
@@ -353,9 +341,7 @@ class SiteUpgrade:
     def _remember(self, part: ReleasePart, before: RolloutState) -> None:
         """Store the new state before anything follows from it."""
         state = part.state
-        memory = replace(
-            self._stored, attempt=part.id, stage=state.stage, gate=state.gate, reason=state.reason
-        )
+        memory = replace(self._stored, attempt=part.id, stage=state.stage, gate=state.gate, reason=state.reason)
         if state.stage is Stage.TRYING and before.stage is not Stage.TRYING:
             met = sum(member.state == "alive" for member in self._swim.members().values())
             counts = self._site_blobs.rollouts.all_counts()
@@ -442,9 +428,12 @@ class SiteUpgrade:
         order = next((wave for wave in planned if self._me in wave), [self._me])
         id_ = release_id(release)
         return neighbours(
-            order[: order.index(self._me)], self._swim.members(), self._identities.get,
-            lambda member: self._trial_of(member, id_, now), now,
-        )  # fmt: skip
+            order[: order.index(self._me)],
+            self._swim.members(),
+            self._identities.get,
+            lambda member: self._trial_of(member, id_, now),
+            now,
+        )
 
 
 def _restored(stored: bytes) -> UpgradeState:

@@ -101,9 +101,7 @@ class CountsPool:
             total.update({at: sign * rows for at, rows in enumerate(kind)})
         for key, rows in _ENTRY.iter_unpack(counts.histogram):
             self._histogram[key >> self._shift << self._shift] += sign * rows
-        self._histogram, self._shift = _merged(
-            self._histogram, max(self._shift, counts.shift), len(counts.actual)
-        )
+        self._histogram, self._shift = _merged(self._histogram, max(self._shift, counts.shift), len(counts.actual))
 
 
 def metrics_from(counts: MetricCounts | None) -> Metrics:

@@ -17,8 +17,21 @@ METRICS_MAX: Final = 8
 COMPUTED: Final = frozenset({"accuracy", "loss", "chance", "mae", "mse"})
 """Metrics of code without ``evaluate``."""
 RESERVED: Final = frozenset(
-    {"holdout", "left_out", "name", "region", "round", "samples", "site", "sites", "train_s", "until", "update", "*outlier"}
-)  # fmt: skip
+    {
+        "holdout",
+        "left_out",
+        "name",
+        "region",
+        "round",
+        "samples",
+        "site",
+        "sites",
+        "train_s",
+        "until",
+        "update",
+        "*outlier",
+    }
+)
 """Fields that a round reports for each site, beside the code's metrics."""
 
 NO_MODEL: Final = "the code defines neither Model nor model"
@@ -31,45 +44,47 @@ MISSING_VALUES: Final = "the data that load returns have missing values (NaN)"
 NOT_PAIRS: Final = "the default training takes (inputs, targets): two tensors of one length, or a Dataset of such pairs"
 OWN_LOOP: Final = "SCAFFOLD corrects the steps of the default training, and the code has its own"
 NO_METRICS: Final = "evaluate does not return a dict of at most 8 names and numbers"
-NO_ANSWERS: Final = (
-    "predict does not return a dict with a fitting value for each row; atoll job try says why"
-)
+NO_ANSWERS: Final = "predict does not return a dict with a fitting value for each row; atoll job try says why"
 NOT_SERVED: Final = "requests cannot be answered with this predict"
 NOT_SCORES: Final = "the outputs do not fit the targets"
 NO_PREDICTION: Final = "it is not clear which output of the model predicts the targets"
 NOT_EQUAL: Final = "the exported model gives other outputs than PyTorch"
 NOT_RUN: Final = "the exported model cannot be run"
 NO_EXAMPLE: Final = "the export needs an input of the model: define example"
-NO_EXAMPLE_HERE: Final = (
-    "the export needs an input of the model; this site has no data, and the code no example"
-)
+NO_EXAMPLE_HERE: Final = "the export needs an input of the model; this site has no data, and the code no example"
 NO_SHAPE: Final = "lazy layers get their shape from an input of the model: define example"
 BASE_DIFFERS: Final = "the base does not fit the code's model; atoll job try says where"
-START_DIFFERS: Final = (
-    "start does not have the names and shapes of the model; atoll job try says where"
-)
+START_DIFFERS: Final = "start does not have the names and shapes of the model; atoll job try says where"
 NOT_EXPORTED: Final = "the model cannot be exported to ONNX"
 NOT_MERGED: Final = "the trained model cannot be saved as a folder for transformers"
 NOT_PUBLISHED: Final = "a job cannot publish this model of transformers; atoll job try says why"
 NO_MEMORY: Final = "the job's code needs more memory than there is"
 EXCEEDED: Final = "the job's code exceeded this site's resource limits"
 COLUMN_UNCLEAR: Final = "the site's data are unclear in a column that the code uses"
-KEEPS_STATISTICS: Final = "with epsilon, no layer may keep statistics of the rows: use LayerNorm or GroupNorm instead of BatchNorm"
-CHANGES_BUFFERS: Final = "with epsilon, forward may change no buffer and no parameter, because the change would have no noise"
-TRAINED_NOT_SHARED: Final = (
-    "with epsilon, every trained parameter must be shared: add it to share, or freeze it"
+KEEPS_STATISTICS: Final = (
+    "with epsilon, no layer may keep statistics of the rows: use LayerNorm or GroupNorm instead of BatchNorm"
 )
-NOISY_CONSTANTS: Final = 'with unit "shard" or "site", all that is shared gets noise: leave buffers and frozen parameters out of share'
+CHANGES_BUFFERS: Final = (
+    "with epsilon, forward may change no buffer and no parameter, because the change would have no noise"
+)
+TRAINED_NOT_SHARED: Final = "with epsilon, every trained parameter must be shared: add it to share, or freeze it"
+NOISY_CONSTANTS: Final = (
+    'with unit "shard" or "site", all that is shared gets noise: leave buffers and frozen parameters out of share'
+)
 MORE_SAMPLES: Final = "with epsilon, load must return at most one sample for each row: give rare classes more weight with data.gradients(class_weights=...)"
 ONE_ROW: Final = "with epsilon, load gets one row at a time, and this one needs several: use constants instead of statistics, class_weights instead of resampling, and no squeeze()"
 KEEPS_ITERATOR: Final = "with epsilon, the code may keep no iterator or generator outside its functions, because it would carry one row to the next"
 NOT_WEIGHTS: Final = "class_weights needs a number from 0 up for each class, not all 0, and each row's target must be the number of one class"
-NO_ROWS: Final = (
-    "with epsilon, train gets no rows: write `for _ in data.gradients(): optimizer.step()`"
+NO_ROWS: Final = "with epsilon, train gets no rows: write `for _ in data.gradients(): optimizer.step()`"
+STEPS_SPENT: Final = (
+    "data.gradients() gives all steps of a round, and can be called only once; set epochs in the job file"
 )
-STEPS_SPENT: Final = "data.gradients() gives all steps of a round, and can be called only once; set epochs in the job file"
-BUILT_WITHOUT_DATA: Final = "with epsilon, the model is built without data: write its sizes into Model, which takes no table"
-EXPORTED_WITHOUT_DATA: Final = "with epsilon, the model is exported without data: define example, which returns a made-up input"
+BUILT_WITHOUT_DATA: Final = (
+    "with epsilon, the model is built without data: write its sizes into Model, which takes no table"
+)
+EXPORTED_WITHOUT_DATA: Final = (
+    "with epsilon, the model is exported without data: define example, which returns a made-up input"
+)
 TAKES_CELLS: Final = (
     "under a privacy floor or in a protected job, the shared parameters may not depend on the cells of Model's table:"
     " take sizes from classes, and means from the job's statistics"
@@ -77,14 +92,54 @@ TAKES_CELLS: Final = (
 ACROSS_ROWS: Final = "with epsilon, load and evaluate must convert each row by itself, and this code computes across rows: use constants instead of statistics, and class_weights instead of resampling"
 ROWS_TOGETHER: Final = 'group_column and time_column go with epsilon only if unit = "site"'
 OF_PRIVACY: Final = frozenset(
-    {KEEPS_STATISTICS, CHANGES_BUFFERS, TRAINED_NOT_SHARED, NOISY_CONSTANTS, MORE_SAMPLES, NO_ROWS, STEPS_SPENT,
-     ONE_ROW, ACROSS_ROWS, KEEPS_ITERATOR, NOT_WEIGHTS, ROWS_TOGETHER, TAKES_CELLS, BUILT_WITHOUT_DATA, EXPORTED_WITHOUT_DATA}
-)  # fmt: skip
+    {
+        KEEPS_STATISTICS,
+        CHANGES_BUFFERS,
+        TRAINED_NOT_SHARED,
+        NOISY_CONSTANTS,
+        MORE_SAMPLES,
+        NO_ROWS,
+        STEPS_SPENT,
+        ONE_ROW,
+        ACROSS_ROWS,
+        KEEPS_ITERATOR,
+        NOT_WEIGHTS,
+        ROWS_TOGETHER,
+        TAKES_CELLS,
+        BUILT_WITHOUT_DATA,
+        EXPORTED_WITHOUT_DATA,
+    }
+)
 SUMMARIES: Final = OF_PRIVACY | frozenset(
-    {COLUMN_UNCLEAR, NOTHING_SHARED, NO_METRICS, NO_MODEL, NEEDS_DATA, CANNOT_TRAVEL, DIVERGED, NO_LOSS, MISSING_VALUES, NOT_PAIRS, OWN_LOOP,
-     NOT_SCORES, NO_PREDICTION, NOT_EQUAL, NOT_RUN, NO_EXAMPLE, NO_SHAPE, BASE_DIFFERS, START_DIFFERS, NOT_EXPORTED, EXCEEDED,
-     NOT_MERGED, NOT_PUBLISHED, NO_ANSWERS, NOT_SERVED, NO_EXAMPLE_HERE}
-)  # fmt: skip
+    {
+        COLUMN_UNCLEAR,
+        NOTHING_SHARED,
+        NO_METRICS,
+        NO_MODEL,
+        NEEDS_DATA,
+        CANNOT_TRAVEL,
+        DIVERGED,
+        NO_LOSS,
+        MISSING_VALUES,
+        NOT_PAIRS,
+        OWN_LOOP,
+        NOT_SCORES,
+        NO_PREDICTION,
+        NOT_EQUAL,
+        NOT_RUN,
+        NO_EXAMPLE,
+        NO_SHAPE,
+        BASE_DIFFERS,
+        START_DIFFERS,
+        NOT_EXPORTED,
+        EXCEEDED,
+        NOT_MERGED,
+        NOT_PUBLISHED,
+        NO_ANSWERS,
+        NOT_SERVED,
+        NO_EXAMPLE_HERE,
+    }
+)
 """Texts about a job's own code that other sites may see."""
 
 

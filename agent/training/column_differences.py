@@ -13,16 +13,7 @@ the code has evidently coped with, because it has trained parameters of the same
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from agent.bundles.column_kinds import (
-    DATES,
-    DEEP,
-    EMPTY,
-    IMAGES,
-    NUMBERS,
-    TEXT,
-    listed_columns,
-    toml_key,
-)
+from agent.bundles.column_kinds import DATES, DEEP, EMPTY, IMAGES, NUMBERS, TEXT, listed_columns, toml_key
 from agent.wire.data_report import ColumnInfo
 
 
@@ -37,11 +28,7 @@ class Difference:
 
 def difference(own: Sequence[ColumnInfo], usual: Sequence[ColumnInfo]) -> Difference | None:
     """Compare the columns of a site that has trained with those of the others; None if they are the same."""
-    passed = {
-        one.name
-        for one in (*own, *usual)
-        if one.seems_unused or (one.kind == TEXT and not one.is_named)
-    }
+    passed = {one.name for one in (*own, *usual) if one.seems_unused or (one.kind == TEXT and not one.is_named)}
     found = _compared(*([one for one in side if one.name not in passed] for side in (own, usual)))
     if found is None and (minor := _compared(own, usual)) is not None:
         return Difference(minor.text.partition("; ")[0], is_harmful=False)

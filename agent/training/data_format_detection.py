@@ -51,18 +51,14 @@ _UNSUPPORTED = {
 }
 """Files that people often bind, by their first bytes."""
 _SUFFIXES = {
-    Format.IMAGES: frozenset(
-        [".png", ".jpg", ".jpeg", ".bmp", ".gif", ".tif", ".tiff", ".webp", ".pgm", ".ppm"]
-    ),
+    Format.IMAGES: frozenset([".png", ".jpg", ".jpeg", ".bmp", ".gif", ".tif", ".tiff", ".webp", ".pgm", ".ppm"]),
     Format.TEXTS: frozenset((".txt", ".text", ".md")),
 }
 JSON_SUFFIXES = {".json", ".jsonl", ".ndjson"}
 _CONTROLS = re.compile(r"[\0-\x08\x0e-\x1f]")
 CONTROLS_SHARE_MAX = 0.05
 """Share of control characters in text; exports leave some."""
-_CLUTTER = {
-    "thumbs.db", "desktop.ini", "$recycle.bin", "system volume information", "__macosx", "lost+found", "@eadir",
-}  # fmt: skip
+_CLUTTER = {"thumbs.db", "desktop.ini", "$recycle.bin", "system volume information", "__macosx", "lost+found", "@eadir"}
 """What Windows, macOS, Linux and Synology's storage leave in folders; hidden files are left out too."""
 
 
@@ -158,9 +154,7 @@ def _walk(folder: Path) -> Iterator[tuple[Path, os.DirEntry[str]]]:
     while waiting:
         parent, way = waiting.pop()
         with os.scandir(folder / parent) as listing:
-            entries = sorted(
-                (one for one in listing if _is_data(one.name)), key=lambda one: one.name
-            )
+            entries = sorted((one for one in listing if _is_data(one.name)), key=lambda one: one.name)
         below = []
         for entry in entries:
             path = parent / entry.name
@@ -189,11 +183,7 @@ def format_of_files(files: Sequence[Path], *, wants_paths: bool = False) -> Form
         return Format.TEXTS if kinds == {Format.TEXTS} else Format.FILES
     # A file beside each image holds its label, unless the subfolders are the labels.
     stems = {file.with_suffix("") for file in labelled if _kind(file) == Format.IMAGES}
-    counts = Counter(
-        _kind(file)
-        for file in files
-        if _kind(file) == Format.IMAGES or file.with_suffix("") not in stems
-    )
+    counts = Counter(_kind(file) for file in files if _kind(file) == Format.IMAGES or file.with_suffix("") not in stems)
     for found in _SUFFIXES:
         others = max((count for kind, count in counts.items() if kind != found), default=0)
         if counts[found] > others or (labelled and counts[found] == others and found in kinds):

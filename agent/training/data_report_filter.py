@@ -20,10 +20,7 @@ DROPPED_MAX = 4
 
 
 def data_report(
-    columns: Sequence[ColumnInfo],
-    use: UseReply,
-    words: Words | None,
-    policy: EgressPolicy = GUARDED,
+    columns: Sequence[ColumnInfo], use: UseReply, words: Words | None, policy: EgressPolicy = GUARDED
 ) -> DataReport:
     """Return what may leave the site.
 

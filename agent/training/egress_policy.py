@@ -69,9 +69,7 @@ class EgressPolicy:
             are_all_allowed: the operator has opened the columns, so the asker need not name one.
         """
         known = {one.name for one in columns if one.name in named or one.kind not in _FROM_CELLS}
-        headings = {
-            one.name for one in columns if one.kind in (NUMBERS, DATES) and not one.is_like_cell
-        }
+        headings = {one.name for one in columns if one.kind in (NUMBERS, DATES) and not one.is_like_cell}
         # A text that the code names proves nothing: it may be a value, such as "male".
         is_confirmed = bool(headings & known) or any(one.kind not in _FROM_CELLS for one in columns)
         has_values = any(one.is_like_cell for one in columns)

@@ -63,9 +63,10 @@ def coco_files(folder: Path, files: Sequence[Path]) -> list[Path]:
     # A file that is cut off lacks keys. Its name shows what it is, so that the reader can refuse it.
     alike = {_SPLIT.sub("", str(file).lower()) for file in found}
     found += [
-        file for file in highest
+        file
+        for file in highest
         if file not in found and split_within(file.parts) in (TRAIN, VAL) and _SPLIT.sub("", str(file).lower()) in alike
-    ]  # fmt: skip
+    ]
     return [file for file in found if file.name.startswith("instances")] or found
 
 

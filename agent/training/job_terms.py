@@ -20,9 +20,7 @@ def terms_digest(job: Job) -> bytes:
 
 def with_terms(job: Job, first: Job) -> Job:
     """``job`` with the terms of its ``first`` document."""
-    return replace(
-        first, is_paused=job.is_paused, is_cancelled=job.is_cancelled, begin_by_s=job.begin_by_s
-    )
+    return replace(first, is_paused=job.is_paused, is_cancelled=job.is_cancelled, begin_by_s=job.begin_by_s)
 
 
 def require_same_terms(job: Job, known: Job) -> None:

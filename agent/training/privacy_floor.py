@@ -9,11 +9,7 @@ from agent.wire.catalog_documents import SUM_SITES_MAX, Job
 
 def _not_zero(total: float) -> str | None:
     """Its author may mean "nothing leaves" or "no budget", and a wrong guess would drop all protection."""
-    return (
-        None
-        if total
-        else "is 0; leave it out to demand no noise, or allow no job with jobs = [] beside the path"
-    )
+    return None if total else "is 0; leave it out to demand no noise, or allow no job with jobs = [] beside the path"
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +67,5 @@ def _sharing_refusal(job: Job, floor: PrivacyFloor) -> str:
     # A floor that demands secure sums leaves the job no way around it.
     return (
         f"the job's sites share their noise, which data set '{job.dataset}' allows only if its operator sets"
-        " privacy.colluders"
-        + ("" if floor.secure_sum else "; without secure_sum each site adds all of it")
+        " privacy.colluders" + ("" if floor.secure_sum else "; without secure_sum each site adds all of it")
     )

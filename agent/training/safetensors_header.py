@@ -18,9 +18,7 @@ FILE_BYTES_MAX: Final = 8 << 30
 """Two billion parameters; a site needs it in memory to train."""
 HEAD_BYTES_MAX: Final = 1 << 20
 """Some 8,000 tensors. The control process reads it in a few milliseconds."""
-TYPE_BYTES: Final = {
-    "F64": 8, "F32": 4, "F16": 2, "BF16": 2, "I64": 8, "I32": 4, "I16": 2, "I8": 1, "U8": 1, "BOOL": 1,
-}  # fmt: skip
+TYPE_BYTES: Final = {"F64": 8, "F32": 4, "F16": 2, "BF16": 2, "I64": 8, "I32": 4, "I16": 2, "I8": 1, "U8": 1, "BOOL": 1}
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,8 +100,7 @@ def _tensor(name: str, entry: Mapping[str, Any], start: int) -> StoredTensor:
     dtype, shape, (begin, end) = entry["dtype"], tuple(entry["shape"]), entry["data_offsets"]
     if dtype not in TYPE_BYTES:
         raise Malformed(
-            f"tensor {name[:80]!r} is of type {str(dtype)[:20]}",
-            why=f"models are trained in {', '.join(TYPE_BYTES)}",
+            f"tensor {name[:80]!r} is of type {str(dtype)[:20]}", why=f"models are trained in {', '.join(TYPE_BYTES)}"
         )
     if not all(type(one) is int and 0 <= one <= FILE_BYTES_MAX for one in (*shape, begin, end)):
         raise ValueError(name)

@@ -542,10 +542,20 @@ TO_TRAINER = Tagged(
 )
 FROM_TRAINER = Tagged(
     {
-        1: TrainerReady, 2: PrepareReply, 3: Written, 4: TrainReply, 5: RequestFailed, 6: EvaluateReply, 7: TrainProgress,
-        8: LoadReply, 9: CheckReply, 10: UseReply, 11: LoadCheckReply, 30: InputsReply,
+        1: TrainerReady,
+        2: PrepareReply,
+        3: Written,
+        4: TrainReply,
+        5: RequestFailed,
+        6: EvaluateReply,
+        7: TrainProgress,
+        8: LoadReply,
+        9: CheckReply,
+        10: UseReply,
+        11: LoadCheckReply,
+        30: InputsReply,
     }
-)  # fmt: skip
+)
 TO_AGGREGATION = Tagged(
     {
         1: BeginMean,

@@ -134,22 +134,16 @@ def _check(files: tuple[PackedFile, ...]) -> None:
     if len(names) != len(files):
         raise Malformed("the package has two files of one name")
     if sum(one.size for one in files) > UNPACKED_BYTES_MAX:
-        raise Malformed(
-            "the package is too large", why=f"{UNPACKED_BYTES_MAX >> 30} GiB is the limit"
-        )
+        raise Malformed("the package is too large", why=f"{UNPACKED_BYTES_MAX >> 30} GiB is the limit")
     for one in files:
         path = PurePosixPath(one.path)
         is_within = one.path == str(path) and not path.is_absolute() and ".." not in path.parts
         if not is_within or "\0" in one.path + one.link or one.path == ".":
             raise Malformed(f"the package has a file {one.path!r:.80}", why="it is outside of it")
         if any(str(above) in names for above in path.parents):
-            raise Malformed(
-                f"the package has a file {one.path!r:.80}", why="it is below another file"
-            )
+            raise Malformed(f"the package has a file {one.path!r:.80}", why="it is below another file")
         if one.link and not _is_link_allowed(path, one.link):
-            raise Malformed(
-                f"the package has a link {one.path!r:.80}", why=f"it points to {one.link!r:.80}"
-            )
+            raise Malformed(f"the package has a link {one.path!r:.80}", why=f"it points to {one.link!r:.80}")
 
 
 def _is_link_allowed(path: PurePosixPath, link: str) -> bool:

@@ -57,9 +57,7 @@ def is_newer(version: str, other: str) -> bool:
 
 def release_id(release: Release) -> bytes:
     """Return an 8-byte id of one attempt to install or withdraw a version; pausing it does not change the id."""
-    named = replace(
-        release, builds=(), sites=(), rollout=Rollout(attempt=release.rollout.attempt, waves=())
-    )
+    named = replace(release, builds=(), sites=(), rollout=Rollout(attempt=release.rollout.attempt, waves=()))
     return hashlib.sha256(b"atoll release\0" + pack(named)).digest()[:8]
 
 
@@ -126,9 +124,7 @@ def limits(terms: Rollout, tried: RequestCounts, former: RequestCounts) -> Rollo
     """Return the rollout's terms, relaxed by the error rate that this site had with the former version."""
     share = former.errors / former.requests if former.requests >= ERRORS_OF_MIN else 0.0
     ratio = terms.p99_ratio_max if tried.p99_ms > P99_MS_MIN else 0.0
-    return replace(
-        terms, error_rate_max=min(1.0, terms.error_rate_max + share), p99_ratio_max=ratio
-    )
+    return replace(terms, error_rate_max=min(1.0, terms.error_rate_max + share), p99_ratio_max=ratio)
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,9 +166,7 @@ def neighbours(
         if is_restarting(trial):
             state = "restarting"
         is_before = site in before and (trial is None or trial.stage is Stage.WAITING)
-        found.append(
-            Neighbour(identity.claims.name, state, is_before, now - member.changed_at, member.ready)
-        )
+        found.append(Neighbour(identity.claims.name, state, is_before, now - member.changed_at, member.ready))
     return found
 
 
@@ -192,19 +186,13 @@ def why_needed(served: frozenset[bytes], others: Iterable[Neighbour]) -> str:
 def _sharing(served: frozenset[bytes], others: Iterable[Neighbour]) -> list[Neighbour]:
     # A site that has just started serves nothing yet.
     return [
-        one
-        for one in others
-        if not served.isdisjoint(one.serves) or (one.state == "restarting" and not one.serves)
+        one for one in others if not served.isdisjoint(one.serves) or (one.state == "restarting" and not one.serves)
     ]
 
 
 def _in_the_way(sharing: Sequence[Neighbour]) -> list[Neighbour]:
     """Those that restart or do so first, if they are too many for another one."""
-    first = [
-        one
-        for one in sharing
-        if one.state == "restarting" or (one.is_before and one.state == "alive")
-    ]
+    first = [one for one in sharing if one.state == "restarting" or (one.is_before and one.state == "alive")]
     return first if len(first) >= max(1, int(SHARE_DOWN_MAX * len(sharing))) else []
 
 
@@ -225,7 +213,7 @@ class Overtaking:
 
     def why_needed(
         self, served: frozenset[bytes], others: Sequence[Neighbour], passed: int, patience_s: float, now: float
-    ) -> str:  # fmt: skip
+    ) -> str:
         """As the function, with ``others`` in the order of their turns; ``passed``: sites where the version works.
 
         A site that does not come back may be the version's fault, so those are overtaken only while more have passed.

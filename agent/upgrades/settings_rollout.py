@@ -165,8 +165,7 @@ class SettingsRollouts:
     def has_turn(self) -> bool:
         """Whether a change is tried here, or about to be."""
         return self.state.trial is not None or any(
-            one.part.has_turn and one.part.state.stage is Stage.WAITING
-            for one in self._attempts.values()
+            one.part.has_turn and one.part.state.stage is Stage.WAITING for one in self._attempts.values()
         )
 
     def part(self, id_: bytes) -> ReleasePart | None:
@@ -196,17 +195,9 @@ class SettingsRollouts:
         """Remember the newest documents for this site, whose protections wait for no wave."""
         state = self.state
         # A database from a backup has older documents than the state.
-        known = [
-            *(one for one, _ in view.documents),
-            *state.kept,
-            *state.aside,
-            *(state.newest or ()),
-        ]
+        known = [*(one for one, _ in view.documents), *state.kept, *state.aside, *(state.newest or ())]
         valid = [one for one in known if one.author in view.admins]
-        orphans = [
-            *view.orphans,
-            *(one for one, _ in view.documents if one.author not in view.admins),
-        ]
+        orphans = [*view.orphans, *(one for one, _ in view.documents if one.author not in view.admins)]
         self.state = replace(
             state,
             newest=self._newest_for_me(valid, view) if known or orphans else None,
@@ -228,8 +219,7 @@ class SettingsRollouts:
         changes = self._changes(view)
         ids = {one.id for one in changes}
         if (trial := self.state.trial) is not None and not any(
-            one.id == trial.id and (one.target is None) == (trial.document is None)
-            for one in changes
+            one.id == trial.id and (one.target is None) == (trial.document is None) for one in changes
         ):
             self.state = replace(self.state, trial=None)  # it was replaced meanwhile
         # An attempt of the catalog may have failed here while an older document is tried again.
@@ -252,14 +242,10 @@ class SettingsRollouts:
     def _changes(self, view: SiteView) -> list[_Change]:
         """One for each name that concerns this site."""
         kept = {body_of(one).name: one for one in self.state.kept}
-        newest = {
-            body.name: (one, body) for one, body in view.documents if one.author in view.admins
-        }
+        newest = {body.name: (one, body) for one, body in view.documents if one.author in view.admins}
         # A database from a backup has older documents than those that have passed here.
         for name, one in kept.items():
-            if name not in newest or (
-                newest[name][0].stamp < one.stamp and one.author in view.admins
-            ):
+            if name not in newest or (newest[name][0].stamp < one.stamp and one.author in view.admins):
                 newest[name] = one, body_of(one)
         aside = tuple(one for one in self.state.aside if one.author in view.admins)
         self.state = replace(self.state, aside=aside)
@@ -275,11 +261,7 @@ class SettingsRollouts:
             if target is None and name in kept and not is_wanted(kept[name], body_of(kept[name])):
                 # Its author was removed, or this site has changed; how a newer version fares does not matter.
                 body = _withdrawn(body_of(kept[name]))
-            if (
-                target is not None
-                or name in kept
-                or (name in passed and passed[name] == attempt_id(body))
-            ):
+            if target is not None or name in kept or (name in passed and passed[name] == attempt_id(body)):
                 found.append(_Change(body, attempt_id(body), target, document in aside))
         known = {*kept, *(one.name for one in self.state.outcomes)}
         found.sort(key=lambda one: (one.body.name not in known, one.body.name))
@@ -382,7 +364,7 @@ class SettingsRollouts:
 
     def _why_held_back(
         self, change: _Change, attempt: _Attempt, peers: Mapping[SiteId, RolloutPeer], view: SiteView, now: float
-    ) -> str:  # fmt: skip
+    ) -> str:
         """Why this site does not begin although its wave has."""
         part, terms = attempt.part, change.body.rollout
         measured_at = attempt.known_at + max(ANNOUNCING_S, min(terms.observe_s, BASELINE_S_MAX))
@@ -398,9 +380,12 @@ class SettingsRollouts:
         able = [site for site, one in peers.items() if one.stage is not Stage.UNABLE]
         mine = next(one for one in waves(terms, part.version, [self._me, *able]) if self._me in one)
         others = neighbours(
-            mine[: mine.index(self._me)], view.members, view.identity_of,
-            lambda member: reported(member.record.settings, change.id), now,
-        )  # fmt: skip
+            mine[: mine.index(self._me)],
+            view.members,
+            view.identity_of,
+            lambda member: reported(member.record.settings, change.id),
+            now,
+        )
         passed = sum(one.stage in GONE_ON for one in peers.values())
         served = frozenset(_ready(view.health))
         why = attempt.overtaking.why_needed(served, others, passed, terms.patience_s, now)
@@ -450,9 +435,7 @@ def peers_of(body: FleetSettings, view: SiteView, *, is_new: bool) -> dict[SiteI
         if trial is None and not selects_place(body, place_of(identity.claims), view.groups):
             continue
         # A site that vanishes with the change may be cut off by it, and will report that when it is back.
-        is_awaited = member.state == "suspect" or (
-            trial is not None and trial.stage is Stage.TRYING
-        )
+        is_awaited = member.state == "suspect" or (trial is not None and trial.stage is Stage.TRYING)
         presence: Literal["alive", "suspect", "away"] = "suspect" if is_awaited else "away"
         if member.state == "alive" and member.record.status == "alive":
             presence = "alive"

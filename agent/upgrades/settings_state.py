@@ -136,9 +136,7 @@ def gone_back(state: SettingsState, reason: str, gate: Gate = Gate.REFUSED) -> S
 def at_start(state: SettingsState) -> SettingsState:
     """Return the state with this start counted; it must be on disk before the agent starts with a change."""
     if (trial := state.trial) is None:
-        return (
-            replace(state, unfinished_starts=state.unfinished_starts + 1) if state.kept else state
-        )
+        return replace(state, unfinished_starts=state.unfinished_starts + 1) if state.kept else state
     if trial.starts >= STARTS_MAX:
         why = f"the agent started {STARTS_MAX} times with the change, and never ran for long enough"
         return gone_back(state, why, Gate.CRASH)

@@ -130,16 +130,19 @@ class VersionSwitch:
             case Unpacked():
                 assert self.journal.is_settled, "one change at a time"
                 self.journal = Journal(
-                    event.attempt, Phase.SWITCHING, event.version, event.present,
-                    signed_ms=event.signed_ms, observe_s=int(event.observe_s),
-                    removed=self.journal.removed, further_removed=self.journal.further_removed,
-                )  # fmt: skip
+                    event.attempt,
+                    Phase.SWITCHING,
+                    event.version,
+                    event.present,
+                    signed_ms=event.signed_ms,
+                    observe_s=int(event.observe_s),
+                    removed=self.journal.removed,
+                    further_removed=self.journal.further_removed,
+                )
                 return [StoreJournal(self.journal), *self._switch(now)]
             case BackOrdered():
                 assert self.journal.is_settled, "one change at a time"
-                self.journal = replace(
-                    self.journal, attempt=event.attempt, signed_ms=event.signed_ms
-                )
+                self.journal = replace(self.journal, attempt=event.attempt, signed_ms=event.signed_ms)
                 return self._go_back(event.reason)
             case Observed():
                 if self.is_observing:
@@ -169,9 +172,11 @@ class VersionSwitch:
 
     def _switch(self, now: float) -> Sequence[SwitchEffect]:
         return [
-            SetSymlink("proven", self.journal.former), SetSymlink("current", self.journal.version), Restart(),
+            SetSymlink("proven", self.journal.former),
+            SetSymlink("current", self.journal.version),
+            Restart(),
             self._wait(now),
-        ]  # fmt: skip
+        ]
 
     def _wait(self, now: float) -> StoreJournal:
         self._give_up_at = now + self._healthy_s_max
@@ -209,14 +214,15 @@ class VersionSwitch:
         return []
 
     def _go_back(self, reason: str) -> Sequence[SwitchEffect]:
-        self.journal = replace(
-            self.journal, phase=Phase.RETURNING, reason=reason[:REASON_CHARS_MAX]
-        )
+        self.journal = replace(self.journal, phase=Phase.RETURNING, reason=reason[:REASON_CHARS_MAX])
         return [StoreJournal(self.journal), *self._return()]
 
     def _return(self) -> Sequence[SwitchEffect]:
         self._give_up_at = NEVER
         self.journal = replace(self.journal, phase=Phase.RETURNED)
         return [
-            SetSymlink("current", self.journal.former), Restart(), StoreJournal(self.journal), SetSymlink("proven", ""),
-        ]  # fmt: skip
+            SetSymlink("current", self.journal.former),
+            Restart(),
+            StoreJournal(self.journal),
+            SetSymlink("proven", ""),
+        ]

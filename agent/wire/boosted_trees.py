@@ -34,7 +34,7 @@ class Trees:
     leaf_rows_min: Annotated[int, Range(1, 1_000_000)]
     l2: Annotated[float, Range(0.001, 1e6)]
     """Draws the values of leaves towards 0; XGBoost's lambda."""
-    classes: Annotated[tuple[tuple[Text, Annotated[tuple[Text, ...], AtMost(BINS_MAX)]], ...], AtMost(64)] = ()  # fmt: skip
+    classes: Annotated[tuple[tuple[Text, Annotated[tuple[Text, ...], AtMost(BINS_MAX)]], ...], AtMost(64)] = ()
     types: Annotated[tuple[tuple[Text, Text], ...], AtMost(COLUMNS_MAX + 3)] = ()
     time_column: Text = ""
     group_column: Text = ""
@@ -44,9 +44,9 @@ class Trees:
     has_fine_bins: bool = omitted(False)
     """Bins tell apart all digits of float64, and not only four. Sites without ``Feature.FINE_TREES`` cannot read such
     parameters, and would ignore the next field."""
-    class_weights: Annotated[
-        tuple[Annotated[float, Range(WEIGHT_MIN, WEIGHT_MAX)], ...], AtMost(BINS_MAX)
-    ] = omitted(())
+    class_weights: Annotated[tuple[Annotated[float, Range(WEIGHT_MIN, WEIGHT_MAX)], ...], AtMost(BINS_MAX)] = omitted(
+        ()
+    )
     """Of each class of the target; empty: all are 1."""
 
     @property

@@ -88,16 +88,11 @@ class ModelVersion:
     @property
     def kind(self) -> ModelKind:
         """What runs it, and how it is checked and routed."""
-        return stored_kind(
-            is_code=self.is_code, is_language=self.is_language, upstream=self.upstream
-        )
+        return stored_kind(is_code=self.is_code, is_language=self.is_language, upstream=self.upstream)
 
     def as_kind(self, kind: ModelKind, upstream: str = "") -> Self:
         """Return it with the fields that store ``kind``; ``upstream`` is for a kind that needs one."""
-        return replace(
-            self, is_code=kind.needs_approval, is_language=kind.takes_text,
-            upstream=kind.mark or upstream,
-        )  # fmt: skip
+        return replace(self, is_code=kind.needs_approval, is_language=kind.takes_text, upstream=kind.mark or upstream)
 
     @property
     def upstream_name(self) -> str:
@@ -137,11 +132,7 @@ class Rollout:
     """The version that a site serves until its turn; empty: all sites change at once."""
     attempt: Counter = 0
     """Random number of this attempt; results of other attempts do not count."""
-    waves: Annotated[tuple[Annotated[float, Range(0.0, 100.0)], ...], AtMost(8)] = (
-        5.0,
-        25.0,
-        100.0,
-    )
+    waves: Annotated[tuple[Annotated[float, Range(0.0, 100.0)], ...], AtMost(8)] = (5.0, 25.0, 100.0)
     """Per cent of the sites, cumulative and ascending. The first wave has at least one site; sites
     not covered by the last form one more."""
     observe_s: Annotated[float, Range(1.0, WAIT_S_MAX)] = 60.0

@@ -572,9 +572,7 @@ class Traffic:
     """Models with code, each with a queue of its own: ``service`` includes the expected wait, ``wait_us`` does not concern
     them."""
     counted: Annotated[tuple[Counted, ...], AtMost(KNOWN_MAX)] = ()
-    token_times: Annotated[
-        tuple[tuple[ModelKey, Counter, Counter], ...], AtMost(DOCUMENTS_MAX)
-    ] = ()
+    token_times: Annotated[tuple[tuple[ModelKey, Counter, Counter], ...], AtMost(DOCUMENTS_MAX)] = ()
     """Microseconds that each language model here takes for a token of the prompt, and for one of the answer."""
     texts: Annotated[tuple[TextAsked, ...], AtMost(KNOWN_MAX)] = ()
     loads: Annotated[tuple[LoadKnown, ...], AtMost(KNOWN_MAX)] = ()

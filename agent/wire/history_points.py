@@ -100,12 +100,17 @@ class Point:
     def plus(self, more: "Point") -> "Point":
         """Return the point for both times."""
         return Point(
-            self.own.plus(more.own), self.received.plus(more.received),
-            self.counted_ms + more.counted_ms, self.measured_ms + more.measured_ms,
-            self.cpu_ms + more.cpu_ms, self.slots_ms + more.slots_ms,
-            self.sent_bytes + more.sent_bytes, self.received_bytes + more.received_bytes,
-            highest(self.memory_percent, more.memory_percent), highest(self.temperature_c, more.temperature_c),
-        )  # fmt: skip
+            self.own.plus(more.own),
+            self.received.plus(more.received),
+            self.counted_ms + more.counted_ms,
+            self.measured_ms + more.measured_ms,
+            self.cpu_ms + more.cpu_ms,
+            self.slots_ms + more.slots_ms,
+            self.sent_bytes + more.sent_bytes,
+            self.received_bytes + more.received_bytes,
+            highest(self.memory_percent, more.memory_percent),
+            highest(self.temperature_c, more.temperature_c),
+        )
 
 
 NO_POINT: Final = Point()

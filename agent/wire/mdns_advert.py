@@ -39,9 +39,12 @@ class Advert:
     def pack(self) -> bytes:
         """Content of the TXT record."""
         strings = [
-            f"v={_VERSION}", f"cluster={self.cluster}", f"id={self.site.hex()}",
-            f"seq={self.sequence}", f"data={self.data_port}",
-        ]  # fmt: skip
+            f"v={_VERSION}",
+            f"cluster={self.cluster}",
+            f"id={self.site.hex()}",
+            f"seq={self.sequence}",
+            f"data={self.data_port}",
+        ]
         data = b"".join(bytes([len(one)]) + one.encode("ascii") for one in strings)
         assert len(data) <= TEXT_BYTES_MAX
         return data

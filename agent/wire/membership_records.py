@@ -36,9 +36,7 @@ Signature = Annotated[bytes, Length(64)]
 Der = Annotated[bytes, AtMost(2048)]
 """A certificate."""
 Chain = Annotated[tuple[Der, ...], AtMost(3)]
-PackedTrustLog = Annotated[
-    tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(TRUST_ENTRIES_MAX)
-]
+PackedTrustLog = Annotated[tuple[Annotated[bytes, AtMost(TRUST_ENTRY_BYTES_MAX)], ...], AtMost(TRUST_ENTRIES_MAX)]
 Jurisdictions = Annotated[tuple[Name, ...], AtMost(64)]
 """Allowed jurisdictions; empty means anywhere."""
 
@@ -229,9 +227,7 @@ class SiteRecord:
     """Jurisdictions and groups, besides its own, whose relays may carry its traffic."""
     minor: Annotated[int, Range(0, 2**32 - 1)] = omitted(0)
     """Number of records in a row, up to this one, that changed only measurements. They spread by state syncs only."""
-    settings: Annotated[bytes, AtMost(SETTINGS_PER_SITE_MAX * SETTINGS_PROGRESS_BYTES)] = omitted(
-        b""
-    )
+    settings: Annotated[bytes, AtMost(SETTINGS_PER_SITE_MAX * SETTINGS_PROGRESS_BYTES)] = omitted(b"")
     """Its progress with each document of settings that applies to it (``upgrades/settings_state.py``)."""
 
 

@@ -47,13 +47,7 @@ from agent.wire.secure_sum_messages import (
     SumReply,
     SurvivorsSigned,
 )
-from agent.wire.statistics_messages import (
-    MaskedSums,
-    MaskedSumsWanted,
-    NoSumsYet,
-    StatisticsOffer,
-    StatisticsWanted,
-)
+from agent.wire.statistics_messages import MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsOffer, StatisticsWanted
 
 JobName = Annotated[str, AtMost(80)]
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
@@ -579,9 +573,7 @@ class Standing:
     """Its claims in a row that were pre-empted."""
     has_majority: bool = True
     """A majority has answered its last read and its last claim."""
-    declined: Annotated[
-        tuple[tuple[Annotated[str, AtMost(400)], Counter], ...], AtMost(DECLINES_TOLD_MAX)
-    ] = ()
+    declined: Annotated[tuple[tuple[Annotated[str, AtMost(400)], Counter], ...], AtMost(DECLINES_TOLD_MAX)] = ()
     """Reasons of the sites that it has nominated in vain, and how many gave each."""
 
 
@@ -743,11 +735,35 @@ class SiteAnswered:
 
 
 Call = (
-    SyncRequest | Push | Prepare | Accept | Read | Notice | Offer | Withdraw | Keep | Watch | Have
-    | IssuerKeyWanted | Testify | ReceiptWanted | SumRange | InventoriesWanted
-    | DialBack | TakeOver | ModelReasonWanted | CohortWanted | SiteAsked
-    | LetFetch | Volunteer | Nominate | StandingWanted | StatisticsWanted | MaskedSumsWanted | SumCall
-)  # fmt: skip
+    SyncRequest
+    | Push
+    | Prepare
+    | Accept
+    | Read
+    | Notice
+    | Offer
+    | Withdraw
+    | Keep
+    | Watch
+    | Have
+    | IssuerKeyWanted
+    | Testify
+    | ReceiptWanted
+    | SumRange
+    | InventoriesWanted
+    | DialBack
+    | TakeOver
+    | ModelReasonWanted
+    | CohortWanted
+    | SiteAsked
+    | LetFetch
+    | Volunteer
+    | Nominate
+    | StandingWanted
+    | StatisticsWanted
+    | MaskedSumsWanted
+    | SumCall
+)
 Reply = (
     SyncReply
     | Done

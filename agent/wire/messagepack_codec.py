@@ -23,18 +23,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import MISSING, dataclass, field, fields, is_dataclass
 from functools import cache
 from operator import attrgetter
-from typing import (
-    Annotated,
-    Any,
-    Literal,
-    NewType,
-    NoReturn,
-    TypeVar,
-    Union,
-    get_args,
-    get_origin,
-    get_type_hints,
-)
+from typing import Annotated, Any, Literal, NewType, NoReturn, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import msgpack
 
@@ -126,9 +115,7 @@ class Tagged:
             raise Malformed("message is not a tagged pair")
         kind = self._types.get(plain[0], self._others)
         if kind is None:
-            raise Malformed(
-                f"unknown message tag {plain[0]}", why="a newer version may have sent it"
-            )
+            raise Malformed(f"unknown message tag {plain[0]}", why="a newer version may have sent it")
         return _decoder(kind)(plain[1])
 
 
@@ -170,9 +157,7 @@ def _build_encoder(kind: Any) -> Encode:
     names = [column.name for column in columns]
     hints = get_type_hints(kind, include_extras=True)
     nested = tuple(
-        (index, _field_encoder(hints[name]))
-        for index, name in enumerate(names)
-        if not _is_plain(hints[name])
+        (index, _field_encoder(hints[name])) for index, name in enumerate(names) if not _is_plain(hints[name])
     )
     omitted_defaults = [column.default for column in columns if column.metadata.get("is_omitted")]
     getter: Encode = attrgetter(*names) if len(names) > 1 else _few_fields(names)
@@ -269,10 +254,7 @@ def _bounded(base: Any, bounds: list[Any]) -> Decode:
     while isinstance(base, NewType):
         base = base.__supertype__
     exact = next((b.exact for b in bounds if isinstance(b, Length)), None)
-    most = min(
-        [b.most for b in bounds if isinstance(b, AtMost)] + ([] if exact is None else [exact]),
-        default=None,
-    )
+    most = min([b.most for b in bounds if isinstance(b, AtMost)] + ([] if exact is None else [exact]), default=None)
     ranges = [b for b in (_ANY, *bounds) if isinstance(b, Range)]
     allowed = Range(max(one.low for one in ranges), min(one.high for one in ranges))
     if get_origin(base) is tuple:
@@ -414,9 +396,7 @@ def _dataclass(kind: Any) -> Decode:
     columns = fields(kind)
     inners = [_decoder(hints[column.name]) for column in columns]
     count = len(inners)
-    required = sum(
-        column.default is MISSING and column.default_factory is MISSING for column in columns
-    )
+    required = sum(column.default is MISSING and column.default_factory is MISSING for column in columns)
 
     def decode(value: Any) -> Any:
         if type(value) is not list or len(value) < required:

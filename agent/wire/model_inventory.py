@@ -15,12 +15,7 @@ from itertools import pairwise
 
 from agent.foundation.errors import Malformed
 from agent.wire.limits import INVENTORY_MAX, SERVING_PER_RECORD_MAX
-from agent.wire.membership_records import (
-    INVENTORY_DIGEST_BYTES,
-    INVENTORY_ENTRY_BYTES,
-    Served,
-    SiteRecord,
-)
+from agent.wire.membership_records import INVENTORY_DIGEST_BYTES, INVENTORY_ENTRY_BYTES, Served, SiteRecord
 
 KEY_BYTES = 8
 GONE = 0

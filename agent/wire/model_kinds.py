@@ -64,35 +64,72 @@ class ModelKind:
     """With such a signature, it has ``text_max_s`` for a recording that is sent to ``ask``, as all have below ``/v1``."""
 
 
-ONNX: Final = ModelKind(
-    name="onnx", worker="agent.workers.onnx.model_worker", settings="onnx", is_shared=True,
-)  # fmt: skip
+ONNX: Final = ModelKind(name="onnx", worker="agent.workers.onnx.model_worker", settings="onnx", is_shared=True)
 CODE: Final = ModelKind(
-    name="code", worker="agent.workers.python_models.python_model_worker", settings="code",
-    needs_approval=True, streams=True, may_transcribe=True,
-)  # fmt: skip
+    name="code",
+    worker="agent.workers.python_models.python_model_worker",
+    settings="code",
+    needs_approval=True,
+    streams=True,
+    may_transcribe=True,
+)
 LANGUAGE: Final = ModelKind(
-    name="language", worker="agent.workers.language.language_worker", settings="language",
-    is_concurrent=True, tries_gpu=True, tunables=HUGE_PAGES, streams=True, takes_text=True,
-)  # fmt: skip
+    name="language",
+    worker="agent.workers.language.language_worker",
+    settings="language",
+    is_concurrent=True,
+    tries_gpu=True,
+    tunables=HUGE_PAGES,
+    streams=True,
+    takes_text=True,
+)
 UPSTREAM: Final = ModelKind(
-    name="upstream", worker="agent.workers.upstream.model_server_proxy", settings="upstream",
-    is_concurrent=True, keeps_trying=True, needs_upstream=True, takes_golden=False,
-    streams=True, takes_text=True, passes_through=True,
-)  # fmt: skip
+    name="upstream",
+    worker="agent.workers.upstream.model_server_proxy",
+    settings="upstream",
+    is_concurrent=True,
+    keeps_trying=True,
+    needs_upstream=True,
+    takes_golden=False,
+    streams=True,
+    takes_text=True,
+    passes_through=True,
+)
 GGUF: Final = ModelKind(
-    name="gguf", mark="@gguf", worker="agent.workers.upstream.llama_server_worker", settings="llama_server",
-    is_concurrent=True, keeps_trying=True, needs_llama_server=True, takes_golden=False,
-    streams=True, takes_text=True, passes_through=True,
-)  # fmt: skip
+    name="gguf",
+    mark="@gguf",
+    worker="agent.workers.upstream.llama_server_worker",
+    settings="llama_server",
+    is_concurrent=True,
+    keeps_trying=True,
+    needs_llama_server=True,
+    takes_golden=False,
+    streams=True,
+    takes_text=True,
+    passes_through=True,
+)
 PIPELINE: Final = ModelKind(
-    name="pipeline", mark="@pipeline", worker="agent.workers.pipelines.pipeline_worker", settings="pipeline",
-    is_concurrent=True, tries_gpu=True, streams=True, may_transcribe=True, hears_long=True,
-)  # fmt: skip
+    name="pipeline",
+    mark="@pipeline",
+    worker="agent.workers.pipelines.pipeline_worker",
+    settings="pipeline",
+    is_concurrent=True,
+    tries_gpu=True,
+    streams=True,
+    may_transcribe=True,
+    hears_long=True,
+)
 LOAD: Final = ModelKind(
-    name="load", mark="@load", is_attached=True, worker="agent.workers.job_load.load_worker", settings="code",
-    needs_approval=True, needs_torch=True, takes_golden=False, streams=True,
-)  # fmt: skip
+    name="load",
+    mark="@load",
+    is_attached=True,
+    worker="agent.workers.job_load.load_worker",
+    settings="code",
+    needs_approval=True,
+    needs_torch=True,
+    takes_golden=False,
+    streams=True,
+)
 """A job's code, beside the model that it has published (``site/models/trained_versions.py``)."""
 
 KINDS: Final = {kind.name: kind for kind in (ONNX, CODE, LANGUAGE, UPSTREAM, GGUF, PIPELINE, LOAD)}

@@ -40,9 +40,7 @@ class _Law:
     groups: tuple[Group, ...]
 
 
-def rules_digest(
-    vocabulary: tuple[str, ...], groups: tuple[Group, ...], policies: Sequence[object] = ()
-) -> bytes:
+def rules_digest(vocabulary: tuple[str, ...], groups: tuple[Group, ...], policies: Sequence[object] = ()) -> bytes:
     """Eight bytes that identify the jurisdictions, groups and policies used for a decision.
 
     ``policies``: the active ones (``wire.catalog_documents.Policy``), by name.
@@ -62,9 +60,7 @@ def allowing(jurisdiction: str, label: Sequence[str], groups: Sequence[Group]) -
         return jurisdiction
     place = folded(jurisdiction)
     same = next((name for name in label if folded(name) == place), "")
-    return same or next(
-        (one.name for one in groups if one.name in label and place in map(folded, one.members)), ""
-    )
+    return same or next((one.name for one in groups if one.name in label and place in map(folded, one.members)), "")
 
 
 def covers(label: Sequence[str], name: str, groups: Sequence[Group]) -> bool:

@@ -105,6 +105,4 @@ class LlamaServerSettings:
     """Private memory of the server; 0: unbounded."""
 
 
-WorkerSettings = (
-    OnnxSettings | CodeSettings | LanguageSettings | UpstreamSettings | LlamaServerSettings
-)
+WorkerSettings = OnnxSettings | CodeSettings | LanguageSettings | UpstreamSettings | LlamaServerSettings

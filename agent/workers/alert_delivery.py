@@ -46,9 +46,7 @@ SIGNED_IN: Final = 235
 READ_AGAIN: Final = "a changed file is read with the next message"
 _MENDS: Final = {
     400: "check the receiver's format and key",
-    **dict.fromkeys(
-        (401, 403, 404, 410), "correct its address or key, or make a new webhook there"
-    ),
+    **dict.fromkeys((401, 403, 404, 410), "correct its address or key, or make a new webhook there"),
     429: "nothing: it is sent again later",
 }
 
@@ -203,9 +201,7 @@ def _checked_url(given: str, settings: Mapping[str, Any], *, has_key: bool) -> S
     url = urlsplit(given)
     sends_secret = form != "atoll" and (has_key or form != "alertmanager")
     if sends_secret and url.scheme != "https" and not is_loopback(url.hostname or ""):
-        raise _Unreadable(
-            f"the address in {where} lacks https://, so a secret would be sent unencrypted", mend
-        )
+        raise _Unreadable(f"the address in {where} lacks https://, so a secret would be sent unencrypted", mend)
     return url
 
 
@@ -222,14 +218,17 @@ def _refused_post(response: HTTPResponse, reply: str, host: str, name: str) -> D
     if status // 100 == 3:  # noqa: PLR2004 - redirects
         where = urlsplit(response.headers.get("Location", "")).netloc or host
         return DeliveryResult(
-            False, f"the {name} redirects to {_one_line(where)}, which is not followed ({status})",
+            False,
+            f"the {name} redirects to {_one_line(where)}, which is not followed ({status})",
             "if that is right, write the address there into [alerts]",
-        )  # fmt: skip
+        )
     wait = re.fullmatch(r"[0-9]{1,9}(\.[0-9]+)?", response.headers.get("Retry-After", ""))
     return DeliveryResult(
-        False, f"the {name} answers {status} {_one_line(response.reason)}: {_one_line(reply) or 'nothing more'}",
-        _MENDS.get(status, "look at its log"), float(wait[0]) if wait else 0.0,
-    )  # fmt: skip
+        False,
+        f"the {name} answers {status} {_one_line(response.reason)}: {_one_line(reply) or 'nothing more'}",
+        _MENDS.get(status, "look at its log"),
+        float(wait[0]) if wait else 0.0,
+    )
 
 
 # --- e-mail --------------------------------------------------------------------------------------
@@ -252,9 +251,7 @@ def _mail(order: Order) -> DeliveryResult:
         mail = _composed(order.message, settings["mail_from"], settings["mail_to"])
         refused = server.send_message(mail, settings["mail_from"], list(settings["mail_to"]))
     if refused:  # others have got it, so it is not sent again
-        return DeliveryResult(
-            True, f"the mail server refuses {', '.join(refused)}", "check mail_to in [alerts]"
-        )
+        return DeliveryResult(True, f"the mail server refuses {', '.join(refused)}", "check mail_to in [alerts]")
     return DeliveryResult(True)
 
 
@@ -288,27 +285,15 @@ def _composed(message: Mapping[str, Any], sender: str, to: list[str]) -> EmailMe
 def _refused_mail(error: smtplib.SMTPException) -> DeliveryResult:
     match error:
         case smtplib.SMTPAuthenticationError():
-            why, mend = (
-                "refuses the password",
-                f"check mail_user and the file with the password; {READ_AGAIN}",
-            )
+            why, mend = ("refuses the password", f"check mail_user and the file with the password; {READ_AGAIN}")
         case smtplib.SMTPNotSupportedError():
-            why, mend = (
-                "lacks what the settings ask for",
-                'set mail_tls = "tls" if it uses TLS from the start',
-            )
+            why, mend = ("lacks what the settings ask for", 'set mail_tls = "tls" if it uses TLS from the start')
         case smtplib.SMTPSenderRefused():
             why, mend = "refuses the sender", "set mail_from to an address that it accepts"
         case smtplib.SMTPRecipientsRefused():
-            why, mend = (
-                "refuses every recipient",
-                "check mail_to; some servers want mail_user and a password first",
-            )
+            why, mend = ("refuses every recipient", "check mail_to; some servers want mail_user and a password first")
         case _:
-            why, mend = (
-                "does not take the mail",
-                "check mail_server and mail_tls, and look at its log",
-            )
+            why, mend = ("does not take the mail", "check mail_server and mail_tls, and look at its log")
     return DeliveryResult(False, f"the mail server {why}: {_server_reply(error)}", mend)
 
 

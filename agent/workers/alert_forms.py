@@ -67,9 +67,7 @@ def user_agent(form: str) -> str:
     return f"DiscordBot (atoll, {__version__})" if form == "discord" else "atoll"
 
 
-def bodies(
-    form: str, message: Message, events: Sequence[Event], key: str, wall_s: float
-) -> list[object]:
+def bodies(form: str, message: Message, events: Sequence[Event], key: str, wall_s: float) -> list[object]:
     """The JSON of each request, in order. ``key``: PagerDuty's routing key."""
     match form:
         case "slack":
@@ -103,14 +101,13 @@ def _teams(message: Message) -> object:
     heading = {"type": "TextRun", "text": _heading(message), "weight": "bolder", "color": color}
     runs = [heading, *({"type": "TextRun", "text": line} for line in lines)]
     card = {
-        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json", "type": "AdaptiveCard", "version": "1.2",
+        "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
+        "type": "AdaptiveCard",
+        "version": "1.2",
         "body": [{"type": "RichTextBlock", "inlines": [run]} for run in runs],
-    }  # fmt: skip
-    kind = "application/vnd.microsoft.card.adaptive"
-    return {
-        "type": "message",
-        "attachments": [{"contentType": kind, "contentUrl": None, "content": card}],
     }
+    kind = "application/vnd.microsoft.card.adaptive"
+    return {"type": "message", "attachments": [{"contentType": kind, "contentUrl": None, "content": card}]}
 
 
 def _discord(message: Message) -> object:
@@ -126,10 +123,13 @@ def _pagerduty(event: Event, routing_key: str) -> list[object]:
     subject = f"{event.cluster}\n{event.site}\n{event.key}".encode()
     keys = {"routing_key": routing_key, "dedup_key": f"atoll-{hashlib.sha256(subject).hexdigest()}"}
     payload = {
-        "summary": _cut(_summary(event), SUMMARY_CHARS_MAX), "source": event.site or f"cluster {event.cluster}",
-        "severity": _severity(event, "error"), "timestamp": _time(event.at_s), "group": event.cluster,
+        "summary": _cut(_summary(event), SUMMARY_CHARS_MAX),
+        "source": event.site or f"cluster {event.cluster}",
+        "severity": _severity(event, "error"),
+        "timestamp": _time(event.at_s),
+        "group": event.cluster,
         "custom_details": {"text": _printable(event.text), "fix": _printable(event.fix)},
-    }  # fmt: skip
+    }
     trigger = {**keys, "event_action": "trigger", "payload": payload, "client": "Atoll"}
     resolve = {**keys, "event_action": "resolve"}
     return {"begun": [trigger], "over": [resolve], "test": [trigger, resolve]}[event.state]  # type: ignore[return-value]
@@ -137,16 +137,20 @@ def _pagerduty(event: Event, routing_key: str) -> list[object]:
 
 def _alertmanager(event: Event, wall_s: float) -> object:
     labels = {
-        "alertname": "Atoll", "cluster": event.cluster, "site": event.site, "cause": _printable(event.key),
+        "alertname": "Atoll",
+        "cluster": event.cluster,
+        "site": event.site,
+        "cause": _printable(event.key),
         "severity": _severity(event, "warning"),
-    }  # fmt: skip
+    }
     starts_s = min(event.at_s, wall_s)
     ends_s = {"begun": wall_s + FIRING_S, "over": starts_s, "test": wall_s + TEST_FIRING_S}
     return {
         "labels": {name: value for name, value in labels.items() if value},
         "annotations": {"summary": _summary(event), "description": _printable(event.fix)},
-        "startsAt": _time(starts_s), "endsAt": _time(ends_s[event.state]),
-    }  # fmt: skip
+        "startsAt": _time(starts_s),
+        "endsAt": _time(ends_s[event.state]),
+    }
 
 
 def _severity(event: Event, usual: str) -> str:

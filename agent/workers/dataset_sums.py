@@ -24,23 +24,13 @@ from agent.bundles.error_summary import summary_of
 from agent.foundation.errors import AtollError, Refused
 from agent.training.data_format_detection import LABEL, LABELS, Format, format_of, paths_read
 from agent.training.data_statistics.buckets import BUCKET, edges
-from agent.training.data_statistics.request import (
-    ALL,
-    NO_CLASSES,
-    StatisticsRequest,
-    parse_request,
-)
+from agent.training.data_statistics.request import ALL, NO_CLASSES, StatisticsRequest, parse_request
 from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, VALUE_MAX, packed_moments
 from agent.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
 from agent.training.egress_policy import EgressPolicy
 from agent.training.trainer_messages import LocalData
 from agent.wire.messagepack_codec import unpack
-from agent.wire.statistics_messages import (
-    COLUMN_CHARS_MAX,
-    DESCRIBED_COLUMNS_MAX,
-    ColumnSums,
-    DataSums,
-)
+from agent.wire.statistics_messages import COLUMN_CHARS_MAX, DESCRIBED_COLUMNS_MAX, ColumnSums, DataSums
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.data.local_data import read_local_data
@@ -115,13 +105,9 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
         raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} rows")
     infos = tables[0].infos
     if len(wanted := [one for one in infos if is_wanted(one.name)]) > DESCRIBED_COLUMNS_MAX:
-        raise Unsuitable(
-            f"it has more than {DESCRIBED_COLUMNS_MAX:,} columns; ask for some by name"
-        )
+        raise Unsuitable(f"it has more than {DESCRIBED_COLUMNS_MAX:,} columns; ask for some by name")
     form = format_of(path)
-    policy = EgressPolicy(
-        is_guarded=data.has_floor or bool(request.epsilon) or request.sites_min > 1
-    )
+    policy = EgressPolicy(is_guarded=data.has_floor or bool(request.epsilon) or request.sites_min > 1)
     told = policy.told_names(infos, {*lists[0], *lists[1], *classes}, are_all_allowed=True)
     has_sure_names = path.is_dir() or (form in WITH_NAMES and not policy.is_guarded)
     columns: list[ColumnSums] = []
@@ -158,9 +144,7 @@ def _column(tables: Sequence[ColumnTable], name: str, kind: str, listed: int) ->
     return ColumnSums(name, kind)
 
 
-def _as_requested(
-    tables: Sequence[ColumnTable], name: str, request: StatisticsRequest
-) -> ColumnSums:
+def _as_requested(tables: Sequence[ColumnTable], name: str, request: StatisticsRequest) -> ColumnSums:
     """Read a column for sums with noise, which hides one row only if no cell decides the kind, or how others are read."""
     if name not in map(column_name, request.ranges):
         return _column(tables, name, TEXT, 0)

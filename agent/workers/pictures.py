@@ -33,10 +33,7 @@ class _DeepImage(Image.Image):
     """
 
     copy, crop, reduce, resize, rotate, transform, transpose = map(
-        _keeping_depth,
-        attrgetter("copy", "crop", "reduce", "resize", "rotate", "transform", "transpose")(
-            Image.Image
-        ),
+        _keeping_depth, attrgetter("copy", "crop", "reduce", "resize", "rotate", "transform", "transpose")(Image.Image)
     )
 
     def convert(self, mode: str | None = None, *args: Any, **options: Any) -> Image.Image:

@@ -33,9 +33,8 @@ application = Starlette(routes=[Route("/v2/models/{model}/infer", infer, methods
 
 @bentoml.asgi_app(application, path="/raw")
 @bentoml.service(
-    workers=1, threads=2, traffic={"timeout": 60}, logging={"access": {"enabled": False}},
-    metrics={"enabled": True},
-)  # fmt: skip
+    workers=1, threads=2, traffic={"timeout": 60}, logging={"access": {"enabled": False}}, metrics={"enabled": True}
+)
 class Edge:
     def __init__(self) -> None:
         sessions.append(Sessions(orjson.loads, orjson.dumps))

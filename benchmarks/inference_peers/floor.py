@@ -21,10 +21,7 @@ async def infer(request: web.Request) -> web.Response:
     )
     if length is None:
         return web.Response(body=answer, content_type="application/json")
-    headers = {
-        "Content-Type": "application/octet-stream",
-        "Inference-Header-Content-Length": str(length),
-    }
+    headers = {"Content-Type": "application/octet-stream", "Inference-Header-Content-Length": str(length)}
     return web.Response(body=answer, headers=headers)
 
 

@@ -32,10 +32,12 @@ class Api(litserve.LitAPI):
 
 
 if __name__ == "__main__":
-    server = litserve.LitServer(
-        [Api(model) for model in MODELS], accelerator="cpu", workers_per_device=1
-    )
+    server = litserve.LitServer([Api(model) for model in MODELS], accelerator="cpu", workers_per_device=1)
     server.run(
-        host="127.0.0.1", port=int(sys.argv[1]), num_api_servers=1, generate_client_file=False,
-        log_level="error", access_log=False,
-    )  # fmt: skip
+        host="127.0.0.1",
+        port=int(sys.argv[1]),
+        num_api_servers=1,
+        generate_client_file=False,
+        log_level="error",
+        access_log=False,
+    )

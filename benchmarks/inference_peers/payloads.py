@@ -14,9 +14,7 @@ os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 
 import numpy as np
 
-FOLDER = Path(
-    os.environ.get("SERVING_MODELS") or Path(__file__).parents[2] / ".cache/serving/models"
-)
+FOLDER = Path(os.environ.get("SERVING_MODELS") or Path(__file__).parents[2] / ".cache/serving/models")
 Shapes = dict[str, tuple[int, ...]]
 MODELS: dict[str, Shapes] = {
     "vad": {"input": (1, 576), "state": (2, 1, 128)},
@@ -51,10 +49,9 @@ def binary_body(model: str, shapes: Shapes | None = None) -> tuple[int, bytes]:
     """Length of the JSON part, and the body in the binary tensor extension, answered in binary."""
     given = feeds(model, shapes)
     inputs = [
-        {"name": name, "shape": array.shape, "datatype": "FP32",
-         "parameters": {"binary_data_size": array.nbytes}}
+        {"name": name, "shape": array.shape, "datatype": "FP32", "parameters": {"binary_data_size": array.nbytes}}
         for name, array in given.items()
-    ]  # fmt: skip
+    ]
     head = json.dumps({"inputs": inputs, "parameters": {"binary_data_output": True}}).encode()
     return len(head), head + b"".join(array.tobytes() for array in given.values())
 
@@ -62,10 +59,14 @@ def binary_body(model: str, shapes: Shapes | None = None) -> tuple[int, bytes]:
 def json_body(model: str, shapes: Shapes | None = None) -> bytes:
     """The same request in JSON, with six digits a number."""
     inputs = [
-        {"name": name, "shape": array.shape, "datatype": "FP32",
-         "data": [float(f"{value:.6g}") for value in array.ravel().tolist()]}
+        {
+            "name": name,
+            "shape": array.shape,
+            "datatype": "FP32",
+            "data": [float(f"{value:.6g}") for value in array.ravel().tolist()],
+        }
         for name, array in feeds(model, shapes).items()
-    ]  # fmt: skip
+    ]
     return json.dumps({"inputs": inputs}).encode()
 
 
@@ -74,14 +75,15 @@ def multipart_body(model: str) -> bytes:
     length, body = binary_body(model)
     part = f"--{BOUNDARY}\r\nContent-Disposition: form-data; name="
     return (
-        f'{part}"h"\r\n\r\n{length}\r\n{part}"f"; filename="f"\r\n'
-        "Content-Type: application/octet-stream\r\n\r\n"
-    ).encode() + body + f"\r\n--{BOUNDARY}--\r\n".encode()  # fmt: skip
+        (
+            f'{part}"h"\r\n\r\n{length}\r\n{part}"f"; filename="f"\r\nContent-Type: application/octet-stream\r\n\r\n'
+        ).encode()
+        + body
+        + f"\r\n--{BOUNDARY}--\r\n".encode()
+    )
 
 
-def decode(
-    body: bytes, json_bytes: int | None, loads: Callable[[Any], Any]
-) -> tuple[dict[str, Any], bool]:
+def decode(body: bytes, json_bytes: int | None, loads: Callable[[Any], Any]) -> tuple[dict[str, Any], bool]:
     """Inputs by name, and whether the answer is to be binary. Does not check the body."""
     at = len(body) if json_bytes is None else json_bytes
     request = loads(body if json_bytes is None else bytes(memoryview(body)[:json_bytes]))
@@ -99,7 +101,7 @@ def decode(
 
 def encode(
     model: str, names: list[str], outputs: list[Any], dumps: Callable[[Any], bytes], *, is_binary: bool
-) -> tuple[int | None, bytes]:  # fmt: skip
+) -> tuple[int | None, bytes]:
     """Length of the JSON part of a binary answer (None: all JSON), and the body."""
     described: list[dict[str, Any]] = []
     tail = []
@@ -121,10 +123,7 @@ class Sessions:
     def __init__(self, loads: Callable[[Any], Any], dumps: Callable[[Any], bytes]) -> None:
         self._loads, self._dumps = loads, dumps
         self._sessions = {model: session(model) for model in MODELS}
-        self._outputs = {
-            model: [output.name for output in one.get_outputs()]
-            for model, one in self._sessions.items()
-        }
+        self._outputs = {model: [output.name for output in one.get_outputs()] for model, one in self._sessions.items()}
 
     def answer(self, model: str, body: bytes, json_bytes: int | None) -> tuple[int | None, bytes]:
         """The protocol's answer to one body."""

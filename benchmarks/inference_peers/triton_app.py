@@ -13,15 +13,12 @@ from pytriton.triton import Triton, TritonConfig
 def serve(one: Any) -> Callable[[Any], Any]:
     names = [output.name for output in one.get_outputs()]
     return lambda requests: [
-        dict(zip(names, one.run(None, dict(request.data.items())), strict=True))
-        for request in requests
+        dict(zip(names, one.run(None, dict(request.data.items())), strict=True)) for request in requests
     ]
 
 
 port = int(sys.argv[1])
-config = TritonConfig(
-    http_address="127.0.0.1", http_port=port, grpc_port=port + 1, metrics_port=port + 2
-)
+config = TritonConfig(http_address="127.0.0.1", http_port=port, grpc_port=port + 1, metrics_port=port + 2)
 with Triton(config=config) as triton:
     for model, shapes in MODELS.items():
         loaded = session(model)

@@ -65,9 +65,11 @@ def main() -> None:
     aggregator_s = process_time() - began - grid.all_s
     (mean,) = parameters_to_ndarrays(state.legacy_results[0][1].parameters)
     found = {
-        "site_s": statistics.median(grid.cpu_s[site] for site in SURVIVORS), "aggregator_s": aggregator_s,
-        "bytes": grid.sent[SURVIVORS[0]], "error": error_of(mean),
-    }  # fmt: skip
+        "site_s": statistics.median(grid.cpu_s[site] for site in SURVIVORS),
+        "aggregator_s": aggregator_s,
+        "bytes": grid.sent[SURVIVORS[0]],
+        "error": error_of(mean),
+    }
     print(json.dumps(found))
 
 

@@ -3,9 +3,7 @@ from torch import nn
 
 
 def model():
-    return nn.Sequential(
-        nn.BatchNorm1d(30), nn.Linear(30, 32), nn.ReLU(), nn.Linear(32, 1), nn.Flatten(0)
-    )
+    return nn.Sequential(nn.BatchNorm1d(30), nn.Linear(30, 32), nn.ReLU(), nn.Linear(32, 1), nn.Flatten(0))
 
 
 def load(table):

@@ -44,10 +44,7 @@ def evaluate(model, chats):
     loss = right = count = 0
     for tokens, labels in chats:
         is_answer = labels[1:] != IGNORED
-        logits, wanted = (
-            model(input_ids=tokens[None]).logits[0, :-1][is_answer],
-            labels[1:][is_answer],
-        )
+        logits, wanted = (model(input_ids=tokens[None]).logits[0, :-1][is_answer], labels[1:][is_answer])
         loss += torch.nn.functional.cross_entropy(logits, wanted, reduction="sum")
         right += (logits.argmax(1) == wanted).sum()
         count += len(wanted)

@@ -8,11 +8,7 @@ INPUTS = ("age", "sex", "bmi", "pressure", "cholesterol", "sugar")
 
 def model():
     return nn.Sequential(
-        nn.BatchNorm1d(len(INPUTS)),
-        nn.Linear(len(INPUTS), 32),
-        nn.ReLU(),
-        nn.Linear(32, 1),
-        nn.Flatten(0),
+        nn.BatchNorm1d(len(INPUTS)), nn.Linear(len(INPUTS), 32), nn.ReLU(), nn.Linear(32, 1), nn.Flatten(0)
     )
 
 

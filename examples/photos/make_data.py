@@ -27,9 +27,6 @@ for label, (file, (left, top, right, bottom)) in SCENES.items():
         folder.mkdir(parents=True, exist_ok=True)
         for number in range(count * (2 if name == "new" else 1)):
             width, height = map(int, chance.integers(24, 72, 2))
-            x, y = (
-                int(chance.integers(left, right - width)),
-                int(chance.integers(top, bottom - height)),
-            )
+            x, y = (int(chance.integers(left, right - width)), int(chance.integers(top, bottom - height)))
             part = whole.crop((x, y, x + width, y + height)).resize((4 * width, 4 * height))
             part.save(folder / f"{name}-{number}.jpg", quality=int(chance.integers(60, 95)))

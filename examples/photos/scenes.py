@@ -20,16 +20,11 @@ class Block(nn.Module):
     def __init__(self, given, made):
         super().__init__()
         stride = made // given
-        self.conv1, self.bn1 = (
-            nn.Conv2d(given, made, 3, stride, 1, bias=False),
-            nn.BatchNorm2d(made),
-        )
+        self.conv1, self.bn1 = (nn.Conv2d(given, made, 3, stride, 1, bias=False), nn.BatchNorm2d(made))
         self.conv2, self.bn2 = nn.Conv2d(made, made, 3, 1, 1, bias=False), nn.BatchNorm2d(made)
         self.downsample = nn.Sequential()
         if stride > 1:
-            self.downsample += nn.Sequential(
-                nn.Conv2d(given, made, 1, stride, bias=False), nn.BatchNorm2d(made)
-            )
+            self.downsample += nn.Sequential(nn.Conv2d(given, made, 1, stride, bias=False), nn.BatchNorm2d(made))
 
     def forward(self, x):
         return (self.bn2(self.conv2(self.bn1(self.conv1(x)).relu())) + self.downsample(x)).relu()

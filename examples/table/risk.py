@@ -16,9 +16,7 @@ def model():
 
 def features(table):
     """A missing number becomes the mean."""
-    numbers = [
-        (table[name] - COLUMNS[name]["mean"]) / COLUMNS[name]["deviation"] for name in NUMBERS
-    ]
+    numbers = [(table[name] - COLUMNS[name]["mean"]) / COLUMNS[name]["deviation"] for name in NUMBERS]
     smoking = nn.functional.one_hot(table["smoking"], 3)
     return torch.cat([torch.stack(numbers, 1).nan_to_num(0), smoking], 1)
 

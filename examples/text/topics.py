@@ -21,9 +21,7 @@ class Model(nn.Module):
 
 def numbers(text):
     """The first words' hashes, which are the same at every site: no site has to reveal its vocabulary."""
-    found = [
-        1 + zlib.crc32(word.encode()) % (WORDS - 1) for word in re.findall(r"\w+", text.lower())
-    ]
+    found = [1 + zlib.crc32(word.encode()) % (WORDS - 1) for word in re.findall(r"\w+", text.lower())]
     return (found + [0] * LENGTH)[:LENGTH]
 
 

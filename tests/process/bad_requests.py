@@ -19,9 +19,7 @@ def text(**changes: Any) -> Sent:
     return json.dumps({"inputs": [entry(**{"data": [0] * ELEMENTS, **changes})]}).encode(), {}
 
 
-def binary(
-    *, size: int = len(RAW), tail: bytes = RAW, length: Any = None, more: Any = None, **changes: Any
-) -> Sent:
+def binary(*, size: int = len(RAW), tail: bytes = RAW, length: Any = None, more: Any = None, **changes: Any) -> Sent:
     given = entry(parameters={"binary_data_size": size}, **changes)
     header = json.dumps({"inputs": [given], **(more or {})}).encode()
     return header + tail, {LENGTH: str(len(header) if length is None else length)}
@@ -63,9 +61,7 @@ def twice(one: dict[str, Any]) -> Sent:
 
 
 def many() -> Sent:
-    return json.dumps(
-        {"inputs": [entry(name=f"x{number}") for number in range(10_000)]}
-    ).encode(), {}
+    return json.dumps({"inputs": [entry(name=f"x{number}") for number in range(10_000)]}).encode(), {}
 
 
 Case = tuple[str, Sent, int, str]
@@ -77,48 +73,13 @@ PEERS: dict[str, Case] = {
         404,
         "Request for unknown model 'nope'; see `atoll model list`, or POST /v2/repository/index",
     ),
-    "infer unknown version": (
-        "cls/versions/9",
-        text(),
-        404,
-        "unknown version '9' of model 'cls'; known are 1",
-    ),
-    "empty body": (
-        "cls",
-        (b"", {}),
-        400,
-        'the request is empty; send {"inputs": [...]}',
-    ),
-    "bad JSON": (
-        "cls",
-        (b"{", {}),
-        400,
-        "the request is not JSON; unexpected end of data: line 1 column 2 (char 1)",
-    ),
-    "no inputs": (
-        "cls",
-        (b'{"inputs":[]}', {}),
-        400,
-        "input 'x' is missing; the model takes x",
-    ),
-    "unknown input name": (
-        "cls",
-        text(name="zz"),
-        400,
-        "unknown input 'zz'; the model takes x",
-    ),
-    "wrong datatype": (
-        "cls",
-        text(datatype="INT64"),
-        400,
-        "wrong datatype of input 'x'; expected FP32, given INT64",
-    ),
-    "unknown datatype": (
-        "cls",
-        text(datatype="FP33"),
-        400,
-        "unknown datatype 'FP33' of input 'x'; expected FP32",
-    ),
+    "infer unknown version": ("cls/versions/9", text(), 404, "unknown version '9' of model 'cls'; known are 1"),
+    "empty body": ("cls", (b"", {}), 400, 'the request is empty; send {"inputs": [...]}'),
+    "bad JSON": ("cls", (b"{", {}), 400, "the request is not JSON; unexpected end of data: line 1 column 2 (char 1)"),
+    "no inputs": ("cls", (b'{"inputs":[]}', {}), 400, "input 'x' is missing; the model takes x"),
+    "unknown input name": ("cls", text(name="zz"), 400, "unknown input 'zz'; the model takes x"),
+    "wrong datatype": ("cls", text(datatype="INT64"), 400, "wrong datatype of input 'x'; expected FP32, given INT64"),
+    "unknown datatype": ("cls", text(datatype="FP33"), 400, "unknown datatype 'FP33' of input 'x'; expected FP32"),
     "shape/element mismatch": (
         "cls",
         text(shape=[1, 3, 48, 191]),
@@ -194,12 +155,7 @@ PEERS: dict[str, Case] = {
 }
 
 MORE: dict[str, Case] = {
-    "an array": (
-        "cls",
-        (b"[]", {}),
-        400,
-        'the request is not a JSON object; send {"inputs": [...]}',
-    ),
+    "an array": ("cls", (b"[]", {}), 400, 'the request is not a JSON object; send {"inputs": [...]}'),
     "NaN": (
         "cls",
         (b'{"inputs":[{"name":"x","shape":[1,3,48,192],"datatype":"FP32","data":[NaN]}]}', {}),
@@ -260,12 +216,7 @@ MORE: dict[str, Case] = {
         400,
         "wrong values of input 'x_INT8'; INT8 does not take true or false",
     ),
-    "null in data": (
-        "cls",
-        text(data=[None] * ELEMENTS),
-        400,
-        "wrong values of input 'x'; FP32 does not take null",
-    ),
+    "null in data": ("cls", text(data=[None] * ELEMENTS), 400, "wrong values of input 'x'; FP32 does not take null"),
     "half floats in JSON": (
         "echo",
         echo("x_FP16", "FP16", [1], data=[1.0]),
@@ -314,12 +265,7 @@ MORE: dict[str, Case] = {
         400,
         "shape of input 'x_INT8' is too large; given [9223372036854775808], its dimensions may multiply to 2147483647",
     ),
-    "a size that is negative": (
-        "cls",
-        binary(size=-1),
-        400,
-        "binary_data_size of input 'x' is not a size; given -1",
-    ),
+    "a size that is negative": ("cls", binary(size=-1), 400, "binary_data_size of input 'x' is not a size; given -1"),
     "a size that is text": (
         "cls",
         text(data=None, parameters={"binary_data_size": "4"}),
@@ -362,18 +308,8 @@ MORE: dict[str, Case] = {
         400,
         "a value of input 'x_BOOL' is neither 0 nor 1 (BOOL)",
     ),
-    "the same input twice": (
-        "cls",
-        twice(entry(data=[0] * ELEMENTS)),
-        400,
-        "input 'x' is given twice",
-    ),
-    "ten thousand inputs": (
-        "cls",
-        many(),
-        400,
-        "unknown input 'x0'; the model takes x",
-    ),
+    "the same input twice": ("cls", twice(entry(data=[0] * ELEMENTS)), 400, "input 'x' is given twice"),
+    "ten thousand inputs": ("cls", many(), 400, "unknown input 'x0'; the model takes x"),
     "a name in other scripts": (
         "cls",
         text(name="\u202e\u0445\U0001f600"),
@@ -386,24 +322,9 @@ MORE: dict[str, Case] = {
         400,
         "unknown input 'nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn; the model takes x",
     ),
-    "an input that is text": (
-        "cls",
-        (b'{"inputs":["x"]}', {}),
-        400,
-        "an input is not a JSON object",
-    ),
-    "parameters that are a list": (
-        "cls",
-        text(parameters=[]),
-        400,
-        "parameters of input 'x' are not a JSON object",
-    ),
-    "output twice": (
-        "cls",
-        binary(more={"outputs": [{"name": "mean"}] * 2}),
-        400,
-        "output 'mean' is asked for twice",
-    ),
+    "an input that is text": ("cls", (b'{"inputs":["x"]}', {}), 400, "an input is not a JSON object"),
+    "parameters that are a list": ("cls", text(parameters=[]), 400, "parameters of input 'x' are not a JSON object"),
+    "output twice": ("cls", binary(more={"outputs": [{"name": "mean"}] * 2}), 400, "output 'mean' is asked for twice"),
     "shared memory": (
         "cls",
         text(data=None, parameters={"shared_memory_region": "r"}),
@@ -422,12 +343,7 @@ MORE: dict[str, Case] = {
         400,
         "timeout is not a number of microseconds; given '1'",
     ),
-    "an id that is a number": (
-        "cls",
-        binary(more={"id": 7}),
-        400,
-        "id is not a string of at most 1024 characters",
-    ),
+    "an id that is a number": ("cls", binary(more={"id": 7}), 400, "id is not a string of at most 1024 characters"),
     "raw binary of another size": (
         "cls",
         (RAW[:-1], {LENGTH: "0"}),

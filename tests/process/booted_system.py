@@ -85,14 +85,43 @@ class System:
             self._groups.append(group)
         log = (self._folder.parent / "console.log").open("ab")
         self._process = subprocess.Popen(
-            [tool("setpriv"), "--pdeathsig", "KILL",
-             tool("unshare"), "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-euc", START, "sh", self._folder, self._below,
-             tool("systemd-nspawn"), "--quiet", f"--machine={self.name}", f"--hostname={self.name}",
-             f"--directory={self._folder}.root", "--register=no", "--keep-unit", "--console=pipe", "--resolv-conf=off",
-             "--timezone=off", "--link-journal=no", f"--network-namespace-path=/run/netns/{self.machine.space}",
-             f"--system-call-filter={LANDLOCK}", "--boot", *kernel_arguments],
-            stdin=subprocess.DEVNULL, stdout=log, stderr=log, env={**os.environ, "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"},
-        )  # fmt: skip
+            [
+                tool("setpriv"),
+                "--pdeathsig",
+                "KILL",
+                tool("unshare"),
+                "--mount",
+                "--pid",
+                "--fork",
+                "--kill-child",
+                "--mount-proc",
+                "sh",
+                "-euc",
+                START,
+                "sh",
+                self._folder,
+                self._below,
+                tool("systemd-nspawn"),
+                "--quiet",
+                f"--machine={self.name}",
+                f"--hostname={self.name}",
+                f"--directory={self._folder}.root",
+                "--register=no",
+                "--keep-unit",
+                "--console=pipe",
+                "--resolv-conf=off",
+                "--timezone=off",
+                "--link-journal=no",
+                f"--network-namespace-path=/run/netns/{self.machine.space}",
+                f"--system-call-filter={LANDLOCK}",
+                "--boot",
+                *kernel_arguments,
+            ],
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            env={**os.environ, "SYSTEMD_NSPAWN_UNIFIED_HIERARCHY": "1"},
+        )
         log.close()
         wait_for(self._has_booted, BOOT_S, f"{self.name} boots; see {log.name}")
 
@@ -102,21 +131,21 @@ class System:
         assert done.returncode == 0, f"{self.name}: {' '.join(words)}: {done.stdout}{done.stderr}"
         return done.stdout
 
-    def attempt(
-        self, *words: str, timeout_s: float = COMMAND_S, **more: object
-    ) -> "subprocess.CompletedProcess[str]":
+    def attempt(self, *words: str, timeout_s: float = COMMAND_S, **more: object) -> "subprocess.CompletedProcess[str]":
         """Run a command as root; ``more`` goes to ``subprocess.run``."""
         return subprocess.run(
-            self._within(*words), capture_output=True, text=True, timeout=timeout_s, check=False,
-            **more,
-        )  # fmt: skip
+            self._within(*words), capture_output=True, text=True, timeout=timeout_s, check=False, **more
+        )
 
     def type(self, text: str, answers: Mapping[str, str] = {}, timeout_s: float = COMMAND_S) -> str:
         """Type a command at a terminal, and ``answers`` when it asks these questions; return what the screen shows."""
         process = subprocess.Popen(
             self._within("script", "--quiet", "--return", "--flush", "--command", text, "/dev/null"),
-            stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, bufsize=0,
-        )  # fmt: skip
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            bufsize=0,
+        )
         limit = threading.Timer(timeout_s, process.kill)
         limit.start()
         shown, questions, begin = b"", list(answers.items()), 0
@@ -134,8 +163,18 @@ class System:
 
     def _within(self, *words: str) -> list[str]:
         """The command that runs this one as root in the system."""
-        return [tool("nsenter"), f"--target={self._leader}", "--all", "--wdns=/root",
-                "env", "-i", "HOME=/root", "LANG=C.UTF-8", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", *words]  # fmt: skip
+        return [
+            tool("nsenter"),
+            f"--target={self._leader}",
+            "--all",
+            "--wdns=/root",
+            "env",
+            "-i",
+            "HOME=/root",
+            "LANG=C.UTF-8",
+            "PATH=/usr/sbin:/usr/bin:/sbin:/bin",
+            *words,
+        ]
 
     def shut_down(self) -> None:
         """Stop it as its power button does."""
@@ -156,10 +195,7 @@ class System:
     def _has_booted(self) -> bool:
         first = self._groups[-1] / "payload/init.scope/cgroup.procs"
         self._leader = int(first.read_text().split()[0])
-        return self.attempt("systemctl", "is-system-running").stdout.strip() in {
-            "running",
-            "degraded",
-        }
+        return self.attempt("systemctl", "is-system-running").stdout.strip() in {"running", "degraded"}
 
     def _remove_groups(self) -> bool:
         self._leader = 0
@@ -212,7 +248,8 @@ def _archive() -> Path:
             made = ARCHIVE.with_suffix(".new.tar")
             subprocess.run(
                 [tool("mmdebstrap"), "--quiet", "--variant=minbase", f"--include={PACKAGES}", "bookworm", made, MIRROR],
-                env={**os.environ, "TMPDIR": str(MEMORY)}, check=True,
-            )  # fmt: skip
+                env={**os.environ, "TMPDIR": str(MEMORY)},
+                check=True,
+            )
             made.rename(ARCHIVE)
     return ARCHIVE

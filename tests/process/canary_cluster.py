@@ -50,18 +50,13 @@ def canaries(site: str) -> re.Pattern[bytes]:
     weight = WEIGHTS[site]
     texts = (f"canary{site}", BORN[site], str(weight)[:-1])
     packed = (re.escape(struct.pack(form, weight)) for form in ("<f", "<d", ">d"))
-    return re.compile(
-        b"|".join([*(rb"(?i:%s)\w*" % re.escape(one.encode()) for one in texts), *packed])
-    )
+    return re.compile(b"|".join([*(rb"(?i:%s)\w*" % re.escape(one.encode()) for one in texts), *packed]))
 
 
 def write_data(site: Daemon) -> dict[str, Path]:
     """Write the files of each data set, with a canary in every name."""
     mark, born, weight = f"Canary{site.name}", BORN[site.name], WEIGHTS[site.name]
-    rows = [
-        f"{mark}Name{n},{born},{weight},{f'{mark}Dose' if n == 7 else n},{n % 9},{n % 2}"
-        for n in range(ROWS)
-    ]
+    rows = [f"{mark}Name{n},{born},{weight},{f'{mark}Dose' if n == 7 else n},{n % 9},{n % 2}" for n in range(ROWS)]
     header = "name,born,weight,dose,age,ill"
     files = {
         "table": [header, *rows],
@@ -73,9 +68,7 @@ def write_data(site: Daemon) -> dict[str, Path]:
         paths[name].write_text("\n".join(lines))
     paths["pictures"] = site.folder / f"{mark}Pictures"
     for n in range(24):
-        (folder := paths["pictures"] / (f"{mark}Class" if n % 2 else "well")).mkdir(
-            parents=True, exist_ok=True
-        )
+        (folder := paths["pictures"] / (f"{mark}Class" if n % 2 else "well")).mkdir(parents=True, exist_ok=True)
         Image.new("L", (6, 4), 10 * n).save(folder / f"{mark}File{n}.png")
     (folder / f"{mark}Damaged.png").write_bytes(b"no picture")
     return {name: paths.get(name, paths["table"]) for name in FLOORS}
@@ -90,9 +83,7 @@ class Site(Daemon):
         if not self.release:
             return super().cli(*arguments, ok=ok, timeout_s=COMMAND_S_MAX)
         words = [*self.release, *arguments, "--config", str(self.config)]
-        done = subprocess.run(
-            words, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False
-        )
+        done = subprocess.run(words, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False)
         assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}"
         return done
 
@@ -126,9 +117,7 @@ class Watched:
         self.jobs[name] = submitted["id"]
         if keys["dataset"] == "noisy":
             for site in self.sites:
-                wait_for(
-                    lambda site=site: site.cli("code", "approve", submitted["code"]), 60, "approved"
-                )
+                wait_for(lambda site=site: site.cli("code", "approve", submitted["code"]), 60, "approved")
 
     def outcome(self, name: str) -> dict:
         """Wait until a job has ended, or no site can begin it."""
@@ -144,19 +133,13 @@ class Watched:
     def look_around(self) -> None:
         """Get all that admins, authors and helpers can get."""
         for site, other in zip(self.sites, [*self.sites[1:], self.sites[0]], strict=True):
-            for words in (
-                ("logs", site.name, "--lines", "5000"),
-                ("doctor", site.name),
-                ("status", site.name),
-            ):
+            for words in (("logs", site.name, "--lines", "5000"), ("doctor", site.name), ("status", site.name)):
                 text = self.ask(self.sites[0], *words, "--json")
                 assert text.lstrip().startswith(("{", "[")), text
             self.got.append(("the journal", site.log().encode(), ""))
             self._read_page(site)
             for job in self.jobs.values():
-                self.got.append(
-                    ("job show", json.dumps(other.get(f"/1/jobs/{job}")).encode(), other.name)
-                )
+                self.got.append(("job show", json.dumps(other.get(f"/1/jobs/{job}")).encode(), other.name))
 
     def _read_page(self, site: Site) -> None:
         browser, page = signed_in(site)
@@ -178,9 +161,7 @@ class Watched:
     def pack_bundle(self, site: Site) -> None:
         site.cli("support-bundle", str(file := site.folder / "bundle.tar.gz"))
         with tarfile.open(file) as archive:
-            self.got += [
-                ("the support bundle", archive.extractfile(one).read(), "") for one in archive
-            ]
+            self.got += [("the support bundle", archive.extractfile(one).read(), "") for one in archive]
 
     def decrypt(self) -> bytes:
         """Stop the sites, and return all that they have sent each other."""
@@ -189,9 +170,7 @@ class Watched:
         time.sleep(1.2)  # tcpdump gets its last packets from the kernel after a second
         self.capture.end()
         known = secrets(self.capture.file.with_name("keys") / SECRETS)
-        clear = read_capture(
-            self.capture.file, known, {one.host: gossip_key(one) for one in self.sites}
-        )
+        clear = read_capture(self.capture.file, known, {one.host: gossip_key(one) for one in self.sites})
         assert not clear.closed, clear.closed[:10]
         self.got += [("the traffic", text, "") for text in clear.texts]
         return b"".join(clear.texts)
@@ -215,13 +194,9 @@ def watched(folder: Path, commit: str = "") -> Iterator[Watched]:
     release = released_program(folder / "released", commit) if commit else ()
     seeds = json.dumps([f"{site.host}:7411" for site in sites])
     for site in sites:
-        settings = (
-            f'[discovery]\nmdns = false\nseeds = {seeds}\n[serving.code]\nallowed = "signers"\n'
-        )
+        settings = f'[discovery]\nmdns = false\nseeds = {seeds}\n[serving.code]\nallowed = "signers"\n'
         for name, path in write_data(site).items():
-            settings += (
-                f'[datasets.{name}]\npath = "{path}"\ncode = "signers"\nstatistics = ["*"]\n'
-            )
+            settings += f'[datasets.{name}]\npath = "{path}"\ncode = "signers"\nstatistics = ["*"]\n'
             settings += f"holdout = 0.25\nprivacy = {{ {FLOORS[name]} }}\n"
         site.configure(settings)
         site.script = (str(PROGRAM), str(folder / "keys"))

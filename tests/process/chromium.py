@@ -37,26 +37,37 @@ AIM = """((selector) => {
   return at;
 })"""
 """Returns the middle of an element that can be clicked now. Until ``aim.listening`` ends, a click elsewhere does nothing."""
-KEYS = {
-    "Tab": 9, "Enter": 13, "Escape": 27, "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40,
-}  # fmt: skip
+KEYS = {"Tab": 9, "Enter": 13, "Escape": 27, "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40}
 FLAGS = (
-    "--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
-    "--disable-component-update", "--disable-sync", "--disable-extensions", "--hide-scrollbars",
-    "--remote-debugging-port=0", "--no-proxy-server", "--disable-back-forward-cache", "--disable-hang-monitor",
-    "--disable-background-timer-throttling", "--disable-renderer-backgrounding", "--disable-ipc-flooding-protection",
+    "--headless",
+    "--disable-gpu",
+    "--disable-quic",
+    "--no-first-run",
+    "--disable-background-networking",
+    "--disable-component-update",
+    "--disable-sync",
+    "--disable-extensions",
+    "--hide-scrollbars",
+    "--remote-debugging-port=0",
+    "--no-proxy-server",
+    "--disable-back-forward-cache",
+    "--disable-hang-monitor",
+    "--disable-background-timer-throttling",
+    "--disable-renderer-backgrounding",
+    "--disable-ipc-flooding-protection",
     # These halve the CPU time that loading a page takes.
-    "--disable-software-rasterizer", "--disable-site-isolation-trials", "--process-per-site", "--incognito",
+    "--disable-software-rasterizer",
+    "--disable-site-isolation-trials",
+    "--process-per-site",
+    "--incognito",
     "--disable-features=RenderDocument,SpareRendererForSitePerProcess,WebUIOmniboxPopup,WebUIOmniboxAimPopup,InitialWebUI,Translate,OptimizationHints,MediaRouter",
-)  # fmt: skip
+)
 
 
 class Chromium:
     """A browser with one tab."""
 
-    def __init__(
-        self, process: asyncio.subprocess.Process, socket: aiohttp.ClientWebSocketResponse
-    ):
+    def __init__(self, process: asyncio.subprocess.Process, socket: aiohttp.ClientWebSocketResponse):
         self._process, self._socket = process, socket
         self._answers: dict[int, asyncio.Future[Any]] = {}
         self._tab = ""
@@ -73,9 +84,16 @@ class Chromium:
         assert program, "chromium is missing; packaging/setup.sh installs it"
         as_root = ("--no-sandbox",) if os.geteuid() == 0 else ()
         process = await asyncio.create_subprocess_exec(
-            program, *FLAGS, *as_root, *more, f"--user-data-dir={folder}", "about:blank",
-            stdout=asyncio.subprocess.DEVNULL, stderr=asyncio.subprocess.DEVNULL, process_group=0,
-        )  # fmt: skip
+            program,
+            *FLAGS,
+            *as_root,
+            *more,
+            f"--user-data-dir={folder}",
+            "about:blank",
+            stdout=asyncio.subprocess.DEVNULL,
+            stderr=asyncio.subprocess.DEVNULL,
+            process_group=0,
+        )
         told = folder / "DevToolsActivePort"
         async with asyncio.timeout(WAIT_S):
             while not (told.exists() and len(told.read_text().splitlines()) == 2):  # noqa: ASYNC110 - the browser tells nobody
@@ -140,9 +158,8 @@ class Chromium:
     async def show(self, width: int, height: int, *, is_dark: bool = False) -> None:
         """Set the size of the window and the colour scheme."""
         await self.call(
-            "Emulation.setDeviceMetricsOverride",
-            width=width, height=height, deviceScaleFactor=1, mobile=width < 500,
-        )  # fmt: skip
+            "Emulation.setDeviceMetricsOverride", width=width, height=height, deviceScaleFactor=1, mobile=width < 500
+        )
         scheme = {"name": "prefers-color-scheme", "value": "dark" if is_dark else "light"}
         still = {"name": "prefers-reduced-motion", "value": "reduce"}
         await self.call("Emulation.setEmulatedMedia", features=[scheme, still])
@@ -152,9 +169,7 @@ class Chromium:
 
     async def run(self, script: str) -> Any:
         """The value of an expression in the page; a promise is awaited."""
-        done = await self.call(
-            "Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True
-        )
+        done = await self.call("Runtime.evaluate", expression=script, awaitPromise=True, returnByValue=True)
         if "exceptionDetails" in done:
             details = done["exceptionDetails"]
             raise AssertionError(details.get("exception", {}).get("description", details["text"]))

@@ -60,9 +60,7 @@ def patient(timeout_s: float) -> float:
     return max(timeout_s * PATIENCE, WAIT_S_MIN)
 
 
-def wait_for(
-    ask: Callable[[], T], timeout_s: float = 30.0, what: str = "", of: "Sequence[Daemon]" = ()
-) -> T:
+def wait_for(ask: Callable[[], T], timeout_s: float = 30.0, what: str = "", of: "Sequence[Daemon]" = ()) -> T:
     """Poll until ``ask`` gives something true; fails with the last error and the daemons' logs."""
     deadline, pause_s = time.monotonic() + patient(timeout_s), POLL_S
     problem = ""
@@ -144,8 +142,13 @@ class Daemon:
         if Daemon.program:
             done = subprocess.run(
                 [*self.within, *ATOLL, *words],
-                cwd=ROOT, capture_output=True, text=True, timeout=timeout_s, input=text, check=False,
-            )  # fmt: skip
+                cwd=ROOT,
+                capture_output=True,
+                text=True,
+                timeout=timeout_s,
+                input=text,
+                check=False,
+            )
         else:
             done = preloaded().run(words, self.space, text, timeout_s)
         if ok:
@@ -170,12 +173,14 @@ class Daemon:
             if self.program:
                 self.process = subprocess.Popen(
                     [*self.within, *self.program, *words],
-                    cwd=ROOT, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
-                )  # fmt: skip
-            else:
-                self.process = preloaded(for_sites=True).start(
-                    (*self.script, *words), self.space, log, log
+                    cwd=ROOT,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    start_new_session=True,
                 )
+            else:
+                self.process = preloaded(for_sites=True).start((*self.script, *words), self.space, log, log)
         return self
 
     def log(self) -> str:
@@ -288,9 +293,15 @@ def make_founder(founder: Daemon, jurisdiction: str = "DE") -> None:
     founder.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     (founder.folder / "passphrase").write_text(f"{PASSPHRASE}\n")
     keystore.found_cluster(
-        founder.identity_dir, name=founder.name, region=f"region-{founder.name}", tier="edge",
-        jurisdiction=jurisdiction, roles=(), passphrase=PASSPHRASE, now=datetime.now(UTC),
-    )  # fmt: skip
+        founder.identity_dir,
+        name=founder.name,
+        region=f"region-{founder.name}",
+        tier="edge",
+        jurisdiction=jurisdiction,
+        roles=(),
+        passphrase=PASSPHRASE,
+        now=datetime.now(UTC),
+    )
 
 
 def make_member(founder: Daemon, site: Daemon, jurisdiction: str = "DE", region: str = "") -> None:
@@ -303,15 +314,17 @@ def make_member(founder: Daemon, site: Daemon, jurisdiction: str = "DE", region:
     site.state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
     keys = keystore.prepare_join(site.identity_dir)
     claims = Claims(
-        issuing.cluster, site.name, region or f"region-{site.name}", "edge", jurisdiction, (),
+        issuing.cluster,
+        site.name,
+        region or f"region-{site.name}",
+        "edge",
+        jurisdiction,
+        (),
         keys.gossip_private.public_key().public_bytes_raw(),
-    )  # fmt: skip
+    )
     leaf = issue_site(issuing.issuer, keys.site_private.public_key(), claims, datetime.now(UTC))
     keystore.complete_join(
-        site.identity_dir,
-        chain=(leaf, issuing.issuer.certificate),
-        root=issuing.root,
-        trust=issuing.trust,
+        site.identity_dir, chain=(leaf, issuing.issuer.certificate), root=issuing.root, trust=issuing.trust
     )
 
 
@@ -338,9 +351,18 @@ def join(founder: Daemon, joiner: Daemon, jurisdiction: str = "DE") -> None:
 def token_for(founder: Daemon, name: str, jurisdiction: str = "DE", *more: str) -> str:
     """A join token from the running founder."""
     return founder.cli(
-        "token", "create", "--name", name, "--region", f"region-{name}", "--tier", "edge",
-        "--jurisdiction", jurisdiction, *more,
-    ).stdout.split()[0]  # fmt: skip
+        "token",
+        "create",
+        "--name",
+        name,
+        "--region",
+        f"region-{name}",
+        "--tier",
+        "edge",
+        "--jurisdiction",
+        jurisdiction,
+        *more,
+    ).stdout.split()[0]
 
 
 @contextlib.contextmanager
@@ -364,9 +386,7 @@ def running(*daemons: Daemon) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def that_met(
-    places: Mapping[str, str], settings: Callable[[Daemon], None] = lambda _: None
-) -> Iterator[list[Daemon]]:
+def that_met(places: Mapping[str, str], settings: Callable[[Daemon], None] = lambda _: None) -> Iterator[list[Daemon]]:
     """Running sites that all hold each other alive.
 
     Args:
@@ -433,8 +453,15 @@ def digits(samples: int = 900) -> Callable[[Daemon], None]:
 
 def submit_job(site: Daemon, **keys: Any) -> str:
     """Submit a job; its id."""
-    values = {"name": "digits", "recipe": "mnist-2nn", "dataset": "digits", "rounds": 2,
-              "learning_rate": 0.1, "sites_min": 2, **keys}  # fmt: skip
+    values = {
+        "name": "digits",
+        "recipe": "mnist-2nn",
+        "dataset": "digits",
+        "rounds": 2,
+        "learning_rate": 0.1,
+        "sites_min": 2,
+        **keys,
+    }
     path = site.folder / "job.toml"
     path.write_text("".join(f"{key} = {json.dumps(value)}\n" for key, value in values.items()))
     return str(site.json("job", "submit", str(path))["id"])

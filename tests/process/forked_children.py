@@ -19,9 +19,15 @@ import warnings
 from collections.abc import Callable, Sequence
 from functools import cache, partial
 
-MODULES = ("agent.gateway.__main__", "agent.workers.onnx.model_worker", "agent.workers.training.fork_server",
-           "agent.workers.training.trainer", "agent.workers.aggregation.aggregation", "agent.workers.data.dataset_summary",
-           "agent.workers.dataset_sums")  # fmt: skip
+MODULES = (
+    "agent.gateway.__main__",
+    "agent.workers.onnx.model_worker",
+    "agent.workers.training.fork_server",
+    "agent.workers.training.trainer",
+    "agent.workers.aggregation.aggregation",
+    "agent.workers.data.dataset_summary",
+    "agent.workers.dataset_sums",
+)
 IMPORTED_LATE = ("agent.gateway.grpc.server", "sklearn.datasets", "sklearn.metrics")
 """What they import when they run, and the code of examples."""
 STREAMS = ((6, 0), (9, 1), (11, 2))

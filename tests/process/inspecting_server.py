@@ -27,9 +27,7 @@ def write_certificate(path: Path) -> None:
     name = x509.Name.from_rfc4514_string(f"CN={ISSUER}")
     builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + timedelta(days=1))
     pem = serialization.Encoding.PEM
-    private = key.private_bytes(
-        pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
-    )
+    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     path.write_bytes(private + builder.sign(key, hashes.SHA256()).public_bytes(pem))
 
 
@@ -42,8 +40,5 @@ if __name__ == "__main__":
     context.sni_callback = lambda _, name, __: note(f"name {name}")
     with socket.create_server(("", int(port))) as listener:
         while True:
-            with (
-                contextlib.suppress(OSError),
-                context.wrap_socket(listener.accept()[0], server_side=True) as client,
-            ):
+            with contextlib.suppress(OSError), context.wrap_socket(listener.accept()[0], server_side=True) as client:
                 note(f"received {len(client.recv(4096))}")

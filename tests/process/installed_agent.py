@@ -44,9 +44,7 @@ class ServiceManager:
                     self._kept[message.decode().partition("FDNAME=")[2]] = descriptors[0]
             if self._asked in ready:
                 with self._asked.accept()[0] as client:
-                    socket.send_fds(
-                        client, [":".join(self._kept).encode() or b" "], [*self._kept.values()]
-                    )
+                    socket.send_fds(client, [":".join(self._kept).encode() or b" "], [*self._kept.values()])
         for one in (*self._kept.values(), self._end):
             os.close(one)
         self._notify.close()

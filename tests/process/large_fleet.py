@@ -68,14 +68,18 @@ class LargeFleet:
         versions = [model("1", f"model-{number}") for number in range(MODELS)]
         self._world.submit(self._world.nodes[0], *versions, model("2", "model-0"), ROLLOUT, RELEASE)
         stub: Any = SimpleNamespace(
-            site=site, traffic=None, view=SimpleNamespace(hurry=list),
-            homes=SimpleNamespace(homes=(), guests=(), guest_hosts={}), register=lambda *_, **__: None, ask=self._ask,
+            site=site,
+            traffic=None,
+            view=SimpleNamespace(hurry=list),
+            homes=SimpleNamespace(homes=(), guests=(), guest_hosts={}),
+            register=lambda *_, **__: None,
+            ask=self._ask,
             obstacles=lambda only: obstacles(site, None, self._world.now, only),
-        )  # fmt: skip
+        )
         self.members = AdminMembers(site, AdminNetwork(site, stub), None, list, stub.obstacles)
         self.models = AdminModels(stub, stub, stub)
         self.rollouts, self.upgrade = AdminRollouts(site), AdminUpgrade(site)
-        self.page_models = PageModels(site, self.models, self.rollouts, stub, ClusterModelRequests(site, stub, stub))  # fmt: skip
+        self.page_models = PageModels(site, self.models, self.rollouts, stub, ClusterModelRequests(site, stub, stub))
 
     def views(self, reports: SiteReports) -> SiteViews:
         """The sites as the page gets them."""
@@ -84,15 +88,20 @@ class LargeFleet:
     def routes(self, reports: SiteReports) -> list[web.RouteDef]:
         """What the page asks about sites, models and upgrades."""
         views = self.views(reports)
-        return [*sites.routes(views), *upgrades.routes(self.upgrade.upgrade, views), *models.routes(self.page_models)]  # fmt: skip
+        return [*sites.routes(views), *upgrades.routes(self.upgrade.upgrade, views), *models.routes(self.page_models)]
 
     async def report(self, name: str) -> dict[str, Any]:
         """A member's report, with another temperature each time."""
         await self._ask(name)
         return {
-            "version": "0.1.0", "state": "ready", "reasons": [], "uptime_s": 60.0, "models": [],
-            "power_w": 12.0, "temperature_c": self._random.uniform(40, 60),
-        }  # fmt: skip
+            "version": "0.1.0",
+            "state": "ready",
+            "reasons": [],
+            "uptime_s": 60.0,
+            "models": [],
+            "power_w": 12.0,
+            "temperature_c": self._random.uniform(40, 60),
+        }
 
     async def _ask(self, name: str, *_: object) -> dict[str, Any]:
         self.asked[name] += 1
@@ -111,20 +120,28 @@ class LargeFleet:
                 found[one].append(RolloutProgress(id_, stage, is_up=True))
         return found
 
-    def _member(
-        self, number: int, key: Ed25519PrivateKey, trials: list[RolloutProgress]
-    ) -> Introduction:
+    def _member(self, number: int, key: Ed25519PrivateKey, trials: list[RolloutProgress]) -> Introduction:
         issuer, region = self._world.keys.issuer, list(REGIONS)[number % len(REGIONS)]
         claims = replace(
-            self.site.identity.claims, name=f"{KINDS[number % 4]}-{region}-{number}", region=region,
+            self.site.identity.claims,
+            name=f"{KINDS[number % 4]}-{region}-{number}",
+            region=region,
             jurisdiction=REGIONS[region][0],
-        )  # fmt: skip
+        )
         record = SiteRecord(
-            site_id(key.public_key()), 1 << 32, 1, 1 << 32, "draining" if number % 100 == 99 else "alive",
-            Endpoint(f"198.18.{number >> 8}.{number & 255}", 7411, 7412), 0.0, 1.0,
-            tuple(Served(model_key(f"model-{one}", "1"), 900 + number) for one in range(MODELS)), bytes(8),
-            trials=tuple(trials), features=int(Feature.ONE_PORT | Feature.RELAY),
-        )  # fmt: skip
+            site_id(key.public_key()),
+            1 << 32,
+            1,
+            1 << 32,
+            "draining" if number % 100 == 99 else "alive",
+            Endpoint(f"198.18.{number >> 8}.{number & 255}", 7411, 7412),
+            0.0,
+            1.0,
+            tuple(Served(model_key(f"model-{one}", "1"), 900 + number) for one in range(MODELS)),
+            bytes(8),
+            trials=tuple(trials),
+            features=int(Feature.ONE_PORT | Feature.RELAY),
+        )
         body = STATEMENTS.pack(record)
         passport = Passport((issue_site(issuer, key.public_key(), claims, NOW), issuer.certificate))
         return Introduction(passport, Signed(body, key.sign(body)))

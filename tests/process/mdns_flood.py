@@ -26,9 +26,13 @@ def packet(cluster: str, rng: random.Random, network: ipaddress.IPv4Network) -> 
     advert = Advert(cluster, SiteId(rng.randbytes(32)), rng.randrange(2**40), 7412)
     address = network[rng.randrange(1024, network.num_addresses - 1)]
     info = AsyncServiceInfo(
-        SERVICE, f"{advert.instance}.{SERVICE}", port=7411, properties=advert.pack(),
-        server=f"atoll-{advert.instance}.local.", parsed_addresses=[str(address)],
-    )  # fmt: skip
+        SERVICE,
+        f"{advert.instance}.{SERVICE}",
+        port=7411,
+        properties=advert.pack(),
+        server=f"atoll-{advert.instance}.local.",
+        parsed_addresses=[str(address)],
+    )
     out = DNSOutgoing(RESPONSE)
     for record in (info.dns_pointer(), info.dns_service(), info.dns_text(), *info.dns_addresses()):
         out.add_answer_at_time(record, 0)
@@ -64,5 +68,6 @@ def main(cluster: str, addresses: str, count: int, per_s: float, repeat_s: float
 
 
 if __name__ == "__main__":
-    main(sys.argv[1], sys.argv[2], int(sys.argv[3]), float(sys.argv[4]),
-         float(sys.argv[5]) if len(sys.argv) > 5 else 0.0)  # fmt: skip
+    main(
+        sys.argv[1], sys.argv[2], int(sys.argv[3]), float(sys.argv[4]), float(sys.argv[5]) if len(sys.argv) > 5 else 0.0
+    )

@@ -131,9 +131,7 @@ async def held(host: str, port: int, kind: str, number: int, seconds: float) -> 
     return done
 
 
-async def strangers(
-    host: str, port: int, kind: str, rate: int, seconds: float, addresses: int
-) -> Flood:
+async def strangers(host: str, port: int, kind: str, rate: int, seconds: float, addresses: int) -> Flood:
     """``rate`` times a second a whole handshake without certificate, with or without a request."""
     done = Flood()
     loop = asyncio.get_running_loop()
@@ -141,17 +139,13 @@ async def strangers(
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols(["atoll/1"])
     body = os.urandom(200)
-    request = (
-        f"POST /join/1 HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
-    )
+    request = f"POST /join/1 HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n".encode() + body
 
     async def once(number: int) -> None:
         try:
             one = await _connect(host, port, number % addresses)
             async with asyncio.timeout(3):
-                reader, writer = await asyncio.open_connection(
-                    sock=one, ssl=context, server_hostname="x"
-                )
+                reader, writer = await asyncio.open_connection(sock=one, ssl=context, server_hostname="x")
                 if kind == "join":
                     for _ in range(5):
                         writer.write(request)
@@ -185,17 +179,13 @@ def main(options: dict[str, Any]) -> Flood:
         return udp(host, port, ids, options["rate"], options["seconds"])
     if kind in ("silent", "slow"):
         return asyncio.run(held(host, port, kind, options["number"], options["seconds"]))
-    return asyncio.run(
-        strangers(host, port, kind, options["rate"], options["seconds"], options["addresses"])
-    )
+    return asyncio.run(strangers(host, port, kind, options["rate"], options["seconds"], options["addresses"]))
 
 
 @contextlib.contextmanager
 def flooding(**options: Any) -> Any:
     """A flood beside the body; yields a function that waits for its end and says what came of it."""
-    process = subprocess.Popen(
-        [sys.executable, str(Path(__file__)), json.dumps(options)], stdout=subprocess.PIPE
-    )
+    process = subprocess.Popen([sys.executable, str(Path(__file__)), json.dumps(options)], stdout=subprocess.PIPE)
 
     def ended() -> Flood:
         text, _ = process.communicate(timeout=60)

@@ -24,13 +24,7 @@ from agent.drivers.mesh.gossip_transport import GossipSocket
 from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.identity.certificates import (
-    cluster_id,
-    issue_site,
-    make_issuer,
-    make_root,
-    site_id,
-)
+from agent.identity.certificates import cluster_id, issue_site, make_issuer, make_root, site_id
 from agent.identity.claims import Claims
 from agent.identity.gossip_encryption import HEADER_BYTES, SHORT_ID_BYTES, Sealer
 from agent.identity.known_identities import KnownIdentities, SiteSigner
@@ -43,12 +37,7 @@ from agent.membership.settings import Settings
 from agent.membership.swim import Swim
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
-from agent.wire.membership_records import (
-    Endpoint,
-    Passport,
-    Served,
-    SiteRecord,
-)
+from agent.wire.membership_records import Endpoint, Passport, Served, SiteRecord
 
 NOW = datetime(2026, 5, 1, 12, 0, tzinfo=UTC)
 DELAY_S = 0.001
@@ -130,14 +119,10 @@ class Town:
         identities = KnownIdentities(self._root, self._trust)
         signer = RecordingNotary(private, identities)
         where = Endpoint(f"10.0.0.{self.random.randrange(1, 250)}", 7411, 7412)
-        record = SiteRecord(
-            site, 1 << 32, 1, 1 << 32, "alive", where, 0.0, 1.0,
-            (Served(bytes(8), 1000),), bytes(8),
-        )  # fmt: skip
+        record = SiteRecord(site, 1 << 32, 1, 1 << 32, "alive", where, 0.0, 1.0, (Served(bytes(8), 1000),), bytes(8))
         swim = Swim(
-            record=record, signer=signer, settings=Settings.lan(),
-            rng=Random(self.random.random()), now=self.now,
-        )  # fmt: skip
+            record=record, signer=signer, settings=Settings.lan(), rng=Random(self.random.random()), now=self.now
+        )
 
         def epoch_of(target: SiteId) -> int:
             member = swim.members().get(target)
@@ -168,9 +153,7 @@ class Town:
             if isinstance(effect, SendGossip):
                 try:
                     packet = one.sealer.seal(effect.target, GOSSIP.pack(effect.message))
-                except (
-                    UsageError
-                ) as error:  # the socket would only log it: the target hears nothing
+                except UsageError as error:  # the socket would only log it: the target hears nothing
                     one.errors.append(error)
                     continue
                 self.sent.append((effect.target, packet))
@@ -214,12 +197,10 @@ class Town:
     def beliefs(self, one: Townsman, *, but: str = "") -> dict[str, Any]:
         """All that ``one`` believes of members (of all but ``but``) and of packets."""
         members = {
-            self.sites[site].name: (
-                member.state, member.record, member.signed, member.is_relayed, member.changed_at,
-            )
+            self.sites[site].name: (member.state, member.record, member.signed, member.is_relayed, member.changed_at)
             for site, member in one.swim.members().items()
             if self.sites[site].name != but
-        }  # fmt: skip
+        }
         windows = {
             self.sites[site].name: (window.boot_epoch, window.highest, window.seen)
             for site, window in one.sealer._windows.items()
@@ -251,9 +232,18 @@ def mutations(recorded: list[bytes], strange: list[bytes], random: Random) -> It
     """
     known = set(recorded)
     makers = (
-        _flip_one_bit, _flip_some_bytes, _cut, _extend, _splice, _other_counter, _other_epoch,
-        _other_sender, _other_version, _noise, _empty_body,
-    )  # fmt: skip
+        _flip_one_bit,
+        _flip_some_bytes,
+        _cut,
+        _extend,
+        _splice,
+        _other_counter,
+        _other_epoch,
+        _other_sender,
+        _other_version,
+        _noise,
+        _empty_body,
+    )
     while True:
         if random.random() < 0.05:
             packet = random.choice(strange)

@@ -13,20 +13,36 @@ from agent.identity.gossip_encryption import BODY_BYTES_MAX
 from agent.membership.events import Heard
 from agent.wire.gossip import GOSSIP, Ack, Gossip, GossipMessage, Nack, Ping, PingRequest
 from agent.wire.limits import RUMOR_BYTES_MAX
-from agent.wire.membership_records import (
-    STATEMENTS,
-    Accusation,
-    Endpoint,
-    Served,
-    Signed,
-    SiteRecord,
-)
+from agent.wire.membership_records import STATEMENTS, Accusation, Endpoint, Served, Signed, SiteRecord
 
 JUNK: tuple[Any, ...] = (
-    None, True, False, 0, -1, 2**63 - 1, 2**63, 2**64 - 1, -(2**63), float("nan"), float("inf"),
-    -0.0, 1e308, "", "x" * 300, "\x00", b"", bytes(32), bytes(64), bytes(900), [], [[]], {}, {"a": 1},
-    msgpack.ExtType(5, b"x"), msgpack.Timestamp(1, 2),
-)  # fmt: skip
+    None,
+    True,
+    False,
+    0,
+    -1,
+    2**63 - 1,
+    2**63,
+    2**64 - 1,
+    -(2**63),
+    float("nan"),
+    float("inf"),
+    -0.0,
+    1e308,
+    "",
+    "x" * 300,
+    "\x00",
+    b"",
+    bytes(32),
+    bytes(64),
+    bytes(900),
+    [],
+    [[]],
+    {},
+    {"a": 1},
+    msgpack.ExtType(5, b"x"),
+    msgpack.Timestamp(1, 2),
+)
 
 
 def bodies(town: Town, insider: Townsman, victim: Townsman, random: Random) -> Iterator[bytes]:
@@ -45,9 +61,15 @@ class _Forger:
         self._town, self._me, self._victim, self._random = town, insider, victim, random
         self._sequence = insider.swim.record.sequence + 1
         self._makers: tuple[Callable[[], bytes], ...] = (
-            self._noise, self._deep, self._wrong_types, self._mutated_message, self._message,
-            self._message, self._message, self._message,
-        )  # fmt: skip
+            self._noise,
+            self._deep,
+            self._wrong_types,
+            self._mutated_message,
+            self._message,
+            self._message,
+            self._message,
+            self._message,
+        )
 
     def body(self) -> bytes:
         return self._random.choice(self._makers)()
@@ -83,10 +105,14 @@ class _Forger:
         subject = self._anybody()
         message: GossipMessage = self._random.choice(
             (
-                Ping(number, rumors), Ack(number, subject, rumors), Nack(number, rumors),
-                PingRequest(number, subject, rumors), Gossip(rumors), Gossip(rumors),
+                Ping(number, rumors),
+                Ack(number, subject, rumors),
+                Nack(number, rumors),
+                PingRequest(number, subject, rumors),
+                Gossip(rumors),
+                Gossip(rumors),
             )
-        )  # fmt: skip
+        )
         return GOSSIP.pack(message)
 
     def _anybody(self) -> SiteId:
@@ -95,9 +121,15 @@ class _Forger:
 
     def _rumor(self) -> Signed:
         makers = (
-            self._others_record, self._others_record, self._old_record, self._accusation_by_another,
-            self._accusation_of_mine, self._record_of_mine, self._stranger, self._padded,
-        )  # fmt: skip
+            self._others_record,
+            self._others_record,
+            self._old_record,
+            self._accusation_by_another,
+            self._accusation_of_mine,
+            self._record_of_mine,
+            self._stranger,
+            self._padded,
+        )
         return self._random.choice(makers)()
 
     def _signed(self, body: bytes) -> Signed:
@@ -114,21 +146,20 @@ class _Forger:
         number = record.sequence + self._random.choice((0, 1, 2**31, 2**32))
         changes: dict[str, Any] = self._random.choice(
             (
-                {"sequence": number}, {"sequence": number, "incarnation": number},
+                {"sequence": number},
+                {"sequence": number, "incarnation": number},
                 {"sequence": number, "status": "left"},
                 {"sequence": number, "endpoint": Endpoint("10.9.9.9", 1, 1)},
                 {"sequence": 2**63 - 1, "incarnation": 2**63 - 1},
                 {"sequence": number, "boot_epoch": 2**32 - 1},
             )
-        )  # fmt: skip
+        )
         body = STATEMENTS.pack(replace(record, **changes))
         if self._random.random() < 0.3:
             changed = bytearray(signed.body)
             changed[self._random.randrange(len(changed))] ^= 1 << self._random.randrange(8)
             body = bytes(changed)
-        return self._random.choice(
-            (Signed(body, signed.signature), self._signed(body), Signed(body, bytes(64)))
-        )
+        return self._random.choice((Signed(body, signed.signature), self._signed(body), Signed(body, bytes(64))))
 
     def _old_record(self) -> Signed:
         """Signed by its owner, and long past: from packets of the first second."""
@@ -138,9 +169,7 @@ class _Forger:
         record, _ = self._random.choice(self._victims_view())
         accuser = self._anybody()
         number = record.incarnation + self._random.choice((0, 0, 0, -1, 1, 2**40))
-        body = STATEMENTS.pack(
-            Accusation(accuser, record.site, number, self._random.random() < 0.5)
-        )
+        body = STATEMENTS.pack(Accusation(accuser, record.site, number, self._random.random() < 0.5))
         return self._signed(body) if accuser != self._me.site else Signed(body, bytes(64))
 
     def _accusation_of_mine(self) -> Signed:
@@ -153,17 +182,20 @@ class _Forger:
         """Allowed: of itself it may say anything that is well formed, however odd."""
         self._sequence += 1
         random = self._random
-        host = random.choice(("10.0.0.9", "", "::1", "255.255.255.255", "224.0.0.1", "no.such.host",
-                              "0.0.0.0", "x" * 64))  # fmt: skip
+        host = random.choice(
+            ("10.0.0.9", "", "::1", "255.255.255.255", "224.0.0.1", "no.such.host", "0.0.0.0", "x" * 64)
+        )
         served = tuple(Served(random.randbytes(8), random.getrandbits(63)) for _ in range(24))
         record = replace(
-            self._me.swim.record, sequence=self._sequence,
+            self._me.swim.record,
+            sequence=self._sequence,
             incarnation=random.choice((self._me.swim.record.incarnation, self._sequence)),
             status=random.choice(("alive", "draining", "left")),
             endpoint=Endpoint(host, random.randrange(1, 65536), 1),
-            load=random.choice((0.0, 1e6)), capacity=random.choice((0.0, 1e9)),
+            load=random.choice((0.0, 1e6)),
+            capacity=random.choice((0.0, 1e9)),
             serving=random.choice(((), served)),
-        )  # fmt: skip
+        )
         return self._signed(STATEMENTS.pack(record))
 
     def _stranger(self) -> Signed:

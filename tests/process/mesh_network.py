@@ -20,10 +20,7 @@ MISSING = [one for one in TOOLS if shutil.which(one, path=PATHS) is None]
 WHY_NOT = "needs root" if os.geteuid() != 0 else f"missing: {', '.join(MISSING)}" * bool(MISSING)
 MUST_RUN = os.environ.get("ATOLL_REQUIRE_ALL") == "1"
 
-NEEDS_NAMESPACES = [
-    pytest.mark.root,
-    pytest.mark.skipif(bool(WHY_NOT) and not MUST_RUN, reason=WHY_NOT),
-]
+NEEDS_NAMESPACES = [pytest.mark.root, pytest.mark.skipif(bool(WHY_NOT) and not MUST_RUN, reason=WHY_NOT)]
 
 
 def tool(name: str) -> str:
@@ -64,8 +61,7 @@ class Network:
         run(ip, "-n", self.bridge, "link", "set", "br0", "up")
         for index in range(self.number):
             space, port = self.space(index), f"p{index}"
-            run(ip, "link", "add", "eth0", "netns", space, "type", "veth", "peer", "name", port,
-                "netns", self.bridge)  # fmt: skip
+            run(ip, "link", "add", "eth0", "netns", space, "type", "veth", "peer", "name", port, "netns", self.bridge)
             run(ip, "-n", self.bridge, "link", "set", port, "master", "br0", "up")
             run(ip, "-n", space, "link", "set", "lo", "up")
             self.move(index, self.host(index))
@@ -167,9 +163,4 @@ def rows(site: Daemon) -> dict[str, dict[str, object]]:
 
 def said_dead(sites: Sequence[Daemon]) -> list[str]:
     """Lines of the logs that say that somebody died."""
-    return [
-        f"{site.name}: {line}"
-        for site in sites
-        for line in site.log().splitlines()
-        if " is dead" in line
-    ]
+    return [f"{site.name}: {line}" for site in sites for line in site.log().splitlines() if " is dead" in line]

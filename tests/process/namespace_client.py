@@ -47,13 +47,14 @@ def ask_within(
 ) -> list[Told]:
     """Ask the site at ``host`` from inside its namespace."""
     given = {
-        "host": host, "port": port, "at_once": at_once,
+        "host": host,
+        "port": port,
+        "at_once": at_once,
         "asks": [
-            {"path": one.path, "headers": dict(one.headers),
-             "body": base64.b64encode(one.body).decode()}
+            {"path": one.path, "headers": dict(one.headers), "body": base64.b64encode(one.body).decode()}
             for one in asks
         ],
-    }  # fmt: skip
+    }
     done = preloaded().run([__file__], within[-1], json.dumps(given), 300.0)
     assert done.returncode == 0, done.stderr
     return [Told(row[0], row[1], base64.b64decode(row[2])) for row in json.loads(done.stdout)]

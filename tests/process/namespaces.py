@@ -48,9 +48,7 @@ class Machine:
         ip("-n", self.space, *words)
 
     def run(self, *words: str) -> str:
-        done = subprocess.run(
-            [*self.within, *words], capture_output=True, text=True, timeout=60, check=False
-        )
+        done = subprocess.run([*self.within, *words], capture_output=True, text=True, timeout=60, check=False)
         assert done.returncode == 0, f"{words}: {done.stderr}"
         return done.stdout
 
@@ -67,9 +65,7 @@ class Machine:
         ip("-n", self._bridge, "link", "set", self._port, state)
 
     def popen(self, *words: str) -> "subprocess.Popen[bytes]":
-        return subprocess.Popen(
-            [*self.within, *words], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-        )
+        return subprocess.Popen([*self.within, *words], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
 
 @contextlib.contextmanager
@@ -87,8 +83,7 @@ def lan(*names: str) -> Iterator[dict[str, Machine]]:
         machines = {}
         for number, (name, space) in enumerate(spaces.items()):
             port = f"p{number}"
-            ip("link", "add", "eth0", "netns", space, "type", "veth", "peer", "name", port,
-               "netns", bridge)  # fmt: skip
+            ip("link", "add", "eth0", "netns", space, "type", "veth", "peer", "name", port, "netns", bridge)
             ip("-n", bridge, "link", "set", port, "master", "br0", "up")
             ip("-n", space, "link", "set", "lo", "up")
             machines[name] = Machine(space, bridge, port)

@@ -65,9 +65,15 @@ def tinyproxy(address: str, log: Path, *ports: int) -> tuple[str, ...]:
     """The command of a proxy that wants a password, and allows CONNECT to these ports or to all."""
     settings = log.with_suffix(".conf")
     lines = [
-        f"Listen {address}", f"Port {PROXY_PORT}", "Timeout 600", "MaxClients 200", "LogLevel Connect",
-        f'LogFile "{log}"', f"BasicAuth {PROXY_USER} {PROXY_PASSWORD}", *(f"ConnectPort {port}" for port in ports),
-    ]  # fmt: skip
+        f"Listen {address}",
+        f"Port {PROXY_PORT}",
+        "Timeout 600",
+        "MaxClients 200",
+        "LogLevel Connect",
+        f'LogFile "{log}"',
+        f"BasicAuth {PROXY_USER} {PROXY_PASSWORD}",
+        *(f"ConnectPort {port}" for port in ports),
+    ]
     settings.write_text("".join(f"{line}\n" for line in lines))
     return tool("tinyproxy"), "-d", "-c", str(settings)
 
@@ -97,7 +103,7 @@ class Host(Machine):
         (self.etc / "resolv.conf").write_text("nameserver 127.0.0.1\n")  # refuses at once
         self.link("up", "lo")
         if uplink:
-            self.ip("link", "add", "eth0", "up", "type", "veth", "peer", "name", self.port, "netns", uplink.space)  # fmt: skip
+            self.ip("link", "add", "eth0", "up", "type", "veth", "peer", "name", self.port, "netns", uplink.space)
             self.cable("up")
 
     @property
@@ -113,10 +119,7 @@ class Host(Machine):
 
     def sysctl(self, **values: int) -> None:
         """Set values below ``/proc/sys/net``; two underscores stand for a slash."""
-        lines = (
-            f"echo {value} > /proc/sys/net/{key.replace('__', '/')}"
-            for key, value in values.items()
-        )
+        lines = (f"echo {value} > /proc/sys/net/{key.replace('__', '/')}" for key, value in values.items())
         self.run("sh", "-ec", "\n".join(lines))
 
     def nft(self, rules: str) -> None:
@@ -148,16 +151,7 @@ class Host(Machine):
 
     def limit(self, megabits_per_s: int) -> None:
         """Slow its cable down, in both directions."""
-        bucket = (
-            "root",
-            "tbf",
-            "rate",
-            f"{megabits_per_s}mbit",
-            "burst",
-            "256kb",
-            "latency",
-            "50ms",
-        )
+        bucket = ("root", "tbf", "rate", f"{megabits_per_s}mbit", "burst", "256kb", "latency", "50ms")
         for host, interface in ((self, "eth0"), (self._uplink, self.port)):
             host.run(tool("tc"), "qdisc", "replace", "dev", interface, *bucket)
 
@@ -228,11 +222,7 @@ class Router(Host):
 
     def start_proxy(self, *ports: int) -> str:
         """Run tinyproxy with a password, for CONNECT to these ports or to all; return its URL."""
-        self.serve(
-            PROXY_PORT,
-            self.proxy_log.with_suffix(".out"),
-            *tinyproxy(self.inside, self.proxy_log, *ports),
-        )
+        self.serve(PROXY_PORT, self.proxy_log.with_suffix(".out"), *tinyproxy(self.inside, self.proxy_log, *ports))
         self._has_proxy = True
         return f"http://{self.inside}:{PROXY_PORT}"
 
@@ -336,9 +326,7 @@ class Internet:
         ]
         self.hosts.write_text("".join(["127.0.0.1 localhost\n", *lines]))
 
-    def site(
-        self, name: str, host: Host, extra: str = "", listen: str = "", kind: type = NetworkSite
-    ) -> NetworkSite:
+    def site(self, name: str, host: Host, extra: str = "", listen: str = "", kind: type = NetworkSite) -> NetworkSite:
         """A site that has only its settings so far; it ends with the internet."""
         site = kind(self.folder, name, host)
         site.configure(extra, listen)

@@ -43,9 +43,7 @@ def all_meet(sites):
 def push_doubling(admin, site):
     """Publish a model that only ``site`` serves, under its name."""
     model = str(ROOT / "examples/double.onnx")
-    admin.cli(
-        "model", "push", model, "--name", site.name, "--sites", site.name, "--no-wait", "--no-check"
-    )
+    admin.cli("model", "push", model, "--name", site.name, "--sites", site.name, "--no-wait", "--no-check")
 
 
 def doubles(caller, site):
@@ -56,9 +54,7 @@ def doubles(caller, site):
 
 
 def answers(caller, site):
-    wait_for(
-        lambda: doubles(caller, site), 30, f"{site.name} answers {caller.name}", [caller, site]
-    )
+    wait_for(lambda: doubles(caller, site), 30, f"{site.name} answers {caller.name}", [caller, site])
 
 
 def push_language_model(admin, site):
@@ -66,25 +62,18 @@ def push_language_model(admin, site):
     if not folder.exists():
         language_folder(folder)
     name = f"chat-{site.name}"
-    admin.cli(
-        "model",
-        "push",
-        str(folder),
-        "--name",
-        name,
-        "--sites",
-        site.name,
-        "--no-wait",
-        "--no-check",
-    )
+    admin.cli("model", "push", str(folder), "--name", name, "--sites", site.name, "--no-wait", "--no-check")
 
 
 def streamed(caller, site):
     """The pieces of an answer of the language model at ``site``."""
     body = {
-        "model": f"chat-{site.name}", "messages": [{"role": "user", "content": "Hello"}],
-        "max_tokens": 200, "logit_bias": {ord("a"): 100}, "stream": True,
-    }  # fmt: skip
+        "model": f"chat-{site.name}",
+        "messages": [{"role": "user", "content": "Hello"}],
+        "max_tokens": 200,
+        "logit_bias": {ord("a"): 100},
+        "stream": True,
+    }
     status, text = post(caller, "/v1/chat/completions", body)
     assert status == 200, text
     *events, end = [line.removeprefix("data: ") for line in text.splitlines() if line]
@@ -93,9 +82,7 @@ def streamed(caller, site):
 
 
 def streams(caller, site):
-    pieces = wait_for(
-        lambda: streamed(caller, site), 60, f"{caller.name} gets a stream", [caller, site]
-    )
+    pieces = wait_for(lambda: streamed(caller, site), 60, f"{caller.name} gets a stream", [caller, site])
     assert "".join(filter(None, pieces)) == "a" * 200
     assert len(pieces) > 2
 
@@ -103,33 +90,18 @@ def streams(caller, site):
 def all_train(sites):
     job = submit_job(sites[0], rounds=2, epochs=1, sites_min=len(sites))
     for site in sites:
-        wait_for(
-            lambda site=site: view(site, job)["state"] == "finished", 120, "all are counted", sites
-        )
+        wait_for(lambda site=site: view(site, job)["state"] == "finished", 120, "all are counted", sites)
     return view(sites[0], job)
 
 
 def is_declared_dead(lost, others):
     lost.lose_power()
-    wait_for(
-        lambda: all(member(site, lost)["status"] == "dead" for site in others),
-        30,
-        f"{lost.name} is dead",
-        others,
-    )
+    wait_for(lambda: all(member(site, lost)["status"] == "dead" for site in others), 30, f"{lost.name} is dead", others)
 
 
 def false_alarms(sites, seconds):
     """What the sites log about suspects, deaths and isolation during this time."""
     before = [len(site.log()) for site in sites]
     time.sleep(seconds)
-    lines = [
-        (site.name, line)
-        for site, at in zip(sites, before, strict=True)
-        for line in site.log()[at:].splitlines()
-    ]
-    return [
-        one
-        for one in lines
-        if any(word in one[1] for word in (" is suspect", " is dead", "isolated"))
-    ]
+    lines = [(site.name, line) for site, at in zip(sites, before, strict=True) for line in site.log()[at:].splitlines()]
+    return [one for one in lines if any(word in one[1] for word in (" is suspect", " is dead", "isolated"))]

@@ -46,10 +46,15 @@ OUT = ROOT / "docs/pictures"
 SIZE = (1180, 720)
 QUALITY = 60
 PLACES = {
-    "mainz": ("DE", 50.0, 8.3), "kiel": ("DE", 54.3, 10.1), "berlin": ("DE", 52.5, 13.4),
-    "munich": ("DE", 48.1, 11.6), "paris": ("FR", 48.9, 2.4), "lyon": ("FR", 45.8, 4.8),
-    "utrecht": ("NL", 52.1, 5.1), "milan": ("IT", 45.5, 9.2),
-}  # fmt: skip
+    "mainz": ("DE", 50.0, 8.3),
+    "kiel": ("DE", 54.3, 10.1),
+    "berlin": ("DE", 52.5, 13.4),
+    "munich": ("DE", 48.1, 11.6),
+    "paris": ("FR", 48.9, 2.4),
+    "lyon": ("FR", 45.8, 4.8),
+    "utrecht": ("NL", 52.1, 5.1),
+    "milan": ("IT", 45.5, 9.2),
+}
 """The last one loses its power."""
 TRAINING = ("mainz", "munich", "lyon")
 """They have data. The others accept no calls."""
@@ -140,9 +145,7 @@ def waiting_machines(hub: Daemon) -> Iterator[None]:
         for number in (1, 2):
             machine = Daemon(hub.folder.parent, f"new-{number}")
             words = [*ATOLL, "join", kept.read_text().strip(), "--config", str(machine.config)]
-            process = subprocess.Popen(
-                words, cwd=ROOT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
-            )
+            process = subprocess.Popen(words, cwd=ROOT, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
             stack.enter_context(process)
             stack.callback(process.terminate)
         yield
@@ -156,9 +159,9 @@ async def send_requests(http: aiohttp.ClientSession, sites: list[Daemon]) -> Non
         (model,) = random.choices([*MODELS], (3, 2, 4))
         _, _, name, datatype, shape = MODELS[model]
         data = bytes(4 * math.prod(shape) if random.random() > 0.01 else 4)
-        given = {"name": name, "datatype": datatype, "shape": shape, "parameters": {"binary_data_size": len(data)}}  # fmt: skip
+        given = {"name": name, "datatype": datatype, "shape": shape, "parameters": {"binary_data_size": len(data)}}
         head = orjson.dumps({"inputs": [given]})
-        headers = {"Inference-Header-Content-Length": str(len(head)), "Atoll-Residency": "DE,FR,NL"}  # fmt: skip
+        headers = {"Inference-Header-Content-Length": str(len(head)), "Atoll-Residency": "DE,FR,NL"}
         url = f"http://{random.choice(sites).http}/v2/models/{model}/infer"
         async with http.post(url, data=head + data, headers=headers) as response:
             await response.read()

@@ -91,9 +91,7 @@ class Preloaded:
     def __init__(self, path: str) -> None:
         self.path = path
 
-    def start(
-        self, words: Sequence[str], space: str, out: IO[bytes], err: IO[bytes], text: str = ""
-    ) -> Process:
+    def start(self, words: Sequence[str], space: str, out: IO[bytes], err: IO[bytes], text: str = "") -> Process:
         """Run a command whose standard input is ``text``."""
         with tempfile.TemporaryFile() as given:
             given.write(text.encode())
@@ -106,9 +104,7 @@ class Preloaded:
             streams = [nothing.fileno(), 1, 2, channel.fileno()]
             return request(self.path, [module], "", streams)
 
-    def run(
-        self, words: Sequence[str], space: str, text: str, timeout_s: float
-    ) -> subprocess.CompletedProcess[str]:
+    def run(self, words: Sequence[str], space: str, text: str, timeout_s: float) -> subprocess.CompletedProcess[str]:
         """Run a command to its end, like ``subprocess.run``; ``text`` is its standard input."""
         with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
             process = self.start(words, space, out, err, text)
@@ -119,9 +115,7 @@ class Preloaded:
                 raise
             out.seek(0)
             err.seek(0)
-            return subprocess.CompletedProcess(
-                words, code, out.read().decode(), err.read().decode()
-            )
+            return subprocess.CompletedProcess(words, code, out.read().decode(), err.read().decode())
 
 
 @cache
@@ -150,8 +144,10 @@ def start_server(*, has_children: bool) -> str:
         inherited = [requests.fileno(), client_lives]
         server = subprocess.Popen(
             [sys.executable, __file__, *map(str, inherited), *(["children"] if has_children else [])],
-            cwd=ROOT, pass_fds=inherited, env={**os.environ, "PYTHONPATH": str(ROOT)},
-        )  # fmt: skip
+            cwd=ROOT,
+            pass_fds=inherited,
+            env={**os.environ, "PYTHONPATH": str(ROOT)},
+        )
     os.close(client_lives)
     atexit.register(server.poll)  # a reference: the server outlives this function
     return path
@@ -203,9 +199,7 @@ def end(code: int) -> NoReturn:
     os._exit(code)
 
 
-def become(
-    words: list[str], space: str, folder: str, environment: dict[str, str], streams: list[int]
-) -> int:
+def become(words: list[str], space: str, folder: str, environment: dict[str, str], streams: list[int]) -> int:
     """Run the command as if this process had been started for it.
 
     With a fourth stream, ``words`` are a module of a site's process and its arguments; the stream is its channel.

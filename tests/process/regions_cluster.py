@@ -43,9 +43,17 @@ def six_sites() -> Iterator[dict[str, Daemon]]:
 def submit(hub: Daemon, name: str, rounds: int, **more: Any) -> str:
     """A job of both regions and the hub."""
     return submit_job(
-        hub, name=name, rounds=rounds, epochs=6, sites_min=2, regions=["*"], region_sites_min=2,
-        staleness_max=2, local_rounds_max=2, **more,
-    )  # fmt: skip
+        hub,
+        name=name,
+        rounds=rounds,
+        epochs=6,
+        sites_min=2,
+        regions=["*"],
+        region_sites_min=2,
+        staleness_max=2,
+        local_rounds_max=2,
+        **more,
+    )
 
 
 def aggregators(sites: dict[str, Daemon], job: str, after: int) -> list[Daemon]:

@@ -35,17 +35,30 @@ class ReleasedSite(NetworkSite):
             return super().cli(*arguments, ok=ok, text=text)
         done = subprocess.run(
             [*self.within, *self.program, *arguments, "--config", str(self.config)],
-            capture_output=True, text=True, timeout=CLI_S_MAX, input=text, check=False,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            timeout=CLI_S_MAX,
+            input=text,
+            check=False,
+        )
         assert done.returncode == 0 or not ok, f"{arguments}: {done.stdout}{done.stderr}"
         return done
 
     def found(self, jurisdiction: str = "DE") -> Self:
         (passphrase := self.folder / "passphrase").write_text(PASSPHRASE)
         self.cli(
-            "init", "--name", self.name, "--region", f"region-{self.name}", "--tier", "core",
-            "--jurisdiction", jurisdiction, "--passphrase-file", str(passphrase),
-        )  # fmt: skip
+            "init",
+            "--name",
+            self.name,
+            "--region",
+            f"region-{self.name}",
+            "--tier",
+            "core",
+            "--jurisdiction",
+            jurisdiction,
+            "--passphrase-file",
+            str(passphrase),
+        )
         return self.start().wait_ready()
 
     def upgrade(self) -> Self:

@@ -30,9 +30,8 @@ def evidence(site: Daemon, identity: str, job: str) -> Evidence:
         rounds = database.execute("SELECT * FROM rounds WHERE job = ? ORDER BY round", [job])
         updates = database.execute("SELECT * FROM updates WHERE job = ?", [job])
         return Evidence(
-            site.name, identity, [dict(row) for row in rounds],
-            {row["round"]: dict(row) for row in updates},
-        )  # fmt: skip
+            site.name, identity, [dict(row) for row in rounds], {row["round"]: dict(row) for row in updates}
+        )
 
 
 def problems(sites: Sequence[Evidence], rounds: int) -> list[str]:
@@ -49,10 +48,7 @@ def problems(sites: Sequence[Evidence], rounds: int) -> list[str]:
         found += [
             f"{one.site} has another round {here['round']} than {first.site}"
             for here, there in zip(one.rounds, first.rounds, strict=True)
-            if any(
-                here[key] != there[key]
-                for key in ("contributions", "parameters", "epoch", "counted")
-            )
+            if any(here[key] != there[key] for key in ("contributions", "parameters", "epoch", "counted"))
         ]
     return [*found, *_stale(first.rounds), *_counted(sites, first.rounds)]
 
@@ -70,10 +66,7 @@ def _stale(rounds: list[Row]) -> Iterator[str]:
 
 
 def _counted(sites: Sequence[Evidence], rounds: list[Row]) -> Iterator[str]:
-    counted = {
-        row["round"]: [one for one in json.loads(row["counted"]) if "update" in one]
-        for row in rounds
-    }
+    counted = {row["round"]: [one for one in json.loads(row["counted"]) if "update" in one] for row in rounds}
     """Without those that were left out."""
     times = Counter(one["update"] for entries in counted.values() for one in entries)
     for update, number in times.items():

@@ -39,9 +39,11 @@ def a_minority_is_cut_off() -> tuple[int, list[float]]:
             network.heal()
             healed_at = time.monotonic()
             wait_for(
-                lambda: min(int(view(s, job)["round"]) for s in minority) > majority_before, 60,  # noqa: B023
-                "the minority has caught up", sites,
-            )  # fmt: skip
+                lambda: min(int(view(s, job)["round"]) for s in minority) > majority_before,  # noqa: B023
+                60,
+                "the minority has caught up",
+                sites,
+            )
             resumed_s.append(time.monotonic() - healed_at)
             wait_for(lambda: all(len(s.alive()) == SITES for s in sites), 60, "all see all", sites)
     return commits, resumed_s

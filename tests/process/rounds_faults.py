@@ -10,13 +10,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from daemon_cluster import (
-    Daemon,
-    digits,
-    submit_job,
-    that_met,
-    wait_for,
-)
+from daemon_cluster import Daemon, digits, submit_job, that_met, wait_for
 from rounds_check import evidence, problems
 
 STOPPED_S_MAX = 20.0
@@ -54,9 +48,8 @@ def furthest(sites: Sequence[Daemon], job: str) -> int:
 
 
 def trouble(
-    sites: list[Daemon], chance: Random, faults: int, tally: Tally,
-    stopped_s_max: float = STOPPED_S_MAX,
-) -> None:  # fmt: skip
+    sites: list[Daemon], chance: Random, faults: int, tally: Tally, stopped_s_max: float = STOPPED_S_MAX
+) -> None:
     """One job after the other, each disturbed until it ends; then all are judged from all databases."""
     jobs: list[str] = []
     identities = {site.name: site.get("/1/status")["site"] for site in sites}
@@ -95,9 +88,7 @@ def _is_known(sites: Sequence[Daemon], job: str) -> bool:
     return all(row["standing"] != "open" for row in rows)
 
 
-def _disturb(
-    sites: list[Daemon], job: str, chance: Random, tally: Tally, stopped_s_max: float
-) -> None:
+def _disturb(sites: list[Daemon], job: str, chance: Random, tally: Tally, stopped_s_max: float) -> None:
     time.sleep(chance.uniform(0.0, 0.7))
     name = view(chance.choice(sites), job)["aggregator"]
     victim = next((site for site in sites if site.name == name), None)

@@ -31,16 +31,16 @@ def idle_jobs(number: int) -> tuple[int, int, float]:
     """Effects of a change of the members on finished jobs: calls and fetches, timers, and microseconds for all jobs."""
     stored, jobs = {}, []
     for n in range(number):
-        job = Job(
-            JobId(f"job-{n:08x}"), "mnist-2nn", "digits", OTHERS, 3, 1, 8, 0.1, 1, 1, 60.0, "", (),
-        )  # fmt: skip
-        value = JobValue(
-            job.id, 1, OTHERS[0], 3, Digest(bytes(32)), None, "finished", None, 0, "", ()
-        )
+        job = Job(JobId(f"job-{n:08x}"), "mnist-2nn", "digits", OTHERS, 3, 1, 8, 0.1, 1, 1, 60.0, "", ())
+        value = JobValue(job.id, 1, OTHERS[0], 3, Digest(bytes(32)), None, "finished", None, 0, "", ())
         row: dict[str, Scalar] = {
-            "job": job.id, "promised_number": 1, "promised_proposer": b"p" * 48, "accepted_number": 1,
-            "accepted_proposer": b"p" * 48, "value": encode_value(value),
-        }  # fmt: skip
+            "job": job.id,
+            "promised_number": 1,
+            "promised_proposer": b"p" * 48,
+            "accepted_number": 1,
+            "accepted_proposer": b"p" * 48,
+            "value": encode_value(value),
+        }
         stored[job.id] = Restored(value=value, register=row)
         jobs.append(job)
     numbers = iter(range(10**9))

@@ -92,15 +92,22 @@ def _copied(image: Path, copy: Path) -> Path:
     return shutil.copy(image, copy)
 
 
-def _serve_and_cut(
-    disk: Path, first: int, after_s: float, *, is_loose: bool
-) -> list[tuple[str, str, int]]:
+def _serve_and_cut(disk: Path, first: int, after_s: float, *, is_loose: bool) -> list[tuple[str, str, int]]:
     """Answers that the acceptors had given when their power went."""
     child = subprocess.Popen(
-        [sys.executable, "-c", ACCEPTOR, str(disk / "atoll.db"), str(first), str(REGISTERS),
-         "loose" if is_loose else "as shipped"],
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE, cwd=ROOT,
-    )  # fmt: skip
+        [
+            sys.executable,
+            "-c",
+            ACCEPTOR,
+            str(disk / "atoll.db"),
+            str(first),
+            str(REGISTERS),
+            "loose" if is_loose else "as shipped",
+        ],
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        cwd=ROOT,
+    )
     assert child.stdout is not None
     assert child.stderr is not None
     try:

@@ -18,10 +18,15 @@ from tests.unit.workers.tiny_gguf_models import TOKENS as GGUF_TOKENS
 ANSWER, THOUGHTS = "It is cold. Take a coat.", "Cellars are cool."
 WORDS = ["It is", " cold.", " Take a coat.", "<think>", THOUGHTS, "</think>", "<tool_call>"]
 FOLLOWS = {
-    "=": "It is", "It is": " cold.", " cold.": " Take a coat.",
-    "?": "<think>", "<think>": THOUGHTS, THOUGHTS: "</think>", "</think>": "It is",
+    "=": "It is",
+    "It is": " cold.",
+    " cold.": " Take a coat.",
+    "?": "<think>",
+    "<think>": THOUGHTS,
+    THOUGHTS: "</think>",
+    "</think>": "It is",
     "\n": "<tool_call>",
-}  # fmt: skip
+}
 TEMPLATE = """{% for m in messages %}{% if not loop.first and m.role == "user" and messages[loop.index0 - 1].role == "user" %}{{ raise_exception("roles must alternate") }}{% endif %}{% endfor %}{% for t in tools or [] %}{{ t | tojson }}{% endfor %}{% for m in messages %}<|start|>{{ m.role }}
 {% if m.reasoning_content %}<think>{{ m.reasoning_content }}</think>{% endif %}{{ m.content }}{% for c in m.tool_calls or [] %}<tool_call>{"name": "{{ c.function.name }}", "arguments": {{ c.function.arguments | tojson }}}</tool_call>{% endfor %}<|end|>
 {% endfor %}{% if add_generation_prompt %}<|start|>assistant
@@ -64,9 +69,7 @@ def scripted_gguf(path: Path) -> Path:
     letters = GGUF_TOKENS[2:]
     words = [*WORDS, call, "</tool_call>"]
     tokens = [*marks, *letters, *(word.replace(" ", "Ġ") for word in words)]
-    ids = {
-        word: tokens.index(word.replace(" ", "Ġ").replace("\n", "Ċ")) for word in (*words, *"=?\n")
-    }
+    ids = {word: tokens.index(word.replace(" ", "Ġ").replace("\n", "Ċ")) for word in (*words, *"=?\n")}
     width = 64
     embedding, head = np.zeros((2, len(tokens), width), np.float32)
     embedding[:, 0], head[1, 0] = 1, 5

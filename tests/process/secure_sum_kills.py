@@ -80,9 +80,7 @@ def five_sites() -> Iterator[list[Daemon]]:
         site.script = (str(Path(__file__).with_name("dying_aggregator.py")), str(_plan(site)))
         site.program = site.program and (site.program[0], *site.script)
         names = ["line", "north"] if number > 1 else ["line"]
-        site.configure(
-            "".join(f'[datasets.{one}]\npath = "{path}"\ncode = "signers"\n' for one in names)
-        )
+        site.configure("".join(f'[datasets.{one}]\npath = "{path}"\ncode = "signers"\n' for one in names))
 
     with scratch() as folder:
         sites = [found(folder, "s1"), *(Daemon(folder, f"s{number}") for number in range(2, 6))]

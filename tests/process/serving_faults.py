@@ -53,9 +53,7 @@ def late(before: dict[str, float], after: dict[str, float], bound: str = "0.05")
 def peak_bytes(pid: int) -> int:
     """Most memory that the process held since ``forget_peak``."""
     status = Path(f"/proc/{pid}/status").read_text()
-    return (
-        int(next(line for line in status.splitlines() if line.startswith("VmHWM")).split()[1]) << 10
-    )
+    return int(next(line for line in status.splitlines() if line.startswith("VmHWM")).split()[1]) << 10
 
 
 def forget_peak(pid: int) -> int:
@@ -120,11 +118,7 @@ def broken(content: bytes, rng: random.Random) -> bytes:
     # Weights are most of a file and harmless: half of the flips go to the text and numbers around them.
     end = len(content) if kind == 1 else min(len(content), 1 << 16)
     for _ in range(rng.randrange(1, 9)):
-        at = (
-            rng.randrange(end)
-            if kind == 1 or rng.random() < 0.5
-            else len(content) - 1 - rng.randrange(end)
-        )
+        at = rng.randrange(end) if kind == 1 or rng.random() < 0.5 else len(content) - 1 - rng.randrange(end)
         spoilt[at] ^= 1 << rng.randrange(8)
     return bytes(spoilt)
 
@@ -144,9 +138,7 @@ class Offered:
     slowest_s: float = 0.0
 
 
-def offer_broken(
-    site: ServingSite, models: dict[str, bytes], count: int, seed: int, folder: Path
-) -> Offered:
+def offer_broken(site: ServingSite, models: dict[str, bytes], count: int, seed: int, folder: Path) -> Offered:
     """Offer ``count`` broken models one after the other, each with its own digest."""
     found, rng = Offered(), random.Random(seed)
     path = folder / "broken.onnx"
@@ -158,9 +150,7 @@ def offer_broken(
             answer = site.load("broken", path)
         except (AssertionError, OSError, queue.Empty) as error:
             assert site.worker is not None
-            found.crashes.append(
-                f"{name} seed {seed} number {number}: {site.worker.process.wait(60)} {error}"
-            )
+            found.crashes.append(f"{name} seed {seed} number {number}: {site.worker.process.wait(60)} {error}")
             restart(site)
             continue
         found.slowest_s = max(found.slowest_s, time.monotonic() - begun)

@@ -95,27 +95,16 @@ def found(directory: Path, name: str = "berlin", jurisdiction: str = "DE") -> ke
     ).keys
 
 
-def join(
-    founder: keystore.SiteKeys, directory: Path, name: str, jurisdiction: str
-) -> keystore.SiteKeys:
+def join(founder: keystore.SiteKeys, directory: Path, name: str, jurisdiction: str) -> keystore.SiteKeys:
     """Write the identity folder that joining leaves."""
     assert founder.issuer is not None
     keys = keystore.prepare_join(directory)
     claims = Claims(
-        founder.cluster,
-        name,
-        "eu",
-        "edge",
-        jurisdiction,
-        (),
-        keys.gossip_private.public_key().public_bytes_raw(),
+        founder.cluster, name, "eu", "edge", jurisdiction, (), keys.gossip_private.public_key().public_bytes_raw()
     )
     leaf = issue_site(founder.issuer, keys.site_private.public_key(), claims, datetime.now(UTC))
     return keystore.complete_join(
-        directory,
-        chain=(leaf, founder.issuer.certificate),
-        root=founder.root,
-        trust=founder.trust,
+        directory, chain=(leaf, founder.issuer.certificate), root=founder.root, trust=founder.trust
     )
 
 
@@ -205,14 +194,17 @@ class ServingSite:
 
     def __post_init__(self) -> None:
         claims = self.keys.identity.claims
-        self.view = ViewChange(
-            self.keys.site, claims.name, claims.jurisdiction, False, (), (), (), (), ()
-        )
+        self.view = ViewChange(self.keys.site, claims.name, claims.jurisdiction, False, (), (), (), (), ())
         self.settings = GatewaySettings(
-            str(self.keys.directory), str(self.blob_dir),
+            str(self.keys.directory),
+            str(self.blob_dir),
             GatewayLimits(is_token_required=self.tokens == "required", **self.limits),
-            http_host=self.host, data_host=self.host, grpc_port=0, metrics_port=0, **self.options,
-        )  # fmt: skip
+            http_host=self.host,
+            data_host=self.host,
+            grpc_port=0,
+            metrics_port=0,
+            **self.options,
+        )
         self.gateway = Peer("agent.gateway", self.settings)
         ready = self.gateway.next(GatewayReady)
         self.gateway.on_message = self._from_gateway
@@ -250,9 +242,7 @@ class ServingSite:
                 set_link_options(connection)
                 self.send(DialEnded(asked.call), [connection.fileno()])
         except OSError as error:
-            self.send(
-                DialEnded(asked.call, error.errno or 0, str(error), isinstance(error, TimeoutError))
-            )
+            self.send(DialEnded(asked.call, error.errno or 0, str(error), isinstance(error, TimeoutError)))
 
     def send(self, message: Any, descriptors: list[int] | None = None) -> None:
         with contextlib.suppress(Unreachable):
@@ -280,8 +270,7 @@ class ServingSite:
         self.slots = SharedSlots.create(SLOTS, slot_bytes)
         gateway_end, worker_end = doorbell_pair()
         self.worker.channel.send(
-            TO_WORKER.pack(AttachGateway(SLOTS, self.slots.slot_bytes)),
-            [worker_end.fileno(), self.slots.fileno()],
+            TO_WORKER.pack(AttachGateway(SLOTS, self.slots.slot_bytes)), [worker_end.fileno(), self.slots.fileno()]
         )
         self.send(AttachWorker(0), [gateway_end.fileno(), self.slots.fileno()])
         gateway_end.close()
@@ -317,21 +306,15 @@ class ServingSite:
             self.send(WorkerHolds(0, tuple(self.held)))
         return answer
 
-    def serve(
-        self, name: str, model: Path, version: str = "1", residency: tuple[str, ...] = ()
-    ) -> ModelLoaded:
+    def serve(self, name: str, model: Path, version: str = "1", residency: tuple[str, ...] = ()) -> ModelLoaded:
         loaded = self.load(name, model, version)
         assert isinstance(loaded, ModelLoaded), loaded
         self.served[name] = model
         self._show_served(loaded, name, version, residency)
         return loaded
 
-    def _show_served(
-        self, loaded: ModelLoaded, name: str, version: str, residency: tuple[str, ...]
-    ) -> None:
-        local = LocalModel(
-            loaded.key, name, version, True, "", residency, loaded.metadata, loaded.service_us
-        )
+    def _show_served(self, loaded: ModelLoaded, name: str, version: str, residency: tuple[str, ...]) -> None:
+        local = LocalModel(loaded.key, name, version, True, "", residency, loaded.metadata, loaded.service_us)
         known = KnownModel(loaded.key, name, version, True, residency)
         self.show(
             local=(*(m for m in self.view.local if m.key != local.key), local),
@@ -350,10 +333,7 @@ class ServingSite:
             doorbells = [doorbell_pair(), doorbell_pair()]
             (ours, theirs), (our_calls, their_calls) = doorbells
             slots, calls = memories
-            self.send(
-                AttachWorker(index, is_dedicated=True),
-                [one.fileno() for one in (ours, slots, our_calls, calls)],
-            )
+            self.send(AttachWorker(index, is_dedicated=True), [one.fileno() for one in (ours, slots, our_calls, calls)])
             peer.channel.send(
                 TO_WORKER.pack(AttachGateway(1, slots.slot_bytes)),
                 [one.fileno() for one in (theirs, slots, their_calls, calls)],
@@ -397,9 +377,7 @@ class ServingSite:
                 end.close()
             self.send(WorkerHolds(index, (key,)))
         self._show_served(loaded, name, "1", ())
-        known = (
-            replace(one, kind_name="language") if one.key == key else one for one in self.view.known
-        )
+        known = (replace(one, kind_name="language") if one.key == key else one for one in self.view.known)
         self.show(known=tuple(known))
         return loaded
 
@@ -434,12 +412,7 @@ class ServingSite:
             time.sleep(0.01)
 
     def request(
-        self,
-        method: str,
-        path: str,
-        body: bytes = b"",
-        headers: dict[str, str] | None = None,
-        timeout: float = 20,
+        self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None, timeout: float = 20
     ) -> tuple[int, dict[str, str], bytes]:
         connection = http.client.HTTPConnection(self.host, self.http_port, timeout=patient(timeout))
         try:
@@ -509,10 +482,7 @@ def image_model(path: Path) -> Path:
     """x [b, 3, 48, 192] FP32 -> the means of the planes, [b, 3]: shaped as a text-angle classifier."""
     return save_model(
         path,
-        [
-            helper.make_node("GlobalAveragePool", ["x"], ["pooled"]),
-            helper.make_node("Flatten", ["pooled"], ["mean"]),
-        ],
+        [helper.make_node("GlobalAveragePool", ["x"], ["pooled"]), helper.make_node("Flatten", ["pooled"], ["mean"])],
         [("x", TensorProto.FLOAT, ["b", 3, 48, 192])],
         [("mean", TensorProto.FLOAT, ["b", 3])],
     )

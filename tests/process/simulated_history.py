@@ -23,7 +23,7 @@ def history_routes(rows: list[dict[str, Any]]) -> list[web.RouteDef]:
         (period, model), now = read_selection(orjson.loads(arguments)), wall_s()
         s, ms = period.step_s, 1000 * period.step_s
         own = Requests(0, 0, 20, (s,)) if model else Requests(s, 0, 20, (6 * s, 2 * s, 0, s))
-        point = Point(own, Requests(0, 0, 12, (s,)), ms, ms, ms // 4, ms // 9, 900 * s, 4000 * s, 41.0, 52.5)  # fmt: skip
+        point = Point(own, Requests(0, 0, 12, (s,)), ms, ms, ms // 4, ms // 9, 900 * s, 4000 * s, 41.0, 52.5)
         starts = period.starts(now)
         points = tuple((at, point) for at in starts if at not in starts[-30:-20])
         return {"curve": base64.b64encode(pack(Curve(int(now), points))).decode()}

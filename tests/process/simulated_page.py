@@ -55,9 +55,7 @@ class SimulatedPage:
         now = asyncio.get_running_loop().time()
         address = f"127.0.0.1 user {os.geteuid()}"
         secret = self.access.open_link(self.access.make_link(now), address, now)
-        await browser.call(
-            "Network.setCookie", url=self.url, name=f"atoll-{self.server.port}", value=secret
-        )
+        await browser.call("Network.setCookie", url=self.url, name=f"atoll-{self.server.port}", value=secret)
         return self
 
     async def show_fleet(self, fleet: LargeFleet) -> None:
@@ -72,9 +70,7 @@ class SimulatedPage:
         """Stop listening, as a site that restarts does."""
         await self._servers.pop().close()
 
-    async def serve(
-        self, access: PageAuthentication, port: int = 0, context: ssl.SSLContext | None = None
-    ) -> None:
+    async def serve(self, access: PageAuthentication, port: int = 0, context: ssl.SSLContext | None = None) -> None:
         """Listen; ``server`` and ``url`` are those of the latest call."""
         routes = [*self.sites.routes(self._reports, self.folder / "none.key"), *self.views.routes()]
         routes += questions.routes(self.sites, self.key)
@@ -84,9 +80,7 @@ class SimulatedPage:
             routes = [*own, *(one for one in routes if one.path not in {it.path for it in own})]
         about = {"name": self.sites.rows[0]["name"], "signs": self.signs}
         self.access = access
-        self.server = await PageServer.start(
-            access, HOST, port, routes, about=about, context=context
-        )
+        self.server = await PageServer.start(access, HOST, port, routes, about=about, context=context)
         self._servers.append(self.server)
         self.url = f"{'https' if context else 'http'}://{HOST}:{self.server.port}/"
 
@@ -95,9 +89,7 @@ class SimulatedPage:
         source = f"localStorage.sites = {json.dumps(picture)}"
         script = await self._browser.call("Page.addScriptToEvaluateOnNewDocument", source=source)
         await self._browser.go(f"{self.url}#/{view}")
-        await self._browser.until(
-            f"location.href.startsWith('{self.url}') && !!document.querySelector('h1')"
-        )
+        await self._browser.until(f"location.href.startsWith('{self.url}') && !!document.querySelector('h1')")
         await self._browser.call("Page.removeScriptToEvaluateOnNewDocument", **script)
 
     def tell(self, path: str) -> None:

@@ -24,12 +24,22 @@ from agent.wire.mesh_calls import AdminProof, SiteAsked
 from agent.wire.messagepack_codec import unpack
 
 REGIONS = {
-    "berlin": ("DE", 52.5, 13.4, 18), "hamburg": ("DE", 53.6, 10.0, 14), "munich": ("DE", 48.1, 11.6, 16),
-    "ruhr": ("DE", 51.5, 7.2, 16), "paris": ("FR", 48.9, 2.4, 20), "lyon": ("FR", 45.8, 4.8, 12),
-    "toulouse": ("FR", 43.6, 1.4, 8), "randstad": ("NL", 52.1, 4.6, 14), "madrid": ("ES", 40.4, -3.7, 14),
-    "warsaw": ("PL", 52.2, 21.0, 12), "krakow": ("PL", 50.1, 19.9, 8), "stockholm": ("SE", 59.3, 18.1, 10),
-    "milan": ("IT", 45.5, 9.2, 14), "rome": ("IT", 41.9, 12.5, 8), "london": ("GB", 51.5, -0.1, 16),
-}  # fmt: skip
+    "berlin": ("DE", 52.5, 13.4, 18),
+    "hamburg": ("DE", 53.6, 10.0, 14),
+    "munich": ("DE", 48.1, 11.6, 16),
+    "ruhr": ("DE", 51.5, 7.2, 16),
+    "paris": ("FR", 48.9, 2.4, 20),
+    "lyon": ("FR", 45.8, 4.8, 12),
+    "toulouse": ("FR", 43.6, 1.4, 8),
+    "randstad": ("NL", 52.1, 4.6, 14),
+    "madrid": ("ES", 40.4, -3.7, 14),
+    "warsaw": ("PL", 52.2, 21.0, 12),
+    "krakow": ("PL", 50.1, 19.9, 8),
+    "stockholm": ("SE", 59.3, 18.1, 10),
+    "milan": ("IT", 45.5, 9.2, 14),
+    "rome": ("IT", 41.9, 12.5, 8),
+    "london": ("GB", 51.5, -0.1, 16),
+}
 """Country, latitude, longitude and number of sites."""
 PLACES = {name: (latitude, longitude) for name, (_, latitude, longitude, _) in REGIONS.items()}
 KINDS = ("tower", "shop", "plant", "hub")
@@ -66,17 +76,27 @@ class SimulatedSites:
         host = f"198.51.100.{len(self.rows) + 1}"
         self.rows.append(
             {
-                "connection": kind, "via": hub if kind == "relayed" else "", "hidden": is_hidden,
-                "homes": [hub, f"hub-{region}-7"] if is_hidden else [], "address": host if is_hidden else f"{host}:7411",
-                "endpoint": f"{host}:7411", "last_heard_at": wall_s() - (3 * 86_400 if state == "dead" else 0),
-                "site": site, "name": name, "region": region, "tier": ("edge", "edge", "regional", "core")[number % 4],
-                "jurisdiction": country, "status": state if self.rows else "alive",
+                "connection": kind,
+                "via": hub if kind == "relayed" else "",
+                "hidden": is_hidden,
+                "homes": [hub, f"hub-{region}-7"] if is_hidden else [],
+                "address": host if is_hidden else f"{host}:7411",
+                "endpoint": f"{host}:7411",
+                "last_heard_at": wall_s() - (3 * 86_400 if state == "dead" else 0),
+                "site": site,
+                "name": name,
+                "region": region,
+                "tier": ("edge", "edge", "regional", "core")[number % 4],
+                "jurisdiction": country,
+                "status": state if self.rows else "alive",
                 "rtt_ms": None if state == "dead" else self._random.uniform(0.8, 1.3) * far,
-                "load": self._random.random() * 0.7, "serving": ["double:2", "digits:7"][: number % 3],
+                "load": self._random.random() * 0.7,
+                "serving": ["double:2", "digits:7"][: number % 3],
                 "unreachable": "no request gets there: port 7412 is closed" if name == "shop-paris-5" else "",
-                "away": "its certificate expired 3 days ago" if state == "dead" else "", "self": False,
+                "away": "its certificate expired 3 days ago" if state == "dead" else "",
+                "self": False,
             }
-        )  # fmt: skip
+        )
 
     def briefs(self) -> list[dict[str, Any]]:
         """Every site."""
@@ -100,31 +120,48 @@ class SimulatedSites:
             raise Unreachable(f"{name} does not answer", why="its state is dead")
         number = int(row["site"][:4], 16)
         return {
-            "version": "0.2.0" if number < 150 else "0.1.0", "state": "ready",
+            "version": "0.2.0" if number < 150 else "0.1.0",
+            "state": "ready",
             "reasons": ["the disk has 2 % left"] if number % 40 == 0 else [],
-            "uptime_s": 3600.0 * (number % 900), "power_w": 8.0 + number % 50, "temperature_c": 38.0 + number % 30,
-            "models": [{"name": "double", "version": "2", "state": "ready"}, {"name": "digits", "version": "7", "state": "loading"}],
+            "uptime_s": 3600.0 * (number % 900),
+            "power_w": 8.0 + number % 50,
+            "temperature_c": 38.0 + number % 30,
+            "models": [
+                {"name": "double", "version": "2", "state": "ready"},
+                {"name": "digits", "version": "7", "state": "loading"},
+            ],
             "disk": {"free_bytes": 31 << 30, "total_bytes": 64 << 30},
             "hardware": {
-                "profile": "jetson-orin", "machine": "Jetson AGX Orin",
+                "profile": "jetson-orin",
+                "machine": "Jetson AGX Orin",
                 "versions": {"kernel": "5.15.148-tegra" if number % 9 else "5.15.136-tegra", "jetson_linux": "36.4.3"},
             },
             "certificate": {"expires_at": 1_799_000_000.0},
-        }  # fmt: skip
+        }
 
     def upgrade(self) -> dict[str, Any]:
         """An upgrade in its last wave, as ``AdminUpgrade.upgrade`` tells it."""
         sites = [
-            {"name": row["name"], "presence": "alive", "stage": "passed" if number < 150 else "waiting",
-             "is_up": True, "gate": ""}
+            {
+                "name": row["name"],
+                "presence": "alive",
+                "stage": "passed" if number < 150 else "waiting",
+                "is_up": True,
+                "gate": "",
+            }
             for number, row in enumerate(self.rows)
-        ]  # fmt: skip
+        ]
         release = {
-            "version": self.release.version, "is_withdrawn": self.release.is_withdrawn,
-            "is_paused": self.release.rollout.is_paused, "is_stopped": False, "waves_percent": [10, 75, 100],
-            "observe_s": 60.0, "late": [], "waves": [sites[:20], sites[20:150], sites[150:]],
+            "version": self.release.version,
+            "is_withdrawn": self.release.is_withdrawn,
+            "is_paused": self.release.rollout.is_paused,
+            "is_stopped": False,
+            "waves_percent": [10, 75, 100],
+            "observe_s": 60.0,
+            "late": [],
+            "waves": [sites[:20], sites[20:150], sites[150:]],
             "here": {"stage": "passed", "reason": "", "waiting": ""},
-        }  # fmt: skip
+        }
         return {"version": "0.2.0", "release": release}
 
     def stamp(self) -> Stamp:
@@ -138,9 +175,7 @@ class SimulatedSites:
             self.signed.append(body)
             if isinstance(body, Release):
                 self.release = body
-        return [{"kind": "release", "name": "atoll", "accepted": True, "reason": ""}] * len(
-            documents
-        )
+        return [{"kind": "release", "name": "atoll", "accepted": True, "reason": ""}] * len(documents)
 
     async def ask(
         self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None
@@ -157,12 +192,7 @@ class SimulatedSites:
         if question == "data-flows":
             return self._flows(row)
         if question == "log":
-            record = {
-                "at": 1.7e9,
-                "process": "control",
-                "level": "info",
-                "text": f"site {name} is ready",
-            }
+            record = {"at": 1.7e9, "process": "control", "level": "info", "text": f"site {name} is ready"}
             return {"records": [record], "after": ""}
         row["status"] = {"drain": "draining", "undrain": "alive"}[question]
         return {"draining": question == "drain"}
@@ -171,19 +201,36 @@ class SimulatedSites:
         if row["status"] == "dead":
             raise Unreachable(f"{row['name']} does not answer", why="its state is dead")
         flow = {
-            "kind": "forward", "what": "model-1:7", "label": [], "site": self.rows[0]["name"], "jurisdiction": "DE",
-            "is_within": True, "entries": 1, "bytes": 1024, "answered": 1, "bytes_back": 90,
-        }  # fmt: skip
+            "kind": "forward",
+            "what": "model-1:7",
+            "label": [],
+            "site": self.rows[0]["name"],
+            "jurisdiction": "DE",
+            "is_within": True,
+            "entries": 1,
+            "bytes": 1024,
+            "answered": 1,
+            "bytes_back": 90,
+        }
         return {
-            "name": row["name"], "jurisdiction": row["jurisdiction"], "flows": [flow], "refused": [], "failed": [],
-            "since": 1.7e9 + int(row["site"][:3], 16), "bin_s": 60.0, "bytes_by_bin": [0] * 47 + [1024],
+            "name": row["name"],
+            "jurisdiction": row["jurisdiction"],
+            "flows": [flow],
+            "refused": [],
+            "failed": [],
+            "since": 1.7e9 + int(row["site"][:3], 16),
+            "bin_s": 60.0,
+            "bytes_by_bin": [0] * 47 + [1024],
             "refused_by_bin": [0] * 48,
-        }  # fmt: skip
+        }
 
     def routes(self, reports: SiteReports, admin_key: Path) -> list[web.RouteDef]:
         """What the page asks of these sites."""
         views = SiteViews(self, lambda _: self.places, reports, PLACES)
         return [
-            *upgrades.routes(self.upgrade, views), *sites.routes(views), *upgrade_drafts.routes(lambda: self.release),
-            *document_signing.routes(self, admin_key), *site_questions.routes(self),
-        ]  # fmt: skip
+            *upgrades.routes(self.upgrade, views),
+            *sites.routes(views),
+            *upgrade_drafts.routes(lambda: self.release),
+            *document_signing.routes(self, admin_key),
+            *site_questions.routes(self),
+        ]

@@ -25,10 +25,7 @@ def test_the_demo_shows_what_it_claims(tmp_path: Path, *, has_npm: bool) -> None
     assert "no update was counted twice" in done.stdout
     assert "that of no single site" in done.stdout
     assert "digits.py is plain PyTorch" in done.stdout
-    assert (
-        "lyon (inbound = false) listens at no mesh port, and served magika to the 4 others"
-        in done.stdout
-    )
+    assert "lyon (inbound = false) listens at no mesh port, and served magika to the 4 others" in done.stdout
     assert "[network] inbound = false" in done.stdout
     measured = json.loads(figures.read_text())
     assert measured["accuracy"] > 0.6

@@ -34,11 +34,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 EXAMPLES = examples()
 FOR_CONTRIBUTORS = "docs/contribute.md"
 """Its commands test and rewrite a checkout, not a site."""
-BLOCKS = [
-    one
-    for one in EXAMPLES
-    if one.language == "sh" and one.is_whole and one.page != FOR_CONTRIBUTORS
-]
+BLOCKS = [one for one in EXAMPLES if one.language == "sh" and one.is_whole and one.page != FOR_CONTRIBUTORS]
 PROGRAMS = [one for one in EXAMPLES if one.language == "python" and "torchvision" not in one.text]
 """torchvision comes only with a job: ``jobs/test_image_folders_process.py`` trains with that example."""
 ATOLL = f"{sys.executable} -S -E {ROOT}/tests/process/preloaded_command.py"
@@ -124,14 +120,22 @@ class Session:
         text = re.sub(r"(?m)^(\s*)atoll run --config (\S+) &", r"\1run \2;", text)
         text = re.sub(r"\. \S*/activate", ":", text)
         for theirs, ours in {
-            "/var/lib/atoll": "/tmp/atoll/2", "/tmp/": f"{self.folder}/",  # first, as this checkout may be in /tmp
-            "127.0.0.1:8000": f"{self.host}1:8000", "127.0.0.1": self.host, "127.0.0.2": f"{self.host[:-1]}3",
-            "DIGEST": self.digest, "python examples/": f"{ATOLL} {ROOT}/examples/", " examples/": f" {ROOT}/examples/",
+            "/var/lib/atoll": "/tmp/atoll/2",
+            "/tmp/": f"{self.folder}/",  # first, as this checkout may be in /tmp
+            "127.0.0.1:8000": f"{self.host}1:8000",
+            "127.0.0.1": self.host,
+            "127.0.0.2": f"{self.host[:-1]}3",
+            "DIGEST": self.digest,
+            "python examples/": f"{ATOLL} {ROOT}/examples/",
+            " examples/": f" {ROOT}/examples/",
             "/mnt/backups": f"{self.folder}",
-            "/srv/digits": f"{self.folder}/digits", "/srv/clinic.sqlite": f"{self.folder}/clinic.sqlite", " .venv/": f" {ROOT}/.venv/",
-            "/srv/patients.csv": f"{self.folder}/patients.csv", " .cache/mnist": f" {self.folder}/digits",
+            "/srv/digits": f"{self.folder}/digits",
+            "/srv/clinic.sqlite": f"{self.folder}/clinic.sqlite",
+            " .venv/": f" {ROOT}/.venv/",
+            "/srv/patients.csv": f"{self.folder}/patients.csv",
+            " .cache/mnist": f" {self.folder}/digits",
             "(ls .venv/": f"(ls {ROOT}/.venv/",
-        }.items():  # fmt: skip
+        }.items():
             text = text.replace(theirs, ours)
         return re.sub(r"\bID\b", self.job or "ID", text)
 
@@ -141,9 +145,14 @@ class Session:
         path = self.folder / "printed"
         with path.open("wb") as printed:
             done = subprocess.run(
-                ["bash", "-c", prologue + text], stdin=subprocess.DEVNULL, stdout=printed,
-                stderr=printed, env=self.environment, timeout=400, check=False,
-            )  # fmt: skip
+                ["bash", "-c", prologue + text],
+                stdin=subprocess.DEVNULL,
+                stdout=printed,
+                stderr=printed,
+                env=self.environment,
+                timeout=400,
+                check=False,
+            )
         told = path.read_text()
         assert done.returncode == 0, f"{text}\n{told[-5000:]}"
         assert "Traceback" not in told, told
@@ -183,9 +192,7 @@ class Session:
         (self.work / "notes.txt").write_text("A parcel came.\n")
         language_folder(self.work / "SmolLM2-135M-Instruct")  # a small one in its place
         (self.work / "reader").mkdir()
-        (self.work / "reader/serve.py").write_text(
-            "def answer(text: str) -> str:\n    return text\n"
-        )
+        (self.work / "reader/serve.py").write_text("def answer(text: str) -> str:\n    return text\n")
 
     def end(self) -> None:
         """Stop what the scripts have started."""
@@ -217,9 +224,7 @@ def test_the_first_session_ends_with_a_model_that_was_trained(session: Session) 
 
 
 @pytest.mark.parametrize(
-    "example",
-    [one for one in BLOCKS if one.page != "README.md" and not OF_PACKAGES.search(one.text)],
-    ids=str,
+    "example", [one for one in BLOCKS if one.page != "README.md" and not OF_PACKAGES.search(one.text)], ids=str
 )
 def test_a_block_of_commands_does_what_it_says(session: Session, example: Example) -> None:
     text = filled(session.own(example.text))
@@ -249,9 +254,7 @@ def test_requests_are_answered(session: Session) -> None:
     for one in EXAMPLES:
         method, _, path = re.sub(r"/M\b", f"/{PLACEHOLDERS['M']}", one.text).partition(" ")
         if one.language == "http" and path.startswith("/v2"):
-            with contextlib.closing(
-                HTTPConnection(f"{session.host}1", 8000, timeout=60)
-            ) as connection:
+            with contextlib.closing(HTTPConnection(f"{session.host}1", 8000, timeout=60)) as connection:
                 connection.request(method, path, b"{}" if method == "POST" else None)
                 answer = connection.getresponse()
                 if answer.status != HTTPStatus.OK:

@@ -4,13 +4,7 @@ import contextlib
 from collections.abc import Iterator, Sequence
 from statistics import median
 
-from daemon_cluster import (
-    Daemon,
-    make_cluster,
-    running,
-    scratch,
-    start_together,
-)
+from daemon_cluster import Daemon, make_cluster, running, scratch, start_together
 from wan_switch import WideNetwork
 
 from tests.simulation.membership_wan import ACCESS_S, FIVE_CITIES, JITTER_MEDIAN, JITTER_S, LOSS
@@ -53,8 +47,7 @@ def five_sites(seed: int = 1) -> Iterator[tuple[WideNetwork, list[Daemon]]]:
         set_trips(network)
         settings = SETTINGS.format(network.address(names[0]))
         daemons = [
-            Daemon(folder, name, settings, host=network.address(name), within=network.within(name))
-            for name in names
+            Daemon(folder, name, settings, host=network.address(name), within=network.within(name)) for name in names
         ]
         make_cluster(daemons)
         with running(*daemons):

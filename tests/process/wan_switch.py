@@ -198,8 +198,10 @@ class WideNetwork:
             spaces = [self.namespace(name) for name in self.names]
             self._switch = subprocess.Popen(
                 [sys.executable, __file__, str(self._seed), *spaces],
-                stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
-            )  # fmt: skip
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                text=True,
+            )
             self._stack.callback(self._end)
             self._ask({})
             for index, space in enumerate(spaces):
@@ -227,9 +229,7 @@ class WideNetwork:
         a, b = self.names.index(source), self.names.index(target)
         self._ask({"from": a, "to": b, **values})
 
-    def trips(
-        self, trips_s: Mapping[tuple[str, str], float], *, jitter_s: float, loss: float
-    ) -> None:
+    def trips(self, trips_s: Mapping[tuple[str, str], float], *, jitter_s: float, loss: float) -> None:
         """Set round trips (half each way) of pairs of sites, in both directions."""
         for (a, b), trip_s in trips_s.items():
             for source, target in ((a, b), (b, a)):
@@ -251,8 +251,19 @@ class WideNetwork:
         _ip("-n", space, "link", "set", DEVICE, "up")
         for other in range(len(self.names)):
             if other != index:  # known addresses, so that no ARP question adds a round trip
-                _ip("-n", space, "neigh", "replace", address(other), "lladdr",
-                    hardware_address(other).hex(":"), "dev", DEVICE, "nud", "permanent")  # fmt: skip
+                _ip(
+                    "-n",
+                    space,
+                    "neigh",
+                    "replace",
+                    address(other),
+                    "lladdr",
+                    hardware_address(other).hex(":"),
+                    "dev",
+                    DEVICE,
+                    "nud",
+                    "permanent",
+                )
 
     def _ask(self, command: Mapping[str, Any]) -> dict[str, int]:
         assert self._switch is not None

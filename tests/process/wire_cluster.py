@@ -14,14 +14,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from daemon_cluster import (
-    Daemon,
-    make_founder,
-    make_member,
-    running,
-    wait_for,
-    write_digits,
-)
+from daemon_cluster import Daemon, make_founder, make_member, running, wait_for, write_digits
 from mesh_network import Network, network, tool
 from namespace_client import Ask, Told, ask_within
 from packet_reading import Clear, GossipKey, packets, read_capture, secrets
@@ -44,16 +37,30 @@ CAPTURE_BUFFER_KIB = 64 << 10
 class Tcpdump:
     """Everything that crosses one network card, in a file."""
 
-    def __init__(
-        self, within: Sequence[str], file: Path, card: str = "eth0", only: str = ""
-    ) -> None:
+    def __init__(self, within: Sequence[str], file: Path, card: str = "eth0", only: str = "") -> None:
         """``only``: a filter of tcpdump."""
         self.file = file
         self._process = subprocess.Popen(
-            [*within, tool("tcpdump"), "-i", card, "-n", "-s", "0", "-U", "-B",
-             str(CAPTURE_BUFFER_KIB), "-Z", "root", "-w", str(file), *only.split()],
-            stderr=subprocess.PIPE, text=True,
-        )  # fmt: skip
+            [
+                *within,
+                tool("tcpdump"),
+                "-i",
+                card,
+                "-n",
+                "-s",
+                "0",
+                "-U",
+                "-B",
+                str(CAPTURE_BUFFER_KIB),
+                "-Z",
+                "root",
+                "-w",
+                str(file),
+                *only.split(),
+            ],
+            stderr=subprocess.PIPE,
+            text=True,
+        )
         assert self._process.stderr is not None
         first = self._process.stderr.readline()
         assert f"listening on {card}" in first, first
@@ -127,9 +134,7 @@ def captured_cluster(folder: Path) -> Iterator[Wire]:
                 settings += f'[datasets.digits]\npath = "{data}"\n'
             else:
                 settings += "[training]\nenabled = false\n"
-            sites[name] = Daemon(
-                folder, name, settings, host=net.host(index), within=net.within(index)
-            )
+            sites[name] = Daemon(folder, name, settings, host=net.host(index), within=net.within(index))
         with running(*sites.values()):
             _join_all(sites)
             wire = Wire(folder, net, sites)
@@ -138,21 +143,13 @@ def captured_cluster(folder: Path) -> Iterator[Wire]:
                 wire.captures[name] = Tcpdump(net.within(index), folder / f"{name}.pcap")
                 stack.callback(wire.captures[name].close)
             for name, site in sites.items():
-                lies = [
-                    word for key in CLAIMED for word in ("--lie", model_key(*key.split(":")).hex())
-                ]
-                site.script = (
-                    str(PROGRAM), str(wire.secrets(name).parent),
-                    *(lies if name == "paris" else ()),
-                )  # fmt: skip
+                lies = [word for key in CLAIMED for word in ("--lie", model_key(*key.split(":")).hex())]
+                site.script = (str(PROGRAM), str(wire.secrets(name).parent), *(lies if name == "paris" else ()))
                 site.start()
             everybody = list(sites.values())
             for site in everybody:
                 site.wait_ready(60)
-            wait_for(
-                lambda: all(site.alive() == set(COUNTRIES) for site in everybody),
-                60, "all see all", everybody,
-            )  # fmt: skip
+            wait_for(lambda: all(site.alive() == set(COUNTRIES) for site in everybody), 60, "all see all", everybody)
             yield wire
 
 

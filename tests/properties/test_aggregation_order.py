@@ -55,10 +55,7 @@ def test_the_mean_has_no_order(data: st.DataObject, shuffle: int) -> None:
         (
             Parameters(
                 "r/8",
-                {
-                    name: data.draw(arrays.arrays(np.float32, shape, elements=finite))
-                    for name, shape in outline.items()
-                },
+                {name: data.draw(arrays.arrays(np.float32, shape, elements=finite)) for name, shape in outline.items()},
             ),
             data.draw(st.integers(1, 2**33)),
         )
@@ -81,10 +78,7 @@ def test_the_mean_is_the_same_in_any_ranges(sizes: list[int], cuts: set[int], se
         (
             Parameters(
                 "r/8",
-                {
-                    f"t{n}": random.standard_normal(size).astype(np.float32) * 10.0**n
-                    for n, size in enumerate(sizes)
-                },
+                {f"t{n}": random.standard_normal(size).astype(np.float32) * 10.0**n for n, size in enumerate(sizes)},
             ),
             int(random.integers(1, 1 << 20)),
         )
@@ -127,9 +121,7 @@ def test_the_library_and_this_reader_agree(tensors: dict[str, np.ndarray], label
 @settings(max_examples=portion(200), deadline=None)
 @given(cut=st.binary(max_size=200), at=st.integers(0, 300), noise=st.binary(max_size=8))
 def test_no_bytes_raise_anything_but_malformed(cut: bytes, at: int, noise: bytes) -> None:
-    good = content(
-        Parameters("r/8", {"a": np.ones((2, 3), np.float32), "b": np.ones(1, np.float32)})
-    )
+    good = content(Parameters("r/8", {"a": np.ones((2, 3), np.float32), "b": np.ones(1, np.float32)}))
     for bad in (cut, good[:at], good[:at] + noise + good[at + len(noise) :]):
         try:
             parse(bad)

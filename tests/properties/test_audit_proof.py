@@ -49,10 +49,11 @@ def exported(by: Member = OWNER) -> list[str]:
     said = sign_head(OWNER.site, head.sequence, head.hash, 1, signer(OWNER))
     receipt, _ = witness.take(OWNER.site, said, 2)
     proof: dict[str, Any] = {
-        "site": OWNER.site.hex(), "root": text(CLUSTER.root.certificate),
+        "site": OWNER.site.hex(),
+        "root": text(CLUSTER.root.certificate),
         "passport": text(pack(OWNER.passport)),
         "receipts": [{"receipt": text(pack(receipt)), "passport": text(pack(WITNESS.passport))}],
-    }  # fmt: skip
+    }
     lines = [first_line(CLUSTER.id, proof)]
     for row in rows:
         plain = {"entry": text(row["entry"]), "hash": text(row["hash"])}
@@ -107,9 +108,7 @@ def graft(lines: list[str], random: Random) -> None:
 
 
 OTHERS = exported(WITNESS)
-WAYS: list[Callable[[list[str], Random], None]] = [
-    flip, renumber, remove, cut, swap, repeat, graft,
-]  # fmt: skip
+WAYS: list[Callable[[list[str], Random], None]] = [flip, renumber, remove, cut, swap, repeat, graft]
 
 
 def is_found_out(lines: list[str], cluster: bytes = CLUSTER.id) -> bool:

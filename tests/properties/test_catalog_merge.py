@@ -37,9 +37,7 @@ def winners(pairs: list[tuple[Document, Body]]) -> dict[str, tuple[Stamp, bytes]
 
 
 @given(documents, st.randoms(use_true_random=False))
-def test_every_order_of_arrival_gives_one_catalog(
-    pairs: list[tuple[Document, Body]], rng: object
-) -> None:
+def test_every_order_of_arrival_gives_one_catalog(pairs: list[tuple[Document, Body]], rng: object) -> None:
     import random  # noqa: PLC0415 - the type of hypothesis' own generator
 
     assert isinstance(rng, random.Random)

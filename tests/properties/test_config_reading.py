@@ -11,42 +11,17 @@ from agent.foundation.toml_line_numbers import positions
 from tests.effort import portion
 
 VALUES = st.recursive(
-    st.sampled_from(
-        ["1", "-1", "1.5", "nan", "true", '"a"', "'*'", '"/x"', "1979-05-27", '"""\n["""']
-    ),
+    st.sampled_from(["1", "-1", "1.5", "nan", "true", '"a"', "'*'", '"/x"', "1979-05-27", '"""\n["""']),
     lambda inner: st.lists(inner, max_size=3).map(lambda parts: "[\n" + ",".join(parts) + "]"),
     max_leaves=4,
 )
 KEYS = st.sampled_from(
-    [
-        "name",
-        "state_dir",
-        "http_port",
-        "seeds",
-        "mdns",
-        "path",
-        "jobs",
-        "slots",
-        '"a.b"',
-        "x.y",
-        "level",
-    ]
+    ["name", "state_dir", "http_port", "seeds", "mdns", "path", "jobs", "slots", '"a.b"', "x.y", "level"]
 )
 HEADERS = st.sampled_from(
-    [
-        "[site]",
-        "[listen]",
-        "[discovery]",
-        "[serving]",
-        "[datasets.a]",
-        "[datasets]",
-        "[[site]]",
-        "[log]",
-    ]
+    ["[site]", "[listen]", "[discovery]", "[serving]", "[datasets.a]", "[datasets]", "[[site]]", "[log]"]
 )
-LINES = st.lists(
-    st.one_of(HEADERS, st.tuples(KEYS, VALUES).map(" = ".join), st.text(max_size=20)), max_size=12
-)
+LINES = st.lists(st.one_of(HEADERS, st.tuples(KEYS, VALUES).map(" = ".join), st.text(max_size=20)), max_size=12)
 
 
 @settings(max_examples=portion(300), deadline=None)

@@ -53,9 +53,7 @@ def arrivals(seed: int) -> Iterator[QueueTurn | None]:
         for _ in range(chance.randint(20, 150)):
             if chance.random() < rate:
                 application, priority = chance.choice(active)
-                yield QueueTurn(
-                    application, weights[application], priority, chance.choice(COSTS_US)
-                )
+                yield QueueTurn(application, weights[application], priority, chance.choice(COSTS_US))
             else:
                 yield None
 
@@ -165,18 +163,13 @@ def test_every_request_is_served_once_and_in_order_within_its_flow(seed: int) ->
     got = [one.turn for one in serve(iter([*sent]))]
     assert len(sent) == len(got)
     for flow in {(one.application, one.priority) for one in sent}:
-        before, after = (
-            [id(one) for one in many if (one.application, one.priority) == flow]
-            for many in (sent, got)
-        )
+        before, after = ([id(one) for one in many if (one.application, one.priority) == flow] for many in (sent, got))
         assert before == after
 
 
 @settings(max_examples=portion(60), deadline=None)
 @given(SEEDS)
-def test_admission_never_refuses_one_that_has_nothing_waiting_and_forgets_nothing(
-    seed: int,
-) -> None:
+def test_admission_never_refuses_one_that_has_nothing_waiting_and_forgets_nothing(seed: int) -> None:
     chance = random.Random(seed)
     admission = Admission(queue_max_s=0.1, waiting_max=1000)
     admission.seed(b"k" * 8, 10_000)
@@ -189,9 +182,7 @@ def test_admission_never_refuses_one_that_has_nothing_waiting_and_forgets_nothin
             admission.release(tickets.pop())
             continue
         try:
-            tickets.append(
-                admission.admit(b"k" * 8, f"app{flow[0]}", flow[1], runners=1, left_s=60)
-            )
+            tickets.append(admission.admit(b"k" * 8, f"app{flow[0]}", flow[1], runners=1, left_s=60))
         except Busy:
             assert tickets, "nothing of it waits"
             refused += 1

@@ -15,13 +15,16 @@ from tests.effort import portion
 
 RECORDED = Path(__file__).parents[1] / "recorded"
 PROFILES = load_profiles([shipped_dir()])
-PATHS = sorted({
-    str(path.relative_to(tree))
-    for tree in RECORDED.iterdir()
-    if tree.is_dir()
-    for path in tree.rglob("*")
-    if path.is_file()
-} | {"proc/self/cgroup", "sys/fs/cgroup/cpu.max"})  # fmt: skip
+PATHS = sorted(
+    {
+        str(path.relative_to(tree))
+        for tree in RECORDED.iterdir()
+        if tree.is_dir()
+        for path in tree.rglob("*")
+        if path.is_file()
+    }
+    | {"proc/self/cgroup", "sys/fs/cgroup/cpu.max"}
+)
 
 
 def _recorded(path: str) -> bytes:
@@ -34,15 +37,7 @@ def _recorded(path: str) -> bytes:
 CONTENT = st.one_of(
     st.binary(max_size=40),
     st.sampled_from(
-        [
-            b"0::/../..\n",
-            b"0::/\n",
-            b"1 0\n",
-            b"0x10de\n",
-            b"999999999999\n",
-            b"\0\0",
-            b"MemTotal: 0 kB\n",
-        ]
+        [b"0::/../..\n", b"0::/\n", b"1 0\n", b"0x10de\n", b"999999999999\n", b"\0\0", b"MemTotal: 0 kB\n"]
     ),
     st.sampled_from(PATHS).map(_recorded),
 )

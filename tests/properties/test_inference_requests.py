@@ -16,23 +16,15 @@ from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, Ring, unpack_ri
 MODEL = Signature(
     "m",
     "1",
-    inputs=(
-        TensorSpec("x", DATATYPES["FP32"], (FREE, 2)),
-        TensorSpec("words", DATATYPES["BYTES"], (FREE,)),
-    ),
-    outputs=(
-        TensorSpec("y", DATATYPES["FP32"], (FREE,)),
-        TensorSpec("z", DATATYPES["INT64"], (FREE,)),
-    ),
+    inputs=(TensorSpec("x", DATATYPES["FP32"], (FREE, 2)), TensorSpec("words", DATATYPES["BYTES"], (FREE,))),
+    outputs=(TensorSpec("y", DATATYPES["FP32"], (FREE,)), TensorSpec("z", DATATYPES["INT64"], (FREE,))),
 )
 RAW = Signature("r", "1", (TensorSpec("x", DATATYPES["FP32"], (FREE, 2)),), MODEL.outputs)
 
 
 JSON = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False) | st.text(max_size=5),
-    lambda inner: (
-        st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=5), inner, max_size=4)
-    ),
+    lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=5), inner, max_size=4),
     max_leaves=12,
 )
 TENSOR = st.fixed_dictionaries(
@@ -42,21 +34,14 @@ TENSOR = st.fixed_dictionaries(
         "shape": st.lists(st.integers(-1, 3), max_size=3) | JSON,
         "datatype": st.sampled_from(["FP32", "BYTES"]) | JSON,
         "data": JSON,
-        "parameters": st.fixed_dictionaries({}, optional={"binary_data_size": st.integers(-1, 99)})
-        | JSON,
+        "parameters": st.fixed_dictionaries({}, optional={"binary_data_size": st.integers(-1, 99)}) | JSON,
     },
 )
 
 
 @given(
     st.fixed_dictionaries(
-        {},
-        optional={
-            "inputs": st.lists(TENSOR, max_size=3) | JSON,
-            "outputs": JSON,
-            "parameters": JSON,
-            "id": JSON,
-        },
+        {}, optional={"inputs": st.lists(TENSOR, max_size=3) | JSON, "outputs": JSON, "parameters": JSON, "id": JSON}
     ),
     st.binary(max_size=16),
 )
@@ -98,9 +83,7 @@ def nest(values: list[int], shape: tuple[int, ...]) -> list[Any]:
 
 
 @given(st.lists(st.integers(1, 4), min_size=1, max_size=4).map(tuple), st.data())
-def test_nesting_and_flattening_undo_each_other(
-    shape: tuple[int, ...], data: st.DataObject
-) -> None:
+def test_nesting_and_flattening_undo_each_other(shape: tuple[int, ...], data: st.DataObject) -> None:
     count = 1
     for dimension in shape:
         count *= dimension

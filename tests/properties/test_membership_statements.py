@@ -22,13 +22,7 @@ def record(name: str, sequence: int, incarnation: int) -> SiteRecord:
 
 
 def machine() -> Swim:
-    swim = Swim(
-        record=record("me", 0, 0),
-        signer=Notary(site("me")),
-        settings=Settings.lan(),
-        rng=Random(1),
-        now=0.0,
-    )
+    swim = Swim(record=record("me", 0, 0), signer=Notary(site("me")), settings=Settings.lan(), rng=Random(1), now=0.0)
     first = tuple(signed(record(name, 0, 0)) for name in NAMES)
     swim.step(Introduced(first), 0.0)
     return swim
@@ -36,9 +30,7 @@ def machine() -> Swim:
 
 names = st.sampled_from(NAMES)
 # One owner makes one record of each sequence, and its incarnation follows from it.
-records = st.builds(
-    lambda name, number: record(name, number, number // 2 * 2), names, st.integers(1, 9)
-)
+records = st.builds(lambda name, number: record(name, number, number // 2 * 2), names, st.integers(1, 9))
 accusations = st.builds(
     lambda accuser, subject, number: Accusation(site(accuser), site(subject), BOOT + number),
     names,
@@ -64,30 +56,22 @@ def test_records_heard_in_any_order_end_in_the_same_belief(
     assert ends[0] == ends[1]
 
 
-@given(
-    st.lists(st.tuples(st.binary(max_size=300), st.binary(min_size=64, max_size=64)), max_size=8)
-)
+@given(st.lists(st.tuples(st.binary(max_size=300), st.binary(min_size=64, max_size=64)), max_size=8))
 @settings(max_examples=portion(150), deadline=None)
 def test_no_bytes_can_hurt(pairs: list[tuple[bytes, bytes]]) -> None:
     swim = machine()
     before = dict(swim.members())
     swim.step(Heard(site("a"), Gossip(tuple(Signed(*pair) for pair in pairs))), 0.1)
-    assert {m.site: m.state for m in before.values()} == {
-        m.site: m.state for m in swim.members().values()
-    }
+    assert {m.site: m.state for m in before.values()} == {m.site: m.state for m in swim.members().values()}
 
 
 @given(statements)
 @settings(max_examples=portion(150), deadline=None)
-def test_statements_with_wrong_signatures_change_nothing(
-    heard: list[SiteRecord | Accusation],
-) -> None:
+def test_statements_with_wrong_signatures_change_nothing(heard: list[SiteRecord | Accusation]) -> None:
     swim = machine()
     before = dict(swim.members())
     forged = tuple(Signed(signed(statement).body, bytes(64)) for statement in heard)
     for index, one in enumerate(forged):
         swim.step(Heard(site("a"), Gossip((one,))), 0.001 * (index + 1))
     after = swim.members()
-    assert {s: (m.state, m.record) for s, m in before.items()} == {
-        s: (m.state, m.record) for s, m in after.items()
-    }
+    assert {s: (m.state, m.record) for s, m in before.items()} == {s: (m.state, m.record) for s, m in after.items()}

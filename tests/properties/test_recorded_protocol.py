@@ -25,9 +25,7 @@ from agent.wire.mesh_calls import CALLS, REPLIES
 from agent.wire.messagepack_codec import unpack
 
 RECORDED = Path(__file__).parents[1] / "recorded"
-TRANSCRIPTS = {
-    path.parent.name: path for path in sorted(RECORDED.glob("protocol-*/transcript.json"))
-}
+TRANSCRIPTS = {path.parent.name: path for path in sorted(RECORDED.glob("protocol-*/transcript.json"))}
 TAGGED = {"calls": CALLS, "replies": REPLIES, "documents": BODIES}
 
 
@@ -53,9 +51,7 @@ def differences(value: Any, says: Any, where: str) -> list[str]:
     if isinstance(value, tuple):
         if len(value) != len(says):
             return [f"{where}: {len(value)} elements, not {len(says)}"]
-        return [
-            d for one, said in zip(value, says, strict=True) for d in differences(one, said, where)
-        ]
+        return [d for one, said in zip(value, says, strict=True) for d in differences(one, said, where)]
     value = value.hex() if isinstance(value, bytes) else value
     return [] if value == says else [f"{where}: {value!r}, not {says!r}"]
 
@@ -80,11 +76,15 @@ def test_every_recorded_packet_opens_and_says_what_it_said(told: Any) -> None:
     ids = [SiteId(bytes.fromhex(one["site"])) for one in told["sites"]]
     sealers = [
         Sealer(
-            site, X25519PrivateKey.from_private_bytes(bytes.fromhex(one["gossip"])), told["boot"],
-            identities.gossip_key, lambda _: int(told["boot"]), identities.resolve,
+            site,
+            X25519PrivateKey.from_private_bytes(bytes.fromhex(one["gossip"])),
+            told["boot"],
+            identities.gossip_key,
+            lambda _: int(told["boot"]),
+            identities.resolve,
         )
         for site, one in zip(ids, told["sites"], strict=True)
-    ]  # fmt: skip
+    ]
     for packet in told["packets"]:
         sender, body = sealers[packet["to"]].open(bytes.fromhex(packet["packet"]))
         assert sender == ids[packet["from"]]

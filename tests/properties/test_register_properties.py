@@ -40,13 +40,7 @@ class Bench:
             return value if site[:1] in value else value + site[:1]
 
         self.proposers[site] = Proposer(
-            job=JOB,
-            committee=SITES,
-            me=site,
-            boot_epoch=1,
-            rng=self.rng,
-            now=0.0,
-            change=change,
+            job=JOB, committee=SITES, me=site, boot_epoch=1, rng=self.rng, now=0.0, change=change
         )
         self.carry_out(site, self.proposers[site].start())
 
@@ -110,19 +104,14 @@ class Bench:
 
 
 steps = st.lists(
-    st.tuples(
-        st.sampled_from(["deliver"] * 6 + ["save"] * 4 + ["again", "crash", "wake"]),
-        st.integers(0, 1000),
-    ),
+    st.tuples(st.sampled_from(["deliver"] * 6 + ["save"] * 4 + ["again", "crash", "wake"]), st.integers(0, 1000)),
     max_size=150,
 )
 
 
 @settings(max_examples=portion(150), deadline=None)
 @given(seed=st.integers(0, 2**32), schedule=steps)
-def test_decided_values_extend_one_another_in_any_order_of_events(
-    seed: int, schedule: list[tuple[str, int]]
-) -> None:
+def test_decided_values_extend_one_another_in_any_order_of_events(seed: int, schedule: list[tuple[str, int]]) -> None:
     bench = Bench(Rng(seed))
     for site in SITES:
         bench.propose(site)
@@ -140,11 +129,7 @@ def test_decided_values_extend_one_another_in_any_order_of_events(
                 bench.wake(number)
     bench.drain()
     assert set(bench.outcomes) == set(SITES)
-    decided = {
-        site: outcome.value
-        for site, outcome in bench.outcomes.items()
-        if isinstance(outcome, Decided)
-    }
+    decided = {site: outcome.value for site, outcome in bench.outcomes.items() if isinstance(outcome, Decided)}
     values = sorted((value or b"" for value in decided.values()), key=len)
     for site, value in decided.items():
         assert value is not None
@@ -158,9 +143,7 @@ def test_decided_values_extend_one_another_in_any_order_of_events(
     epoch=st.integers(0, 2**63 - 1),
     rng=st.randoms(use_true_random=False),
 )
-def test_a_claim_order_depends_on_its_members_only(
-    capacities: dict[SiteId, float], epoch: int, rng: Rng
-) -> None:
+def test_a_claim_order_depends_on_its_members_only(capacities: dict[SiteId, float], epoch: int, rng: Rng) -> None:
     candidates = [Candidate(site, capacity) for site, capacity in capacities.items()]
     order = claim_order(JOB, epoch, candidates)
     assert sorted(order) == sorted(capacities)
@@ -175,9 +158,7 @@ def test_a_claim_order_depends_on_its_members_only(
     places=st.dictionaries(sites, st.sampled_from(["bonn", "kiel", "jena", "ulm"]), min_size=1),
     rng=st.randoms(use_true_random=False),
 )
-def test_a_committee_is_odd_within_bounds_and_spread_as_far_as_it_goes(
-    places: dict[SiteId, str], rng: Rng
-) -> None:
+def test_a_committee_is_odd_within_bounds_and_spread_as_far_as_it_goes(places: dict[SiteId, str], rng: Rng) -> None:
     seats = [Seat(site, region, "edge") for site, region in places.items()]
     chosen = choose_committee(JOB, seats)
     rng.shuffle(seats)

@@ -21,9 +21,7 @@ names = st.sampled_from(["m", "magika", "vad"])
 
 
 @given(candidates, replicas, names, st.randoms(use_true_random=False))
-def test_sites_with_one_view_choose_alike(
-    known: list[ReplicaCandidate], wanted: int, name: str, rng: object
-) -> None:
+def test_sites_with_one_view_choose_alike(known: list[ReplicaCandidate], wanted: int, name: str, rng: object) -> None:
     import random  # noqa: PLC0415 - the type of hypothesis' own generator
 
     assert isinstance(rng, random.Random)

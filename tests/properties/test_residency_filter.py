@@ -21,9 +21,7 @@ KEY = model_key("m", "1")
 PLACES = ("", "DE", "FR", "US", "de", "EU", "D", "DE.BY")
 LABELS = st.lists(st.sampled_from(PLACES[1:]), max_size=3, unique=True).map(tuple)
 GROUPS = st.dictionaries(
-    st.sampled_from(("EU", "US", "D", "ASIA")),
-    st.sets(st.sampled_from(PLACES[1:]), min_size=1),
-    max_size=3,
+    st.sampled_from(("EU", "US", "D", "ASIA")), st.sets(st.sampled_from(PLACES[1:]), min_size=1), max_size=3
 )
 SITES = st.lists(st.tuples(st.sampled_from(PLACES), st.booleans(), st.booleans()), max_size=8)
 """Jurisdiction, whether it is revoked, whether it was tried and failed."""
@@ -35,9 +33,8 @@ def site_id(number: int) -> SiteId:
 
 def remote(number: int, place: str) -> RemoteSite:
     return RemoteSite(
-        site_id(number), f"s{number}", "r", "edge", place, "h", 1, "alive",
-        False, 1.0, 0.0, (Served(KEY, 1),),
-    )  # fmt: skip
+        site_id(number), f"s{number}", "r", "edge", place, "h", 1, "alive", False, 1.0, 0.0, (Served(KEY, 1),)
+    )
 
 
 def allows(label: tuple[str, ...], place: str, groups: dict[str, set[str]]) -> bool:
@@ -58,26 +55,29 @@ def test_no_site_outside_a_label_is_a_candidate_and_none_takes_what_a_liar_sends
 ) -> None:
     numbered = list(enumerate(sites, start=2))
     view = ViewChange(
-        site=site_id(1), name="here", jurisdiction=here, is_draining=False, local=(), known=(),
-        sites=tuple(remote(number, place) for number, (place, _, _) in numbered), blobs=(),
+        site=site_id(1),
+        name="here",
+        jurisdiction=here,
+        is_draining=False,
+        local=(),
+        known=(),
+        sites=tuple(remote(number, place) for number, (place, _, _) in numbered),
+        blobs=(),
         revoked=tuple(site_id(number) for number, (_, is_revoked, _) in numbered if is_revoked),
         groups=tuple(Group(name, tuple(sorted(places))) for name, places in groups.items()),
-    )  # fmt: skip
+    )
     question = RoutingRequest(
         KnownModel(KEY, "m", "1", is_default=True, residency=bound),
         asked,
         hops,
         frozenset(site_id(number) for number, (_, _, failed) in numbered if failed),
     )
-    candidates = {
-        v.site for v in evaluate_sites(View(view), question, is_worker_up=True) if not v.removed
-    }
+    candidates = {v.site for v in evaluate_sites(View(view), question, is_worker_up=True) if not v.removed}
     assert candidates == {
         site_id(number)
         for number, (place, is_revoked, failed) in numbered
-        if allows(asked, place, groups) and allows(bound, place, groups)
-        and not is_revoked and not failed and hops < 2
-    }  # fmt: skip
+        if allows(asked, place, groups) and allows(bound, place, groups) and not is_revoked and not failed and hops < 2
+    }
     # A sender that lies sends anyway: every receiver looks for itself.
     for number, (place, _, _) in numbered:
         received = replace(view, site=site_id(number), jurisdiction=place, revoked=())
@@ -86,6 +86,4 @@ def test_no_site_outside_a_label_is_a_candidate_and_none_takes_what_a_liar_sends
             taken = True
         except Refused:
             taken = False
-        assert taken == (
-            allows(asked, place, groups) and allows(bound, place, groups) and hops <= 2
-        )
+        assert taken == (allows(asked, place, groups) and allows(bound, place, groups) and hops <= 2)

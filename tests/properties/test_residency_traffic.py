@@ -43,8 +43,7 @@ class World:
     def __init__(self, rng: Random, *, is_filter_off: bool = False) -> None:
         self.rng, self.is_filter_off = rng, is_filter_off
         self.groups: Groups = {
-            name: tuple(rng.sample(PLACES[1:], rng.randrange(1, 4)))
-            for name in rng.sample(NAMES, rng.randrange(3))
+            name: tuple(rng.sample(PLACES[1:], rng.randrange(1, 4))) for name in rng.sample(NAMES, rng.randrange(3))
         }
         self.places = {self.site(n): rng.choice(PLACES) for n in range(1, rng.randrange(2, 8))}
         self.bound = self.label()
@@ -64,10 +63,15 @@ class World:
     def policy(self, number: int) -> Policy:
         few = self.rng.choice
         return Policy(
-            "policy", f"p{number}", self.label(), few(((), ("m",), ("*",), ("x*", "*m"), ("x",))),
-            few(((), (), self.label())), few(((), (), ("camera",), ("ca*",))), self.rng.random() < 0.1,
+            "policy",
+            f"p{number}",
+            self.label(),
+            few(((), ("m",), ("*",), ("x*", "*m"), ("x",))),
+            few(((), (), self.label())),
+            few(((), (), ("camera",), ("ca*",))),
+            self.rng.random() < 0.1,
             self.rng.random() < 0.9,
-        )  # fmt: skip
+        )
 
     def meant(self, label: tuple[str, ...]) -> set[str]:
         return {name for one in label for name in (one, *self.groups.get(one, ()))}
@@ -76,8 +80,10 @@ class World:
         """The policies that the request meets, by nothing that the gateway uses."""
         models = {(), ("m",), ("*",), ("x*", "*m")}
         applications: dict[tuple[str, ...], tuple[str, ...]] = {
-            (): ("local", "camera", "cash"), ("camera",): ("camera",), ("ca*",): ("camera", "cash"),
-        }  # fmt: skip
+            (): ("local", "camera", "cash"),
+            ("camera",): ("camera",),
+            ("ca*",): ("camera", "cash"),
+        }
         return [
             one
             for one in self.policies
@@ -91,17 +97,34 @@ class World:
         bound = () if self.is_filter_off else self.bound
         sites = tuple(
             RemoteSite(
-                site, f"s{site[-1]}", "r", "edge", place, "h", 1, self.rng.choice(("alive", "suspect")),
-                self.rng.random() < 0.2, self.rng.uniform(1, 50), 0.0, (Served(KEY, 1000),),
+                site,
+                f"s{site[-1]}",
+                "r",
+                "edge",
+                place,
+                "h",
+                1,
+                self.rng.choice(("alive", "suspect")),
+                self.rng.random() < 0.2,
+                self.rng.uniform(1, 50),
+                0.0,
+                (Served(KEY, 1000),),
             )
             for site, place in self.places.items()
-        )  # fmt: skip
+        )
         return ViewChange(
-            site=self.site(0), name="home", jurisdiction=self.home, is_draining=False,
-            local=(), known=(KnownModel(KEY, "m", "1", True, bound),), sites=sites, blobs=(),
-            revoked=(), groups=tuple(Group(*one) for one in sorted(self.groups.items())),
+            site=self.site(0),
+            name="home",
+            jurisdiction=self.home,
+            is_draining=False,
+            local=(),
+            known=(KnownModel(KEY, "m", "1", True, bound),),
+            sites=sites,
+            blobs=(),
+            revoked=(),
+            groups=tuple(Group(*one) for one in sorted(self.groups.items())),
             policies=() if self.is_filter_off else tuple(self.policies),
-        )  # fmt: skip
+        )
 
     def may(self, place: str) -> bool:
         """The rule again, on sets and without the gateway's code."""
@@ -125,13 +148,7 @@ class World:
                 self.bound = bound
 
     async def call(
-        self,
-        remote: RemoteSite,
-        *_: Any,
-        headers: dict[str, str],
-        body: bytes,
-        before_sending: Any,
-        **__: Any,
+        self, remote: RemoteSite, *_: Any, headers: dict[str, str], body: bytes, before_sending: Any, **__: Any
     ) -> PeerResponse:
         await before_sending(None)
         if not self.is_filter_off:
@@ -205,9 +222,7 @@ async def leaks(policies: int, *, is_filter_off: bool = False) -> tuple[int, int
 
 
 @pytest.mark.slow
-async def test_no_labelled_byte_leaves_for_a_site_without_the_label(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_no_labelled_byte_leaves_for_a_site_without_the_label(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.routing.site_selection.HEDGE_UNKNOWN_MS", 0.0)
     monkeypatch.setattr("agent.routing.site_selection.HEDGE_MS_MIN", 0.0)
     sent, wrong = await leaks(POLICIES)

@@ -82,9 +82,7 @@ class World:
             is_lost = self.rng.random() < self.loss
             is_held = not is_lost and digest in self.told[asked]
             told = HolderAnswered(digest, self.ids[asked], is_held)
-            self.under_way.append(
-                lambda: self.carry_out(site, self.machines[site].step(told, self.now))
-            )
+            self.under_way.append(lambda: self.carry_out(site, self.machines[site].step(told, self.now)))
 
         return arrives
 

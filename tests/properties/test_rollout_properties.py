@@ -31,26 +31,21 @@ peers = st.fixed_dictionaries(
             site=st.just(site),
             name=st.just(str(site[0])),
             presence=st.sampled_from(["alive", "suspect", "away"]),
-            trial=st.none() | st.builds(
-                RolloutProgress, st.just(ID), st.sampled_from(Stage), st.sampled_from([0, 64, 128])
-            ),
+            trial=st.none()
+            | st.builds(RolloutProgress, st.just(ID), st.sampled_from(Stage), st.sampled_from([0, 64, 128])),
         )
         for site in SITES[1:]
     }
-)  # fmt: skip
+)
 states = st.sampled_from(["absent", "loading", "ready", "ready", "refused", "crashed", "unable"])
 here = st.builds(
-    LocalVersion,
-    state=states,
-    tried=st.builds(RequestCounts, requests=st.integers(0, 50), errors=st.integers(0, 3)),
+    LocalVersion, state=states, tried=st.builds(RequestCounts, requests=st.integers(0, 50), errors=st.integers(0, 3))
 )
 life = st.lists(st.tuples(peers, here, st.floats(0, 30)), min_size=1, max_size=12)
 
 
 @given(terms, st.sets(st.binary(min_size=32, max_size=32), min_size=1, max_size=60), st.randoms())
-def test_waves_partition_the_sites_alike_for_all(
-    rollout: Rollout, ids: set[bytes], random: st.DrawFn
-) -> None:
+def test_waves_partition_the_sites_alike_for_all(rollout: Rollout, ids: set[bytes], random: st.DrawFn) -> None:
     sites = [SiteId(one) for one in sorted(ids)]
     planned = waves(rollout, VERSION, sites)
     assert sorted(site for wave in planned for site in wave) == sites

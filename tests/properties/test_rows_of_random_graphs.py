@@ -131,9 +131,7 @@ class Grown:
             case 28:
                 return self.add("Gemm", [one, other], transA=self.random.randrange(2), transB=1)
             case 29:
-                equation = self.random.choice(
-                    ("ijk,ijl->ikl", "ijk,lj->ilk", "ij,kj->ik", "ijk->jik")
-                )
+                equation = self.random.choice(("ijk,ijl->ikl", "ijk,lj->ilk", "ij,kj->ik", "ijk->jik"))
                 terms = equation.partition("->")[0].split(",")
                 given = [one, other][: len(terms)]
                 if [self.ranks[name] for name in given] != list(map(len, terms)):
@@ -167,9 +165,7 @@ class Grown:
             self.constants,
         )
         opsets = [helper.make_opsetid("", 18), helper.make_opsetid("ai.onnx.ml", 3)]
-        made: bytes = helper.make_model(
-            graph, opset_imports=opsets, ir_version=9
-        ).SerializeToString()
+        made: bytes = helper.make_model(graph, opset_imports=opsets, ir_version=9).SerializeToString()
         return made
 
     def try_to_grow(self) -> None:
@@ -214,7 +210,5 @@ def test_company_changes_no_answer_of_a_graph_that_is_said_to_keep_rows_apart(se
                 session.run_plain(whole)
             continue
         (together,) = session.run_plain(whole)
-        np.testing.assert_allclose(
-            together, np.concatenate(alone), rtol=1e-4, atol=1e-5, err_msg=str(grown.nodes)
-        )
+        np.testing.assert_allclose(together, np.concatenate(alone), rtol=1e-4, atol=1e-5, err_msg=str(grown.nodes))
     assert apart, "none to compare"

@@ -28,9 +28,7 @@ def test_a_manifest_covers_its_blob_exactly(data: bytes, chunk_bytes: int) -> No
     manifest = build(pieces, chunk_bytes)
     encoded = encode(manifest)
     assert parse(digest_of(encoded), encoded) == manifest
-    rebuilt = b"".join(
-        data[manifest.offset(n) :][: manifest.length(n)] for n in range(len(manifest.chunks))
-    )
+    rebuilt = b"".join(data[manifest.offset(n) :][: manifest.length(n)] for n in range(len(manifest.chunks)))
     assert rebuilt == data
     hashes = [hashlib.sha256(piece).digest() for piece in pieces]
     assert list(manifest.chunks) == hashes
@@ -45,15 +43,11 @@ def test_any_row_is_an_audit_entry_or_corruption(entry: bytes, other: int | byte
     raise AssertionError("random bytes were taken for an audit entry")
 
 
-scalars = st.one_of(
-    st.none(), st.integers(-(2**63), 2**63 - 1), st.floats(allow_nan=False), st.binary(), st.text()
-)
+scalars = st.one_of(st.none(), st.integers(-(2**63), 2**63 - 1), st.floats(allow_nan=False), st.binary(), st.text())
 
 
 @given(st.tuples(scalars, scalars), st.tuples(scalars, scalars))
-def test_two_rows_share_a_hash_only_if_they_are_equal(
-    one: tuple[Scalar, ...], two: tuple[Scalar, ...]
-) -> None:
+def test_two_rows_share_a_hash_only_if_they_are_equal(one: tuple[Scalar, ...], two: tuple[Scalar, ...]) -> None:
     is_same = [(type(value), value) for value in one] == [(type(value), value) for value in two]
     zeros = any(isinstance(value, float) and value == 0.0 for value in (*one, *two))
     assert (row_hash("jobs", one) == row_hash("jobs", two)) is is_same or zeros  # 0.0 and -0.0

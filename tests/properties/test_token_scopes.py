@@ -11,13 +11,9 @@ from agent.wire.gateway_control_messages import ApplicationToken
 
 MODELS = st.text("ab*", min_size=1, max_size=2)
 SCOPES = st.sets(
-    st.sampled_from(["read", "repository", "infer:*"]) | st.text("ab", min_size=1).map(infer),
-    min_size=1,
-    max_size=5,
+    st.sampled_from(["read", "repository", "infer:*"]) | st.text("ab", min_size=1).map(infer), min_size=1, max_size=5
 )
-NEEDS = st.lists(
-    st.sampled_from(["read", "repository"]) | MODELS.map(infer), min_size=1, max_size=2
-)
+NEEDS = st.lists(st.sampled_from(["read", "repository"]) | MODELS.map(infer), min_size=1, max_size=2)
 
 
 def covers(has: str, need: str) -> bool:

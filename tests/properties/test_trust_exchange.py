@@ -77,9 +77,16 @@ class Node:
     def conclusion(self) -> object:
         log = self.log
         return (
-            log.height, log.head, log.digest8, log.revoked(), dict(log.reasons()), set(log.admins()),
-            dict(log.issuers()), log.jurisdictions, log.fork,
-        )  # fmt: skip
+            log.height,
+            log.head,
+            log.digest8,
+            log.revoked(),
+            dict(log.reasons()),
+            set(log.admins()),
+            dict(log.issuers()),
+            log.jurisdictions,
+            log.fork,
+        )
 
 
 def meet(one: Node, other: Node, page: int = 128) -> bool:
@@ -253,9 +260,7 @@ def test_these_histories_hold_what_they_are_to_test() -> None:
             carry_out(nodes, step)
             log = nodes[step[1]].log
             found["forked"] += log.fork is not None
-            found["mended"] += any(
-                isinstance(action, MendFork) for _, action in log.trunk_entries()
-            )
+            found["mended"] += any(isinstance(action, MendFork) for _, action in log.trunk_entries())
             found["doubted"] += bool(log.trouble)
             found["held"] += bool(log._held)
         settle(nodes)

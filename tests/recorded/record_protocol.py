@@ -31,24 +31,8 @@ from agent.identity.trust_log_signing import sign_entry, sign_revocation
 from agent.wire.catalog_documents import BODIES
 from agent.wire.gossip import GOSSIP, Ack, Gossip, Nack, Ping, PingRequest
 from agent.wire.limits import PROTOCOL_VERSION
-from agent.wire.membership_records import (
-    STATEMENTS,
-    Accusation,
-    Endpoint,
-    Passport,
-    Served,
-    Signed,
-    SiteRecord,
-)
-from agent.wire.mesh_calls import (
-    CALLS,
-    REPLIES,
-    Introduction,
-    MemberHead,
-    Push,
-    SyncReply,
-    SyncRequest,
-)
+from agent.wire.membership_records import STATEMENTS, Accusation, Endpoint, Passport, Served, Signed, SiteRecord
+from agent.wire.mesh_calls import CALLS, REPLIES, Introduction, MemberHead, Push, SyncReply, SyncRequest
 from agent.wire.messagepack_codec import AtMost, Length, Range, pack
 
 NOW = datetime(2026, 5, 1, 12, 0, tzinfo=UTC)
@@ -111,14 +95,28 @@ def main() -> None:
         claims = Claims(cluster, name, "north", "edge", "DE", ("member",), public)
         passport = Passport((issue_site(issuer, key.public_key(), claims, NOW), issuer.certificate))
         record = SiteRecord(
-            site_id(key.public_key()), (BOOT << 32) + 5, BOOT, BOOT << 32, "alive",
-            Endpoint(f"192.0.2.{number + 1}", 7411, 7412), 0.25, 2.0,
-            (Served(b"model--1", 1500), Served(b"model--2", 9, is_refused=True)), b"catalog8",
-        )  # fmt: skip
+            site_id(key.public_key()),
+            (BOOT << 32) + 5,
+            BOOT,
+            BOOT << 32,
+            "alive",
+            Endpoint(f"192.0.2.{number + 1}", 7411, 7412),
+            0.25,
+            2.0,
+            (Served(b"model--1", 1500), Served(b"model--2", 9, is_refused=True)),
+            b"catalog8",
+        )
         body = STATEMENTS.pack(record)
-        sites.append({"name": name, "private": private.hex(), "gossip": gossip.hex(),
-                      "passport": plain(passport), "public_gossip": public.hex(),
-                      "site": record.site.hex()})  # fmt: skip
+        sites.append(
+            {
+                "name": name,
+                "private": private.hex(),
+                "gossip": gossip.hex(),
+                "passport": plain(passport),
+                "public_gossip": public.hex(),
+                "site": record.site.hex(),
+            }
+        )
         records.append(Signed(body, key.sign(body)))
         passports.append(passport)
     ids = [SiteId(bytes.fromhex(str(one["site"]))) for one in sites]
@@ -126,43 +124,46 @@ def main() -> None:
     body = STATEMENTS.pack(Accusation(ids[0], ids[1], BOOT << 32, is_refused=True))
     accusation = Signed(body, anna.sign(body))
 
-    publics = {
-        one: bytes.fromhex(str(s["public_gossip"])) for one, s in zip(ids, sites, strict=True)
-    }
+    publics = {one: bytes.fromhex(str(s["public_gossip"])) for one, s in zip(ids, sites, strict=True)}
     sealers = [
         Sealer(
-            one, X25519PrivateKey.from_private_bytes(bytes.fromhex(str(s["gossip"]))), BOOT,
-            publics.get, lambda _: BOOT, lambda short: next(i for i in ids if i.startswith(short)),
+            one,
+            X25519PrivateKey.from_private_bytes(bytes.fromhex(str(s["gossip"]))),
+            BOOT,
+            publics.get,
+            lambda _: BOOT,
+            lambda short: next(i for i in ids if i.startswith(short)),
         )
         for one, s in zip(ids, sites, strict=True)
-    ]  # fmt: skip
+    ]
     talk = [
-        (0, Ping(1, (records[0],))), (1, Ack(1, ids[1], (records[1], accusation))),
-        (1, PingRequest(2, ids[0])), (0, Nack(2)), (0, Gossip((records[0], records[1]))),
-    ]  # fmt: skip
+        (0, Ping(1, (records[0],))),
+        (1, Ack(1, ids[1], (records[1], accusation))),
+        (1, PingRequest(2, ids[0])),
+        (0, Nack(2)),
+        (0, Gossip((records[0], records[1]))),
+    ]
     packets = [
-        {"from": sender, "to": 1 - sender, "kind": type(message).__name__, "says": plain(message),
-         "packet": sealers[sender].seal(ids[1 - sender], GOSSIP.pack(message)).hex()}
+        {
+            "from": sender,
+            "to": 1 - sender,
+            "kind": type(message).__name__,
+            "says": plain(message),
+            "packet": sealers[sender].seal(ids[1 - sender], GOSSIP.pack(message)).hex(),
+        }
         for sender, message in talk
-    ]  # fmt: skip
+    ]
 
-    met = [
-        Introduction(passport, record) for passport, record in zip(passports, records, strict=True)
-    ]
+    met = [Introduction(passport, record) for passport, record in zip(passports, records, strict=True)]
     heads = tuple(MemberHead(one, (BOOT << 32) + 5) for one in ids)
-    real = [
-        SyncRequest(met[0], heads, ()),
-        Push((met[0],), ()),
-        SyncReply((met[1],), (), (ids[0],), ()),
-    ]
+    real = [SyncRequest(met[0], heads, ()), Push((met[0],), ()), SyncReply((met[1],), (), (ids[0],), ())]
     bodies: dict[str, list[dict[str, Any]]] = {"calls": [], "replies": [], "documents": []}
     for name, tagged in (("calls", CALLS), ("replies", REPLIES), ("documents", BODIES)):
         kinds = list(tagged._types.values())
         messages = [one for one in real if type(one) in kinds]
         messages += [sample(kind) for kind in kinds if kind not in {type(one) for one in messages}]
         bodies[name] = [
-            {"kind": type(one).__name__, "says": plain(one), "body": tagged.pack(one).hex()}
-            for one in messages
+            {"kind": type(one).__name__, "says": plain(one), "body": tagged.pack(one).hex()} for one in messages
         ]
 
     log = TrustLog(cluster)
@@ -171,21 +172,35 @@ def main() -> None:
     log.append(sign_entry(log, genesis, root.private_key, NOW))
     log.append(sign_revocation(log, ids[1], "lost", admin, NOW))
     token, row = create_token(
-        cluster=cluster, issuer=ids[0], name="carla", region="north", tier="edge", jurisdiction="DE",
-        roles=("member",), seeds=(("192.0.2.1", 7411),), entropy=entropy, now=NOW,
-    )  # fmt: skip
+        cluster=cluster,
+        issuer=ids[0],
+        name="carla",
+        region="north",
+        tier="edge",
+        jurisdiction="DE",
+        roles=("member",),
+        seeds=(("192.0.2.1", 7411),),
+        entropy=entropy,
+        now=NOW,
+    )
     request = make_request(
-        decode_token(token), Ed25519PrivateKey.from_private_bytes(entropy(32)),
+        decode_token(token),
+        Ed25519PrivateKey.from_private_bytes(entropy(32)),
         X25519PrivateKey.from_private_bytes(entropy(32)),
-    )  # fmt: skip
+    )
     transcript = {
-        "protocol": PROTOCOL_VERSION, "now": NOW.isoformat(), "boot": BOOT,
-        "root": root.certificate.hex(), "cluster": cluster.hex(), "sites": sites,
-        "packets": packets, **bodies,
+        "protocol": PROTOCOL_VERSION,
+        "now": NOW.isoformat(),
+        "boot": BOOT,
+        "root": root.certificate.hex(),
+        "cluster": cluster.hex(),
+        "sites": sites,
+        "packets": packets,
+        **bodies,
         "statements": [plain(one) for one in (*records, accusation)],
         "trust": [entry.hex() for entry in log.entries()],
         "token": {"text": token, "row": pack(row).hex(), "request": pack(request).hex()},
-    }  # fmt: skip
+    }
     json.dump(transcript, sys.stdout, indent=1)
     sys.stdout.write("\n")
 

@@ -7,9 +7,16 @@ from agent.simulation.job_fleet import JobScenario
 from agent.simulation.job_world import simulate
 
 CALM = JobScenario(
-    fault_every_s=1e9, kills=0, gone=0, loss=0, duplicate=0, fetch_failure=0, attempt_failure=0,
-    poison=0, work_failure=0,
-)  # fmt: skip
+    fault_every_s=1e9,
+    kills=0,
+    gone=0,
+    loss=0,
+    duplicate=0,
+    fetch_failure=0,
+    attempt_failure=0,
+    poison=0,
+    work_failure=0,
+)
 BAD = JobScenario(fault_every_s=1.5, kills=6, seconds=40.0)
 LATE = replace(BAD, staleness_max=2, outer="momentum", rounds=6, sites_min=3, train_mean_s=4.0)
 SEEDS = range(1, 41)

@@ -36,9 +36,7 @@ REQUESTS = 14
 """Requests per seed: enough to use up a token and to retry."""
 HONEST, THIEF, GUESSERS = 0, 1, range(2, 8)
 
-Redeem = Callable[
-    [TokenRow | None, JoinRequest, datetime], tuple[TokenRow | None, Claims | Refused]
-]
+Redeem = Callable[[TokenRow | None, JoinRequest, datetime], tuple[TokenRow | None, Claims | Refused]]
 
 
 @dataclass(slots=True)
@@ -92,10 +90,18 @@ def _token() -> tuple[str, TokenRow]:
         return hashlib.sha256(b"token %d" % count).digest()[:count]
 
     return create_token(
-        cluster=bytes(32), issuer=SiteId(bytes(32)), name="new", region="here", tier="edge",
-        jurisdiction="DE", roles=(), seeds=(("10.0.0.1", 7411),), entropy=entropy, now=NOW,
+        cluster=bytes(32),
+        issuer=SiteId(bytes(32)),
+        name="new",
+        region="here",
+        tier="edge",
+        jurisdiction="DE",
+        roles=(),
+        seeds=(("10.0.0.1", 7411),),
+        entropy=entropy,
+        now=NOW,
         ttl_s=TTL_S,
-    )  # fmt: skip
+    )
 
 
 @lru_cache(maxsize=64)
@@ -105,9 +111,7 @@ def _request(who: int) -> JoinRequest:
     token = decode_token(_token()[0])
     if who in GUESSERS:
         token = replace(token, secret=key[:16])
-    return make_request(
-        token, Ed25519PrivateKey.from_private_bytes(key), X25519PrivateKey.from_private_bytes(key)
-    )
+    return make_request(token, Ed25519PrivateKey.from_private_bytes(key), X25519PrivateKey.from_private_bytes(key))
 
 
 def _handle(disk: Disk, who: int, at_s: float, parts: IssuerUnderTest) -> Iterator[str]:

@@ -59,9 +59,7 @@ class ReplayBlind(LinkedSealer):
 class AddressBeliever(SealedWorld):
     """Takes a packet for a message of whoever has the address that it came from."""
 
-    def open(
-        self, site: MembershipSite, source: SiteId, packet: bytes
-    ) -> tuple[SiteId, bytes] | None:
+    def open(self, site: MembershipSite, source: SiteId, packet: bytes) -> tuple[SiteId, bytes] | None:
         opened = super().open(site, source, packet)
         return None if opened is None else (source, opened[1])
 
@@ -79,9 +77,7 @@ class AnyMember(RevokingNotary):
     """Checks that some member has signed, not which: one member can speak for another."""
 
     def is_signed_by(self, site: SiteId, body: bytes, signature: bytes) -> bool:
-        return any(
-            super(AnyMember, self).is_signed_by(o, body, signature) for o in (site, *self._known)
-        )
+        return any(super(AnyMember, self).is_signed_by(o, body, signature) for o in (site, *self._known))
 
 
 class Forgiving(RevokingNotary):
@@ -106,18 +102,14 @@ class ForgivingWorld(SealedWorld):
 class Mute(Accusations):
     """Refutes nothing."""
 
-    def _accused(
-        self, accusation: Accusation, signed: Signed, sender: SiteId | None, now: float
-    ) -> None:
+    def _accused(self, accusation: Accusation, signed: Signed, sender: SiteId | None, now: float) -> None:
         del accusation, signed, sender, now
 
 
 class Follower(Roster):
     """Takes a higher incarnation from an accuser's word."""
 
-    def take_accusation(
-        self, accusation: Accusation, signed: Signed, now: float
-    ) -> StatementResult:
+    def take_accusation(self, accusation: Accusation, signed: Signed, now: float) -> StatementResult:
         peer = self.get(accusation.subject)
         if peer is not None and accusation.incarnation > peer.record.incarnation:
             peer.record = replace(peer.record, incarnation=accusation.incarnation)
@@ -128,9 +120,7 @@ class Follower(Roster):
 class Grudge(Roster):
     """Counts accusations against any incarnation."""
 
-    def take_accusation(
-        self, accusation: Accusation, signed: Signed, now: float
-    ) -> StatementResult:
+    def take_accusation(self, accusation: Accusation, signed: Signed, now: float) -> StatementResult:
         peer = self.get(accusation.subject)
         if peer is not None:
             accusation = replace(accusation, incarnation=peer.record.incarnation)
@@ -206,19 +196,13 @@ MUTANTS: dict[str, MembershipUnderTest] = {
     "revoked key accepted": MembershipUnderTest(signer=Forgiving, world=ForgivingWorld),
     "refutation off": MembershipUnderTest(machine=with_part("_accusations", Mute)),
     "incarnation taken from others": MembershipUnderTest(machine=with_part("_roster", Follower)),
-    "accusation not bound to an incarnation": MembershipUnderTest(
-        machine=with_part("_roster", Grudge)
-    ),
-    "left overwritten by an old record": MembershipUnderTest(
-        machine=with_part("_roster", Resurrector)
-    ),
+    "accusation not bound to an incarnation": MembershipUnderTest(machine=with_part("_roster", Grudge)),
+    "left overwritten by an old record": MembershipUnderTest(machine=with_part("_roster", Resurrector)),
     "sequence not kept over restarts": MembershipUnderTest(machine=Forgetful),
     "one accuser suffices": MembershipUnderTest(machine=with_settings(accusers_needed=1)),
     "suspicion too short": MembershipUnderTest(machine=with_settings(suspicion_min_s=0.5)),
     "own stall ignored": MembershipUnderTest(machine=LagBlind),
-    "dead never retried": MembershipUnderTest(
-        machine=with_settings(recovery_interval_s=1e9, recovery_fast_s=1e9)
-    ),
+    "dead never retried": MembershipUnderTest(machine=with_settings(recovery_interval_s=1e9, recovery_fast_s=1e9)),
     "rumors not passed on": MembershipUnderTest(machine=altered(selfish)),
     "rumors kept for ever": MembershipUnderTest(machine=with_part("_rumors", Hoarder)),
     "no sync after the first": MembershipUnderTest(machine=with_part("_syncs", JoinOnly)),

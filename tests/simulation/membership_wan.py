@@ -24,15 +24,19 @@ JITTER_MEDIAN = 1.678
 LOSS = 0.01
 
 FIVE_CITIES: dict[tuple[str, str], float] = {
-    ("frankfurt", "paris"): 0.0095, ("frankfurt", "madrid"): 0.0265,
-    ("frankfurt", "warsaw"): 0.0205, ("frankfurt", "lisbon"): 0.037,
-    ("paris", "madrid"): 0.0185, ("paris", "warsaw"): 0.029, ("paris", "lisbon"): 0.0285,
-    ("madrid", "warsaw"): 0.046, ("madrid", "lisbon"): 0.0125, ("warsaw", "lisbon"): 0.056,
-}  # fmt: skip
+    ("frankfurt", "paris"): 0.0095,
+    ("frankfurt", "madrid"): 0.0265,
+    ("frankfurt", "warsaw"): 0.0205,
+    ("frankfurt", "lisbon"): 0.037,
+    ("paris", "madrid"): 0.0185,
+    ("paris", "warsaw"): 0.029,
+    ("paris", "lisbon"): 0.0285,
+    ("madrid", "warsaw"): 0.046,
+    ("madrid", "lisbon"): 0.0125,
+    ("warsaw", "lisbon"): 0.056,
+}
 """Round trips between the cities' exchanges in seconds, as public looking glasses show them."""
-ACCESS_S: dict[str, float] = {
-    "frankfurt": 0.0005, "paris": 0.002, "madrid": 0.001, "warsaw": 0.004, "lisbon": 0.0015,
-}  # fmt: skip
+ACCESS_S: dict[str, float] = {"frankfurt": 0.0005, "paris": 0.002, "madrid": 0.001, "warsaw": 0.004, "lisbon": 0.0015}
 """Delay that each site's access link adds to every round trip."""
 
 

@@ -94,16 +94,12 @@ class Crowd:
             self.wakes_s[site] = wakes_s
             self.push(max(now, wakes_s), site, Woke())
 
-    def serve(
-        self, source: int, asked: RequestChunk | RequestAvailability, site: int, now: float
-    ) -> None:
+    def serve(self, source: int, asked: RequestChunk | RequestAvailability, site: int, now: float) -> None:
         self.readers[source][site] = now
         back_s = now + RTT_S / 2
         if isinstance(asked, RequestAvailability):
             active = sorted(at for at, s in self.readers[source].items() if s > now - 10)
-            seen = AvailabilityReceived(
-                asked.source, self.have[source], len(active), active.index(site)
-            )
+            seen = AvailabilityReceived(asked.source, self.have[source], len(active), active.index(site))
             self.push(back_s, site, seen)
         elif source in self.liars:
             self.lies += 1
@@ -125,14 +121,10 @@ def test_the_origin_sends_a_blob_hardly_more_than_once(sites: int, seed: int) ->
 
 
 @pytest.mark.parametrize("seed", range(portion(4, 4)))
-def test_twenty_sites_cost_the_origin_twice_the_blob_at_most_though_some_are_slow(
-    seed: int,
-) -> None:
+def test_twenty_sites_cost_the_origin_twice_the_blob_at_most_though_some_are_slow(seed: int) -> None:
     crowd = Crowd(20, 200, seed, rates={0: 0.5, 1: 1.0, 2: 2.0})
     assert crowd.run() < 2.0
-    assert max(crowd.ended_s.values()) < 10.0, (
-        "nobody waits for the slow ones: 400 s at 0.5 a second"
-    )
+    assert max(crowd.ended_s.values()) < 10.0, "nobody waits for the slow ones: 400 s at 0.5 a second"
 
 
 @pytest.mark.parametrize("seed", range(portion(4, 4)))

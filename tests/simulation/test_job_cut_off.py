@@ -9,17 +9,31 @@ from agent.simulation.job_world import simulate
 from tests.effort import portion
 
 BOTH = replace(
-    BAD, sites=8, regions=2, has_loners=False, sites_min=2, rounds=5, idle_sites=0.0, poison=0.0,
-    gone=0, staleness_max=2, local_rounds_max=3,
-)  # fmt: skip
-FAST = replace(
-    BOTH, train_mean_s=0.3, seconds=120.0, kills=2, fault_every_s=3.0, local_rounds_max=6,
-    staleness_max=4,
-)  # fmt: skip
+    BAD,
+    sites=8,
+    regions=2,
+    has_loners=False,
+    sites_min=2,
+    rounds=5,
+    idle_sites=0.0,
+    poison=0.0,
+    gone=0,
+    staleness_max=2,
+    local_rounds_max=3,
+)
+FAST = replace(BOTH, train_mean_s=0.3, seconds=120.0, kills=2, fault_every_s=3.0, local_rounds_max=6, staleness_max=4)
 LOST = replace(
-    BAD, sites=10, gone=0, recover=True, seconds=60.0, staleness_max=2, sites_min=2, rounds=10,
-    loss=0.0, fetch_failure=0.4,
-)  # fmt: skip
+    BAD,
+    sites=10,
+    gone=0,
+    recover=True,
+    seconds=60.0,
+    staleness_max=2,
+    sites_min=2,
+    rounds=10,
+    loss=0.0,
+    fetch_failure=0.4,
+)
 
 
 @pytest.mark.parametrize("seed", [5, 7, 26])
@@ -39,7 +53,5 @@ def test_a_majority_that_is_lost_with_the_newest_parameters_is_recovered_from() 
 
 @pytest.mark.parametrize("seed", [15, 30])
 def test_who_was_away_during_a_recovery_learns_the_end_from_tombstones(seed: int) -> None:
-    lost = replace(
-        BAD, sites=10, gone=0, recover=True, seconds=60.0, staleness_max=2, rounds=3, jobs_kept=0
-    )
+    lost = replace(BAD, sites=10, gone=0, recover=True, seconds=60.0, staleness_max=2, rounds=3, jobs_kept=0)
     assert simulate(seed, lost).violations == []

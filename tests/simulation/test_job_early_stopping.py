@@ -17,9 +17,7 @@ from tests.effort import portion
 
 STOPS = replace(job_scenarios.BAD, rounds=30, patience=2, outer="momentum", train_mean_s=1.0)
 CALM = replace(job_scenarios.CALM, rounds=30, patience=2, late=0.0, idle_sites=0.0, seconds=5.0)
-EVALUATES = replace(
-    job_scenarios.BAD, rounds=1, evaluate_only=True, has_code=True, publish="", gone=0, sites_min=4
-)
+EVALUATES = replace(job_scenarios.BAD, rounds=1, evaluate_only=True, has_code=True, publish="", gone=0, sites_min=4)
 SCENARIOS = {
     "faults": STOPS,
     "regions": replace(STOPS, sites=12, regions=2, gone=0),
@@ -51,9 +49,7 @@ def test_sites_in_regions_train_with_the_number_of_the_whole_jobs_round():
             super().train(site, effect)
 
     world = JobWorld(
-        Random(3),
-        replace(CALM, sites=9, regions=2, patience=0, rounds=8, seconds=40.0),
-        JobsUnderTest(effects=Noting),
+        Random(3), replace(CALM, sites=9, regions=2, patience=0, rounds=8, seconds=40.0), JobsUnderTest(effects=Noting)
     )
     for site in world.sites[::3]:  # a region that misses rounds counts fewer of its own
         world.network.call_at(1.0, world.crash, site)
@@ -126,9 +122,7 @@ def test_the_checks_notice_a_wrong_stop_or_result(monkeypatch, name, mutant, say
 
 @pytest.mark.parametrize("scenario", [EVALUATES, replace(EVALUATES, sites=12, sites_per_round=5)])
 @pytest.mark.parametrize("seed", range(portion(10)))
-def test_an_evaluation_waits_for_enough_sites_and_ends_with_its_round(
-    scenario: JobScenario, seed: int
-):
+def test_an_evaluation_waits_for_enough_sites_and_ends_with_its_round(scenario: JobScenario, seed: int):
     report = simulate(seed, scenario)
     end, (_, content) = end_of(report), chain(report.evidence)[0][1]
     assert (end.state, end.parameters) == ("finished", content.base)

@@ -18,9 +18,7 @@ from agent.simulation.job_site import JobSite
 from agent.simulation.job_world import JobWorld
 from tests.effort import portion
 
-QUIET = replace(
-    CALM, sites=40, committee=5, late=0.0, idle_sites=0.0, train_mean_s=0.2, work_s=(0.01, 0.02)
-)
+QUIET = replace(CALM, sites=40, committee=5, late=0.0, idle_sites=0.0, train_mean_s=0.2, work_s=(0.01, 0.02))
 SAMPLED = replace(QUIET, sites_per_round=3, rounds=3)
 
 
@@ -121,9 +119,7 @@ def test_the_only_site_that_can_aggregate_is_found() -> None:
     assert world.within(40.0, world.aggregator)
 
 
-def test_other_sites_claim_one_by_one_if_the_committee_stays_silent(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_other_sites_claim_one_by_one_if_the_committee_stays_silent(monkeypatch: pytest.MonkeyPatch) -> None:
     """A committee of an older version nominates no site."""
     monkeypatch.setattr(Nominations, "ask", lambda *_: None)
     for seed in range(portion(10)):
@@ -134,14 +130,10 @@ def test_other_sites_claim_one_by_one_if_the_committee_stays_silent(
         assert len({site for site, kind in world.sent if kind == "Prepare"}) <= 3
 
 
-@pytest.mark.parametrize(
-    "scenario", [SAMPLED, replace(QUIET, rounds=3, idle_sites=0.8)], ids=["sampled", "no-data"]
-)
+@pytest.mark.parametrize("scenario", [SAMPLED, replace(QUIET, rounds=3, idle_sites=0.8)], ids=["sampled", "no-data"])
 def test_bystanders_call_no_site_until_they_are_told_of_the_end(scenario: JobScenario) -> None:
     world = World(1, scenario)
-    assert world.within(
-        30.0, lambda: any(c.value.state == "exporting" for c in world.evidence.chosen)
-    )
+    assert world.within(30.0, lambda: any(c.value.state == "exporting" for c in world.evidence.chosen))
     idle = [one for one in world.others if one.is_idle] or world.never_invited()
     assert len(idle) > 20
     assert not {site for site, _ in world.sent} & {one.index for one in idle}
@@ -163,9 +155,7 @@ def test_a_site_stops_following_when_its_round_is_committed() -> None:
         assert len(site.rows("rounds")) <= 2 * rounds[site.id]
 
 
-def test_a_bystander_that_is_not_told_of_the_end_finds_it_later(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_bystander_that_is_not_told_of_the_end_finds_it_later(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(EndAnnouncement, "pass_on", lambda *_: None)
     world = World(1, SAMPLED)
     assert not world.within(40.0, world.is_over)

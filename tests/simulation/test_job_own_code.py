@@ -25,14 +25,7 @@ def test_more_sites_have_the_code_than_are_asked_at_once():
 
 
 CALM = replace(
-    OWN,
-    kills=0,
-    fault_every_s=1e9,
-    late=0.0,
-    work_failure=0.0,
-    attempt_failure=0.0,
-    idle_sites=0.0,
-    seconds=10.0,
+    OWN, kills=0, fault_every_s=1e9, late=0.0, work_failure=0.0, attempt_failure=0.0, idle_sites=0.0, seconds=10.0
 )
 
 

@@ -44,11 +44,7 @@ def first_violations(saying: str, first: int = 1) -> list[str]:
 
 def test_a_range_that_is_made_of_another_list_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """Mutant: a helper that is asked for the same range of the same round again returns its former result."""
-    monkeypatch.setattr(
-        SumRange,
-        "__eq__",
-        lambda one, other: (one.round, one.part) == (other.round, other.part),
-    )
+    monkeypatch.setattr(SumRange, "__eq__", lambda one, other: (one.round, one.part) == (other.round, other.part))
     assert first_violations("ranges of several means were joined")
 
 
@@ -59,9 +55,9 @@ def test_a_list_that_changes_while_it_is_summed_is_caught(monkeypatch: pytest.Mo
     def answered(self: RangeCoordinator, one, site, reply, now):
         if isinstance(reply, RangeNotSummed) and len(one.counted) > 1:
             bad = {*reply.missing, *reply.spoiled}
-            one.counted = tuple(
-                each for each in one.counted if each.offer.parts[one.part] not in bad
-            ) or one.counted[:1]  # fmt: skip
+            one.counted = (
+                tuple(each for each in one.counted if each.offer.parts[one.part] not in bad) or one.counted[:1]
+            )
             self._put_off(one, now)
             return
         original(self, one, site, reply, now)
@@ -70,9 +66,7 @@ def test_a_list_that_changes_while_it_is_summed_is_caught(monkeypatch: pytest.Mo
     assert first_violations("of several means", first=2)
 
 
-def test_a_round_that_says_it_counted_what_no_range_had_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_round_that_says_it_counted_what_no_range_had_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     original = Aggregator._ranges_ended
 
     def shared(self: Aggregator, ended: RangesEnded, now: float) -> None:

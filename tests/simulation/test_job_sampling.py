@@ -43,9 +43,7 @@ class Steady(SimulatedEffects):
         super().after(3.0, site, action)
 
     def fetch(self, site, digest, sources) -> None:
-        self.fetched[site.index] += self._fleet.evidence.blobs[digest].startswith(
-            (b"update", b"range")
-        )
+        self.fetched[site.index] += self._fleet.evidence.blobs[digest].startswith((b"update", b"range"))
         super().fetch(site, digest, sources)
 
 
@@ -108,16 +106,12 @@ def test_a_site_without_the_data_is_asked_once_by_each_aggregator(scenario: JobS
 
 
 @pytest.mark.parametrize("is_large", [False, True], ids=["small", "large"])
-def test_parameters_are_fetched_from_other_sites_of_the_round_only_if_they_are_large(
-    *, is_large: bool
-) -> None:
+def test_parameters_are_fetched_from_other_sites_of_the_round_only_if_they_are_large(*, is_large: bool) -> None:
     asked: set[bytes] = set()
 
     class Sources(Steady):
         def fetch(self, site, digest, sources) -> None:
-            if self._fleet.evidence.blobs[digest].startswith(b"initial") and site.id in world.first(
-                1
-            ):
+            if self._fleet.evidence.blobs[digest].startswith(b"initial") and site.id in world.first(1):
                 asked.update(sources)
             super().fetch(site, digest, sources)
 
@@ -235,14 +229,15 @@ def test_no_site_of_a_large_round_fetches_all_updates() -> None:
 
 @pytest.mark.parametrize(
     "scenario",
-    [replace(BAD, sites_per_round=0), replace(LATE, sites_per_round=8),
-     replace(BAD, sites_per_round=0, correction="scaffold"),
-     replace(BAD, sites_per_round=0, sites=16, regions=2, gone=0, staleness_max=2)],
+    [
+        replace(BAD, sites_per_round=0),
+        replace(LATE, sites_per_round=8),
+        replace(BAD, sites_per_round=0, correction="scaffold"),
+        replace(BAD, sites_per_round=0, sites=16, regions=2, gone=0, staleness_max=2),
+    ],
     ids=["bad", "late", "scaffold", "regions"],
-)  # fmt: skip
-def test_means_of_groups_keep_every_rule_under_faults(
-    scenario: JobScenario, monkeypatch: pytest.MonkeyPatch
-) -> None:
+)
+def test_means_of_groups_keep_every_rule_under_faults(scenario: JobScenario, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (sharded_averaging, update_collection):
         monkeypatch.setattr(module, "UPDATES_AT_ONE_SITE", 3)
     grouped = 0

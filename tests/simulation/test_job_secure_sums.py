@@ -32,13 +32,10 @@ from tests.effort import portion
 
 CALM = replace(job_scenarios.CALM, secure_sum=True, sites_min=4, rounds=3)
 BAD = replace(job_scenarios.BAD, secure_sum=True, sites_min=4)
-REGIONS = replace(
-    BAD, sites=12, regions=3, has_loners=False, gone=0, idle_sites=0, poison=0, sites_min=2, rounds=3
-)  # fmt: skip
+REGIONS = replace(BAD, sites=12, regions=3, has_loners=False, gone=0, idle_sites=0, poison=0, sites_min=2, rounds=3)
 SEVEN = replace(
-    CALM, sites=7, sites_min=3, rounds=2, idle_sites=0, late=0, train_mean_s=0.05, seconds=1.0,
-    patience_s=100.0,
-)  # fmt: skip
+    CALM, sites=7, sites_min=3, rounds=2, idle_sites=0, late=0, train_mean_s=0.05, seconds=1.0, patience_s=100.0
+)
 """All seven sites are in each cohort, whose threshold is five."""
 
 
@@ -65,7 +62,7 @@ SCENARIOS = {
     "cancelled": replace(BAD, cancel=True),
     "buried": replace(BAD, jobs_kept=0),
     "behind routers": replace(CALM, sites=5, hub="other", seconds=30.0, kills=3, idle_sites=0, late=0),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("name", SCENARIOS)
@@ -85,9 +82,14 @@ def secure(one: JobScenario) -> JobScenario:
     lost = one.gone + one.turnover + (one.committee // 2 + 1 if one.recover else 0)
     least = 2 * lost + 3
     return replace(
-        one, secure_sum=True, sites=max(one.sites, least + lost + 2), sites_min=least, staleness_max=0,
-        sites_per_round=one.sites_per_round and least + 1, poison=0,
-    )  # fmt: skip
+        one,
+        secure_sum=True,
+        sites=max(one.sites, least + lost + 2),
+        sites_min=least,
+        staleness_max=0,
+        sites_per_round=one.sites_per_round and least + 1,
+        poison=0,
+    )
 
 
 def test_every_rule_holds_under_the_faults_of_each_seed() -> None:
@@ -116,9 +118,7 @@ def test_a_sum_holds_at_most_64_sites() -> None:
 class Stepwise(JobWorld):
     """Calls ``before`` ahead of each effect; a site that it has destroyed does not carry the effect out."""
 
-    def __init__(
-        self, scenario: JobScenario, before: Callable[["Stepwise", JobSite, JobEffect], None]
-    ) -> None:
+    def __init__(self, scenario: JobScenario, before: Callable[["Stepwise", JobSite, JobEffect], None]) -> None:
         super().__init__(Random(1), scenario, JobsUnderTest())
         self._before = before
 
@@ -142,10 +142,18 @@ def step_of(site: JobSite, effect: JobEffect, rounds: int = 0) -> str:
 @pytest.mark.parametrize(
     "step",
     [
-        "masking MaskWanted", "masking FetchBlob", "masking AddMasked", "masking Keep", "masking Prepare",
-        "opening SignatureWanted", "opening SharesWanted", "opening Unmask", "opening Keep", "opening Accept",
+        "masking MaskWanted",
+        "masking FetchBlob",
+        "masking AddMasked",
+        "masking Keep",
+        "masking Prepare",
+        "opening SignatureWanted",
+        "opening SharesWanted",
+        "opening Unmask",
+        "opening Keep",
+        "opening Accept",
     ],
-)  # fmt: skip
+)
 def test_a_successor_finishes_the_sum_and_no_site_trains_again(step: str) -> None:
     lost: list[JobSite] = []
 
@@ -250,9 +258,7 @@ def test_a_dropout_that_is_back_stands_in_for_revoked_sites() -> None:
     assert [len(one.entries) for one in rounds_of(report)] == [6, 5]
 
 
-def test_a_sum_fails_if_too_few_signatures_outlive_revocations(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_sum_fails_if_too_few_signatures_outlive_revocations(monkeypatch: pytest.MonkeyPatch) -> None:
     world, release = Stepwise(replace(SEVEN, patience_s=300.0), lambda *_: None), SumMember.release
     first = outsiders(world)[:3]
 
@@ -277,9 +283,7 @@ def test_a_recovery_finishes_a_sum_that_may_have_been_opened() -> None:
             kept = next(one for one in members if one is not site)
             lost = [one for one in members if one is not kept]
             lose(world, lost)
-            world.network.call_at(
-                world.network.now + 3.0, world._recover, {one.index for one in lost}
-            )
+            world.network.call_at(world.network.now + 3.0, world._recover, {one.index for one in lost})
 
     report = Stepwise(SEVEN, lose_the_majority).run()
     assert last_value(report.evidence).recoveries == 1
@@ -299,9 +303,7 @@ def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job(
             kept = next(one for one in members if one is not site)
             lost = [one for one in members if one is not kept]
             lose(world, lost)
-            world.network.call_at(
-                world.network.now + 3.0, world._recover, {one.index for one in lost}
-            )
+            world.network.call_at(world.network.now + 3.0, world._recover, {one.index for one in lost})
 
     def without_its_files(_: CommitteeChange, known: list[JobValue]) -> JobValue:
         return max((one for one in known if one.sum is None), key=lambda one: one.progress)
@@ -334,9 +336,7 @@ def test_an_aggregator_cannot_open_a_sum_of_fewer_than_the_threshold_of_all_site
         "open",
         lambda self, value, keys, *more, **named: open_(self, value, keys[:cohort], *more, **named),
     )
-    monkeypatch.setattr(
-        SumCollection, "_add", lambda self, done, now: add(self, done[:survivors], now)
-    )
+    monkeypatch.setattr(SumCollection, "_add", lambda self, done, now: add(self, done[:survivors], now))
     report = simulate(1, NINE)
     assert sizes_of_opened_sums(report) == []
     assert last_value(report.evidence).state == "failed"
@@ -345,9 +345,7 @@ def test_an_aggregator_cannot_open_a_sum_of_fewer_than_the_threshold_of_all_site
     assert survivors in sizes_of_opened_sums(simulate(1, NINE))
 
 
-def test_an_honest_aggregator_waits_for_the_threshold_beyond_its_deadline(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_an_honest_aggregator_waits_for_the_threshold_beyond_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Aggregator, "_is_worth_waiting", lambda *_: False)
     report = simulate(1, replace(NINE, rounds=3, train_mean_s=5.0, patience_s=300.0))
     assert report.violations == []
@@ -391,10 +389,14 @@ def test_a_lying_aggregator_opens_at_most_one_sum(lie: Lie) -> None:
         (SumContribution, "leave", lambda _: None, "backup", "2 sets of survivors"),
     ],
     ids=[
-        "joins a second cohort", "signs twice", "counts no signatures", "forgets the colluders",
-        "signs for any number", "trusts its backup",
+        "joins a second cohort",
+        "signs twice",
+        "counts no signatures",
+        "forgets the colluders",
+        "signs for any number",
+        "trusts its backup",
     ],
-)  # fmt: skip
+)
 def test_a_site_without_a_safeguard_is_caught(
     monkeypatch: pytest.MonkeyPatch, owner: object, name: str, mutant: object, lie: Lie, saying: str
 ) -> None:
@@ -420,15 +422,11 @@ def test_a_signature_that_is_not_on_disk_is_caught(monkeypatch: pytest.MonkeyPat
 def test_survivors_that_are_named_before_the_committee_has_their_sum_are_caught(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(
-        Aggregator, "sum_advanced", lambda self, _, change, now: self._commit(change, now)
-    )
+    monkeypatch.setattr(Aggregator, "sum_advanced", lambda self, _, change, now: self._commit(change, now))
     assert job_scenarios.first_violations(CALM, "committee disks held what it names")
 
 
-def test_survivors_that_are_not_those_of_the_sum_are_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_survivors_that_are_not_those_of_the_sum_are_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     added = SumCollection._added
 
     def with_all(self: SumCollection, *arguments: object) -> None:

@@ -46,9 +46,8 @@ def test_jobs_keep_every_rule_and_end_in_trouble_of_every_kind() -> None:
 def test_a_seed_gives_the_same_job_in_any_process() -> None:
     environment = {**os.environ, "PYTHONHASHSEED": "7"}
     ran = subprocess.run(
-        [sys.executable, "-c", TRACES],
-        cwd=ROOT, env=environment, check=True, capture_output=True, text=True,
-    )  # fmt: skip
+        [sys.executable, "-c", TRACES], cwd=ROOT, env=environment, check=True, capture_output=True, text=True
+    )
     assert ran.stdout.strip() == str([live(seed).trace for seed in (1, 2)])
 
 

@@ -73,24 +73,19 @@ def test_a_calm_job_needs_one_epoch_and_leaves_nothing_behind() -> None:
 
 
 def test_many_sites_finish_a_job() -> None:
-    report = simulate(
-        1, replace(JobScenario(), sites=portion(100, 4), committee=5, gone=2, rounds=2)
-    )
+    report = simulate(1, replace(JobScenario(), sites=portion(100, 4), committee=5, gone=2, rounds=2))
     assert report.violations == []
     assert report.rounds == 2
 
 
 STAR = replace(
-    CALM, sites=5, rounds=3, sites_min=4, hub="committee", seconds=1.0, patience_s=120.0,
-    idle_sites=0, late=0,
-)  # fmt: skip
+    CALM, sites=5, rounds=3, sites_min=4, hub="committee", seconds=1.0, patience_s=120.0, idle_sites=0, late=0
+)
 """Sites behind routers: one reaches all others, which do not reach each other."""
 
 
 @pytest.mark.parametrize("hub", ["committee", "other"])
-def test_sites_that_reach_only_one_other_finish_a_job_together(
-    hub: Literal["committee", "other"],
-) -> None:
+def test_sites_that_reach_only_one_other_finish_a_job_together(hub: Literal["committee", "other"]) -> None:
     for seed in range(1, 1 + portion(5)):
         report = simulate(seed, replace(STAR, hub=hub))
         assert report.violations == []
@@ -98,9 +93,7 @@ def test_sites_that_reach_only_one_other_finish_a_job_together(
     assert simulate(1, replace(STAR, hub=hub, kills=3, seconds=30.0)).violations == []
 
 
-def test_sites_that_do_not_ask_who_reaches_both_never_finish(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_sites_that_do_not_ask_who_reaches_both_never_finish(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(AggregatorClaim, "_ask_others", AggregatorClaim._claim)
     monkeypatch.setattr(Aggregator, "resigned_because", lambda *_: "")
     monkeypatch.setattr(AggregatorClaim, "_is_cut_off", lambda *_: False)
@@ -159,9 +152,14 @@ def test_a_second_commit_of_a_round_is_caught(monkeypatch: pytest.MonkeyPatch) -
             last: State = "exporting" if how["has_end"] else "finished"
             state: State = "running" if round_ < how["rounds"] else last
             return replace(
-                now, round=round_, parameters=parameters, contributions=contributions,
-                carried=how["carried"], state=state, operations=(*now.operations, operation)[-8:],
-            )  # fmt: skip
+                now,
+                round=round_,
+                parameters=parameters,
+                contributions=contributions,
+                carried=how["carried"],
+                state=state,
+                operations=(*now.operations, operation)[-8:],
+            )
 
         return unfenced(epoch, operation, apply)
 
@@ -181,9 +179,7 @@ def test_going_on_from_what_one_member_tells_is_caught(monkeypatch: pytest.Monke
     assert first_violations(saying="no majority had", first=3)
 
 
-def test_a_site_that_does_not_check_the_epoch_of_what_it_hears_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_site_that_does_not_check_the_epoch_of_what_it_hears_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """Answers come in any order: one that is older than what the site has read is no news."""
 
     def adopt(self: JobMachine, value: JobValue, now: float) -> None:
@@ -197,9 +193,7 @@ def test_a_site_that_does_not_check_the_epoch_of_what_it_hears_is_caught(
     assert first_violations(slow, saying="went back from round", seeds=range(1, 1001), first=4)
 
 
-def test_an_aggregator_that_does_not_mind_a_newer_epoch_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_an_aggregator_that_does_not_mind_a_newer_epoch_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(JobMachine, "_drop_aggregation", lambda self: None)  # noqa: ARG005
     assert first_violations(saying="aggregators")
 
@@ -231,9 +225,7 @@ def test_a_job_outlives_its_first_committee() -> None:
     assert max(generations) == 2 * TURNOVER.turnover
 
 
-def test_a_new_member_that_need_not_hold_the_parameters_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_new_member_that_need_not_hold_the_parameters_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     def after_keeping(self: CommitteeChange, by, value, change, now) -> None:  # noqa: ARG001
         self._change(change, now)
 
@@ -259,9 +251,7 @@ def test_a_job_that_lost_its_majority_goes_on_when_an_operator_takes_it_over() -
         assert report.epochs > 2**20
 
 
-def test_a_job_that_lost_its_majority_does_not_go_on_by_itself(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_job_that_lost_its_majority_does_not_go_on_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(CommitteeChange, "recover", lambda *_: None)
     report = simulate(1, replace(LOST, patience_s=60.0))
     assert report.epochs < 2**20
@@ -269,9 +259,7 @@ def test_a_job_that_lost_its_majority_does_not_go_on_by_itself(
     assert report.violations
 
 
-def test_a_recovery_that_leaves_the_parameters_behind_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_recovery_that_leaves_the_parameters_behind_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     def have_kept(self: CommitteeChange, members, best, now, then) -> None:  # noqa: ARG001
         then(now)
 
@@ -297,9 +285,7 @@ def test_a_round_kept_by_the_committee_before_is_caught(monkeypatch: pytest.Monk
 
 
 # --- mutants: updates ----------------------------------------------------------------------------
-def test_an_update_forgotten_when_it_was_offered_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_an_update_forgotten_when_it_was_offered_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     original = Participant._offer
 
     def offer(self: Participant, update: Update, value: JobValue, now: float) -> None:
@@ -318,9 +304,7 @@ def test_an_offer_counted_without_its_blob_is_caught(monkeypatch: pytest.MonkeyP
     assert first_violations(saying="of what it does not hold")
 
 
-def test_counting_who_arrived_while_the_mean_was_made_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_counting_who_arrived_while_the_mean_was_made_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     original = Aggregator._secure_round
 
     def secure_round(self: Aggregator, *arguments) -> None:
@@ -334,9 +318,7 @@ def test_counting_who_arrived_while_the_mean_was_made_is_caught(
     assert first_violations(busy, saying="not the mean", first=7)
 
 
-def test_a_commit_before_a_majority_keeps_the_parameters_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_commit_before_a_majority_keeps_the_parameters_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     def end_at_once(self: Replication, now: float) -> None:
         if self._is_open:
             self.stop()
@@ -372,9 +354,7 @@ def test_a_late_update_that_counts_in_full_is_caught(monkeypatch: pytest.MonkeyP
     assert first_violations(LATE, saying="not the mean")
 
 
-def test_an_optimizer_that_begins_anew_with_each_aggregator_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_an_optimizer_that_begins_anew_with_each_aggregator_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     original = Aggregator._average
 
     def average(self: Aggregator, sites: tuple[SiteId, ...], now: float) -> None:
@@ -430,15 +410,11 @@ def test_jobs_that_are_buried_at_once_end_everywhere_alike() -> None:
 
 def test_a_site_that_forgets_its_tombstones_is_caught() -> None:
     """It votes in a register that it has given up, as if it had never held it."""
-    found = (
-        simulate(seed, BURIED, JobsUnderTest(tombstones=lambda _: {})) for seed in range(1, 1001)
-    )
+    found = (simulate(seed, BURIED, JobsUnderTest(tombstones=lambda _: {})) for seed in range(1, 1001))
     assert any("went back" in one for report in found for one in report.violations)
 
 
-def test_a_job_that_is_buried_before_its_end_is_decided_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_job_that_is_buried_before_its_end_is_decided_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     original = JobMachine.step
 
     def step(self: JobMachine, event: object, now: float) -> list[object]:
@@ -455,23 +431,43 @@ def test_a_job_that_is_buried_before_its_end_is_decided_is_caught(
 
 
 # --- regions -------------------------------------------------------------------------------------
-REGIONS = replace(
-    BAD, sites=13, regions=3, gone=0, sites_min=2, staleness_max=2, local_rounds_max=3
-)
+REGIONS = replace(BAD, sites=13, regions=3, gone=0, sites_min=2, staleness_max=2, local_rounds_max=3)
 
 
 AWAY = replace(
-    REGIONS, sites=8, regions=2, has_loners=False, sites_min=1, rounds=6, idle_sites=0.0, poison=0.0,
-    staleness_max=4, local_rounds_max=6, train_mean_s=0.3, seconds=60.0, kills=8, loss=0.1,
-)  # fmt: skip
+    REGIONS,
+    sites=8,
+    regions=2,
+    has_loners=False,
+    sites_min=1,
+    rounds=6,
+    idle_sites=0.0,
+    poison=0.0,
+    staleness_max=4,
+    local_rounds_max=6,
+    train_mean_s=0.3,
+    seconds=60.0,
+    kills=8,
+    loss=0.1,
+)
 """Regions that make several rounds alone in most seeds."""
 
 
 def test_a_calm_job_of_regions_counts_each_once_a_round_and_leaves_nothing_behind() -> None:
     calm = replace(
-        REGIONS, fault_every_s=1e9, kills=0, loss=0, duplicate=0, fetch_failure=0, seconds=20.0,
-        attempt_failure=0, poison=0, work_failure=0, idle_sites=0, train_mean_s=0.1,
-    )  # fmt: skip
+        REGIONS,
+        fault_every_s=1e9,
+        kills=0,
+        loss=0,
+        duplicate=0,
+        fetch_failure=0,
+        seconds=20.0,
+        attempt_failure=0,
+        poison=0,
+        work_failure=0,
+        idle_sites=0,
+        train_mean_s=0.1,
+    )
     for seed in range(1, 1 + portion(3)):
         report = simulate(seed, calm)
         assert report.violations == []
@@ -510,9 +506,7 @@ def test_a_region_whose_every_site_speaks_is_caught(monkeypatch: pytest.MonkeyPa
     assert first_violations(REGIONS, saying="", first=7)
 
 
-def test_a_region_that_goes_on_without_writing_down_what_was_told_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_region_that_goes_on_without_writing_down_what_was_told_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """It would offer anew what was counted already, from where it had started."""
 
     def counted(self: RegionDelegate, region: JobValue, value: JobValue) -> int | None:  # noqa: ARG001

@@ -24,16 +24,12 @@ CLAIM = operation(1, "claim", 0.0, 1.0, (1, 7, 0))
 
 def test_one_after_the_other_is_linearizable() -> None:
     commit = operation(2, "commit", 2.0, 3.0, (1, 7, 1), epoch=1)
-    assert is_linearizable(
-        OperationHistory([CLAIM, commit, operation(3, "read", 4.0, 5.0, (1, 7, 1))])
-    )
+    assert is_linearizable(OperationHistory([CLAIM, commit, operation(3, "read", 4.0, 5.0, (1, 7, 1))]))
 
 
 def test_a_read_of_what_was_overwritten_before_it_began_is_not() -> None:
     commit = operation(2, "commit", 2.0, 3.0, (1, 7, 1), epoch=1)
-    assert not is_linearizable(
-        OperationHistory([CLAIM, commit, operation(3, "read", 4.0, 5.0, (1, 7, 0))])
-    )
+    assert not is_linearizable(OperationHistory([CLAIM, commit, operation(3, "read", 4.0, 5.0, (1, 7, 0))]))
 
 
 def test_a_read_beside_a_change_may_see_either() -> None:
@@ -52,10 +48,7 @@ def test_two_reads_beside_a_change_may_not_see_it_come_and_go() -> None:
 def test_an_unknown_outcome_may_happen_late_or_never_but_once() -> None:
     lost = operation(2, "commit", 2.0, float("inf"), None, epoch=1, outcome="unknown")
     for rounds in ((0, 0), (0, 1), (1, 1)):
-        reads = [
-            operation(3 + n, "read", 3.0 + 2 * n, 4.0 + 2 * n, (1, 7, r))
-            for n, r in enumerate(rounds)
-        ]
+        reads = [operation(3 + n, "read", 3.0 + 2 * n, 4.0 + 2 * n, (1, 7, r)) for n, r in enumerate(rounds)]
         assert is_linearizable(OperationHistory([CLAIM, lost, *reads]))
     twice = operation(9, "read", 8.0, 9.0, (1, 7, 2))
     assert not is_linearizable(OperationHistory([CLAIM, lost, twice]))

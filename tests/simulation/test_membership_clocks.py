@@ -43,9 +43,7 @@ class Known(set[SiteId]):
 
     def add(self, site: SiteId) -> None:
         with contextlib.suppress(AtollError):
-            self._world.rolls[self._me].admit(
-                self._world.passports[site], self._world.wall(self._me)
-            )
+            self._world.rolls[self._me].admit(self._world.passports[site], self._world.wall(self._me))
             super().add(site)
 
     def update(self, *groups: Iterable[SiteId]) -> None:
@@ -88,9 +86,8 @@ class DatedWorld(SealedWorld):
         key = Ed25519PrivateKey.from_private_bytes(hashlib.sha256(b"key %d" % index).digest())
         me = site_id(key.public_key())
         claims = Claims(
-            cluster_id(self.root.certificate), f"site-{index}", "north", "edge", "DE", ("member",),
-            gossip_public(me),
-        )  # fmt: skip
+            cluster_id(self.root.certificate), f"site-{index}", "north", "edge", "DE", ("member",), gossip_public(me)
+        )
         leaf = issue_site(self.issuer, key.public_key(), claims, NOW + timedelta(seconds=self.now))
         self.keys[me], self.clock_errors[me] = key, timedelta()
         self.passports[me] = Passport((leaf, self.issuer.certificate))
@@ -134,9 +131,7 @@ def test_who_has_a_wrong_clock_meets_a_newcomer_as_soon_as_it_is_right() -> None
     world.clock_errors[ids[1]] = YEAR
     late = world.install(20, "10.0.9.9", ids[:1])
     world.run(10.0)
-    assert late not in world.swim(ids[1]).members(), (
-        "its certificate has long ended, says that clock"
-    )
+    assert late not in world.swim(ids[1]).members(), "its certificate has long ended, says that clock"
     assert late in world.swim(ids[2]).members()
     assert world.checks.verdicts == []
     world.clock_errors[ids[1]] = timedelta()

@@ -15,10 +15,7 @@ BYTES_A_DAY_MAX = 1_500_000
 
 def fleet(plain, metered, seed=5):
     world = MembershipWorld(
-        seed=seed,
-        settings=Settings.wan(),
-        faults=Faults(0.005, 0.0, 0.0, 0.01),
-        measures_bytes=True,
+        seed=seed, settings=Settings.wan(), faults=Faults(0.005, 0.0, 0.0, 0.01), measures_bytes=True
     )
     world.metered = frozenset(range(plain, plain + metered))
     first = world.add(0)
@@ -43,9 +40,7 @@ def states(world, site):
 @pytest.mark.parametrize(("plain", "metered"), [(6, 2), (1, 3), (0, 3)])
 def test_idle_metered_sites_take_little_and_nobody_is_suspected(plain, metered):
     world, _, thrifty = fleet(plain, metered)
-    before = {
-        site: world.sites[site].bytes_sent + world.sites[site].bytes_received for site in thrifty
-    }
+    before = {site: world.sites[site].bytes_sent + world.sites[site].bytes_received for site in thrifty}
     world.run(600)
     for site in thrifty:
         taken = world.sites[site].bytes_sent + world.sites[site].bytes_received - before[site]

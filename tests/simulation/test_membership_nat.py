@@ -88,9 +88,7 @@ def test_a_shop_joins_and_restarts_without_a_false_suspicion():
 @pytest.mark.parametrize("router", ["kept ports", "no UDP"])
 @pytest.mark.parametrize(("hubs", "plain"), [(2, 2), (1, 0)])
 def test_metered_shops_stay_alive_and_quiet(router, hubs, plain):
-    world, _, shops = settled(
-        hubs, plain + 2, routers=(router,), metered_shops=2, settings=Settings.wan()
-    )
+    world, _, shops = settled(hubs, plain + 2, routers=(router,), metered_shops=2, settings=Settings.wan())
     sites, for_s = [world.sites[site] for site in shops[plain:]], 3600 if PROVES else 240
     world.run(30.0)
     before = [site.bytes_sent + site.bytes_received for site in sites]
@@ -167,7 +165,7 @@ def lose_one_home(fault, hubs, router, seed, **options):
     else:
         assert states(world, home) == {"dead"}
     assert [alarm for alarm in world.alarms if alarm[2] != home] == [], "no guest is suspected"
-    assert {len(world.networks[site].homes) for site in hidden} == {min(2, hubs - (fault != "restart"))}  # fmt: skip
+    assert {len(world.networks[site].homes) for site in hidden} == {min(2, hubs - (fault != "restart"))}
 
 
 @pytest.mark.parametrize("fault", ["kill", "power", "freeze", "restart"])
@@ -273,7 +271,7 @@ class BelievesEveryRefusal(GossipPaths):
         (RepeatsThroughOneHome, partial(lose_one_home, "freeze", 2, "random ports"), "no guest is suspected"),
         (BelievesEveryRefusal, partial(idle, "kept ports", 1, 2), "nobody is suspected"),
     ],
-)  # fmt: skip
+)
 def test_a_mutant_fails_a_scenario_that_passes_without_it(paths, scenario, rule):
     mutant = type("Mutant", (NatWorld,), {"paths_class": paths})
     for seed in range(1, 30):

@@ -82,11 +82,19 @@ class ReleasedSite:
         identities = known.KnownIdentities(root, trust)
         self._site = old("site.site").Site(
             identity=old("identity.certificates").verify_passport(passport, root, NOW, frozenset()),
-            passport=passport, endpoint=translated(node.where, "released"), boot_epoch=1,
-            settings=state.SiteCapabilities({}, True, "", 1.0), swim_settings=old("membership.settings").Settings.lan(),
-            signer=known.SiteSigner(node.private, identities), identities=identities, trust=trust,
-            stored=state.StoredState(), rng=world.rng, now=world.now, wall_offset_s=OFFSET_S,
-        )  # fmt: skip
+            passport=passport,
+            endpoint=translated(node.where, "released"),
+            boot_epoch=1,
+            settings=state.SiteCapabilities({}, True, "", 1.0),
+            swim_settings=old("membership.settings").Settings.lan(),
+            signer=known.SiteSigner(node.private, identities),
+            identities=identities,
+            trust=trust,
+            stored=state.StoredState(),
+            rng=world.rng,
+            now=world.now,
+            wall_offset_s=OFFSET_S,
+        )
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._site, name)
@@ -120,9 +128,7 @@ class MixedWorld(World):
 
 
 @pytest.mark.parametrize(("sites", "older"), [(4, 2), (24, 1), (24, 12), (24, 23)])
-def test_changes_at_either_version_reach_all_soon_and_start_no_storm(
-    sites: int, older: int
-) -> None:
+def test_changes_at_either_version_reach_all_soon_and_start_no_storm(sites: int, older: int) -> None:
     world = MixedWorld(sites, older)
     origins = [world.newer[0], world.older[0], world.newer[-1], world.newer[0]]
     before = world.syncs()

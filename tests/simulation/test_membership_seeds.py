@@ -61,7 +61,6 @@ def test_a_mutant_breaks_a_rule_that_the_same_seed_keeps_without_it(name: str) -
 def test_one_seed_gives_one_trace_whatever_the_hash_seed() -> None:
     environment = {**os.environ, "PYTHONHASHSEED": "1"}
     ran = subprocess.run(
-        [sys.executable, "-c", TRACES],
-        cwd=ROOT, env=environment, check=True, capture_output=True, text=True,
-    )  # fmt: skip
+        [sys.executable, "-c", TRACES], cwd=ROOT, env=environment, check=True, capture_output=True, text=True
+    )
     assert ran.stdout.strip() == str([unchanged(seed).trace for seed in range(1, 5)])

@@ -56,12 +56,7 @@ class MixedWorld(SealedWorld):
     def __init__(self, seed: int) -> None:
         self.newer: set[SiteId] = set()
         self.sent_new = self._turn = 0
-        super().__init__(
-            seed=seed,
-            settings=Settings.lan(),
-            machine=self._machine_of,
-            sealer=self._sealer_of,
-        )
+        super().__init__(seed=seed, settings=Settings.lan(), machine=self._machine_of, sealer=self._sealer_of)
 
     def install(self, index: int, host: str, seeds: Any = ()) -> SiteId:
         if index % 2:
@@ -102,9 +97,7 @@ class MixedWorld(SealedWorld):
     def notary_of(self, site: MembershipSite) -> "Anything":
         return Anything(site.id)
 
-    def _seal_and_post(
-        self, site: MembershipSite, target: SiteId, endpoint: Any, body: bytes
-    ) -> None:
+    def _seal_and_post(self, site: MembershipSite, target: SiteId, endpoint: Any, body: bytes) -> None:
         super()._seal_and_post(site, target, endpoint, body)
         self._turn += 1
         if site.id not in self.newer or self._turn % 4:

@@ -36,9 +36,7 @@ def last_verdict_s(sites: int, seeds: int, *, host: bool) -> float:
 
 # --- coordinates ---------------------------------------------------------------------------------
 @pytest.mark.parametrize("seed", range(portion(6, 3)))
-def test_after_a_minute_five_sites_estimate_their_round_trips_within_fifteen_percent(
-    seed: int,
-) -> None:
+def test_after_a_minute_five_sites_estimate_their_round_trips_within_fifteen_percent(seed: int) -> None:
     world, _ = wan_fleet(five_cities(), seed)
     world.run(60.0)
     found = accuracy(world)
@@ -67,14 +65,10 @@ def test_estimates_survive_ten_percent_loss_and_five_milliseconds_of_jitter() ->
 
 
 @pytest.mark.parametrize("link", ["lan", "wan"])
-def test_settled_sites_send_at_most_250_bytes_a_second_each_and_none_of_coordinates(
-    link: str,
-) -> None:
+def test_settled_sites_send_at_most_250_bytes_a_second_each_and_none_of_coordinates(link: str) -> None:
     settings = Settings.lan() if link == "lan" else Settings.wan()
     trips = on_a_map(20, 0.0005 if link == "lan" else 0.06, Random(1))
-    world, ids = wan_fleet(
-        trips, 2, settings=settings, loss=0.0, jitter_s=0.0005, measures_bytes=True
-    )
+    world, ids = wan_fleet(trips, 2, settings=settings, loss=0.0, jitter_s=0.0005, measures_bytes=True)
     world.run(300.0)
     before = sum(site.bytes_sent for site in world.sites.values())
     world.run(120.0)

@@ -22,9 +22,7 @@ from tests.effort import portion
 LAN = Settings.lan()
 
 
-def settled_fleet(
-    sites: int, seed: int, machine: Callable[..., Swim] = Swim
-) -> tuple[MembershipWorld, list[SiteId]]:
+def settled_fleet(sites: int, seed: int, machine: Callable[..., Swim] = Swim) -> tuple[MembershipWorld, list[SiteId]]:
     """A cluster in which all sites know each other and no rumors are left."""
     world, ids = fleet(sites, seed, machine=machine)
     assert world.until_converged(60.0) is not None, "a calm fleet converges"
@@ -132,9 +130,9 @@ def test_a_cut_of_hours_really_lived_through_heals_like_one_of_seconds() -> None
     world, ids = settled_fleet(4, 6)
     cut_both_ways(world, ids[:2], ids[2:])
     world.run(portion(8 * 3600, 48))  # ten minutes bring the retries to where hours leave them
-    assert {
-        p.retry_delay_s for s in ids for p in world.swim(s)._roster.peers() if p.state == "dead"
-    } == {LAN.retry_cap_s(2)}
+    assert {p.retry_delay_s for s in ids for p in world.swim(s)._roster.peers() if p.state == "dead"} == {
+        LAN.retry_cap_s(2)
+    }
     world.network.heal()
     took_s = world.until_converged(60.0)
     assert took_s is not None
@@ -253,9 +251,7 @@ class Yes:
         return bool(site and body and signature)
 
 
-def mutant(
-    settings: Settings | None = None, roster: type[Roster] | None = None
-) -> Callable[..., Swim]:
+def mutant(settings: Settings | None = None, roster: type[Roster] | None = None) -> Callable[..., Swim]:
     def build(**parts: object) -> Swim:
         if settings is not None:
             parts["settings"] = settings

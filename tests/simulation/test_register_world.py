@@ -15,14 +15,7 @@ from agent.election.proposer import Decided, NoQuorum, OutcomeUnknown, Proposer,
 from agent.election.reader import Reader
 from agent.election.unique_ballots import PROPOSER_BYTES
 from agent.simulation.register_checker import ClientOperation, Ledger, read, written
-from agent.simulation.register_world import (
-    RegisterScenario,
-    RegisterUnderTest,
-    add_arguments,
-    change_of,
-    run,
-    simulate,
-)
+from agent.simulation.register_world import RegisterScenario, RegisterUnderTest, add_arguments, change_of, run, simulate
 from agent.wire.mesh_calls import Accepted, Ballot, Conflict, Promise, ReadReply
 from tests.effort import portion
 
@@ -32,18 +25,14 @@ SEEDS = (22, *range(1, 41))
 """The first shows most mutants."""
 
 
-def first_violations(
-    parts: RegisterUnderTest, scenario: RegisterScenario = BAD, first: int = SEEDS[0]
-) -> list[str]:
+def first_violations(parts: RegisterUnderTest, scenario: RegisterScenario = BAD, first: int = SEEDS[0]) -> list[str]:
     for seed in dict.fromkeys((first, *SEEDS)):
         if found := simulate(seed, scenario, parts).violations:
             return found
     return []
 
 
-def is_caught_by_search(
-    parts: RegisterUnderTest, scenario: RegisterScenario = BAD, first: int = SEEDS[0]
-) -> bool:
+def is_caught_by_search(parts: RegisterUnderTest, scenario: RegisterScenario = BAD, first: int = SEEDS[0]) -> bool:
     """The second judge, which sees no ledger."""
     seeds = dict.fromkeys((first, *SEEDS))
     return any(not is_linearizable(simulate(seed, scenario, parts).history) for seed in seeds)
@@ -264,9 +253,7 @@ def test_a_reused_operation_id_is_caught() -> None:
 
 
 # --- the holders change --------------------------------------------------------------------------
-TURNOVER = replace(
-    BAD, sites=8, seconds=40.0, operations=300, wipes=0, committee_change=0.15, turnover=3
-)  # fmt: skip
+TURNOVER = replace(BAD, sites=8, seconds=40.0, operations=300, wipes=0, committee_change=0.15, turnover=3)
 """All three first members may lose their disks for good, one after another: each is replaced before."""
 
 
@@ -283,9 +270,7 @@ def one_set_alone(self: CommitteeRoster, *, is_committed: bool) -> Sets:  # noqa
     return (self.members,)
 
 
-def test_a_change_of_holders_that_carries_nothing_over_is_caught(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_change_of_holders_that_carries_nothing_over_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """No rescan on a swap: the old holders decide alone that the new ones hold the register."""
     monkeypatch.setattr(CommitteeRoster, "parts", one_set_alone)
     monkeypatch.setattr(proposer_module, "is_behind", lambda *_: False)
@@ -309,11 +294,16 @@ def test_a_change_of_holders_that_carries_nothing_over_is_caught(
         (RegisterUnderTest(proposer=SaysItFailed), BAD),
     ],
     ids=[
-        "quorum-of-one", "read-of-one", "reply-before-fsync", "wiped-votes", "proposer-id-reused",
-        "no-operation-ids", "no-fence", "operation-id-reused", "unknown-called-failed",
+        "quorum-of-one",
+        "read-of-one",
+        "reply-before-fsync",
+        "wiped-votes",
+        "proposer-id-reused",
+        "no-operation-ids",
+        "no-fence",
+        "operation-id-reused",
+        "unknown-called-failed",
     ],
-)  # fmt: skip
-def test_a_search_that_sees_no_ledger_catches_it_too(
-    parts: RegisterUnderTest, scenario: RegisterScenario
-) -> None:
+)
+def test_a_search_that_sees_no_ledger_catches_it_too(parts: RegisterUnderTest, scenario: RegisterScenario) -> None:
     assert is_caught_by_search(parts, scenario)

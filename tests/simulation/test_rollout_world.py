@@ -25,9 +25,7 @@ VERSIONS: tuple[Version, ...] = ("good", "refused", "failing", "slow", "odd")
 def test_every_rule_holds_through_crashes_cuts_and_loss(version: Version) -> None:
     for seed in range(portion(SEEDS, 12)):
         world = RolloutWorld(seed, RolloutScenario(version)).run()
-        assert world.broken == [], (
-            f"python -m agent.simulation rollout --version {version} --seed {seed}"
-        )
+        assert world.broken == [], f"python -m agent.simulation rollout --version {version} --seed {seed}"
 
 
 def test_in_calm_a_good_version_takes_the_waves_one_after_the_other() -> None:
@@ -39,9 +37,7 @@ def test_in_calm_a_good_version_takes_the_waves_one_after_the_other() -> None:
 
 
 @pytest.mark.parametrize("version", ["refused", "failing", "slow"])
-def test_in_calm_a_bad_version_meets_the_first_wave_only_and_is_gone_within_seconds(
-    version: Version,
-) -> None:
+def test_in_calm_a_bad_version_meets_the_first_wave_only_and_is_gone_within_seconds(version: Version) -> None:
     for seed in range(portion(5)):
         world = RolloutWorld(seed, calm(version)).run()
         assert world.exposed <= set(world.waves[0])
@@ -61,9 +57,7 @@ def test_a_site_that_fails_in_the_second_wave_takes_all_back() -> None:
 class Deaf(SiteRollout):
     """Does not go back for others."""
 
-    def step(
-        self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float
-    ) -> bool:
+    def step(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer], here: LocalVersion, now: float) -> bool:
         bad = (Stage.FAILED, Stage.STOPPED)
         heard = {site: peer for site, peer in peers.items() if peer.stage not in bad}
         return super().step(terms, heard, here, now)
@@ -106,9 +100,7 @@ def test_a_mutant_breaks_its_rule(mutant: type[SiteRollout], version: Version, t
 
 
 # --- slow sites ----------------------------------------------------------------------------------
-def with_slow(
-    scenario: RolloutScenario, *places: int, until_s: float = math.inf
-) -> RolloutScenario:
+def with_slow(scenario: RolloutScenario, *places: int, until_s: float = math.inf) -> RolloutScenario:
     terms = replace(scenario.terms, patience_s=20.0)
     return replace(scenario, terms=terms, slow=places, slow_until_s=until_s, patience_s=250.0)
 
@@ -133,9 +125,7 @@ def test_a_slow_site_catches_up_after_the_others_have_ended() -> None:
 
 
 @pytest.mark.parametrize("version", ["refused", "failing", "slow"])
-def test_a_bad_version_fails_at_the_site_that_stands_in_for_a_slow_first_wave(
-    version: Version,
-) -> None:
+def test_a_bad_version_fails_at_the_site_that_stands_in_for_a_slow_first_wave(version: Version) -> None:
     world = RolloutWorld(0, with_slow(calm(version), 0)).run()
     assert world.broken == []
     assert world.began_at.keys() == {world.waves[0][0], world.waves[1][0]}
@@ -152,6 +142,4 @@ class Impatient(SiteRollout):
 def test_a_wave_of_which_most_are_slow_is_not_enough_evidence() -> None:
     scenario = with_slow(calm("good"), 1, 2, 3, 4, until_s=100.0)
     assert RolloutWorld(0, scenario).run().broken == []
-    assert any(
-        "half of the wave" in one for one in RolloutWorld(0, scenario, Impatient).run().broken
-    )
+    assert any("half of the wave" in one for one in RolloutWorld(0, scenario, Impatient).run().broken)

@@ -13,24 +13,35 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-PAGES = [
-    ROOT / "README.md",
-    *sorted(page for page in (ROOT / "docs").rglob("*.md") if not page.is_symlink()),
-]
+PAGES = [ROOT / "README.md", *sorted(page for page in (ROOT / "docs").rglob("*.md") if not page.is_symlink())]
 """Symbolic links are names that pages had in the first release: installed settings files mention them."""
 SHOWN = {"text", "mermaid"}
 """Languages of blocks that are read by people only: diagrams, messages, layouts of bytes."""
-COMMANDS = re.compile(
-    r"^((atoll|curl|make|systemctl|pip|python|git|export) |[A-Z]+=)", re.MULTILINE
-)
+COMMANDS = re.compile(r"^((atoll|curl|make|systemctl|pip|python|git|export) |[A-Z]+=)", re.MULTILINE)
 INLINE = re.compile(r"`((?:atoll|GET|POST|PUT|DELETE) [^`]+)`")
 PLACEHOLDERS = {
-    "CASES.toml": "cases.toml", "CLUSTER": "0" * 64, "DATE": "2026-01-01", "DIGEST": "0" * 64, "DIR": "results",
+    "CASES.toml": "cases.toml",
+    "CLUSTER": "0" * 64,
+    "DATE": "2026-01-01",
+    "DIGEST": "0" * 64,
+    "DIR": "results",
     "FILE": "new.file",
-    "ID": "digits-0123abcd", "JOB.toml": "job.toml", "KIND": "deployment", "M": "double", "MODEL": "double",
-    "NAME": "double", "NUMBER": "1", "OTHER": "shop-7", "POLICIES.toml": "policies.toml", "S": "read", "SITE": "shop-7",
-    "STAMP": "1.0", "TOKEN": "atoll-token", "V": "1", "VERSION": "1",
-}  # fmt: skip
+    "ID": "digits-0123abcd",
+    "JOB.toml": "job.toml",
+    "KIND": "deployment",
+    "M": "double",
+    "MODEL": "double",
+    "NAME": "double",
+    "NUMBER": "1",
+    "OTHER": "shop-7",
+    "POLICIES.toml": "policies.toml",
+    "S": "read",
+    "SITE": "shop-7",
+    "STAMP": "1.0",
+    "TOKEN": "atoll-token",
+    "V": "1",
+    "VERSION": "1",
+}
 """Values for words in capitals of a command."""
 _PLACEHOLDER = re.compile(rf"(?<![\w./$-])({'|'.join(map(re.escape, PLACEHOLDERS))})(?![\w.=-])")
 

@@ -11,9 +11,13 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 FOLDERS = [
-    ROOT / "benchmarks", ROOT / "tests/process", ROOT / "tests/simulation",
-    ROOT / "examples/breast_cancer", ROOT / "packaging", ROOT,
-]  # fmt: skip
+    ROOT / "benchmarks",
+    ROOT / "tests/process",
+    ROOT / "tests/simulation",
+    ROOT / "examples/breast_cancer",
+    ROOT / "packaging",
+    ROOT,
+]
 
 
 @pytest.fixture

@@ -18,9 +18,7 @@ done
 """
 
 
-def test_an_interrupted_download_begins_anew(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_interrupted_download_begins_anew(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     program, cut, folder = tmp_path / "apt-get", tmp_path / "cut", tmp_path / "libraries"
     program.write_text(APT_GET)
     program.chmod(0o755)

@@ -26,10 +26,7 @@ def test_the_page_of_settings_is_what_the_settings_say() -> None:
 
 def test_the_page_of_commands_is_what_can_be_typed() -> None:
     done = subprocess.run(
-        [sys.executable, ROOT / "packaging/commands_page.py"],
-        capture_output=True,
-        check=True,
-        text=True,
+        [sys.executable, ROOT / "packaging/commands_page.py"], capture_output=True, check=True, text=True
     )
     assert (ROOT / "docs/commands.md").read_text() == done.stdout, (
         "run: python packaging/commands_page.py > docs/commands.md"
@@ -55,20 +52,14 @@ def test_the_manual_does_not_depend_on_the_terminal(monkeypatch: pytest.MonkeyPa
     assert found[0] == found[1]
 
 
-def test_bash_completes_commands_options_and_files(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_bash_completes_commands_options_and_files(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.syspath_prepend(ROOT / "packaging")
-    script = import_module("command_line_files").files()[
-        "usr/share/bash-completion/completions/atoll"
-    ]
+    script = import_module("command_line_files").files()["usr/share/bash-completion/completions/atoll"]
     (tmp_path / "m.onnx").touch()
 
     def offered(words: str) -> list[str]:
         ask = f"\nCOMP_WORDS=({words}); COMP_CWORD={words.count(' ')}; _shtab_atoll; echo ${{COMPREPLY[*]}}"
-        return subprocess.check_output(
-            ["bash"], input=script + ask, text=True, cwd=tmp_path
-        ).split()
+        return subprocess.check_output(["bash"], input=script + ask, text=True, cwd=tmp_path).split()
 
     assert offered("atoll model pu") == ["push"]
     assert offered("atoll model push m.onnx --si") == ["--sites"]
@@ -106,11 +97,7 @@ def test_every_page_is_linked_from_an_index() -> None:
 def test_pages_that_messages_and_settings_name_exist() -> None:
     sources = [*(ROOT / "agent").rglob("*.py"), ROOT / "agent/config/example.toml"]
     # Other projects' pages are cited in double backticks.
-    named = {
-        page
-        for source in sources
-        for page in re.findall(r"(?<![`/])docs/[\w-]+\.md", source.read_text())
-    }
+    named = {page for source in sources for page in re.findall(r"(?<![`/])docs/[\w-]+\.md", source.read_text())}
     assert "docs/install.md" in named
     assert [page for page in named if not (ROOT / page).exists()] == []
 

@@ -10,15 +10,52 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 COMMANDS = (
-    "avahi-daemon", "avahi-browse", "dbus-daemon", "ip", "nft", "tcpdump", "gcc", "systemd-analyze",
-    "mmdebstrap", "systemd-nspawn",
-)  # fmt: skip
+    "avahi-daemon",
+    "avahi-browse",
+    "dbus-daemon",
+    "ip",
+    "nft",
+    "tcpdump",
+    "gcc",
+    "systemd-analyze",
+    "mmdebstrap",
+    "systemd-nspawn",
+)
 MODULES = (
-    "PIL", "aiohttp", "av", "arro3", "cryptography", "hypothesis", "langchain_openai", "magika", "msgpack", "onnx", "onnxruntime", "onnxscript",
-    "openai", "orjson", "psutil", "pynvml", "rich", "safetensors", "sklearn", "rapidocr_onnxruntime", "schemathesis",
-    "sentence_transformers", "sentencepiece", "sqlite_utils", "torch", "transformers",
-    "tritonclient", "uvloop", "zeroconf", "agents", "anthropic", "pydantic_ai", "dp_accounting",
-)  # fmt: skip
+    "PIL",
+    "aiohttp",
+    "av",
+    "arro3",
+    "cryptography",
+    "hypothesis",
+    "langchain_openai",
+    "magika",
+    "msgpack",
+    "onnx",
+    "onnxruntime",
+    "onnxscript",
+    "openai",
+    "orjson",
+    "psutil",
+    "pynvml",
+    "rich",
+    "safetensors",
+    "sklearn",
+    "rapidocr_onnxruntime",
+    "schemathesis",
+    "sentence_transformers",
+    "sentencepiece",
+    "sqlite_utils",
+    "torch",
+    "transformers",
+    "tritonclient",
+    "uvloop",
+    "zeroconf",
+    "agents",
+    "anthropic",
+    "pydantic_ai",
+    "dp_accounting",
+)
 
 
 def is_there(command: str) -> bool:
@@ -31,9 +68,7 @@ def required() -> bool:
 
 @pytest.mark.parametrize("command", COMMANDS)
 def test_the_command_is_there(command: str) -> None:
-    assert is_there(command) or not required(), (
-        f"{command} is missing; run packaging/setup.sh as root"
-    )
+    assert is_there(command) or not required(), f"{command} is missing; run packaging/setup.sh as root"
 
 
 @pytest.mark.parametrize("module", MODULES)
@@ -49,7 +84,5 @@ def test_the_set_up_finds_the_system_packages_that_it_has_installed():
     script = ROOT / "packaging/setup.sh"
     functions = script.read_text().removesuffix('main "$@"\n')
     only_look = f"{functions}\nneed_for_demo\nneed_for_tests"
-    done = subprocess.run(
-        ["bash", "-c", only_look, script], capture_output=True, text=True, check=True
-    )
+    done = subprocess.run(["bash", "-c", only_look, script], capture_output=True, text=True, check=True)
     assert "missing" not in done.stdout or not required(), done.stdout

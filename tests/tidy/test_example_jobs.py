@@ -11,9 +11,7 @@ from agent.federation.job_spec import parse_job_spec
 EXAMPLES = Path(__file__).parents[2] / "examples"
 
 
-@pytest.mark.parametrize(
-    "path", sorted(EXAMPLES.rglob("*.toml")), ids=lambda path: str(path.relative_to(EXAMPLES))
-)
+@pytest.mark.parametrize("path", sorted(EXAMPLES.rglob("*.toml")), ids=lambda path: str(path.relative_to(EXAMPLES)))
 def test_a_job_can_be_submitted(path: Path) -> None:
     text = path.read_text()
     spec = parse_job_spec(tomllib.loads(text), text)

@@ -39,14 +39,8 @@ def of(language: str) -> pytest.MarkDecorator:
 
 
 def test_every_example_is_of_a_language_that_is_tried() -> None:
-    strange = [
-        str(one)
-        for one in EXAMPLES
-        if one.language not in {"sh", "python", "toml", "json", "http", *SHOWN}
-    ]
-    assert strange == [], (
-        f"write ```sh, ```python, ```toml, ```json, or one of {SHOWN} for what nobody can run"
-    )
+    strange = [str(one) for one in EXAMPLES if one.language not in {"sh", "python", "toml", "json", "http", *SHOWN}]
+    assert strange == [], f"write ```sh, ```python, ```toml, ```json, or one of {SHOWN} for what nobody can run"
 
 
 @of("python")
@@ -96,9 +90,7 @@ def test_files_are_understood(example: Example) -> None:
 
 @of("json")
 def test_json_is_what_the_page_says(example: Example) -> None:
-    assert "inputs" in json.loads(example.text), (
-        "a new kind of JSON example: try it here as the program does"
-    )
+    assert "inputs" in json.loads(example.text), "a new kind of JSON example: try it here as the program does"
     assert golden_question(example.text) is None
 
 
@@ -107,9 +99,7 @@ def test_requests_have_a_route(example: Example) -> None:
     method, path = example.text.split()[:2]
     if example.page == BETWEEN_SITES:
         return
-    patterns = [
-        re.sub(r"\{\w+\}", "[^/]+", one) for one, known in ROUTES.items() if method.lower() in known
-    ]
+    patterns = [re.sub(r"\{\w+\}", "[^/]+", one) for one, known in ROUTES.items() if method.lower() in known]
     assert any(re.fullmatch(one, path.partition("?")[0]) for one in patterns), example.text
 
 

@@ -11,21 +11,29 @@ pytestmark = pytest.mark.slow
 
 def run(folder: Path, *words: str) -> tuple[int, str]:
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "-p", "tests.forked_workers", "--forks=2", f"--rootdir={folder}", *words,
-         str(folder)],
-        cwd=ROOT, env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}, capture_output=True, check=False,
+        [
+            sys.executable,
+            "-m",
+            "pytest",
+            "-p",
+            "tests.forked_workers",
+            "--forks=2",
+            f"--rootdir={folder}",
+            *words,
+            str(folder),
+        ],
+        cwd=ROOT,
+        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        check=False,
         start_new_session=True,  # giving way concerns a whole session
-    )  # fmt: skip
+    )
     return done.returncode, done.stdout.decode()
 
 
 def test_what_tests_find_in_other_processes_is_reported(tmp_path: Path) -> None:
-    (tmp_path / "test_a.py").write_text(
-        "import os\ndef test_a():\n    print('here'); assert os.getpid() == 0\n"
-    )
-    (tmp_path / "test_b.py").write_text(
-        "import pytest\ndef test_b(): pass\ndef test_c(): pytest.skip('no GPU')\n"
-    )
+    (tmp_path / "test_a.py").write_text("import os\ndef test_a():\n    print('here'); assert os.getpid() == 0\n")
+    (tmp_path / "test_b.py").write_text("import pytest\ndef test_b(): pass\ndef test_c(): pytest.skip('no GPU')\n")
     code, output = run(tmp_path, "-rs")
     assert code == 1
     assert "1 failed, 1 passed, 1 skipped" in output
@@ -48,8 +56,7 @@ def test_a_test_that_ends_its_process_fails_and_all_others_run(tmp_path: Path) -
 
 def test_an_error_outside_of_tests_is_shown(tmp_path: Path) -> None:
     (tmp_path / "conftest.py").write_text(
-        "import os\nmain = os.getpid()\n"
-        "def pytest_unconfigure():\n    assert os.getpid() == main, 'left open'\n"
+        "import os\nmain = os.getpid()\ndef pytest_unconfigure():\n    assert os.getpid() == main, 'left open'\n"
     )
     (tmp_path / "test_a.py").write_text("def test_a(): pass\n")
     code, output = run(tmp_path)

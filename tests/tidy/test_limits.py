@@ -17,8 +17,7 @@ def test_constants_have_the_values_that_the_page_of_limits_tells() -> None:
     wrong = [
         (name, number, defined.get(name))
         for number, unit, name in rows
-        if int(number.replace(",", "")) << {"GiB": 30, "MiB": 20, "": 0}[unit]
-        not in defined.get(name, ())
+        if int(number.replace(",", "")) << {"GiB": 30, "MiB": 20, "": 0}[unit] not in defined.get(name, ())
     ]
     assert wrong == []
 

@@ -31,9 +31,7 @@ def test_every_unit_test_belongs_to_a_module() -> None:
             for words in (stem.split("_"), stem.removeprefix(f"{package.name}_").split("_"))
             for length in range(1, len(words) + 1)
         }
-        if not any(
-            (package / f"{name}.py").is_file() or (package / name).is_dir() for name in names
-        ):
+        if not any((package / f"{name}.py").is_file() or (package / name).is_dir() for name in names):
             strays.append(str(path.relative_to(ROOT)))
     assert strays == [], "name these test files after the module that they test"
 

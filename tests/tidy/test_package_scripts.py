@@ -6,9 +6,7 @@ from pathlib import Path
 PROGRAMS = ("systemctl", "systemd-sysusers", "systemd-tmpfiles", "deb-systemd-helper")
 
 
-def test_a_site_starts_again_when_its_package_comes_back_and_an_upgrade_starts_no_stopped_one(
-    tmp_path: Path,
-) -> None:
+def test_a_site_starts_again_when_its_package_comes_back_and_an_upgrade_starts_no_stopped_one(tmp_path: Path) -> None:
     opt, systemd, log = (tmp_path / name for name in ("opt", "systemd", "log"))
     text = (Path(__file__).parents[2] / "packaging/debian/postinst").read_text()
     for place, stand_in in (("/opt/atoll", opt), ("/run/systemd/system", systemd)):

@@ -97,9 +97,7 @@ def test_the_unit_turns_telemetry_off_and_keeps_what_models_need() -> None:
 
 
 def test_files_that_root_made_are_the_agent_s_again_when_the_unit_starts(tmp_path: Path) -> None:
-    other = (
-        (1, 1) if os.geteuid() == 0 else (os.getuid(), os.getgid())
-    )  # only root gives files away
+    other = (1, 1) if os.geteuid() == 0 else (os.getuid(), os.getgid())  # only root gives files away
     state, counter = tmp_path / "state", tmp_path / "rapl/intel-rapl:0/energy_uj"
     (state / "identity").mkdir(parents=True)
     (state / "identity/chain.pem").write_text("x")
@@ -109,15 +107,9 @@ def test_files_that_root_made_are_the_agent_s_again_when_the_unit_starts(tmp_pat
     counter.chmod(0o400)
     text = (ROOT / "systemd/tmpfiles.d/atoll.conf").read_text()
     lines = [line for line in text.splitlines() if "/var/lib/atoll" in line or "energy_uj" in line]
-    rules = (
-        "\n".join(lines)
-        .replace("/var/lib/atoll", str(state))
-        .replace("atoll atoll", "{} {}".format(*other))
-    )
+    rules = "\n".join(lines).replace("/var/lib/atoll", str(state)).replace("atoll atoll", "{} {}".format(*other))
     rules = rules.replace("/sys/devices/virtual/powercap/intel-rapl", f"{tmp_path}/rapl")
-    (tmp_path / "rules").write_text(
-        rules.replace("root atoll", f"{os.geteuid()} {other[1]}") + "\n"
-    )
+    (tmp_path / "rules").write_text(rules.replace("root atoll", f"{os.geteuid()} {other[1]}") + "\n")
     subprocess.run(["systemd-tmpfiles", "--create", tmp_path / "rules"], check=True)
     for path in (state, state / "identity", state / "identity/chain.pem"):
         assert (path.stat().st_uid, path.stat().st_gid) == other
@@ -134,12 +126,7 @@ def test_the_unit_is_valid_and_little_exposed(tmp_path: Path, drop_in: str | Non
     shutil.copy(UNIT, units)
     for target in ("network.target", "sysinit.target", "basic.target", "shutdown.target"):
         (units / target).write_text("[Unit]\nDescription=stand-in\n")
-    for name in (
-        "opt/atoll/bin/atoll",
-        "usr/bin/systemd-tmpfiles",
-        "usr/bin/nvidia-modprobe",
-        "usr/bin/nvidia-smi",
-    ):
+    for name in ("opt/atoll/bin/atoll", "usr/bin/systemd-tmpfiles", "usr/bin/nvidia-modprobe", "usr/bin/nvidia-smi"):
         program = tmp_path / name
         program.parent.mkdir(parents=True, exist_ok=True)
         program.write_text("#!/bin/sh\n")
@@ -150,7 +137,7 @@ def test_the_unit_is_valid_and_little_exposed(tmp_path: Path, drop_in: str | Non
     for command in (
         [analyze, "verify", "--man=no", f"--root={tmp_path}", "atoll.service"],
         [analyze, "security", "--offline=true", f"--root={tmp_path}", f"--threshold={EXPOSURE_MAX}", "atoll.service"],
-    ):  # fmt: skip
+    ):
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
 
@@ -168,7 +155,4 @@ def test_the_gpu_drop_in_makes_the_devices_of_both_drivers() -> None:
 def test_systemd_waits_until_a_site_has_answered_what_had_begun() -> None:
     limit_s = float(directives(UNIT.read_text())["TimeoutStopSec"][0].removesuffix("s"))
     assert limit_s == lifecycle.STOP_S_MAX
-    assert (
-        limit_s
-        > lifecycle.REQUESTS_S_MAX + serving_supervisor.GATEWAY_END_S + lifecycle.STOP_TIMEOUT_S
-    )
+    assert limit_s > lifecycle.REQUESTS_S_MAX + serving_supervisor.GATEWAY_END_S + lifecycle.STOP_TIMEOUT_S

@@ -23,7 +23,7 @@ TESTS = {
     "for other sites, a GGUF": "unit/workers/convert/test_decoder_export.py::test_a_gguf_file_gives_the_scores_of_its_original",
     "a model on a vLLM": "process/language/test_upstreams_process.py::test_any_site_answers_with_the_nearest_server_that_works",
     "Python code": f"{PUBLISHING}::test_code_around_a_model_answers_everywhere_and_runs_where_it_is_approved",
-}  # fmt: skip
+}
 """By the beginning of the row, in the order of the table."""
 
 

@@ -9,9 +9,7 @@ AGENT = sorted((ROOT / "agent").rglob("*.py"))
 TESTS = sorted((ROOT / "tests").rglob("*.py"))
 UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|NotImplementedError)\b")
 SLEEPS = re.compile(r"^\s+time\.sleep\(", re.MULTILINE)
-INDEX = re.compile(
-    r"(?:pypi|npmjs)\.(?:org|com)|--index-url|--extra-index-url|--registry", re.IGNORECASE
-)
+INDEX = re.compile(r"(?:pypi|npmjs)\.(?:org|com)|--index-url|--extra-index-url|--registry", re.IGNORECASE)
 FILES_MAX = 25
 """Python files in one folder: as many as a person can take in at a glance."""
 IMPORT = re.compile(r"^ *(?:import [\w.]+|from [\w.]+ import )", re.MULTILINE)
@@ -54,11 +52,7 @@ def test_no_file_names_a_package_index() -> None:
         ROOT / "Makefile",
         ROOT / "constraints.txt",
         ROOT / "pyproject.toml",
-        *(
-            path
-            for folder in ("packaging", ".ci", "systemd")
-            for path in (ROOT / folder).rglob("*")
-        ),
+        *(path for folder in ("packaging", ".ci", "systemd") for path in (ROOT / folder).rglob("*")),
     ]
     found = [short(path) for path in looked_at if path.is_file() and INDEX.search(_text(path))]
     assert found == []

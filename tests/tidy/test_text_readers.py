@@ -73,9 +73,7 @@ MACHINES = {
     "drivers/blobs/file_writing.py": {"BlobFiles.read_manifest", "PartialFile.open", "file_chunks"},
     "drivers/blobs/chunk_reuse.py": {"_common"},
     "drivers/blobs/blob_store.py": {"BlobStore.read_chunk", "BlobStore.read_map"},
-    "drivers/network/gateway_certificate.py": {
-        "ServedCertificate.read"
-    },  # of what ``_content`` has read
+    "drivers/network/gateway_certificate.py": {"ServedCertificate.read"},  # of what ``_content`` has read
     "drivers/database/store_wal_check.py": {"log_damage"},
     "drivers/database/store_downgrade.py": {"keep_copy", "replace_newer"},
     "drivers/network/tls.py": {"_trust", "reload_certificate", "renew_context"},
@@ -100,10 +98,7 @@ MACHINES = {
     "workers/pipelines/export/timm_backbone.py": {"load_without_timm"},
     "workers/pipelines/recordings.py": {"read_recording"},
     "workers/language/comparison/conversion_findings.py": {"require_memory"},
-    "workers/language/comparison/decoder_comparison.py": {
-        "compare_decoder",
-        "original_scores",
-    },
+    "workers/language/comparison/decoder_comparison.py": {"compare_decoder", "original_scores"},
     "workers/language/comparison/encoder_comparison.py": {"_weights", "compare_encoder"},
     "serving/onnx/non_onnx_file_detection.py": {"_of_transformers"},
     "serving/onnx/editable_model.py": {"_schema"},
@@ -118,10 +113,7 @@ MACHINES = {
     "cli/jobs/base_model_checks.py": {"_checked_file"},
     "cli/jobs/base_folder_packing.py": {"_parts", "_pieces", "with_settings"},
     "cli/jobs/fine_tuned_folder.py": {"unpack_folder"},
-    "workers/training/hugging_face/fine_tuned.py": {
-        "FineTuned.labels",
-        "FineTuned.write_archive",
-    },
+    "workers/training/hugging_face/fine_tuned.py": {"FineTuned.labels", "FineTuned.write_archive"},
     "workers/training/hugging_face/publishing.py": {"_classifier", "_generator", "_json"},
     "cli/jobs/submit.py": {"_submit"},
     "cli/models/push.py": {"_push_code"},  # wheels
@@ -143,14 +135,10 @@ def test_no_file_of_people_is_read_otherwise() -> None:
     found: dict[str, set[str]] = {}
     for path in sorted((ROOT / "agent").rglob("*.py")):
         text = path.read_text()
-        if not LEFT_OUT & set(path.parts) and any(
-            f"{word}(" in text for word in (*OPENING, "open")
-        ):
+        if not LEFT_OUT & set(path.parts) and any(f"{word}(" in text for word in (*OPENING, "open")):
             where = set(_opened(ast.parse(text), ()))
             found |= {str(path.relative_to(ROOT / "agent")): where} if where else {}
-    known = {
-        name: READERS.get(name, set()) | MACHINES.get(name, set()) for name in {*READERS, *MACHINES}
-    }
+    known = {name: READERS.get(name, set()) | MACHINES.get(name, set()) for name in {*READERS, *MACHINES}}
     assert found == known, (
         "text that people write: read it with agent.cli.shared.text_files, or decode_text and plain_pem of"
         " agent.foundation.text_file_encoding; anything else: add it to MACHINES"
@@ -159,9 +147,7 @@ def test_no_file_of_people_is_read_otherwise() -> None:
 
 def test_every_reader_decodes_with_the_one_decoder() -> None:
     for name in READERS:
-        assert (
-            "from agent.foundation.text_file_encoding import" in (ROOT / "agent" / name).read_text()
-        ), name
+        assert "from agent.foundation.text_file_encoding import" in (ROOT / "agent" / name).read_text(), name
 
 
 def _opened(tree: ast.AST, where: tuple[str, ...]) -> Iterator[str]:

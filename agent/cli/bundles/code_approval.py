@@ -29,13 +29,10 @@ def show_all(args: argparse.Namespace) -> int:
         print_json(answer)
         return 0
     rows = [
-        (
-            row["digest"][:SHOWN_CHARS], used_by, row["author"], dataset,
-            _approval(row), state, reason,
-        )
+        (row["digest"][:SHOWN_CHARS], used_by, row["author"], dataset, _approval(row), state, reason)
         for row in answer["code"]
         for used_by, dataset, state, reason in _users(row)
-    ]  # fmt: skip
+    ]
     columns = ("digest", "job or model", "author", "data set", "approved", "here", "why")
     print_table(columns, rows, nothing="No job or model has code of its own.")
     return 0
@@ -51,10 +48,7 @@ def _approval(row: dict[str, Any]) -> str:
 def _users(row: dict[str, Any]) -> list[tuple[str, str, str, str]]:
     """Name, data set, state here and reason of all jobs and models with one code."""
     jobs = [(one["id"], one["dataset"], one["state"], one["reason"]) for one in row["jobs"]]
-    models = [
-        (f"{one['name']}:{one['version']}", "", one["state"], one["reason"])
-        for one in row.get("models", ())
-    ]
+    models = [(f"{one['name']}:{one['version']}", "", one["state"], one["reason"]) for one in row.get("models", ())]
     return [*jobs, *models] or [("", "", "", "")]
 
 
@@ -156,10 +150,7 @@ def _decide(args: argparse.Namespace, word: str) -> int:
 def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:
     args.admin_key = args.key
     if not (path := admin_key_path(args)).exists():
-        raise UsageError(
-            f"there is no key at {path}",
-            mend="give the key of a reviewer or an admin with --key FILE",
-        )
+        raise UsageError(f"there is no key at {path}", mend="give the key of a reviewer or an admin with --key FILE")
     signer, client = load_signer(args), admin_client(args)
     before = client.get(f"/1/reviews/{args.digest}")
     digest, key = before["digest"], signer.public_key().public_bytes_raw()
@@ -168,16 +159,14 @@ def _sign(args: argparse.Namespace, *, is_approved: bool) -> int:
         raise UsageError(f"the site names other code than {args.digest}")
     asked = {"digest": digest, "key": id_of(key).hex(), "approved": is_approved}
     client.post("/1/reviews", asked)  # only for its refusals: what is signed is made here
-    submit_bodies(
-        client, signer, [review(Digest(bytes.fromhex(digest)), key, is_approved=is_approved)]
-    )
+    submit_bodies(client, signer, [review(Digest(bytes.fromhex(digest)), key, is_approved=is_approved)])
     if args.json:
         print_json({"digest": digest, "approved": is_approved, "public": key.hex()})
         return 0
     if not is_approved:
         print(f"your signature on code {short} is withdrawn; sites that needed it stop the code")
         return 0
-    print(f"code {short} is signed; it counts at the sites whose [review] reviewers have the key {key.hex()}")  # fmt: skip
+    print(f"code {short} is signed; it counts at the sites whose [review] reviewers have the key {key.hex()}")
     waiting = before["waiting"]
     for why, sites in (
         ("have revoked it", [one for one in waiting if one["refused"]]),

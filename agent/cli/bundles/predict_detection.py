@@ -22,9 +22,7 @@ def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | No
         UsageError: the job file wants a function that the main file lacks.
     """
     body = ast.parse(main.content).body
-    function = next(
-        (one for one in body if isinstance(one, ast.FunctionDef) and one.name == NAME), None
-    )
+    function = next((one for one in body if isinstance(one, ast.FunctionDef) and one.name == NAME), None)
     is_defined = function is not None or any(map(_binds_name, body))
     if wanted and not is_defined:
         raise UsageError(
@@ -45,9 +43,7 @@ def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | No
 def _binds_name(statement: ast.stmt) -> bool:
     if isinstance(statement, ast.ImportFrom):
         return any((one.asname or one.name) == NAME for one in statement.names)
-    return isinstance(statement, ast.Assign) and any(
-        _is_name(one, NAME) for one in statement.targets
-    )
+    return isinstance(statement, ast.Assign) and any(_is_name(one, NAME) for one in statement.targets)
 
 
 def _doubt(function: ast.FunctionDef | None, files: Sequence[SourceFile]) -> str:
@@ -70,11 +66,7 @@ def _is_used_as_tensor(node: ast.AST, name: str) -> bool:
     if isinstance(node, ast.Call) and _is_name(node.func, "model"):
         return any(_is_name(one, name) for one in node.args)
     of_tables = ("count", "dataset", "get", "is_training", "items", "keys", "values")
-    return (
-        isinstance(node, ast.Attribute)
-        and _is_name(node.value, name)
-        and node.attr not in of_tables
-    )
+    return isinstance(node, ast.Attribute) and _is_name(node.value, name) and node.attr not in of_tables
 
 
 def _is_name(node: ast.AST, name: str) -> bool:

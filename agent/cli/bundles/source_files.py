@@ -9,13 +9,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from agent.bundles.code_bundle import (
-    BUNDLE_BYTES_MAX,
-    FILES_MAX,
-    TEXT_CHARS_MAX,
-    CodeBundle,
-    SourceFile,
-)
+from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, FILES_MAX, TEXT_CHARS_MAX, CodeBundle, SourceFile
 from agent.cli.shared.text_files import unreadable
 from agent.foundation.errors import UsageError
 
@@ -114,8 +108,7 @@ def main_file(path: Path, files: Sequence[SourceFile], names: Sequence[str], hol
     if len(sources) == 1:
         return sources[0]
     raise UsageError(
-        f"{path} has {len(sources)} Python files and no {names[0]}",
-        mend=f"name the file with {holds} {names[0]}",
+        f"{path} has {len(sources)} Python files and no {names[0]}", mend=f"name the file with {holds} {names[0]}"
     )
 
 
@@ -127,8 +120,7 @@ def _read(path: Path, root: Path, advice: Advice) -> SourceFile:
     """
     if not path.is_file():
         raise UsageError(
-            f"there is no file {path}" if not path.exists() else f"{path} is not a file",
-            mend=advice.missing,
+            f"there is no file {path}" if not path.exists() else f"{path} is not a file", mend=advice.missing
         )
     name = path.relative_to(root).as_posix()
     try:

@@ -37,14 +37,7 @@ from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
 
 AT_EVERY_SITE = ("atoll-agent[train]", "torch", "numpy", "safetensors")
-ONLY_WHEELS = (
-    "--only-binary",
-    ":all:",
-    "--no-input",
-    "--disable-pip-version-check",
-    "--retries",
-    "1",
-)
+ONLY_WHEELS = ("--only-binary", ":all:", "--no-input", "--disable-pip-version-check", "--retries", "1")
 LINES_SHOWN = 8
 CACHED_S = 30 * 86_400.0
 """Wheels that were not needed for so long are deleted from the cache."""
@@ -140,10 +133,7 @@ def _files(needs: Sequence[str], folder: Path | None, scratch: Path) -> Sequence
         if lacking(others, version_of):
             raise
         reason = f"{error.what}: {error.why}"  # the sites may have them, too
-        print(
-            f"atoll: {reason}; so only sites that have the packages can run the code",
-            file=sys.stderr,
-        )
+        print(f"atoll: {reason}; so only sites that have the packages can run the code", file=sys.stderr)
         return ()
 
 
@@ -163,10 +153,7 @@ def _installed() -> Iterator[tuple[str, _Package]]:
 
 
 def _fetched(
-    needs: Sequence[str],
-    installed: Mapping[str, _Package],
-    ours: Mapping[str, _Package],
-    scratch: Path,
+    needs: Sequence[str], installed: Mapping[str, _Package], ours: Mapping[str, _Package], scratch: Path
 ) -> Sequence[Path]:
     """Have pip fetch the packages and their dependencies."""
     known, found = installed, _dependencies(needs, installed, ours)
@@ -178,10 +165,7 @@ def _fetched(
         return _downloaded(wanted, scratch)
     except UsageError:
         # Builds such as 0.28.0+cpu are only in PyTorch's index. PyPI's does all but its compiled operators.
-        public = {
-            (name, Version(version.public) if name == "torchvision" else version)
-            for name, version in wanted
-        }
+        public = {(name, Version(version.public) if name == "torchvision" else version) for name, version in wanted}
         if public == wanted:
             raise
         return _downloaded(public, scratch)
@@ -217,16 +201,10 @@ def _downloaded(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Pat
 def _usable(folder: Path) -> Mapping[tuple[str, Version], Path]:
     """The wheels in the folder that this Python can load."""
     tags = set(wheel_tags())
-    return {
-        _name_of(file): file
-        for file in folder.glob("*.whl")
-        if tags & parse_wheel_filename(file.name)[3]
-    }
+    return {_name_of(file): file for file in folder.glob("*.whl") if tags & parse_wheel_filename(file.name)[3]}
 
 
-def _dependencies(
-    needs: Sequence[str], known: Mapping[str, _Package], ours: Mapping[str, _Package]
-) -> _Found:
+def _dependencies(needs: Sequence[str], known: Mapping[str, _Package], ours: Mapping[str, _Package]) -> _Found:
     """Follow the requirements of all packages, except those in ``ours``, which are only checked."""
     found, left, seen = _Found(), [Requirement(one) for one in needs], set[str]()
     while left:
@@ -257,22 +235,14 @@ def _required(package: _Package, extras: Iterable[str]) -> Iterator[Requirement]
             yield one
 
 
-def _resolved(
-    needs: Sequence[str], ours: Mapping[str, _Package], scratch: Path
-) -> Mapping[str, _Package]:
+def _resolved(needs: Sequence[str], ours: Mapping[str, _Package], scratch: Path) -> Mapping[str, _Package]:
     """The packages that pip would install here, with their versions."""
     constraints, report = scratch / "constraints.txt", scratch / "report.json"
     fixed = (f"{name}=={one.version}" for name, one in ours.items() if name != "atoll-agent")
     constraints.write_text("\n".join(fixed))
-    _pip(
-        ["install", "--dry-run", "--report", str(report), "--constraint", str(constraints), *needs],
-        scratch,
-    )
+    _pip(["install", "--dry-run", "--report", str(report), "--constraint", str(constraints), *needs], scratch)
     found = (one["metadata"] for one in json.loads(report.read_bytes())["install"])
-    return {
-        canonicalize_name(one["name"]): _Package(one["version"], one.get("requires_dist", ()))
-        for one in found
-    }
+    return {canonicalize_name(one["name"]): _Package(one["version"], one.get("requires_dist", ())) for one in found}
 
 
 def _in_folder(needs: Sequence[str], folder: Path, ours: Mapping[str, _Package]) -> Sequence[Path]:
@@ -297,11 +267,7 @@ def _in_folder(needs: Sequence[str], folder: Path, ours: Mapping[str, _Package])
             why="the code needs it, or one of its packages does",
             mend=f'add it: pip download --only-binary :all: --dest "{folder}" "{needs[0]}"',
         )
-    return [
-        file
-        for file, (name, version) in named.items()
-        if name in found.names and newest[name] == version
-    ]
+    return [file for file, (name, version) in named.items() if name in found.names and newest[name] == version]
 
 
 def _name_of(file: Path) -> tuple[str, Version]:
@@ -336,13 +302,16 @@ def _pip(arguments: Sequence[str], scratch: Path) -> None:
     log = scratch / "pip.log"
     command = module_command("pip", *arguments[:1], *ONLY_WHEELS, "--log", str(log), *arguments[1:])
     done = subprocess.run(
-        command, env=without_python_settings(), stdin=subprocess.DEVNULL, capture_output=True,
-        text=True, errors="replace", check=False,
-    )  # fmt: skip
+        command,
+        env=without_python_settings(),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        check=False,
+    )
     if done.returncode != 0:
-        raise _explained(
-            done.stderr, done.stdout, log.read_text(errors="replace") if log.exists() else ""
-        )
+        raise _explained(done.stderr, done.stdout, log.read_text(errors="replace") if log.exists() else "")
 
 
 def _explained(errors: str, output: str, log: str) -> UsageError:
@@ -372,9 +341,7 @@ def _explained(errors: str, output: str, log: str) -> UsageError:
         )
     if "connection broken" in errors:
         return UsageError(
-            what,
-            why="pip cannot reach its index",
-            mend=f"see pip config list for its address; or {BRING}",
+            what, why="pip cannot reach its index", mend=f"see pip config list for its address; or {BRING}"
         )
     return UsageError(
         what,

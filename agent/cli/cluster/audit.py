@@ -22,9 +22,18 @@ _ALLOWED = {True: "yes", False: "NO", None: "unknown"}
 """By the receiver's jurisdiction when the data left. Unknown: an older version did not record it, and
 the receiver is no longer known."""
 _RELAYED_KEYS = (
-    "kind", "label", "relay", "relay_jurisdiction", "sender", "sender_jurisdiction", "receiver", "jurisdiction",
-    "entries", "bytes", "unmeasured",
-)  # fmt: skip
+    "kind",
+    "label",
+    "relay",
+    "relay_jurisdiction",
+    "sender",
+    "sender_jurisdiction",
+    "receiver",
+    "jurisdiction",
+    "entries",
+    "bytes",
+    "unmeasured",
+)
 
 
 def verify(args: argparse.Namespace) -> int:
@@ -104,15 +113,23 @@ def _verify_file(args: argparse.Namespace) -> int:
     if args.json:
         print_json(
             {
-                "site": proven.site.hex(), "name": proven.name, "first": proven.first,
-                "last": proven.last, "findings": list(proven.findings), "relayed": proven.relayed,
+                "site": proven.site.hex(),
+                "name": proven.name,
+                "first": proven.first,
+                "last": proven.last,
+                "findings": list(proven.findings),
+                "relayed": proven.relayed,
                 "witnesses": [
-                    {"name": one.name, "jurisdiction": one.jurisdiction,
-                     "sequence": one.sequence, "seen_at": one.seen_ms / 1000}
+                    {
+                        "name": one.name,
+                        "jurisdiction": one.jurisdiction,
+                        "sequence": one.sequence,
+                        "seen_at": one.seen_ms / 1000,
+                    }
                     for one in proven.witnesses
                 ],
             }
-        )  # fmt: skip
+        )
     else:
         print(f"entries {proven.first} to {proven.last} of the audit log of {clean(proven.name)}")
         for one in proven.witnesses:
@@ -139,11 +156,7 @@ def _conclude(findings: list[str], witnesses: int, *, as_json: bool) -> int:
     if findings:
         raise Refused("the audit log is not sound", why="\n".join(map(clean, findings)))
     if not as_json:
-        by = (
-            ""
-            if witnesses
-            else "; nobody has witnessed where it ends, so its last entries could be missing"
-        )
+        by = "" if witnesses else "; nobody has witnessed where it ends, so its last entries could be missing"
         print(f"sound: nothing was changed, removed or added{by}")
     return 0
 
@@ -158,31 +171,27 @@ def report(args: argparse.Namespace) -> int:
     rows: list[dict[str, Any]] = answer["rows"]
     relayed = answer.get("relayed", [])  # the agent may be of an older release
     reviews, ledgers = answer.get("reviews", []), _ledgers(args)
-    columns = (
-        "kind",
-        "label",
-        "receiver",
-        "jurisdiction",
-        "entries",
-        "bytes",
-        "answered",
-        "bytes back",
-        "allowed",
-    )
+    columns = ("kind", "label", "receiver", "jurisdiction", "entries", "bytes", "answered", "bytes back", "allowed")
     plain = [
-        (row["kind"], _label(row), row["name"], row["jurisdiction"],
-         row["entries"], row["bytes"], row["answered"] if row["kind"] == "forward" else "-",
-         row["bytes_back"], _ALLOWED[row["is_within"]])
+        (
+            row["kind"],
+            _label(row),
+            row["name"],
+            row["jurisdiction"],
+            row["entries"],
+            row["bytes"],
+            row["answered"] if row["kind"] == "forward" else "-",
+            row["bytes_back"],
+            _ALLOWED[row["is_within"]],
+        )
         for row in rows
-    ]  # fmt: skip
+    ]
     if args.json:
         print_json({"rows": rows, "relayed": relayed, "reviews": reviews, "datasets": ledgers})
     elif args.relays_csv:
         cells = ({**row, "receiver": row["name"], "label": _label(row)} for row in relayed)
         header = [key.replace("_", " ") for key in _RELAYED_KEYS]
-        print(
-            csv_text(header, ([row[key] for key in _RELAYED_KEYS] for row in cells), "\r\n"), end=""
-        )
+        print(csv_text(header, ([row[key] for key in _RELAYED_KEYS] for row in cells), "\r\n"), end="")
     elif args.csv:
         print(csv_text(columns, plain, "\r\n"), end="")
     else:
@@ -215,10 +224,15 @@ def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
     if not reviews:
         return
     rows = [
-        (utc(one["at"], with_seconds=True), one["digest"][:12],
-         "approved" if one["approved"] else "no longer approved", one["reviewer"], one["key"][:16])
+        (
+            utc(one["at"], with_seconds=True),
+            one["digest"][:12],
+            "approved" if one["approved"] else "no longer approved",
+            one["reviewer"],
+            one["key"][:16],
+        )
         for one in reviews
-    ]  # fmt: skip
+    ]
     print("\nCode that reviewers have approved for this site:")
     print_table(("time", "code", "state", "reviewer", "public key"), rows, nothing="")
 
@@ -231,23 +245,37 @@ def _label(row: dict[str, Any]) -> str:
 def _print_relayed(rows: Sequence[dict[str, Any]], site: str) -> bool:
     """Print what a site sent through relays, and what it carried as one; return whether there is any."""
     sent = [
-        (row["relay"], row["relay_jurisdiction"] or "unknown", row["kind"], _label(row), row["name"],
-         row["jurisdiction"], row["entries"], size(row["bytes"]))
-        for row in rows if row["kind"] != "carried"
-    ]  # fmt: skip
+        (
+            row["relay"],
+            row["relay_jurisdiction"] or "unknown",
+            row["kind"],
+            _label(row),
+            row["name"],
+            row["jurisdiction"],
+            row["entries"],
+            size(row["bytes"]),
+        )
+        for row in rows
+        if row["kind"] != "carried"
+    ]
     carried = [
-        (row["sender"], row["sender_jurisdiction"], row["name"], row["jurisdiction"], row["entries"],
-         ("at least " if row["unmeasured"] else "") + size(row["bytes"]))
-        for row in rows if row["kind"] == "carried"
-    ]  # fmt: skip
+        (
+            row["sender"],
+            row["sender_jurisdiction"],
+            row["name"],
+            row["jurisdiction"],
+            row["entries"],
+            ("at least " if row["unmeasured"] else "") + size(row["bytes"]),
+        )
+        for row in rows
+        if row["kind"] == "carried"
+    ]
     if sent:
         print(f"\nOf what left {clean(site)}, this passed a relay, which cannot decrypt it:")
         columns = ("relay", "in", "kind", "label", "receiver", "in", "entries", "bytes")
         print_table(columns, sent, nothing="")
     if carried:
-        print(
-            f"\nAs a relay, {clean(site)} carried this for other sites, and could not decrypt it:"
-        )
+        print(f"\nAs a relay, {clean(site)} carried this for other sites, and could not decrypt it:")
         print_table(("sender", "in", "receiver", "in", "connections", "bytes"), carried, nothing="")
     return bool(rows)
 

@@ -52,10 +52,9 @@ def _drift(args: argparse.Namespace, found: Hardware) -> int:
         return 0
     judged = {one.name: one for one in found.drift}
     rows = [
-        (name, version, judged[name].expected, judged[name].state) if name in judged
-        else (name, version, None, None)
+        (name, version, judged[name].expected, judged[name].state) if name in judged else (name, version, None, None)
         for name, version in found.versions.items()
-    ]  # fmt: skip
+    ]
     print_table(("name", "found", "expected", "state"), rows, nothing="No version is known.")
     return 0
 
@@ -73,19 +72,21 @@ def _fleet(args: argparse.Namespace) -> int:
     problems = {name: str(one) for name, one in answers.items() if isinstance(one, AtollError)}
     if args.json:
         rows = [
-            {"site": one.site, "machine": one.machine, "profile": one.profile,
-             "versions": dict(one.versions), "differences": notes[one.site]}
+            {
+                "site": one.site,
+                "machine": one.machine,
+                "profile": one.profile,
+                "versions": dict(one.versions),
+                "differences": notes[one.site],
+            }
             for one in sites
-        ]  # fmt: skip
+        ]
         print_json({"sites": rows, "silent": problems})
         return 0
     columns = sorted({name for one in sites for name in one.versions})
     print_table(
         ("site", "machine", "profile", *(clean(name.replace("_", " ")) for name in columns)),
-        [
-            (one.site, one.machine, one.profile, *(one.versions.get(name) for name in columns))
-            for one in sites
-        ],
+        [(one.site, one.machine, one.profile, *(one.versions.get(name) for name in columns)) for one in sites],
         nothing="No site answers.",
     )
     for name, texts in notes.items():

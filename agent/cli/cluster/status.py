@@ -44,8 +44,7 @@ def lines(answer: dict[str, Any]) -> list[str]:
         *_network(answer.get("network")),
         f"http      {clean(answer['http'])}",
         f"identity  {_certificate(answer['certificate'])}",
-        f"hardware  {clean(hardware['profile'])} ({clean(hardware['why'])}); {provided}"
-        + _sensor_readings(answer),
+        f"hardware  {clean(hardware['profile'])} ({clean(hardware['why'])}); {provided}" + _sensor_readings(answer),
     ]
     if traffic := answer.get("traffic"):  # older sites do not count it
         sent, received = size(traffic["sent_bytes"]), size(traffic["received_bytes"])
@@ -54,8 +53,7 @@ def lines(answer: dict[str, Any]) -> list[str]:
         "process",
         [
             f"{clean(row['name'])} {clean(row['state'])}"
-            f"  pid {clean(row['pid'])}, {size(row['rss_bytes'] or 0)}, {row['restarts']} restarts"
-            + _text_memory(row)
+            f"  pid {clean(row['pid'])}, {size(row['rss_bytes'] or 0)}, {row['restarts']} restarts" + _text_memory(row)
             for row in answer["processes"]
             if "worker" not in row
         ],

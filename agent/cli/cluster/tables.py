@@ -5,16 +5,7 @@ from dataclasses import asdict
 from typing import Any
 
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import (
-    ROWS_MAX,
-    abridged,
-    clean,
-    print_json,
-    print_table,
-    rounded,
-    size,
-    span,
-)
+from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, print_table, rounded, size, span
 from agent.daemon.api.site_listing import STATUSES, SiteFilter
 from agent.drivers.system.clock import wall_s
 
@@ -84,11 +75,16 @@ def _print_regions(answer: dict[str, Any]) -> None:
     print_table(
         ("region", "jurisdictions", "sites", *states),
         [
-            (row["region"], abridged(row["jurisdictions"], NAMES_MAX), row["sites"], *(row["states"].get(one, 0) for one in states))
+            (
+                row["region"],
+                abridged(row["jurisdictions"], NAMES_MAX),
+                row["sites"],
+                *(row["states"].get(one, 0) for one in states),
+            )
             for row in regions
         ],
         nothing="",
-    )  # fmt: skip
+    )
     sums = ((sum(row["states"].get(one, 0) for row in regions), one) for one in states)
     print(f"{answer['total']} sites: {', '.join(f'{count} {one}' for count, one in sums if count)}")
     print("To list sites, add --region NAME, --status dead, --find TEXT, or --all.")

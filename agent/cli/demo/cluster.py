@@ -88,8 +88,12 @@ class DemoSite:
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
                 module_command("agent", "run", "--config", str(self.config)),
-                env=without_python_settings(), stdout=log, stderr=log, stdin=subprocess.DEVNULL, start_new_session=True,
-            )  # fmt: skip
+                env=without_python_settings(),
+                stdout=log,
+                stderr=log,
+                stdin=subprocess.DEVNULL,
+                start_new_session=True,
+            )
 
     def kill(self) -> None:
         """SIGKILL the daemon; its children end with it."""
@@ -116,13 +120,16 @@ class DemoSite:
         """
         verb = module_command("agent", *arguments, "--config", str(self.config))
         done = subprocess.run(
-            verb, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S, check=False,
-            stdin=subprocess.DEVNULL, env=without_python_settings(),
-        )  # fmt: skip
+            verb,
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_TIMEOUT_S,
+            check=False,
+            stdin=subprocess.DEVNULL,
+            env=without_python_settings(),
+        )
         if done.returncode != 0:
-            raise DemoFailed(
-                f"atoll {' '.join(arguments[:2])} at {self.name}: {done.stderr.strip()}"
-            )
+            raise DemoFailed(f"atoll {' '.join(arguments[:2])} at {self.name}: {done.stderr.strip()}")
         return done.stdout.strip()
 
     def has_mesh_port(self) -> bool:
@@ -145,8 +152,7 @@ class Cluster:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         network = free_network()
         self.sites = tuple(
-            DemoSite(place, self.folder, f"127.0.{network}.{number}")
-            for number, place in enumerate(PLACES, start=1)
+            DemoSite(place, self.folder, f"127.0.{network}.{number}") for number, place in enumerate(PLACES, start=1)
         )
 
     @property
@@ -170,9 +176,7 @@ class Cluster:
         passphrase = self.folder / "passphrase"
         passphrase.touch(mode=0o600)
         passphrase.write_text(secrets.token_urlsafe(24))
-        self.founder.atoll(
-            "init", *_place(self.founder.place), "--passphrase-file", str(passphrase)
-        )
+        self.founder.atoll("init", *_place(self.founder.place), "--passphrase-file", str(passphrase))
 
     def join(self, site: DemoSite) -> None:
         """A token from the founder, and ``atoll join`` with it."""
@@ -195,15 +199,10 @@ class Cluster:
 
 
 def _place(place: DemoSiteProperties) -> Sequence[str]:
-    return (
-        "--name", place.name, "--region", place.region, "--tier", place.tier,
-        "--jurisdiction", place.jurisdiction,
-    )  # fmt: skip
+    return ("--name", place.name, "--region", place.region, "--tier", place.tier, "--jurisdiction", place.jurisdiction)
 
 
-def until(
-    what: str, timeout_s: float, look: Callable[[], T | None], every_s: float = 0.2
-) -> tuple[T, float]:
+def until(what: str, timeout_s: float, look: Callable[[], T | None], every_s: float = 0.2) -> tuple[T, float]:
     """Look again and again until there is something; it, and how long that took in seconds.
 
     Raises:
@@ -236,9 +235,7 @@ def free_network() -> int:
             for port in ports
         ):
             return network
-    raise DemoFailed(
-        f"ports 8000, {MESH_PORT} and {DATA_PORT} are taken on 127.0.77.x to 127.0.96.x; stop old demos"
-    )
+    raise DemoFailed(f"ports 8000, {MESH_PORT} and {DATA_PORT} are taken on 127.0.77.x to 127.0.96.x; stop old demos")
 
 
 def _is_free(kind: socket.SocketKind, host: str, port: int) -> bool:

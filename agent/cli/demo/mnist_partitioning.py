@@ -19,8 +19,7 @@ SAMPLES_MIN = 200
 """A site with fewer would show nothing; the draw is repeated."""
 LABELS = 10
 IMAGES_MAGIC, LABELS_MAGIC = 0x803, 0x801
-FILES = ("train-images-idx3-ubyte", "train-labels-idx1-ubyte",
-         "t10k-images-idx3-ubyte", "t10k-labels-idx1-ubyte")  # fmt: skip
+FILES = ("train-images-idx3-ubyte", "train-labels-idx1-ubyte", "t10k-images-idx3-ubyte", "t10k-labels-idx1-ubyte")
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,9 +46,9 @@ def find(given: Path | None) -> Path:
     Raises:
         DemoFailed: it is nowhere.
     """
-    places = [given] if given else [
-        Path.cwd() / ".cache" / "mnist", Path(agent.__file__).parents[1] / ".cache" / "mnist",
-    ]  # fmt: skip
+    places = (
+        [given] if given else [Path.cwd() / ".cache" / "mnist", Path(agent.__file__).parents[1] / ".cache" / "mnist"]
+    )
     for place in places:
         if all((place / name).is_file() for name in FILES):
             return place

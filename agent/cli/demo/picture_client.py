@@ -21,9 +21,7 @@ def ask(http: str, model: str, images: Images, number: int) -> dict[str, Any] | 
     Raises:
         DemoFailed: the request is refused.
     """
-    Image.frombytes("L", (images.side, images.side), images.image(number)).save(
-        file := BytesIO(), "PNG"
-    )
+    Image.frombytes("L", (images.side, images.side), images.image(number)).save(file := BytesIO(), "PNG")
     connection = HTTPConnection(http, timeout=TIMEOUT_S)
     try:
         connection.request("POST", f"/v2/models/{model}/ask", file.getvalue())

@@ -46,9 +46,7 @@ class Screen:
         if folder is not None and folder.exists():
             self.console.print(f"State and logs of the sites are in {folder}", soft_wrap=True)
 
-    def table(
-        self, columns: Sequence[str], rows: Sequence[Sequence[object]], title: str = ""
-    ) -> None:
+    def table(self, columns: Sequence[str], rows: Sequence[Sequence[object]], title: str = "") -> None:
         """A table of the story."""
         self.console.print(_table(columns, rows, title))
 
@@ -56,9 +54,7 @@ class Screen:
     def live_members(self) -> Iterator["MembersView"]:
         """A table of members that follows the mesh; printed once at the end without a terminal."""
         view = MembersView(self.console)
-        with Live(
-            view.table([]), console=self.console, refresh_per_second=8, transient=True
-        ) as live:
+        with Live(view.table([]), console=self.console, refresh_per_second=8, transient=True) as live:
             view.live = live
             yield view
         self.console.print(view.table(view.rows))
@@ -67,11 +63,15 @@ class Screen:
     def progress(self, rounds: int) -> Iterator["RoundsView"]:
         """A progress bar over rounds; a line a round without a terminal."""
         bar = Progress(
-            TextColumn("   {task.description}"), BarColumn(24),
+            TextColumn("   {task.description}"),
+            BarColumn(24),
             TextColumn("round {task.completed:.0f}/{task.total:.0f}"),
-            TextColumn("{task.fields[detail]}"), TimeElapsedColumn(),
-            console=self.console, transient=False, disable=not self.console.is_terminal,
-        )  # fmt: skip
+            TextColumn("{task.fields[detail]}"),
+            TimeElapsedColumn(),
+            console=self.console,
+            transient=False,
+            disable=not self.console.is_terminal,
+        )
         with bar:
             task = bar.add_task("training", total=rounds, detail="")
             yield RoundsView(self, bar, task)
@@ -95,25 +95,19 @@ class MembersView:
         """The table of these members."""
         cells = [
             (
-                row["name"], row["tier"], row["region"], row["jurisdiction"],
+                row["name"],
+                row["tier"],
+                row["region"],
+                row["jurisdiction"],
                 f"[{STATUS_COLOUR.get(row['status'], 'white')}]{row['status']}[/]",
                 "here" if row["self"] else "-" if row["rtt_ms"] is None else f"{row['rtt_ms']:.1f}",
                 f"relayed by {row['via']}" if row["via"] else row["connection"] or "-",
-                f"{row['load']:.2f}", ", ".join(row["serving"]) or "-",
+                f"{row['load']:.2f}",
+                ", ".join(row["serving"]) or "-",
             )
             for row in rows
-        ]  # fmt: skip
-        columns = (
-            "site",
-            "tier",
-            "region",
-            "jurisdiction",
-            "status",
-            "rtt ms",
-            "connection",
-            "load",
-            "serves",
-        )
+        ]
+        columns = ("site", "tier", "region", "jurisdiction", "status", "rtt ms", "connection", "load", "serves")
         return _table(columns, cells, "")
 
 

@@ -70,9 +70,7 @@ class Story:
             self._return()
             self._measure("memory_mib")
         except DemoFailed as failure:
-            tails = "\n".join(
-                f"--- {s.name}\n{s.tail()}" for s in self.cluster.sites if s.log.exists()
-            )
+            tails = "\n".join(f"--- {s.name}\n{s.tail()}" for s in self.cluster.sites if s.log.exists())
             raise DemoFailed(f"{failure}\n{tails}") from None
         self._summary()
         self._is_over = True
@@ -98,17 +96,13 @@ class Story:
             mnist_partitioning.write(site.data, self._train, share)
         screen.say(f"state in {cluster.folder}; {len(self._train)} images dealt out unevenly")
         founder = cluster.founder
-        screen.command(
-            f"atoll init --name {founder.name} --jurisdiction {founder.place.jurisdiction} ..."
-        )
+        screen.command(f"atoll init --name {founder.name} --jurisdiction {founder.place.jurisdiction} ...")
         cluster.found()
         founder.start()
         _ready(founder)
         for site in cluster.sites[1:]:
             cluster.join(site)
-        screen.command(
-            "atoll token create ... | atoll join TOKEN       (four times, one token each)"
-        )
+        screen.command("atoll token create ... | atoll join TOKEN       (four times, one token each)")
         began = time.monotonic()
         for site in cluster.sites[1:]:
             site.start()
@@ -151,30 +145,29 @@ class Story:
         model = triton_client.FileTypes.find()
         at, holders, asker = cluster.named("munich"), ("lyon", "milan"), cluster.named("hamburg")
         began = time.monotonic()
-        screen.command(
-            f"atoll model push {model.path.name} --name magika --sites {','.join(holders)}   (at {at.name})"
-        )
+        screen.command(f"atoll model push {model.path.name} --name magika --sites {','.join(holders)}   (at {at.name})")
         at.atoll(
-            "model", "push", str(model.path), "--name", "magika", "--version", "standard-v3.3",
-            "--sites", ",".join(holders), "--admin-key", str(cluster.founder.admin_key),
-        )  # fmt: skip
+            "model",
+            "push",
+            str(model.path),
+            "--name",
+            "magika",
+            "--version",
+            "standard-v3.3",
+            "--sites",
+            ",".join(holders),
+            "--admin-key",
+            str(cluster.founder.admin_key),
+        )
         self.figures["model_spread_s"] = time.monotonic() - began
 
         def known() -> list[str] | None:
             rows = asker.admin.get("/1/models")["models"]
-            sites = [
-                s["name"]
-                for r in rows
-                if r["name"] == "magika"
-                for s in r["sites"]
-                if s["state"] == "ready"
-            ]
+            sites = [s["name"] for r in rows if r["name"] == "magika" for s in r["sites"] if s["state"] == "ready"]
             return sites if set(sites) == set(holders) else None
 
         sites, _ = until(f"{asker.name} knows where magika is served", PATIENCE_S, known)
-        screen.say(
-            f"pushed at {at.name}, served at {' and '.join(sites)} after {self.figures['model_spread_s']:.1f} s"
-        )
+        screen.say(f"pushed at {at.name}, served at {' and '.join(sites)} after {self.figures['model_spread_s']:.1f} s")
         content = Path(__file__).read_bytes()
 
         def nearest() -> str:
@@ -189,33 +182,25 @@ class Story:
 
         (_, answer), _ = until("the nearest site answers", PATIENCE_S, agreed, every_s=0.5)
         if answer.served_by not in holders:
-            raise DemoFailed(
-                f"the answer came from {answer.served_by!r}, which should not serve magika"
-            )
+            raise DemoFailed(f"the answer came from {answer.served_by!r}, which should not serve magika")
         screen.say(
             f"tritonclient asks {asker.name}: what is {Path(__file__).name}? '{answer.label}', "
             f"served by {answer.served_by} in {answer.took_ms:.1f} ms"
         )
         if answer.label != "python":
             raise DemoFailed(f"magika takes this Python file for {answer.label}")
-        self._prove(
-            f"a site without the model had it answered by the nearest that has it ({answer.served_by})"
-        )
+        self._prove(f"a site without the model had it answered by the nearest that has it ({answer.served_by})")
 
     def _serve_from_hidden_site(self) -> None:
         from agent.cli.demo import triton_client  # noqa: PLC0415 - numpy and the Triton client
 
         screen, cluster = self.screen, self._cluster
         hidden = next(site for site in cluster.sites if site.place.is_hidden)
-        screen.step(
-            f"{hidden.name} accepts no calls, like a shop behind a router, and serves all the same"
-        )
+        screen.step(f"{hidden.name} accepts no calls, like a shop behind a router, and serves all the same")
         network = hidden.admin.get("/1/status")["network"]
         if not network["hidden"] or hidden.has_mesh_port():
             raise DemoFailed(f"{hidden.name} listens for other sites")
-        screen.say(
-            f"it has \\[network] inbound = false, and keeps connections to {' and '.join(network['homes'])}"
-        )
+        screen.say(f"it has \\[network] inbound = false, and keeps connections to {' and '.join(network['homes'])}")
         model, content = triton_client.FileTypes.find(), Path(__file__).read_bytes()
         place = hidden.place.jurisdiction
         screen.say(f"requests labelled {place} may be answered only there:")
@@ -242,29 +227,21 @@ class Story:
         if landlock_abi():
             code.write_bytes(CODE.read_bytes())
             trained = f'code = "{code.name}"\nclasses = {{ label = {[*"0123456789"]} }}'
-            screen.say(
-                f"{code.name} is plain PyTorch; each site runs it confined to its own images"
-            )
+            screen.say(f"{code.name} is plain PyTorch; each site runs it confined to its own images")
         else:
             trained = 'recipe = "mnist-2nn"'
-            screen.say(
-                "this kernel has no Landlock to confine PyTorch code of your own: a shipped model instead"
-            )
+            screen.say("this kernel has no Landlock to confine PyTorch code of your own: a shipped model instead")
         epochs = 1 if len(self._train) > DIGITS_MAX else EPOCHS_DIGITS
         specification.write_text(
             f'name = "digits"\n{trained}\ndataset = "digits"\npublish = "digits"\n'
             f"rounds = {self._rounds}\nepochs = {epochs}\nbatch = 32\nlearning_rate = 0.1\n"
             f"sites_min = 3\nseed = {SEED}\n\n[privacy]\nsecure_sum = true\n"
         )
-        screen.say(
-            "secure_sum = true: updates and metrics leave a site masked, and only their sum opens"
-        )
+        screen.say("secure_sum = true: updates and metrics leave a site masked, and only their sum opens")
         screen.command(f"atoll job submit digits.toml       (at {at.name})")
         self._submitted = time.monotonic()
         at.atoll("job", "submit", str(specification), "--admin-key", str(cluster.founder.admin_key))
-        jobs, _ = until(
-            "the job is in the catalog", PATIENCE_S, lambda: at.admin.get("/1/jobs")["jobs"] or None
-        )
+        jobs, _ = until("the job is in the catalog", PATIENCE_S, lambda: at.admin.get("/1/jobs")["jobs"] or None)
         self._job = jobs[-1]["id"]
 
         def elected() -> Json | None:
@@ -309,9 +286,7 @@ class Story:
         committed = job["rounds_done"][target - 1]
         lost = delivered - {victim.name} - counted_names(committed)
         if lost:
-            raise DemoFailed(
-                f"round {target} was committed without the updates of {', '.join(lost)}"
-            )
+            raise DemoFailed(f"round {target} was committed without the updates of {', '.join(lost)}")
         self._prove(
             f"{committed['aggregator']} took over in epoch {committed['epoch']} and committed round "
             f"{target}, {self.figures['kill_to_commit_s']:.1f} s after the kill"
@@ -322,9 +297,7 @@ class Story:
         )
         self.figures["round_s"] = statistics.median(of_five or of_four or [0.0])
 
-    def _follow(
-        self, show: Callable[[Json], None], is_done: Callable[[Json], bool], times: list[float]
-    ) -> None:
+    def _follow(self, show: Callable[[Json], None], is_done: Callable[[Json], bool], times: list[float]) -> None:
         """Show the job until ``is_done``; the durations of whole rounds go to ``times``."""
         last, since = -1, time.monotonic()
 
@@ -356,14 +329,10 @@ class Story:
             aggregator = self._cluster.named(name)
             job = aggregator.admin.get(f"/1/jobs/{self._job}")
             if job["round"] >= self._rounds:
-                raise DemoFailed(
-                    "all rounds were over before one could be disturbed; try --rounds 20"
-                )
+                raise DemoFailed("all rounds were over before one could be disturbed; try --rounds 20")
             states = {p["name"]: p["state"] for p in job["participants"]}
             has = {n for n, state in states.items() if state == "fetched"}
-            is_waiting = any(
-                state in ("training", "offered", "invited") for state in states.values()
-            )
+            is_waiting = any(state in ("training", "offered", "invited") for state in states.values())
             return (aggregator, has, job["round"] + 1) if has - {name} and is_waiting else None
 
         found, _ = until("a round is half collected", 120, look, every_s=0.05)
@@ -387,19 +356,14 @@ class Story:
             raise DemoFailed(f"the sites serve different bytes: {digests}")
         self._digest = next(iter(digests.values()))
         job = survivors[0].admin.get(f"/1/jobs/{self._job}")
-        screen.say(
-            f"exported to ONNX by {job['aggregator']} and compared with PyTorch before the commit"
-        )
+        screen.say(f"exported to ONNX by {job['aggregator']} and compared with PyTorch before the commit")
         self._compare_databases(survivors)
         self._images = mnist_partitioning.Images(
-            self._test.side, self._test.pixels[: TEST_IMAGES * self._test.side**2],
-            self._test.labels[:TEST_IMAGES],
-        )  # fmt: skip
+            self._test.side, self._test.pixels[: TEST_IMAGES * self._test.side**2], self._test.labels[:TEST_IMAGES]
+        )
         rows = [self._score(triton_client, site) for site in survivors]
         screen.table(("asked", "served by", "held-out images", "accuracy", "ms an image"), rows)
-        self._prove(
-            f"{len(survivors)} sites serve digits {self._digest[:12]} from their own worker"
-        )
+        self._prove(f"{len(survivors)} sites serve digits {self._digest[:12]} from their own worker")
         if job["code"]:
             self._ask_with_pictures(job, survivors[0], survivors[-1])
 
@@ -411,9 +375,7 @@ class Story:
             raise DemoFailed("no site has checked the model's answers before it was published")
         self.screen.command(f"atoll code approve {job['code'][:12]}       (at {runner.name})")
         runner.atoll("code", "approve", job["code"])
-        self.screen.command(
-            f"curl http://{asker.http}/v2/models/digits/ask --data-binary @digit.png"
-        )
+        self.screen.command(f"curl http://{asker.http}/v2/models/digits/ask --data-binary @digit.png")
         asking = partial(ask, asker.http, "digits", self._images)
         until(f"{runner.name} runs the job's predict", 90, lambda: asking(0))
         labels = self._images.labels[:PICTURES]
@@ -440,10 +402,7 @@ class Story:
         if score.served_by != {site.name}:
             raise DemoFailed(f"{site.name} let {', '.join(score.served_by)} answer")
         self.figures["accuracy"] = score.accuracy
-        return (
-            site.name, ", ".join(score.served_by), score.total, f"{score.accuracy:.4f}",
-            f"{score.image_ms:.3f}",
-        )  # fmt: skip
+        return (site.name, ", ".join(score.served_by), score.total, f"{score.accuracy:.4f}", f"{score.image_ms:.3f}")
 
     def _compare_databases(self, survivors: list[DemoSite]) -> None:
         """Rounds as two sites' own databases have them."""
@@ -459,20 +418,23 @@ class Story:
         compare(one, two)
         rows = [
             (
-                r["round"], r["epoch"], r["aggregator"], ", ".join(sorted(counted_names(r))),
-                sum(c["samples"] for c in r["counted"]), r["contributions"][:12],
+                r["round"],
+                r["epoch"],
+                r["aggregator"],
+                ", ".join(sorted(counted_names(r))),
+                sum(c["samples"] for c in r["counted"]),
+                r["contributions"][:12],
             )
             for r in one
-        ]  # fmt: skip
+        ]
         self.screen.table(
-            ("round", "epoch", "aggregator", "updates counted", "samples", "contributions"), rows,
+            ("round", "epoch", "aggregator", "updates counted", "samples", "contributions"),
+            rows,
             title=f"committed rounds, read from the databases of {first.name} and {second.name} (equal)",
-        )  # fmt: skip
+        )
         self._prove("no update was counted twice, no round is missing, both databases agree")
         check_masked(one)
-        self._prove(
-            "the rounds have the accuracy of all sites together, and that of no single site"
-        )
+        self._prove("the rounds have the accuracy of all sites together, and that of no single site")
 
     # --- 6 ---------------------------------------------------------------------------------------
     def _return(self) -> None:
@@ -487,9 +449,7 @@ class Story:
         until(f"{victim.name} serves the new model", PATIENCE_S, lambda: _digest(victim) or None)
         self.figures["return_s"] = time.monotonic() - began
         if _digest(victim) != self._digest:
-            raise DemoFailed(
-                f"{victim.name} serves {_digest(victim)[:12]}, the others {self._digest[:12]}"
-            )
+            raise DemoFailed(f"{victim.name} serves {_digest(victim)[:12]}, the others {self._digest[:12]}")
         row = self._score(triton_client, victim)
 
         def caught_up() -> bool | None:
@@ -508,9 +468,7 @@ class Story:
         site = self._cluster.running[0]
         processes = site.admin.get("/1/status")["processes"]
         self.figures[figure] = {
-            p["name"].split()[0]: round(memory_bytes(p["pid"]) / 2**20, 1)
-            for p in processes
-            if p["pid"]
+            p["name"].split()[0]: round(memory_bytes(p["pid"]) / 2**20, 1) for p in processes if p["pid"]
         }
 
     def _summary(self) -> None:
@@ -541,8 +499,15 @@ class Story:
         screen, cluster = self.screen, self._cluster
         site = cluster.founder
         screen.say("\nThe sites go on running. Try:")
-        for verb in ("status", "members", "peers --why", "model list", f"job show {self._job}",
-                     "route explain magika", "doctor"):  # fmt: skip
+        for verb in (
+            "status",
+            "members",
+            "peers --why",
+            "model list",
+            f"job show {self._job}",
+            "route explain magika",
+            "doctor",
+        ):
             screen.command(f"atoll {verb} --config {site.config}")
         screen.command(f"curl http://{site.http}/v2/models/digits")
         pids = " ".join(str(s.process.pid) for s in cluster.running if s.process is not None)

@@ -36,20 +36,14 @@ class FileTypes:
         """
         found = importlib.util.find_spec("magika")
         folders = list(found.submodule_search_locations or ()) if found is not None else []
-        models = sorted(
-            path for folder in folders for path in Path(folder).glob("models/*/model.onnx")
-        )
+        models = sorted(path for folder in folders for path in Path(folder).glob("models/*/model.onnx"))
         if not models:
-            raise DemoFailed(
-                "no ONNX model at hand: install one with `pip install --no-deps magika` (make demo "
-                "does)"
-            )
+            raise DemoFailed("no ONNX model at hand: install one with `pip install --no-deps magika` (make demo does)")
         path = models[-1]
         config = json.loads((path.parent / "config.min.json").read_text())
         return cls(
-            path, tuple(config["target_labels_space"]), config["beg_size"], config["end_size"],
-            config["padding_token"],
-        )  # fmt: skip
+            path, tuple(config["target_labels_space"]), config["beg_size"], config["end_size"], config["padding_token"]
+        )
 
     def features(self, content: bytes) -> np.ndarray:
         """The model's input for one file: shape [1, begin + end], int32."""
@@ -116,9 +110,7 @@ def classify(http: str, model: str, images: Images, batch: int = 500) -> Score:
             tensor = triton.InferInput(given, list(part.shape), "FP32")
             tensor.set_data_from_numpy(part)
             result = client.infer(model, [tensor])
-            right += int(
-                (result.as_numpy(answered).argmax(1) == labels[start : start + batch]).sum()
-            )
+            right += int((result.as_numpy(answered).argmax(1) == labels[start : start + batch]).sum())
             served.add(result.get_response().get("parameters", {}).get("served_by", ""))
     took_ms = (time.perf_counter() - began) * 1000
     return Score(right, len(images), frozenset(served), took_ms / len(images))

@@ -31,16 +31,14 @@ def address_finding(settings: SiteSettings) -> Finding:
     evidence = f"{own.host}: {own.why}"
     if plan.configured:
         named = (
-            authority(one.host, one.port)
-            + (f" ({resolved[one.host]})" if one.host in resolved else "")
+            authority(one.host, one.port) + (f" ({resolved[one.host]})" if one.host in resolved else "")
             for one in plan.configured
         )
         evidence = f"{', '.join(named)}, from the settings; this machine has {own.host}"
     if own.is_followed and own.host == LOOPBACK:
         return fine(
             evidence,
-            "no other site can reach this one now: check cable and address (ip addr), and"
-            " discovery.deny_interfaces",
+            "no other site can reach this one now: check cable and address (ip addr), and discovery.deny_interfaces",
         )
     if plan.bound == "auto" and is_private(host := settings.listen.mesh_host):
         return fine(
@@ -112,10 +110,7 @@ def proxy_finding(settings: SiteSettings) -> Finding:
             troubles.append(f"the proxy {found} does not reach {authority(host, port)}: {why}")
         else:
             return fine(f"{found} leads to {authority(host, port)}")
-    return problem(
-        "; ".join(troubles),
-        "mend that; restart the agent after a change of [network] or the password",
-    )
+    return problem("; ".join(troubles), "mend that; restart the agent after a change of [network] or the password")
 
 
 def _require_site(tunnel: socket.socket, host: str, hosts: list[str]) -> None:

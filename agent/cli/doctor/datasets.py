@@ -33,9 +33,7 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
         )
     images = find(path, (*TRAINED_ON, *HELD_OUT), "images") if path.is_dir() else None
     if images is not None and not os.access(images, os.R_OK):
-        return problem(
-            f"{images} may not be read by this user", "let the user that runs the agent read it"
-        )
+        return problem(f"{images} may not be read by this user", "let the user that runs the agent read it")
     if images is not None:
         count = sum(1 for _ in islice(path.iterdir(), 1000))
         return fine(f"{path}, {count} entries")
@@ -55,18 +53,20 @@ def _read(bound: DatasetPart, form: Format) -> Finding:
     command = module_command("agent.workers.data.dataset_summary", str(bound.path), bound.query)
     try:
         done = subprocess.run(
-            command, env=without_python_settings(), stdin=subprocess.DEVNULL, capture_output=True, text=True,
-            timeout=READ_TIMEOUT_S, check=False,
-        )  # fmt: skip
+            command,
+            env=without_python_settings(),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=READ_TIMEOUT_S,
+            check=False,
+        )
     except subprocess.TimeoutExpired:
         evidence = f"{bound.path}, {form}; not read to the end within {READ_TIMEOUT_S:.0f} s"
         return fine(evidence)
     if done.returncode:
         last = (done.stderr.strip().splitlines() or [f"exit code {done.returncode}"])[-1]
-        return problem(
-            f"{bound.path} cannot be read: {last}",
-            "install the packages for training: see docs/install.md",
-        )
+        return problem(f"{bound.path} cannot be read: {last}", "install the packages for training: see docs/install.md")
     found = json.loads(done.stdout)
     if error := found.get("error"):
         return problem(f"{error['what']}: {error['why']}", error["mend"])

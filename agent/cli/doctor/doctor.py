@@ -12,13 +12,7 @@ from pathlib import Path
 from agent import __version__
 from agent.cli.doctor.findings import Finding, failed_with, read_findings
 from agent.cli.doctor.machine import machine_findings
-from agent.cli.shared.config_lookup import (
-    admin_client,
-    config_path,
-    effective_settings,
-    own_config,
-    settings,
-)
+from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings, own_config, settings
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.foundation.errors import AtollError, ConfigError, Unreachable
@@ -88,9 +82,11 @@ def _closed_folder(folder: Path) -> Finding | None:
     if not os.path.isdir(folder) or os.access(folder, os.R_OK | os.X_OK):  # noqa: PTH112 - never raises
         return None
     return Finding(
-        "state folder", ok=False, evidence=f"this user may not read {folder}, so the site is not checked",
+        "state folder",
+        ok=False,
+        evidence=f"this user may not read {folder}, so the site is not checked",
         mend=f"run `sudo atoll doctor`; if that fails too, make the agent's user the owner: chown -R atoll {folder}",
-    )  # fmt: skip
+    )
 
 
 def _of_other_site(args: argparse.Namespace) -> list[Finding]:
@@ -108,9 +104,7 @@ def _agent(args: argparse.Namespace) -> tuple[list[Finding], bool]:
         checks = read_findings(client.get("/1/doctor"))
     except Unreachable as error:
         # Advice, not a problem: the doctor is also for a machine that is not started yet.
-        return [
-            Finding("agent", ok=True, evidence=f"{error.what}: {error.why}", mend=error.mend)
-        ], False
+        return [Finding("agent", ok=True, evidence=f"{error.what}: {error.why}", mend=error.mend)], False
     except (AtollError, ImportError) as error:
         return [Finding("agent", ok=False, evidence=str(error), mend="")], False
     is_well = status["state"] in ("ready", "draining")
@@ -129,6 +123,4 @@ def _version(running: str) -> list[Finding]:
     if running == __version__:
         return []
     evidence = f"the agent runs version {running}, but {__version__} is installed"
-    return [
-        Finding("version", ok=True, evidence=evidence, mend="restart it: systemctl restart atoll")
-    ]
+    return [Finding("version", ok=True, evidence=evidence, mend="restart it: systemctl restart atoll")]

@@ -22,10 +22,27 @@ SQLITE_MIN = (3, 37, 0)
 """STRICT tables (sqlite.org/stricttables.html)."""
 ONNXRUNTIME_PACKAGES = ("onnxruntime", "onnxruntime-gpu")
 PACKAGES = (
-    "aiohttp", "cryptography", "grpcio", "huggingface-hub", "iso3166", "jinja2", "llguidance", "msgpack",
-    "numpy", "nvidia-ml-py", "orjson", "packaging", "protobuf", "psutil", "python-multipart", "rich",
-    "sqlite-utils", "tokenizers", "uvloop", "zeroconf",
-)  # fmt: skip
+    "aiohttp",
+    "cryptography",
+    "grpcio",
+    "huggingface-hub",
+    "iso3166",
+    "jinja2",
+    "llguidance",
+    "msgpack",
+    "numpy",
+    "nvidia-ml-py",
+    "orjson",
+    "packaging",
+    "protobuf",
+    "psutil",
+    "python-multipart",
+    "rich",
+    "sqlite-utils",
+    "tokenizers",
+    "uvloop",
+    "zeroconf",
+)
 """What the package itself needs; a test compares them with pyproject.toml."""
 LANGUAGE_PACKAGES = frozenset({"huggingface-hub", "llguidance", "tokenizers"})
 """Those of them that only language models and ``hf:`` need, and that `make demo` leaves out."""
@@ -69,9 +86,7 @@ def machine_findings(*, has_data: bool) -> Iterator[Finding]:
 
 def _python() -> Finding:
     ok = sys.version_info[:2] >= PYTHON_MIN
-    return fine_if(
-        ok, f"{platform.python_version()} at {sys.executable}", "install Python 3.11 or newer"
-    )
+    return fine_if(ok, f"{platform.python_version()} at {sys.executable}", "install Python 3.11 or newer")
 
 
 def _sqlite() -> Finding:
@@ -91,9 +106,7 @@ def _packages() -> Finding:
 def _onnxruntime() -> Finding:
     found, _ = _versions(ONNXRUNTIME_PACKAGES)
     if not found:
-        return problem(
-            "not installed", "install onnxruntime, or onnxruntime-gpu where there is an NVIDIA GPU"
-        )
+        return problem("not installed", "install onnxruntime, or onnxruntime-gpu where there is an NVIDIA GPU")
     both = len(found) == len(ONNXRUNTIME_PACKAGES)
     return fine(
         ", ".join(found),
@@ -119,19 +132,14 @@ def _gpu() -> Finding:
     try:
         done = subprocess.run(
             command, env=without_python_settings(), capture_output=True, text=True, timeout=GPU_S_MAX, check=False
-        )  # fmt: skip
-    except subprocess.TimeoutExpired:
-        return fine(
-            f"CUDA's libraries did not load within {GPU_S_MAX:.0f} s",
-            "check NVIDIA's driver with nvidia-smi",
         )
+    except subprocess.TimeoutExpired:
+        return fine(f"CUDA's libraries did not load within {GPU_S_MAX:.0f} s", "check NVIDIA's driver with nvidia-smi")
     if done.returncode:
         return fine("there is a GPU, but ONNX Runtime does not start")
     missing = done.stdout.strip()
     what = (
-        "NVIDIA's driver"
-        if missing == "libcuda.so.1"
-        else "`atoll-gpu` beside the Debian package, or the extra `gpu`"
+        "NVIDIA's driver" if missing == "libcuda.so.1" else "`atoll-gpu` beside the Debian package, or the extra `gpu`"
     )
     return fine(
         f"CUDA's {missing} is missing" if missing else "CUDA's libraries are installed",
@@ -160,9 +168,13 @@ def _cuda_failure(*options: str) -> str:
     """Why CUDA does not start in a new process; empty if it does."""
     try:
         done = subprocess.run(
-            module_command(CUDA_START, *options), env=without_python_settings(), capture_output=True, text=True,
-            timeout=GPU_S_MAX, check=False,
-        )  # fmt: skip
+            module_command(CUDA_START, *options),
+            env=without_python_settings(),
+            capture_output=True,
+            text=True,
+            timeout=GPU_S_MAX,
+            check=False,
+        )
     except subprocess.TimeoutExpired:
         return f"no answer within {GPU_S_MAX:.0f} s"
     if done.returncode:
@@ -210,8 +222,7 @@ def _seccomp() -> Finding:
     if any(line.startswith("Seccomp:") for line in lines):
         return fine("the kernel filters system calls")
     return fine(
-        "this kernel lacks it",
-        "nothing prevents workers from opening sockets: use a kernel with CONFIG_SECCOMP_FILTER",
+        "this kernel lacks it", "nothing prevents workers from opening sockets: use a kernel with CONFIG_SECCOMP_FILTER"
     )
 
 

@@ -80,11 +80,7 @@ def _consent(settings: SiteSettings, floors: list[str]) -> Finding:
     """Whether the privacy floors of these data sets hold against the cluster's admins."""
     if settings.upgrades.needs_consent:
         return fine("the installer takes only the package that this site's file names")
-    where = (
-        "here"
-        if not why_fixed(Path(sys.prefix))
-        else "once Atoll is installed from the Debian package"
-    )
+    where = "here" if not why_fixed(Path(sys.prefix)) else "once Atoll is installed from the Debian package"
     return fine(
         f"{where}, any admin can replace the agent, and so get around the privacy floor of {abridged(floors, FLOORS_SHOWN)}",
         "set needs_consent = true in [upgrades], and run atoll reload: see docs/upgrade.md",
@@ -107,10 +103,17 @@ def as_service_user(settings: SiteSettings, config: Path) -> tuple[list[Finding]
     command = [*start, "doctor", "--json", "--config", str(config.absolute())]
     try:
         done = subprocess.run(
-            command, user=uid, group=gid, extra_groups=groups,
-            cwd="/", env=without_python_settings(), stdin=subprocess.DEVNULL, capture_output=True,
-            timeout=DOCTOR_TIMEOUT_S, check=False,
-        )  # fmt: skip
+            command,
+            user=uid,
+            group=gid,
+            extra_groups=groups,
+            cwd="/",
+            env=without_python_settings(),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=DOCTOR_TIMEOUT_S,
+            check=False,
+        )
         found = read_findings(json.loads(done.stdout))
     except (OSError, subprocess.SubprocessError, ValueError, KeyError, TypeError) as error:
         return [
@@ -121,10 +124,7 @@ def as_service_user(settings: SiteSettings, config: Path) -> tuple[list[Finding]
                 mend="install the agent where that user may read it, such as /opt/atoll",
             )
         ], False
-    return [
-        Finding("user", ok=True, evidence=f"checked as {name}, who runs the agent"),
-        *found,
-    ], True
+    return [Finding("user", ok=True, evidence=f"checked as {name}, who runs the agent"), *found], True
 
 
 def unit_of(shown: Mapping[str, str]) -> Unit | None:
@@ -205,9 +205,14 @@ def _output(program: str, *arguments: str) -> str:
         return ""
     try:
         done = subprocess.run(
-            [path, *arguments], stdin=subprocess.DEVNULL, capture_output=True, text=True,
-            errors="replace", timeout=COMMAND_TIMEOUT_S, check=False,
-        )  # fmt: skip
+            [path, *arguments],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=COMMAND_TIMEOUT_S,
+            check=False,
+        )
     except (OSError, subprocess.SubprocessError):
         return ""
     return done.stdout if done.returncode == 0 else ""

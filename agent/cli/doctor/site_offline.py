@@ -33,9 +33,7 @@ _APPLICATION_ID = slice(68, 72)
 _OUR_APPLICATION_ID = b"ATOL"
 
 
-def site_findings(
-    settings: SiteSettings, *, is_running: bool, config: Path | None = None
-) -> Iterator[Finding]:
+def site_findings(settings: SiteSettings, *, is_running: bool, config: Path | None = None) -> Iterator[Finding]:
     """Every finding about this site, the most basic first.
 
     ``config``: the file with these settings, for commands to type; None: the packaged one.
@@ -69,10 +67,7 @@ def site_findings(
 def _state_folder(settings: SiteSettings) -> Finding:
     folder = settings.state_dir
     if not folder.is_dir():
-        return problem(
-            f"{folder} does not exist",
-            "`atoll init` creates a cluster, `atoll join TOKEN` joins one",
-        )
+        return problem(f"{folder} does not exist", "`atoll init` creates a cluster, `atoll join TOKEN` joins one")
     if os.statvfs(folder).f_flag & os.ST_RDONLY:
         return problem(
             f"the file system of {folder} is read-only",
@@ -126,11 +121,7 @@ def _inside(folder: Path) -> Iterator[Path]:
 
 def _certificate(settings: SiteSettings, config: Path | None) -> Finding:
     from agent.drivers.system import keystore  # noqa: PLC0415 - cryptography, if it is installed
-    from agent.identity.expired_certificate_instructions import (  # noqa: PLC0415 - as above
-        is_too_late,
-        join_commands,
-        token_command,
-    )
+    from agent.identity.expired_certificate_instructions import is_too_late, join_commands, token_command  # noqa: PLC0415 - as above
 
     identity = keystore.load(settings.identity_dir).identity
     now = wall()
@@ -153,8 +144,7 @@ def _certificate(settings: SiteSettings, config: Path | None) -> Finding:
     if left_s <= 0:
         return problem(
             evidence,
-            "start the agent: it renews the certificate from any issuer it can reach;"
-            " local inference keeps working",
+            "start the agent: it renews the certificate from any issuer it can reach; local inference keeps working",
         )
     return fine(
         evidence,
@@ -181,9 +171,7 @@ def _database(settings: SiteSettings) -> Finding:
     with path.open("rb") as file:
         header = file.read(_HEADER_BYTES)
     damaged = sorted(path.parent.glob(f"{path.name}.damaged-*"))
-    if header and not (
-        header.startswith(SQLITE) and header[_APPLICATION_ID] == _OUR_APPLICATION_ID
-    ):
+    if header and not (header.startswith(SQLITE) and header[_APPLICATION_ID] == _OUR_APPLICATION_ID):
         return problem(
             f"{path} is not an Atoll database",
             "move it away; the agent creates a new one and catches up from the other sites",
@@ -207,9 +195,7 @@ def _applications(settings: SiteSettings) -> Finding:
         who = f"programs of this machine, {need}"
     mends = []
     if not listen.is_local and not listen.is_token_required:
-        mends.append(
-            'remove [listen] http_tokens = "never", and create tokens: atoll app token create'
-        )
+        mends.append('remove [listen] http_tokens = "never", and create tokens: atoll app token create')
     if listen.http_certificate is not None and listen.http_key is not None:
         from cryptography import x509  # noqa: PLC0415 - if it is installed
 
@@ -218,9 +204,7 @@ def _applications(settings: SiteSettings) -> Finding:
         left = x509.load_pem_x509_certificate(chain).not_valid_after_utc - wall()
         if left.total_seconds() < 0:
             mend = f"renew {listen.http_certificate}: the agent reloads it when it changes"
-            evidence = (
-                f"the certificate at {where} expired {-left.days} days ago: applications refuse it"
-            )
+            evidence = f"the certificate at {where} expired {-left.days} days ago: applications refuse it"
             return problem(evidence, mend)
         who += f", over TLS with a certificate that expires in {left.days} days"
         if left.days < SERVED_DAYS_MIN:
@@ -234,9 +218,7 @@ def _tracing(settings: SiteSettings) -> Finding:
     version = version_of("opentelemetry-exporter-otlp-proto-http")
     return fine_if(
         version is not None,
-        f"spans go to {settings.tracing.collector}"
-        if version
-        else "no spans are sent: OpenTelemetry is not installed",
+        f"spans go to {settings.tracing.collector}" if version else "no spans are sent: OpenTelemetry is not installed",
         "install atoll-agent[tracing], or remove [tracing] collector",
     )
 
@@ -246,9 +228,7 @@ def _memory(settings: SiteSettings) -> Finding:
 
     memory = psutil.virtual_memory()
     slots = settings.serving.slots * settings.serving.request_bytes_max
-    evidence = (
-        f"{size(memory.available)} of {size(memory.total)} available; slots may take {size(slots)}"
-    )
+    evidence = f"{size(memory.available)} of {size(memory.total)} available; slots may take {size(slots)}"
     if memory.available < MEMORY_BYTES_MIN:
         return problem(
             evidence,
@@ -256,10 +236,7 @@ def _memory(settings: SiteSettings) -> Finding:
             " Linux kills processes when nothing is left",
         )
     if slots > memory.total // 2:
-        return problem(
-            evidence,
-            "lower slots or request_bytes_max in [serving]: full slots would exhaust memory",
-        )
+        return problem(evidence, "lower slots or request_bytes_max in [serving]: full slots would exhaust memory")
     return fine(evidence)
 
 
@@ -275,7 +252,4 @@ def _hardware(settings: SiteSettings) -> Finding:
             if one.state in ("older", "blocked")
         ),
     ]
-    return fine(
-        f"{found.profile}: {found.why}; {found.cores} cores, {', '.join(found.providers)}",
-        "; ".join(troubles),
-    )
+    return fine(f"{found.profile}: {found.why}; {found.cores} cores, {', '.join(found.providers)}", "; ".join(troubles))

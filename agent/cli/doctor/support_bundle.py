@@ -43,9 +43,7 @@ def bundle(args: argparse.Namespace) -> int:
     """Write the archive, and say what is in it."""
     found = effective_settings(args)
     now = wall()
-    path = args.file or Path(
-        f"atoll-support-{found.site.name or 'site'}-{now:%Y%m%d-%H%M%S}.tar.gz"
-    )
+    path = args.file or Path(f"atoll-support-{found.site.name or 'site'}-{now:%Y%m%d-%H%M%S}.tar.gz")
     known = sorted(_secrets(found), key=len, reverse=True)  # one may begin like another
     parts = {
         name: redacted(text, known) if isinstance(text, str) else _as_json(text, known)
@@ -64,9 +62,7 @@ def bundle(args: argparse.Namespace) -> int:
         print_json({"file": str(path), "bytes": path.stat().st_size, "parts": about})
     else:
         print(f"{path} ({size(path.stat().st_size)}) has\n\n{listed}\n\n{_PRIVACY_NOTE}")
-        print(
-            f"Nothing was sent. Look through it before you pass it on: tar --extract --file {path}"
-        )
+        print(f"Nothing was sent. Look through it before you pass it on: tar --extract --file {path}")
     return 0
 
 
@@ -101,9 +97,7 @@ def _without_data(finding: Finding) -> Finding:
     if not finding.check.startswith("dataset "):
         return finding
     evidence = "it can be read" if finding.ok else "jobs cannot use it"
-    return replace(
-        finding, evidence=evidence, mend=finding.mend and "run `atoll doctor` at the site"
-    )
+    return replace(finding, evidence=evidence, mend=finding.mend and "run `atoll doctor` at the site")
 
 
 def _log(_: argparse.Namespace, found: SiteSettings) -> str:
@@ -161,7 +155,7 @@ PARTS: dict[str, tuple[str, Part]] = {
     "versions.json": ("versions of Atoll, its packages and the system", _versions),
     "hardware.json": ("this machine, without serial numbers", _hardware),
     "sizes.json": ("size of database, models and other files", _sizes),
-}  # fmt: skip
+}
 
 
 def _secrets(found: SiteSettings) -> Iterator[str]:
@@ -171,9 +165,7 @@ def _secrets(found: SiteSettings) -> Iterator[str]:
             yield from value if isinstance(value, tuple) else (str(value),)
         elif key.endswith("_file") and value:
             try:
-                yield from filter(
-                    None, map(str.strip, read_text(value, SECRET_BYTES_MAX).splitlines())
-                )
+                yield from filter(None, map(str.strip, read_text(value, SECRET_BYTES_MAX).splitlines()))
             except AtollError:
                 continue  # what this user cannot read is in none of the parts
         elif key.endswith("_variable") and value in os.environ:

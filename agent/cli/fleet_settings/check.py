@@ -52,11 +52,14 @@ def _documents(text: str, source: str) -> dict[str, Any]:
         if isinstance(body, FleetSettings):
             given = list(settings_in(values_of(body)))
             closed = (".".join(one.unit) for one in given if needs_delegation(one))
-            rows.append({
-                "name": body.name, "needs_delegation": list(dict.fromkeys(closed)),
-                "paths": [one.value for one in given if one.is_path],
-                "needs_restart": [one.key for one in given if not is_live(one.key)],
-            })  # fmt: skip
+            rows.append(
+                {
+                    "name": body.name,
+                    "needs_delegation": list(dict.fromkeys(closed)),
+                    "paths": [one.value for one in given if one.is_path],
+                    "needs_restart": [one.key for one in given if not is_live(one.key)],
+                }
+            )
     return {"documents": rows}
 
 

@@ -43,6 +43,7 @@ def _here(args: argparse.Namespace) -> dict[str, Any]:
     layers = read_layers(config_path(args))
     print("atoll: no agent answers; these are the settings of its next start", file=sys.stderr)
     return {
-        "settings": list(with_origins(layers, is_for_operator=True)), "needs_restart": [],
+        "settings": list(with_origins(layers, is_for_operator=True)),
+        "needs_restart": [],
         "reasons": [f"the settings '{name}' are refused here: {why}" for name, why in layers.refused.items()],
-    }  # fmt: skip
+    }

@@ -28,15 +28,12 @@ def status(args: argparse.Namespace) -> int:
         print("The catalog has no settings; see docs/fleet-settings.md.")
     for row in rows:
         states = {
-            "withdrawn": not row["is_active"], "paused": row["is_paused"],
+            "withdrawn": not row["is_active"],
+            "paused": row["is_paused"],
             "stopped by a failure": row["is_stopped"],
             "signed by a removed admin, so sites drop it until it is applied again": not row["is_signed"],
-        }  # fmt: skip
-        print(
-            ", ".join(
-                [f"settings.{row['name']}", *(text for text, is_so in states.items() if is_so)]
-            )
-        )
+        }
+        print(", ".join([f"settings.{row['name']}", *(text for text, is_so in states.items() if is_so)]))
         for warning in row["warnings"]:
             print(f"  WARNING: {clean(warning)}")
         print_progress(row, ("stage", "why"), lambda site: (site["stage"], clean(site["reason"])))
@@ -84,6 +81,4 @@ def _change(args: argparse.Namespace, *, is_paused: bool, is_again: bool) -> int
 
 
 def _unknown(name: str) -> NotFound:
-    return NotFound(
-        f"the catalog has no settings.{name}", mend="atoll get settings shows what there is"
-    )
+    return NotFound(f"the catalog has no settings.{name}", mend="atoll get settings shows what there is")

@@ -41,8 +41,7 @@ def with_settings(bundle: CodeBundle, folder: Path) -> CodeBundle:
     config = read_json(folder / "config.json")
     if not config:
         raise UsageError(
-            f"{folder} has no config.json",
-            mend="name a folder that save_pretrained has written, or a safetensors file",
+            f"{folder} has no config.json", mend="name a folder that save_pretrained has written, or a safetensors file"
         )
     if config.get("quantization_config"):
         raise UsageError(f"the model in {folder} is quantized", mend="use its original")
@@ -88,7 +87,7 @@ def pack_weights(folder: Path, out: BinaryIO) -> None:
         if part.name in header:
             raise UsageError(f"two files in {folder} hold {part.name!r}", mend="remove one of them")
         begin, end = end, end + part.stored.end - part.stored.start
-        header[part.name] = {"dtype": part.stored.dtype, "shape": part.stored.shape, "data_offsets": (begin, end)}  # fmt: skip
+        header[part.name] = {"dtype": part.stored.dtype, "shape": part.stored.shape, "data_offsets": (begin, end)}
     text = json.dumps(header, separators=(",", ":")).encode()
     text += b" " * (-len(text) % LENGTH_BYTES)
     if LENGTH_BYTES + len(text) > HEAD_BYTES_MAX or len(text) + end >= FILE_BYTES_MAX:

@@ -21,9 +21,7 @@ OF_MACHINE = ("ModuleNotFoundError", "ImportError")
 """Errors of the code that sites need not have, because they may have other packages."""
 
 
-def check_without_data(
-    spec: JobSpec, code: CodeBundle, base: Path | None, *, has_kind: bool = False
-) -> str:
+def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, has_kind: bool = False) -> str:
     """Build the model with its base, and export it if the job publishes it and has an ``example``; return the job's ``publish_as``.
 
     A machine that lacks PyTorch or a package that the code needs leaves this to the sites, and so does a model whose shape

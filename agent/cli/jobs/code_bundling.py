@@ -10,13 +10,7 @@ from pathlib import Path
 
 from agent.bundles.code_bundle import CHECKPOINT, ROUND, CodeBundle, SourceFile, parse_bundle, words
 from agent.cli.bundles.predict_detection import has_predict
-from agent.cli.bundles.source_files import (
-    Advice,
-    compile_sources,
-    main_file,
-    pack_sources,
-    read_sources,
-)
+from agent.cli.bundles.source_files import Advice, compile_sources, main_file, pack_sources, read_sources
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
 from agent.training import built_in_metrics
@@ -29,9 +23,7 @@ ADVICE = Advice(
 )
 OWN_ARGUMENTS = 2
 """``train`` gets model and data first."""
-ROUND_KEEPS_DEFAULT = (
-    "the argument round of train keeps its default; remove that to get the round's number"
-)
+ROUND_KEEPS_DEFAULT = "the argument round of train keeps its default; remove that to get the round's number"
 DEFAULT_METRICS = COMPUTED - {"chance"}
 """Metrics of code without ``evaluate``."""
 
@@ -91,9 +83,7 @@ def _check_train(spec: JobSpec, main: SourceFile) -> bool:
     if train is None:
         return False
     if spec.correction == "scaffold":
-        raise UsageError(
-            OWN_LOOP, mend="leave out correction in the job file, or train in the code"
-        )
+        raise UsageError(OWN_LOOP, mend="leave out correction in the job file, or train in the code")
     if spec.precision != "float32":
         raise UsageError(
             "precision is for the default training, but the code defines its own train",

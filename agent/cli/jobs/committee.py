@@ -13,9 +13,7 @@ CHANGE_TIMEOUT_S = 30.0
 def replace(args: argparse.Namespace) -> int:
     """Replace a member of the committee that does not come back."""
     body = {"gone": args.gone, "by": args.by or ""}
-    answer = admin_client(args).post(
-        f"/1/jobs/{args.job}/replace", body, timeout_s=CHANGE_TIMEOUT_S
-    )
+    answer = admin_client(args).post(f"/1/jobs/{args.job}/replace", body, timeout_s=CHANGE_TIMEOUT_S)
     _print(args, answer, "the committee is now")
     return 0
 

@@ -48,10 +48,7 @@ def _change(args: argparse.Namespace, wanted: str, changed: Callable[[Job], Job]
     client = admin_client(args)
     state, job = _find(client, args.job)
     if state in ENDED and state != wanted:
-        raise UsageError(
-            f"job {job.id} has ended already: it is {state}",
-            mend="atoll job submit starts a new one",
-        )
+        raise UsageError(f"job {job.id} has ended already: it is {state}", mend="atoll job submit starts a new one")
     after = changed(job)
     is_changed = after != job
     if is_changed:

@@ -38,12 +38,7 @@ def describe(args: argparse.Namespace) -> int:
             types.setdefault(column, "date")  # with noise, sites do not infer a column's kind
     named = [*dict.fromkeys((*args.columns, *classes, *types, *ranges))]
     columns = named if args.columns or (args.epsilon and named) else [ALL]
-    asked: dict[str, Any] = {
-        "dataset": args.dataset,
-        "columns": columns,
-        "classes": classes,
-        "types": types,
-    }
+    asked: dict[str, Any] = {"dataset": args.dataset, "columns": columns, "classes": classes, "types": types}
     if args.epsilon == 0:
         raise UsageError("--epsilon must be above 0", mend="leave it out for exact statistics")
     if args.epsilon or ranges:  # older sites refuse these keys
@@ -93,17 +88,13 @@ def notes(found: Json, named: Sequence[str] = ()) -> Iterator[str]:
 
 def absent_columns(found: Json, named: Sequence[str]) -> list[str]:
     """Those of the ``named`` columns that are not described."""
-    return [
-        one for one in dict.fromkeys(named) if one != ALL and column_name(one) not in found["columns"]
-    ]  # fmt: skip
+    return [one for one in dict.fromkeys(named) if one != ALL and column_name(one) not in found["columns"]]
 
 
 def _print(found: Json, *, is_detailed: bool) -> None:
     sites, columns = found["sites"], found["columns"]
     where = f"{len(sites)} site{'s' * (len(sites) > 1)}"
-    print(
-        f"{found['dataset']}: {found['rows']:,} rows at {where} ({abridged(sites, NAMES_SHOWN)})\n"
-    )
+    print(f"{found['dataset']}: {found['rows']:,} rows at {where} ({abridged(sites, NAMES_SHOWN)})\n")
     print_table(
         ("column", "type", "missing", "mean", "deviation", "25 %", "median", "75 %", "histogram"),
         (_row(name, one) for name, one in columns.items()),
@@ -135,13 +126,7 @@ def _row(name: str, column: Json) -> list[str]:
     if kind == DATES and column["deviation"] is not None:
         deviation += " days"
     quartiles = (_value(column["quantiles"][one], kind) for one in QUARTILES)
-    return [
-        *row,
-        _value(column["mean"], kind),
-        deviation,
-        *quartiles,
-        _outline(column["histogram"]),
-    ]
+    return [*row, _value(column["mean"], kind), deviation, *quartiles, _outline(column["histogram"])]
 
 
 def _remarks(column: Json, sites: int) -> Iterator[str]:
@@ -170,10 +155,7 @@ def _cells(column: Json, *, is_detailed: bool) -> Iterator[str]:
 
 def _outline(bars: Sequence[Json]) -> str:
     levels, most = _levels(), max((one["rows"] or 0 for one in bars), default=0) or 1
-    return "".join(
-        "?" if one["rows"] is None else levels[-(-one["rows"] * (len(levels) - 1) // most)]
-        for one in bars
-    )
+    return "".join("?" if one["rows"] is None else levels[-(-one["rows"] * (len(levels) - 1) // most)] for one in bars)
 
 
 def _levels() -> str:
@@ -184,9 +166,7 @@ def _range(bar: Json, kind: str) -> str:
     if bar["from"] is None:
         return f"below {_value(bar['to'], kind)}"
     start = _value(bar["from"], kind)
-    return (
-        f"{start} or more" if bar["to"] is None else f"{start} to below {_value(bar['to'], kind)}"
-    )
+    return f"{start} or more" if bar["to"] is None else f"{start} to below {_value(bar['to'], kind)}"
 
 
 def _count(rows: int | None) -> str:

@@ -15,9 +15,24 @@ JOB_TAG = "atoll.job"
 BATCH = 500
 """Metrics in one call; MLflow takes up to 1,000."""
 SETTINGS = (
-    "dataset", "recipe", "rounds", "epochs", "batch", "learning_rate", "sites_min", "sites_per_round", "staleness_max",
-    "outer", "correction", "proximal", "precision", "best", "patience", "evaluate_only", "start_job",
-)  # fmt: skip
+    "dataset",
+    "recipe",
+    "rounds",
+    "epochs",
+    "batch",
+    "learning_rate",
+    "sites_min",
+    "sites_per_round",
+    "staleness_max",
+    "outer",
+    "correction",
+    "proximal",
+    "precision",
+    "best",
+    "patience",
+    "evaluate_only",
+    "start_job",
+)
 _STATUS = {"finished": "FINISHED", "cancelled": "KILLED"}
 
 Step = tuple[int, float, dict[str, float]]
@@ -28,10 +43,7 @@ def steps_of(answer: Mapping[str, Any]) -> Iterator[Step]:
     """The metrics of each round that has some; the names of means over sites say so."""
     means = means_in(answer)
     for row in answer["rounds_done"]:
-        found = {
-            f"{name}_mean_over_sites" if name in means else name: value
-            for name, value in metrics_of(row).items()
-        }
+        found = {f"{name}_mean_over_sites" if name in means else name: value for name, value in metrics_of(row).items()}
         if found:
             yield row["round"], row["committed_at"] or 0.0, found
 
@@ -58,15 +70,17 @@ def log_to_mlflow(place: str, answer: Mapping[str, Any], job: Job | None) -> str
         _log_run(mlflow, uri, answer, job)
     except ImportError as error:
         raise UsageError(
-            "MLflow is not installed", why=str(error),
+            "MLflow is not installed",
+            why=str(error),
             mend="pip install mlflow where atoll is installed, or install atoll with the extra `mlflow`",
-        ) from None  # fmt: skip
+        ) from None
     except Exception as error:  # noqa: BLE001 - each of MLflow's stores has errors of its own
         text = str(error).replace(uri, "the store").partition("\n")[0]  # a URI may have a password
         raise UsageError(
-            "MLflow has not taken the run", why=text[:300],
+            "MLflow has not taken the run",
+            why=text[:300],
             mend="name a SQLite file such as mlflow.db, or the URI of a tracking server",
-        ) from None  # fmt: skip
+        ) from None
     return re.sub(r"://[^/@]*@", "://", uri)
 
 
@@ -81,9 +95,11 @@ def _log_run(mlflow: Any, uri: str, answer: Mapping[str, Any], job: Job | None) 
         client.delete_run(earlier.info.run_id)  # a command was interrupted
     times_ms: Sequence[int | None] = [round(unix_s * 1000) for _, unix_s, _ in steps] or [None]
     tags = {
-        JOB_TAG: answer["id"], "atoll.code": answer.get("code"), "atoll.published": answer.get("published"),
+        JOB_TAG: answer["id"],
+        "atoll.code": answer.get("code"),
+        "atoll.published": answer.get("published"),
         "atoll.best_round": (answer.get("best") or {}).get("round"),
-    }  # fmt: skip
+    }
     run = client.create_run(
         experiment, times_ms[0], {key: str(one) for key, one in tags.items() if one}, answer["id"]
     ).info.run_id

@@ -28,13 +28,9 @@ def unpack_folder(archive: Path, target: Path) -> None:
         try:
             with tarfile.open(archive, "r:") as files:
                 for count, entry in enumerate(files):
-                    is_plain = (
-                        entry.isfile() and not entry.issparse() and _FILE.fullmatch(entry.name)
-                    )
+                    is_plain = entry.isfile() and not entry.issparse() and _FILE.fullmatch(entry.name)
                     if count == FILES_MAX or not is_plain:
-                        raise Malformed(
-                            f"the job's code has put {entry.name!r:.80} into its result"
-                        )
+                        raise Malformed(f"the job's code has put {entry.name!r:.80} into its result")
                     (made / entry.name).parent.mkdir(exist_ok=True)
                     content = files.extractfile(entry)
                     assert content is not None, "it is a file"

@@ -39,11 +39,7 @@ def _why_nothing(model: str, known: list[dict[str, Any]]) -> str:
     if not any(row["is_code"] for row in versions):
         return f"{model} is not Python code, so it prints nothing."
     sites = {site["name"] for row in versions for site in row["sites"] if site["state"] == "ready"}
-    where = (
-        f" It runs at {clean(', '.join(sorted(sites)))}; each site has its own log."
-        if sites
-        else ""
-    )
+    where = f" It runs at {clean(', '.join(sorted(sites)))}; each site has its own log." if sites else ""
     return f"The model's code has printed nothing at this site.{where}"
 
 

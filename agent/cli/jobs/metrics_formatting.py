@@ -39,8 +39,7 @@ def means_in(answer: Mapping[str, Any]) -> list[str]:
 def listed(metrics: Mapping[str, float], between: str = ", ", means: Collection[str] = ()) -> str:
     """Names and values in a line; ``means``: the names of means over sites."""
     return between.join(
-        f"{clean(name)} {number(value)}" + f" ({MEAN})" * (name in means)
-        for name, value in metrics.items()
+        f"{clean(name)} {number(value)}" + f" ({MEAN})" * (name in means) for name, value in metrics.items()
     )
 
 
@@ -61,13 +60,7 @@ def site_rows(answer: Mapping[str, Any], names: list[str]) -> tuple[list[tuple[o
     Sites evaluate what a round has made when they start the next one from it; the last parameters, when the job ends.
     """
     found: list[tuple[object, ...]] = [
-        (
-            answer["round"],
-            one["name"],
-            None,
-            *(number(one["metrics"].get(name)) for name in names),
-            None,
-        )
+        (answer["round"], one["name"], None, *(number(one["metrics"].get(name)) for name in names), None)
         for one in answer.get("final_sites", [])
         if one["metrics"]
     ]
@@ -79,9 +72,12 @@ def site_rows(answer: Mapping[str, Any], names: list[str]) -> tuple[list[tuple[o
             return found, True
         found = [
             (
-                (one.get("round") or row["round"]) - 1, one["name"], one["samples"],
-                *(number(one.get(name)) for name in names), number(one.get("train_s")),
+                (one.get("round") or row["round"]) - 1,
+                one["name"],
+                one["samples"],
+                *(number(one.get(name)) for name in names),
+                number(one.get("train_s")),
             )
             for one in evaluated
-        ] + found  # fmt: skip
+        ] + found
     return found, False

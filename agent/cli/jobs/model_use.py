@@ -27,19 +27,11 @@ def model_use(names: ModelNames) -> str:
         return f"applications can send it only tensors: {names.tensors_only}"
     answer = "its outputs as they are"
     if names.entries:
-        answer = (
-            f"{listed_columns([*dict.fromkeys(one.path[0] for one in names.entries)])} from predict"
-        )
+        answer = f"{listed_columns([*dict.fromkeys(one.path[0] for one in names.entries)])} from predict"
     elif (prediction := names.prediction) is not None:
         values = listed_columns([one.column for one in prediction.values])
-        answer = (
-            f"the probabilities of {len(prediction.classes)} classes"
-            if prediction.classes
-            else values
-        )
-    text = (
-        f"applications send {listed_columns([one.name for one in names.columns])}, and get {answer}"
-    )
+        answer = f"the probabilities of {len(prediction.classes)} classes" if prediction.classes else values
+    text = f"applications send {listed_columns([one.name for one in names.columns])}, and get {answer}"
     if names.code:
         function = "predict" if names.entries else "load"
         text += f"; for that, a site that serves the model must approve the code, because {function} runs there"
@@ -59,7 +51,5 @@ def about_answers(answers: str | None, rows: str | None, sites: int) -> list[str
                 "requests get the answers that were evaluated, for generated rows; no held-out row was checked"
             )
         else:
-            lines.append(
-                "ANSWERS NOT CHECKED: no site has compared what requests get with what was evaluated"
-            )
+            lines.append("ANSWERS NOT CHECKED: no site has compared what requests get with what was evaluated")
     return lines

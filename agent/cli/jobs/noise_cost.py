@@ -27,9 +27,13 @@ class NoiseCost:
         """For ``--json``."""
         privacy, plan = self.job.privacy, plan_for(self.job, self.rows)
         return {
-            "epsilon": privacy.epsilon, "delta": privacy.delta, "unit": privacy.unit,
-            "noise_multiplier": plan.noise, "steps": plan.steps, "without_noise": self.without_noise,
-        }  # fmt: skip
+            "epsilon": privacy.epsilon,
+            "delta": privacy.delta,
+            "unit": privacy.unit,
+            "noise_multiplier": plan.noise,
+            "steps": plan.steps,
+            "without_noise": self.without_noise,
+        }
 
     def lines(self) -> Iterator[str]:
         """For people."""

@@ -82,9 +82,7 @@ def result(args: argparse.Namespace) -> int:
     return 1 if done.missing else 0
 
 
-def _track(
-    client: AdminClient, done: WrittenFiles, answer: dict[str, Any], args: argparse.Namespace
-) -> None:
+def _track(client: AdminClient, done: WrittenFiles, answer: dict[str, Any], args: argparse.Namespace) -> None:
     """Hand the metrics to the tools that the command names."""
     if args.tensorboard is not None:
         run = WrittenFiles(args.tensorboard / args.job)
@@ -113,9 +111,7 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
         present = {path.name for path in folder.iterdir()}
     except (FileExistsError, NotADirectoryError):
         raise UsageError(
-            f"cannot write to {folder}",
-            why="it or one of its parents is a file",
-            mend="name a folder",
+            f"cannot write to {folder}", why="it or one of its parents is a file", mend="name a folder"
         ) from None
     except OSError as error:
         raise _unwritable(folder, error) from None
@@ -123,8 +119,10 @@ def _prepare_folder(folder: Path, job: str, names: set[str]) -> None:
         return
     if taken := sorted(present & names):
         raise UsageError(
-            f"{folder} holds {taken[0]} already", why="that file does not belong to this job", mend="name another folder"
-        )  # fmt: skip
+            f"{folder} holds {taken[0]} already",
+            why="that file does not belong to this job",
+            mend="name another folder",
+        )
 
 
 def job_in(path: Path) -> str:
@@ -145,10 +143,7 @@ def _tables(answer: dict[str, Any]) -> Iterator[tuple[str, str]]:
     yield ABOUT, json.dumps(answer, indent=2, ensure_ascii=False) + "\n"
     notes = [note] if (note := note_on(means_in(answer))) else []
     columns = _distinct([*others, *["note"] * len(notes)], _ROUND)
-    yield (
-        "metrics.csv",
-        csv_text((*_ROUND, *columns), ((*_round(row, others), *notes) for row in rows)),
-    )
+    yield ("metrics.csv", csv_text((*_ROUND, *columns), ((*_round(row, others), *notes) for row in rows)))
     sites = [_site(row["round"], one, others) for row in rows for one in row["counted"]]
     sites += [  # no round starts from the last parameters; they have the number of the one that would
         _site(answer["round"] + 1, {**one["metrics"], "name": one["name"]}, others)
@@ -160,9 +155,7 @@ def _tables(answer: dict[str, Any]) -> Iterator[tuple[str, str]]:
         yield f"{file}.svg", _chart(answer, name)
 
 
-_ROUND = (
-    "round", "accuracy", "loss", "updates", "samples", "epoch", "aggregator", "committed_at", "parameters",
-)  # fmt: skip
+_ROUND = ("round", "accuracy", "loss", "updates", "samples", "epoch", "aggregator", "committed_at", "parameters")
 _SITE = ("round", "site", "samples", "train_s", "accuracy_before", "loss_before")
 
 
@@ -184,18 +177,29 @@ def _distinct(names: Iterable[str], taken: Iterable[str] = ()) -> list[str]:
 def _round(row: dict[str, Any], others: list[str]) -> tuple[object, ...]:
     at, metrics = row["committed_at"], metrics_of(row)
     return (
-        row["round"], row["accuracy"], row.get("loss"), len(row["counted"]),
-        sum(one["samples"] for one in row["counted"]), row["epoch"], row["aggregator"],
+        row["round"],
+        row["accuracy"],
+        row.get("loss"),
+        len(row["counted"]),
+        sum(one["samples"] for one in row["counted"]),
+        row["epoch"],
+        row["aggregator"],
         None if at is None else datetime.fromtimestamp(at, UTC).isoformat(timespec="seconds"),
-        row["parameters"], *(metrics.get(name) for name in others),
-    )  # fmt: skip
+        row["parameters"],
+        *(metrics.get(name) for name in others),
+    )
 
 
 def _site(round_: int, one: dict[str, Any], others: list[str]) -> tuple[object, ...]:
     return (
-        round_, one["name"], one.get("samples"), one.get("train_s"), one.get("accuracy"),
-        one.get("loss"), *(one.get(name) for name in others),
-    )  # fmt: skip
+        round_,
+        one["name"],
+        one.get("samples"),
+        one.get("train_s"),
+        one.get("accuracy"),
+        one.get("loss"),
+        *(one.get(name) for name in others),
+    )
 
 
 def _chart(answer: dict[str, Any], name: str) -> str:
@@ -205,9 +209,7 @@ def _chart(answer: dict[str, Any], name: str) -> str:
     if not known:
         return ""
     best, final = answer.get("best") or {}, answer.get("final") or {}
-    marks = [
-        (at, value, f"best: {number(value)}") for at, value in known if at == best.get("round")
-    ]
+    marks = [(at, value, f"best: {number(value)}") for at, value in known if at == best.get("round")]
     chance = final.get("chance") if name == "accuracy" else None
     level = None if chance is None else (float(chance), "guessing")
     label = f"{name} on samples held out" + f", {MEAN}" * (name in means_in(answer))
@@ -215,9 +217,7 @@ def _chart(answer: dict[str, Any], name: str) -> str:
 
 
 # --- files -----------------------------------------------------------------------------------------
-def _fetch(
-    client: AdminClient, done: WrittenFiles, name: str, part: str, answer: dict[str, Any]
-) -> None:
+def _fetch(client: AdminClient, done: WrittenFiles, name: str, part: str, answer: dict[str, Any]) -> None:
     """Download one part of the result, or note why it is missing."""
     if part == "best" and answer.get("best") is None:
         return  # no round was evaluated
@@ -238,22 +238,14 @@ def _fetch(
 def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: dict[str, Any]) -> None:
     """Download the folder for transformers, if the job has one. It is an addition to a ``model.onnx``, or takes its place."""
     is_only_model = bool(answer.get("publish_as"))
-    if (
-        is_only_model
-        and (answer.get("final") or {}).get("is_personal")
-        and answer["state"] == "finished"
-    ):
+    if is_only_model and (answer.get("final") or {}).get("is_personal") and answer["state"] == "finished":
         done.left_out[FINE_TUNED] = PERSONAL
         return
     if is_only_model and sys.stderr.isatty():
         print("merging the model ...", file=sys.stderr)
     archive, target = done.folder / f".{FINE_TUNED}.tar", done.folder / FINE_TUNED
     try:
-        _write(
-            WrittenFiles(done.folder),
-            archive.name,
-            client.download(f"/1/jobs/{answer['id']}/result/folder"),
-        )
+        _write(WrittenFiles(done.folder), archive.name, client.download(f"/1/jobs/{answer['id']}/result/folder"))
         unpack_folder(archive, target)
         done.files += sorted(one for one in target.rglob("*") if one.is_file())
     except _Unwritable:
@@ -310,13 +302,18 @@ def _print_result(done: WrittenFiles, answer: dict[str, Any], *, as_json: bool) 
     if as_json:
         print_json(
             {
-                "id": answer["id"], "state": answer["state"], "folder": str(done.folder.absolute()),
+                "id": answer["id"],
+                "state": answer["state"],
+                "folder": str(done.folder.absolute()),
                 "files": [path.relative_to(done.folder).as_posix() for path in done.files],
                 "missing": {name: str(error) for name, error in done.missing.items()},
-                "left_out": done.left_out, **done.runs,
-                "final": answer.get("final"), "best": answer.get("best"), "mean_over_sites": means_in(answer),
+                "left_out": done.left_out,
+                **done.runs,
+                "final": answer.get("final"),
+                "best": answer.get("best"),
+                "mean_over_sites": means_in(answer),
             }
-        )  # fmt: skip
+        )
         return
     for path in done.files:
         print(f"{path}  {size(path.stat().st_size)}")

@@ -29,12 +29,7 @@ from agent.foundation.ids import ID_BYTES, Digest, JobId
 from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training.code_report_filter import START_DIFFERS
 from agent.training.parameter_header import ALIGNMENT, LABEL, LENGTH_BYTES
-from agent.training.safetensors_header import (
-    FILE_BYTES_MAX,
-    HEAD_BYTES_MAX,
-    parse_tensor_file,
-    start_label,
-)
+from agent.training.safetensors_header import FILE_BYTES_MAX, HEAD_BYTES_MAX, parse_tensor_file, start_label
 from agent.training.trainer_messages import AttemptFailed
 
 SUFFIX = ".safetensors"
@@ -52,9 +47,7 @@ class Start:
 
 
 @contextmanager
-def prepared_start(
-    spec: JobSpec, job_file: Path, client: Callable[[], AdminClient]
-) -> Iterator[Start | None]:
+def prepared_start(spec: JobSpec, job_file: Path, client: Callable[[], AdminClient]) -> Iterator[Start | None]:
     """Yield what ``start`` names; None if the job has none. ``client`` is called only for a job's result.
 
     Raises:
@@ -80,8 +73,7 @@ def _download(connect: Callable[[], AdminClient], start: str, path: Path) -> str
     job, _, part = start.partition(":")
     if not JOB_ID.fullmatch(job) or part not in ("", "best", "final"):
         raise UsageError(
-            f"start is {start!r:.100}",
-            mend=f"write the id of a job, ID:best, ID:final, or the path of a {SUFFIX} file",
+            f"start is {start!r:.100}", mend=f"write the id of a job, ID:best, ID:final, or the path of a {SUFFIX} file"
         )
     client = connect()
     shown = client.get(f"/1/jobs/{job}")
@@ -97,9 +89,7 @@ def _copy_with_label(source: Path, copy: Path, label: str) -> None:
     try:
         size = source.stat().st_size
         if size > FILE_BYTES_MAX:
-            raise UsageError(
-                f"{source} is too large", why=f"the limit is {FILE_BYTES_MAX >> 30} GiB"
-            )
+            raise UsageError(f"{source} is too large", why=f"the limit is {FILE_BYTES_MAX >> 30} GiB")
         with source.open("rb") as file, copy.open("wb") as out:
             head = file.read(HEAD_BYTES_MAX)
             parse_tensor_file(head).check_size(size)

@@ -59,9 +59,10 @@ def with_statistics_of_sites(
     found = ask_statistics(args, asked)
     if not found["sites"]:
         raise UsageError(
-            "the job needs statistics", why="\n".join(notes(found)),
+            "the job needs statistics",
+            why="\n".join(notes(found)),
             mend="see docs/statistics.md, or remove statistics from the job file",
-        )  # fmt: skip
+        )
     for note in notes(found):
         _tell(f"statistics: {note}")
     bundle = _added(bundle, spec, job_file, found)
@@ -81,9 +82,7 @@ def note_job(spec: JobSpec, job_file: Path, job_id: str) -> None:
             path.write_text(_json(kept), encoding="utf-8")
 
 
-def with_statistics_of_sample(
-    bundle: CodeBundle, spec: JobSpec, job_file: Path, sample: LocalData
-) -> CodeBundle:
+def with_statistics_of_sample(bundle: CodeBundle, spec: JobSpec, job_file: Path, sample: LocalData) -> CodeBundle:
     """Add the statistics of the whole sample, for all simulated sites.
 
     Raises:
@@ -114,7 +113,7 @@ def _with_those_of_start(bundle: CodeBundle, spec: JobSpec, job_file: Path) -> C
             f"WARNING: {path} does not have the statistics of start; new ones may differ from those that start was trained with"
         )
         return None
-    if (label := before.get("residency")) and not (spec.residency and {*spec.residency} <= {*label}):  # fmt: skip
+    if (label := before.get("residency")) and not (spec.residency and {*spec.residency} <= {*label}):
         raise UsageError(
             f"the statistics in {path} may be in {', '.join(label)} only",
             mend=f"write residency = {json.dumps(label)} in the job file, or delete that file for new statistics",
@@ -132,9 +131,13 @@ def _request(spec: JobSpec, bundle: CodeBundle) -> dict[str, Any]:
     least = spec.region_sites_min if spec.regions else spec.sites_min
     return {
         **({"sites_min": least} if spec.privacy.secure_sum else {}),
-        "dataset": spec.dataset, "columns": [*spec.statistics], "classes": spec.classes, "types": spec.types,
-        "is_for_job": True, "residency": [*spec.residency],
-    }  # fmt: skip
+        "dataset": spec.dataset,
+        "columns": [*spec.statistics],
+        "classes": spec.classes,
+        "types": spec.types,
+        "is_for_job": True,
+        "residency": [*spec.residency],
+    }
 
 
 def _added(bundle: CodeBundle, spec: JobSpec, job_file: Path, found: Json) -> CodeBundle:

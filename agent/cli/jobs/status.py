@@ -46,18 +46,7 @@ def list_jobs(args: argparse.Namespace) -> int:
         print_json(answer)
         return 0
     print_table(
-        (
-            "job",
-            "recipe",
-            "dataset",
-            "state",
-            "round",
-            "epoch",
-            "aggregator",
-            "metric",
-            "time",
-            "reason",
-        ),
+        ("job", "recipe", "dataset", "state", "round", "epoch", "aggregator", "metric", "time", "reason"),
         [
             (
                 row["id"],
@@ -147,9 +136,7 @@ def _print_election(election: dict[str, Any] | None) -> None:
     """Print since when and why there is no aggregator, and the members of the committee that are the cause."""
     if election is None:
         return
-    print(
-        f"no aggregator since {_instant(election['since'])} ({election['for_s']:.0f} s): {clean(election['why'])}"
-    )
+    print(f"no aggregator since {_instant(election['since'])} ({election['for_s']:.0f} s): {clean(election['why'])}")
     for member in election["committee"]:
         if member["reason"]:
             print(f"  {clean(member['name'])}: {clean(member['reason'])}")
@@ -220,18 +207,14 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
     lines += _about_metrics(answer)
     final = answer.get("final") or {}
     if final.get("is_personal"):
-        lines.append(
-            "PERSONAL: these metrics need tensors that stay at each site; the result's files lack them"
-        )
+        lines.append("PERSONAL: these metrics need tensors that stay at each site; the result's files lack them")
     if answer.get("published"):
         best = answer.get("best") if answer.get("patience") else None
         which = f" (round {best['round']})" if best else ""
         lines.append(f"published as {clean(answer['published'])}{which}")
         lines.append(_export_check(answer, final.get("checked_by", 0)))
         lines += about_answers(
-            final.get("answers"),
-            final.get("answers_checked_on"),
-            final.get("answers_checked_by", 0),
+            final.get("answers"), final.get("answers_checked_on"), final.get("answers_checked_by", 0)
         )
     return lines
 
@@ -382,9 +365,7 @@ def _changes(client: AdminClient, job: str) -> Iterator[dict[str, Any]]:
 
 def _line(change: dict[str, Any], *, has_metrics: bool) -> str:
     """The state of a job; with its metrics if ``has_metrics``."""
-    parts = [
-        f"{clean(change['id'])}  {clean(change['state'])}  round {change['round']}/{change['rounds']}"
-    ]
+    parts = [f"{clean(change['id'])}  {clean(change['state'])}  round {change['round']}/{change['rounds']}"]
     if has_metrics and (metrics := metrics_of(change)):
         parts.append(listed(metrics, "  ", means_in(change)))
         # Sites judge a round's parameters when they start the next one from them.

@@ -46,11 +46,7 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     code = with_statistics_of_sites(code, spec, Path(args.file), args)
     code, base = temporary.enter_context(prepared_base(spec, Path(args.file), code))
     has_kind = "publish_as" in raw
-    if (
-        code
-        and (base or spec.publish)
-        and (kind := check_without_data(spec, code, base, has_kind=has_kind))
-    ):
+    if code and (base or spec.publish) and (kind := check_without_data(spec, code, base, has_kind=has_kind)):
         raw = {**raw, "publish_as": kind}
     signer = load_signer(args)
     client = admin_client(args)
@@ -77,9 +73,7 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     submit_bodies(client, signer, [body])
     note_job(spec, Path(args.file), body.id)
     # Older agents send no warning.
-    for warning in filter(
-        None, (draft.get("warning"), WHOLE_SITES * (spec.privacy.unit == "site"))
-    ):
+    for warning in filter(None, (draft.get("warning"), WHOLE_SITES * (spec.privacy.unit == "site"))):
         print(f"atoll: {clean(warning)}", file=sys.stderr)
     approved = {"code": body.code.hex()} if body.code else {}
     if args.json:

@@ -22,12 +22,7 @@ from agent.cli.jobs.fine_tuned_folder import FINE_TUNED, unpack_folder
 from agent.cli.jobs.metrics_formatting import note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
 from agent.cli.jobs.noise_cost import WHOLE_SITES, NoiseCost
-from agent.cli.jobs.portability import (
-    column_problems,
-    read_columns,
-    time_series_hint,
-    unnamed_packages,
-)
+from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
 from agent.cli.jobs.result import ABOUT
 from agent.cli.jobs.start_parameters import prepared_start
 from agent.cli.jobs.statistics_for_code import with_statistics_of_sample
@@ -110,15 +105,18 @@ def try_job(args: argparse.Namespace) -> int:
         if spec.regions and not args.json:
             print("regions are not simulated: all sites are averaged together")
         job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
-        return asyncio.run(
-            _try(job, bundle, base, wheels, sample, args, start.path if start else None)
-        )
+        return asyncio.run(_try(job, bundle, base, wheels, sample, args, start.path if start else None))
 
 
 async def _try(
-    job: Job, bundle: CodeBundle | None, base: Path | None, wheels: LockedWheels,
-    sample: LocalData, args: argparse.Namespace, start: Path | None,
-) -> int:  # fmt: skip
+    job: Job,
+    bundle: CodeBundle | None,
+    base: Path | None,
+    wheels: LockedWheels,
+    sample: LocalData,
+    args: argparse.Namespace,
+    start: Path | None,
+) -> int:
     results = _Results()
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
         trial = JobTrial(job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start)
@@ -140,8 +138,7 @@ async def _try(
             problems = [] if bundle is None else column_problems(await read_columns(sample), bundle)
             reason = str(failed.error).removesuffix(LOGS)
             raise UsageError(
-                f"the job fails at site {failed.site + 1} of {args.sites}",
-                why="\n".join([reason, *problems]),
+                f"the job fails at site {failed.site + 1} of {args.sites}", why="\n".join([reason, *problems])
             ) from None
         finally:
             await trial.close()
@@ -159,9 +156,7 @@ async def _train(trial: JobTrial, results: _Results, job: Job, *, as_json: bool)
     if not as_json and job.evaluate_only:
         print(f"{len(results.samples)} sites evaluate on their held-out samples")
     elif not as_json:
-        print(
-            f"{len(results.samples)} sites train on {', '.join(map(str, results.samples))} samples"
-        )
+        print(f"{len(results.samples)} sites train on {', '.join(map(str, results.samples))} samples")
         if sampled := _sampling(job.sites_per_round, len(results.samples)):
             print(sampled)
         if too_few := _too_few_sites(job, len(results.samples)):
@@ -174,9 +169,7 @@ async def _train(trial: JobTrial, results: _Results, job: Job, *, as_json: bool)
         print(note_on([*trial.means]))
 
 
-async def _compare_without_noise(
-    trial: JobTrial, results: _Results, job: Job, *, as_json: bool
-) -> None:
+async def _compare_without_noise(trial: JobTrial, results: _Results, job: Job, *, as_json: bool) -> None:
     reached, exact = results.rounds[-1].metrics, await trial.without_noise(len(results.rounds))
     results.cost = NoiseCost(job, min(results.samples), measured(reached), measured(exact))
     if not as_json:
@@ -188,14 +181,8 @@ async def _compare_without_noise(
 def _sampling(sites_per_round: int, sites: int) -> str:
     """What ``sites_per_round`` means for this trial; empty if the job has none."""
     if sites_per_round >= sites:
-        return (
-            f"all train in each round, as sites_per_round is {sites_per_round}; --sites adds more"
-        )
-    return (
-        f"each round samples {sites_per_round} of them, and all evaluate it"
-        if sites_per_round
-        else ""
-    )
+        return f"all train in each round, as sites_per_round is {sites_per_round}; --sites adds more"
+    return f"each round samples {sites_per_round} of them, and all evaluate it" if sites_per_round else ""
 
 
 def _too_few_sites(job: Job, sites: int) -> str:
@@ -230,18 +217,14 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         made = await trial.export()
     except SiteFailed as failed:
         if publish:
-            results.problems.append(
-                f"the result has no ONNX model, and cannot be published: {failed.error}"
-            )
+            results.problems.append(f"the result has no ONNX model, and cannot be published: {failed.error}")
         else:
             print(f"atoll: no model.onnx: {failed.error}", file=sys.stderr)
         return
     if made.mixes_rows:
         results.warnings.append(MIXES_ROWS)
     if trial.kind and not as_json:
-        print(
-            f"{SERVED[trial.kind]}: {size(made.path.stat().st_size)}, and agrees with the trained one at each site"
-        )
+        print(f"{SERVED[trial.kind]}: {size(made.path.stat().st_size)}, and agrees with the trained one at each site")
     elif not as_json:
         model_size = size(trial.files["model.onnx"].stat().st_size)
         original = "the trees" if trial.has_trees else "PyTorch"
@@ -277,9 +260,7 @@ def _copy_results(trial: JobTrial, folder: Path) -> None:
         for name, path in trial.files.items():
             (unpack_folder if name == FINE_TUNED else shutil.copyfile)(path, folder / name)
     except OSError as error:
-        raise UsageError(
-            f"cannot write to {folder}", why=str(error), mend="name another folder"
-        ) from None
+        raise UsageError(f"cannot write to {folder}", why=str(error), mend="name another folder") from None
 
 
 def _show_printed(trial: JobTrial, site: int) -> None:
@@ -294,27 +275,28 @@ def _conclude(trial: JobTrial, job: Job, results: _Results, args: argparse.Names
             {
                 "samples": results.samples,
                 "rounds": [
-                    {"round": one.round, "metrics": measured(one.metrics), "took_s": one.took_s,
-                     "sites": [site + 1 for site in one.sites]}
+                    {
+                        "round": one.round,
+                        "metrics": measured(one.metrics),
+                        "took_s": one.took_s,
+                        "sites": [site + 1 for site in one.sites],
+                    }
                     for one in results.rounds
                 ],
-                "best": None if best is None else best.round, "problems": results.problems,
+                "best": None if best is None else best.round,
+                "problems": results.problems,
                 "mean_over_sites": [*trial.means],
                 "warnings": results.warnings,
                 **({} if results.cost is None else {"privacy": results.cost.as_json()}),
             }
-        )  # fmt: skip
+        )
         return
     if len(results.rounds) < job.rounds:
-        print(
-            f"stopped early after round {len(results.rounds)} of {job.rounds} (patience = {job.patience})"
-        )
+        print(f"stopped early after round {len(results.rounds)} of {job.rounds} (patience = {job.patience})")
     if best is not None:
         print(f"the best round is {best.round}" + ", which is the result" * bool(job.patience))
     elif best_by:
-        print(
-            f"no round is the best: {best_by.removeprefix('-')!r} has no value; perhaps too few samples are held out"
-        )
+        print(f"no round is the best: {best_by.removeprefix('-')!r} has no value; perhaps too few samples are held out")
     if args.out is not None and trial.files:
         print(f"{', '.join(trial.files)} are in {args.out}")
     for warning in results.warnings:

@@ -60,9 +60,16 @@ class JobTrial:
     """A job at simulated sites."""
 
     def __init__(
-        self, job: Job, code: CodeBundle | None, base: Path | None, wheels: Path, sample: LocalData,
-        sites: int, folder: Path, start: Path | None = None,
-    ) -> None:  # fmt: skip
+        self,
+        job: Job,
+        code: CodeBundle | None,
+        base: Path | None,
+        wheels: Path,
+        sample: LocalData,
+        sites: int,
+        folder: Path,
+        start: Path | None = None,
+    ) -> None:
         """``code``: None if the job names a recipe. ``base``: the fixed part of the model. ``folder``: for all files.
 
         ``wheels``: the packages that the code brings. ``start``: the first parameters; None: random ones.
@@ -142,9 +149,7 @@ class JobTrial:
             SiteFailed: training or evaluation failed.
         """
         job = self._jobs[0]
-        first = await self._at(
-            0, self._trainers.initialise(job, self._data[0], self._code, self._start)
-        )
+        first = await self._at(0, self._trainers.initialise(job, self._data[0], self._code, self._start))
         if job.evaluate_only:
             began = time.monotonic()
             yield TriedRound(1, await self._evaluate(first), time.monotonic() - began)
@@ -183,9 +188,7 @@ class JobTrial:
         order = sampling_order(self._job, round_, sites)
         return sorted(sites[one] for one in order[: self._job.sites_per_round or None])
 
-    async def _round(
-        self, number: int, start: Aggregated, *, is_noiseless: bool = False
-    ) -> Aggregated:
+    async def _round(self, number: int, start: Aggregated, *, is_noiseless: bool = False) -> Aggregated:
         base, code, trainers = start.parameters, self._code, self._trainers
         state = start.carried if self._jobs[0].correction != "none" else None
         updates = await self._everywhere(
@@ -198,16 +201,12 @@ class JobTrial:
         for site in self.cohort(number):
             trainers.gate.counted(self._jobs[site], number)
         weighted = [WeightedUpdate(one.update, one.samples) for one in updates]
-        averaging = trainers.aggregation.aggregate(
-            self._jobs[0], number, weighted, base, start.carried
-        )
+        averaging = trainers.aggregation.aggregate(self._jobs[0], number, weighted, base, start.carried)
         return await self._at(0, averaging)
 
     async def _evaluate(self, parameters: Path) -> Metrics:
         found = await self._everywhere(
-            lambda job, data: self._evaluators.evaluate(
-                _evaluating(job), data, parameters, self._code
-            )
+            lambda job, data: self._evaluators.evaluate(_evaluating(job), data, parameters, self._code)
         )
         pooled = metrics_from(pooled_counts(CountsPool(), dict(enumerate(found))))
         metrics = combine_metrics(((0, dict(one.metrics), False) for one in found), pooled).metrics
@@ -227,14 +226,10 @@ class JobTrial:
         # With epsilon the export gets no data, so the columns' names come from the sites' report.
         report = await self.report() if self._job.privacy.epsilon else None
         columns = report.columns if report else ()
-        made = await self._at(
-            0, self._trainers.export(self._jobs[0], final, data, self._code, columns, fallback)
-        )
+        made = await self._at(0, self._trainers.export(self._jobs[0], final, data, self._code, columns, fallback))
         model = made.path.rename(self._folder / "model.onnx")
         found = await self._everywhere(
-            lambda job, data: self._evaluators.check(
-                _evaluating(job), data, final, model, self._code
-            )
+            lambda job, data: self._evaluators.check(_evaluating(job), data, final, model, self._code)
         )
         for site, verdict in enumerate(found):
             if verdict.limits(fallback):
@@ -263,9 +258,7 @@ class JobTrial:
         if self._is_personal:
             raise SiteFailed(0, AttemptFailed(PERSONAL))
         job, final = self._jobs[0], self._result()
-        if made := await self._at(
-            0, self._trainers.export_folder(job, final, self._data[0], self._code)
-        ):
+        if made := await self._at(0, self._trainers.export_folder(job, final, self._data[0], self._code)):
             self.files[FINE_TUNED] = made.rename(self._folder / FINE_TUNED)
 
     def _result(self) -> Path:
@@ -280,9 +273,7 @@ class JobTrial:
         """What the code has printed at a site, warnings and tracebacks included."""
         logs = sorted(self._folder.glob(f"*/{self._jobs[site].id}/work.log"))
         text = "".join(one.read_text(errors="replace") for one in logs)
-        return re.sub(
-            rf"{re.escape(str(self._folder))}/[^/]+/[^/]+/[^/]+/code[^/]*/| {{9,}}(?=\n)", "", text
-        )
+        return re.sub(rf"{re.escape(str(self._folder))}/[^/]+/[^/]+/[^/]+/code[^/]*/| {{9,}}(?=\n)", "", text)
 
     async def _everywhere(
         self, work: Callable[[Job, LocalData], Awaitable[T]], sites: Sequence[int] = ()

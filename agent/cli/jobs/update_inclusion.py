@@ -21,13 +21,18 @@ def audit(args: argparse.Namespace) -> int:
         ("round", "update", "samples", "result", "updates", "epoch", "aggregator"),
         [
             (
-                row["round"], row["update"][:DIGEST_CHARS_SHOWN], row["samples"], _standing(row),
-                row["among"] or "-", row["epoch"] or "-", row["aggregator"],
+                row["round"],
+                row["update"][:DIGEST_CHARS_SHOWN],
+                row["samples"],
+                _standing(row),
+                row["among"] or "-",
+                row["epoch"] or "-",
+                row["aggregator"],
             )
             for row in answer["rows"]
         ],
         nothing="This site has made no update for the job.",
-    )  # fmt: skip
+    )
     for finding in answer["findings"]:
         print(f"WRONG: {clean(finding)}")
     print(f"{answer['checked']} of {answer['round']} committed rounds checked, each from its bytes")

@@ -26,13 +26,17 @@ def show(args: argparse.Namespace) -> int:
         ("digest", "size", "state", "use", "why", "residency"),
         [
             (
-                row["digest"][:DIGEST_CHARS_SHOWN], size(row["bytes"]), row["state"],
-                row["standing"], _why(row), row["residency"],
+                row["digest"][:DIGEST_CHARS_SHOWN],
+                size(row["bytes"]),
+                row["state"],
+                row["standing"],
+                _why(row),
+                row["residency"],
             )
             for row in rows
         ],
         nothing="No blobs here.",
-    )  # fmt: skip
+    )
     bound = f" of {size(answer['bytes_max'])}" if answer["bytes_max"] else ""
     print(
         f"{len(rows)} blobs take {size(answer['used_bytes'])}{bound}; {size(answer['free_bytes'])} of the"
@@ -47,9 +51,7 @@ def collect(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"removed": removed})
     elif removed:
-        print(
-            f"deleted {len(removed)} blobs: {', '.join(one[:DIGEST_CHARS_SHOWN] for one in removed)}"
-        )
+        print(f"deleted {len(removed)} blobs: {', '.join(one[:DIGEST_CHARS_SHOWN] for one in removed)}")
     else:
         print("nothing to delete: every blob here is needed")
     return 0

@@ -16,12 +16,7 @@ from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read, tab
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.rollout import continue_rollouts
-from agent.cli.shared.catalog_document_submission import (
-    load_signer,
-    submit_bodies,
-    submit_packed,
-    unpack_body,
-)
+from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, submit_packed, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json, print_table, utc
@@ -139,8 +134,7 @@ def history(args: argparse.Namespace) -> int:
         print_json(
             {
                 "history": [
-                    {**_described(row, body), "changes": changes(former, body)}
-                    for (row, body), (_, former) in pairs
+                    {**_described(row, body), "changes": changes(former, body)} for (row, body), (_, former) in pairs
                 ]
             }
         )
@@ -166,15 +160,11 @@ def rollback(args: argparse.Namespace) -> int:
     client = admin_client(args)
     if args.kind == "job":
         raise UsageError(
-            "a job cannot be rolled back",
-            why="training cannot be undone",
-            mend="atoll job cancel ends it",
+            "a job cannot be rolled back", why="training cannot be undone", mend="atoll job cancel ends it"
         )
     documents = _history(client, args.kind, args.name)
     if not documents:
-        raise NotFound(
-            f"there is no {args.kind} {args.name} here", mend="`atoll get` shows what there is"
-        )
+        raise NotFound(f"there is no {args.kind} {args.name} here", mend="`atoll get` shows what there is")
     (_, present), *former = documents
     if not former:
         raise NotFound(
@@ -192,11 +182,7 @@ def rollback(args: argparse.Namespace) -> int:
         else:
             print(f"{key.kind} {key.name} is unchanged: it has this content already")
         return 0
-    if (
-        isinstance(found, ModelVersion)
-        and isinstance(present, ModelVersion)
-        and found.blobs != present.blobs
-    ):
+    if isinstance(found, ModelVersion) and isinstance(present, ModelVersion) and found.blobs != present.blobs:
         raise UsageError(
             f"model {args.name} had a different file at that time",
             why="the content of a version never changes",
@@ -237,8 +223,7 @@ def _read(path: Path) -> dict[Key, Body]:
         raise UsageError(
             f"{path} has {len(found)} documents",
             why=f"it must have 1 to {DOCUMENTS_PER_FILE_MAX}",
-            mend='write [deployment.MODEL], [policy.NAME] and [model."NAME:VERSION"]; atoll get shows'
-            " the format",
+            mend='write [deployment.MODEL], [policy.NAME] and [model."NAME:VERSION"]; atoll get shows the format',
         )
     return found
 
@@ -269,8 +254,7 @@ def _check_accuracy_terms(model: str, terms: Rollout) -> None:
         )
     if terms.target and not terms.holdout:
         raise UsageError(
-            f"the rollout of {model} has a target, and measures no accuracy",
-            mend="add accuracy_min and holdout",
+            f"the rollout of {model} has a target, and measures no accuracy", mend="add accuracy_min and holdout"
         )
     if (terms.inputs or terms.classes) and not terms.target:
         raise UsageError(
@@ -279,8 +263,7 @@ def _check_accuracy_terms(model: str, terms: Rollout) -> None:
         )
     if terms.target.casefold() in map(str.casefold, terms.inputs):
         raise UsageError(
-            f"the rollout of {model} gives the model its target",
-            mend=f"remove {terms.target!r} from inputs",
+            f"the rollout of {model} gives the model its target", mend=f"remove {terms.target!r} from inputs"
         )
 
 
@@ -290,8 +273,7 @@ def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
         if isinstance(body, Policy) and not (body.answer_in or body.needs_label):
             raise UsageError(
                 f"policy {body.name} has no rule",
-                mend='give it answer_in = ["DE"] or needs_label = true, or end it with'
-                " is_active = false",
+                mend='give it answer_in = ["DE"] or needs_label = true, or end it with is_active = false',
             )
         if isinstance(body, Deployment) and body.rollout is not None:
             _check_accuracy_terms(body.model, body.rollout)
@@ -325,9 +307,7 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
             raise content_differs(body.name, body.version, taken)
 
 
-def _with_publish_times(
-    client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]
-) -> dict[Key, Body]:
+def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
     """Add the time and the site of publication to model versions, and what their push has found; files do not have them."""
     found, now_ms, here = dict(wanted), 0, b""
     for key, body in wanted.items():
@@ -335,9 +315,8 @@ def _with_publish_times(
             former = present.get(key)
             if isinstance(former, ModelVersion):
                 found[key] = replace(
-                    body, published_ms=former.published_ms, origin=former.origin,
-                    may_fuse=former.may_fuse,
-                )  # fmt: skip
+                    body, published_ms=former.published_ms, origin=former.origin, may_fuse=former.may_fuse
+                )
             else:
                 now_ms = now_ms or int(client.get("/1/stamp")["wall_ms"])
                 here = here or bytes.fromhex(client.get("/1/status")["site"])
@@ -345,9 +324,7 @@ def _with_publish_times(
     return found
 
 
-def _with_attempts(
-    client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]
-) -> dict[Key, Body]:
+def _with_attempts(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
     """Add the attempt to documents with settings; a new one also if a removed admin has signed the present one."""
     found = dict(wanted)
     if settings := {key: one for key, one in wanted.items() if isinstance(one, FleetSettings)}:
@@ -374,17 +351,14 @@ def _history(client: AdminClient, kind: str, name: str) -> list[tuple[dict[str, 
     return [(row, unpack_body(row["body"])) for row in rows]
 
 
-def _of_stamp(
-    former: Iterable[tuple[dict[str, Any], Body]], stamp: Stamp
-) -> tuple[dict[str, Any], Body]:
+def _of_stamp(former: Iterable[tuple[dict[str, Any], Body]], stamp: Stamp) -> tuple[dict[str, Any], Body]:
     known = []
     for row, body in former:
         if (row["wall_ms"], row["count"]) == (stamp.wall_ms, stamp.count):
             return row, body
         known.append(_stamp(row))
     raise NotFound(
-        f"no earlier version has the stamp {stamp.wall_ms}.{stamp.count}",
-        why=f"known here: {', '.join(known)}",
+        f"no earlier version has the stamp {stamp.wall_ms}.{stamp.count}", why=f"known here: {', '.join(known)}"
     )
 
 
@@ -413,7 +387,4 @@ def _stamp(row: dict[str, Any]) -> str:
 
 def _described(row: dict[str, Any], body: Body) -> dict[str, Any]:
     plain = {name: list(v) if isinstance(v, tuple) else v for name, v in table_of(body).items()}
-    return {
-        "kind": row["kind"], "name": row["name"], "stamp": _stamp(row), "author": row["author"],
-        "content": plain,
-    }  # fmt: skip
+    return {"kind": row["kind"], "name": row["name"], "stamp": _stamp(row), "author": row["author"], "content": plain}

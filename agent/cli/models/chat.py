@@ -26,21 +26,14 @@ def chat(args: argparse.Namespace) -> int:
     conversation = _Conversation(args)
     if not args.question and sys.stdin.isatty():
         if args.json:
-            raise UsageError(
-                "a conversation is not printed as JSON",
-                mend="write the question after the model's name",
-            )
+            raise UsageError("a conversation is not printed as JSON", mend="write the question after the model's name")
         _converse(conversation, args.model)
         return 0
     # Standard input is read only if it is meant: a loop of a shell reads its own lines from there.
     words = args.question or ["-"]
-    question = " ".join(
-        read_text(Path("-"), PIPED_BYTES_MAX).strip() if word == "-" else word for word in words
-    )
+    question = " ".join(read_text(Path("-"), PIPED_BYTES_MAX).strip() if word == "-" else word for word in words)
     if not question.strip():
-        raise UsageError(
-            "there is no question", mend="write it after the model's name, or pipe it in"
-        )
+        raise UsageError("there is no question", mend="write it after the model's name, or pipe it in")
     if args.json:
         print_json(conversation.whole_answer(question))
         return 0
@@ -105,9 +98,7 @@ class _Conversation:
         system = self._args.system
         self._messages = [] if system is None else [{"role": "system", "content": system}]
 
-    def answer(
-        self, question: str, think: Callable[[str], object] = lambda _: None
-    ) -> Generator[str, None, None]:
+    def answer(self, question: str, think: Callable[[str], object] = lambda _: None) -> Generator[str, None, None]:
         """Yield the answer in pieces. What has come is remembered, even if the caller stops; a failure is not.
 
         ``think`` is called with what the model thinks before.

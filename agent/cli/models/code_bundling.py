@@ -5,14 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from agent.bundles.code_bundle import CodeBundle, SourceFile, parse_bundle, words
-from agent.cli.bundles.source_files import (
-    Advice,
-    compile_sources,
-    list_sources,
-    main_file,
-    pack_sources,
-    read_sources,
-)
+from agent.cli.bundles.source_files import Advice, compile_sources, list_sources, main_file, pack_sources, read_sources
 from agent.federation.job_spec_code_keys import package_requirement
 from agent.foundation.errors import UsageError
 from agent.serving.python_function_signature import FUNCTION

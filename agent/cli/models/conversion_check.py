@@ -26,9 +26,7 @@ def not_compared(why: str) -> str:
     return f"the model is not compared with its original: {clean(why)}"
 
 
-def compare(
-    source: Path, graph: Path, notes: Mapping[str, str], *, mend: str, **more: object
-) -> str:
+def compare(source: Path, graph: Path, notes: Mapping[str, str], *, mend: str, **more: object) -> str:
     """Return a line that says how well the converted model agrees with the original, or why that is not known.
 
     Args:
@@ -45,13 +43,18 @@ def compare(
         return not_compared(f"{missing[0]} is missing, which the extra `language` installs")
     if sys.stderr.isatty():
         print("atoll: comparing the model with its original", file=sys.stderr)
-    order = {"source": str(source.resolve()), "graph": str(graph.absolute()), "notes": notes, **more}  # fmt: skip
+    order = {"source": str(source.resolve()), "graph": str(graph.absolute()), "notes": notes, **more}
     with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
         try:
             done = subprocess.run(
-                module_command(CHECKER), input=json.dumps(order).encode(), cwd=folder, capture_output=True,
-                env={**without_python_settings(), **ENVIRONMENT, "TMPDIR": folder}, timeout=TIMEOUT_S, check=False,
-            )  # fmt: skip
+                module_command(CHECKER),
+                input=json.dumps(order).encode(),
+                cwd=folder,
+                capture_output=True,
+                env={**without_python_settings(), **ENVIRONMENT, "TMPDIR": folder},
+                timeout=TIMEOUT_S,
+                check=False,
+            )
         except subprocess.TimeoutExpired:
             return not_compared(f"that takes longer than {span(TIMEOUT_S)}")
     if done.returncode == -signal.SIGKILL:

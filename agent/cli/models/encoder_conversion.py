@@ -17,12 +17,7 @@ from typing import Any, Final
 
 from agent.cli.models.conversion_check import ENVIRONMENT, compare, not_compared
 from agent.cli.models.encoder_settings import encoder_settings, read_modules
-from agent.cli.models.folder_files import (
-    architecture_of,
-    checked_weights,
-    config_if_any,
-    read_json,
-)
+from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any, read_json
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
@@ -72,14 +67,14 @@ def golden_of(task: str) -> str:
     Only a site that has embeddings can answer it, so older ones refuse the model. There are no texts in it, so the answer does not
     depend on the processor.
     """
-    asked, found = (
-        ({"input": []}, "data") if task == EMBED else ({"query": "", "documents": []}, "results")
-    )
+    asked, found = ({"input": []}, "data") if task == EMBED else ({"query": "", "documents": []}, "results")
     usage = {"prompt_tokens": 0, "total_tokens": 0}
-    return json.dumps({
-        "inputs": [_text("request", {"task": task, **asked})],
-        "outputs": [_text("response", {found: [], "usage": usage})],
-    })  # fmt: skip
+    return json.dumps(
+        {
+            "inputs": [_text("request", {"task": task, **asked})],
+            "outputs": [_text("response", {found: [], "usage": usage})],
+        }
+    )
 
 
 def _text(name: str, content: Any) -> dict[str, Any]:
@@ -109,7 +104,7 @@ def converted_encoder(
             why=f"{unsuitable}, and it has no model.safetensors",
             mend="download that too; if the model has only pytorch_model.bin, load it with transformers and save it again",
         )
-    notes = {"atoll.language.encoder": json.dumps(settings), "atoll.language.tokenizer": read_tokenizer(root).text}  # fmt: skip
+    notes = {"atoll.language.encoder": json.dumps(settings), "atoll.language.tokenizer": read_tokenizer(root).text}
     mend = f"if {OWN_GRAPH} was made from other weights, remove it, so that the model is converted anew"
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         if unsuitable:
@@ -117,7 +112,7 @@ def converted_encoder(
             _export(root, task, graph, unsuitable)
         with opened(graph) as (first, *others):
             if report is not None and has_weights:
-                report(compare(path, graph, notes, mend=mend, transformer=str(root.relative_to(path))))  # fmt: skip
+                report(compare(path, graph, notes, mend=mend, transformer=str(root.relative_to(path))))
             elif report is not None:
                 report(not_compared("the folder has only the ONNX file, and no model.safetensors"))
             first.content.seek(0)
@@ -141,7 +136,7 @@ def _unsuitable(graph: Path, task: str, config: dict[str, Any]) -> str:
     shapes = {
         one.name: [size.dim_value if size.HasField("dim_value") else None for size in one.type.tensor_type.shape.dim]
         for one in outputs
-    }  # fmt: skip
+    }
     rank = 3 if task == EMBED else 2
     name = next((name for name, shape in shapes.items() if len(shape) == rank), "")
     width = shapes[name][-1] if name else None
@@ -168,10 +163,15 @@ def _export(path: Path, task: str, file: Path, reason: str) -> None:
     if sys.stderr.isatty():
         print(f"atoll: converting {path}, which takes up to a minute", file=sys.stderr)
     done = subprocess.run(
-        module_command(EXPORTER, task, str(path.resolve()), str(file)), check=False,
-        env={**without_python_settings(), **ENVIRONMENT}, stdin=subprocess.DEVNULL,
-        stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True, errors="replace",
-    )  # fmt: skip
+        module_command(EXPORTER, task, str(path.resolve()), str(file)),
+        check=False,
+        env={**without_python_settings(), **ENVIRONMENT},
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.PIPE,
+        text=True,
+        errors="replace",
+    )
     if done.returncode:
         lines = [line for line in done.stderr.splitlines() if line.strip()]
         raise UsageError(

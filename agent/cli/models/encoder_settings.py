@@ -22,19 +22,33 @@ from agent.serving.language.tasks import EMBED
 DENSE_BYTES_MAX: Final = 64 << 20
 """Of a Dense module, which goes into the graph's file; the largest published ones have half of it."""
 _POOLING: Final = {
-    "pooling_mode_cls_token": "cls", "pooling_mode_max_tokens": "max", "pooling_mode_mean_tokens": "mean",
+    "pooling_mode_cls_token": "cls",
+    "pooling_mode_max_tokens": "max",
+    "pooling_mode_mean_tokens": "mean",
     "pooling_mode_mean_sqrt_len_tokens": "mean_sqrt_len_tokens",
-    "pooling_mode_weightedmean_tokens": "weightedmean", "pooling_mode_lasttoken": "lasttoken",
-}  # fmt: skip
+    "pooling_mode_weightedmean_tokens": "weightedmean",
+    "pooling_mode_lasttoken": "lasttoken",
+}
 """Names in older files, in the order in which results are concatenated."""
 _DENSE_ACTIVATIONS: Final = ("Identity", "Tanh", "ReLU", "GELU", "Sigmoid")
-_OLDER_FILES: Final = ("bert", "roberta", "distilbert", "camembert", "albert", "xlm-roberta", "xlnet")  # fmt: skip
+_OLDER_FILES: Final = ("bert", "roberta", "distilbert", "camembert", "albert", "xlm-roberta", "xlnet")
 """``sentence_NAME_config.json`` holds the settings of the module Transformer."""
-_HARMLESS: Final = frozenset({
-    "max_seq_length", "do_lower_case", "transformer_task", "modality_config", "module_output_name", "unpad_inputs",
-    "query_length", "document_length", "backend",
-})  # fmt: skip
-_HARMLESS_ARGUMENTS: Final = frozenset({"trust_remote_code", "add_pooling_layer", "dtype", "torch_dtype", "model_max_length"})  # fmt: skip
+_HARMLESS: Final = frozenset(
+    {
+        "max_seq_length",
+        "do_lower_case",
+        "transformer_task",
+        "modality_config",
+        "module_output_name",
+        "unpad_inputs",
+        "query_length",
+        "document_length",
+        "backend",
+    }
+)
+_HARMLESS_ARGUMENTS: Final = frozenset(
+    {"trust_remote_code", "add_pooling_layer", "dtype", "torch_dtype", "model_max_length"}
+)
 """Settings there that are obeyed or do not change the answers, and the same for those that it passes on to transformers."""
 _AFTER_PADDING: Final = ("roberta", "xlm-roberta", "camembert", "mpnet")
 """Model types whose first two positions are not for tokens."""
@@ -62,7 +76,7 @@ def read_modules(path: Path) -> list[Module]:
         if folder.is_absolute() or ".." in folder.parts:
             raise _refusal(path, f"its module {kind} is outside the folder")
         if not kind.startswith("sentence_transformers."):
-            raise _refusal(path, f"its module {kind} is code that sentence-transformers does not have")  # fmt: skip
+            raise _refusal(path, f"its module {kind} is code that sentence-transformers does not have")
         found.append(Module(kind.rpartition(".")[2], path / folder))
     if found and found[0].kind != "Transformer":
         raise _refusal(path, f"it begins with the module {found[0].kind}, and not with Transformer")
@@ -89,9 +103,11 @@ def encoder_settings(path: Path, task: str, modules: Sequence[Module]) -> dict[s
         raise _refusal(path, f"it has no prompt {name}, which is its default_prompt_name")
     prompt = prompts.get(name) or ""
     found = {
-        "task": task, "context": _context(root, config, transformer), "pad": config.get("pad_token_id") or 0,
+        "task": task,
+        "context": _context(root, config, transformer),
+        "pad": config.get("pad_token_id") or 0,
         "is_lowercase": bool(transformer.get("do_lower_case")),
-    }  # fmt: skip
+    }
     if task != EMBED:
         if modules[1:]:
             raise _refusal(path, f"it has a module {modules[1].kind} after its encoder")
@@ -101,14 +117,17 @@ def encoder_settings(path: Path, task: str, modules: Sequence[Module]) -> dict[s
     is_normalized = steps[-1:] == [{}]
     sizes = config.get("matryoshka_dimensions") or []
     newer = {
-        "after_pooling": steps[:-1] if is_normalized else steps, "truncated": given.get("truncate_dim"),
+        "after_pooling": steps[:-1] if is_normalized else steps,
+        "truncated": given.get("truncate_dim"),
         "skips_prompt": bool(prompt) and not is_prompt_pooled,
-    }  # fmt: skip
+    }
     return found | {
-        "pooling": pooling, "is_normalized": is_normalized, "prompt": prompt,
+        "pooling": pooling,
+        "is_normalized": is_normalized,
+        "prompt": prompt,
         "dimensions": None if config.get("is_matryoshka") and not sizes else sizes,
         **{name: value for name, value in newer.items() if value},
-    }  # fmt: skip
+    }
 
 
 def _check_plain(path: Path, given: Mapping[str, Any]) -> None:
@@ -119,7 +138,7 @@ def _check_plain(path: Path, given: Mapping[str, Any]) -> None:
     """
     poolings = [Module("Pooling", one) for one in path.glob("*_Pooling")]
     is_mean = all(_pooling(path, [one])[0] == ["mean"] for one in poolings)
-    has_more = any(path.glob("*_Dense")) or given.get("default_prompt_name") or given.get("truncate_dim")  # fmt: skip
+    has_more = any(path.glob("*_Dense")) or given.get("default_prompt_name") or given.get("truncate_dim")
     if has_more or not is_mean:
         raise _missing(path / "modules.json", "the folder is one of sentence-transformers")
     if given or poolings:
@@ -138,7 +157,9 @@ def _transformer(root: Path, task: str) -> dict[str, Any]:
         is_known = isinstance(value, dict) and value.keys() <= _HARMLESS_ARGUMENTS
         if value and name not in _HARMLESS and not is_known:
             raise _refusal(root, f"its Transformer has the setting {name}")
-    usual, output = ("feature-extraction", "last_hidden_state") if task == EMBED else ("sequence-classification", "logits")  # fmt: skip
+    usual, output = (
+        ("feature-extraction", "last_hidden_state") if task == EMBED else ("sequence-classification", "logits")
+    )
     if found.get("transformer_task", usual) != usual:
         raise _refusal(root, f"its Transformer has the task {found['transformer_task']}")
     text = {"text": {"method": "forward", "method_output_name": output}}
@@ -175,7 +196,7 @@ def _pooling(path: Path, modules: Sequence[Module]) -> tuple[list[str], bool]:
     modes = given.get("pooling_mode") or [mode for key, mode in _POOLING.items() if given.get(key)]
     modes = [modes] if isinstance(modes, str) else modes
     others = [name for name in given if name.startswith("pooling_mode_") and name not in _POOLING]
-    if unknown := [*(one for one in modes if one not in _POOLING.values()), *filter(given.get, others)]:  # fmt: skip
+    if unknown := [*(one for one in modes if one not in _POOLING.values()), *filter(given.get, others)]:
         raise _refusal(path, f"its pooling is {unknown[0]}")
     return modes or ["mean"], given.get("include_prompt", True)
 
@@ -185,24 +206,23 @@ def _step(path: Path, module: Module) -> dict[str, Any]:
     if module.kind not in ("Dense", "Normalize"):
         raise _refusal(path, f"it has a module {module.kind} after its encoder")
     given = read_json(module.folder / "config.json")
-    if {given.get("module_input_name"), given.get("module_output_name")} - {None, "sentence_embedding"}:  # fmt: skip
+    if {given.get("module_input_name"), given.get("module_output_name")} - {None, "sentence_embedding"}:
         raise _refusal(path, f"its {module.kind} works on something else than the text's vector")
     if module.kind == "Normalize":
         return {}
     file = module.folder / "model.safetensors"
     if not given or not file.is_file():
-        raise _missing(
-            file if given else module.folder / "config.json", "modules.json names this Dense"
-        )
+        raise _missing(file if given else module.folder / "config.json", "modules.json names this Dense")
     if ("linear.bias" in tensor_names(file)) != given.get("bias", True):
         raise _refusal(path, "the weights of its Dense do not fit its config.json")
     if file.stat().st_size > DENSE_BYTES_MAX:
         raise _refusal(path, f"its Dense has more than {DENSE_BYTES_MAX >> 20} MiB")
-    activation = _activation(path, given.get("activation_function", "torch.nn.Tanh"), _DENSE_ACTIVATIONS)  # fmt: skip
+    activation = _activation(path, given.get("activation_function", "torch.nn.Tanh"), _DENSE_ACTIVATIONS)
     return {
-        "weights": b64encode(file.read_bytes()).decode(), "activation": activation,
+        "weights": b64encode(file.read_bytes()).decode(),
+        "activation": activation,
         "has_residual": bool(given.get("use_residual")),
-    }  # fmt: skip
+    }
 
 
 def _scores(path: Path, config: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any]:

@@ -53,9 +53,7 @@ def post_to_gateway(
     if context is None:
         connection = http.client.HTTPConnection(host, int(port), timeout=args.timeout)
     else:
-        connection = http.client.HTTPSConnection(
-            host, int(port), timeout=args.timeout, context=context
-        )
+        connection = http.client.HTTPSConnection(host, int(port), timeout=args.timeout, context=context)
     is_answered = False
     try:
         sent_at = time.perf_counter()

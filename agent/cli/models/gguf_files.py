@@ -92,9 +92,7 @@ def _in_folder(folder: Path, projector: Path | None) -> tuple[Path, Path | None]
         )
     if projector is None and len(projectors) > 1:
         raise UsageError(
-            f"{folder} has several projectors",
-            why=f"it has {_names(projectors)}",
-            mend="choose one with --projector",
+            f"{folder} has several projectors", why=f"it has {_names(projectors)}", mend="choose one with --projector"
         )
     return next(iter(models.values())), projector or next(iter(projectors), None)
 
@@ -106,10 +104,7 @@ def _names(paths: list[Path]) -> str:
 def _parts(path: Path, stack: ExitStack) -> list[ModelFile]:
     file, header = _open(path, stack)
     if header.is_projector:
-        raise UsageError(
-            f"{path} is a projector, not a model",
-            mend=f"push the model's file with --projector {path}",
-        )
+        raise UsageError(f"{path} is a projector, not a model", mend=f"push the model's file with --projector {path}")
     if (count := header.parts) == 1:
         return [file]
     if count >= MODEL_FILES_MAX:
@@ -150,4 +145,4 @@ def _open(path: Path, stack: ExitStack) -> tuple[ModelFile, GgufHeader]:
     except OSError as error:
         raise unreadable(path, error) from None
     except Malformed as error:
-        raise UsageError(f"{path} cannot be read", why=error.what, mend="download it again") from None  # fmt: skip
+        raise UsageError(f"{path} cannot be read", why=error.what, mend="download it again") from None

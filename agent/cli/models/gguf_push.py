@@ -88,11 +88,7 @@ def check_no_gguf_options(args: argparse.Namespace) -> None:
     """Raise ``UsageError`` if the command has options that only GGUF files take."""
     given = {"--projector": args.projector, "--as-is": args.as_is, "--convert": args.convert}
     for option in filter(given.get, given):
-        raise UsageError(
-            f"{option} does nothing for {args.file}",
-            why="it is only for GGUF files",
-            mend="leave it out",
-        )
+        raise UsageError(f"{option} does nothing for {args.file}", why="it is only for GGUF files", mend="leave it out")
 
 
 def _must_convert(args: argparse.Namespace, files: Files) -> bool:
@@ -104,7 +100,7 @@ def _must_convert(args: argparse.Namespace, files: Files) -> bool:
             f"{option} is only for a GGUF file that is converted",
             why="--as-is is given too" if args.as_is else _NOT_ONE_FILE,
             mend="leave it out",
-        )  # fmt: skip
+        )
     return bool(option)
 
 
@@ -121,7 +117,7 @@ def _why_converted(sites: Sites) -> str:
 
 def _note_gaps(args: argparse.Namespace, sites: Sites) -> None:
     if sites.lacking:
-        _note(f"there is no llama-server at {_names(sites.lacking)}; requests are forwarded from there")  # fmt: skip
+        _note(f"there is no llama-server at {_names(sites.lacking)}; requests are forwarded from there")
     if not (sites.can_try or args.no_check):
         _note("it is not tried before it is published, because this site has no llama-server")
         args.no_check = True
@@ -132,7 +128,7 @@ def _sites(client: AdminClient, args: argparse.Namespace) -> Sites:
     deployment = wanted_deployment(args, placed, client.get("/1/status")["name"], GGUF, "0")
     residency = tuple(placed["residency"]) if args.residency is None else args.residency
     version = ModelVersion(args.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency)
-    bodies = [base64.b64encode(BODIES.pack(one)).decode() for one in (version.as_kind(GGUF), deployment)]  # fmt: skip
+    bodies = [base64.b64encode(BODIES.pack(one)).decode() for one in (version.as_kind(GGUF), deployment)]
     (plan,) = client.post("/1/publishing/plan", {"bodies": bodies})["plans"]
     present = present_deployment(placed)
     numbers = filter(None, (args.version, present and present.version))
@@ -140,9 +136,7 @@ def _sites(client: AdminClient, args: argparse.Namespace) -> Sites:
     former = next((one.kind for one in known if one is not None), None)
     if "lacking" not in plan:  # an older agent
         return Sites((), tuple(plan["expected"]), False, former)
-    return Sites(
-        tuple(plan["expected"]), tuple(plan["lacking"]), placed["has_llama_server"], former
-    )
+    return Sites(tuple(plan["expected"]), tuple(plan["lacking"]), placed["has_llama_server"], former)
 
 
 def _names(sites: tuple[str, ...]) -> str:

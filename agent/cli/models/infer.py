@@ -83,10 +83,7 @@ def _shown(output: dict[str, Any]) -> str:
     values = data if isinstance(data, list) else [data]
     shown = ", ".join(clean(value) for value in values[:VALUES_SHOWN])
     rest = f", ... {len(values) - VALUES_SHOWN} more" if len(values) > VALUES_SHOWN else ""
-    return (
-        f"{clean(output.get('name'))} {clean(output.get('datatype'))}"
-        f" [{clean(output.get('shape'))}]: {shown}{rest}"
-    )
+    return f"{clean(output.get('name'))} {clean(output.get('datatype'))} [{clean(output.get('shape'))}]: {shown}{rest}"
 
 
 # --- files and texts ---------------------------------------------------------------------------------

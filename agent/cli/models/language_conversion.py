@@ -43,17 +43,23 @@ _ELSEWHERE = "run it in vLLM, Ollama or llama.cpp, and push it with --upstream"
 ERROR_LINES = 3
 BAR_CHARS = 20
 _GOLDEN_REQUEST = {
-    "prompt": "Is it so?", "temperature": 0, "response_format": {
-        "type": "json_schema", "json_schema": {"name": "answer", "schema": {"const": "yes"}}
-    },
-}  # fmt: skip
-GOLDEN = json.dumps({
-    "inputs": [{"name": "request", "datatype": "BYTES", "shape": [1], "data": [json.dumps(_GOLDEN_REQUEST)]}],
-    "outputs": [{
-        "name": "response", "datatype": "BYTES", "shape": [1],
-        "data": [json.dumps({"text": '"yes"', "finish_reason": "stop"})],
-    }],
-})  # fmt: skip
+    "prompt": "Is it so?",
+    "temperature": 0,
+    "response_format": {"type": "json_schema", "json_schema": {"name": "answer", "schema": {"const": "yes"}}},
+}
+GOLDEN = json.dumps(
+    {
+        "inputs": [{"name": "request", "datatype": "BYTES", "shape": [1], "data": [json.dumps(_GOLDEN_REQUEST)]}],
+        "outputs": [
+            {
+                "name": "response",
+                "datatype": "BYTES",
+                "shape": [1],
+                "data": [json.dumps({"text": '"yes"', "finish_reason": "stop"})],
+            }
+        ],
+    }
+)
 """Golden question for a version without one. Only a site that generates text can answer it, so older ones, which would
 serve the bare decoder, refuse the model. Its only possible answer does not depend on the processor."""
 
@@ -94,9 +100,10 @@ def converted(
     if (path / "genai_config.json").is_file():
         if precision is not None:
             raise UsageError(
-                f"--precision does nothing for {path}", why="the model builder has converted it already",
+                f"--precision does nothing for {path}",
+                why="the model builder has converted it already",
                 mend="leave it out, or push the original model's folder",
-            )  # fmt: skip
+            )
         with _opened(path, path, _notes(path, path)) as files:
             if report is not None:
                 report(not_compared("the folder has only what the model builder has made of it"))
@@ -104,7 +111,7 @@ def converted(
         return
     # The model builder takes over the 4 bits of GPTQ and AWQ.
     is_default = precision is None
-    precision = precision or ("int4" if config_if_any(path).get("quantization_config") else PRECISION)  # fmt: skip
+    precision = precision or ("int4" if config_if_any(path).get("quantization_config") else PRECISION)
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         is_own, built = _convert(path, Path(made), precision), Path(made, "model")
         if is_default and precision != "int4" and _weights_bytes(built) > BLOB_BYTES_MAX:
@@ -122,7 +129,9 @@ def converted(
         if report is not None and path.is_file():
             report(not_compared("transformers does not read GGUF files as llama.cpp does"))
         elif report is not None:
-            report(compare(path, built / "model.onnx", notes, mend=_ELSEWHERE, is_own_rounding=is_own, precision=precision))  # fmt: skip
+            report(
+                compare(path, built / "model.onnx", notes, mend=_ELSEWHERE, is_own_rounding=is_own, precision=precision)
+            )
         with _opened(built, path, notes) as files:
             yield files
 
@@ -145,8 +154,12 @@ def _convert(path: Path, folder: Path, precision: str) -> bool:
     if not status:
         return True
     if path.is_file() or status != OTHER_ARCHITECTURE:
-        first = "push the original model's Hugging Face folder" if path.is_file() else "check that its files belong together"  # fmt: skip
-        raise UsageError(f"{path} cannot be converted", why=reason, mend=f"{first}; or {_ELSEWHERE}")  # fmt: skip
+        first = (
+            "push the original model's Hugging Face folder"
+            if path.is_file()
+            else "check that its files belong together"
+        )
+        raise UsageError(f"{path} cannot be converted", why=reason, mend=f"{first}; or {_ELSEWHERE}")
     _require(path, PACKAGES, reason)
     shutil.rmtree(folder / "model", ignore_errors=True)
     status, reason = _run(module_command(BUILDER, *arguments), path, folder)
@@ -177,9 +190,15 @@ def _run(command: Sequence[str], path: Path, folder: Path) -> tuple[int, str]:
     environment = {**without_python_settings(), **ENVIRONMENT, "PYTHONUNBUFFERED": "1"}
     last: deque[str] = deque(maxlen=ERROR_LINES)
     with subprocess.Popen(
-        command, cwd=folder, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT, text=True, errors="replace",
-    ) as converter:  # fmt: skip
+        command,
+        cwd=folder,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        errors="replace",
+    ) as converter:
         assert converter.stdout is not None
         _show_progress(0, "")
         for line in converter.stdout:  # universal newlines: also where it overwrites a line
@@ -226,8 +245,14 @@ def _notes(built: Path, source: Path, *, is_own: bool = False) -> Mapping[str, s
     if not {"context_length", "decoder"} <= model.keys():
         raise UsageError(f"{built} has no genai_config.json that describes a model")
     files = read_tokenizer(source)
-    generation, original = (read_json(source / name) for name in ("generation_config.json", "config.json"))  # fmt: skip
+    generation, original = (read_json(source / name) for name in ("generation_config.json", "config.json"))
     return decoder_notes(
-        graph.read_bytes(), model, files, original, generation, source=str(source), is_own=is_own,
+        graph.read_bytes(),
+        model,
+        files,
+        original,
+        generation,
+        source=str(source),
+        is_own=is_own,
         warn=lambda text: print(f"atoll: {text}", file=sys.stderr),
-    )  # fmt: skip
+    )

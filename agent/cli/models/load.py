@@ -29,16 +29,12 @@ def load_model(args: argparse.Namespace) -> int:
 def unload_model(args: argparse.Namespace) -> int:
     """Stop serving a model at this site, whatever the catalog says."""
     return _control(
-        args,
-        "unload",
-        f"{args.model} is not served here any more; atoll model load {args.model} serves it again",
+        args, "unload", f"{args.model} is not served here any more; atoll model load {args.model} serves it again"
     )
 
 
 def _control(args: argparse.Namespace, word: str, done: str) -> int:
-    answer = admin_client(args).post(
-        f"/1/models/{word}", {"model": args.model}, timeout_s=LOAD_TIMEOUT_S
-    )
+    answer = admin_client(args).post(f"/1/models/{word}", {"model": args.model}, timeout_s=LOAD_TIMEOUT_S)
     if args.json:
         print_json(answer)
     else:

@@ -71,10 +71,7 @@ def opened(path: Path) -> Iterator[tuple[ModelFile, ...]]:
     if path.is_dir() and not path.is_symlink() and len(found := list(path.glob("[!.]*.onnx"))) == 1:
         path = found[0]
     if _HUB_NAME.fullmatch(str(path)) and not path.parent.exists():
-        raise UsageError(
-            f"there is no folder {path}",
-            mend=f"to download it from Hugging Face, push hf:{path}",
-        )
+        raise UsageError(f"there is no folder {path}", mend=f"to download it from Hugging Face, push hf:{path}")
     with ExitStack() as stack:
         given = _opened(_in_cache(path), stack)
         archive = _archive(given.content)
@@ -145,25 +142,18 @@ def _unpacked(archive: zipfile.ZipFile, path: Path, stack: ExitStack) -> tuple[M
     return graph, weights
 
 
-def _member(
-    archive: zipfile.ZipFile, name: str, path: Path, bytes_max: int, stack: ExitStack
-) -> ModelFile:
+def _member(archive: zipfile.ZipFile, name: str, path: Path, bytes_max: int, stack: ExitStack) -> ModelFile:
     """Open a file in an archive after reading it once, so that later reads do not fail."""
     shown, length = f"{name} in {path}", archive.getinfo(name).file_size
     if not 0 < length <= bytes_max:
-        raise UsageError(
-            f"{shown} is not a model",
-            why=f"it has {length:,} bytes, and it must have 1 to {bytes_max:,}",
-        )
+        raise UsageError(f"{shown} is not a model", why=f"it has {length:,} bytes, and it must have 1 to {bytes_max:,}")
     try:
         file = stack.enter_context(archive.open(name))
         while file.read(CHUNK_BYTES):
             pass
     except (zipfile.BadZipFile, zlib.error, EOFError, OSError, RuntimeError) as error:
         raise UsageError(
-            f"{shown} cannot be read",
-            why=str(error),
-            mend="unpack the archive, and push the folder",
+            f"{shown} cannot be read", why=str(error), mend="unpack the archive, and push the folder"
         ) from None
     return ModelFile(shown, cast("BinaryIO", file), length)
 
@@ -178,9 +168,7 @@ def _external_weights(content: bytes | mmap.mmap) -> WeightsFile | None:
 def _check_type(file: ModelFile) -> None:
     if (mistaken := wrong_file_type(file.content)) is not None:
         wanted = "a GGUF file" if file.name.endswith(".gguf") else "an ONNX model"
-        raise UsageError(
-            f"{file.name} is not {wanted}", why=f"it is {mistaken.kind}", mend=mistaken.mend
-        )
+        raise UsageError(f"{file.name} is not {wanted}", why=f"it is {mistaken.kind}", mend=mistaken.mend)
 
 
 def _check_size(weights: ModelFile, needed: WeightsFile) -> None:
@@ -192,9 +180,7 @@ def _check_size(weights: ModelFile, needed: WeightsFile) -> None:
         f"{weights.name} does not hold the model's weights",
         why=f"it has {weights.bytes:,} bytes, and the weights end at byte {needed.bytes_min:,}"
         + (f": it is {mistaken.kind}" if mistaken is not None else ""),
-        mend=mistaken.mend
-        if mistaken is not None
-        else "copy, download or export both files of the model again",
+        mend=mistaken.mend if mistaken is not None else "copy, download or export both files of the model again",
     )
 
 

@@ -22,14 +22,10 @@ def test(args: argparse.Namespace) -> int:
         bodies = read_catalog(read_text(args.policies, FILE_BYTES_MAX), str(args.policies))
         policies = [body for body in bodies.values() if isinstance(body, Policy)]
         if not policies:
-            raise UsageError(
-                f"{args.policies} has no policies", mend="write [policy.NAME] with answer_in"
-            )
+            raise UsageError(f"{args.policies} has no policies", mend="write [policy.NAME] with answer_in")
     outcomes = [outcome(name, case, file.groups, policies) for name, case in file.case.items()]
     if not outcomes:
-        raise UsageError(
-            f"{args.cases} has no cases", mend='write [case."NAME"] with site and expect'
-        )
+        raise UsageError(f"{args.cases} has no cases", mend='write [case."NAME"] with site and expect')
     wrong = [one for one in outcomes if not one.is_as_expected]
     if args.json:
         print_json({"cases": [asdict(one) for one in outcomes], "wrong": len(wrong)})

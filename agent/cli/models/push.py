@@ -163,10 +163,7 @@ def _push_code(args: argparse.Namespace) -> int:
             mend="push it with the command: atoll model push FOLDER --name NAME",
         )
     bundle = bundled(args.file)
-    with (
-        locked_wheels(bundle.needs, args.wheels) as wheels,
-        wheels.path.open("rb") as packages,
-    ):
+    with locked_wheels(bundle.needs, args.wheels) as wheels, wheels.path.open("rb") as packages:
         content = replace(bundle, wheels=wheels.lock).packed()
         files = [ModelFile(str(args.file), BytesIO(content), len(content))]
         if wheels.lock:
@@ -175,12 +172,7 @@ def _push_code(args: argparse.Namespace) -> int:
 
 
 def _push(
-    args: argparse.Namespace,
-    kind: ModelKind,
-    files: Sequence[ModelFile],
-    *,
-    golden: str = "",
-    upstream: str = "",
+    args: argparse.Namespace, kind: ModelKind, files: Sequence[ModelFile], *, golden: str = "", upstream: str = ""
 ) -> int:
     if not kind.needs_approval:
         _check_no_wheels(args)
@@ -189,13 +181,7 @@ def _push(
     publish = args.publish if signer is None else partial(submit_bodies, client, signer)
     length = sum(file.bytes for file in files)
     plan = PushPlan(
-        client,
-        args,
-        [file.digest() for file in files],
-        length,
-        kind,
-        default_golden=golden,
-        upstream=upstream,
+        client, args, [file.digest() for file in files], length, kind, default_golden=golden, upstream=upstream
     )
     version, deployment = plan.version, plan.deployment
     selected = confirm_losses(client, args, (version, deployment))[args.name]
@@ -231,11 +217,17 @@ def _checked(client: AdminClient, plan: PushPlan) -> ModelVersion:
 
     def check(golden: str) -> ModelVersion:
         given = {
-            "digest": version.manifest.hex(), "weights": version.weights.hex(),
-            "name": version.name, "version": version.version, "golden": golden,
-            "residency": version.residency, "is_code": version.is_code, "is_language": version.is_language,
-            "upstream": version.upstream, "more_files": [one.hex() for one in version.more_files],
-        }  # fmt: skip
+            "digest": version.manifest.hex(),
+            "weights": version.weights.hex(),
+            "name": version.name,
+            "version": version.version,
+            "golden": golden,
+            "residency": version.residency,
+            "is_code": version.is_code,
+            "is_language": version.is_language,
+            "upstream": version.upstream,
+            "more_files": [one.hex() for one in version.more_files],
+        }
         found = client.post("/1/publishing/check", given, timeout_s=CHECK_TIMEOUT_S)
         # A version that is published already keeps its answers.
         may_fuse = version.may_fuse if plan.is_known else found.get("may_fuse") is True
@@ -288,9 +280,7 @@ def _warn_of_absent_sites(client: AdminClient, plan: PushPlan, expected: Sequenc
     members = {row["name"]: row for row in client.get("/1/members")["members"]} if absent else {}
     if len(absent) > ROWS_MAX:
         text = "they serve it once they are alive, if its residency allows"
-        print(
-            f"atoll: {abridged(absent, NAMES_SHOWN_MAX)} do not get it now; {text}", file=sys.stderr
-        )
+        print(f"atoll: {abridged(absent, NAMES_SHOWN_MAX)} do not get it now; {text}", file=sys.stderr)
         return
     for name in absent:
         if (member := members.get(name)) is None:
@@ -333,15 +323,13 @@ def _wait(
         is_ready = state.is_settled and not state.refused
         print_json({"digest": digest, "ready": is_ready, "sites": list(places)})
     for place in places:
-        if place["state"] == "unloaded" and place["name"] in expected and place not in state.refused:  # fmt: skip
-            print(f"atoll: {clean(place['name'])} does not serve it: {clean(place['reason'])}", file=sys.stderr)  # fmt: skip
+        if place["state"] == "unloaded" and place["name"] in expected and place not in state.refused:
+            print(f"atoll: {clean(place['name'])} does not serve it: {clean(place['reason'])}", file=sys.stderr)
     for place in state.refused:
         refusal = _refusal(client, place, f"{args.name}:{args.version}")
         if APPROVES not in refusal.why:
             raise refusal
-        print(
-            f"atoll: {clean(place['name'])} does not serve it yet: {refusal.why}", file=sys.stderr
-        )
+        print(f"atoll: {clean(place['name'])} does not serve it yet: {refusal.why}", file=sys.stderr)
     if not state.is_settled:
         raise AtollError(
             f"{args.name}:{args.version} is not ready everywhere after {span(args.timeout)}",
@@ -362,7 +350,9 @@ def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollErr
             found = client.get("/1/publishing/reason", site=place["name"], model=model)
             reason = found["reason"] or reason
     reason = reason.partition(REMOVES)[0]
-    mend = f"correct the model and push it as the next version; atoll model remove {model} takes this one out of service"
+    mend = (
+        f"correct the model and push it as the next version; atoll model remove {model} takes this one out of service"
+    )
     if place["state"] == "unloaded":
         mend = f"run at that site: atoll model load {model.partition(':')[0]}"
     elif "lacks the package" in reason:
@@ -386,10 +376,7 @@ def _require_ours(answer: dict[str, Any], version: ModelVersion) -> None:
 
 
 def _readiness(
-    places: Sequence[dict[str, Any]],
-    expected: Sequence[str],
-    deployment: Deployment,
-    version: ModelVersion,
+    places: Sequence[dict[str, Any]], expected: Sequence[str], deployment: Deployment, version: ModelVersion
 ) -> Readiness:
     """Return how far the sites are that the push is for; what others have done with the model does not count."""
     wanted = {*expected}

@@ -52,11 +52,7 @@ class PushPlan:
         self._kind, self._upstream = kind, upstream
         self.default_golden = default_golden
         """The golden question of a version that has no other; empty if its kind has none."""
-        rows = [
-            row
-            for row in client.get("/1/models", model=args.name)["models"]
-            if row["name"] == args.name
-        ]
+        rows = [row for row in client.get("/1/models", model=args.name)["models"] if row["name"] == args.name]
         if args.version is None:
             args.version = _next_version(rows, blobs)
         known = next((row for row in rows if row["version"] == args.version), None)
@@ -69,9 +65,7 @@ class PushPlan:
         self._old_version = find_body(client, ModelVersion, "model", f"{args.name}:{args.version}")
         self._old_deployment = find_body(client, Deployment, "deployment", args.name)
         self.version = self._version(blobs, length, known)
-        self.deployment = self._in_waves(
-            wanted_deployment(args, self._placed, self._here["name"], kind, args.version)
-        )
+        self.deployment = self._in_waves(wanted_deployment(args, self._placed, self._here["name"], kind, args.version))
 
     @property
     def is_golden_inherited(self) -> bool:
@@ -96,9 +90,7 @@ class PushPlan:
         present = self._old_version, self._old_deployment
         return [body for body in (self.version, self.deployment) if body not in present]
 
-    def _version(
-        self, blobs: Sequence[Digest], length: int, known: Mapping[str, Any] | None
-    ) -> ModelVersion:
+    def _version(self, blobs: Sequence[Digest], length: int, known: Mapping[str, Any] | None) -> ModelVersion:
         args = self._args
         former = self._old_version
         if former is None:
@@ -107,10 +99,18 @@ class PushPlan:
             source = source[:SOURCE_CHARS_MAX] if known is None else known["source"]
             published_ms = int(self._client.get("/1/stamp")["wall_ms"]) if known is None else 0
             former = ModelVersion(
-                args.name, args.version, blobs[0], length, "onnx", tuple(like["residency"]), source,
-                like["golden"], published_ms=published_ms, weights=b"".join(blobs[1:2]),
+                args.name,
+                args.version,
+                blobs[0],
+                length,
+                "onnx",
+                tuple(like["residency"]),
+                source,
+                like["golden"],
+                published_ms=published_ms,
+                weights=b"".join(blobs[1:2]),
                 more_files=tuple(blobs[2:]),
-            ).as_kind(self._kind, self._upstream)  # fmt: skip
+            ).as_kind(self._kind, self._upstream)
         if not former.kind.takes_golden:
             former = replace(former, golden="")  # no site knows what another server answers
         elif not former.golden:

@@ -17,11 +17,7 @@ _KEEP = "; to keep it there, name those sites too or leave out the placement opt
 
 
 def confirm_losses(
-    client: AdminClient,
-    args: argparse.Namespace,
-    bodies: Sequence[Body],
-    *,
-    is_needed: bool = True,
+    client: AdminClient, args: argparse.Namespace, bodies: Sequence[Body], *, is_needed: bool = True
 ) -> dict[str, dict[str, Any]]:
     """Ask for confirmation if sites would lose a model; returns the plan of each changed deployment, by model.
 
@@ -47,10 +43,7 @@ def confirm_losses(
         rows += client.post("/1/publishing/plan", given)["plans"]
     withdrawn = {b.model for b in bodies if isinstance(b, Deployment) and not b.is_active}
     losses = [row for row in rows if row["losing"] and row["model"] not in withdrawn]
-    texts = [
-        f"{abridged(row['losing'], NAMES_SHOWN_MAX)} would lose {clean(row['model'])}"
-        for row in losses
-    ]
+    texts = [f"{abridged(row['losing'], NAMES_SHOWN_MAX)} would lose {clean(row['model'])}" for row in losses]
     confirm(args, "; ".join(texts), _KEEP, is_needed=is_needed)
     return {row["model"]: row for row in rows}
 
@@ -77,7 +70,5 @@ def confirm(args: argparse.Namespace, loss: str, keep: str = "", *, is_needed: b
         print(f"note: {loss}", file=sys.stderr)
         return
     raise UsageError(
-        loss,
-        why="the model is served there now, and would no longer be",
-        mend=f"add --yes if you mean it{keep}",
+        loss, why="the model is served there now, and would no longer be", mend=f"add --yes if you mean it{keep}"
     )

@@ -10,13 +10,7 @@ from agent.catalog.rollout import at_once
 from agent.cli.models.push import POLL_S
 from agent.cli.models.removal_confirmation import confirm
 from agent.cli.models.retire import find_version, refuse_if_deployed
-from agent.cli.shared.catalog_document_submission import (
-    find_bodies,
-    find_body,
-    load_signer,
-    submit_bodies,
-    unpack_body,
-)
+from agent.cli.shared.catalog_document_submission import find_bodies, find_body, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
@@ -75,9 +69,7 @@ def _is_served(client: AdminClient, name: str, version: str) -> bool:
         time.sleep(POLL_S)  # only this command waits
 
 
-def _former(
-    client: AdminClient, present: Deployment, rows: list[dict[str, Any]], gone: str
-) -> Iterator[Deployment]:
+def _former(client: AdminClient, present: Deployment, rows: list[dict[str, Any]], gone: str) -> Iterator[Deployment]:
     """Former deployments of versions that are still there, the newest first, as they were then."""
     known = {row["version"] for row in rows} - {gone}
     versions = find_bodies(client, ModelVersion, "model")

@@ -41,9 +41,14 @@ def find_version(client: AdminClient, name: str, number: str) -> ModelVersion:
                     mend="name that version; atoll code revoke stops the code at one site",
                 )
             return ModelVersion(
-                name, number, Digest(bytes.fromhex(row["digest"])), row["bytes"], "onnx",
-                tuple(row["residency"]), row["source"],
-            )  # fmt: skip
+                name,
+                number,
+                Digest(bytes.fromhex(row["digest"])),
+                row["bytes"],
+                "onnx",
+                tuple(row["residency"]),
+                row["source"],
+            )
     raise NotFound(f"there is no model {name}:{number}", mend="see atoll model list")
 
 

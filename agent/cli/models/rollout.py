@@ -41,9 +41,7 @@ def resume(args: argparse.Namespace) -> int:
     return _change(args, is_paused=False)
 
 
-def continue_rollouts(
-    client: AdminClient, wanted: Mapping[Key, Body], present: Mapping[Key, Body]
-) -> dict[Key, Body]:
+def continue_rollouts(client: AdminClient, wanted: Mapping[Key, Body], present: Mapping[Key, Body]) -> dict[Key, Body]:
     """Add the version that serves until then to each deployment with waves."""
     found = dict(wanted)
     for key, body in wanted.items():
@@ -68,8 +66,7 @@ def _established(client: AdminClient, present: Deployment | None) -> str:
 
 def _no_rollout(model: str) -> NotFound:
     return NotFound(
-        f"{model!r} has no rollout",
-        mend=f"write [deployment.{model}.rollout], apply it, then publish the next version",
+        f"{model!r} has no rollout", mend=f"write [deployment.{model}.rollout], apply it, then publish the next version"
     )
 
 
@@ -113,17 +110,17 @@ def _print_rollout(row: Mapping[str, Any]) -> None:
         row,
         ("stage", "requests", "errors", "p99", "failed condition"),
         lambda site: (
-            site["stage"], f"{site['requests']}", f"{site['errors']}",
-            f"{site['p99_ms']} ms" if site["p99_ms"] else "-", site["gate"] or "-",
+            site["stage"],
+            f"{site['requests']}",
+            f"{site['errors']}",
+            f"{site['p99_ms']} ms" if site["p99_ms"] else "-",
+            site["gate"] or "-",
         ),
-    )  # fmt: skip
+    )
 
 
 def _conditions(terms: Mapping[str, Any]) -> str:
-    conditions = [
-        "it loads and answers its golden question",
-        f"errors <= {terms['error_rate_max']:.2%}",
-    ]
+    conditions = ["it loads and answers its golden question", f"errors <= {terms['error_rate_max']:.2%}"]
     if terms["p99_ms_max"]:
         conditions.append(f"p99 <= {terms['p99_ms_max']:g} ms")
     if terms["p99_ratio_max"]:

@@ -12,15 +12,13 @@ _PARTS = ("predicted_ms", "rtt_ms", "queue_ms", "service_ms", "penalty_ms")
 def explain(args: argparse.Namespace) -> int:
     """Print every candidate for a request, and what removed it."""
     answer = admin_client(args).get(
-        "/1/route/explain", model=args.model, residency=",".join(args.residency),
-        application=args.application,
-    )  # fmt: skip
+        "/1/route/explain", model=args.model, residency=",".join(args.residency), application=args.application
+    )
     if args.json:
         print_json(answer)
         return 0
     request, held = (
-        clean(answer[key]) if answer[key] else "anywhere"
-        for key in ("request_residency", "model_residency")
+        clean(answer[key]) if answer[key] else "anywhere" for key in ("request_residency", "model_residency")
     )
     print(f"{clean(answer['model'])}:{clean(answer['version'])}")
     print(f"the request may be answered: {request}; the model may run: {held}")
@@ -55,10 +53,7 @@ def explain(args: argparse.Namespace) -> int:
                 [*_who(row), *(rounded(row[key], 2) for key in _PARTS), row["breaker"], row["held"]]
                 for row in answer["candidates"]
             ),
-            *(
-                [*_who(row), *("-" for _ in _PARTS), "-", row["removed_by"]]
-                for row in answer["removed"]
-            ),
+            *([*_who(row), *("-" for _ in _PARTS), "-", row["removed_by"]] for row in answer["removed"]),
         ],
         nothing="There are no candidates.",
     )

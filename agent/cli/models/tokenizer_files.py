@@ -50,10 +50,14 @@ def _export(folder: Path, target: Path) -> str:
     if find_spec("transformers") is None:
         return "transformers is not installed"
     done = subprocess.run(
-        module_command(EXPORTER, str(folder.resolve()), str(target)), check=False,
-        env={**without_python_settings(), "HF_HUB_OFFLINE": "1"}, stdin=subprocess.DEVNULL,
-        capture_output=True, text=True, errors="replace",
-    )  # fmt: skip
+        module_command(EXPORTER, str(folder.resolve()), str(target)),
+        check=False,
+        env={**without_python_settings(), "HF_HUB_OFFLINE": "1"},
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        errors="replace",
+    )
     last = done.stderr.strip().rpartition("\n")[2] or f"status {done.returncode}"
     return clean(last)[:300] if done.returncode else ""
 
@@ -63,20 +67,14 @@ def _read(folder: Path, reason: str = "") -> TokenizerFiles:
     if not tokenizer:
         raise UsageError(
             f"{folder} has no tokenizer.json",
-            why=f"transformers cannot make one: {reason}"
-            if reason
-            else "sites need it to tokenize texts",
+            why=f"transformers cannot make one: {reason}" if reason else "sites need it to tokenize texts",
             mend="download it too, or in Python: transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)",
         )
     config = read_json(folder / "tokenizer_config.json")
     if "added_tokens_decoder" not in config:
         config |= read_json(folder / "special_tokens_map.json")
-    texts = {
-        name: one.get("content") if isinstance(one, dict) else one for name, one in config.items()
-    }
-    special = {
-        name: one for name, one in texts.items() if name.endswith("_token") and isinstance(one, str)
-    }
+    texts = {name: one.get("content") if isinstance(one, dict) else one for name, one in config.items()}
+    special = {name: one for name, one in texts.items() if name.endswith("_token") and isinstance(one, str)}
     return TokenizerFiles(tokenizer, special, _templates(folder, config.get("chat_template")))
 
 

@@ -91,9 +91,7 @@ def sites(text: str) -> tuple[str, ...]:
             raise argparse.ArgumentTypeError(f"{text[1:]} names no site")
         text = ",".join(parts)
     if len(found := names(text)) > MEMBERS_MAX:
-        raise argparse.ArgumentTypeError(
-            f"{len(found)} sites are named; the limit is {MEMBERS_MAX}"
-        )
+        raise argparse.ArgumentTypeError(f"{len(found)} sites are named; the limit is {MEMBERS_MAX}")
     return found
 
 
@@ -210,9 +208,7 @@ def moment(text: str) -> datetime:
     try:
         found = datetime.fromisoformat(text)
     except ValueError:
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not a date such as 2026-11-26 or 2026-11-26T17:00"
-        ) from None
+        raise argparse.ArgumentTypeError(f"{text!r} is not a date such as 2026-11-26 or 2026-11-26T17:00") from None
     return found if found.tzinfo else found.replace(tzinfo=UTC)
 
 
@@ -239,9 +235,7 @@ def stamp(text: str) -> "Stamp":
 def digest(text: str) -> str:
     """The digest of the code of a job or model, or its first digits."""
     if not re.fullmatch("[0-9a-f]{4,64}", text.lower()):
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not a digest: at least 4 digits, as in `atoll code list`"
-        )
+        raise argparse.ArgumentTypeError(f"{text!r} is not a digest: at least 4 digits, as in `atoll code list`")
     return text.lower()
 
 
@@ -279,7 +273,5 @@ def waves(text: str) -> tuple[float, ...]:
     found = tuple(float(part) for part in parts if part.isdecimal())
     is_fit = len(found) == len(parts) <= WAVES_MAX and list(found) == sorted(set(found))
     if not is_fit or not 0 < found[0] <= found[-1] <= 100:  # noqa: PLR2004 - percent
-        raise argparse.ArgumentTypeError(
-            f"{text!r} is not a list of ascending percentages such as 10,50"
-        )
+        raise argparse.ArgumentTypeError(f"{text!r} is not a list of ascending percentages such as 10,50")
     return found

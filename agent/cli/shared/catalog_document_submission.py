@@ -72,9 +72,7 @@ def find_body(client: AdminClient, of_type: type[B], kind: str, name: str) -> B 
     return next(iter(find_bodies(client, of_type, kind, name)), None)
 
 
-def submit_bodies(
-    client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[Body]
-) -> list[dict[str, Any]]:
+def submit_bodies(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[Body]) -> list[dict[str, Any]]:
     """Sign each body with a stamp that is newer than all the site knows, and submit them together.
 
     Raises:
@@ -91,9 +89,7 @@ def requests_of(groups: Iterable[Sequence[bytes]]) -> Iterator[list[bytes]]:
     step: list[bytes] = []
     for group in groups:
         size = sum(map(len, (*step, *group)))
-        if step and (
-            len(step) + len(group) > DOCUMENTS_PER_REQUEST_MAX or size > REQUEST_DOCUMENTS_BYTES_MAX
-        ):
+        if step and (len(step) + len(group) > DOCUMENTS_PER_REQUEST_MAX or size > REQUEST_DOCUMENTS_BYTES_MAX):
             yield step
             step = []
         step += group
@@ -101,9 +97,7 @@ def requests_of(groups: Iterable[Sequence[bytes]]) -> Iterator[list[bytes]]:
         yield step
 
 
-def submit_packed(
-    client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[bytes]
-) -> list[dict[str, Any]]:
+def submit_packed(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequence[bytes]) -> list[dict[str, Any]]:
     """As ``submit_bodies``, for packed bodies: fields that this version does not know are kept.
 
     More than fit into one request are submitted in several steps, in their order.
@@ -134,8 +128,7 @@ def _submit_step(
         _warn_of_clock(float(stamp.get("clock_ahead_s", 0.0)), int(stamp.get("clocks_heard", 0)))
     first = Stamp(int(stamp["wall_ms"]), int(stamp["count"]))
     documents = [
-        sign_packed(signer, Stamp(first.wall_ms, first.count + index), body)
-        for index, body in enumerate(bodies)
+        sign_packed(signer, Stamp(first.wall_ms, first.count + index), body) for index, body in enumerate(bodies)
     ]
     return submit_signed(client, documents)
 
@@ -147,8 +140,7 @@ def submit_signed(client: AdminClient, documents: Sequence[Document]) -> list[di
         Refused: the site did not take one of them.
     """
     answer = client.post(
-        "/1/documents",
-        {"documents": [base64.b64encode(pack(document)).decode() for document in documents]},
+        "/1/documents", {"documents": [base64.b64encode(pack(document)).decode() for document in documents]}
     )
     results: list[dict[str, Any]] = answer["results"]
     for row in results:

@@ -96,9 +96,7 @@ class AdminClient:
         """The answer of each site to a question that every member may ask, or why it gave none."""
         body = json.dumps({"sites": names}).encode()
         found: dict[str, Json | AtollError] = {}
-        with self._response(
-            "POST", f"/1/questions/{question}", STREAM_TIMEOUT_S, body, is_read=True
-        ) as response:
+        with self._response("POST", f"/1/questions/{question}", STREAM_TIMEOUT_S, body, is_read=True) as response:
             while line := response.readline(LINE_BYTES_MAX):
                 one = _decoded(line)
                 found[one["site"]] = _error(one["status"], one) if "error" in one else one["answer"]
@@ -107,12 +105,7 @@ class AdminClient:
         return {name: found[name] for name in names}
 
     def _request(
-        self,
-        method: str,
-        path: str,
-        timeout_s: float,
-        body: bytes | BinaryIO | None = None,
-        size: int | None = None,
+        self, method: str, path: str, timeout_s: float, body: bytes | BinaryIO | None = None, size: int | None = None
     ) -> Json:
         with self._response(method, path, timeout_s, body, size) as response:
             return _checked(response.status, read_body(response, ANSWER_BYTES_MAX))
@@ -172,9 +165,7 @@ class AdminClient:
     def _unreachable(self, error: BaseException, timeout_s: float) -> Unreachable:
         match error:
             case FileNotFoundError():
-                why = (
-                    "there is no such socket: the agent is not running, or uses another runtime_dir"
-                )
+                why = "there is no such socket: the agent is not running, or uses another runtime_dir"
             case ConnectionRefusedError():
                 why = "the socket is a leftover: the agent is not running"
             case TimeoutError():
@@ -195,10 +186,7 @@ def _decoded(data: bytes) -> Json:
     except ValueError:
         value = None
     if not isinstance(value, dict):
-        raise Malformed(
-            "the agent's answer is not JSON",
-            mend="check that this is the socket of an Atoll agent",
-        )
+        raise Malformed("the agent's answer is not JSON", mend="check that this is the socket of an Atoll agent")
     return value
 
 
@@ -218,10 +206,4 @@ def _error(status: int, value: Json) -> AtollError:
     return _KINDS.get(status, AtollError)(what, why=why, mend=mend)
 
 
-_KINDS: dict[int, type[AtollError]] = {
-    400: UsageError,
-    403: Refused,
-    404: NotFound,
-    409: OutcomeUnknown,
-    503: Busy,
-}
+_KINDS: dict[int, type[AtollError]] = {400: UsageError, 403: Refused, 404: NotFound, 409: OutcomeUnknown, 503: Busy}

@@ -53,11 +53,7 @@ def print_json(value: Any) -> None:
 
 
 def print_table(
-    columns: Sequence[str],
-    rows: Iterable[Sequence[object]],
-    *,
-    nothing: str,
-    optional: Sequence[str] = (),
+    columns: Sequence[str], rows: Iterable[Sequence[object]], *, nothing: str, optional: Sequence[str] = ()
 ) -> None:
     """Aligned columns, or the sentence ``nothing`` if there are no rows.
 
@@ -96,14 +92,9 @@ def print_table(
         print(shown.rstrip())
 
 
-def _left_out(
-    columns: Sequence[str], lines: Sequence[Sequence[str]], optional: Sequence[str], width: int
-) -> list[str]:
+def _left_out(columns: Sequence[str], lines: Sequence[Sequence[str]], optional: Sequence[str], width: int) -> list[str]:
     """The optional columns that must go for the table to fit."""
-    widths = {
-        cells[0]: min(max(map(len, cells)), WRAPPED_WIDTH)
-        for cells in zip(columns, *lines, strict=True)
-    }
+    widths = {cells[0]: min(max(map(len, cells)), WRAPPED_WIDTH) for cells in zip(columns, *lines, strict=True)}
     found = []
     for column in optional:
         if sum(widths.values()) + TIGHT_GAP * (len(widths) - 1) > width:
@@ -118,9 +109,7 @@ def _print_plain(lines: Sequence[Sequence[str]]) -> None:
 
     widths = [max(map(cell_len, column)) for column in zip(*lines, strict=True)]
     for number, line in enumerate(lines):
-        cells = (
-            cell + " " * (width - cell_len(cell)) for cell, width in zip(line, widths, strict=True)
-        )
+        cells = (cell + " " * (width - cell_len(cell)) for cell, width in zip(line, widths, strict=True))
         print("   ".join(cells).rstrip())
         if number == 0:
             print("─" * (sum(widths) + 3 * (len(widths) - 1)))

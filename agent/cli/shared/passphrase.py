@@ -55,9 +55,7 @@ def new_passphrase(source: Path | None, of: str = ROOT_KEY) -> str:
 def _asked(question: str, of: str) -> str:
     if not sys.stdin.isatty():
         raise UsageError(
-            f"{of} needs a passphrase",
-            why="there is no terminal to prompt for it",
-            mend="give --passphrase-file FILE",
+            f"{of} needs a passphrase", why="there is no terminal to prompt for it", mend="give --passphrase-file FILE"
         )
     text = getpass.getpass(question)
     try:

@@ -56,9 +56,7 @@ def troubles(settings: SiteSettings, *, is_privileged: bool = False) -> list[str
                 stack.enter_context(_bound(one))
             except PermissionError as error:
                 if not is_privileged:
-                    found.append(
-                        f"{one.purpose} {one.host}:{one.port}: {error.strerror} ({NEEDED})"
-                    )
+                    found.append(f"{one.purpose} {one.host}:{one.port}: {error.strerror} ({NEEDED})")
             except OSError as error:
                 found.append(f"{one.purpose} {one.host}:{one.port}: {error.strerror or error}")
     return found

@@ -13,10 +13,17 @@ def print_ledgers(ledgers: Sequence[Json]) -> None:
             continue
         print("", *budget_lines(one), sep="\n")
         rows = [
-            (row["name"], row["protection"], row["updates"], row["evaluations"], row["answers"],
-             _epsilon(row["epsilon"]), utc(row["last_at"]))
+            (
+                row["name"],
+                row["protection"],
+                row["updates"],
+                row["evaluations"],
+                row["answers"],
+                _epsilon(row["epsilon"]),
+                utc(row["last_at"]),
+            )
             for row in one["accounts"]
-        ]  # fmt: skip
+        ]
         columns = ("job", "protection", "updates", "evaluations", "statistics", "epsilon", "last")
         print_table(columns, rows, nothing="Its ledger has no release to show.")
 
@@ -48,24 +55,25 @@ def print_accounts_of_job(privacy: Json | None) -> None:
     if privacy is None or not (privacy["epsilon"] or privacy["secure_sum"]):
         return
     rows = [
-        (one["name"], one["updates"], one["evaluations"], _epsilon(one["epsilon"]) if privacy["epsilon"] else "no noise",
-         *_budget(one))
+        (
+            one["name"],
+            one["updates"],
+            one["evaluations"],
+            _epsilon(one["epsilon"]) if privacy["epsilon"] else "no noise",
+            *_budget(one),
+        )
         for one in privacy["sites"]
-    ]  # fmt: skip
+    ]
     columns = ("sent by", "updates", "evaluations", "epsilon", "data set's budget", "room for")
     print_table(columns, rows, nothing="No site with the data set has told of its ledger.")
     if rows and privacy["epsilon"] and privacy["unit"] == "site":
-        print(
-            "These epsilons are for one row, which costs more than the job's epsilon for a whole site."
-        )
+        print("These epsilons are for one row, which costs more than the job's epsilon for a whole site.")
 
 
 def _budget(site: Json) -> tuple[str, str]:
     total = site["epsilon_total"]
     spent = f"{_epsilon(site['spent'])} of {total:g} spent" if total else "none"
-    return spent, "not confirmed" if site["is_in_doubt"] else _epsilon(
-        site["room"]
-    ) if total else "-"
+    return spent, "not confirmed" if site["is_in_doubt"] else _epsilon(site["room"]) if total else "-"
 
 
 def _epsilon(value: float | None) -> str:

@@ -104,9 +104,16 @@ def _why_not(uid: int, gid: int, groups: list[int], state_dir: Path) -> str:
     try:
         done = subprocess.run(
             [sys.executable, "-P", "-c", _TRIAL, str(state_dir.absolute())],
-            user=uid, group=gid, extra_groups=groups, cwd="/", env=without_python_settings(),
-            stdin=subprocess.DEVNULL, capture_output=True, timeout=TRIAL_TIMEOUT_S, check=False,
-        )  # fmt: skip
+            user=uid,
+            group=gid,
+            extra_groups=groups,
+            cwd="/",
+            env=without_python_settings(),
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            timeout=TRIAL_TIMEOUT_S,
+            check=False,
+        )
     except (OSError, subprocess.SubprocessError) as error:
         return f"that user cannot start {sys.executable} ({error})"
     if done.returncode == _NO_WAY:

@@ -39,9 +39,7 @@ class SiteAsker:
         if found["challenge"]:
             self._key = self._key or load_signer(self._args)
             site, challenge = (bytes.fromhex(found[key]) for key in ("site", "challenge"))
-            proof = sign_question(
-                self._key, self._name, SiteId(site), question, challenge, text.encode()
-            )
+            proof = sign_question(self._key, self._name, SiteId(site), question, challenge, text.encode())
             body["proof"] = {
                 "author": proof.author.hex(),
                 "challenge": proof.challenge.hex(),

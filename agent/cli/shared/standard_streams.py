@@ -23,10 +23,7 @@ def prepare() -> None:
 def report(error: AtollError, *, as_json: bool) -> None:
     """Print an error for a person, or for a script, on stderr."""
     if as_json:
-        print(
-            json.dumps({"error": {"what": error.what, "why": error.why, "mend": error.mend}}),
-            file=sys.stderr,
-        )
+        print(json.dumps({"error": {"what": error.what, "why": error.why, "mend": error.mend}}), file=sys.stderr)
         return
     print(f"atoll: {error.what}", file=sys.stderr)
     if error.why:

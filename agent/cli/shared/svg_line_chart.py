@@ -60,7 +60,7 @@ def svg(chart: Chart) -> str:
     parts += [
         _text((LEFT + WIDTH - RIGHT) / 2, HEIGHT - 14, chart.x_label, 'text-anchor="middle"'),
         _text(18, middle, chart.y_label, f'text-anchor="middle" transform="rotate(-90 18 {middle})"'),
-    ]  # fmt: skip
+    ]
     if chart.level is not None:
         (start, at), (end, _) = place(across[0], chart.level[0]), place(across[-1], chart.level[0])
         parts.append(_line(start, at, end, at, 'stroke="#888" stroke-dasharray="5 4"'))
@@ -74,9 +74,7 @@ def svg(chart: Chart) -> str:
         at_x, at_y = place(x, y)
         anchor = "end" if at_x > WIDTH / 2 else "start"
         above = at_y - MARK_ABOVE if at_y - MARK_ABOVE > TOP else at_y + 2 * MARK_ABOVE
-        parts.append(
-            f'<circle cx="{at_x}" cy="{at_y}" r="5" fill="none" stroke="#c2410c" stroke-width="2"/>'
-        )
+        parts.append(f'<circle cx="{at_x}" cy="{at_y}" r="5" fill="none" stroke="#c2410c" stroke-width="2"/>')
         parts.append(_text(at_x, above, word, f'text-anchor="{anchor}" fill="#c2410c"'))
     return "\n".join([*parts, "</svg>", ""])
 

@@ -8,13 +8,7 @@ from pathlib import Path
 from typing import BinaryIO, TextIO
 
 from agent.foundation.errors import UsageError
-from agent.foundation.text_file_encoding import (
-    HEAD_BYTES,
-    INVISIBLE,
-    decode_text,
-    encoding_of,
-    first_line,
-)
+from agent.foundation.text_file_encoding import HEAD_BYTES, INVISIBLE, decode_text, encoding_of, first_line
 
 _WIDTHS = {"utf-16": 2, "utf-16-le": 2, "utf-16-be": 2, "utf-32": 4}
 """Bytes of a line's end; in all other encodings it is one."""

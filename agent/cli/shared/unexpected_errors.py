@@ -77,13 +77,5 @@ def _refused_by_system(error: OSError) -> AtollError:
     what = f"{' and '.join(paths)} cannot be used"
     if not paths:
         is_output = error.errno in {errno.ENOSPC, errno.EROFS, errno.EDQUOT, errno.EIO}
-        what = (
-            "the output cannot be written"
-            if is_output
-            else "the operating system refused an operation"
-        )
-    return AtollError(
-        what,
-        why=why,
-        mend=_MENDS.get(error.errno or 0, "`atoll doctor` looks for the cause"),
-    )
+        what = "the output cannot be written" if is_output else "the operating system refused an operation"
+    return AtollError(what, why=why, mend=_MENDS.get(error.errno or 0, "`atoll doctor` looks for the cause"))

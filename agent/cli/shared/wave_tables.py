@@ -11,9 +11,7 @@ _TROUBLED = ("failed", "alone", "refuses")
 
 
 def print_progress(
-    rollout: Mapping[str, Any],
-    columns: Sequence[str],
-    cells: Callable[[Mapping[str, Any]], Sequence[object]],
+    rollout: Mapping[str, Any], columns: Sequence[str], cells: Callable[[Mapping[str, Any]], Sequence[object]]
 ) -> None:
     """Print why this site is where it is, which sites are late, and a row for each site.
 
@@ -27,14 +25,12 @@ def print_progress(
         why += f"; slow sites count as late in {span(left_s)}"
     print(f"  this site: {here['stage']}{why}")
     if late:
-        print(f"  late, no longer waited for: {abridged(late, LATE_SHOWN_MAX)}; `atoll status SITE` says why")  # fmt: skip
+        print(f"  late, no longer waited for: {abridged(late, LATE_SHOWN_MAX)}; `atoll status SITE` says why")
     waves = list(enumerate(rollout["waves"], start=1))
     sites = [(number, site) for number, wave in waves for site in wave]
     if len(sites) > ROWS_MAX:
         print_table(
-            ("wave", "sites", "stages"),
-            [(number, len(wave), _stages(wave)) for number, wave in waves],
-            nothing="",
+            ("wave", "sites", "stages"), [(number, len(wave), _stages(wave)) for number, wave in waves], nothing=""
         )
         print("  --json lists every site")
         names = set(late)
@@ -44,10 +40,7 @@ def print_progress(
             return
     print_table(
         ("wave", "site", "state", *columns),
-        [
-            (at, clean(site["name"]), site["presence"], *cells(site))
-            for at, site in sites[:ROWS_MAX]
-        ],
+        [(at, clean(site["name"]), site["presence"], *cells(site)) for at, site in sites[:ROWS_MAX]],
         nothing="  no site takes part",
     )
 

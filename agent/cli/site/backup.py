@@ -36,9 +36,12 @@ def back_up(args: argparse.Namespace) -> int:
         raise UsageError(f"{args.file} exists already", mend="name a new file")
     passphrase = new_passphrase(args.passphrase_file, BACKUP)
     about = {
-        "atoll": __version__, "made_at": wall_s(), "site": keys.site.hex(),
-        "name": keys.identity.claims.name, "cluster": keys.cluster.hex(),
-    }  # fmt: skip
+        "atoll": __version__,
+        "made_at": wall_s(),
+        "site": keys.site.hex(),
+        "name": keys.identity.claims.name,
+        "cluster": keys.cluster.hex(),
+    }
     # The file gets its name last: the database's files are checked when ``stack`` is left.
     with _new_file(args.file) as file, ExitStack() as stack:
         database = stack.enter_context(_database(args, found))
@@ -50,7 +53,7 @@ def back_up(args: argparse.Namespace) -> int:
                 (STATE + str(path.relative_to(found.state_dir)), stack.enter_context(path.open("rb")))
                 for path in others
             ),
-        ]  # fmt: skip
+        ]
         head = database[0][1].read(_SCHEMA.stop) if database else b""  # a new site has none yet
         about["database"] = int.from_bytes(head[_SCHEMA])
         write_backup(file, passphrase, about, parts)
@@ -60,17 +63,13 @@ def back_up(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"file": str(args.file), "bytes": written, **about, "identity": names})
         return 0
-    print(
-        f"{about['name']} ({short(keys.site)}) is in {args.file}: {size(written)}, read back and verified"
-    )
+    print(f"{about['name']} ({short(keys.site)}) is in {args.file}: {size(written)}, read back and verified")
     kept = {"admin.key": "an admin key", "operator/root.key": "the cluster's root key"}
     more = [text for name, text in kept.items() if name in names]
     print(f"contains   settings, keys, database and audit log{''.join(f', {one}' for one in more)}")
     print("omits      models, which come from other sites; data sets; other files that the")
     print("           settings refer to")
-    print(
-        "next       store the file and its passphrase separately; atoll restore FILE brings the site back"
-    )
+    print("next       store the file and its passphrase separately; atoll restore FILE brings the site back")
     return 0
 
 
@@ -80,8 +79,7 @@ def _identity_files(found: SiteSettings) -> list[Path]:
     return [
         path
         for path in sorted(folder.rglob("*"))
-        if path.is_file()
-        and not any(part.startswith(".") for part in path.relative_to(folder).parts)
+        if path.is_file() and not any(part.startswith(".") for part in path.relative_to(folder).parts)
     ]
 
 
@@ -113,9 +111,7 @@ def _check(file: BinaryIO, passphrase: str, count: int) -> None:
 
 
 @contextmanager
-def _database(
-    args: argparse.Namespace, found: SiteSettings
-) -> Iterator[list[tuple[Path, BinaryIO]]]:
+def _database(args: argparse.Namespace, found: SiteSettings) -> Iterator[list[tuple[Path, BinaryIO]]]:
     """The files of the database as of one moment, with the names that they get.
 
     While the agent runs it makes a copy, as no other process may open the database. While it does not, the
@@ -130,9 +126,7 @@ def _database(
             yield [(one, stack.enter_context(one.open("rb"))) for one in before]
         if _fingerprints(path) != before:
             raise Busy(
-                "the database has changed during the backup",
-                why="the agent was started",
-                mend="run the command again",
+                "the database has changed during the backup", why="the agent was started", mend="run the command again"
             ) from None
         return
     with copy.open("rb") as file:

@@ -32,9 +32,7 @@ _STATE_FILE = re.compile(r"state/(atoll\.db(-wal)?|audit\.journal|identity(/[^/.
 """Files that may be unpacked. None is outside the state folder, whoever made the archive."""
 
 
-def write_backup(
-    file: BinaryIO, passphrase: str, about: dict[str, Any], parts: Iterable[tuple[str, BinaryIO]]
-) -> None:
+def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: Iterable[tuple[str, BinaryIO]]) -> None:
     """Write a backup with ``parts`` (name in the archive, open file)."""
     head = io.BytesIO(json.dumps({"format": FORMAT, **about}).encode())
     with (
@@ -60,9 +58,7 @@ def read_backup(file: BinaryIO, passphrase: str) -> Iterator[tuple[str, IO[bytes
     """
     plain = DecryptedReader(file, passphrase)
     try:
-        with tarfile.open(
-            fileobj=cast("BinaryIO", plain), mode="r|gz", bufsize=PIECE_BYTES
-        ) as archive:
+        with tarfile.open(fileobj=cast("BinaryIO", plain), mode="r|gz", bufsize=PIECE_BYTES) as archive:
             for number, entry in enumerate(archive):
                 part = archive.extractfile(entry)
                 if part is None or not (

@@ -26,12 +26,7 @@ from agent.drivers.system.keystore import JoinKeys, prepare_join
 from agent.drivers.system.machine_file import LastMachine, read_last_machine, write_last_machine
 from agent.foundation.errors import OutcomeUnknown, Refused, Unreachable
 from agent.identity.certificates import site_id
-from agent.identity.enrolment.requests import (
-    ADDRESSES_MAX,
-    EnrolReply,
-    PrivateEnrolmentKey,
-    make_request,
-)
+from agent.identity.enrolment.requests import ADDRESSES_MAX, EnrolReply, PrivateEnrolmentKey, make_request
 from agent.identity.join_tokens import IssuerProof, check_credentials, check_member
 from agent.wire.messagepack_codec import pack
 
@@ -41,11 +36,7 @@ PLACES_MAX = 4 * ADDRESSES_MAX
 
 
 def enrol(
-    key: PrivateEnrolmentKey,
-    settings: SiteSettings,
-    timeout_s: float,
-    ways: Ways,
-    is_wanted: Callable[[], bool],
+    key: PrivateEnrolmentKey, settings: SiteSettings, timeout_s: float, ways: Ways, is_wanted: Callable[[], bool]
 ) -> IssuedCredentials:
     """Wait for a certificate. The machine's keys stay if this fails, so that it keeps its place in the list.
 
@@ -65,7 +56,7 @@ def enrol(
             again_s, text = AGAIN_S, str(error)
         else:
             if (credentials := reply.credentials) is not None:
-                public = (one.public_key().public_bytes_raw() for one in (keys.site_private, keys.gossip_private))  # fmt: skip
+                public = (one.public_key().public_bytes_raw() for one in (keys.site_private, keys.gossip_private))
                 check_credentials(key.root, next(public), next(public), credentials, wall())
                 seeds = kept_seeds(route, (*reply.issuers, *key.seeds))
                 return IssuedCredentials(credentials, seeds, route.proxy)
@@ -91,9 +82,7 @@ def _own_keys(settings: SiteSettings) -> JoinKeys:
 class _Asking:
     """Remembers where issuers are."""
 
-    def __init__(
-        self, key: PrivateEnrolmentKey, keys: JoinKeys, timeout_s: float, ways: Ways
-    ) -> None:
+    def __init__(self, key: PrivateEnrolmentKey, keys: JoinKeys, timeout_s: float, ways: Ways) -> None:
         self._key, self._keys, self._timeout_s, self._ways = key, keys, timeout_s, ways
         self._machine = describe_machine()
         self._places: tuple[Place, ...] = key.seeds
@@ -118,13 +107,7 @@ class _Asking:
         def body(shown: IssuerProof, leaf: bytes) -> bytes:
             there, keys = check_member(self._key.root, shown, leaf, wall()), self._keys
             return pack(
-                make_request(
-                    there.site,
-                    keys.site_private,
-                    keys.gossip_private,
-                    self._machine,
-                    self._key.signer,
-                )
+                make_request(there.site, keys.site_private, keys.gossip_private, self._machine, self._key.signer)
             )
 
         reply = converse(self._places, route, connect_s, answer_s, ENROL_PATH, body, EnrolReply)

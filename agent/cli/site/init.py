@@ -58,9 +58,7 @@ def init(args: argparse.Namespace) -> int:
     secret = new_passphrase(args.passphrase_file)  # last, so that nobody types it in vain
     with all_or_nothing(settings.identity_dir, config):
         make_state_dir(settings)
-        is_written = write_settings(
-            args, {"site.name": args.name, "site.state_dir": settings.state_dir}
-        )
+        is_written = write_settings(args, {"site.name": args.name, "site.state_dir": settings.state_dir})
         result = found_cluster(
             settings.identity_dir,
             name=args.name,
@@ -89,24 +87,16 @@ def init(args: argparse.Namespace) -> int:
         )
         start_or_advise(args, notes)
         return 0
-    print(
-        f"founded cluster {keys.cluster.hex()[:16]} with site {args.name} ({keys.site.hex()[:8]})"
-    )
+    print(f"founded cluster {keys.cluster.hex()[:16]} with site {args.name} ({keys.site.hex()[:8]})")
     if is_written:
         print(f"settings   {config}")
     print(f"root key   {result.root_key}")
-    print(
-        "           move it to offline media now: it is needed only to change issuers, admins and"
-    )
+    print("           move it to offline media now: it is needed only to change issuers, admins and")
     print("           jurisdictions")
     print(f"admin key  {result.admin_key}")
     if private:
-        print(
-            f"note       {private} is a private address. For sites in other networks to join, set"
-        )
+        print(f"note       {private} is a private address. For sites in other networks to join, set")
         print(f'           [listen] announce = ["PUBLIC NAME OR ADDRESS"] in {config}')
     start_or_advise(args, notes)
-    print(
-        f"then       atoll token create{config_option(args)} --name NAME --region R --tier T --jurisdiction J"
-    )
+    print(f"then       atoll token create{config_option(args)} --name NAME --region R --tier T --jurisdiction J")
     return 0

@@ -42,19 +42,10 @@ from agent.config.settings import SiteSettings
 from agent.drivers.database.store import Store
 from agent.drivers.system.keystore import complete_join, prepare_join
 from agent.foundation.database_write_requests import Put
-from agent.foundation.errors import (
-    ConfigError,
-    Refused,
-    Unreachable,
-    UsageError,
-)
+from agent.foundation.errors import ConfigError, Refused, Unreachable, UsageError
 from agent.identity.certificates import read_passport
 from agent.identity.enrolment.requests import PrivateEnrolmentKey, decode_key, is_enrolment_key
-from agent.identity.join_tokens import (
-    TOKEN_CHARS_MAX,
-    Token,
-    decode_token,
-)
+from agent.identity.join_tokens import TOKEN_CHARS_MAX, Token, decode_token
 from agent.wire.membership_records import Passport
 
 SEEDS_KEY = "token_seeds"
@@ -123,9 +114,7 @@ def _decoded(text: str) -> Token | PrivateEnrolmentKey:
     return decode_key(text) if is_enrolment_key(text) else decode_token(text)
 
 
-def _join(
-    args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wanted: Callable[[], bool]
-) -> int:
+def _join(args: argparse.Namespace, token: Token | PrivateEnrolmentKey, is_wanted: Callable[[], bool]) -> int:
     """Join the token's cluster, write what this site needs to run, and start it if it is installed as a package.
 
     A machine with an enrolment key waits for an admin as long as ``is_wanted`` says so.
@@ -133,9 +122,7 @@ def _join(
     settings = planned_settings(args)
     config = config_path(args)
     notes = check_machine(args, settings)
-    ways = Ways(
-        settings.seeds, proxy_of(settings.network), os.environ, lambda: announced(token, settings)
-    )
+    ways = Ways(settings.seeds, proxy_of(settings.network), os.environ, lambda: announced(token, settings))
     if isinstance(token, Token):
         admission = _admission(args, token, settings, ways)
     else:
@@ -161,9 +148,7 @@ def _join(
         # ``atoll doctor`` asks the proxy for them; the agent has them in its database anyway.
         add_settings(config, {"discovery.seeds": admission.seeds})
     asyncio.run(_keep_seeds(settings, admission.seeds))
-    done = complete_join(
-        settings.identity_dir, chain=reply.chain, root=reply.root, trust=reply.trust
-    )
+    done = complete_join(settings.identity_dir, chain=reply.chain, root=reply.root, trust=reply.trust)
     keep_root_certificate(done.root, config)
     adopt(settings, config)
     claims = done.identity.claims
@@ -189,16 +174,12 @@ def _join(
         if is_written:
             print(f"settings   {config}")
         if is_proxy_new:
-            print(
-                f"proxy      {admission.proxy}, from the environment: there is no direct connection"
-            )
+            print(f"proxy      {admission.proxy}, from the environment: there is no direct connection")
     start_or_advise(args, notes)
     return 0
 
 
-def _admission(
-    args: argparse.Namespace, token: Token, settings: SiteSettings, ways: Ways
-) -> IssuedCredentials:
+def _admission(args: argparse.Namespace, token: Token, settings: SiteSettings, ways: Ways) -> IssuedCredentials:
     """Make this site's keys and have them certified; delete them again if no issuer has seen them.
 
     Raises:
@@ -214,9 +195,7 @@ def _admission(
         raise
 
 
-def announced(
-    token: Token | PrivateEnrolmentKey, settings: SiteSettings
-) -> tuple[tuple[str, int], ...]:
+def announced(token: Token | PrivateEnrolmentKey, settings: SiteSettings) -> tuple[tuple[str, int], ...]:
     """Where this network says that the token's issuer is, or for a key any site; at most ``CANDIDATES_MAX`` addresses."""
     if not settings.discovery.mdns:
         return ()
@@ -231,9 +210,7 @@ def announced(
     except OSError:
         return ()
     addresses = (
-        (one.host, one.mesh_port)
-        for one, site in found
-        if not isinstance(token, Token) or site == token.issuer
+        (one.host, one.mesh_port) for one, site in found if not isinstance(token, Token) or site == token.issuer
     )
     return tuple(dict.fromkeys(addresses))[:CANDIDATES_MAX]
 

@@ -20,23 +20,11 @@ from agent.cli.shared.client import read_body
 from agent.cli.shared.output import clean
 from agent.cli.site.environment_proxy import environment_proxy
 from agent.drivers.network.http_proxy import Proxy, authority
-from agent.drivers.network.intercepted_tls import (
-    INTERCEPTED,
-    foreign_issuer,
-    interception,
-    probe_issuer,
-)
+from agent.drivers.network.intercepted_tls import INTERCEPTED, foreign_issuer, interception, probe_issuer
 from agent.drivers.network.tls import join_context, peer_leaf
 from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import JoinKeys
-from agent.foundation.errors import (
-    AtollError,
-    Malformed,
-    OutcomeUnknown,
-    Refused,
-    Unreachable,
-    UsageError,
-)
+from agent.foundation.errors import AtollError, Malformed, OutcomeUnknown, Refused, Unreachable, UsageError
 from agent.foundation.private_addresses import is_private
 from agent.identity.join_tokens import (
     IssuerProof,
@@ -117,9 +105,7 @@ def admit(token: Token, keys: JoinKeys, timeout_s: float, ways: Ways) -> IssuedC
         Malformed: the issuer's answer is wrong.
     """
     request = make_request(token, keys.site_private, keys.gossip_private)
-    reply, route = first_answer(
-        token.seeds, timeout_s, ways, lambda *way: ask_seed(token, request, *way)
-    )
+    reply, route = first_answer(token.seeds, timeout_s, ways, lambda *way: ask_seed(token, request, *way))
     try:
         accept_reply(token, request, reply, wall())
     except Refused as error:  # the token is spent: the keys must be kept
@@ -149,11 +135,7 @@ def first_answer(
 
 
 def _attempts(
-    seeds: Sequence[Place],
-    ways: Ways,
-    timeout_s: float,
-    failures: Mapping[Route, AtollError],
-    notes: list[str],
+    seeds: Sequence[Place], ways: Ways, timeout_s: float, failures: Mapping[Route, AtollError], notes: list[str]
 ) -> Iterator[tuple[Route, float]]:
     """Each route with its time for connecting. ``failures`` grows meanwhile."""
     places = tuple(dict.fromkeys((*seeds, *ways.seeds)))
@@ -184,9 +166,7 @@ def kept_seeds(worked: Route, others: Iterable[Place]) -> tuple[str, ...]:
     return tuple(authority(*one) for one in places)[:SEEDS_KEPT_MAX]
 
 
-def _failure(
-    seeds: Sequence[Place], failures: Mapping[Route, AtollError], notes: list[str]
-) -> AtollError:
+def _failure(seeds: Sequence[Place], failures: Mapping[Route, AtollError], notes: list[str]) -> AtollError:
     """One error for all attempts, with the remedy of the one that came closest."""
     why = "\n".join([*(f"{route}: {_told(error)}" for route, error in failures.items()), *notes])
     is_asked = any(isinstance(one, OutcomeUnknown) for one in failures.values())
@@ -200,18 +180,14 @@ def _failure(
         best = answered[route]
         others = (f"{one}: {_told(error)}" for one, error in failures.items() if one != route)
         return Refused(best.what, why="\n".join([f"{route}: {best.why}", *others]), mend=best.mend)
-    mends = [
-        "check that the issuer runs (`atoll status` there) and that its mesh port is open to this machine"
-    ]
+    mends = ["check that the issuer runs (`atoll status` there) and that its mesh port is open to this machine"]
     if seeds and all(is_private(host) for host, _ in seeds):
         mends.append(
             "the token has only private addresses: if the issuer is in another network or a cloud, set"
             " [listen] announce there to its public name or address, restart it, and create a new token"
         )
     elif not any(route.proxy for route in failures):
-        mends.append(
-            "if this network has a proxy, set [network] proxy or $https_proxy (which sudo drops)"
-        )
+        mends.append("if this network has a proxy, set [network] proxy or $https_proxy (which sudo drops)")
     return (OutcomeUnknown if is_asked else Unreachable)(
         "no issuer in the token answered",
         why=why or "it names no address, and none is announced on this network",
@@ -223,9 +199,7 @@ def _told(error: AtollError) -> str:
     return error.why if isinstance(error, Unreachable) else f"{error.what}: {error.why}"
 
 
-def ask_seed(
-    token: Token, request: JoinRequest, route: Route, connect_s: float, answer_s: float
-) -> JoinReply:
+def ask_seed(token: Token, request: JoinRequest, route: Route, connect_s: float, answer_s: float) -> JoinReply:
     """One conversation at one address.
 
     Raises:
@@ -243,9 +217,14 @@ def ask_seed(
 
 
 def converse(
-    seeds: Sequence[Place], route: Route, connect_s: float, answer_s: float, path: str,
-    body: Callable[[IssuerProof, bytes], bytes], reply: type[T],
-) -> T:  # fmt: skip
+    seeds: Sequence[Place],
+    route: Route,
+    connect_s: float,
+    answer_s: float,
+    path: str,
+    body: Callable[[IssuerProof, bytes], bytes],
+    reply: type[T],
+) -> T:
     """As ``ask_seed``; ``body`` checks the other end's proof and TLS certificate, and returns the request."""
     connection = http.client.HTTPConnection(route.host, route.port)
     connection.auto_open = 0  # the proof holds for this connection only
@@ -266,9 +245,7 @@ def converse(
         connection.close()
 
 
-def _secured(
-    seeds: Sequence[Place], route: Route, connect_s: float, answer_s: float
-) -> ssl.SSLSocket:
+def _secured(seeds: Sequence[Place], route: Route, connect_s: float, answer_s: float) -> ssl.SSLSocket:
     """A TLS connection to something that may be a site.
 
     Raises:
@@ -306,9 +283,7 @@ def _connected(route: Route, timeout_s: float) -> socket.socket:
         raise Unreachable(f"{route} does not answer", why=NO_CONNECTION) from None
 
 
-def _exchange(
-    connection: http.client.HTTPConnection, method: str, path: str, body: bytes | None
-) -> bytes:
+def _exchange(connection: http.client.HTTPConnection, method: str, path: str, body: bytes | None) -> bytes:
     connection.request(method, path, body, {"Content-Type": "application/msgpack"})
     response = connection.getresponse()
     data = read_body(response, MESH_BODY_BYTES_MAX)
@@ -319,9 +294,7 @@ def _exchange(
     if response.status == http.client.FORBIDDEN and path == JOIN_PATH:
         raise Refused(REFUSED, why=reason)
     if response.status == http.client.FORBIDDEN and path == ENROL_PATH:
-        raise Refused(
-            "this machine cannot be enrolled", why=reason
-        )  # another issuer may know better
+        raise Refused("this machine cannot be enrolled", why=reason)  # another issuer may know better
     raise Malformed(
         f"{connection.host}:{connection.port} answers {response.status} to {method} {path}",
         why=reason,

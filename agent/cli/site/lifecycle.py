@@ -24,9 +24,7 @@ def run(args: argparse.Namespace) -> int:
         from agent.config.stored_documents import StoredDocuments  # noqa: PLC0415 - cryptography
     stored = StoredDocuments(own)
     listen = stored.layers.settings.listen
-    privileged_ports.keep_from_children(
-        listen.data_port, listen.http_port, listen.grpc_port, listen.metrics_port
-    )
+    privileged_ports.keep_from_children(listen.data_port, listen.http_port, listen.grpc_port, listen.metrics_port)
     try:
         with memory_tuning.importing():
             from agent.daemon.run import main as run_agent  # noqa: PLC0415 - the whole agent
@@ -71,11 +69,7 @@ def _set_draining(args: argparse.Namespace, *, draining: bool) -> int:
     if args.json:
         print_json(answer)
     else:
-        print(
-            "draining: no new work from other sites"
-            if draining
-            else "accepting work from other sites again"
-        )
+        print("draining: no new work from other sites" if draining else "accepting work from other sites again")
     return 0
 
 

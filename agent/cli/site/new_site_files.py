@@ -44,15 +44,10 @@ def planned_settings(args: argparse.Namespace) -> SiteSettings:
         return settings
     if len(announce) > ADDRESSES_MAX:
         raise UsageError(
-            f"--announce is given {len(announce)} times",
-            why=f"a site announces at most {ADDRESSES_MAX} addresses",
+            f"--announce is given {len(announce)} times", why=f"a site announces at most {ADDRESSES_MAX} addresses"
         )
     if settings.listen.announce not in ((), announce) or not settings.network.inbound:
-        said = (
-            f"announce = {list(settings.listen.announce)}"
-            if settings.network.inbound
-            else "inbound = false"
-        )
+        said = f"announce = {list(settings.listen.announce)}" if settings.network.inbound else "inbound = false"
         raise UsageError(
             f"--announce contradicts {config_path(args)}",
             why=f"it says {said}",
@@ -107,9 +102,7 @@ def check_machine(args: argparse.Namespace, settings: SiteSettings) -> list[str]
     troubles = port_conflicts.troubles(settings)
     if troubles and replace(settings.listen, announce=()) != ListenPart():
         raise ConfigError(
-            "the site could not listen at its ports",
-            why="\n".join(troubles),
-            mend=f"{port_conflicts.MEND} of {config}",
+            "the site could not listen at its ports", why="\n".join(troubles), mend=f"{port_conflicts.MEND} of {config}"
         )
     return [f"{one}: set another in [listen] of {config}" for one in troubles]
 
@@ -127,9 +120,7 @@ def all_or_nothing(*paths: Path) -> Iterator[None]:
 
 def missing(*paths: Path) -> list[Path]:
     """The topmost of the folders and files that must be made for ``paths``."""
-    tops = (
-        next((one for one in reversed(path.parents) if not one.exists()), path) for path in paths
-    )
+    tops = (next((one for one in reversed(path.parents) if not one.exists()), path) for path in paths)
     return sorted({one for one in tops if not one.exists()})
 
 
@@ -225,9 +216,7 @@ def start_or_advise(args: argparse.Namespace, notes: Sequence[str]) -> None:
         start_service()
         lines.append("service    runs, now and at every boot")
     else:
-        lines.append(
-            f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)"
-        )
+        lines.append(f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)")
     if not args.json:
         print("\n".join(lines))
     elif notes:

@@ -31,8 +31,10 @@ def stop_service() -> None:
     """Stop the unit of a machine that is no site yet: if it has settings, its agent fails and restarts every second."""
     subprocess.run(
         ["systemctl", "stop", "--no-block", UNIT],  # noqa: S607 - systemd runs this machine
-        stdin=subprocess.DEVNULL, capture_output=True, check=False,
-    )  # fmt: skip
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        check=False,
+    )
 
 
 def start_service() -> None:
@@ -43,8 +45,12 @@ def start_service() -> None:
     """
     done = subprocess.run(
         ["systemctl", "enable", "--now", UNIT],  # noqa: S607 - systemd runs this machine
-        stdin=subprocess.DEVNULL, capture_output=True, text=True, errors="replace", check=False,
-    )  # fmt: skip
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        check=False,
+    )
     if done.returncode:
         raise AtollError(
             "the site was created, but its agent does not start",

@@ -34,9 +34,7 @@ def ask_address(own: str) -> list[str]:
 
 def _answer(question: str, parse: Callable[[str], str], default: str) -> str:
     while True:
-        print(
-            f"{question}{f' [{default}]' if default else ''}: ", end="", file=sys.stderr, flush=True
-        )
+        print(f"{question}{f' [{default}]' if default else ''}: ", end="", file=sys.stderr, flush=True)
         line = sys.stdin.readline()
         if not line:
             raise KeyboardInterrupt

@@ -99,9 +99,7 @@ def _use_copy(args: argparse.Namespace, found: SiteSettings | None) -> int:
     if args.json:
         print_json({"file": str(args.file), "database": str(found.store_path)})
     else:
-        print(
-            f"the site continues with {args.file}; it does not vote in training jobs until it joins again"
-        )
+        print(f"the site continues with {args.file}; it does not vote in training jobs until it joins again")
     return 0
 
 
@@ -148,14 +146,7 @@ def _move(staged: Path, found: SiteSettings) -> Path | None:
     state = found.state_dir
     store = found.store_path
     log = store.with_name(f"{store.name}-wal")
-    places = (
-        found.identity_dir,
-        store,
-        log,
-        found.audit_journal,
-        found.machine_file,
-        found.enrolling_dir,
-    )
+    places = (found.identity_dir, store, log, found.audit_journal, found.machine_file, found.enrolling_dir)
     former = None
     if there := [place for place in places if place.exists()]:
         names = (state / f"replaced-{number}" for number in range(1, REPLACED_MAX))
@@ -171,9 +162,8 @@ def _move(staged: Path, found: SiteSettings) -> Path | None:
 
 
 def _print_result(
-    args: argparse.Namespace, about: dict[str, Any], found: SiteSettings, former: Path | None,
-    settings: str | None,
-) -> None:  # fmt: skip
+    args: argparse.Namespace, about: dict[str, Any], found: SiteSettings, former: Path | None, settings: str | None
+) -> None:
     """``settings``: the backup's, if there were others here already."""
     config = config_path(args)
     beside = None
@@ -182,15 +172,18 @@ def _print_result(
         beside.write_text(settings, encoding="utf-8")
     if args.json:
         print_json(
-            {**about, "state_dir": str(found.state_dir), "former": former and str(former),
-             "config": str(config), "config_of_backup": beside and str(beside)}
-        )  # fmt: skip
+            {
+                **about,
+                "state_dir": str(found.state_dir),
+                "former": former and str(former),
+                "config": str(config),
+                "config_of_backup": beside and str(beside),
+            }
+        )
         return
     print(f"{clean(about['name'])} ({about['site'][:8]}) is back as of {utc(about['made_at'])}")
     print(f"state      {found.state_dir}")
-    print(
-        f"settings   {config}" + (f" is unchanged; the backup's are in {beside}" if beside else "")
-    )
+    print(f"settings   {config}" + (f" is unchanged; the backup's are in {beside}" if beside else ""))
     if former is not None:
         print(f"former     the site that was here is in {former}")
     print("first      make sure that the old machine does not run: two sites with one identity")
@@ -201,7 +194,5 @@ def _print_result(
         print(f"next       atoll run{config_option(args)}   (or: systemctl enable --now atoll)")
     print("then       atoll app token list: tokens revoked since the backup are valid again")
     print("           atoll token create: unused join tokens are no longer valid")
-    print(
-        "           atoll audit report: nothing with epsilon leaves until you confirm the ledgers"
-    )
+    print("           atoll audit report: nothing with epsilon leaves until you confirm the ledgers")
     print("note       the site does not vote in training jobs until it joins again (docs/join.md)")

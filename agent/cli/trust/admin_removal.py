@@ -6,25 +6,13 @@ from collections.abc import Collection, Sequence
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.cli.shared.catalog_document_submission import (
-    admin_key_path,
-    load_signer,
-    submit_bodies,
-    unpack_body,
-)
+from agent.cli.shared.catalog_document_submission import admin_key_path, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, print_json
 from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first
 from agent.cli.trust.log_changes import append_entry, print_result, write_entry
-from agent.cli.trust.log_files import (
-    VerifiedTrustLog,
-    from_agent,
-    load_log,
-    open_root,
-    read_entries,
-    submit,
-)
+from agent.cli.trust.log_files import VerifiedTrustLog, from_agent, load_log, open_root, read_entries, submit
 from agent.cli.trust.takeover import Step, Takeover, print_steps, rows_of, with_kept_reviews
 from agent.drivers.system.clock import wall
 from agent.foundation.errors import ConfigError, NotFound, Refused, UsageError
@@ -151,9 +139,7 @@ def _find(args: argparse.Namespace, log: TrustLog) -> bytes:
         raise NotFound(f"there is no admin {args.admin}", mend="`atoll trust` lists them")
     if len(found) > 1:
         which = ", ".join(key.hex()[:16] for key in found)
-        raise UsageError(
-            f"{args.admin} matches several admins: {which}", mend="give more of the id"
-        )
+        raise UsageError(f"{args.admin} matches several admins: {which}", mend="give more of the id")
     if len(log.admins()) == 1 and not (args.yes or args.dry_run):
         raise UsageError(
             "it is the last admin: nobody could publish models, submit jobs or revoke sites",
@@ -166,9 +152,7 @@ def _takeover(client: AdminClient, log: TrustLog, authors: Collection[bytes]) ->
     return Takeover(client, {**log.every_admin(), **log.signers()}, authors)
 
 
-def _other_admin(
-    args: argparse.Namespace, log: TrustLog, going: Collection[bytes]
-) -> Ed25519PrivateKey | None:
+def _other_admin(args: argparse.Namespace, log: TrustLog, going: Collection[bytes]) -> Ed25519PrivateKey | None:
     """The key of an admin who stays; None if this site has none, and none is named."""
     try:
         signer = load_signer(args)
@@ -207,9 +191,7 @@ def _planned(args: argparse.Namespace, takeover: Takeover) -> list[Step]:
     return steps
 
 
-def _carry_out(
-    client: AdminClient, takeover: Takeover, signer: Ed25519PrivateKey, steps: Sequence[Step]
-) -> None:
+def _carry_out(client: AdminClient, takeover: Takeover, signer: Ed25519PrivateKey, steps: Sequence[Step]) -> None:
     takeover.carry_out(signer, steps)
     for admin in {step.present.document.author for step in steps}:
         own = (step for step in steps if step.present.document.author == admin)

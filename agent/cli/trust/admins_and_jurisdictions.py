@@ -22,18 +22,38 @@ from agent.foundation.errors import UsageError
 from agent.identity.certificates import key_id
 from agent.identity.document_signing import labels_of
 from agent.identity.jurisdiction_parsing import check_labels
-from agent.identity.trust_log_entries import (
-    Action,
-    AddAdmin,
-    SetGroup,
-    SetJurisdictions,
-)
+from agent.identity.trust_log_entries import Action, AddAdmin, SetGroup, SetJurisdictions
 from agent.identity.trust_log_signing import sign_entry
 
 EU = (
-    "AT", "BE", "BG", "CY", "CZ", "DE", "DK", "EE", "ES", "FI", "FR", "GR", "HR", "HU", "IE", "IT", "LT", "LU", "LV",
-    "MT", "NL", "PL", "PT", "RO", "SE", "SI", "SK",
-)  # fmt: skip
+    "AT",
+    "BE",
+    "BG",
+    "CY",
+    "CZ",
+    "DE",
+    "DK",
+    "EE",
+    "ES",
+    "FI",
+    "FR",
+    "GR",
+    "HR",
+    "HU",
+    "IE",
+    "IT",
+    "LT",
+    "LU",
+    "LV",
+    "MT",
+    "NL",
+    "PL",
+    "PT",
+    "RO",
+    "SE",
+    "SI",
+    "SK",
+)
 COUNTRIES = {"EU": EU, "EEA": (*EU, "IS", "LI", "NO")}
 """ISO 3166-1 codes of the members of the Union and of the Economic Area in November 2026. They are copied into
 the trust log: what the law changes later, the operator changes there."""
@@ -51,9 +71,7 @@ def make_key(args: argparse.Namespace) -> int:
     print(f"written    {args.out} (keep it secret; --admin-key FILE signs with it)")
     print(f"admin      {who[:16]}")
     print(f"next       where the root key is: atoll admin add {text}")
-    print(
-        f"           or, for training jobs only, have an admin run: atoll submitter add NAME {text}"
-    )
+    print(f"           or, for training jobs only, have an admin run: atoll submitter add NAME {text}")
     print(f"           or, for reviews of code only: atoll reviewer add NAME {text}")
     return 0
 
@@ -110,9 +128,7 @@ def _losing_members(client: AdminClient, group: str, members: Sequence[str]) -> 
     rows = client.get("/1/documents")["documents"]
     bodies = ((row, unpack_body(row["body"])) for row in rows)
     users = [
-        f"{row['kind']} {row['name']}"
-        for row, body in bodies
-        if group in labels_of(body) and not is_withdrawn(body)
+        f"{row['kind']} {row['name']}" for row, body in bodies if group in labels_of(body) and not is_withdrawn(body)
     ]
     text = f"{group} loses {', '.join(lost)}, and is named by {abridged(users, NAMES_SHOWN_MAX)}"
     return [text] if users else []

@@ -32,8 +32,7 @@ def create(args: argparse.Namespace) -> int:
         _create_for_fleet(args)
         if args.fleet
         else admin_client(args).post(
-            "/1/applications/tokens",
-            {"name": args.name, "scopes": args.scopes, "life_s": args.expires},
+            "/1/applications/tokens", {"name": args.name, "scopes": args.scopes, "life_s": args.expires}
         )
     )
     if args.json:
@@ -106,19 +105,16 @@ def _create_for_fleet(args: argparse.Namespace) -> dict[str, Any]:
         )
     token, digest = mint(os.urandom(SECRET_BYTES))
     expires_at_s = math.ceil(now + args.expires) if args.expires else 0
-    body = Scope(
-        "scope",
-        args.name,
-        (digest,),
-        check_scopes(args.scopes),
-        expires_at_s,
-        args.jurisdictions,
-    )
+    body = Scope("scope", args.name, (digest,), check_scopes(args.scopes), expires_at_s, args.jurisdictions)
     submit_bodies(client, signer, [body])
     return {
-        "token": token, "name": args.name, "scopes": list(body.scopes), "is_fleet": True,
-        "expires_at": float(expires_at_s) or None, "is_in_force": True,
-    }  # fmt: skip
+        "token": token,
+        "name": args.name,
+        "scopes": list(body.scopes),
+        "is_fleet": True,
+        "expires_at": float(expires_at_s) or None,
+        "is_in_force": True,
+    }
 
 
 def _revoke_for_fleet(args: argparse.Namespace) -> int:

@@ -49,13 +49,21 @@ def create(args: argparse.Namespace) -> int:
         )
     secret = Ed25519PrivateKey.generate()
     terms = EnrolmentKey(
-        ENROLMENT, args.name, secret.public_key().public_bytes_raw(), names, args.region, tier,
-        jurisdiction, roles, args.limit, expires_at_s, args.accept_all, int(args.life),
-    )  # fmt: skip
-    submit_bodies(client, signer, [terms])
-    text = encode_key(
-        PrivateEnrolmentKey(bytes.fromhex(cluster["cluster"]), secret.private_bytes_raw(), seeds)
+        ENROLMENT,
+        args.name,
+        secret.public_key().public_bytes_raw(),
+        names,
+        args.region,
+        tier,
+        jurisdiction,
+        roles,
+        args.limit,
+        expires_at_s,
+        args.accept_all,
+        int(args.life),
     )
+    submit_bodies(client, signer, [terms])
+    text = encode_key(PrivateEnrolmentKey(bytes.fromhex(cluster["cluster"]), secret.private_bytes_raw(), seeds))
     warn_of_issuers(cluster)
     if all(is_private(host) for host, _ in seeds):
         print(
@@ -105,9 +113,7 @@ def revoke(args: argparse.Namespace) -> int:
     if args.json:
         print_json({"name": args.name})
     else:
-        print(
-            f"{args.name} admits no more machines, as soon as the issuers hear of it; its sites stay"
-        )
+        print(f"{args.name} admits no more machines, as soon as the issuers hear of it; its sites stay")
     return 0
 
 
@@ -122,13 +128,19 @@ def list_all(args: argparse.Namespace) -> int:
         ("name", "state", "used", "limit", "expires", "names", "place", "machines"),
         [
             (
-                row["name"], row["state"], row["used"], row["limit"], utc(row["expires_at"]), row["names"],
-                (row["region"], row["tier"], row["jurisdiction"]), "are accepted" if row["accepts_all"] else "wait",
+                row["name"],
+                row["state"],
+                row["used"],
+                row["limit"],
+                utc(row["expires_at"]),
+                row["names"],
+                (row["region"], row["tier"], row["jurisdiction"]),
+                "are accepted" if row["accepts_all"] else "wait",
             )
             for row in cluster["keys"]
         ],
         nothing="There is no enrolment key; `atoll enrol key create` makes one.",
-    )  # fmt: skip
+    )
     return 0
 
 

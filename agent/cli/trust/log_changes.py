@@ -46,13 +46,9 @@ def revoke(args: argparse.Namespace) -> int:
     site, name = known.find(args.site)
     who = f"{clean(name) if name else 'site'} ({short(site)})"
     if site in known.log.revoked():
-        return print_result(
-            args, known, f"{who} is revoked already", {"site": site.hex(), "name": name}
-        )
+        return print_result(args, known, f"{who} is revoked already", {"site": site.hex(), "name": name})
     if not args.yes and any(row["self"] and row["id"] == site.hex() for row in known.sites):
-        raise UsageError(
-            f"{who} is this site itself", mend="add --yes to shut it out of the cluster"
-        )
+        raise UsageError(f"{who} is this site itself", mend="add --yes to shut it out of the cluster")
     dependents = warn_of_site(args, client, who, site.hex())
 
     def sign(now_known: VerifiedTrustLog) -> bytes:
@@ -117,11 +113,7 @@ def remove_issuer(args: argparse.Namespace) -> int:
     def sign(now_known: VerifiedTrustLog) -> bytes:
         return sign_entry(now_known.log, RemoveIssuer(issuer), root.private_key, wall())
 
-    fields = {
-        "issuer": row["id"],
-        "name": row["name"],
-        "locked_out": [one["name"] for one in locked],
-    }
+    fields = {"issuer": row["id"], "name": row["name"], "locked_out": [one["name"] for one in locked]}
 
     text = f"issuer {name} is removed: its key, and every certificate it signed, is refused"
     if locked:
@@ -136,9 +128,7 @@ def request(args: argparse.Namespace) -> int:
     write_log(client, args.out, _request_of(client, None))
     if args.out is not None and not args.json:
         print(f"written    {args.out}")
-        print(
-            "next       where the root key is: atoll issuer add --request FILE --root-key KEY --out SIGNED"
-        )
+        print("next       where the root key is: atoll issuer add --request FILE --root-key KEY --out SIGNED")
         print("then       at any site: atoll trust import SIGNED")
     return 0
 
@@ -230,9 +220,7 @@ def append_entry(client: AdminClient, known: VerifiedTrustLog, sign: Sign) -> Ve
 
 def _issuer(known: VerifiedTrustLog, text: str) -> dict[str, str]:
     found = [row for row in known.issuers if text == row["name"]]
-    found = found or [
-        row for row in known.issuers if row["id"].startswith(text) or row["site"].startswith(text)
-    ]
+    found = found or [row for row in known.issuers if row["id"].startswith(text) or row["site"].startswith(text)]
     if len(found) > 1:
         which = ", ".join(row["id"][:16] for row in found)
         raise UsageError(f"{text} matches several issuers: {which}", mend="give the issuer's id")
@@ -241,15 +229,11 @@ def _issuer(known: VerifiedTrustLog, text: str) -> dict[str, str]:
     return dict(found[0])
 
 
-def _require_consent(
-    known: VerifiedTrustLog, name: str, locked: Sequence[Mapping[str, object]]
-) -> None:
+def _require_consent(known: VerifiedTrustLog, name: str, locked: Sequence[Mapping[str, object]]) -> None:
     troubles = []
     if locked:
         names = abridged([str(one["name"]) for one in locked], NAMES_SHOWN_MAX)
-        troubles.append(
-            f"{name} signed the certificates of these sites, so they are locked out: {names}"
-        )
+        troubles.append(f"{name} signed the certificates of these sites, so they are locked out: {names}")
     if away := [str(one["name"]) for one in locked if one.get("is_away")]:
         troubles.append(
             f"{abridged(away, NAMES_SHOWN_MAX)} cannot be reached, and cannot renew elsewhere before coming back"
@@ -274,9 +258,7 @@ def _readmission(locked: Sequence[Mapping[str, object]]) -> str:
     )
 
 
-def write_entry(
-    args: argparse.Namespace, entry: bytes, text: str, fields: Mapping[str, object]
-) -> int:
+def write_entry(args: argparse.Namespace, entry: bytes, text: str, fields: Mapping[str, object]) -> int:
     """Write the signed entry where ``--out`` says, for ``atoll trust import``."""
     out: Path | None = args.out
     write_entries((entry,), out)
@@ -287,9 +269,7 @@ def write_entry(
     return 0
 
 
-def print_result(
-    args: argparse.Namespace, known: VerifiedTrustLog, text: str, fields: Mapping[str, object]
-) -> int:
+def print_result(args: argparse.Namespace, known: VerifiedTrustLog, text: str, fields: Mapping[str, object]) -> int:
     """Say what was done: ``text`` to a person, ``fields`` to a script."""
     if args.json:
         print_json({**fields, "height": known.log.height, "head": known.log.head.hex()})

@@ -154,8 +154,7 @@ def open_root(args: Namespace) -> RootKey:
         raise ConfigError(
             f"there is no root key at {path}",
             why="only the cluster's root key can sign this change",
-            mend="give it with --root-key FILE; or sign where it is: see"
-            " `atoll trust export` and `atoll trust import`",
+            mend="give it with --root-key FILE; or sign where it is: see `atoll trust export` and `atoll trust import`",
         )
     return keystore.load_root(path, known_passphrase(args.passphrase_file))
 
@@ -191,9 +190,7 @@ def _read(path: Path, kind: str) -> Json:
     try:
         value = json.loads(read_text(path, FILE_BYTES_MAX))
     except (ValueError, RecursionError) as error:
-        raise UsageError(
-            f"{path} is not JSON", why=str(error), mend="copy the file again"
-        ) from None
+        raise UsageError(f"{path} is not JSON", why=str(error), mend="copy the file again") from None
     if not isinstance(value, dict) or value.get("kind") != kind:
         raise UsageError(
             f"{path} is not a file of kind {kind!r}",

@@ -23,9 +23,7 @@ def show(args: argparse.Namespace) -> int:
         _fork(answer["fork"])
     print(f"admins    {clean([key[:8] for key in answer['admins']])}")
     print(f"sites in  {clean(answer['jurisdictions'] or 'any jurisdiction')}")
-    print(
-        f"rules     {clean(answer['law'])} (jurisdictions, groups and policies, as audit entries name them)"
-    )
+    print(f"rules     {clean(answer['law'])} (jurisdictions, groups and policies, as audit entries name them)")
     for name, members in sorted(answer["groups"].items()):
         print(f"group     {clean(name)} = {clean(members)}")
     _issuers(answer["issuers"])
@@ -59,9 +57,7 @@ def _issuers(issuers: list[dict[str, Any]]) -> None:
 
 
 def _fork(fork: dict[str, Any]) -> None:
-    print(
-        f"FORKED    at height {fork['height']}: nothing is added until a branch is chosen with the root key."
-    )
+    print(f"FORKED    at height {fork['height']}: nothing is added until a branch is chosen with the root key.")
     print("          Until then, revocations on all branches are in force.")
     for branch in fork["branches"]:
         shown = " (shown meanwhile)" if branch["is_shown"] else ""

@@ -48,16 +48,12 @@ def remove(args: argparse.Namespace) -> int:
     if not found:
         raise NotFound(f"nobody called {args.name} reviews code", mend="see atoll reviewer list")
     reviews = [one for one in find_bodies(client, Review, "review") if one.is_approved]
-    counting = {
-        one: tuple(r.code for r in reviews if r.key == one.key) if one.is_active else one.kept
-        for one in found
-    }
+    counting = {one: tuple(r.code for r in reviews if r.key == one.key) if one.is_active else one.kept for one in found}
     digests = sorted({code.hex() for codes in counting.values() for code in codes})
     if digests and not args.keep_signatures:
         warn_first(args, _users(client, args.name, digests))
     wanted = (
-        replace(one, is_active=False, kept=codes if args.keep_signatures else ())
-        for one, codes in counting.items()
+        replace(one, is_active=False, kept=codes if args.keep_signatures else ()) for one, codes in counting.items()
     )
     submit_bodies(client, signer, [one for one in wanted if one not in found])
     if args.json:

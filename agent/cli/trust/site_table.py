@@ -61,9 +61,9 @@ def read_sites(path: Path, defaults: Cells, zones: Collection[str]) -> list[dict
         if dotted := [one for one in (name, region, *roles) if one.endswith(".")]:
             raise UsageError(f"{dotted[0][:80]!r} ends with a period", mend="remove it")
         check_place(name, region, tier, jurisdiction, tuple(roles))
-        return {"name": name, "region": region, "tier": tier, "jurisdiction": jurisdiction, "roles": roles}  # fmt: skip
+        return {"name": name, "region": region, "tier": tier, "jurisdiction": jurisdiction, "roles": roles}
 
-    return _read(path, ["name", *(one for one, value in defaults.items() if not value and one != "roles")], site)  # fmt: skip
+    return _read(path, ["name", *(one for one, value in defaults.items() if not value and one != "roles")], site)
 
 
 def read_serials(path: Path) -> dict[str, str]:
@@ -80,8 +80,7 @@ def read_serials(path: Path) -> dict[str, str]:
             raise UsageError(f"the name {name[:80]!r} cannot be used")
         if _ROUNDED.fullmatch(cells["serial"]):
             raise UsageError(
-                f"the spreadsheet has rounded the serial number to {cells['serial']}",
-                mend="format the column as text",
+                f"the spreadsheet has rounded the serial number to {cells['serial']}", mend="format the column as text"
             )
         if serial and serial in seen:
             raise UsageError(f"the serial number {serial[:80]!r} is there twice")
@@ -119,9 +118,7 @@ def _rows(path: Path, needed: Sequence[str]) -> Iterator[tuple[int, Cells]]:
     text = read_spreadsheet_text(path, FILE_BYTES_MAX)
     tables = [_records(text, separator, path) for separator in SEPARATORS]
     candidates = [
-        (_columns(cells), table, at)
-        for table in tables
-        for at, (_, cells) in enumerate(table[:TITLE_ROWS_MAX])
+        (_columns(cells), table, at) for table in tables for at, (_, cells) in enumerate(table[:TITLE_ROWS_MAX])
     ]
     columns, table, at = max(candidates, key=lambda one: len(one[0]), default=({}, [], 0))
     if missing := [one for one in needed if one not in columns]:
@@ -130,7 +127,7 @@ def _rows(path: Path, needed: Sequence[str]) -> Iterator[tuple[int, Cells]]:
             f"{path} has no column {', '.join(missing)}",
             why=f"found: {', '.join(columns) or 'none that is known'}",
             mend="put the headings into the first row" + (f", or give {', '.join(options)}" if options else ""),
-        )  # fmt: skip
+        )
     headings = table[at][1]
     for line, cells in table[at + 1 :]:
         if any(cells[len(headings) :]):
@@ -140,8 +137,7 @@ def _rows(path: Path, needed: Sequence[str]) -> Iterator[tuple[int, Cells]]:
             )
         if any(_has_row(cell, len(headings)) for cell in cells):
             raise UsageError(
-                f"{path} has a cell that runs over other rows, up to line {line}",
-                mend="close its quotation mark",
+                f"{path} has a cell that runs over other rows, up to line {line}", mend="close its quotation mark"
             )
         known = {one: cells[place] if place < len(cells) else "" for one, place in columns.items()}
         filled = [one for one in known.values() if one]
@@ -169,10 +165,7 @@ def _has_row(cell: str, width: int) -> bool:
 def _columns(cells: Sequence[str]) -> dict[str, int]:
     """Where each known column is, if these cells are the headings."""
     headings = [re.sub(r"[\W_]", "", cell).lower() for cell in cells]
-    places = {
-        column: [headings.index(one) for one in names if one in headings]
-        for column, names in HEADINGS.items()
-    }
+    places = {column: [headings.index(one) for one in names if one in headings] for column, names in HEADINGS.items()}
     return {column: found[0] for column, found in places.items() if found}
 
 

@@ -3,11 +3,7 @@
 import argparse
 from dataclasses import replace
 
-from agent.cli.shared.catalog_document_submission import (
-    find_bodies,
-    load_signer,
-    submit_bodies,
-)
+from agent.cli.shared.catalog_document_submission import find_bodies, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, print_table
@@ -31,9 +27,7 @@ def add(args: argparse.Namespace) -> int:
             mend=f"remove that key first: atoll submitter remove {args.name}; or choose another name",
         )
     if known is None or not known.is_active:
-        submit_bodies(
-            client, signer, [Submitter("submitter", args.name, public.public_bytes_raw())]
-        )
+        submit_bodies(client, signer, [Submitter("submitter", args.name, public.public_bytes_raw())])
     if args.json:
         print_json({"name": args.name, "key": key_id(public).hex()})
         return 0
@@ -48,9 +42,7 @@ def remove(args: argparse.Namespace) -> int:
     known = {one.name: one for one in _known(client)}.get(args.name)
     if known is None:
         raise NotFound(f"nobody called {args.name} submits jobs", mend="see atoll submitter list")
-    takeover = Takeover(
-        client, from_agent(client).log.signers() if args.review else {}, [author_of(known)]
-    )
+    takeover = Takeover(client, from_agent(client).log.signers() if args.review else {}, [author_of(known)])
     versions = takeover.signed("job") if known.is_active else []
     takeover.review(args, versions)
     steps = takeover.plan(versions)
@@ -70,11 +62,7 @@ def remove(args: argparse.Namespace) -> int:
 def list_all(args: argparse.Namespace) -> int:
     """Print who may submit jobs."""
     rows = [
-        {
-            "name": one.name,
-            "key": author_of(one).hex(),
-            "is_active": one.is_active,
-        }
+        {"name": one.name, "key": author_of(one).hex(), "is_active": one.is_active}
         for one in _known(admin_client(args))
     ]
     if args.json:
@@ -82,10 +70,7 @@ def list_all(args: argparse.Namespace) -> int:
         return 0
     print_table(
         ("name", "key", "state"),
-        [
-            (row["name"], str(row["key"])[:16], "may submit" if row["is_active"] else "removed")
-            for row in rows
-        ],
+        [(row["name"], str(row["key"])[:16], "may submit" if row["is_active"] else "removed") for row in rows],
         nothing="Only admins submit jobs; `atoll submitter add NAME PUBLIC` allows others to.",
     )
     return 0

@@ -60,12 +60,7 @@ class Step:
 class Takeover:
     """Plans and carries out the takeover of some keys' documents."""
 
-    def __init__(
-        self,
-        client: AdminClient,
-        admins: Mapping[bytes, Ed25519PublicKey],
-        authors: Iterable[bytes],
-    ) -> None:
+    def __init__(self, client: AdminClient, admins: Mapping[bytes, Ed25519PublicKey], authors: Iterable[bytes]) -> None:
         """``admins``: all whose documents can be checked. ``authors``: the ids of the keys that go."""
         self._client, self._admins, self._authors = client, admins, set(authors)
         self.submitters = find_bodies(client, Submitter, "submitter")
@@ -141,9 +136,7 @@ class Takeover:
             if one.document.stamp < version.document.stamp
             and key_of(one.body) == key
             and not (
-                isinstance(one.body, ModelVersion)
-                and isinstance(body, ModelVersion)
-                and one.body.blobs != body.blobs
+                isinstance(one.body, ModelVersion) and isinstance(body, ModelVersion) and one.body.blobs != body.blobs
             )
         ]
         return [version, *earlier]
@@ -169,9 +162,7 @@ class Takeover:
             submit_signed(self._client, documents[first : first + len(request)])
             first += len(request)
 
-    def finish(
-        self, args: argparse.Namespace, signer: Ed25519PrivateKey, done: Sequence[Step]
-    ) -> list[Step]:
+    def finish(self, args: argparse.Namespace, signer: Ed25519PrivateKey, done: Sequence[Step]) -> list[Step]:
         """After the removal, take over what the key has signed since the listing."""
         seen = {step.present.document for step in done}
         steps = self.plan(one for one in self.signed() if one.document not in seen)
@@ -182,11 +173,7 @@ class Takeover:
     def warnings(self, steps: Sequence[Step]) -> list[str]:
         """What the admin may have to do next."""
         staying = [step.kept for step in steps if step.kept is not None]
-        secrets = [
-            one.name
-            for one in staying
-            if isinstance(one.body, Scope | EnrolmentKey) and one.body.is_active
-        ]
+        secrets = [one.name for one in staying if isinstance(one.body, Scope | EnrolmentKey) and one.body.is_active]
         retired = {key_of(step.present.body).name for step in steps if step.kept is None}
         deployed = [
             name
@@ -194,9 +181,12 @@ class Takeover:
             if one.is_active and (name := f"{one.model}:{one.version}") in retired
         ]
         texts = (
-            (secrets, "the key's owner may still have the secrets of {}; if that matters, revoke them and create new ones"),
+            (
+                secrets,
+                "the key's owner may still have the secrets of {}; if that matters, revoke them and create new ones",
+            ),
             (deployed, "a deployment still names {}; remove it: atoll model remove"),
-        )  # fmt: skip
+        )
         return [text.format(abridged(names, NAMES_SHOWN_MAX)) for names, text in texts if names]
 
 

@@ -28,14 +28,20 @@ def list_all(args: argparse.Namespace) -> int:
         ("machine", "serial", "MAC", "hardware", "host", "address", "key", "waits"),
         [
             (
-                row["machine"][:ID_DIGITS], row["serial"], row["mac"], row["hardware"], row["host"], row["address"],
-                row["key"], "rejected" if row["is_rejected"] else span(max(0.0, wall_s() - row["since"])),
+                row["machine"][:ID_DIGITS],
+                row["serial"],
+                row["mac"],
+                row["hardware"],
+                row["host"],
+                row["address"],
+                row["key"],
+                "rejected" if row["is_rejected"] else span(max(0.0, wall_s() - row["since"])),
             )
             for row in rows
         ],
         nothing="No machine waits.",
         optional=("host", "MAC", "waits"),
-    )  # fmt: skip
+    )
     if rows and sys.stdout.isatty():
         print(
             "Serial, MAC, hardware and host are what each machine says. Next: atoll enrol accept MACHINE --name NAME",
@@ -69,13 +75,9 @@ def reject(args: argparse.Namespace) -> int:
 
 
 def _accept(args: argparse.Namespace, row: Row, name: str | None) -> Row:
-    done = SiteAsker(args, row["issuer"]).ask(
-        "accept", machine=row["machine"], name=name, replace=args.replace
-    )
+    done = SiteAsker(args, row["issuer"]).ask("accept", machine=row["machine"], name=name, replace=args.replace)
     if not args.json:
-        print(
-            f"{clean(row['machine'][:ID_DIGITS])} joins as {clean(done['name'])} when it next asks"
-        )
+        print(f"{clean(row['machine'][:ID_DIGITS])} joins as {clean(done['name'])} when it next asks")
     return done
 
 
@@ -105,11 +107,7 @@ def _waiting(args: argparse.Namespace) -> list[Row]:
     warn_of_issuers(cluster)
     if not (issuers := [one["name"] for one in cluster["issuers"] if not one["problem"]]):
         raise Unreachable("no issuer answers", mend="atoll trust lists them")
-    rows = [
-        row | {"issuer": name}
-        for name in issuers
-        for row in SiteAsker(args, name).ask("waiting")["machines"]
-    ]
+    rows = [row | {"issuer": name} for name in issuers for row in SiteAsker(args, name).ask("waiting")["machines"]]
     latest = {row["machine"]: row for row in sorted(rows, key=lambda one: one["heard"])}
     return sorted(latest.values(), key=lambda one: one["since"])
 
@@ -118,9 +116,7 @@ def _matching(rows: list[Row], text: str) -> list[Row]:
     """An id goes first: a machine could give another one's as its serial number."""
     wanted = text.strip().lower()
     by_id = [row for row in rows if len(wanted) >= ID_DIGITS and row["machine"].startswith(wanted)]
-    return by_id or [
-        row for row in rows if wanted and wanted in (row["serial"].lower(), row["mac"].lower())
-    ]
+    return by_id or [row for row in rows if wanted and wanted in (row["serial"].lower(), row["mac"].lower())]
 
 
 def _find(rows: list[Row], text: str) -> Row:
@@ -130,9 +126,7 @@ def _find(rows: list[Row], text: str) -> Row:
     if len(found) > 1:
         raise UsageError(
             f"{len(found)} machines call themselves {text[:80]!r}",
-            why=abridged(
-                [f"{row['machine'][:ID_DIGITS]} at {row['address']}" for row in found], NAMED_MAX
-            ),
+            why=abridged([f"{row['machine'][:ID_DIGITS]} at {row['address']}" for row in found], NAMED_MAX),
             mend="one may be posing as the other: give the id that `journalctl -u atoll-join` shows on the right one",
         )
     return found[0]

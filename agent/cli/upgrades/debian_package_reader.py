@@ -62,9 +62,11 @@ class DebianPackage:
                 if not name.startswith(top) or entry.isdir():
                     continue
                 packed = PackedFile(
-                    name.removeprefix(top), entry.mode & 0o777, int(entry.mtime),
+                    name.removeprefix(top),
+                    entry.mode & 0o777,
+                    int(entry.mtime),
                     link=entry.linkname if entry.issym() else "",
-                )  # fmt: skip
+                )
                 content = None if entry.issym() else self._data.extractfile(entry)
                 # Read here: the caller could not tell damage from a full disk.
                 yield packed, None if content is None else BytesIO(content.read())
@@ -104,6 +106,5 @@ class DebianPackage:
 
     def _not_a_package(self, why: str) -> UsageError:
         return UsageError(
-            f"{self._path} is not a package of Atoll", why=why,
-            mend="name the file that `make package` built",
-        )  # fmt: skip
+            f"{self._path} is not a package of Atoll", why=why, mend="name the file that `make package` built"
+        )

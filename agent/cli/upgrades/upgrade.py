@@ -44,10 +44,7 @@ def upgrade(args: argparse.Namespace) -> int:
             )
         return words[first](args)
     if first.isalpha() and not Path(first).exists():
-        raise UsageError(
-            f"{first} is not a file",
-            mend=f"name a Debian package, or one of {', '.join(words)}, digest",
-        )
+        raise UsageError(f"{first} is not a file", mend=f"name a Debian package, or one of {', '.join(words)}, digest")
     return publish(args)
 
 
@@ -76,22 +73,21 @@ def publish(args: argparse.Namespace) -> int:
         )
     (version,) = versions
     terms = Rollout(
-        attempt=secrets.randbits(ATTEMPT_BITS), waves=args.waves, observe_s=max(1.0, args.observe),
-        p99_ratio_max=P99_RATIO_MAX, patience_s=args.patience,
-    )  # fmt: skip
+        attempt=secrets.randbits(ATTEMPT_BITS),
+        waves=args.waves,
+        observe_s=max(1.0, args.observe),
+        p99_ratio_max=P99_RATIO_MAX,
+        patience_s=args.patience,
+    )
     source = bytes.fromhex(here["site"])
     release = Release(RELEASE, "atoll", version, tuple(builds), sites, terms, source)
     submit_bodies(client, signer, [release])
     if args.json:
-        print_json(
-            {"version": version, "sites": list(sites), "builds": [_shown(one) for one in builds]}
-        )
+        print_json({"version": version, "sites": list(sites), "builds": [_shown(one) for one in builds]})
         return 0
     where = abridged(sites, ROWS_MAX) or "all sites"
     total = size(sum(one.bytes for one in builds))
-    print(
-        f"Atoll {version} ({total}) is signed for {where}; sites send each other what has changed"
-    )
+    print(f"Atoll {version} ({total}) is signed for {where}; sites send each other what has changed")
     print("next       atoll upgrade status shows the progress")
     return 0
 
@@ -108,9 +104,7 @@ def _require_known(client: AdminClient, sites: Sequence[str]) -> None:
 def print_consent(args: argparse.Namespace, files: Sequence[str]) -> int:
     """Print the setting with which a site allows exactly this package; no agent is asked."""
     if len(files) != 1:
-        raise UsageError(
-            "`atoll upgrade digest` takes one file", mend="name the Debian package for this machine"
-        )
+        raise UsageError("`atoll upgrade digest` takes one file", mend="name the Debian package for this machine")
     with TemporaryFile() as archive:
         version, one = _pack(Path(files[0]), archive)
     consent = consent_to(version, one.manifest)
@@ -168,12 +162,8 @@ def _print_release(release: Mapping[str, Any]) -> None:
     version = clean(release["version"])
     what = f"back from {version}" if release["is_withdrawn"] else f"upgrade to {version}"
     states = [word for word in ("paused", "stopped") if release[f"is_{word}"]]
-    print(
-        f"{what}{''.join(f', {word}' for word in states)}; each site is observed for {span(release['observe_s'])}"
-    )
-    print_progress(
-        release, ("stage", "failed condition"), lambda site: (_stage(site), site["gate"] or "-")
-    )
+    print(f"{what}{''.join(f', {word}' for word in states)}; each site is observed for {span(release['observe_s'])}")
+    print_progress(release, ("stage", "failed condition"), lambda site: (_stage(site), site["gate"] or "-"))
     if release["is_stopped"]:
         print("next       publish a corrected version, or: atoll upgrade resume --again")
 
@@ -187,9 +177,7 @@ def _stage(site: Mapping[str, Any]) -> str:
 def pause(args: argparse.Namespace) -> int:
     """Start no further sites."""
     release = newest_release(args)
-    return _submit(
-        args, replace(release, rollout=replace(release.rollout, is_paused=True)), "pauses"
-    )
+    return _submit(args, replace(release, rollout=replace(release.rollout, is_paused=True)), "pauses")
 
 
 def resume(args: argparse.Namespace) -> int:
@@ -200,12 +188,9 @@ def resume(args: argparse.Namespace) -> int:
         terms = replace(terms, attempt=secrets.randbits(ATTEMPT_BITS))
     elif (admin_client(args).get("/1/upgrade")["release"] or {}).get("is_stopped"):
         raise UsageError(
-            f"{_named(release)} has failed",
-            mend="publish a corrected version, or try this one again with --again",
+            f"{_named(release)} has failed", mend="publish a corrected version, or try this one again with --again"
         )
-    code = _submit(
-        args, replace(release, rollout=terms), "starts again" if args.again else "continues"
-    )
+    code = _submit(args, replace(release, rollout=terms), "starts again" if args.again else "continues")
     if release.is_withdrawn and not args.json:
         print(f"next       to install {release.version} after all: atoll upgrade FILE")
     return code
@@ -225,13 +210,7 @@ def _submit(args: argparse.Namespace, release: Release, word: str) -> int:
     submit_bodies(admin_client(args), load_signer(args), [release])
     if args.json:
         terms = release.rollout
-        print_json(
-            {
-                "version": release.version,
-                "is_paused": terms.is_paused,
-                "is_withdrawn": release.is_withdrawn,
-            }
-        )
+        print_json({"version": release.version, "is_paused": terms.is_paused, "is_withdrawn": release.is_withdrawn})
     else:
         print(f"{_named(release)} {word}")
     return 0

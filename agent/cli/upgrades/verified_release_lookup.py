@@ -36,9 +36,7 @@ def newest_release(args: argparse.Namespace) -> Release:
     journal = read_journal(Path(sys.prefix))  # root's, as is the certificate
     try:
         document = _document(rows[0])
-        release = check_release(
-            document, trust=entries_of(client), root=root, removed=journal.all_removed
-        )
+        release = check_release(document, trust=entries_of(client), root=root, removed=journal.all_removed)
     except AtollError as error:
         raise Refused(
             "nothing was signed: the site returns an upgrade that no admin of this cluster has signed",
@@ -56,10 +54,7 @@ def newest_release(args: argparse.Namespace) -> Release:
 
 def _root_certificate(args: argparse.Namespace) -> bytes:
     """Root's copy beside the settings, else the one beside the admin key: who can replace that has the key too."""
-    places = [
-        config_path(args).with_name(ROOT_CERTIFICATE),
-        admin_key_path(args).with_name(ROOT_CERTIFICATE),
-    ]
+    places = [config_path(args).with_name(ROOT_CERTIFICATE), admin_key_path(args).with_name(ROOT_CERTIFICATE)]
     for path in places:
         if path.exists():
             return keystore.load_root_certificate(path)

@@ -30,25 +30,9 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused
 from agent.foundation.ids import SiteId, short
-from agent.site.alerts.alerts import (
-    ALERTS_MAX,
-    NEXT_SITES,
-    SHARED,
-    Alert,
-    Alerts,
-    Cause,
-    gone,
-    senders,
-)
+from agent.site.alerts.alerts import ALERTS_MAX, NEXT_SITES, SHARED, Alert, Alerts, Cause, gone, senders
 from agent.site.alerts.lasting import CONFIRM_S, REPEAT_S, LastingAlerts, is_repeated
-from agent.site.alerts.messages import (
-    CAUSES_SHOWN,
-    KEPT_S,
-    MESSAGES_MAX,
-    AlertOutbox,
-    Message,
-    compose,
-)
+from agent.site.alerts.messages import CAUSES_SHOWN, KEPT_S, MESSAGES_MAX, AlertOutbox, Message, compose
 from agent.site.site import Site
 from agent.wire.limits import QUESTION_BYTES_MAX
 from agent.wire.messagepack_codec import AtMost, pack, unpack
@@ -151,11 +135,7 @@ class Alerting:
 
     def questions(self) -> dict[str, QuestionHandler]:
         """What members may ask this site; it declines unless it sends alerts."""
-        return {
-            QUESTION: self._answer_exchange,
-            TELL: self._relay,
-            CONFIRM: self._answer_confirmation,
-        }
+        return {QUESTION: self._answer_exchange, TELL: self._relay, CONFIRM: self._answer_confirmation}
 
     def _require_sender(self) -> None:
         if not self._is_sender:
@@ -223,9 +203,7 @@ class Alerting:
             try:
                 self._learn(await self._questions.ask(identity.claims.name, QUESTION, ours))
             except AtollError as error:
-                _log.info(
-                    "%s does not report which alerts it has sent: %s", identity.claims.name, error
-                )
+                _log.info("%s does not report which alerts it has sent: %s", identity.claims.name, error)
 
     async def _answer_exchange(self, arguments: Mapping[str, Any], _: str) -> Json:
         self._require_sender()
@@ -292,11 +270,7 @@ class Alerting:
                 await self._save()
             else:
                 self._outbox.failed(
-                    message,
-                    channel,
-                    outcome["problem"],
-                    monotonic_s(),
-                    outcome.get("retry_after_s", 0.0),
+                    message, channel, outcome["problem"], monotonic_s(), outcome.get("retry_after_s", 0.0)
                 )
                 _log.warning("an alert waits: %s", outcome["problem"])
         del self._has_messages[channel]
@@ -339,9 +313,7 @@ class Alerting:
 
     async def _confirm(self) -> None:
         """Tell the site that passes this one's messages on what is still wrong here."""
-        lasting = [
-            one for one in self._alerts.told if one.is_open and one.cause.group not in SHARED
-        ]
+        lasting = [one for one in self._alerts.told if one.is_open and one.cause.group not in SHARED]
         others = senders(self._site.swim.members().values()) if lasting else ()
         last_to, last_at = self._confirmed
         if not others or (others[0] == last_to and monotonic_s() < last_at + CONFIRM_S):
@@ -358,11 +330,7 @@ class Alerting:
         self._require_sender()
         given, now_s = unpack(_StillWrong, _from_hex(arguments.get("alerts"))).alerts, wall_s()
         alerts = [
-            Alert(
-                _of_its_own(one.cause),
-                is_open=True,
-                at_s=one.at_s if 0 < one.at_s < now_s else now_s,
-            )
+            Alert(_of_its_own(one.cause), is_open=True, at_s=one.at_s if 0 < one.at_s < now_s else now_s)
             for one in given
         ]
         self._lasting.confirmed(self._name_of_asker(by), alerts, monotonic_s())
@@ -375,9 +343,7 @@ class Alerting:
         """Let the first site that sends alerts tell the operator."""
         if message.site != self._site.identity.claims.name:
             # It was taken while this site sent alerts itself; the next one would count it as this site's.
-            _log.warning(
-                "an alert is dropped, as this site has no receivers any more: %s", message.title
-            )
+            _log.warning("an alert is dropped, as this site has no receivers any more: %s", message.title)
             return {"is_delivered": True}
         others = senders(self._site.swim.members().values())
         if not others:
@@ -424,14 +390,16 @@ class Alerting:
             )
         name, at_s = self._site.identity.claims.name, wall_s()
         message = {
-            "id": f"test-{at_s:.3f}", "site": name, "state": "test", "at": at_s,
-            "title": f"{name}: a test", "text": f"This is a test by the site {name}. Alerts get through.",
+            "id": f"test-{at_s:.3f}",
+            "site": name,
+            "state": "test",
+            "at": at_s,
+            "title": f"{name}: a test",
+            "text": f"This is a test by the site {name}. Alerts get through.",
             "causes": [],
-        }  # fmt: skip
-        cause = Cause(f"test-{at_s:.3f}", "a test; alerts get through", "")
-        event = as_event(self._cluster, name, Alert(cause, is_open=True, at_s=at_s)) | {
-            "state": "test"
         }
+        cause = Cause(f"test-{at_s:.3f}", "a test; alerts get through", "")
+        event = as_event(self._cluster, name, Alert(cause, is_open=True, at_s=at_s)) | {"state": "test"}
         settings, names = self._settings, self._channels
         outcomes = await asyncio.gather(*(send(settings, one, message, [event]) for one in names))
         return [
@@ -445,11 +413,7 @@ class Alerting:
         to = ", ".join(receiver(self._settings, one) for one in channels(self._settings))
         if not self._is_sender:
             others = senders(self._site.swim.members().values())
-            to = (
-                f"the site {name_of(self._site, others[0])}, which tells the operator"
-                if others
-                else "nobody"
-            )
+            to = f"the site {name_of(self._site, others[0])}, which tells the operator" if others else "nobody"
         evidence = f"sent to {to}"
         if problems:
             evidence = f"{len(self._outbox.waiting)} wait: {'; '.join(problems.values())}"

@@ -36,20 +36,18 @@ called says so itself, a restart is the operator's own plan, and a rollout is to
 NORMAL: Final = frozenset({"inbound calls", "gossip", "homes", "older sites"})
 """Checks whose advice is no cause: a site behind NAT has it for good."""
 OF_ALL: Final = (
-    "identity", "issuer ", "limit of catalog", "limit of groups", "limit of sites", "limit of tokens for",
-    "limit of trust", "trust log fork",
-)  # fmt: skip
+    "identity",
+    "issuer ",
+    "limit of catalog",
+    "limit of groups",
+    "limit of sites",
+    "limit of tokens for",
+    "limit of trust",
+    "trust log fork",
+)
 """How checks begin that fail at all sites at once."""
 SEVERAL: Final = frozenset(
-    {
-        "audit log",
-        "code of models",
-        "fallback",
-        "fleet settings",
-        "model servers",
-        "trainers",
-        "upgrade",
-    }
+    {"audit log", "code of models", "fallback", "fleet settings", "model servers", "trainers", "upgrade"}
 )
 """Checks that may fail for several reasons at once; each is a cause."""
 _HEAD: Final = re.compile(r"[:;,] ")
@@ -81,18 +79,11 @@ class Causes:
         failed = parts.site.site_blobs.rollouts.rollback_reasons((Stage.FAILED, Stage.ALONE))
         troubles = parts.models.troubles().items()
         found += refused_models(
-            parts.site,
-            {
-                name: why
-                for name, why in troubles
-                if not any(f" {name} " in text for text in failed)
-            },
+            parts.site, {name: why for name, why in troubles if not any(f" {name} " in text for text in failed)}
         )
         found += [
             Cause.of(
-                f"rollout {text.partition(': ')[0]}",
-                text,
-                "atoll rollout status says more; publish a better version",
+                f"rollout {text.partition(': ')[0]}", text, "atoll rollout status says more; publish a better version"
             )
             for text in failed
         ]
@@ -120,21 +111,15 @@ class Causes:
             self._dipped_at = monotonic_s()
         if monotonic_s() - self._dipped_at < DIPS_S:
             text = "the voltage is too low: the power supply or its cable is too weak"
-            yield Cause.of(
-                "voltage", text, "use the supply that the board's maker names, and a short cable"
-            )
+            yield Cause.of("voltage", text, "use the supply that the board's maker names, and a short cable")
         if (path := self._settings.listen.http_certificate) is not None:
             try:
-                end = x509.load_pem_x509_certificate(
-                    plain_pem(path.read_bytes())
-                ).not_valid_after_utc
+                end = x509.load_pem_x509_certificate(plain_pem(path.read_bytes())).not_valid_after_utc
             except (OSError, ValueError):
                 return  # the gateway tells it
             if (left := end - wall()).days < SERVED_DAYS_MIN:
                 text = f"the certificate for applications ends in {left.days} days: {path}"
-                yield Cause.of(
-                    "served certificate", text, "renew it; the file is read again when it changes"
-                )
+                yield Cause.of("served certificate", text, "renew it; the file is read again when it changes")
 
     async def _look_at_gpus(self) -> None:
         """Count the GPUs now and then, and at once again when one is missing."""
@@ -171,11 +156,7 @@ def from_checks(rows: Sequence[Mapping[str, Any]]) -> list[Cause]:
         if check in APART or (row["ok"] and (check in NORMAL or not row["mend"])):
             continue
         key = f"{check} {_HEAD.split(evidence)[0]}" if check in SEVERAL else check
-        text = (
-            evidence
-            if check in SEVERAL or check.startswith("hardware: ")
-            else f"{check}: {evidence}"
-        )
+        text = evidence if check in SEVERAL or check.startswith("hardware: ") else f"{check}: {evidence}"
         found.append(Cause.of(key, text, row["mend"], MESH if check.startswith(OF_ALL) else ""))
     return found
 

@@ -23,11 +23,7 @@ _RECEIVER: Final = "receiver "
 
 def channels(settings: AlertsPart, *formats: str) -> tuple[str, ...]:
     """How messages go out; with ``formats``, only the receivers of these."""
-    named = tuple(
-        _RECEIVER + name
-        for name, one in settings.receivers.items()
-        if not formats or one.format in formats
-    )
+    named = tuple(_RECEIVER + name for name, one in settings.receivers.items() if not formats or one.format in formats)
     plain = ("webhook",) * bool(settings.webhook) + ("mail",) * bool(settings.mail_to)
     return named if formats else plain + named
 
@@ -45,32 +41,43 @@ def receiver(settings: AlertsPart, channel: str) -> str:
 def as_json(message: Message) -> Json:
     """The message as a webhook gets it."""
     return {
-        "id": message.id, "site": message.site, "state": "over" if message.is_over else "begun",
-        "at": message.at_s, "title": message.title, "text": message.text,
+        "id": message.id,
+        "site": message.site,
+        "state": "over" if message.is_over else "begun",
+        "at": message.at_s,
+        "title": message.title,
+        "text": message.text,
         "causes": [{"text": one.text, "fix": one.fix} for one in message.causes],
-    }  # fmt: skip
+    }
 
 
 def as_event(cluster: str, site: str, alert: Alert) -> Json:
     """The fields of ``agent.workers.alert_forms.Event``; ``site``: the one that tells it."""
     cause = alert.cause
     return {
-        "cluster": cluster, "site": "" if cause.group in SHARED else site, "key": cause.key,
-        "text": cause.text, "fix": cause.fix, "state": "begun" if alert.is_open else "over", "at_s": alert.at_s,
-    }  # fmt: skip
+        "cluster": cluster,
+        "site": "" if cause.group in SHARED else site,
+        "key": cause.key,
+        "text": cause.text,
+        "fix": cause.fix,
+        "state": "begun" if alert.is_open else "over",
+        "at_s": alert.at_s,
+    }
 
 
 async def send(settings: AlertsPart, channel: str, message: Json, events: Sequence[Json]) -> Json:
     """Send a message in a process of its own; the keys of ``agent.workers.alert_delivery.DeliveryResult``."""
-    order = {
-        "channel": channel, "settings": _settings_of(settings, channel), "message": message, "events": events,
-    }  # fmt: skip
+    order = {"channel": channel, "settings": _settings_of(settings, channel), "message": message, "events": events}
     pipe = asyncio.subprocess.PIPE
     try:
         process = await asyncio.create_subprocess_exec(
-            *module_command("agent.workers.alert_delivery"), env=without_python_settings(),
-            stdin=pipe, stdout=pipe, stderr=asyncio.subprocess.DEVNULL, limit=ANSWER_BYTES_MAX,
-        )  # fmt: skip
+            *module_command("agent.workers.alert_delivery"),
+            env=without_python_settings(),
+            stdin=pipe,
+            stdout=pipe,
+            stderr=asyncio.subprocess.DEVNULL,
+            limit=ANSWER_BYTES_MAX,
+        )
     except OSError as error:
         return failed(f"no process can be started: {error.strerror}")
     try:
@@ -90,18 +97,18 @@ async def send(settings: AlertsPart, channel: str, message: Json, events: Sequen
 
 def _settings_of(settings: AlertsPart, channel: str) -> Json:
     if channel == "webhook":
-        return asdict(
-            ReceiverPart(url=settings.webhook or "", key_file=settings.webhook_secret_file)
-        )
+        return asdict(ReceiverPart(url=settings.webhook or "", key_file=settings.webhook_secret_file))
     if channel != "mail":
         return asdict(settings.receivers[channel.removeprefix(_RECEIVER)])
     user = settings.mail_user if "@" in settings.mail_user else ""
     return {
-        "mail_server": settings.mail_server, "mail_to": settings.mail_to,
+        "mail_server": settings.mail_server,
+        "mail_to": settings.mail_to,
         "mail_from": settings.mail_from or user or "".join(settings.mail_to[:1]),
-        "mail_security": settings.mail_security, "mail_user": settings.mail_user,
+        "mail_security": settings.mail_security,
+        "mail_user": settings.mail_user,
         "mail_password_file": settings.mail_password_file,
-    }  # fmt: skip
+    }
 
 
 def failed(problem: str) -> Json:

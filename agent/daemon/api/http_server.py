@@ -16,13 +16,7 @@ import base64
 import contextlib
 import logging
 import os
-from collections.abc import (
-    AsyncGenerator,
-    AsyncIterator,
-    Iterator,
-    Mapping,
-    Sequence,
-)
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
@@ -33,12 +27,7 @@ from aiohttp.typedefs import Handler
 from agent.daemon.api import unix_socket
 from agent.daemon.api.error_responses import failure
 from agent.daemon.api.json_bodies import Json, answer
-from agent.foundation.errors import (
-    AtollError,
-    Busy,
-    Refused,
-    UsageError,
-)
+from agent.foundation.errors import AtollError, Busy, Refused, UsageError
 from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX, REQUEST_DOCUMENTS_BYTES_MAX
 
 BODY_BYTES_MAX = (REQUEST_DOCUMENTS_BYTES_MAX + DOCUMENTS_PER_REQUEST_MAX * 1024) * 4 // 3 + 4096
@@ -116,25 +105,32 @@ async def _guard(request: web.Request, handler: Handler) -> web.StreamResponse:
     except AtollError as error:
         return failure(error)
     except web.HTTPRequestEntityTooLarge:
-        return failure(
-            UsageError("the request is too large", why=f"the limit is {BODY_BYTES_MAX:,} bytes")
-        )
+        return failure(UsageError("the request is too large", why=f"the limit is {BODY_BYTES_MAX:,} bytes"))
     except web.HTTPException as error:
         return answer(
-            {"error": {"what": f"{request.method} {request.path}: {error.reason}", "why": "",
-                       "mend": "the command line and the agent may be of different versions"}},
+            {
+                "error": {
+                    "what": f"{request.method} {request.path}: {error.reason}",
+                    "why": "",
+                    "mend": "the command line and the agent may be of different versions",
+                }
+            },
             error.status,
-        )  # fmt: skip
+        )
     except ConnectionError:
         raise  # the operator hung up
     except Exception:  # noqa: BLE001 - one defect must not cost the operator the other answers
         _log.exception("admin request %s %s failed", request.method, request.path)
         return answer(
-            {"error": {"what": f"{request.method} {request.path} failed",
-                       "why": "a defect in the agent; its log has the details",
-                       "mend": "journalctl -u atoll"}},
+            {
+                "error": {
+                    "what": f"{request.method} {request.path} failed",
+                    "why": "a defect in the agent; its log has the details",
+                    "mend": "journalctl -u atoll",
+                }
+            },
             500,
-        )  # fmt: skip
+        )
 
 
 def _check_peer(request: web.Request) -> None:

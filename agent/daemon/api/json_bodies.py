@@ -12,9 +12,7 @@ from agent.foundation.ids import ID_BYTES, Digest
 Json = dict[str, Any]
 
 
-async def read_object(
-    request: web.Request, known: Collection[str] | None = None
-) -> Mapping[str, Any]:
+async def read_object(request: web.Request, known: Collection[str] | None = None) -> Mapping[str, Any]:
     """The request's body, a JSON object with no other keys than ``known``.
 
     The server bounds its length (``agent.daemon.api.http_server.BODY_BYTES_MAX``).
@@ -29,9 +27,7 @@ async def read_object(
     if not isinstance(value, dict):
         raise UsageError("the request's body is not a JSON object")
     if known is not None and (unknown := sorted(set(value) - set(known))):
-        raise UsageError(
-            f"unknown key {unknown[0]!r:.80}", why=f"known: {', '.join(sorted(known))}"
-        )
+        raise UsageError(f"unknown key {unknown[0]!r:.80}", why=f"known: {', '.join(sorted(known))}")
     return value
 
 

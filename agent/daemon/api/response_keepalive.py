@@ -18,9 +18,7 @@ ALIVE_S = 5.0
 """The command line gives up after 30 s without a byte."""
 
 
-async def answer_slowly(
-    request: web.Request, work: Coroutine[Any, Any, Json]
-) -> web.StreamResponse:
+async def answer_slowly(request: web.Request, work: Coroutine[Any, Any, Json]) -> web.StreamResponse:
     """Respond with the result of ``work``, which is cancelled if the client disconnects."""
     task = asyncio.create_task(work, name=f"answer to {request.path}")
     try:

@@ -45,11 +45,13 @@ def by_region(rows: Iterable[Json], state_of: Callable[[Json], str]) -> list[Jso
         regions.setdefault(row["region"], []).append(row)
     return [
         {
-            "region": region, "sites": len(sites), "states": Counter(map(state_of, sites)),
+            "region": region,
+            "sites": len(sites),
+            "states": Counter(map(state_of, sites)),
             "jurisdictions": [one for one, _ in Counter([row["jurisdiction"] for row in sites]).most_common()],
         }
         for region, sites in sorted(regions.items())
-    ]  # fmt: skip
+    ]
 
 
 def in_short(waves: Sequence[Sequence[Json]]) -> list[Counter[str]]:
@@ -69,7 +71,8 @@ def shortened(rollout: Json, names: Iterable[str]) -> Json:
     """A rollout with only the named sites in ``waves`` and ``late``, and with ``counts`` and ``late_count`` of all."""
     kept = set(names)
     return rollout | {
-        "counts": in_short(rollout["waves"]), "late_count": len(rollout["late"]),
+        "counts": in_short(rollout["waves"]),
+        "late_count": len(rollout["late"]),
         "late": [one for one in rollout["late"] if one in kept],
         "waves": [[one for one in wave if one["name"] in kept] for wave in rollout["waves"]],
-    }  # fmt: skip
+    }

@@ -38,9 +38,7 @@ _PROOF = {"author": 32, "challenge": 16, "signature": 64}
 class SiteQuestionOperations(Protocol):
     """What the daemon implements."""
 
-    async def ask(
-        self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None
-    ) -> Json:
+    async def ask(self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None) -> Json:
         """The answer of the site ``name``."""
         ...
 
@@ -67,15 +65,10 @@ def routes(operations: SiteQuestionOperations) -> list[web.RouteDef]:
             raise UsageError("proofs: expected an object with a proof for each name")
         proofs = {name: _proof(one) for name, one in given.items()}
         return await stream_answers(
-            request,
-            body.get("sites"),
-            lambda name: operations.ask(name, question, arguments, proofs.get(name)),
+            request, body.get("sites"), lambda name: operations.ask(name, question, arguments, proofs.get(name))
         )
 
-    return [
-        web.post("/1/sites/{name}/{question}", ask),
-        web.post("/1/questions/{question}", ask_many),
-    ]
+    return [web.post("/1/sites/{name}/{question}", ask), web.post("/1/questions/{question}", ask_many)]
 
 
 async def stream_answers(

@@ -69,9 +69,7 @@ def _relay_place(site: Site, decision: Decision) -> str:
     planner = site.planner
     ends = (planner.record(one) for one in (decision.receiver, site.me))
     sites = chain(*(one.homes for one in ends if one is not None), planner.members)
-    return next(
-        (planner.jurisdiction(one) for one in sites if planner.name(one) == decision.relay), ""
-    )
+    return next((planner.jurisdiction(one) for one in sites if planner.name(one) == decision.relay), "")
 
 
 def _owner(site: Site, digest: Digest) -> str:
@@ -84,9 +82,7 @@ def _owner(site: Site, digest: Digest) -> str:
 class AdminEgressAudit:
     """Reads the audit log, and what its witnesses say of it."""
 
-    def __init__(
-        self, site: Site, audit: AuditLog, witnessing: AuditWitnessing, keys: Callable[[], SiteKeys]
-    ) -> None:
+    def __init__(self, site: Site, audit: AuditLog, witnessing: AuditWitnessing, keys: Callable[[], SiteKeys]) -> None:
         """``keys`` returns this site's current keys."""
         self._site, self._audit, self._witnessing, self._keys = site, audit, witnessing, keys
         self._flows: OrderedDict[Selection, _Counted] = OrderedDict()
@@ -96,16 +92,17 @@ class AdminEgressAudit:
         """See ``AuditOperations.verify``."""
         await self._witnessing.tell_now()
         receipts = await self._witnessing.receipts_now()
-        heads = [
-            Head(one.testimony.head.sequence, one.testimony.head.hash) for one in receipts.values()
-        ]
+        heads = [Head(one.testimony.head.sequence, one.testimony.head.hash) for one in receipts.values()]
         verified = await self._audit.verified(heads)
         first, last = verified.entries
         return {
-            "site": self._site.me.hex(), "findings": verified.findings(), "first": first,
-            "last": last, "alarms": self._witnessing.reasons(),
+            "site": self._site.me.hex(),
+            "findings": verified.findings(),
+            "first": first,
+            "last": last,
+            "alarms": self._witnessing.reasons(),
             "witnesses": [self._receipt_json(one) for one in receipts.values()],
-        }  # fmt: skip
+        }
 
     async def report(self, period: Period, jurisdiction: str) -> Json:
         """See ``AuditOperations.report``."""
@@ -115,13 +112,25 @@ class AdminEgressAudit:
         groups = self._site.identities.groups
         lines = report.lines(partial(receiver_of, self._site), groups)
         claims = self._site.identity.claims
-        return {"rows": [
-            {"kind": one.kind, "label": list(one.label), "receiver": one.receiver.hex(),
-             "name": one.name or short(one.receiver), "jurisdiction": one.jurisdiction,
-             "entries": one.total.entries, "bytes": one.total.bytes, "answered": one.total.answered,
-             "bytes_back": one.total.bytes_back, "is_within": one.is_within}
-            for one in lines
-        ], "relayed": report.relayed.rows(claims.name, claims.jurisdiction), "reviews": [*report.reviews]}  # fmt: skip
+        return {
+            "rows": [
+                {
+                    "kind": one.kind,
+                    "label": list(one.label),
+                    "receiver": one.receiver.hex(),
+                    "name": one.name or short(one.receiver),
+                    "jurisdiction": one.jurisdiction,
+                    "entries": one.total.entries,
+                    "bytes": one.total.bytes,
+                    "answered": one.total.answered,
+                    "bytes_back": one.total.bytes_back,
+                    "is_within": one.is_within,
+                }
+                for one in lines
+            ],
+            "relayed": report.relayed.rows(claims.name, claims.jurisdiction),
+            "reviews": [*report.reviews],
+        }
 
     async def flows(self, selection: Selection) -> Json:
         """See ``AuditOperations.flows``. A repeated call reads only the new entries."""
@@ -139,35 +148,33 @@ class AdminEgressAudit:
             self._flows[selection] = counted
             if len(self._flows) > FLOWS_KEPT_MAX:
                 self._flows.popitem(last=False)
-            sums = counted.flows.as_json(
-                partial(receiver_of, self._site), self._site.identities.groups
-            )
+            sums = counted.flows.as_json(partial(receiver_of, self._site), self._site.identities.groups)
             claims = self._site.identity.claims
             sums["relayed"] = counted.flows.relayed.rows(claims.name, claims.jurisdiction)
         return {
-            "site": self._site.me.hex(), "name": claims.name, "jurisdiction": claims.jurisdiction,
+            "site": self._site.me.hex(),
+            "name": claims.name,
+            "jurisdiction": claims.jurisdiction,
             "until": None if selection.until_s == math.inf else selection.until_s,
             **sums,
-        }  # fmt: skip
+        }
 
     async def answer(self, arguments: Mapping[str, Any], _: str) -> Json:
         """The same for an admin at another site, who asks the question ``data-flows``."""
         since, site, what = (arguments.get(name, "") for name in ("since", "site", "what"))
-        if (
-            not isinstance(since, int | float)
-            or not isinstance(site, str)
-            or not isinstance(what, str)
-        ):
+        if not isinstance(since, int | float) or not isinstance(site, str) or not isinstance(what, str):
             raise UsageError("expected since (a number), site and what (texts)")
         return await self.flows(Selection(since, math.inf, site, what))
 
     async def entries(self, after: int) -> Json:
         """See ``AuditOperations.entries``."""
         async for rows in self._audit.pages(after):
-            return {"rows": [
-                {"sequence": row["sequence"], "entry": _text(row["entry"]), "hash": _text(row["hash"])}
-                for row in rows
-            ]}  # fmt: skip
+            return {
+                "rows": [
+                    {"sequence": row["sequence"], "entry": _text(row["entry"]), "hash": _text(row["hash"])}
+                    for row in rows
+                ]
+            }
         return {"rows": []}
 
     async def proof(self) -> Json:
@@ -184,7 +191,7 @@ class AdminEgressAudit:
                 for site, receipt in receipts.items()
                 if passports[site] is not None
             ],
-        }  # fmt: skip
+        }
 
     async def witnessed(self, site: SiteId) -> Json:
         """See ``AuditOperations.witnessed``."""
@@ -197,14 +204,15 @@ class AdminEgressAudit:
     def _receipt_json(self, receipt: Receipt) -> dict[str, Any]:
         head = receipt.testimony.head
         return {
-            "witness": receipt.witness.hex(), "name": name_of(self._site, receipt.witness),
-            "sequence": head.sequence, "hash": head.hash.hex(), "seen_at": receipt.seen_ms / 1000,
-        }  # fmt: skip
+            "witness": receipt.witness.hex(),
+            "name": name_of(self._site, receipt.witness),
+            "sequence": head.sequence,
+            "hash": head.hash.hex(),
+            "seen_at": receipt.seen_ms / 1000,
+        }
 
 
-def _count(
-    report: EgressReport | DataFlows, rows: Sequence[Mapping[str, Scalar]], period: Period = EVER
-) -> None:
+def _count(report: EgressReport | DataFlows, rows: Sequence[Mapping[str, Scalar]], period: Period = EVER) -> None:
     for row in rows:
         try:
             entry = decoded(row)

@@ -25,9 +25,12 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
     """Open the log; ``keys`` returns this site's current keys."""
     site = core.site
     log = await AuditLog.open(
-        core.store, site=site.me, signer=core.signer, journal=core.settings.audit_journal,
+        core.store,
+        site=site.me,
+        signer=core.signer,
+        journal=core.settings.audit_journal,
         describe=partial(described, site),
-    )  # fmt: skip
+    )
     core.lifecycle.close_later(log.close)
     witnessing = await AuditWitnessing.open(site, log, core.store, core.mesh, core.signer)
     egress = AdminEgressAudit(site, log, witnessing, keys)
@@ -36,5 +39,7 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
         questions={"data-flows": egress.answer, "accept-audit-log": witnessing.accept},
         calls=[witnessing.wrap],
         tasks=[witnessing.run],
-        log=log, witnessing=witnessing, egress=egress,
-    )  # fmt: skip
+        log=log,
+        witnessing=witnessing,
+        egress=egress,
+    )

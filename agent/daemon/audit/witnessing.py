@@ -7,15 +7,7 @@ from random import SystemRandom
 from typing import Any
 
 from agent.audit.hash_chain import START
-from agent.audit.witnesses import (
-    RECEIPTS,
-    TELL_EVERY_S,
-    WITNESSED,
-    Witness,
-    check_receipt,
-    choose,
-    sign_head,
-)
+from agent.audit.witnesses import RECEIPTS, TELL_EVERY_S, WITNESSED, Witness, check_receipt, choose, sign_head
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.site_names import name_of
 from agent.drivers.database.audit_log import AuditLog
@@ -30,15 +22,7 @@ from agent.foundation.ids import SiteId, short
 from agent.foundation.signer_interface import Signer
 from agent.site.site import Site
 from agent.wire.audit_witness_messages import Receipt, Testimony
-from agent.wire.mesh_calls import (
-    Call,
-    Declined,
-    ReceiptKnown,
-    ReceiptWanted,
-    Reply,
-    Testify,
-    Witnessed,
-)
+from agent.wire.mesh_calls import Call, Declined, ReceiptKnown, ReceiptWanted, Reply, Testify, Witnessed
 from agent.wire.messagepack_codec import pack, unpack
 
 CALL_TIMEOUT_S = 5.0
@@ -70,7 +54,7 @@ class AuditWitnessing:
     @classmethod
     async def open(
         cls, site: Site, audit: AuditLog, store: Store, mesh: MeshClient, signer: Signer
-    ) -> "AuditWitnessing":  # fmt: skip
+    ) -> "AuditWitnessing":
         """Load the stored receipts."""
 
         def read(database: Database) -> tuple[list[tuple[bytes, bytes]], list[bytes]]:
@@ -130,9 +114,7 @@ class AuditWitnessing:
         head = self._audit.head
         if head == START:
             return
-        testimony = sign_head(
-            self._site.me, head.sequence, head.hash, int(wall_s() * 1000), self._signer
-        )
+        testimony = sign_head(self._site.me, head.sequence, head.hash, int(wall_s() * 1000), self._signer)
         await asyncio.gather(
             *(
                 self._send_head(witness, Testify(testimony))
@@ -173,8 +155,7 @@ class AuditWitnessing:
     def reasons(self) -> list[str]:
         """Return problems that the operator should know, each as a sentence."""
         found = [
-            f"audit log of {name_of(self._site, site)}: {alarm.text}"
-            for site, alarm in self._witness.alarms.items()
+            f"audit log of {name_of(self._site, site)}: {alarm.text}" for site, alarm in self._witness.alarms.items()
         ]
         if self._audit.fault:
             found.append(
@@ -201,8 +182,7 @@ class AuditWitnessing:
         alive = [site for site, one in members.items() if one.state == "alive"]
         asked = choose(self._site.me, alive, ASKED_MAX)
         replies = await asyncio.gather(
-            *(self._call(site, ReceiptWanted(self._site.me)) for site in asked),
-            return_exceptions=True,
+            *(self._call(site, ReceiptWanted(self._site.me)) for site in asked), return_exceptions=True
         )
         found = dict(self._receipts)
         for site, reply in zip(asked, replies, strict=True):

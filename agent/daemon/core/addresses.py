@@ -40,8 +40,6 @@ class Addresses:
         self.mesh_hosts = own.binds if settings.network.inbound else ()
         listen_checks.require_free(settings.listen, self.mesh_hosts, kept=self.kept)
         for name in (kept_listener.HTTP, kept_listener.GRPC):
-            if name not in self.kept and (
-                one := kept_listener.opened(settings.listen, notifier, name)
-            ):
+            if name not in self.kept and (one := kept_listener.opened(settings.listen, notifier, name)):
                 self.kept[name] = one
         return self.plan.locate(own, self.resolved)

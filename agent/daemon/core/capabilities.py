@@ -13,9 +13,7 @@ from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.hardware.runtime_settings import Hardware
 from agent.site.restored_state import Program, SiteCapabilities
 
-NO_CODE = (
-    "the kernel here cannot confine own code completely; it needs Linux 5.13 or newer with Landlock"
-)
+NO_CODE = "the kernel here cannot confine own code completely; it needs Linux 5.13 or newer with Landlock"
 
 
 def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -> SiteCapabilities:
@@ -33,30 +31,39 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         datasets={name: part.jobs for name, part in settings.datasets.items()},
         dataset_code={name: part.code for name, part in settings.datasets.items()},
         code_of_models=settings.serving.code.allowed,
-        reviewers=settings.review.reviewers_by_key, reviews_needed=settings.review.needed,
+        reviewers=settings.review.reviewers_by_key,
+        reviews_needed=settings.review.needed,
         why_no_code="" if landlock_abi() else NO_CODE,
-        package_version=version_of, wheel_tags=wheel_tags(),
+        package_version=version_of,
+        wheel_tags=wheel_tags(),
         jobs_kept=settings.training.jobs_kept,
         transfer_hours=settings.membership.transfers if settings.membership.link == "metered" else "",
-        second_of_day=second_of_day, program=program, only_upgrade=settings.upgrades.only,
+        second_of_day=second_of_day,
+        program=program,
+        only_upgrade=settings.upgrades.only,
         dataset_labels={name: part.residency for name, part in settings.datasets.items()},
-        dataset_trees={name: ("*",) if part.code == "signers" else part.trees for name, part in settings.datasets.items()},
+        dataset_trees={
+            name: ("*",) if part.code == "signers" else part.trees for name, part in settings.datasets.items()
+        },
         dataset_floors={name: part.privacy for name, part in settings.datasets.items()},
-        can_train=not why_not, why_not=why_not, capacity=hardware.capacity,
+        can_train=not why_not,
+        why_not=why_not,
+        capacity=hardware.capacity,
         unnamed_s=settings.storage.unnamed_blob_s,
-        sends_alerts=settings.alerts.is_on, listens=settings.network.inbound,
-        relays=settings.relay.enabled, relay_in=settings.network.relay_in,
+        sends_alerts=settings.alerts.is_on,
+        listens=settings.network.inbound,
+        relays=settings.relay.enabled,
+        relay_in=settings.network.relay_in,
         abilities=Abilities(
-            len(hardware.gpus), os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+            len(hardware.gpus),
+            os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
             upstreams=frozenset(settings.upstreams),
             has_llama_server=bool(settings.serving.llama_server.find_program()),
         ),
-    )  # fmt: skip
+    )
 
 
-def capabilities_after(
-    running: SiteCapabilities, settings: SiteSettings, hardware: Hardware
-) -> SiteCapabilities:
+def capabilities_after(running: SiteCapabilities, settings: SiteSettings, hardware: Hardware) -> SiteCapabilities:
     """The capabilities after a reload. Programs that were installed since the start count only after the next one."""
     found = capabilities(settings, hardware, running.program)
     return replace(found, abilities=replace(running.abilities, upstreams=found.abilities.upstreams))

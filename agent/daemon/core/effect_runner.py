@@ -51,12 +51,7 @@ from agent.site.site_events_and_effects import (
 )
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.training.egress_policy import full_text
-from agent.training.trainer_messages import (
-    AttemptFailed,
-    LocalData,
-    TrainProgress,
-    UpdatesRejected,
-)
+from agent.training.trainer_messages import AttemptFailed, LocalData, TrainProgress, UpdatesRejected
 from agent.training.update_ranges import cut, parts_of
 from agent.wire.catalog_documents import Job
 from agent.wire.gateway_control_messages import Traffic
@@ -241,10 +236,7 @@ class EffectRunner:
     def gossip_counts(self) -> dict[str, int]:
         """Number of datagrams since the start, by what became of them."""
         gossip = self._gossip
-        return {
-            "sent": gossip.sent, "received": gossip.received, "dropped": gossip.dropped,
-            "limited": gossip.limited,
-        }  # fmt: skip
+        return {"sent": gossip.sent, "received": gossip.received, "dropped": gossip.dropped, "limited": gossip.limited}
 
     async def _ask(self, effect: Ask, why_not: str) -> None:
         """Call a member unless there is a reason ``why_not``; always ends in ``CallEnded``."""
@@ -253,14 +245,11 @@ class EffectRunner:
             return
         try:
             site, reply = await self._mesh.call(
-                effect.site, effect.endpoint, effect.message, effect.timeout_s,
-                may_detour=effect.may_detour,
-            )  # fmt: skip
+                effect.site, effect.endpoint, effect.message, effect.timeout_s, may_detour=effect.may_detour
+            )
         except AtollError as error:
             cause = getattr(error, "cause", "") or UnreachableReason.OTHER
-            self._feed(
-                CallEnded(effect.call, effect.site, None, str(error), UnreachableReason(cause))
-            )
+            self._feed(CallEnded(effect.call, effect.site, None, str(error), UnreachableReason(cause)))
         else:
             self._feed(CallEnded(effect.call, site, reply))
 
@@ -310,8 +299,7 @@ class EffectRunner:
                 OutcomeUnknown(
                     "the change is not on disk yet",
                     why=str(fault),
-                    mend="free disk space: it is then written automatically; if the agent "
-                    "ends before, submit it again",
+                    mend="free disk space: it is then written automatically; if the agent ends before, submit it again",
                 )
             )
 
@@ -370,24 +358,33 @@ class EffectRunner:
 
     async def _aggregate(self, effect: job.Aggregate) -> _Output:
         mean = await self._trainers.aggregation.aggregate(
-            effect.job, effect.round, [await self._weighted(one) for one in effect.updates],
-            await self._verified(effect.base), await self._path(effect.carried),
-        )  # fmt: skip
+            effect.job,
+            effect.round,
+            [await self._weighted(one) for one in effect.updates],
+            await self._verified(effect.base),
+            await self._path(effect.carried),
+        )
         outliers = tuple(effect.updates[index].part for index in mean.outliers)
         return _Output(mean.parameters, mean.carried, outliers=outliers)
 
     async def _aggregate_range(self, effect: job.AggregateRange) -> _Output:
         path = await self._trainers.aggregation.aggregate_range(
-            effect.job, effect.round, [await self._weighted(one) for one in effect.updates],
-            await self._verified(effect.base), effect.part,
-        )  # fmt: skip
+            effect.job,
+            effect.round,
+            [await self._weighted(one) for one in effect.updates],
+            await self._verified(effect.base),
+            effect.part,
+        )
         return _Output(path)
 
     async def _join(self, effect: job.Join) -> _Output:
         mean = await self._trainers.aggregation.join(
-            effect.job, effect.round, [await self._verified(one) for one in effect.ranges],
-            await self._verified(effect.base), await self._path(effect.carried),
-        )  # fmt: skip
+            effect.job,
+            effect.round,
+            [await self._verified(one) for one in effect.ranges],
+            await self._verified(effect.base),
+            await self._path(effect.carried),
+        )
         return _Output(mean.parameters, mean.carried)
 
     async def _export(self, effect: job.Export) -> _Output:
@@ -431,16 +428,7 @@ class EffectRunner:
             def train(pay: Pay) -> Awaitable[TrainingResult]:
                 data = self._required_data(the_job)
                 return self._trainers.train(
-                    the_job,
-                    data,
-                    effect.round,
-                    base,
-                    seed,
-                    carried,
-                    advanced,
-                    code,
-                    effect.whole_round,
-                    pay=pay,
+                    the_job, data, effect.round, base, seed, carried, advanced, code, effect.whole_round, pay=pay
                 )
 
             trained = await self.ledgers.paid_update(the_job, train)
@@ -450,9 +438,15 @@ class EffectRunner:
             else:
                 digest, parts = await self._store_update(the_job, trained.update)
                 event = job.Trained(
-                    effect.round, effect.base, digest, trained.samples, trained.metrics, parts,
-                    trained.counts, data=report,
-                )  # fmt: skip
+                    effect.round,
+                    effect.base,
+                    digest,
+                    trained.samples,
+                    trained.metrics,
+                    parts,
+                    trained.counts,
+                    data=report,
+                )
                 self._stored(digest, *parts)
         except (AtollError, OSError) as error:
             is_final = isinstance(error, AttemptFailed) and error.is_final
@@ -494,13 +488,9 @@ class EffectRunner:
             difference, fallback, rows = await self._trainers.check(
                 effect.regional or effect.job, self._required_data(effect.job), *files, code
             )
-            event = job.Checked(
-                effect.model, "differs" if difference else "agrees", difference, fallback, rows
-            )
+            event = job.Checked(effect.model, "differs" if difference else "agrees", difference, fallback, rows)
         except (AtollError, OSError) as error:
-            _job_log.warning(
-                "job %s: the exported model was not evaluated here: %s", effect.job.id, error
-            )
+            _job_log.warning("job %s: the exported model was not evaluated here: %s", effect.job.id, error)
             event = job.Checked(effect.model, "failed", summary_of(error))
         self._feed(JobEventReceived(effect.job.id, event))
 
@@ -521,10 +511,7 @@ class EffectRunner:
         return digest, tuple(stored)
 
     async def _work(
-        self,
-        effect: WorkT,
-        make: Callable[[WorkT], Awaitable[_Output]],
-        updates: Sequence[Summand] = (),
+        self, effect: WorkT, make: Callable[[WorkT], Awaitable[_Output]], updates: Sequence[Summand] = ()
     ) -> None:
         """Run ``make`` and store its files as blobs; ends in ``WorkDone`` or ``WorkFailed``.
 
@@ -547,9 +534,7 @@ class EffectRunner:
             rejected = error.rejected if isinstance(error, UpdatesRejected) else ()
             culprits = tuple(updates[index].part for index, _ in rejected)
             _job_log.warning("job %s: %s failed: %s", effect.job.id, type(effect).__name__, error)
-            event = job.WorkFailed(
-                effect.token, summary_of(error), culprits, cause_of(error), full_text(error)
-            )
+            event = job.WorkFailed(effect.token, summary_of(error), culprits, cause_of(error), full_text(error))
         self._feed(JobEventReceived(effect.job.id, event))
 
     async def _sum_step(self, effect: Step) -> None:
@@ -567,11 +552,7 @@ class EffectRunner:
         # A site that has all packages does not fetch them.
         has_wheels = the_job.wheels and self._blobs.is_held(Digest(the_job.wheels))
         wheels = Digest(the_job.wheels) if has_wheels else None
-        return JobFiles(
-            await self._verified(Digest(the_job.code)),
-            await self._path(base),
-            await self._path(wheels),
-        )
+        return JobFiles(await self._verified(Digest(the_job.code)), await self._path(base), await self._path(wheels))
 
     async def _weighted(self, one: Summand) -> WeightedUpdate:
         started_from = await self._path(one.started_from)

@@ -75,9 +75,7 @@ class WriteBacklog:
                     self._tokens.append(effect.token)
 
     async def flush(
-        self,
-        store: Callable[[Digest, bytes], Awaitable[None]],
-        commit: Callable[[Sequence[Write]], Awaitable[None]],
+        self, store: Callable[[Digest, bytes], Awaitable[None]], commit: Callable[[Sequence[Write]], Awaitable[None]]
     ) -> Flushed:
         """Write everything, blobs before the rows that refer to them.
 

@@ -12,13 +12,7 @@ from agent.drivers.mesh.dialer import Dialer
 from agent.drivers.network.connection_pool import Target
 from agent.foundation.ids import SiteId
 from agent.site.mesh.connection_planning import ConnectionPlanner
-from agent.wire.gateway_control_messages import (
-    Adopt,
-    DialAsked,
-    DialEnded,
-    RelayEnded,
-    RelayStarted,
-)
+from agent.wire.gateway_control_messages import Adopt, DialAsked, DialEnded, RelayEnded, RelayStarted
 from agent.wire.membership_records import Address
 
 REASON_CHARS_MAX: Final = 1000
@@ -60,9 +54,7 @@ class GatewayConnections:
         with connection:
             self.post(Adopt(is_member, relay), (connection.fileno(),))
 
-    async def copy(
-        self, caller: SiteId, site: SiteId, near: socket.socket, far: socket.socket
-    ) -> None:
+    async def copy(self, caller: SiteId, site: SiteId, near: socket.socket, far: socket.socket) -> None:
         """See ``relay_server.Copy``; afterwards the audit log has the pair and its bytes."""
         number = next(self._numbers)
         with near, far:

@@ -31,10 +31,7 @@ def require_certificate(listen: ListenPart) -> None:
 
 
 def require_free(
-    listen: ListenPart,
-    mesh_hosts: Sequence[str],
-    kept: Collection[str] = (),
-    held: Collection[int] = (),
+    listen: ListenPart, mesh_hosts: Sequence[str], kept: Collection[str] = (), held: Collection[int] = ()
 ) -> None:
     """Check that every port of this site can be bound.
 

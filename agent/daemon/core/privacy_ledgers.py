@@ -51,9 +51,15 @@ class PrivacyLedgers:
     """The ledgers of all data sets, by their names in the settings."""
 
     def __init__(
-        self, store: Store, jobs: SiteJobs, datasets: Mapping[str, DatasetPart], rng: Random,
-        submitted_s: Callable[[JobId], float], *, has_joined_again: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        store: Store,
+        jobs: SiteJobs,
+        datasets: Mapping[str, DatasetPart],
+        rng: Random,
+        submitted_s: Callable[[JobId], float],
+        *,
+        has_joined_again: bool = False,
+    ) -> None:
         """``datasets`` is kept up to date by its owner. ``rng`` draws noise, so it must be the system's.
 
         ``submitted_s``: the Unix time of a job's submission. ``has_joined_again``: the site replaces one of its name, whose
@@ -105,13 +111,9 @@ class PrivacyLedgers:
         bound = self._datasets.get(dataset)
         floor = PrivacyFloor() if bound is None else bound.privacy
         # Only with a budget, so that a reinstalled site without an operator still takes part in other jobs.
-        is_renewed = (
-            self._has_joined_again and floor.epsilon_total and dataset not in self._confirmed
-        )
+        is_renewed = self._has_joined_again and floor.epsilon_total and dataset not in self._confirmed
         is_in_doubt = bool(is_renewed) or self._confirmed.get(dataset, "") != self._loss
-        return Ledger(
-            dataset, self._accounts.get(dataset, {}), floor, self._is_open, wall_s(), is_in_doubt
-        )
+        return Ledger(dataset, self._accounts.get(dataset, {}), floor, self._is_open, wall_s(), is_in_doubt)
 
     def unconfirmed(self) -> list[str]:
         """The data sets with a budget that give nothing until the operator confirms their ledgers."""
@@ -134,9 +136,7 @@ class PrivacyLedgers:
             await self._change(job.dataset, lambda ledger: [ledger.close(job)])
         return job
 
-    async def paid_update(
-        self, job: Job, train: Callable[[Pay], Awaitable[TrainingResult]]
-    ) -> TrainingResult:
+    async def paid_update(self, job: Job, train: Callable[[Pay], Awaitable[TrainingResult]]) -> TrainingResult:
         """Run ``train``, which pays for its plan before it uses the data; return what may leave.
 
         An error of ``train`` uses the payment up like an update, because it may tell of the rows too.
@@ -170,9 +170,7 @@ class PrivacyLedgers:
         found = await self._paid_metrics(job, EvaluateReply(trained.metrics, trained.counts))
         return replace(trained, metrics=found.metrics, counts=found.counts)
 
-    async def paid_evaluation(
-        self, job: Job, evaluate: Callable[[], Awaitable[EvaluateReply]]
-    ) -> EvaluateReply:
+    async def paid_evaluation(self, job: Job, evaluate: Callable[[], Awaitable[EvaluateReply]]) -> EvaluateReply:
         """Run ``evaluate``; return what may leave, which is nothing if it cannot be paid for. An error is charged too.
 
         Raises:
@@ -193,10 +191,7 @@ class PrivacyLedgers:
 
     async def _paid_metrics(self, job: Job, found: EvaluateReply) -> EvaluateReply:
         """The charge does not depend on whether there are counts, because the rows may decide that."""
-        held_out, is_paid = (
-            int(dict(found.metrics).get("holdout", 0)),
-            await self._charge_evaluation(job),
-        )
+        held_out, is_paid = (int(dict(found.metrics).get("holdout", 0)), await self._charge_evaluation(job))
         if not is_paid or found.counts is None or not has_counts(found.counts, held_out):
             return EvaluateReply(())
         return noisy_evaluation(found.counts, held_out, metrics_noise(job), self._rng)
@@ -273,9 +268,6 @@ class PrivacyLedgers:
                 changed.pop(gone, None)
                 accounts[into.name] = changed[into.name] = into
                 writes.append(Delete("meta", (start + gone,)))
-            writes += (
-                Put("meta", {"key": start + name, "value": pack(one)})
-                for name, one in changed.items()
-            )
+            writes += (Put("meta", {"key": start + name, "value": pack(one)}) for name, one in changed.items())
             await self._store.commit(writes)
             self._accounts[dataset] = accounts

@@ -65,9 +65,4 @@ def outbound_check(site: Site, found: dict[SiteId, str]) -> Check:
     if len(found) > NAMED_MAX:
         named.append(f"and {len(found) - NAMED_MAX} more")
     outbound = "; ".join(named) or "every living member can be called"
-    return (
-        "outbound calls",
-        not found,
-        outbound,
-        "see atoll peers --why here, and atoll doctor there",
-    )
+    return ("outbound calls", not found, outbound, "see atoll peers --why here, and atoll doctor there")

@@ -29,9 +29,7 @@ class Outcome:
 class Reloading:
     """The settings that run, and those that are wanted."""
 
-    def __init__(
-        self, settings: SiteSettings, config: Path | None, reconfigure: Reconfigure
-    ) -> None:
+    def __init__(self, settings: SiteSettings, config: Path | None, reconfigure: Reconfigure) -> None:
         """``settings``: of the start. ``config``: their file; None: the packaged one."""
         self.running = self.wanted = settings
         self.needs_restart: tuple[str, ...] = ()

@@ -60,9 +60,7 @@ def start_again(config: Path | None, kept: Mapping[str, socket.socket]) -> NoRet
     copies = [fcntl.fcntl(one, fcntl.F_DUPFD_CLOEXEC, above) for one in kept.values()]
     for number, copy in enumerate(copies, FIRST_DESCRIPTOR):
         os.dup2(copy, number)
-    passed = {
-        "LISTEN_PID": str(os.getpid()), "LISTEN_FDS": str(len(kept)), "LISTEN_FDNAMES": ":".join(kept),
-    }  # fmt: skip
+    passed = {"LISTEN_PID": str(os.getpid()), "LISTEN_FDS": str(len(kept)), "LISTEN_FDNAMES": ":".join(kept)}
     privileged_ports.pass_on()
     words = ("run", *(() if config is None else ("--config", str(config))))
     script = Path(sys.argv[0])  # through it, the process keeps its name
@@ -74,9 +72,7 @@ def start_again(config: Path | None, kept: Mapping[str, socket.socket]) -> NoRet
 
 def start_after_failure(config: Path | None, error: Exception) -> None:
     """Start again although this start has failed, because its cause is gone; returns if systemd does that."""
-    logging.getLogger("atoll").error(
-        "the start failed, so changed settings are taken back: %s", error
-    )
+    logging.getLogger("atoll").error("the start failed, so changed settings are taken back: %s", error)
     if os.environ.get("NOTIFY_SOCKET"):
         return
     # The start may have failed before it took over the sockets, which would keep their ports in use.

@@ -28,36 +28,45 @@ class SecureSumEffects:
     """The part of ``EffectRunner`` for jobs with secure sums."""
 
     def __init__(
-        self, trainers: Trainers, blobs: BlobStore, verified: Callable[[Digest], Awaitable[Path]],
+        self,
+        trainers: Trainers,
+        blobs: BlobStore,
+        verified: Callable[[Digest], Awaitable[Path]],
         stored: Callable[..., None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``verified`` returns the path of a blob; ``stored`` tells the site of new ones."""
         self._trainers, self._blobs = trainers, blobs
         self._verified, self._stored = verified, stored
 
-    async def kept_update(
-        self, effect: job.Train, trained: TrainingResult, report: DataReport | None
-    ) -> job.Trained:
+    async def kept_update(self, effect: job.Train, trained: TrainingResult, report: DataReport | None) -> job.Trained:
         """Keep the update and its metrics from the blob store and the machine, which gets a key instead."""
         # A job that only evaluates sums no parameters, and its aggregator refuses any.
         update = None if effect.job.evaluate_only else trained.update
         key = await asyncio.to_thread(
-            self._trainers.sums.secrets.keep, effect.job, effect.round, effect.base,
-            trained.metrics, trained.counts, update,
-        )  # fmt: skip
-        timing = tuple(one for one in trained.metrics if one[0] == "train_s")
-        return job.Trained(
-            effect.round, effect.base, effect.base, trained.samples, timing, data=report, key=key
+            self._trainers.sums.secrets.keep,
+            effect.job,
+            effect.round,
+            effect.base,
+            trained.metrics,
+            trained.counts,
+            update,
         )
+        timing = tuple(one for one in trained.metrics if one[0] == "train_s")
+        return job.Trained(effect.round, effect.base, effect.base, trained.samples, timing, data=report, key=key)
 
     async def kept_metrics(self, effect: job.Evaluate, found: job.Evaluated) -> job.Evaluated:
         """The same for an evaluation; without metrics there is no key."""
         if not found.metrics and found.counts is None:
             return found
         key = await asyncio.to_thread(
-            self._trainers.sums.secrets.keep, effect.job, effect.round, effect.parameters,
-            found.metrics, found.counts, None,
-        )  # fmt: skip
+            self._trainers.sums.secrets.keep,
+            effect.job,
+            effect.round,
+            effect.parameters,
+            found.metrics,
+            found.counts,
+            None,
+        )
         return replace(found, metrics=(), counts=None, key=key)
 
     async def forget(self, effect: job.ForgetSecrets) -> None:
@@ -65,9 +74,7 @@ class SecureSumEffects:
         try:
             await asyncio.to_thread(self._trainers.sums.secrets.forget, effect.job.id, effect.until)
         except (AtollError, OSError) as error:
-            _log.warning(
-                "job %s: the keys of a secure sum were not deleted: %s", effect.job.id, error
-            )
+            _log.warning("job %s: the keys of a secure sum were not deleted: %s", effect.job.id, error)
 
     async def result(self, effect: Step) -> job.JobEvent:
         """Return the event in which ``effect`` ends. Feed it without an ``await``, as after ``stored``."""
@@ -80,9 +87,7 @@ class SecureSumEffects:
             rejected = error.rejected if isinstance(error, UpdatesRejected) else ()
             given = _added_blobs(effect)
             culprits = tuple(given[index] for index, _ in rejected if given)
-            return job.WorkFailed(
-                effect.token, summary_of(error), culprits, cause_of(error), str(error)
-            )
+            return job.WorkFailed(effect.token, summary_of(error), culprits, cause_of(error), str(error))
         return event
 
     async def _done(self, effect: Step, files: ExitStack) -> tuple[job.JobEvent, Sequence[Digest]]:
@@ -95,9 +100,7 @@ class SecureSumEffects:
                 return await self._unmask(effect, files)
             case job.OpenShares():
                 tally = await self._verified(effect.tally)
-                shares = await sums.open_shares(
-                    the_job, effect.cohort, effect.key, effect.survivors, tally
-                )
+                shares = await sums.open_shares(the_job, effect.cohort, effect.key, effect.survivors, tally)
                 return job.SharesOpened(effect.token, shares), ()
             case job.AddEnvelopes():
                 paths = [(site, await self._verified(one)) for site, one in effect.envelopes]
@@ -124,18 +127,22 @@ class SecureSumEffects:
         envelope = await self._blobs.put_bytes(made.envelope)
         return job.Masked(effect.token, MaskedVector(envelope, tuple(parts))), [envelope, *parts]
 
-    async def _unmask(
-        self, effect: job.Unmask, files: ExitStack
-    ) -> tuple[job.Unmasked, list[Digest]]:
+    async def _unmask(self, effect: job.Unmask, files: ExitStack) -> tuple[job.Unmasked, list[Digest]]:
         base = None if effect.masked is None else Digest(effect.cohort.base)
         words, start, before = [
             None if one is None else await self._verified(one)
             for one in (effect.masked, base, effect.carried if base else None)
         ]
         opened = await self._trainers.sums.unmask(
-            effect.job, effect.cohort, effect.survivors, await self._verified(effect.tally),
-            effect.shares, words, start, before,
-        )  # fmt: skip
+            effect.job,
+            effect.cohort,
+            effect.survivors,
+            await self._verified(effect.tally),
+            effect.shares,
+            words,
+            start,
+            before,
+        )
         event = job.Unmasked(effect.token, None, metrics=opened.metrics, counts=opened.counts)
         if (mean := opened.mean) is None:
             return event, []

@@ -106,16 +106,12 @@ class SiteQuestions:
         if found is None:
             known = ", ".join(sorted(self._questions))
             raise NotFound(
-                f"this version of Atoll does not know the question {name!r}",
-                why=f"it knows {known}",
-                mend=_UPGRADE,
+                f"this version of Atoll does not know the question {name!r}", why=f"it knows {known}", mend=_UPGRADE
             )
         return found
 
     # --- questions to others ---------------------------------------------------------------------
-    async def ask(
-        self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None
-    ) -> Json:
+    async def ask(self, name: str, question: str, arguments: bytes = b"{}", proof: AdminProof | None = None) -> Json:
         """Ask the site ``name``; ``HERE`` is this one, as is its own name.
 
         Raises:
@@ -133,9 +129,7 @@ class SiteQuestions:
             raise _offline(name, "it was stopped" if has_left else "the other sites do not hear it")
         message = SiteAsked(question, arguments, proof)
         try:
-            _, reply = await self._mesh.call(
-                member.site, member.record.endpoint, message, TIMEOUT_S
-            )
+            _, reply = await self._mesh.call(member.site, member.record.endpoint, message, TIMEOUT_S)
         except Unreachable as error:
             if _OLDER in error.why:
                 why = "it runs an older version of Atoll"
@@ -163,9 +157,7 @@ class SiteQuestions:
 
 
 def _offline(name: str, why: str) -> Unreachable:
-    return Unreachable(
-        f"{name} does not answer", why=why, mend="look at that machine, or at atoll peers --why"
-    )
+    return Unreachable(f"{name} does not answer", why=why, mend="look at that machine, or at atoll peers --why")
 
 
 def _object(data: bytes) -> Json:

@@ -35,13 +35,7 @@ from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.site.jobs import TERMS_KEY
 from agent.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
 from agent.site.model_load_overrides import ModelOverride
-from agent.site.restored_state import (
-    COORDINATE_KEY,
-    LOST_AT_KEY,
-    VOTING_BARRED_KEY,
-    StoredState,
-    lost_at,
-)
+from agent.site.restored_state import COORDINATE_KEY, LOST_AT_KEY, VOTING_BARRED_KEY, StoredState, lost_at
 from agent.site.upgrade import MEMORY_KEY as UPGRADE_KEY
 from agent.wire.catalog_documents import RANGES_MAX, Document, Job, Key, Stamp
 from agent.wire.data_report import DataReport
@@ -72,9 +66,7 @@ async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool =
     jump = BOOT_EPOCH_JUMP if store.findings else 1
     writes: list[Write] = [Put("meta", {"key": BOOT_EPOCH, "value": last + jump})]
     if store.findings:
-        writes.append(
-            Put("meta", {"key": VOTING_BARRED_KEY, "value": f"{me.hex()} {wall():%Y-%m-%d}"})
-        )
+        writes.append(Put("meta", {"key": VOTING_BARRED_KEY, "value": f"{me.hex()} {wall():%Y-%m-%d}"}))
         writes.append(Put("meta", {"key": LOSS_KEY, "value": last + jump}))
         writes.append(Delete("meta", (FINDING,)))
     if store.findings or (has_joined_again and not last):
@@ -154,10 +146,7 @@ async def token_seeds(store: Store) -> tuple[tuple[str, int], ...]:
 
 async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     """Load all durable state; rows that do not decode are logged and left out."""
-    tables = (
-        "peers", "documents", "jobs", "register", "updates", "models", "overrides", "rollouts",
-        tombstone.TABLE,
-    )  # fmt: skip
+    tables = ("peers", "documents", "jobs", "register", "updates", "models", "overrides", "rollouts", tombstone.TABLE)
     rows = {name: await read_rows(store, f"SELECT * FROM {name}") for name in tables}  # noqa: S608 - constants
     # Leave out who was counted: for many jobs that is more data than everything else.
     rows["rounds"] = await read_rows(store, "SELECT job, round, contributions FROM rounds")
@@ -167,9 +156,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["terms"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{TERMS_KEY}%")
     peers = _decoded(
         rows["peers"],
-        lambda row: Introduction(
-            unpack(Passport, row["passport"]), Signed(row["record"], row["signature"])
-        ),
+        lambda row: Introduction(unpack(Passport, row["passport"]), Signed(row["record"], row["signature"])),
     )
     documents = _decoded(rows["documents"], lambda row: unpack(Document, row["document"]))
     held = frozenset(blobs.list())
@@ -194,9 +181,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
 
 
 def _override(row: Row) -> ModelOverride:
-    return ModelOverride(
-        row["name"], row["version"], bool(row["is_served"]), row["who"], row["at_s"]
-    )
+    return ModelOverride(row["name"], row["version"], bool(row["is_served"]), row["who"], row["at_s"])
 
 
 def _rollout_state(row: Row) -> tuple[str, tuple[bytes, RolloutState]]:
@@ -210,17 +195,12 @@ def _rollout_state(row: Row) -> tuple[str, tuple[bytes, RolloutState]]:
 async def _history(store: Store) -> tuple[tuple[Key, int, Stamp], ...]:
     query = f"SELECT kind, name, slot, wall_ms, count FROM {FORMER}"  # noqa: S608 - constant
     rows = await read_rows(store, query)
-    return tuple(
-        (Key(row["kind"], row["name"]), row["slot"], Stamp(row["wall_ms"], row["count"]))
-        for row in rows
-    )
+    return tuple((Key(row["kind"], row["name"]), row["slot"], Stamp(row["wall_ms"], row["count"])) for row in rows)
 
 
 async def _decided_code(store: Store, key: str) -> dict[Digest, float]:
     rows = await read_rows(store, "SELECT key, value FROM meta WHERE key LIKE ?", f"{key}%")
-    return {
-        Digest(bytes.fromhex(row["key"].removeprefix(key))): float(row["value"]) for row in rows
-    }
+    return {Digest(bytes.fromhex(row["key"].removeprefix(key))): float(row["value"]) for row in rows}
 
 
 async def _coordinate(store: Store) -> bytes:
@@ -230,9 +210,7 @@ async def _coordinate(store: Store) -> bytes:
     return bytes(value) if is_place else b""
 
 
-def _jobs(
-    rows: dict[str, list[Row]], blobs: BlobStore, held: frozenset[Digest]
-) -> dict[JobId, Restored]:
+def _jobs(rows: dict[str, list[Row]], blobs: BlobStore, held: frozenset[Digest]) -> dict[JobId, Restored]:
     values = {row["job"]: row["value"] for row in rows["jobs"] if row["value"] is not None}
     registers = {row["job"]: row for row in rows["register"]}
     updates = {row["job"]: row for row in rows["updates"] if row["state"] == "open"}
@@ -253,9 +231,7 @@ def _jobs(
         found[JobId(name)] = Restored(
             last,
             {key: register[key] for key in register if key != "row_hash"} if register else None,
-            _update(updates[name], blobs, counts.get(name), reports.get(name))
-            if name in updates
-            else None,
+            _update(updates[name], blobs, counts.get(name), reports.get(name)) if name in updates else None,
             counted,
             sums=next(iter(_decoded([sums[name]] if name in sums else [], _sums)), None),
             first=firsts.get(JobId(name)),

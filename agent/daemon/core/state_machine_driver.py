@@ -22,13 +22,7 @@ from agent.foundation.errors import AtollError, StoreFault
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.membership.events import LoopLagged, SendGossip
 from agent.site.site import Site
-from agent.site.site_events_and_effects import (
-    Ask,
-    BlobStored,
-    CallEnded,
-    SiteEffect,
-    SiteEvent,
-)
+from agent.site.site_events_and_effects import Ask, BlobStored, CallEnded, SiteEffect, SiteEvent
 
 LAG_REPORTED_MIN_S = 0.2
 """Shorter delays of a timer are normal on a loaded machine, and are not reported."""
@@ -61,9 +55,7 @@ class Driver:
         self._cpu_wait, self._cpu_checked_at = CpuWait(), monotonic_s()
         self._reported_s = 0.0
         """Lag that the machine was told of since the last check."""
-        self.lag = EventLoopLag(
-            "atoll_control_loop_lag_seconds", "Delay of the control process's timers"
-        )
+        self.lag = EventLoopLag("atoll_control_loop_lag_seconds", "Delay of the control process's timers")
         """Measured with the machine's own timer, so that the process need not wake for it."""
         self.fault = ""
         """Why the disk refuses writes, for ``atoll status``; empty if it accepts them."""
@@ -123,9 +115,7 @@ class Driver:
         for effects in lists:
             self._write_backlog.add(effects)
         try:
-            stored = await self._write_backlog.flush(
-                self._effect_runner.store_bytes, self._store.commit
-            )
+            stored = await self._write_backlog.flush(self._effect_runner.store_bytes, self._store.commit)
         except AtollError as fault:
             self._refused(fault, lists)
             return
@@ -149,9 +139,7 @@ class Driver:
         if isinstance(fault, StoreFault) and fault.is_fatal:
             raise fault  # what is on disk is unknown, so the process must restart
         if not self.fault:
-            _log.error(
-                "the disk refuses writes: %s; trying again every %.0f s", fault, WRITE_RETRY_S
-            )
+            _log.error("the disk refuses writes: %s; trying again every %.0f s", fault, WRITE_RETRY_S)
         self.fault = str(fault)
         for effects in lists:
             for effect in effects:

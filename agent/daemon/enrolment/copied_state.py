@@ -29,12 +29,7 @@ from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.keystore import JoinKeys, SiteKeys
-from agent.drivers.system.machine_file import (
-    MOVES_MAX,
-    LastMachine,
-    read_last_machine,
-    write_last_machine,
-)
+from agent.drivers.system.machine_file import MOVES_MAX, LastMachine, read_last_machine, write_last_machine
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
@@ -65,9 +60,7 @@ Place = tuple[str, int]
 class CopiedState:
     """One site's state folder, which may be a copy."""
 
-    def __init__(
-        self, settings: SiteSettings, keys: SiteKeys, trust: TrustLog, book: Sequence[Introduction]
-    ) -> None:
+    def __init__(self, settings: SiteSettings, keys: SiteKeys, trust: TrustLog, book: Sequence[Introduction]) -> None:
         """``book``: the stored peer book."""
         self._settings, self._keys, self._trust, self._book = settings, keys, trust, book
         self._calls = RenewalCalls(lambda: keys, proxy=proxy_of(settings.network))
@@ -138,9 +131,7 @@ class CopiedState:
                 _log.warning("this copy is not enrolled yet: %s", said := text)
             await asyncio.sleep(again_s)
 
-    async def _ask_issuers(
-        self, places: list[Place], machine: MachineDescription
-    ) -> tuple[float, str]:
+    async def _ask_issuers(self, places: list[Place], machine: MachineDescription) -> tuple[float, str]:
         """When to ask again, 0 once it is admitted, and why; updates ``places``."""
         new = await asyncio.to_thread(keystore.prepare_join, self._new_identity)
         failures = []
@@ -150,9 +141,7 @@ class CopiedState:
             except AtollError as error:
                 failures.append(f"{authority(*place)}: {error}")
                 continue
-            places += [one for one in reply.issuers if one not in places][
-                : 2 * PLACES_MAX - len(places)
-            ]
+            places += [one for one in reply.issuers if one not in places][: 2 * PLACES_MAX - len(places)]
             if reply.credentials is not None:
                 await self._keep(new, reply.credentials, (place, *reply.issuers))
                 return 0.0, ""
@@ -164,7 +153,7 @@ class CopiedState:
 
     async def _keep(self, new: JoinKeys, reply: JoinReply, seeds: Sequence[Place]) -> None:
         """Store the new identity and a new database; the certificate comes last."""
-        site, gossip = (one.public_key().public_bytes_raw() for one in (new.site_private, new.gossip_private))  # fmt: skip
+        site, gossip = (one.public_key().public_bytes_raw() for one in (new.site_private, new.gossip_private))
         identity, _ = check_credentials(self._keys.cluster, site, gossip, reply, wall())
         store = await Store.open(self._settings.enrolling_dir / self._settings.store_path.name)
         try:
@@ -172,9 +161,7 @@ class CopiedState:
             await store.commit((Put("meta", {"key": JOIN_SEEDS, "value": text}),))
         finally:
             await store.close()
-        keystore.complete_join(
-            self._new_identity, chain=reply.chain, root=reply.root, trust=reply.trust
-        )
+        keystore.complete_join(self._new_identity, chain=reply.chain, root=reply.root, trust=reply.trust)
         _log.info("this copy was accepted as %s", identity.claims.name)
 
     async def _ask(
@@ -182,9 +169,14 @@ class CopiedState:
     ) -> EnrolReply:
         def request(asked: SiteId) -> bytes:
             made = make_request(
-                asked, new.site_private, new.gossip_private, machine, self._keys.site_private,
-                self._keys.passport, is_probe=is_probe,
-            )  # fmt: skip
+                asked,
+                new.site_private,
+                new.gossip_private,
+                machine,
+                self._keys.site_private,
+                self._keys.passport,
+                is_probe=is_probe,
+            )
             return pack(made)
 
         answer = await self._calls.post(*place, ENROL_PATH, request, PROBE_S, MESH_BODY_BYTES_MAX)
@@ -193,8 +185,8 @@ class CopiedState:
     def _places(self) -> list[Place]:
         """Addresses of other sites, those of issuers first."""
         issuers = {one.site for one in self._trust.holders().values()}
-        book = sorted(read_book(self._book, self._keys.root), key=lambda one: one[0].site not in issuers)  # fmt: skip
-        known = ((one.host, one.mesh_port) for _, record in book for one in callable_endpoints(record))  # fmt: skip
+        book = sorted(read_book(self._book, self._keys.root), key=lambda one: one[0].site not in issuers)
+        known = ((one.host, one.mesh_port) for _, record in book for one in callable_endpoints(record))
         return [*dict.fromkeys((*self._seeds[: PLACES_MAX // 2], *known))][:PLACES_MAX]
 
 

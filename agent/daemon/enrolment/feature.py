@@ -37,6 +37,9 @@ async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) ->
     issuer = EnrolmentIssuer(core.site, joining, core.store, ask)
     await issuer.load()
     return EnrolmentFeature(
-        routes=overview.routes(core.site, issuer, ask), questions=issuer.questions(),
-        member_questions=issuer.member_questions(), tasks=[issuer.keep_copying, enrol_if_copy], issuer=issuer,
-    )  # fmt: skip
+        routes=overview.routes(core.site, issuer, ask),
+        questions=issuer.questions(),
+        member_questions=issuer.member_questions(),
+        tasks=[issuer.keep_copying, enrol_if_copy],
+        issuer=issuer,
+    )

@@ -24,12 +24,7 @@ from agent.foundation.errors import AtollError, Malformed, Refused, Unreachable,
 from agent.foundation.ids import ID_BYTES, SiteId, short
 from agent.identity.certificates import EXPIRED_GRACE, Identity, verify_passport
 from agent.identity.enrolment.admissions import Admission, Admissions, Terms, keys_in_force
-from agent.identity.enrolment.requests import (
-    ADDRESSES_MAX,
-    EnrolReply,
-    EnrolRequest,
-    check_request,
-)
+from agent.identity.enrolment.requests import ADDRESSES_MAX, EnrolReply, EnrolRequest, check_request
 from agent.identity.enrolment.waiting_machines import WaitingMachines
 from agent.membership.member_addresses import addresses_of, is_hidden
 from agent.site.site import Site
@@ -97,9 +92,7 @@ class EnrolmentIssuer:
             elif member := members.get(site):
                 own = tuple((one.host, one.port) for one in addresses_of(member.record))
                 lists.append((is_hidden(member.record), own))
-        ranked = sorted(
-            (is_closed, rank, one) for is_closed, own in lists for rank, one in enumerate(own)
-        )
+        ranked = sorted((is_closed, rank, one) for is_closed, own in lists for rank, one in enumerate(own))
         return tuple(dict.fromkeys(one for *_, one in ranked))[:ADDRESSES_MAX]
 
     # --- machines --------------------------------------------------------------------------------
@@ -115,16 +108,12 @@ class EnrolmentIssuer:
         if self._site.duplicates.state == "left":
             raise Refused("this site has left the mesh")
         if request.is_probe:
-            return pack(
-                EnrolReply("runs" if await self._runs(self._original(request)) else "silent")
-            )
+            return pack(EnrolReply("runs" if await self._runs(self._original(request)) else "silent"))
         terms = self._terms(request)
         if not self._joining.is_issuer:
             return pack(EnrolReply("elsewhere", issuers=self.addresses()))
         if self._site.identities.is_gone(machine):
-            raise Refused(
-                "this key is revoked or retired", mend="empty the identity folder for a new key"
-            )
+            raise Refused("this key is revoked or retired", mend="empty the identity folder for a new key")
         admission = self._to_collect(terms, machine)
         if admission is None and terms.accepts_all and not self._lock.locked():
             # If its name is taken or an issuer is busy, it waits like any other, and asks again.
@@ -139,18 +128,14 @@ class EnrolmentIssuer:
         credentials = self._joining.credentials(request, claims, [one.site for one in unseen])
         return pack(EnrolReply("admitted", issuers=self.addresses(), credentials=credentials))
 
-    def _wait(
-        self, machine: SiteId, request: EnrolRequest, terms: Terms, address: str
-    ) -> EnrolReply:
+    def _wait(self, machine: SiteId, request: EnrolRequest, terms: Terms, address: str) -> EnrolReply:
         self._admissions.require_room(terms, machine)
         now_s = wall_s()
         waiting = self._waiting.heard(machine, request, terms, address, now_s)
         if waiting.since_s == now_s:
             _log.info("machine %s (%s) waits to be accepted", short(machine), terms.title)
         again_s = self._waiting.again_s(waiting)
-        return EnrolReply(
-            "rejected" if waiting.is_rejected else "waiting", again_s, self.addresses()
-        )
+        return EnrolReply("rejected" if waiting.is_rejected else "waiting", again_s, self.addresses())
 
     def _terms(self, request: EnrolRequest) -> Terms:
         """Raises ``Refused`` if the request's key admits nobody now."""
@@ -173,9 +158,7 @@ class EnrolmentIssuer:
         if request.original is None:
             raise Refused("the request names no site")
         trust = self._site.trust
-        original = verify_passport(
-            request.original, trust.root, wall(), trust.reasons(), grace=EXPIRED_GRACE
-        )
+        original = verify_passport(request.original, trust.root, wall(), trust.reasons(), grace=EXPIRED_GRACE)
         if original.public_key.public_bytes_raw() != request.key:
             raise Refused(f"the request is not signed by {original.claims.name}")
         self._site.identities.require_current(original)
@@ -201,9 +184,7 @@ class EnrolmentIssuer:
             return None  # a site has joined under that name since
         return found
 
-    async def _admit(
-        self, machine: SiteId, terms: Terms, name: str, *, replaces: bool = False
-    ) -> Admission:
+    async def _admit(self, machine: SiteId, terms: Terms, name: str, *, replaces: bool = False) -> Admission:
         """Decide, and store the admission; raises as ``Admissions.check``."""
         if name == self._site.identity.claims.name:
             raise Refused(f"the name {name} is this issuer's own", mend="choose another name")
@@ -226,10 +207,7 @@ class EnrolmentIssuer:
 
     async def _record(self, admissions: list[Admission]) -> None:
         await self._store.commit(
-            [
-                Put("meta", {"key": f"{ROWS}{one.key.hex()} {one.site.hex()}", "value": pack(one)})
-                for one in admissions
-            ]
+            [Put("meta", {"key": f"{ROWS}{one.key.hex()} {one.site.hex()}", "value": pack(one)}) for one in admissions]
         )
         for one in admissions:
             self._admissions.add(one)
@@ -250,9 +228,7 @@ class EnrolmentIssuer:
         others = [name for site, name in self.issuers().items() if site != self._site.me]
         under_way = []
         for made, deciding in await asyncio.gather(*map(self._admissions_of, others)):
-            if news := [
-                replace(one, is_own=False) for one in made if self._admissions.is_news(one)
-            ]:
+            if news := [replace(one, is_own=False) for one in made if self._admissions.is_news(one)]:
                 await self._record(news)
             under_way += deciding
         return under_way
@@ -279,9 +255,11 @@ class EnrolmentIssuer:
             after = 0
         page = self._admissions.in_order[after : after + PAGE]
         return {
-            "run": self._run, "after": after + len(page), "made": [pack(one).hex() for one in page],
+            "run": self._run,
+            "after": after + len(page),
+            "made": [pack(one).hex() for one in page],
             "under_way": [pack(one).hex() for one in self._under_way],
-        }  # fmt: skip
+        }
 
     async def _tell_counts(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         keys = self.enrolment_keys()
@@ -299,14 +277,21 @@ class EnrolmentIssuer:
     async def _list(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         rows = [
             {
-                "machine": site.hex(), **asdict(one.request.machine.printable()), "address": one.address,
-                "key": one.terms.title, "names": one.terms.names, "region": one.terms.place.region,
-                "tier": one.terms.place.tier, "jurisdiction": one.terms.place.jurisdiction,
-                "since": one.since_s, "heard": one.heard_s, "is_rejected": one.is_rejected,
+                "machine": site.hex(),
+                **asdict(one.request.machine.printable()),
+                "address": one.address,
+                "key": one.terms.title,
+                "names": one.terms.names,
+                "region": one.terms.place.region,
+                "tier": one.terms.place.tier,
+                "jurisdiction": one.terms.place.jurisdiction,
+                "since": one.since_s,
+                "heard": one.heard_s,
+                "is_rejected": one.is_rejected,
                 "issuer": self._site.identity.claims.name,
             }
             for site, one in self._waiting.listed(wall_s()).items()
-        ]  # fmt: skip
+        ]
         return {"machines": rows}
 
     async def _accept(self, arguments: Mapping[str, Any], by: str) -> Json:

@@ -19,9 +19,7 @@ def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
 
     async def show(_: web.Request) -> web.Response:
         names = sorted(issuer.issuers().values())
-        answers = await asyncio.gather(
-            *(answer_of(name, lambda one: ask(one, "enrolled", {})) for name in names)
-        )
+        answers = await asyncio.gather(*(answer_of(name, lambda one: ask(one, "enrolled", {})) for name in names))
         counts = [one.get("used") for one in answers if not isinstance(one, AtollError)]
         trust = site.trust
         return answer(
@@ -34,10 +32,7 @@ def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
                     {"name": name, "problem": str(one) if isinstance(one, AtollError) else ""}
                     for name, one in zip(names, answers, strict=True)
                 ],
-                "keys": [
-                    _row(key, counts, has_admin=issuer.has_admin(key))
-                    for key in issuer.enrolment_keys()
-                ],
+                "keys": [_row(key, counts, has_admin=issuer.has_admin(key)) for key in issuer.enrolment_keys()],
             }
         )
 
@@ -56,7 +51,15 @@ def _row(key: EnrolmentKey, counts: list[object], *, has_admin: bool) -> Json:
     else:
         state = "used up" if (used or 0) >= key.limit else "valid"
     return {
-        "name": key.name, "state": state, "used": used, "limit": key.limit, "expires_at": key.expires_at_s,
-        "names": key.names, "region": key.region, "tier": key.tier, "jurisdiction": key.jurisdiction,
-        "roles": key.roles, "accepts_all": key.accepts_all,
-    }  # fmt: skip
+        "name": key.name,
+        "state": state,
+        "used": used,
+        "limit": key.limit,
+        "expires_at": key.expires_at_s,
+        "names": key.names,
+        "region": key.region,
+        "tier": key.tier,
+        "jurisdiction": key.jurisdiction,
+        "roles": key.roles,
+        "accepts_all": key.accepts_all,
+    }

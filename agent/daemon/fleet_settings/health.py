@@ -48,11 +48,13 @@ class SiteHealth:
         if loops := workers.crash_loops(now):
             problems["code"] = loops[0]
         models = {
-            key: "" if item.stage == "ready" else f"{item.version.name}:{item.version.version} is {item.stage} {item.reason}"
+            key: ""
+            if item.stage == "ready"
+            else f"{item.version.name}:{item.version.version} is {item.stage} {item.reason}"
             for key, item in site.site_models.items.items()
             # A change may mean to forbid code, or to remove an upstream.
             if not (item.is_forbidden or item.unable)
-        }  # fmt: skip
+        }
         # A site that does not become ready must still take the change that repairs it.
         is_starting = bool(lifecycle.why_not_ready) and now < lifecycle.started_at + START_S_MAX
         counts = site.site_blobs.rollouts.all_counts()

@@ -9,13 +9,7 @@ from aiohttp import web
 
 from agent.catalog.deployment_site_matching import place_of
 from agent.catalog.rollout import RolloutPeer, late_sites, waves
-from agent.catalog.settings_documents import (
-    attempt_id,
-    selects_labels,
-    selects_place,
-    unmatched,
-    unmatched_places,
-)
+from agent.catalog.settings_documents import attempt_id, selects_labels, selects_place, unmatched, unmatched_places
 from agent.config.layers import overridden
 from agent.config.origins import with_origins
 from agent.daemon.api.json_bodies import Json, answer
@@ -68,9 +62,7 @@ class AdminSettings:
         for one in machine.state.outcomes:
             waiting = machine.why_waiting(one.id) if one.stage is Stage.WAITING else ""
             trying = machine.why_unhealthy if one.stage is Stage.TRYING else ""
-            found[one.name] = redacted(
-                one.reason or waiting or trying or overridden(layers, one.name)
-            )
+            found[one.name] = redacted(one.reason or waiting or trying or overridden(layers, one.name))
         return {"reasons": found}
 
     async def own_labels(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
@@ -98,10 +90,7 @@ class AdminSettings:
         """
         view = self._trials.view()
         wanted = [(document, body) for document, body in view.documents if name in ("", body.name)]
-        found = [
-            self._rollout(body, view) | {"is_signed": document.author in view.admins}
-            for document, body in wanted
-        ]
+        found = [self._rollout(body, view) | {"is_signed": document.author in view.admins} for document, body in wanted]
         if has_warnings:
             told: dict[str, list[str] | None] = {}
             for row, (_, body) in zip(found, wanted, strict=True):
@@ -117,28 +106,30 @@ class AdminSettings:
         if (part := machine.part(id_)) and (trial := reported(machine.progress, id_)):
             peers[me] = RolloutPeer(me, view.claims.name, "alive", trial)
             here = {
-                "stage": stage_word(trial.stage, trial.gate), "reason": part.state.reason,
+                "stage": stage_word(trial.stage, trial.gate),
+                "reason": part.state.reason,
                 "waiting": machine.why_waiting(id_) if trial.stage in (Stage.WAITING, Stage.PASSED) else "",
                 "patience_left_s": part.patience_left_s(monotonic_s()),
-            }  # fmt: skip
+            }
         able = [site for site, one in peers.items() if one.stage is not Stage.UNABLE]
-        planned = [
-            [peers[site] for site in wave] for wave in waves(body.rollout, order_of(body), able)
-        ]
+        planned = [[peers[site] for site in wave] for wave in waves(body.rollout, order_of(body), able)]
         rows = [[_row(one) for one in wave] for wave in planned]
         others = [_row(one) for one in peers.values() if one.stage is Stage.UNABLE]
         if others := sorted(others + _silent(body, view), key=lambda row: row["name"]):
             rows = [*rows[:-1], [*(rows[-1] if rows else ()), *others]]
         return {
-            "name": body.name, "is_active": body.is_active, "is_paused": body.rollout.is_paused,
+            "name": body.name,
+            "is_active": body.is_active,
+            "is_paused": body.rollout.is_paused,
             "is_stopped": any(one.stage in (Stage.FAILED, Stage.STOPPED) for one in peers.values()),
-            "observe_s": body.rollout.observe_s, "healthy_s": body.healthy_s, "waves": rows, "here": here,
+            "observe_s": body.rollout.observe_s,
+            "healthy_s": body.healthy_s,
+            "waves": rows,
+            "here": here,
             "late": [one.name for one in late_sites(planned)],
-        }  # fmt: skip
+        }
 
-    async def _warnings(
-        self, body: FleetSettings, view: SiteView, told: dict[str, list[str] | None]
-    ) -> list[str]:
+    async def _warnings(self, body: FleetSettings, view: SiteView, told: dict[str, list[str] | None]) -> list[str]:
         """What may be mistyped in the document's lists. That is no error, because such sites may join later.
 
         ``told``: the labels of the sites that were asked for earlier documents; None without an answer.
@@ -188,11 +179,7 @@ class AdminSettings:
         wanted: list[tuple[int, str, Json]] = []
         for one in rollouts:
             rows = [row for wave in one["waves"] for row in wave if row["presence"] == "alive"]
-            wanted += [
-                (_TOLD.index(row["stage"]), one["name"], row)
-                for row in rows
-                if row["stage"] in _TOLD
-            ]
+            wanted += [(_TOLD.index(row["stage"]), one["name"], row) for row in rows if row["stage"] in _TOLD]
             wanted += [(0, one["name"], row) for row in rows if row["stage"] == "waiting"][:1]
         wanted.sort(key=lambda one: one[0])
         names = list(dict.fromkeys(row["name"] for _, _, row in wanted))[:ASKED_MAX]
@@ -217,9 +204,7 @@ class AdminSettings:
         async def rollouts(request: web.Request) -> web.Response:
             query = request.query
             found = await self.rollouts(
-                query.get("name", ""),
-                has_reasons="reasons" in query,
-                has_warnings="warnings" in query,
+                query.get("name", ""), has_reasons="reasons" in query, has_warnings="warnings" in query
             )
             return answer({"documents": found})
 
@@ -229,9 +214,12 @@ class AdminSettings:
 def _row(peer: RolloutPeer) -> Json:
     gate = Gate.NONE if peer.trial is None else peer.trial.gate
     return {
-        "name": peer.name, "presence": peer.presence, "stage": stage_word(peer.stage, gate),
-        "gate": "" if gate is Gate.NONE else gate.name.lower(), "reason": "",
-    }  # fmt: skip
+        "name": peer.name,
+        "presence": peer.presence,
+        "stage": stage_word(peer.stage, gate),
+        "gate": "" if gate is Gate.NONE else gate.name.lower(),
+        "reason": "",
+    }
 
 
 def _silent(body: FleetSettings, view: SiteView) -> list[Json]:
@@ -241,13 +229,15 @@ def _silent(body: FleetSettings, view: SiteView) -> list[Json]:
         if (identity := view.identity_of(site)) is None or reported(member.record.settings, id_):
             continue
         claims = identity.claims
-        if selects_labels(body, claims.roles) and selects_place(
-            body, place_of(claims), view.groups
-        ):
+        if selects_labels(body, claims.roles) and selects_place(body, place_of(claims), view.groups):
             is_older = not member.record.features & Feature.SETTINGS
-            found.append({
-                "name": claims.name, "presence": "alive" if member.state == "alive" else "away",
-                "stage": "older" if is_older else "silent", "gate": "",
-                "reason": "its version of Atoll takes no settings from the catalog" if is_older else "",
-            })  # fmt: skip
+            found.append(
+                {
+                    "name": claims.name,
+                    "presence": "alive" if member.state == "alive" else "away",
+                    "stage": "older" if is_older else "silent",
+                    "gate": "",
+                    "reason": "its version of Atoll takes no settings from the catalog" if is_older else "",
+                }
+            )
     return found

@@ -29,9 +29,7 @@ from agent.wire.membership_records import Gate, Stage
 _log = logging.getLogger("atoll.settings")
 
 
-def judge(
-    own: OwnFile, before: Sequence[FleetSettings], after: Sequence[FleetSettings], name: str
-) -> Verdict:
+def judge(own: OwnFile, before: Sequence[FleetSettings], after: Sequence[FleetSettings], name: str) -> Verdict:
     """Return what a change of the document ``name`` means beside the site's file."""
     old, new = layered(own, before), layered(own, after)
     refusal = new.refused.get(name, "")
@@ -58,9 +56,7 @@ class SettingsTrials:
         """The file as it was when it was last applied."""
         self._read = (stored.own, stored.layers.settings)
         """The file as it was last read, with the settings that were made of it."""
-        self.machine = SettingsRollouts(
-            core.site.me, stored.state, lambda *change: judge(self._file(), *change)
-        )
+        self.machine = SettingsRollouts(core.site.me, stored.state, lambda *change: judge(self._file(), *change))
         self._applied = stored.state.in_effect()
         self._told = SettingsProgressed(packed_progress(stored.state), needs_counts=False)
         self._logged: tuple[Outcome, ...] = ()
@@ -85,10 +81,7 @@ class SettingsTrials:
 
     def _apply_protections(self) -> None:
         state, reloading = self.machine.state, self._core.reloading
-        if (state.newest, state.with_orphans) == (
-            self._protecting.newest,
-            self._protecting.with_orphans,
-        ):
+        if (state.newest, state.with_orphans) == (self._protecting.newest, self._protecting.with_orphans):
             return
         before, self._protecting = self.layers().settings, state
         after = self.layers().settings
@@ -118,21 +111,22 @@ class SettingsTrials:
     def view(self) -> SiteView:
         """Return what the machine looks at."""
         site = self._core.site
-        entries = (
-            site.catalog.get(Key(SETTINGS, one.name)) for one in site.catalog.of_kind(FleetSettings)
-        )
-        documents = [
-            (one.document, one.body)
-            for one in entries
-            if one and isinstance(one.body, FleetSettings)
-        ]
+        entries = (site.catalog.get(Key(SETTINGS, one.name)) for one in site.catalog.of_kind(FleetSettings))
+        documents = [(one.document, one.body) for one in entries if one and isinstance(one.body, FleetSettings)]
         is_applied = self._is_applied(self.machine.state) and not self._needs_restart
         return SiteView(
-            site.identity.claims, self._file().settings.fleet.labels, documents, site.removed_keys.counting(),
-            site.identities.groups, site.swim.members(), site.identities.get, site.swim.is_isolated,
-            self._health.now(is_applied=is_applied), self._why_no_restart,
+            site.identity.claims,
+            self._file().settings.fleet.labels,
+            documents,
+            site.removed_keys.counting(),
+            site.identities.groups,
+            site.swim.members(),
+            site.identities.get,
+            site.swim.is_isolated,
+            self._health.now(is_applied=is_applied),
+            self._why_no_restart,
             [one for one, _ in site.removed_keys.orphans.of_kind(FleetSettings)],
-        )  # fmt: skip
+        )
 
     async def run(self) -> None:
         """Look whenever that is due, until the site stops."""

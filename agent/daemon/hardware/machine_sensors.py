@@ -27,11 +27,7 @@ class MachineSensors:
     """The latest readings, and what follows from them."""
 
     def __init__(
-        self,
-        thermal: ThermalPart | None,
-        budget_w: float,
-        feed: Callable[[Throttled], object],
-        root: Path = Path("/"),
+        self, thermal: ThermalPart | None, budget_w: float, feed: Callable[[Throttled], object], root: Path = Path("/")
     ) -> None:
         """Start without readings.
 
@@ -86,11 +82,7 @@ class MachineSensors:
         """For ``atoll status`` and the site's report; ``throttling``: None, or its step (1 to 3) and the reason."""
         now = self._throttle.now
         throttling = {"step": now.step, "reason": now.reason} if now.step else None
-        return {
-            "temperature_c": self.temperature_c,
-            "power_w": self.power_w,
-            "throttling": throttling,
-        }
+        return {"temperature_c": self.temperature_c, "power_w": self.power_w, "throttling": throttling}
 
     def metrics(self) -> str:
         """The metrics in the Prometheus text format; what is not known is left out."""
@@ -98,7 +90,7 @@ class MachineSensors:
             ("atoll_temperature_celsius", "The hottest sensor", self.temperature_c),
             ("atoll_power_watts", "Power that the machine draws", self.power_w),
             ("atoll_throttling", "Work given up for heat or power: 1 of other sites, 2 training, 3 all", self.step),
-        )  # fmt: skip
+        )
         return "".join(
             metric_family(name, "gauge", text, {"": f"{value:.6g}"})
             for name, text, value in families

@@ -16,11 +16,7 @@ from agent.foundation.errors import UsageError
 from agent.identity.document_signing import labels_of
 from agent.identity.jurisdiction_parsing import check_labels, zones_of
 from agent.site.long_site_lists import require_readable
-from agent.site.site_events_and_effects import (
-    DrainRequested,
-    LeaveRequested,
-    Submitted,
-)
+from agent.site.site_events_and_effects import DrainRequested, LeaveRequested, Submitted
 from agent.wire.catalog_documents import Document, FleetSettings, Stamp, key_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX, DOCUMENTS_PER_REQUEST_MAX
 from agent.wire.messagepack_codec import unpack
@@ -74,9 +70,7 @@ class AdminCommands:
             (document, body)
             for document, body in zip(decoded, bodies, strict=True)
             if document.body not in orphans
-            and not (
-                (known := site.catalog.get(key_of(body))) and known.document.body == document.body
-            )
+            and not ((known := site.catalog.get(key_of(body))) and known.document.body == document.body)
         ]
         for _, body in new:
             check_labels(() if is_withdrawn(body) else labels_of(body), zones)
@@ -88,18 +82,15 @@ class AdminCommands:
         self._parts.driver.feed(Submitted(token, tuple(decoded)))
         errors = await future
         return [
-            {"kind": key_of(body).kind, "name": key_of(body).name, "accepted": not error,
-             "reason": error}
+            {"kind": key_of(body).kind, "name": key_of(body).name, "accepted": not error, "reason": error}
             for body, error in zip(bodies, errors, strict=True)
-        ]  # fmt: skip
+        ]
 
     def _places(self) -> set[str]:
         """Jurisdictions of the members, because sites admitted by earlier versions may have any."""
         site = self._parts.site
         known = (site.identities.get(member) for member in site.swim.members())
-        return {site.identity.claims.jurisdiction} | {
-            one.claims.jurisdiction for one in known if one is not None
-        }
+        return {site.identity.claims.jurisdiction} | {one.claims.jurisdiction for one in known if one is not None}
 
     async def set_draining(self, draining: bool) -> None:  # noqa: FBT001 - the one thing it sets
         """Stop (or resume) taking forwarded requests and training rounds; local requests go on."""

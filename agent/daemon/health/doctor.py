@@ -29,31 +29,49 @@ class AdminDoctor:
         workers, gateway = parts.inference.workers, parts.inference.gateway
         now, store_troubles = monotonic_s(), parts.store_troubles()
         checks = [
-            ("members", not isolated, self._members_evidence(isolated=isolated),
-             "look at atoll peers --why"),
-            *((one.child.name.replace("-", " "), one.child.state == "running" and not one.child.unsteady(now),
-               one.child.unsteady(now) or one.child.state, "see the journal") for one in workers.shared.workers),
-            ("gateway", gateway.state == "running" and not gateway.unsteady(now),
-             gateway.unsteady(now) or gateway.state, "see the journal"),
-            ("sandbox", "none" not in workers.shared.sandbox, workers.shared.sandbox,
-             "use a kernel with Landlock (5.13 or later) and seccomp"),
-            ("database", not store_troubles, "; ".join(store_troubles) or "sound",
-             "free disk space; check the disk"),
-            ("voting", not parts.site.site_jobs.barred_because,
-             parts.site.site_jobs.barred_because or "this site votes in training jobs",
-             "drain this site, remove its state folder and join again"),
-            ("clock", abs(parts.site.clock_ahead_s) < DIFFERS_MS / 1000,
-             f"{parts.site.clock_ahead_s:+.0f} s from the median of {parts.site.clocks_heard} members",
-             "set it here or there: documents stamped 300 s ahead are refused; timedatectl status"),
-        ]  # fmt: skip
+            ("members", not isolated, self._members_evidence(isolated=isolated), "look at atoll peers --why"),
+            *(
+                (
+                    one.child.name.replace("-", " "),
+                    one.child.state == "running" and not one.child.unsteady(now),
+                    one.child.unsteady(now) or one.child.state,
+                    "see the journal",
+                )
+                for one in workers.shared.workers
+            ),
+            (
+                "gateway",
+                gateway.state == "running" and not gateway.unsteady(now),
+                gateway.unsteady(now) or gateway.state,
+                "see the journal",
+            ),
+            (
+                "sandbox",
+                "none" not in workers.shared.sandbox,
+                workers.shared.sandbox,
+                "use a kernel with Landlock (5.13 or later) and seccomp",
+            ),
+            ("database", not store_troubles, "; ".join(store_troubles) or "sound", "free disk space; check the disk"),
+            (
+                "voting",
+                not parts.site.site_jobs.barred_because,
+                parts.site.site_jobs.barred_because or "this site votes in training jobs",
+                "drain this site, remove its state folder and join again",
+            ),
+            (
+                "clock",
+                abs(parts.site.clock_ahead_s) < DIFFERS_MS / 1000,
+                f"{parts.site.clock_ahead_s:+.0f} s from the median of {parts.site.clocks_heard} members",
+                "set it here or there: documents stamped 300 s ahead are refused; timedatectl status",
+            ),
+        ]
         checks += [outbound_check(parts.site, parts.obstacles()), parts.models.check()]
         checks.append(self._blobs_check())
         checks += [parts.site.duplicates.check(monotonic_s()), *parts.renewing.checks()]
         checks += [*parts.admin_trust.checks(), *parts.applications.checks()]
         checks += removed_key_checks.checks(parts.site)
         checks += [
-            ("code of models", False, text, "its log says why: atoll model logs")
-            for text in workers.crash_loops(now)
+            ("code of models", False, text, "its log says why: atoll model logs") for text in workers.crash_loops(now)
         ]
         checks += [("trainers", False, text, "") for text in parts.trainers.memory.reports()]
         checks += [(f"hardware: {text[:40]}", False, text, "") for text in parts.hardware.findings]
@@ -71,13 +89,8 @@ class AdminDoctor:
             {"check": name, "ok": ok, "evidence": evidence, "mend": mend}
             for name, ok, evidence, mend in parts.network.findings(now)
         ]
-        found += [
-            {"check": name, "ok": True, "evidence": text, "mend": mend}
-            for name, text, mend in self._advice()
-        ]
-        return found + limit_usage.checks(
-            limit_usage.uses(parts.site, parts.audit, parts.applications.here)
-        )
+        found += [{"check": name, "ok": True, "evidence": text, "mend": mend} for name, text, mend in self._advice()]
+        return found + limit_usage.checks(limit_usage.uses(parts.site, parts.audit, parts.applications.here))
 
     def _members_evidence(self, *, isolated: bool) -> str:
         others = [*self._parts.site.swim.members()]
@@ -97,11 +110,7 @@ class AdminDoctor:
         """Things that work, but not as the operator intended: name of the check, evidence, remedy."""
         inference, site = self._parts.inference, self._parts.site
         found = [
-            (
-                "heat or power",
-                text,
-                "clean fans and filters, cool the room, or give the machine a larger power budget",
-            )
+            ("heat or power", text, "clean fans and filters, cool the room, or give the machine a larger power budget")
             for text in self._parts.sensors.reasons()
         ]
         found += [
@@ -121,11 +130,7 @@ class AdminDoctor:
             for text in inference.workers.waiting()
         ]
         found += [
-            (
-                "rollout",
-                text,
-                "publish a better version, or try again: atoll rollout resume MODEL --again",
-            )
+            ("rollout", text, "publish a better version, or try again: atoll rollout resume MODEL --again")
             for text in site.site_blobs.rollouts.rollback_reasons()
         ]
         mend = "an admin changes the document, or the operator here [fleet]: atoll settings status"

@@ -35,5 +35,6 @@ def wire_health(core: Core, parts: AdminContext) -> HealthFeature:
         member_questions={"report": report.answer},
         metrics=[lambda: render_site(site, settings.state_dir)],
         reconfigure=[asked.reconfigure],
-        commands=commands, doctor=doctor,
-    )  # fmt: skip
+        commands=commands,
+        doctor=doctor,
+    )

@@ -8,13 +8,7 @@ from agent.serving.token_store import TOKENS_MAX
 from agent.site.model_load_overrides import OVERRIDES_MAX
 from agent.site.site import Site
 from agent.wire.catalog_documents import Scope
-from agent.wire.limits import (
-    DOCUMENTS_IN_USE_MAX,
-    DOCUMENTS_MAX,
-    FLEET_TOKENS_MAX,
-    MEMBERS_MAX,
-    TRUST_ENTRIES_MAX,
-)
+from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX, FLEET_TOKENS_MAX, MEMBERS_MAX, TRUST_ENTRIES_MAX
 from agent.wire.residency_matching import GROUPS_MAX
 
 ADVICE_SHARE = 0.7
@@ -39,22 +33,44 @@ def uses(site: Site, audit: AuditLog, tokens_here: int) -> list[LimitUsage]:
     catalog = site.catalog
     fleet = sum(len(one.tokens) for one in catalog.of_kind(Scope) if one.is_active)
     return [
-        LimitUsage("catalog documents in use", catalog.in_use, DOCUMENTS_IN_USE_MAX,
-            "atoll model retire NAME:VERSION, for versions that nobody will want again"),
-        LimitUsage("catalog documents and jobs", len(catalog), DOCUMENTS_MAX,
-            "what is retired or cancelled goes after 400 days: retire versions, and submit fewer jobs"),
-        LimitUsage("sites", len(site.identities), MEMBERS_MAX, "atoll site revoke NAME, for sites that are gone for good"),
-        LimitUsage("trust log entries", site.trust.height, TRUST_ENTRIES_MAX,
-            "it only grows; do not revoke a site that will join again under its name,"
-            " since that replaces its old key"),
+        LimitUsage(
+            "catalog documents in use",
+            catalog.in_use,
+            DOCUMENTS_IN_USE_MAX,
+            "atoll model retire NAME:VERSION, for versions that nobody will want again",
+        ),
+        LimitUsage(
+            "catalog documents and jobs",
+            len(catalog),
+            DOCUMENTS_MAX,
+            "what is retired or cancelled goes after 400 days: retire versions, and submit fewer jobs",
+        ),
+        LimitUsage(
+            "sites", len(site.identities), MEMBERS_MAX, "atoll site revoke NAME, for sites that are gone for good"
+        ),
+        LimitUsage(
+            "trust log entries",
+            site.trust.height,
+            TRUST_ENTRIES_MAX,
+            "it only grows; do not revoke a site that will join again under its name, since that replaces its old key",
+        ),
         LimitUsage("groups of jurisdictions", len(site.trust.groups), GROUPS_MAX, "atoll trust lists them"),
         LimitUsage("tokens for the fleet", fleet, FLEET_TOKENS_MAX, "atoll app token revoke NAME --fleet"),
         LimitUsage("tokens of this site", tokens_here, TOKENS_MAX, "atoll app token revoke NAME, or use --fleet"),
-        LimitUsage("loads and unloads", len(site.site_blobs.overrides), OVERRIDES_MAX,
-            "atoll model load NAME forgets all that unload versions of that model"),
-        LimitUsage("audit log entries", min(audit.head.sequence, ENTRIES_MAX), ENTRIES_MAX,
-            "atoll audit export FILE, now and then: the oldest entries make room for new ones", is_rolling=True),
-    ]  # fmt: skip
+        LimitUsage(
+            "loads and unloads",
+            len(site.site_blobs.overrides),
+            OVERRIDES_MAX,
+            "atoll model load NAME forgets all that unload versions of that model",
+        ),
+        LimitUsage(
+            "audit log entries",
+            min(audit.head.sequence, ENTRIES_MAX),
+            ENTRIES_MAX,
+            "atoll audit export FILE, now and then: the oldest entries make room for new ones",
+            is_rolling=True,
+        ),
+    ]
 
 
 def checks(found: list[LimitUsage]) -> list[dict[str, object]]:

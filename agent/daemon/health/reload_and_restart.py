@@ -61,8 +61,7 @@ class ReloadAndRestart:
     def _require_dispensable(self) -> None:
         if self._site.upgrade.is_under_way:
             raise Refused(
-                "the site is being upgraded",
-                mend="wait until `atoll upgrade status` shows it as done, or add --force",
+                "the site is being upgraded", mend="wait until `atoll upgrade status` shows it as done, or add --force"
             )
         if models := served_only_here(self._site):
             raise Refused(

@@ -29,9 +29,7 @@ _log = logging.getLogger("atoll.questions")
 class AdminQuestions:
     """Reads and changes this site for an admin."""
 
-    def __init__(
-        self, settings: SiteSettings, driver: Driver, status: AdminStatus, doctor: AdminDoctor
-    ) -> None:
+    def __init__(self, settings: SiteSettings, driver: Driver, status: AdminStatus, doctor: AdminDoctor) -> None:
         self._settings, self._driver, self._status, self._doctor = settings, driver, status, doctor
 
     def reconfigure(self, settings: SiteSettings) -> None:
@@ -64,9 +62,13 @@ class AdminQuestions:
         if type(since) not in (int, float) or not isinstance(after, str):
             raise UsageError("since: expected Unix seconds; after: that of the last answer")
         records, mark = await asyncio.to_thread(
-            read_recent, self._settings.recent_log, lines, since=since, after=after,
+            read_recent,
+            self._settings.recent_log,
+            lines,
+            since=since,
+            after=after,
             bytes_max=round(ANSWER_SHARE * ANSWER_BYTES_MAX),
-        )  # fmt: skip
+        )
         return {"records": records, "after": mark}
 
     async def _show_settings(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all

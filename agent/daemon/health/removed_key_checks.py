@@ -48,11 +48,7 @@ def checks(site: Site) -> list[Check]:
             "make the change again, such as `atoll app token revoke NAME --fleet`",
         ),
     )
-    return [
-        (name, False, f"{named}: {text}", mend)
-        for name, text, keys, mend in found
-        if (named := _named(keys))
-    ]
+    return [(name, False, f"{named}: {text}", mend) for name, text, keys, mend in found if (named := _named(keys))]
 
 
 def advice(site: Site) -> list[tuple[str, str, str]]:

@@ -16,19 +16,31 @@ from agent.foundation.secret_redaction import redacted
 FRESH_S = 1.0
 """All callers within this time get the same report, since pages at many sites may ask."""
 STATUS_KEYS = (
-    "site", "name", "region", "tier", "jurisdiction", "version", "state", "uptime_s", "members", "hardware",
-    "certificate", "clock_ahead_s", "temperature_c", "power_w", "throttling",
-    "traffic", "boot_epoch",
-)  # fmt: skip
+    "site",
+    "name",
+    "region",
+    "tier",
+    "jurisdiction",
+    "version",
+    "state",
+    "uptime_s",
+    "members",
+    "hardware",
+    "certificate",
+    "clock_ahead_s",
+    "temperature_c",
+    "power_w",
+    "throttling",
+    "traffic",
+    "boot_epoch",
+)
 """Taken from ``AdminStatus.status`` as they are."""
 
 
 class SiteReport:
     """Collects the report from the parts of the agent."""
 
-    def __init__(
-        self, status: Callable[[], Awaitable[Json]], load: Callable[[], float], disk: Path
-    ) -> None:
+    def __init__(self, status: Callable[[], Awaitable[Json]], load: Callable[[], float], disk: Path) -> None:
         """``status``: see ``AdminStatus.status``; ``disk``: a folder on the disk of the site's state."""
         self._status, self._load, self._disk = status, load, disk
         self._latest: Json = {}
@@ -49,18 +61,12 @@ class SiteReport:
             **{key: status[key] for key in STATUS_KEYS},
             "reasons": [redacted(reason) for reason in status["reasons"]],
             "load": self._load(),
-            "models": [
-                {key: model[key] for key in ("name", "version", "state")}
-                for model in status["models"]
-            ],
+            "models": [{key: model[key] for key in ("name", "version", "state")} for model in status["models"]],
             **await asyncio.to_thread(self._disk_space),
         }
 
     def _disk_space(self) -> Json:
         status = os.statvfs(self._disk)
         return {
-            "disk": {
-                "free_bytes": status.f_bavail * status.f_frsize,
-                "total_bytes": status.f_blocks * status.f_frsize,
-            }
+            "disk": {"free_bytes": status.f_bavail * status.f_frsize, "total_bytes": status.f_blocks * status.f_frsize}
         }

@@ -56,11 +56,18 @@ class AdminStatus:
         states = [member.state for member in site.swim.members().values()]
         state, reasons = self._state()
         return {
-            "site": site.me.hex(), "name": claims.name, "cluster": claims.cluster.hex(),
-            "region": claims.region, "tier": claims.tier, "jurisdiction": folded(claims.jurisdiction),
-            "version": agent.__version__, "uptime_s": monotonic_s() - parts.started_at,
-            "boot_epoch": site.swim.record.boot_epoch, "needs_restart": parts.needs_restart(),
-            "state": state, "reasons": reasons,
+            "site": site.me.hex(),
+            "name": claims.name,
+            "cluster": claims.cluster.hex(),
+            "region": claims.region,
+            "tier": claims.tier,
+            "jurisdiction": folded(claims.jurisdiction),
+            "version": agent.__version__,
+            "uptime_s": monotonic_s() - parts.started_at,
+            "boot_epoch": site.swim.record.boot_epoch,
+            "needs_restart": parts.needs_restart(),
+            "state": state,
+            "reasons": reasons,
             "members": {
                 **{name: states.count(name) for name in ("suspect", "left")},
                 "dead": states.count("dead") + len(parts.renewing.away()),
@@ -81,20 +88,19 @@ class AdminStatus:
             **parts.traffic.summary(),
             **self._commands.clock(),
             "gossip": {
-                **parts.effect_runner.gossip_counts(), "malformed": site.swim.malformed,
+                **parts.effect_runner.gossip_counts(),
+                "malformed": site.swim.malformed,
                 "forged": site.swim.forged,
             },
             "discovery": counters(parts.site, parts.mdns),
-        }  # fmt: skip
+        }
 
     def _state(self) -> tuple[str, list[str]]:
         parts = self._parts
         reasons = [*parts.sensors.reasons(), *parts.hardware.findings]
         if parts.driver.fault:
             reasons.append(f"the disk refuses writes: {parts.driver.fault}")
-        reasons += [
-            *parts.admin_trust.reasons(), *parts.applications.reasons(), *parts.witnessing.reasons(),
-        ]  # fmt: skip
+        reasons += [*parts.admin_trust.reasons(), *parts.applications.reasons(), *parts.witnessing.reasons()]
         reasons += parts.renewing.reasons(parts.site.swim.members())
         reasons += own_reasons(parts.site)
         reasons += parts.site.duplicates.reports(monotonic_s())
@@ -130,19 +136,26 @@ class AdminStatus:
     def _processes(self) -> list[Json]:
         inference = self._parts.inference
         found: list[Json] = [
-            {"name": "control", "pid": os.getpid(), "state": "running", "restarts": 0,
-             "rss_bytes": resident_bytes(os.getpid())}
-        ]  # fmt: skip
+            {
+                "name": "control",
+                "pid": os.getpid(),
+                "state": "running",
+                "restarts": 0,
+                "rss_bytes": resident_bytes(os.getpid()),
+            }
+        ]
         found += [inference.gateway.status(), *inference.workers.shared.rows()]
         found += [
             {
                 "name": f"{_RELEASED_NAMES.get(trainer.name, trainer.name)} {trainer.job}".strip(),
                 "pid": trainer.pid,
-                "state": "running", "restarts": 0, "rss_bytes": resident_bytes(trainer.pid),
+                "state": "running",
+                "restarts": 0,
+                "rss_bytes": resident_bytes(trainer.pid),
                 "sandbox": trainer.sandbox,
             }
             for trainer in self._parts.trainers.processes()
-        ]  # fmt: skip
+        ]
         return found + inference.workers.dedicated_rows()
 
     def routes(self) -> list[web.RouteDef]:

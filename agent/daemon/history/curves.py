@@ -79,7 +79,7 @@ class Curves:
                 self._figures[key][at] = highest(self._figures[key].get(at), figure(point))
         own = reduce(Requests.plus, (one.own for one in points.values()), NO_REQUESTS)
         received = sum(one.received.count for one in points.values())
-        self._totals.append({"name": name, "clock_ahead_s": ahead_s, "received": received} | _sums(own))  # fmt: skip
+        self._totals.append({"name": name, "clock_ahead_s": ahead_s, "received": received} | _sums(own))
 
     def result(self) -> Json:
         """The curves, with None where nothing is known.
@@ -93,18 +93,22 @@ class Curves:
                 figures[f"{origin}_{key}"] = {at: figure(one) for at, one in requests.items()}
         shown = self._starts[:-1] if self._is_early and len(self._totals) > 1 else self._starts
         return {
-            "first_at": self._starts[0], "step_s": self._period.step_s,
+            "first_at": self._starts[0],
+            "step_s": self._period.step_s,
             "curves": {key: [_short(one.get(at)) for at in shown] for key, one in figures.items()},
             "total": _sums(reduce(Requests.plus, self._own.values(), NO_REQUESTS)),
             "by_site": sorted(self._totals, key=lambda one: one["name"]),
-        }  # fmt: skip
+        }
 
 
 def _sums(requests: Requests) -> Json:
     return {
-        "requests": requests.count, "failed": requests.failed, "rejected": requests.rejected,
-        "p50_ms": _short(requests.percentile_ms(50)), "p99_ms": _short(requests.percentile_ms(99)),
-    }  # fmt: skip
+        "requests": requests.count,
+        "failed": requests.failed,
+        "rejected": requests.rejected,
+        "p50_ms": _short(requests.percentile_ms(50)),
+        "p99_ms": _short(requests.percentile_ms(99)),
+    }
 
 
 def _short(value: float | None) -> float | None:

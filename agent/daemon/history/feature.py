@@ -19,6 +19,5 @@ def wire_history(core: Core, parts: AdminContext, doctor: AdminDoctor) -> Featur
         return read_machine(parts.traffic.read, core.site.swim.load, parts.sensors.temperature_c)
 
     return Feature(
-        member_questions={QUESTION: history.answer},
-        tasks=[lambda: history.follow_machine(read), history.keep_writing],
+        member_questions={QUESTION: history.answer}, tasks=[lambda: history.follow_machine(read), history.keep_writing]
     )

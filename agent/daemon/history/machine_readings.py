@@ -41,9 +41,7 @@ class Reading:
         )
 
 
-def read_machine(
-    traffic: Callable[[], TrafficBytes], slots: float, temperature_c: float | None
-) -> Reading:
+def read_machine(traffic: Callable[[], TrafficBytes], slots: float, temperature_c: float | None) -> Reading:
     """Read what the kernel keeps in memory; no disk or device is involved."""
     busy_s = idle_s = 0.0
     memory = None

@@ -86,7 +86,7 @@ class AdminCode:
                 "models": self._models(users.models),
             }
             for digest, users in known.items()
-        ]  # fmt: skip
+        ]
 
     def _known(self) -> dict[Digest, _Users]:
         """Jobs and models by the digest of their code, and the digests that are approved or signed without one."""
@@ -118,9 +118,7 @@ class AdminCode:
         for machine in machines:
             reason = "" if machine.is_over else self.driver.site.site_jobs.refusal(machine.job)
             state = "over" if machine.is_over else "refused" if reason else "allowed"
-            row = {
-                "id": machine.job.id, "dataset": machine.job.dataset, "state": state, "reason": reason,
-            }  # fmt: skip
+            row = {"id": machine.job.id, "dataset": machine.job.dataset, "state": state, "reason": reason}
             rows.append(row)
         return rows
 
@@ -153,20 +151,20 @@ class AdminCode:
         path = await self.blobs.verified_path(found)
         bundle = parse_bundle(await asyncio.to_thread(path.read_bytes))
         return {
-            "digest": found.hex(), "main": bundle.main, "needs": list(bundle.needs),
+            "digest": found.hex(),
+            "main": bundle.main,
+            "needs": list(bundle.needs),
             "classes": {one.column: list(one.names) for one in bundle.classes},
-            "types": dict(bundle.types), "arguments": bundle.arguments, "share": list(bundle.share),
-            "processes": bundle.processes, "time_column": bundle.time_column, "group_column": bundle.group_column,
+            "types": dict(bundle.types),
+            "arguments": bundle.arguments,
+            "share": list(bundle.share),
+            "processes": bundle.processes,
+            "time_column": bundle.time_column,
+            "group_column": bundle.group_column,
             "predict": bundle.has_predict,
-            "wheels": [
-                {"file": one.file, "bytes": one.size, "sha256": one.sha256.hex()}
-                for one in bundle.wheels
-            ],
-            "files": [
-                {"path": one.path, "content": base64.b64encode(one.content).decode()}
-                for one in bundle.files
-            ],
-        }  # fmt: skip
+            "wheels": [{"file": one.file, "bytes": one.size, "sha256": one.sha256.hex()} for one in bundle.wheels],
+            "files": [{"path": one.path, "content": base64.b64encode(one.content).decode()} for one in bundle.files],
+        }
 
     async def _fetch(self, digest: Digest) -> None:
         """Fetch code that does not run here, so that a person can read it; its holders check the residency again."""
@@ -222,9 +220,11 @@ class AdminCode:
         await answer
         users = self._known().get(found, _Users())
         return {
-            "digest": found.hex(), "approved": is_approved, "jobs": self._jobs(users.jobs),
+            "digest": found.hex(),
+            "approved": is_approved,
+            "jobs": self._jobs(users.jobs),
             "models": self._models(users.models),
-        }  # fmt: skip
+        }
 
     def find(self, digest: str) -> Digest:
         """The code whose digest begins like that; a whole digest may be approved before its job comes."""
@@ -234,9 +234,7 @@ class AdminCode:
         if not found:
             raise NotFound(f"no job or model has code {digest}", mend="atoll code list shows all")
         if len(found) > 1:
-            raise UsageError(
-                f"{len(found)} digests of code begin with {digest}", mend="give more digits"
-            )
+            raise UsageError(f"{len(found)} digests of code begin with {digest}", mend="give more digits")
         return found[0]
 
     def routes(self) -> list[web.RouteDef]:

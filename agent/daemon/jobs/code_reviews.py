@@ -104,9 +104,7 @@ class AdminReviews:
 
     async def _ask_all(self) -> dict[str, dict[str, Json] | None]:
         """Of a large fleet a sample is asked, the same each time."""
-        names = heapq.nsmallest(
-            LISTED_MAX, living_names(self._site), key=lambda one: zlib.crc32(one.encode())
-        )
+        names = heapq.nsmallest(LISTED_MAX, living_names(self._site), key=lambda one: zlib.crc32(one.encode()))
         found: dict[str, dict[str, Json] | None] = dict.fromkeys(names)
 
         async def heard(name: str, reply: Json | AtollError) -> None:
@@ -115,9 +113,7 @@ class AdminReviews:
 
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(WAIT_S):
-                await ask_sites(
-                    names, lambda name: self._questions.ask(name, QUESTION), heard, ASKED_AT_ONCE
-                )
+                await ask_sites(names, lambda name: self._questions.ask(name, QUESTION), heard, ASKED_AT_ONCE)
         return found
 
     # --- what a reviewer sees --------------------------------------------------------------------
@@ -142,15 +138,13 @@ class AdminReviews:
         """
         digest = self._code.find(given)
         by_site, text = await self._waiting(), digest.hex()
-        waiting = [
-            {"site": name, **one[text]}
-            for name, one in sorted(by_site.items())
-            if one and text in one
-        ]
+        waiting = [{"site": name, **one[text]} for name, one in sorted(by_site.items()) if one and text in one]
         return {
-            **self._code.row(digest), "waiting": waiting, "previous": self._previous(digest),
+            **self._code.row(digest),
+            "waiting": waiting,
+            "previous": self._previous(digest),
             **self._coverage(by_site),
-        }  # fmt: skip
+        }
 
     def _coverage(self, by_site: Mapping[str, object]) -> Json:
         """Keys: asked and living (numbers of sites), silent [names of those that gave no answer]."""
@@ -177,9 +171,11 @@ class AdminReviews:
         earlier = [
             one
             for one in uses
-            if one.family in families and one.code != digest and one.code not in permission.refused
+            if one.family in families
+            and one.code != digest
+            and one.code not in permission.refused
             and (one.at_ms < first_ms or one.is_signed_again)
-        ]  # fmt: skip
+        ]
         signed, owners = self._signatures(), site.state_sync.review_keys().owners()
         for one in earlier:
             by = [*permission.reviewed.get(one.code, {}).values()]
@@ -198,15 +194,21 @@ class AdminReviews:
         for one in catalog.of_kind(ModelVersion):
             if one.kind.needs_approval:
                 yield _Use(
-                    one.published_ms, f"model {one.name}", f"{one.name}:{one.version}", one.manifest,
+                    one.published_ms,
+                    f"model {one.name}",
+                    f"{one.name}:{one.version}",
+                    one.manifest,
                     is_pushed_here=one.origin in (b"", self._site.me),
-                )  # fmt: skip
+                )
         for job in catalog.of_kind(Job):
             if job.code and (entry := catalog.get(Key("job", job.id))):
                 yield _Use(
-                    entry.document.stamp.wall_ms, f"job {_JOB_SUFFIX.sub('', job.id)}", job.id, Digest(job.code),
+                    entry.document.stamp.wall_ms,
+                    f"job {_JOB_SUFFIX.sub('', job.id)}",
+                    job.id,
+                    Digest(job.code),
                     is_signed_again=job.is_cancelled or job.is_paused,
-                )  # fmt: skip
+                )
 
     def _signatures(self) -> dict[Digest, list[Review]]:
         return self._site.state_sync.review_keys().signatures(self._site.catalog.of_kind(Review))
@@ -250,11 +252,7 @@ class AdminReviews:
             author = read_hex(body.get("key"), ID_BYTES, "key")
             return answer(self.draft(digest, author, is_approved=is_approved))
 
-        return [
-            web.get("/1/reviews", overview),
-            web.get("/1/reviews/{digest}", show),
-            web.post("/1/reviews", draft),
-        ]
+        return [web.get("/1/reviews", overview), web.get("/1/reviews/{digest}", show), web.post("/1/reviews", draft)]
 
 
 def _drafted(body: Review) -> Json:

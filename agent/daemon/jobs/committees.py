@@ -53,16 +53,12 @@ class AdminCommittees:
         if old is None and gone and by and self._member(machine, by) is not None:
             return self._committee(machine)  # a repeated command
         if old is None:
-            raise Refused(
-                f"{gone} is not in the committee of {job}",
-                why=f"which is {', '.join(self._names(machine))}",
-            )
+            raise Refused(f"{gone} is not in the committee of {job}", why=f"which is {', '.join(self._names(machine))}")
         new = self._substitute(machine, old, by)
         self._driver.feed(JobEventReceived(machine.job.id, ReplaceMember(old, new)))
         await self._until(
-            machine, lambda: old not in machine.committee,
-            f"{gone} is not replaced yet; this agent goes on trying",
-        )  # fmt: skip
+            machine, lambda: old not in machine.committee, f"{gone} is not replaced yet; this agent goes on trying"
+        )
         return self._committee(machine)
 
     def _substitute(self, machine: JobMachine, old: SiteId, by: str) -> SiteId:
@@ -105,16 +101,12 @@ class AdminCommittees:
         if spared := [name_of(site, one) for one in left if one not in new]:
             raise Refused(
                 f"{', '.join(spared)} of the committee could come back and decide otherwise",
-                why="committee members that are left out must be revoked first, so that"
-                " nobody listens to them",
+                why="committee members that are left out must be revoked first, so that nobody listens to them",
                 mend="revoke it with atoll site revoke, or name it too",
             )
         committee = machine.committee
         if sum(one in left for one in committee) >= quorum_of(len(committee)):
-            raise Refused(
-                "a majority of the committee is left",
-                mend="use atoll job replace for one that is gone",
-            )
+            raise Refused("a majority of the committee is left", mend="use atoll job replace for one that is gone")
         names = ", ".join(members)
         lost = ", ".join(name_of(site, one) for one in present if one not in left)
         text = f"register taken over by the operator; committee: {names}; lost: {lost}"
@@ -123,9 +115,10 @@ class AdminCommittees:
         await self._audit.write(decision, int(wall_s() * 1000))
         self._driver.feed(JobEventReceived(machine.job.id, RecoverRegister(tuple(left), new)))
         await self._until(
-            machine, lambda: machine.value is not None and machine.value.recoveries > before,
+            machine,
+            lambda: machine.value is not None and machine.value.recoveries > before,
             "the job is not taken over yet",
-        )  # fmt: skip
+        )
         value = machine.value
         assert value is not None
         found = {**self._committee(machine), "epoch": value.epoch, "round": value.round}
@@ -140,9 +133,7 @@ class AdminCommittees:
                     changed.clear()
                     await changed.wait()
         except TimeoutError:
-            raise Busy(
-                what, why=machine.committee_change.trouble or "no majority has answered"
-            ) from None
+            raise Busy(what, why=machine.committee_change.trouble or "no majority has answered") from None
         finally:
             unwatch()
 
@@ -163,9 +154,7 @@ class AdminCommittees:
         return [name_of(self._driver.site, one) for one in machine.committee]
 
     def _member(self, machine: JobMachine, name: str) -> SiteId | None:
-        found = (
-            one for one in machine.committee if name in (name_of(self._driver.site, one), one.hex())
-        )
+        found = (one for one in machine.committee if name in (name_of(self._driver.site, one), one.hex()))
         return next(found, None)
 
     def _site(self, name: str) -> SiteId:
@@ -195,10 +184,7 @@ class AdminCommittees:
             names = tuple(_name({"members": one}, "members") for one in members)
             return answer(await self.recover(request.match_info["job"], names))
 
-        return [
-            web.post("/1/jobs/{job}/replace", replace),
-            web.post("/1/jobs/{job}/recover", recover),
-        ]
+        return [web.post("/1/jobs/{job}/replace", replace), web.post("/1/jobs/{job}/recover", recover)]
 
 
 def _name(body: Mapping[str, Any], key: str) -> str:

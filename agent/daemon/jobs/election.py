@@ -110,10 +110,7 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
         return (
             "out_of_reach",
             f"no majority of the committee answers {', '.join(able)} in time",
-            (
-                "timeouts grow by themselves; run atoll doctor there, for blocked ports and full or"
-                " slow disks"
-            ),
+            ("timeouts grow by themselves; run atoll doctor there, for blocked ports and full or slow disks"),
         )
     if not able:
         return (
@@ -129,7 +126,7 @@ def _no_candidate(standings: Mapping[str, Standing]) -> tuple[str, str, str]:
     for one in standings.values():  # they nominate the same sites
         reasons |= Counter(dict(one.declined))
     reasons.update(one.cannot_aggregate for one in standings.values())
-    told = "; ".join(f"{n} say{'s' * (n == 1)} \"{why}\"" for why, n in reasons.most_common(REASONS_SHOWN_MAX))  # fmt: skip
+    told = "; ".join(f'{n} say{"s" * (n == 1)} "{why}"' for why, n in reasons.most_common(REASONS_SHOWN_MAX))
     mend = "change that at one site, or start one that can train; the job then goes on by itself"
     if STILL_FETCHING in reasons:
         mend = "wait, and keep the site running at which the job was submitted"
@@ -160,13 +157,9 @@ async def _ask(site: Site, mesh: MeshClient, machine: JobMachine, who: SiteId) -
             return None
 
     # An older version knows only the second call.
-    told, read = await asyncio.gather(
-        call(StandingWanted(machine.job.id)), call(Read(machine.job.id))
-    )
+    told, read = await asyncio.gather(call(StandingWanted(machine.job.id)), call(Read(machine.job.id)))
     if isinstance(told, Standing):
         return MemberReport(name, told, told.cannot_vote)
     if isinstance(read, ReadReply):
         return MemberReport(name)
-    return MemberReport(
-        name, silent_because=read.reason if isinstance(read, Declined) else OFFLINE["dead"]
-    )
+    return MemberReport(name, silent_because=read.reason if isinstance(read, Declined) else OFFLINE["dead"])

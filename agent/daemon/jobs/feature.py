@@ -46,9 +46,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     core.effect_runner.on_reviews = review_log.changed
 
     def reconfigure(settings: SiteSettings) -> None:
-        results.stop_using(
-            {name for name, one in datasets.items() if one != settings.datasets.get(name)}
-        )
+        results.stop_using({name for name, one in datasets.items() if one != settings.datasets.get(name)})
         datasets.clear()
         datasets.update(settings.datasets)
         limit_trainers(core.trainers, settings.training)

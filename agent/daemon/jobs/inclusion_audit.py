@@ -42,36 +42,36 @@ class AdminInclusionAudit:
         region = self._site.site_jobs.region(whole.job.id)
         machine = whole if region is None else region  # whose rounds this site's updates are in
         rows = await read_rows(self._store, "SELECT * FROM updates WHERE job = ?", machine.job.id)
-        updates = [
-            Update(row["round"], Digest(row["base"]), Digest(row["digest"]), row["samples"], ())
-            for row in rows
-        ]
+        updates = [Update(row["round"], Digest(row["base"]), Digest(row["digest"]), row["samples"], ()) for row in rows]
         me, value = self._site.me, machine.value
-        found = await asyncio.to_thread(
-            verify, me, value, self._read, updates, machine.job.staleness_max
-        )
+        found = await asyncio.to_thread(verify, me, value, self._read, updates, machine.job.staleness_max)
         above = None
         if region is not None:
             name = self._site.identity.claims.region
-            above = await asyncio.to_thread(
-                verify_region, name, whole.value, region.value, self._read
-            )
+            above = await asyncio.to_thread(verify_region, name, whole.value, region.value, self._read)
         return {
-            "job": job, "region": "" if region is None else machine.job.id,
-            "round": 0 if value is None else value.round, "checked": found.rounds,
+            "job": job,
+            "region": "" if region is None else machine.job.id,
+            "round": 0 if value is None else value.round,
+            "checked": found.rounds,
             "findings": [*found.findings, *(above.findings if above else ())],
             "rows": [self._audit_row(row, above) for row in found.rows],
-        }  # fmt: skip
+        }
 
     def _audit_row(self, row: UpdateOutcome, above: RegionAudit | None) -> Json:
         counted_in = row.counted_in or None
         whole = above.counted_in.get(row.counted_in) if above is not None else counted_in
         return {
-            "round": row.round, "update": row.update.hex(), "samples": row.samples,
-            "standing": row.standing, "counted_in": counted_in, "whole_round": whole,
-            "among": row.among, "epoch": row.epoch,
+            "round": row.round,
+            "update": row.update.hex(),
+            "samples": row.samples,
+            "standing": row.standing,
+            "counted_in": counted_in,
+            "whole_round": whole,
+            "among": row.among,
+            "epoch": row.epoch,
             "aggregator": "" if row.aggregator is None else name_of(self._site, row.aggregator),
-        }  # fmt: skip
+        }
 
     def _read(self, digest: Digest) -> bytes | None:
         """Read a small blob from this site's disk; call it in a thread."""

@@ -13,14 +13,12 @@ from agent.wire.data_report import SiteWarning
 from agent.wire.messagepack_codec import unpack
 
 
-async def job_warnings(
-    machine: JobMachine, blobs: BlobStore, name: Callable[[SiteId], str]
-) -> list[Json]:
+async def job_warnings(machine: JobMachine, blobs: BlobStore, name: Callable[[SiteId], str]) -> list[Json]:
     """A row for each warning about a site or region."""
     return [
         {"site": one.site.hex(), "name": f"region {one.region}" if one.region else name(one.site), "text": one.text}
         for one in await _warnings(machine, blobs)
-    ]  # fmt: skip
+    ]
 
 
 async def _warnings(machine: JobMachine, blobs: BlobStore) -> tuple[SiteWarning, ...]:

@@ -21,15 +21,7 @@ from agent.daemon.core.store_queries import read_rows
 from agent.daemon.jobs.draft_checks import check_earlier_residency, check_recipe_is_understood
 from agent.daemon.jobs.election import election
 from agent.daemon.jobs.job_warnings import job_warnings
-from agent.daemon.jobs.metrics import (
-    by_site,
-    final_sites,
-    mean_over_sites,
-    newest,
-    of_round,
-    outcome,
-    underway,
-)
+from agent.daemon.jobs.metrics import by_site, final_sites, mean_over_sites, newest, of_round, outcome, underway
 from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.participants import JobCohorts
 from agent.daemon.jobs.privacy_report import AdminPrivacy
@@ -76,9 +68,16 @@ class AdminJobs:
     """The training jobs that one site knows."""
 
     def __init__(
-        self, site: Site, driver: Driver, store: Store, blobs: BlobStore, mesh: MeshClient,
-        results: AdminJobResults, obstacles: Callable[[], Mapping[SiteId, str]], privacy: AdminPrivacy,
-    ) -> None:  # fmt: skip
+        self,
+        site: Site,
+        driver: Driver,
+        store: Store,
+        blobs: BlobStore,
+        mesh: MeshClient,
+        results: AdminJobResults,
+        obstacles: Callable[[], Mapping[SiteId, str]],
+        privacy: AdminPrivacy,
+    ) -> None:
         """``obstacles`` returns why living members cannot be called from here."""
         self._site, self._driver, self._mesh = site, driver, mesh
         self._store, self._blobs, self._results = store, blobs, results
@@ -143,13 +142,19 @@ class AdminJobs:
             refusal = self._site.site_jobs.refusal(job)
             reason = f"this site takes no part: {refusal}" if refusal else ""
         return {
-            "id": job.id, "recipe": job.recipe, "code": job.code.hex(), "dataset": job.dataset,
-            "state": "running" if state == "exporting" else state, "phase": state,
-            "epoch": value.epoch if value else 0, "round": round_,
-            "rounds": job.rounds, "reason": reason,
+            "id": job.id,
+            "recipe": job.recipe,
+            "code": job.code.hex(),
+            "dataset": job.dataset,
+            "state": "running" if state == "exporting" else state,
+            "phase": state,
+            "epoch": value.epoch if value else 0,
+            "round": round_,
+            "rounds": job.rounds,
+            "reason": reason,
             "aggregator": self._name(value.aggregator) if value else None,
             "activity": machine.participant.activity,
-        }  # fmt: skip
+        }
 
     async def job(self, job: str, rounds_max: int = -1) -> Json:
         """One job in full; ``rounds_max``: only its last rounds.
@@ -173,9 +178,11 @@ class AdminJobs:
         results = self._results
         await observe(self._driver, [machine], Observed(wants_rounds=True))
         (participants, waiting_for), vacancy, region, privacy = await asyncio.gather(
-            self._cohorts.participants(machine), self._election(machine),
-            self._region(machine, rounds_max), self._privacy.of_job(machine),
-        )  # fmt: skip
+            self._cohorts.participants(machine),
+            self._election(machine),
+            self._region(machine, rounds_max),
+            self._privacy.of_job(machine),
+        )
         rows = (await read_rows(self._store, _LAST_ROUNDS, job, rounds_max))[::-1]
         value = machine.value
         rounds = self._rounds(machine.job, rows, value)
@@ -193,17 +200,11 @@ class AdminJobs:
             "end_by": machine.job.end_by_s or None,
             "value": None if value is None else _plain(asdict(value)),
             "participants": participants,
-            "warnings": await job_warnings(
-                machine,
-                self._blobs,
-                self._name,
-            ),
+            "warnings": await job_warnings(machine, self._blobs, self._name),
             "waiting_for": waiting_for,
             "rounds_done": rounds,
             **outcome(machine),
-            "mean_over_sites": mean_over_sites(
-                machine, (name for one in rounds for name in one["metrics"])
-            ),
+            "mean_over_sites": mean_over_sites(machine, (name for one in rounds for name in one["metrics"])),
             **underway(machine, self._site.site_jobs, monotonic_s()),
             "final_sites": final_sites(machine.job, await results.by_site(machine), self._name),
         }
@@ -220,11 +221,14 @@ class AdminJobs:
         above = None if value is None else value.above
         rows = (await read_rows(self._store, _LAST_ROUNDS, region.job.id, rounds_max))[::-1]
         return {
-            "id": region.job.id, "name": self._site.identity.claims.region,
+            "id": region.job.id,
+            "name": self._site.identity.claims.region,
             "aggregator": self._name(value.aggregator) if value else None,
             "committee": [self._name(site) for site in region.committee],
-            "epoch": value.epoch if value else 0, "round": value.round if value else 0,
-            "started_from": above.round if above else None, "alone": value.alone if value else 0,
+            "epoch": value.epoch if value else 0,
+            "round": value.round if value else 0,
+            "started_from": above.round if above else None,
+            "alone": value.alone if value else 0,
             "activity": region.participant.activity,
             "waiting_for": work.waiting_for if work is not None else "",
             "participants": (await self._cohorts.participants(region))[0],
@@ -233,7 +237,7 @@ class AdminJobs:
                 {key: one[key] for key in ("round", "left_out", "outliers")}
                 for one in self._rounds(region.job, rows, value)
             ],
-        }  # fmt: skip
+        }
 
     def _party(self, one: Json) -> str:
         if one.get("region"):
@@ -245,19 +249,16 @@ class AdminJobs:
         known, pooled = {}, {}
         for row in rows:
             known[row["round"]], pooled[row["round"]] = split_pooled(json.loads(row["counted"]))
-        outliers = {
-            n: [self._party(one) for one in updates if one.pop(OUTLIER, False)]
-            for n, updates in known.items()
-        }
-        counted = {
-            n: [one for one in updates if "left_out" not in one] for n, updates in known.items()
-        }
+        outliers = {n: [self._party(one) for one in updates if one.pop(OUTLIER, False)] for n, updates in known.items()}
+        counted = {n: [one for one in updates if "left_out" not in one] for n, updates in known.items()}
         return [
             {
-                "round": row["round"], "epoch": row["epoch"],
+                "round": row["round"],
+                "epoch": row["epoch"],
                 "aggregator": self._name(SiteId(row["aggregator"])),
                 "parameters": row["parameters"].hex(),
-                "contributions": row["contributions"].hex(), "committed_at": row["committed_at"],
+                "contributions": row["contributions"].hex(),
+                "committed_at": row["committed_at"],
                 "counted": [
                     {**one, "name": _counted_name(one, self._name(SiteId(bytes.fromhex(one["site"]))))}
                     for one in counted[row["round"]]
@@ -268,10 +269,12 @@ class AdminJobs:
                     if "left_out" in one
                 ],
                 "outliers": outliers[row["round"]],
-                **of_round(job, final, row["round"], counted.get(row["round"] + 1, []), pooled.get(row["round"] + 1, ())),
+                **of_round(
+                    job, final, row["round"], counted.get(row["round"] + 1, []), pooled.get(row["round"] + 1, ())
+                ),
             }
             for row in rows
-        ]  # fmt: skip
+        ]
 
     async def watch_job(self, job: str) -> AsyncGenerator[Json]:
         """The job's state now and after each change; ends when the job has ended.
@@ -330,10 +333,7 @@ class AdminJobs:
         if vacancy is not None and machine.vacant_s(monotonic_s()) is not None:
             told = "; ".join(filter(None, (vacancy["why"], vacancy["mend"])))
             brief["reason"] = f"no aggregator: {told}"
-        return {
-            **brief, **newest(machine), **outcome(machine),
-            "sites": by_site(machine, self._name),
-        }  # fmt: skip
+        return {**brief, **newest(machine), **outcome(machine), "sites": by_site(machine, self._name)}
 
     async def draft_job(self, spec: JobSpec, start_job: str = "") -> Job:
         """The job for an admin to sign: a fresh id, and a committee chosen and pinned.
@@ -361,9 +361,8 @@ class AdminJobs:
             allowed = newer if len(newer) >= min(SIZES) else allowed
         committee = choose_committee(identifier, allowed)
         job = spec.job(
-            identifier=identifier, committee=committee,
-            regions=choose_regions(identifier, spec.regions, allowed),
-        )  # fmt: skip
+            identifier=identifier, committee=committee, regions=choose_regions(identifier, spec.regions, allowed)
+        )
         if job.trees and (coarse := self._with_older_trees(job)):
             if job.trees.class_weights:
                 raise Refused(
@@ -379,9 +378,7 @@ class AdminJobs:
     def _with_older_trees(self, job: Job) -> list[SiteId]:
         """Living sites that can take part in a job with trees only if it has coarse bins."""
         too_old = set(self._without(Feature.PRIVACY, job.residency))
-        return [
-            one for one in self._without(Feature.FINE_TREES, job.residency) if one not in too_old
-        ]
+        return [one for one in self._without(Feature.FINE_TREES, job.residency) if one not in too_old]
 
     def _without(self, feature: Feature, residency: tuple[str, ...]) -> list[SiteId]:
         """Living sites within ``residency`` whose version lacks ``feature``."""
@@ -438,13 +435,9 @@ class AdminJobs:
         if not (site.is_draining or site.site_jobs.barred_because):
             candidates.insert(0, (site.identity, site.swim.record))
         found = [
-            (
-                Seat(one.site, one.claims.region, one.claims.tier, is_hidden(record)),
-                not is_reachable(record),
-            )
+            (Seat(one.site, one.claims.region, one.claims.tier, is_hidden(record)), not is_reachable(record))
             for one, record in candidates
-            if one is not None
-            and is_within(one.claims.jurisdiction, spec.residency, site.identities.groups)
+            if one is not None and is_within(one.claims.jurisdiction, spec.residency, site.identities.groups)
         ]
         return [seat for seat, is_closed in found if not is_closed] or [seat for seat, _ in found]
 
@@ -498,11 +491,23 @@ def _lacks_metrics(machine: JobMachine) -> bool:
 def _tombstone_row(job: Job, stone: Tombstone) -> Json:
     """As ``_brief``, for a job of which only a tombstone is left."""
     return {
-        "id": job.id, "recipe": job.recipe, "code": job.code.hex(), "dataset": job.dataset, "state": stone.end,
-        "phase": stone.end, "epoch": 0, "round": stone.round, "rounds": job.rounds,
-        "reason": "its rounds are not kept any more", "aggregator": None, "activity": "over",
-        "metrics": {}, "mean_over_sites": [], "trained": None, "left_s": None,
-    }  # fmt: skip
+        "id": job.id,
+        "recipe": job.recipe,
+        "code": job.code.hex(),
+        "dataset": job.dataset,
+        "state": stone.end,
+        "phase": stone.end,
+        "epoch": 0,
+        "round": stone.round,
+        "rounds": job.rounds,
+        "reason": "its rounds are not kept any more",
+        "aggregator": None,
+        "activity": "over",
+        "metrics": {},
+        "mean_over_sites": [],
+        "trained": None,
+        "left_s": None,
+    }
 
 
 def _counted_name(one: Json, name: str) -> str:

@@ -24,21 +24,18 @@ def outcome(machine: JobMachine) -> Json:
     """The evaluation of the job's parameters, and the name under which its model is published."""
     job, value = machine.job, machine.value
     settings = {
-        "patience": job.patience or None, "evaluate_only": job.evaluate_only,
+        "patience": job.patience or None,
+        "evaluate_only": job.evaluate_only,
         "start": (job.start_job or "a file") if job.start else None,
-        "has_base": bool(job.base), "publish_as": job.publish_as,
-        "rule": job.robust_rule or "mean", "bad_sites_max": job.bad_sites_max or None,
-        "update_bits": job.update_bits, "metrics_noise": _noise(job),
-    }  # fmt: skip
+        "has_base": bool(job.base),
+        "publish_as": job.publish_as,
+        "rule": job.robust_rule or "mean",
+        "bad_sites_max": job.bad_sites_max or None,
+        "update_bits": job.update_bits,
+        "metrics_noise": _noise(job),
+    }
     if value is None:
-        return {
-            **settings,
-            "final": None,
-            "best": None,
-            "best_unknown": "",
-            "published": None,
-            "mean_over_sites": [],
-        }
+        return {**settings, "final": None, "best": None, "best_unknown": "", "published": None, "mean_over_sites": []}
     is_published = job.publish and value.exported is not None and not job.is_cancelled
     return {
         **settings,
@@ -64,9 +61,7 @@ def mean_over_sites(machine: JobMachine, shown: Iterable[str] = ()) -> list[str]
     """Which of the newest metrics, and of those ``shown``, are means over sites: all that are not built in."""
     rounds, final = machine.history.rounds, machine.value.final if machine.value else None
     last = rounds[max(rounds)].round_metrics if rounds else None
-    is_pooled = (last is not None and last.is_pooled) or (
-        final is not None and final.findings.is_pooled
-    )
+    is_pooled = (last is not None and last.is_pooled) or (final is not None and final.findings.is_pooled)
     built_in = built_in_metrics.NAMES if is_pooled or not machine.job.code else ()
     names = dict.fromkeys([*newest(machine)["metrics"], *shown])
     return [name for name in names if name not in built_in]
@@ -87,13 +82,19 @@ def _evaluation(job: Job, one: Evaluation | None) -> Json | None:
     known = dict(one.all_metrics)
     held_out = int(known.get("holdout", 0))
     return {
-        "round": one.round, "parameters": one.parameters.hex(),
+        "round": one.round,
+        "parameters": one.parameters.hex(),
         **{name: known.get(name) for name in ("accuracy", "loss", "chance")},
-        "images": held_out, "held_out": held_out, "metrics": _metrics(job, one.all_metrics),
-        "is_at_chance": one.is_at_chance, "is_personal": one.findings.is_personal,
-        "checked_by": one.findings.checked_by, "answers": one.findings.answers or None,
-        "answers_checked_on": one.findings.rows or None, "answers_checked_by": one.findings.answered_by,
-    }  # fmt: skip
+        "images": held_out,
+        "held_out": held_out,
+        "metrics": _metrics(job, one.all_metrics),
+        "is_at_chance": one.is_at_chance,
+        "is_personal": one.findings.is_personal,
+        "checked_by": one.findings.checked_by,
+        "answers": one.findings.answers or None,
+        "answers_checked_on": one.findings.rows or None,
+        "answers_checked_by": one.findings.answered_by,
+    }
 
 
 def newest(machine: JobMachine) -> Json:
@@ -104,17 +105,22 @@ def newest(machine: JobMachine) -> Json:
     last = None if counted is None else counted.round_metrics
     if last is None:
         return {
-            "accuracy": None, "loss": None, "samples": None, "participants": None,
-            "evaluated_round": None, "metrics": {} if final is None else _metrics(job, final.all_metrics),
-        }  # fmt: skip
+            "accuracy": None,
+            "loss": None,
+            "samples": None,
+            "participants": None,
+            "evaluated_round": None,
+            "metrics": {} if final is None else _metrics(job, final.all_metrics),
+        }
     found = last.metrics if final is None else final.all_metrics
     return {
         "evaluated_round": max(rounds) - 1 if final is None else final.round,
         "accuracy": dict(found).get("accuracy"),
-        "participants": last.participants, "samples": last.samples,
+        "participants": last.participants,
+        "samples": last.samples,
         "loss": last.loss if final is None else dict(found).get("loss"),
         "metrics": _metrics(job, found),
-    }  # fmt: skip
+    }
 
 
 def by_site(machine: JobMachine, name: Callable[[SiteId], str]) -> list[Json]:
@@ -132,15 +138,14 @@ def by_site(machine: JobMachine, name: Callable[[SiteId], str]) -> list[Json]:
     return [
         {
             "name": f"region {one.region}" if one.region else name(one.site),
-            "samples": one.samples, "metrics": _metrics(machine.job, one.built_in + one.metrics),
+            "samples": one.samples,
+            "metrics": _metrics(machine.job, one.built_in + one.metrics),
         }
         for one in entries[:SITES_SHOWN_MAX]
-    ]  # fmt: skip
+    ]
 
 
-def final_sites(
-    job: Job, evaluations: Iterable[SiteEvaluation], name: Callable[[SiteId], str]
-) -> list[Json]:
+def final_sites(job: Job, evaluations: Iterable[SiteEvaluation], name: Callable[[SiteId], str]) -> list[Json]:
     """The metrics of the last parameters at each site; ``name`` returns a site's name."""
     return [{"name": name(one.site), "metrics": _metrics(job, one.metrics)} for one in evaluations]
 
@@ -155,19 +160,13 @@ def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> Json:
     is_stopped = job.is_paused or job.is_cancelled
     is_running = value is not None and value.state == "running" and not is_stopped
     return {
-        "trained": None
-        if progress is None or progress.is_guess or machine.is_over
-        else progress.done,
+        "trained": None if progress is None or progress.is_guess or machine.is_over else progress.done,
         "left_s": machine.time_left.left_s(job.rounds, now) if is_running else None,
     }
 
 
 def of_round(
-    job: Job,
-    final: Evaluation | None,
-    round_: int,
-    next_counted: Iterable[Json],
-    pooled: Metrics = (),
+    job: Job, final: Evaluation | None, round_: int, next_counted: Iterable[Json], pooled: Metrics = ()
 ) -> Json:
     """Metrics of the parameters that a round has produced.
 
@@ -186,10 +185,7 @@ def of_round(
         entries = ((one["samples"], stored_metrics(one), "round" in one) for one in next_counted)
         found = combine_metrics(entries, pooled).metrics
     known = dict(found)
-    return {
-        "accuracy": known.get("accuracy"), "loss": known.get("loss"),
-        "metrics": _metrics(job, found),
-    }  # fmt: skip
+    return {"accuracy": known.get("accuracy"), "loss": known.get("loss"), "metrics": _metrics(job, found)}
 
 
 def _metrics(job: Job, metrics: Metrics) -> dict[str, float]:

@@ -25,9 +25,7 @@ ASK_TIMEOUT_S = 2.0
 class JobCohorts:
     """Lists the participants of a job's open round."""
 
-    def __init__(
-        self, site: Site, mesh: MeshClient, obstacles: Callable[[], Mapping[SiteId, str]]
-    ) -> None:
+    def __init__(self, site: Site, mesh: MeshClient, obstacles: Callable[[], Mapping[SiteId, str]]) -> None:
         """``obstacles`` returns why living members cannot be called from here."""
         self._site, self._mesh, self._obstacles = site, mesh, obstacles
 
@@ -48,10 +46,7 @@ class JobCohorts:
         """Members that the open round lacks, as this site sees them: the aggregator may be one of them."""
         if machine.is_over or machine.job.is_paused:
             return []
-        site, last = (
-            self._site,
-            machine.history.content(machine.value.round if machine.value else 0),
-        )
+        site, last = (self._site, machine.history.content(machine.value.round if machine.value else 0))
         needed = {*machine.committee, *(one.site for one in (last.entries if last else ()))}
         found = [
             CohortReportEntry(one.site, "offline", OFFLINE[one.state])
@@ -64,9 +59,7 @@ class JobCohorts:
 
     async def _reported(self, machine: JobMachine) -> tuple[list[Json], str]:
         aggregation, own = machine.aggregation, self._own(machine)
-        known = (
-            await self._from_aggregator(machine) if aggregation is None else aggregation.report()
-        )
+        known = await self._from_aggregator(machine) if aggregation is None else aggregation.report()
         if known is None or not known.members:
             others = await self._from_sites(machine)
             return [own, *others], "" if known is None else known.waiting_for
@@ -103,9 +96,7 @@ class JobCohorts:
 
         async def ask(member: Member) -> CohortReportEntry:
             try:
-                _, reply = await self._mesh.call(
-                    member.site, member.record.endpoint, notice, ASK_TIMEOUT_S
-                )
+                _, reply = await self._mesh.call(member.site, member.record.endpoint, notice, ASK_TIMEOUT_S)
             except AtollError:
                 return CohortReportEntry(member.site, "out", NO_ANSWER)
             if isinstance(reply, NoticeReply) and reply.participates:
@@ -116,31 +107,30 @@ class JobCohorts:
         allowed = [one for one in alive if self._site.site_jobs.may_hold(job, one.site)]
         return self._rows(await asyncio.gather(*map(ask, allowed[:ASKED_MAX])), {})
 
-    def _rows(
-        self, members: Iterable[CohortReportEntry], obstacles: Mapping[SiteId, str]
-    ) -> list[Json]:
+    def _rows(self, members: Iterable[CohortReportEntry], obstacles: Mapping[SiteId, str]) -> list[Json]:
         return [
             {
-                "site": one.site.hex(), "state": one.state,
+                "site": one.site.hex(),
+                "state": one.state,
                 "reason": one.reason or _cannot_be_called(obstacles.get(one.site, "")),
                 "name": f"region {one.region}" if one.region else name_of(self._site, one.site),
             }
             for one in members
-        ]  # fmt: skip
+        ]
 
     def _own(self, machine: JobMachine) -> Json:
         """This site's own row, with details that others do not get: they only see an exception's type, as in ``summary``."""
         me, part = self._site.me, machine.participant
         refusal = "" if machine.is_over else self._site.site_jobs.refusal(machine.job)
         reasons = [refusal] if refusal else [*own_reasons(self._site), part.trouble]
-        summaries = (
-            reasons if refusal or not part.trouble else [*reasons[:-1], part.trouble_summary]
-        )
+        summaries = reasons if refusal or not part.trouble else [*reasons[:-1], part.trouble_summary]
         return {
-            "site": me.hex(), "name": name_of(self._site, me),
-            "state": "out" if refusal else part.activity, "reason": "; ".join(filter(None, reasons)),
+            "site": me.hex(),
+            "name": name_of(self._site, me),
+            "state": "out" if refusal else part.activity,
+            "reason": "; ".join(filter(None, reasons)),
             "summary": "; ".join(filter(None, summaries)),
-        }  # fmt: skip
+        }
 
 
 def _cannot_be_called(why: str) -> str:

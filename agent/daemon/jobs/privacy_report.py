@@ -74,8 +74,7 @@ class AdminPrivacy:
         return {
             **_budget(ledger),
             "unknown_jobs": [
-                {"job": one.id, "protection": protection_of(one.privacy), "epsilon": _up(cost)}
-                for one, cost in unknown
+                {"job": one.id, "protection": protection_of(one.privacy), "epsilon": _up(cost)} for one, cost in unknown
             ],
             "spent_max": _up(epsilon_of(ledger.spent(), delta) + sum(cost for _, cost in unknown)),
             "accounts": [_account(one, ledger) for one in accounts],
@@ -84,7 +83,9 @@ class AdminPrivacy:
     def check(self) -> Check:
         """For ``atoll doctor``, and thus for alerts."""
         if names := self._ledgers.unconfirmed():
-            evidence = f"releases of {', '.join(names)} may be missing, so nothing leaves until you confirm what was spent"
+            evidence = (
+                f"releases of {', '.join(names)} may be missing, so nothing leaves until you confirm what was spent"
+            )
             mend = "read atoll audit report, then run atoll dataset confirm NAME --spent EPSILON"
             return "privacy ledgers", False, evidence, mend
         return "privacy ledgers", True, "no budget waits for a confirmation", ""
@@ -126,8 +127,7 @@ class AdminPrivacy:
         if job.privacy.unit == "site":  # budgets are those of a record
             wanted = epsilon_max(job, job.privacy.delta)
         short = [
-            one["name"]
-            + (" (not confirmed)" if one["is_in_doubt"] else f" (room for about {one['room']:.2f})")
+            one["name"] + (" (not confirmed)" if one["is_in_doubt"] else f" (room for about {one['room']:.2f})")
             for one in await self._sites(job)
             if one["is_in_doubt"] or (one["room"] is not None and one["room"] < round(wanted, 2))
         ]
@@ -155,13 +155,9 @@ class AdminPrivacy:
         async def heard(name: str, told: Json | AtollError) -> None:
             if isinstance(told, dict) and told:
                 numbers = {key: _number(told.get(key)) for key in _NUMBERS}
-                found.append(
-                    {"name": name, **numbers, "is_in_doubt": told.get("is_in_doubt") is True}
-                )
+                found.append({"name": name, **numbers, "is_in_doubt": told.get("is_in_doubt") is True})
 
-        await ask_sites(
-            [name_of(site, site.me), *islice(others, ASKED_MAX - 1)], ask, heard, ASKED_MAX
-        )
+        await ask_sites([name_of(site, site.me), *islice(others, ASKED_MAX - 1)], ask, heard, ASKED_MAX)
         return sorted(found, key=lambda one: one["name"])
 
     def routes(self) -> list[web.RouteDef]:
@@ -200,21 +196,28 @@ def _up(epsilon: float) -> float:
 def _budget(ledger: Ledger) -> Json:
     total, delta = ledger.floor.epsilon_total, ledger.floor.delta
     return {
-        "dataset": ledger.dataset, "epsilon_total": total or None, "delta": delta,
+        "dataset": ledger.dataset,
+        "epsilon_total": total or None,
+        "delta": delta,
         "spent": round(epsilon_of(ledger.spent(), delta), 2),
         "with_reserved": round(epsilon_of(ledger.committed(), delta), 2),
-        "room": round(ledger.room(), 2) if total else None, "is_in_doubt": ledger.is_in_doubt,
+        "room": round(ledger.room(), 2) if total else None,
+        "is_in_doubt": ledger.is_in_doubt,
         "has_exact": any(one.is_exact for one in ledger.accounts.values()),
-    }  # fmt: skip
+    }
 
 
 def _account(account: Account, ledger: Ledger) -> Json:
     return {
-        "name": account.name, "protection": account.protection, "updates": account.updates,
-        "evaluations": account.evaluations, "answers": account.answers,
+        "name": account.name,
+        "protection": account.protection,
+        "updates": account.updates,
+        "evaluations": account.evaluations,
+        "answers": account.answers,
         "epsilon": None if account.is_exact else round(epsilon_of(account.spent, ledger.floor.delta), 2),
-        "first_at": account.first_s, "last_at": account.last_s,
-    }  # fmt: skip
+        "first_at": account.first_s,
+        "last_at": account.last_s,
+    }
 
 
 def _number(value: object) -> float | None:

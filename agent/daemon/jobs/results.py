@@ -16,12 +16,7 @@ from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.rounds.early_stopping import result_of
-from agent.federation.rounds.evaluation import (
-    PERSONAL,
-    SiteEvaluation,
-    SiteEvaluations,
-    not_reached,
-)
+from agent.federation.rounds.evaluation import PERSONAL, SiteEvaluation, SiteEvaluations, not_reached
 from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS
 from agent.federation.state.effect_queue import sources
 from agent.federation.state.events import Observed
@@ -105,9 +100,7 @@ class AdminJobResults:
                 f"a model of {job} would not reach the job's metrics",
                 why=PERSONAL if findings.is_personal else value.reason,
             )
-        return await self._exported(
-            machine, result_of(machine.job, value.best, value.parameters), part
-        )
+        return await self._exported(machine, result_of(machine.job, value.best, value.parameters), part)
 
     async def _has_base_folder(self, machine: JobMachine) -> bool:
         if machine.job.publish_as or not machine.job.base:
@@ -147,8 +140,7 @@ class AdminJobResults:
         if not site.site_jobs.may_hold(job, site.me):
             raise Refused(
                 f"the result of {job.id} may not be at this site",
-                why=f"its residency is {', '.join(job.residency)}, this site is in"
-                f" {site.identity.claims.jurisdiction}",
+                why=f"its residency is {', '.join(job.residency)}, this site is in {site.identity.claims.jurisdiction}",
                 mend="run the command at a site that is there",
             )
         return value
@@ -163,9 +155,7 @@ class AdminJobResults:
                 raise
         site = self._driver.site
         records = {
-            one: member.record
-            for one, member in site.swim.members().items()
-            if member.state in ("alive", "suspect")
+            one: member.record for one, member in site.swim.members().items() if member.state in ("alive", "suspect")
         }
         first = () if machine.value is None else (machine.value.aggregator,)
         order = sources((*first, *machine.holders), dict.fromkeys(records, 0.0), site.me)
@@ -188,12 +178,12 @@ class AdminJobResults:
             why = site_jobs.refusal(replace(whole, base=b"", wheels=b""))
             if why not in ("", FORGOTTEN_SUMS):  # an export is in no sum
                 raise Refused(
-                    f"the model of {machine.job.id} cannot be exported here", why=why,
+                    f"the model of {machine.job.id} cannot be exported here",
+                    why=why,
                     mend="run the command at a site that takes part in the job",
-                )  # fmt: skip
+                )
             files = {
-                bytes(one): await self._here(machine, one)
-                for one in (Digest(whole.code), *site_jobs.needed(whole))
+                bytes(one): await self._here(machine, one) for one in (Digest(whole.code), *site_jobs.needed(whole))
             }
             code = JobFiles(files[whole.code], files.get(whole.base), files.get(whole.wheels))
         job = replace(machine.job, id=export_id(machine.job.id))
@@ -201,9 +191,7 @@ class AdminJobResults:
             data, self._exported_job = self._data(machine.job), job
             try:
                 if part == "folder" and code is not None:
-                    return await self._stored(
-                        await self._trainers.export_folder(job, path, data, code)
-                    )
+                    return await self._stored(await self._trainers.export_folder(job, path, data, code))
                 model = await self._checked_export(machine.job, job, path, code)
             finally:
                 self._exported_job = None
@@ -214,9 +202,7 @@ class AdminJobResults:
         self, submitted: Job, job: Job, parameters: Path, code: JobFiles | None, fallback: str = ""
     ) -> Path:
         """``job``: the one that was ``submitted``, with the id of its export."""
-        exported = await self._trainers.export(
-            job, parameters, self._data(submitted), code, (), fallback
-        )
+        exported = await self._trainers.export(job, parameters, self._data(submitted), code, (), fallback)
         model = await self._stored(exported.path)
         if (data := self._data(submitted)) is None:
             return model

@@ -34,13 +34,7 @@ from agent.training.secure_sums.masks import added
 from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.mesh_calls import Declined, Reply
 from agent.wire.residency_matching import is_within
-from agent.wire.statistics_messages import (
-    MaskedSums,
-    MaskedSumsWanted,
-    NoSumsYet,
-    StatisticsOffer,
-    StatisticsWanted,
-)
+from agent.wire.statistics_messages import MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsOffer, StatisticsWanted
 
 SITES_AT_ONCE_MAX = 32
 """Each reads its data for some seconds, and its sums take up to 4 MiB here."""
@@ -60,7 +54,7 @@ class AdminStatistics:
 
     def __init__(
         self, site: Site, mesh: MeshClient, own: StatisticsContribution, away: Callable[[], Iterable[Identity]]
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``away``: sites that are no members now because their certificates have expired."""
         self._site, self._mesh, self._own, self._away = site, mesh, own, away
         self._under_way = 0
@@ -115,11 +109,13 @@ class AdminStatistics:
                 left_out[one.key.site] = why
         reasons = sorted((names[site], why) for site, why in left_out.items())
         return {
-            "dataset": request.dataset, "sites": sorted(names[site] for site in counted),
+            "dataset": request.dataset,
+            "sites": sorted(names[site] for site in counted),
             "left_out": [{"site": name, "why": why} for name, why in reasons],
-            "labels": sorted({one.label for one in counted.values()} - {()}), "epsilon": request.epsilon or None,
+            "labels": sorted({one.label for one in counted.values()} - {()}),
+            "epsilon": request.epsilon or None,
             **await asyncio.to_thread(describe, totals),
-        }  # fmt: skip
+        }
 
     async def _offers(
         self, sites: Iterable[SiteId], wanted: StatisticsWanted
@@ -135,9 +131,7 @@ class AdminStatistics:
                 return
             check_offer(wanted.request, site, self._site.signer, offer)
             if len(columns.union(offer.names)) > ADDED_COLUMNS_MAX:
-                raise Malformed(
-                    f"with its columns, the sites have more than {ADDED_COLUMNS_MAX:,} different ones"
-                )
+                raise Malformed(f"with its columns, the sites have more than {ADDED_COLUMNS_MAX:,} different ones")
             columns.update(offer.names)
             # Most sites have the same columns, and a large fleet's lists would fill the memory.
             like = known.setdefault((offer.names, offer.key.columns), offer)
@@ -150,9 +144,7 @@ class AdminStatistics:
         await ask_sites([one.hex() for one in sites], ask, heard, SITES_AT_ONCE_MAX)
         return offers, left_out
 
-    async def _total(
-        self, request: str, cohort: Sequence[StatisticsOffer], names: Mapping[SiteId, str]
-    ) -> CohortTotal:
+    async def _total(self, request: str, cohort: Sequence[StatisticsOffer], names: Mapping[SiteId, str]) -> CohortTotal:
         """Run the secure sums of one cohort.
 
         Raises:
@@ -179,7 +171,7 @@ class AdminStatistics:
             row = bytes(total.row_bytes)
             await ask_sites([one.key.site.hex() for one in cohort], ask, heard, SITES_AT_ONCE_MAX)
             if failed:
-                raise Busy("a site has dropped out of the secure sum", why=min(failed), mend="ask again")  # fmt: skip
+                raise Busy("a site has dropped out of the secure sum", why=min(failed), mend="ask again")
             await asyncio.to_thread(total.open, row)
         return total
 
@@ -190,8 +182,7 @@ class AdminStatistics:
         return [
             one
             for one in known
-            if one is not None
-            and is_within(one.claims.jurisdiction, request.residency, site.identities.groups)
+            if one is not None and is_within(one.claims.jurisdiction, request.residency, site.identities.groups)
         ]
 
     async def _offer_of(self, site: SiteId, wanted: StatisticsWanted) -> StatisticsOffer | None:

@@ -20,25 +20,14 @@ from agent.foundation.errors import AtollError, Busy, Refused
 from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import is_signed_with
 from agent.identity.submitters import author_of, key_of_submitter
-from agent.training.data_statistics.masked_sums import (
-    SECURE_SITES_MIN,
-    SPANS,
-    OwnSums,
-    request_digest,
-)
+from agent.training.data_statistics.masked_sums import SECURE_SITES_MIN, SPANS, OwnSums, request_digest
 from agent.training.data_statistics.request import StatisticsRequest, parse_request, signed_text
 from agent.training.data_statistics.worker_messages import SumsFailed, SumsRequest
 from agent.training.secure_sums.site_secret import SECRET_BYTES
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import REPLIES, Call, Declined, Reply
 from agent.wire.residency_matching import is_within, stays_within
-from agent.wire.statistics_messages import (
-    DataSums,
-    MaskedSums,
-    MaskedSumsWanted,
-    NoSumsYet,
-    StatisticsWanted,
-)
+from agent.wire.statistics_messages import DataSums, MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsWanted
 
 SIGNED_S_MAX = 3600.0
 """How far a request's time may be from this site's: a large fleet takes minutes, and clocks differ."""
@@ -69,9 +58,7 @@ class _Offered:
 class StatisticsContribution:
     """Answers ``StatisticsWanted`` and ``MaskedSumsWanted``."""
 
-    def __init__(
-        self, settings: SiteSettings, driver: Driver, audit: AuditLog, ledgers: PrivacyLedgers
-    ) -> None:
+    def __init__(self, settings: SiteSettings, driver: Driver, audit: AuditLog, ledgers: PrivacyLedgers) -> None:
         """No process starts before a request needs one."""
         self._settings, self._driver, self._site, self._audit = settings, driver, driver.site, audit
         self._ledgers = ledgers
@@ -108,9 +95,7 @@ class StatisticsContribution:
         Raises:
             UsageError: it is none, or was not signed lately for ``sender`` by somebody who may submit jobs.
         """
-        submitters = [
-            one for one in self._site.catalog.of_kind(Submitter) if author_of(one) == wanted.author
-        ]
+        submitters = [one for one in self._site.catalog.of_kind(Submitter) if author_of(one) == wanted.author]
         key, who = self._site.trust.admins().get(wanted.author), f"admin {short(wanted.author)}"
         if key is None and (key := key_of_submitter(wanted.author, submitters)) is not None:
             who = submitters[0].name
@@ -169,13 +154,9 @@ class StatisticsContribution:
         sums = replace(await self._ledgers.pay_for_statistics(request, sums), label=bound.residency)
         floor = bound.privacy
         sites_min = max(
-            request.sites_min,
-            floor.sites_min,
-            floor.secure_sum * max(SECURE_SITES_MIN, floor.colluders + 2),
+            request.sites_min, floor.sites_min, floor.secure_sum * max(SECURE_SITES_MIN, floor.colluders + 2)
         )
-        own = OwnSums(
-            self._site.me, self._site.signer, wanted.request, sums, sites_min, os.urandom(SECRET_BYTES)
-        )  # fmt: skip
+        own = OwnSums(self._site.me, self._site.signer, wanted.request, sums, sites_min, os.urandom(SECRET_BYTES))
         names = ", ".join(one.name for one in sums.columns)
         purpose = " for a job" if request.is_for_job else ""
         purpose += f" with epsilon {request.epsilon:g}" if request.epsilon else ""
@@ -197,9 +178,7 @@ class StatisticsContribution:
         if digest in self._answered:
             raise Refused("it has answered this signed request already", mend="ask again")
         if request.at < self._started_s:
-            raise Refused(
-                "it has started after the request was signed", mend="ask again, or set the clocks"
-            )
+            raise Refused("it has started after the request was signed", mend="ask again, or set the clocks")
 
     async def _masked(self, sender: SiteId, wanted: MaskedSumsWanted) -> Reply:
         if (offered := self._offered.get(wanted.request)) is None:
@@ -220,19 +199,21 @@ class StatisticsContribution:
 
     async def _record(
         self, receiver: SiteId, request: StatisticsRequest, offered: _Offered, told: str, reply: Reply
-    ) -> None:  # fmt: skip
+    ) -> None:
         decision = Decision(
-            "other", f"{offered.occasion}: {told}"[:TEXT_CHARS_MAX], receiver, offered.bound.residency,
-            len(REPLIES.pack(reply)), STATISTICS_OF + request.dataset,
-        )  # fmt: skip
+            "other",
+            f"{offered.occasion}: {told}"[:TEXT_CHARS_MAX],
+            receiver,
+            offered.bound.residency,
+            len(REPLIES.pack(reply)),
+            STATISTICS_OF + request.dataset,
+        )
         await self._audit.write(decision, int(wall_s() * 1000))
 
     def _refusal(self, sender: SiteId, request: StatisticsRequest, bound: DatasetPart) -> str:
         """Why the operator's settings keep the sums here; empty if they do not."""
         if not bound.statistics:
-            return (
-                f'its operator can allow it with statistics = ["*"] in [datasets.{request.dataset}]'
-            )
+            return f'its operator can allow it with statistics = ["*"] in [datasets.{request.dataset}]'
         if bound.privacy.epsilon_total and not request.epsilon:
             return "its data set has a privacy budget; ask with atoll dataset describe --epsilon"
         identities, label = self._site.identities, bound.residency
@@ -262,9 +243,7 @@ class StatisticsContribution:
         limits = (training.memory_bytes, training.code.memory_mib << 20)
         memory_bytes = min((one for one in limits if one), default=0)
         async with self._reading:
-            found = await read_sums(
-                SumsRequest(bound.local_data(), bound.statistics, request, memory_bytes)
-            )
+            found = await read_sums(SumsRequest(bound.local_data(), bound.statistics, request, memory_bytes))
         if isinstance(found, SumsFailed):
             # The reason may have a cell, and admins of other sites can read this log.
             dataset = parse_request(request).dataset

@@ -47,15 +47,20 @@ class MeshFeature(Feature):
     """Starts to look for other sites."""
 
 
-async def wire_mesh(
-    core: Core, network: MeshNetwork, joining: Admission, renew: Join, enrol: Enrol
-) -> MeshFeature:
+async def wire_mesh(core: Core, network: MeshNetwork, joining: Admission, renew: Join, enrol: Enrol) -> MeshFeature:
     """Open the mesh port; ``renew`` answers sites that ask for a new certificate, ``enrol`` machines with an enrolment key."""
     site, driver, settings = core.site, core.driver, core.settings
     server = MeshServer(
-        core.first_keys, core.verify, DialBackServer(site, core.mesh).wrap(core.handle),
-        joining.issuer_proof, joining.join, network.member_hosts, renew, network.handlers(), enrol,
-    )  # fmt: skip
+        core.first_keys,
+        core.verify,
+        DialBackServer(site, core.mesh).wrap(core.handle),
+        joining.issuer_proof,
+        joining.join,
+        network.member_hosts,
+        renew,
+        network.handlers(),
+        enrol,
+    )
     core.effect_runner.on_trust += [server.close_refused, core.mesh.close_refused]
     core.lifecycle.close_later(server.stop)
     await network.serve(server, core.addresses.mesh_host, settings.listen.mesh_port)
@@ -78,20 +83,21 @@ async def wire_mesh(
         routes=members.routes(),
         tasks=[lambda: traffic.keep(core.store)],
         metrics=[status.metrics, traffic.metrics],
-        server=server, mdns=mdns, network=status, members=members, traffic=traffic, start=start,
-    )  # fmt: skip
+        server=server,
+        mdns=mdns,
+        network=status,
+        members=members,
+        traffic=traffic,
+        start=start,
+    )
 
 
-async def _open_traffic(
-    core: Core, network: MeshNetwork, seeds: Sequence[tuple[str, int]]
-) -> MonthlyTraffic:
+async def _open_traffic(core: Core, network: MeshNetwork, seeds: Sequence[tuple[str, int]]) -> MonthlyTraffic:
     listen, gossip = core.settings.listen, core.gossip
     ports = {listen.mesh_port, listen.data_port, *(port for _, port in seeds)}
     if network.proxy is not None:
         ports.add(network.proxy.port)
-    counted = MeshTraffic(
-        frozenset(ports), lambda: TrafficBytes(gossip.sent_bytes, gossip.received_bytes)
-    )
+    counted = MeshTraffic(frozenset(ports), lambda: TrafficBytes(gossip.sent_bytes, gossip.received_bytes))
     core.lifecycle.close_later(counted.close)
     return await MonthlyTraffic.open(core.store, counted.read)
 
@@ -100,9 +106,7 @@ def _mdns(core: Core) -> Mdns:
     return Mdns(
         core.site.me,
         core.first_keys.cluster,
-        lambda seen: core.driver.feed(
-            Discovered(seen.endpoint, "mdns", seen.site, seen.sender, seen.sequence)
-        ),
+        lambda seen: core.driver.feed(Discovered(seen.endpoint, "mdns", seen.site, seen.sender, seen.sequence)),
         SystemRandom(),
     )
 
@@ -117,8 +121,6 @@ def _announce(core: Core, network: MeshNetwork, joining: Admission, mdns: Mdns |
     addresses, driver = core.addresses, core.driver
     if mdns is not None:
         core.lifecycle.close_later(mdns.stop)
-    changes = NetworkChanges(
-        addresses.plan, addresses.resolved, core.site, mdns, driver.feed, moved, driver.spawn
-    )
+    changes = NetworkChanges(addresses.plan, addresses.resolved, core.site, mdns, driver.feed, moved, driver.spawn)
     core.lifecycle.close_later(changes.close)
     changes.start()

@@ -17,9 +17,13 @@ from agent.site.site_events_and_effects import SiteEvent
 
 
 def gossip_socket(
-    site: Site, keys: SiteKeys, identities: KnownIdentities, boot_epoch: int,
-    homes: HomeConnections, feed: Callable[[SiteEvent], None],
-) -> GossipSocket:  # fmt: skip
+    site: Site,
+    keys: SiteKeys,
+    identities: KnownIdentities,
+    boot_epoch: int,
+    homes: HomeConnections,
+    feed: Callable[[SiteEvent], None],
+) -> GossipSocket:
     """The socket, not yet open; ``feed`` is not called before it is."""
 
     def epoch_of(target: SiteId) -> int:
@@ -31,9 +35,14 @@ def gossip_socket(
         asyncio.get_running_loop().call_soon(feed, event)
 
     sealer = Sealer(
-        keys.site, keys.gossip_private, boot_epoch, identities.gossip_key, epoch_of, identities.resolve,
+        keys.site,
+        keys.gossip_private,
+        boot_epoch,
+        identities.gossip_key,
+        epoch_of,
+        identities.resolve,
         counter=SystemRandom().randrange(COUNTER_START_MAX),
-    )  # fmt: skip
+    )
     gossip = GossipSocket(
         sealer,
         site.gossip_paths,

@@ -31,10 +31,13 @@ class AdminMembers:
     """Lists the other sites as this one sees them."""
 
     def __init__(
-        self, site: Site, network: AdminNetwork, mdns: Mdns | None,
+        self,
+        site: Site,
+        network: AdminNetwork,
+        mdns: Mdns | None,
         away: Callable[[], list[tuple[Identity, Endpoint]]],
         obstacles: Callable[[Iterable[Member]], Mapping[SiteId, str]],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``away`` is ``CertificateRenewal.away``; ``obstacles`` returns why members cannot be called from here."""
         self._site, self._network, self._mdns = site, network, mdns
         self._away_sites, self._obstacles = away, obstacles
@@ -63,13 +66,15 @@ class AdminMembers:
         claims = identity.claims if identity is not None else None
         is_draining = member.state == "alive" and record.status == "draining"
         return {
-            "site": member.site.hex(), "name": claims.name if claims else short(member.site),
-            "tier": claims.tier if claims else "", "region": claims.region if claims else "",
+            "site": member.site.hex(),
+            "name": claims.name if claims else short(member.site),
+            "tier": claims.tier if claims else "",
+            "region": claims.region if claims else "",
             "jurisdiction": folded(claims.jurisdiction) if claims else "",
             "status": "draining" if is_draining else member.state,
             "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
             "unreachable": "" if member.state in LOST else unreachable_reason(record),
-        }  # fmt: skip
+        }
 
     def summary(self, wanted: SiteFilter, rows_max: int) -> Json:
         """The members that match; if they are more than ``rows_max``, sums instead.
@@ -107,29 +112,53 @@ class AdminMembers:
         site = self._site
         claims, record = site.identity.claims, site.swim.record
         return {
-            "site": site.me.hex(), "name": claims.name, "tier": claims.tier,
-            "region": claims.region, "jurisdiction": folded(claims.jurisdiction),
-            "status": "draining" if site.is_draining else "alive", "rtt_ms": 0.0,
-            "unreachable": unreachable_reason(record), **NO_CONNECTION,
-            "hidden": is_hidden(record), "homes": self._network.summary()["homes"],
+            "site": site.me.hex(),
+            "name": claims.name,
+            "tier": claims.tier,
+            "region": claims.region,
+            "jurisdiction": folded(claims.jurisdiction),
+            "status": "draining" if site.is_draining else "alive",
+            "rtt_ms": 0.0,
+            "unreachable": unreachable_reason(record),
+            **NO_CONNECTION,
+            "hidden": is_hidden(record),
+            "homes": self._network.summary()["homes"],
             "address": self._network.own_address(),
-            "rtt_is_estimated": False, "estimated_rtt_ms": 0.0,
-            "load": site.swim.load, "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
-            "serving": _serving(site.swim.serving, models), "incarnation": record.incarnation,
+            "rtt_is_estimated": False,
+            "estimated_rtt_ms": 0.0,
+            "load": site.swim.load,
+            "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
+            "serving": _serving(site.swim.serving, models),
+            "incarnation": record.incarnation,
             "self": True,
-        }  # fmt: skip
+        }
 
     def _away(self, identity: Identity, endpoint: Endpoint) -> Json:
         """A former member whose certificate had expired when this site started."""
         claims = identity.claims
         return {
-            "site": identity.site.hex(), "name": claims.name, "tier": claims.tier,
-            "region": claims.region, "jurisdiction": claims.jurisdiction, "status": "dead",
-            "rtt_ms": None, "rtt_is_estimated": False, "estimated_rtt_ms": None, "load": 0.0,
-            "endpoint": host_port(endpoint.host, endpoint.mesh_port), "serving": [], "incarnation": 0,
-            "self": False, "relayed": False, "unreachable": "", "away": expiry_note(identity, wall()),
-            **NO_CONNECTION, "address": host_port(endpoint.host, endpoint.mesh_port), "hidden": False, "homes": [],
-        }  # fmt: skip
+            "site": identity.site.hex(),
+            "name": claims.name,
+            "tier": claims.tier,
+            "region": claims.region,
+            "jurisdiction": claims.jurisdiction,
+            "status": "dead",
+            "rtt_ms": None,
+            "rtt_is_estimated": False,
+            "estimated_rtt_ms": None,
+            "load": 0.0,
+            "endpoint": host_port(endpoint.host, endpoint.mesh_port),
+            "serving": [],
+            "incarnation": 0,
+            "self": False,
+            "relayed": False,
+            "unreachable": "",
+            "away": expiry_note(identity, wall()),
+            **NO_CONNECTION,
+            "address": host_port(endpoint.host, endpoint.mesh_port),
+            "hidden": False,
+            "homes": [],
+        }
 
     def _details(self, member: Member, models: Mapping[bytes, str]) -> Json:
         identity = self._site.identities.get(member.site)
@@ -141,11 +170,14 @@ class AdminMembers:
             "rtt_is_estimated": rtt_s is not None and rtt_s != member.rtt_s,
             "estimated_rtt_ms": None if placed_s is None else round(placed_s * 1000, 3),
             "load": member.load,
-            "serving": _serving(member.serving, models), "incarnation": record.incarnation,
-            "self": False, "relayed": member.is_relayed, **self._homes(record),
+            "serving": _serving(member.serving, models),
+            "incarnation": record.incarnation,
+            "self": False,
+            "relayed": member.is_relayed,
+            **self._homes(record),
             **self._network.connection(member.site, now, wall_s() - now),
             "away": expiry_note(identity, wall()) if identity and member.state in LOST else "",
-        }  # fmt: skip
+        }
 
     def _homes(self, record: SiteRecord) -> Json:
         homes = [self._site.planner.name(one) for one in record.homes]

@@ -26,9 +26,7 @@ KEEP_S = 900.0
 class MonthlyTraffic:
     """Traffic since the first of the month, in UTC."""
 
-    def __init__(
-        self, stored: str, read: Callable[[], TrafficBytes], now: Callable[[], datetime] = wall
-    ) -> None:
+    def __init__(self, stored: str, read: Callable[[], TrafficBytes], now: Callable[[], datetime] = wall) -> None:
         """``stored``: the ``meta`` row, or empty; ``read``: bytes since the start of the agent."""
         self.read, self._now = read, now
         self._month, self._sum, self._seen = "", NOTHING, NOTHING
@@ -69,7 +67,5 @@ class MonthlyTraffic:
     def _update(self) -> None:
         month, seen = f"{self._now():%Y-%m}", self.read()
         before = self._sum if month == self._month else NOTHING
-        self._sum = TrafficBytes(
-            *(old + new - last for old, new, last in zip(before, seen, self._seen, strict=True))
-        )
+        self._sum = TrafficBytes(*(old + new - last for old, new, last in zip(before, seen, self._seen, strict=True)))
         self._month, self._seen = month, seen

@@ -47,9 +47,7 @@ _log = logging.getLogger("atoll.mesh")
 class MeshNetwork:
     """The dialer, the relay and the home connections of one site."""
 
-    def __init__(
-        self, settings: SiteSettings, site: Site, keys: SiteKeys, verify: tls.Verify
-    ) -> None:
+    def __init__(self, settings: SiteSettings, site: Site, keys: SiteKeys, verify: tls.Verify) -> None:
         """Raises ``ConfigError`` if the proxy's password cannot be read."""
         self._site, planner = site, site.planner
         self.proxy = proxy_of(settings.network)
@@ -100,9 +98,7 @@ class MeshNetwork:
         assert server.gate is not None, "started"
         self.dialer.adopt = server.gate.adopt
 
-    async def run(
-        self, feed: Callable[[SiteEvent], None], watch: Callable[[Callable[[], None]], object]
-    ) -> None:
+    async def run(self, feed: Callable[[SiteEvent], None], watch: Callable[[Callable[[], None]], object]) -> None:
         """Keep the homes connected, until cancelled; ``watch`` registers a callback for changes of members."""
         watch(self.changed)
         try:
@@ -133,9 +129,7 @@ class MeshNetwork:
         chosen, homes = self._selection.update(
             record,
             site.gossip_paths,
-            lambda among: site.planner.home_candidates(
-                site.swim.distance_s, among if is_in_mesh else ()
-            ),
+            lambda among: site.planner.home_candidates(site.swim.distance_s, among if is_in_mesh else ()),
             self.homes.homes,
             now,
         )

@@ -14,13 +14,7 @@ from typing import Any
 from agent.config.address_detection import LOOPBACK, Announced, announced_host, usable_addresses
 from agent.config.announced_addresses import AddressPlan, Location, look_up
 from agent.drivers.mesh.mdns import Mdns
-from agent.drivers.network.interfaces import (
-    Choice,
-    Interface,
-    InterfaceWatcher,
-    choose_interfaces,
-    read_interfaces,
-)
+from agent.drivers.network.interfaces import Choice, Interface, InterfaceWatcher, choose_interfaces, read_interfaces
 from agent.site.site import Site
 from agent.site.site_events_and_effects import NetworkChanged
 from agent.wire.membership_records import Endpoint

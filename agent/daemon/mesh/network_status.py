@@ -9,13 +9,7 @@ from agent.daemon.mesh.network import MeshNetwork
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.ids import SiteId
 from agent.membership.member import REACHABLE
-from agent.membership.member_addresses import (
-    addresses_of,
-    can_relay,
-    has_older,
-    is_hidden,
-    is_reachable,
-)
+from agent.membership.member_addresses import addresses_of, can_relay, has_older, is_hidden, is_reachable
 from agent.site.mesh.connection_planning import DIRECT, Way
 from agent.site.mesh.inbound_reachability import unreachable_reason
 from agent.site.site import Site
@@ -129,22 +123,18 @@ class AdminNetwork:
             if not any(one.state in REACHABLE for one in site.swim.members().values()):
                 return name, True, "not tested, because no other site is alive", ""
             return name, True, "other sites can call this one", ""
-        detour = (
-            "other sites reach it through its homes"
-            if self._network.homes.homes
-            else "it needs a home"
-        )
+        detour = "other sites reach it through its homes" if self._network.homes.homes else "it needs a home"
         if is_by_choice:
             return name, True, f"this site accepts none ([network] inbound = false); {detour}", ""
-        reason = (
-            f"none arrives at TCP port {port} of this site, as is usual behind a router; {detour}"
-        )
+        reason = f"none arrives at TCP port {port} of this site, as is usual behind a router; {detour}"
         advice = f"nothing needs to change; to be called directly, {opening}"
         return name, True, "; ".join([reason, *evidence[:1]]), advice
 
     def _gossip(self, now: float) -> Finding:
         site, paths = self._site, self._site.gossip_paths
-        mend = f"open UDP port {site.swim.record.endpoint.mesh_port} in both directions, here and in firewalls on the way"
+        mend = (
+            f"open UDP port {site.swim.record.endpoint.mesh_port} in both directions, here and in firewalls on the way"
+        )
         if not paths.versions:
             return "gossip", True, "this site has no UDP port, so gossip goes through its homes", ""
         if paths.links and paths.is_udp_blocked(now):
@@ -157,16 +147,11 @@ class AdminNetwork:
         # A member with homes needs no UDP.
         faults = [site.reachability.fault(one, now) for one in living if not one.record.homes]
         if blocked := faults.count(UnreachableReason.UDP_BLOCKED):
-            evidence = (
-                f"UDP does not come back from {blocked} of {len(living)} members, though TCP does"
-            )
+            evidence = f"UDP does not come back from {blocked} of {len(living)} members, though TCP does"
             is_working = 2 * blocked <= len(living)
             return "gossip", is_working, evidence, "" if is_working else mend
         hops = {one.site: paths.last_hop(one.site) for one in living}
-        detoured = sum(
-            hop is not None and (hop.address is None or hop.site != one)
-            for one, hop in hops.items()
-        )
+        detoured = sum(hop is not None and (hop.address is None or hop.site != one) for one, hop in hops.items())
         if detoured:
             evidence = f"{detoured} of {len(living)} members are heard through homes, not by UDP"
             return "gossip", True, evidence, ""
@@ -179,11 +164,7 @@ class AdminNetwork:
         name, homes = site.planner.name, sorted(map(site.planner.name, network.homes.homes))
         if len(homes) >= HOMES_MAX:
             return "homes", True, " and ".join(homes), ""
-        others = [
-            one
-            for one in members.values()
-            if can_relay(one.record) and one.site not in network.homes.homes
-        ]
+        others = [one for one in members.values() if can_relay(one.record) and one.site not in network.homes.homes]
         failures = [
             f"{name(one.site)}: {why}"
             for one in others
@@ -229,19 +210,12 @@ class AdminNetwork:
             homes = (self._site.me, *one.homes, *other.homes)
             if all(planner.refusal(home, one.site, other.site) for home in homes):
                 mend = "set that and restart them, or add a site in their jurisdiction that others can call"
-                return (
-                    "relay residency",
-                    True,
-                    planner.refusal(homes[0], one.site, other.site),
-                    mend,
-                )
+                return ("relay residency", True, planner.refusal(homes[0], one.site, other.site), mend)
         return None
 
     def _older(self) -> Finding | None:
         record = self._site.swim.record
-        if not (
-            record.closed and is_reachable(record) and has_older(self._site.swim.members().values())
-        ):
+        if not (record.closed and is_reachable(record) and has_older(self._site.swim.members().values())):
             return None
         evidence = (
             "members of the first releases send no requests to this site, and while one of them runs,"
@@ -259,10 +233,20 @@ class AdminNetwork:
             for name, kind, text, value in (
                 ("atoll_homes", "gauge", "Homes to which this site is connected", len(network.homes.homes)),
                 ("atoll_relay_guests", "gauge", "Sites whose home this one is", len(network.homes.guests)),
-                ("atoll_relay_connections", "gauge", "Connections that this site relays", network.places.in_use.total()),
-                ("atoll_relay_bytes_total", "counter", "Bytes of relayed connections that have ended", network.gateway.relayed_bytes),
+                (
+                    "atoll_relay_connections",
+                    "gauge",
+                    "Connections that this site relays",
+                    network.places.in_use.total(),
+                ),
+                (
+                    "atoll_relay_bytes_total",
+                    "counter",
+                    "Bytes of relayed connections that have ended",
+                    network.gateway.relayed_bytes,
+                ),
             )
-        )  # fmt: skip
+        )
 
 
 def _first(addresses: Sequence[Address], record: SiteRecord) -> str:

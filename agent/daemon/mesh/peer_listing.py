@@ -12,9 +12,7 @@ from agent.site.site import Site
 from agent.site.unreachable_reason_codes import REACHED, UnreachableReason, remedy
 
 SHOWN_AS = {"book": "peer-book"}
-_FIREWALL = (
-    "if sites beside this one are not found, open UDP port 5353 (multicast DNS) here and there"
-)
+_FIREWALL = "if sites beside this one are not found, open UDP port 5353 (multicast DNS) here and there"
 
 
 def peer_rows(site: Site, mdns: Mdns | None, now: float, wall_offset_s: float) -> list[Json]:
@@ -36,27 +34,38 @@ def peer_rows(site: Site, mdns: Mdns | None, now: float, wall_offset_s: float) -
 def counters(site: Site, mdns: Mdns | None) -> Json:
     """Counts for scripts and metrics; all except ``hints`` only rise."""
     found: Json = {
-        "hints": len(site.discovery.hints), "turned_away": site.discovery.turned_away,
+        "hints": len(site.discovery.hints),
+        "turned_away": site.discovery.turned_away,
         "attempts": [
             {"source": SHOWN_AS.get(mechanism, mechanism), "cause": cause.value, "count": count}
             for (mechanism, cause), count in sorted(site.discovery.outcomes.items())
         ],
-    }  # fmt: skip
+    }
     if mdns is not None:
         gate = mdns.gate
         found["mdns"] = {
-            **asdict(mdns.counts), "packets": gate.passed, "packets_foreign": gate.foreign,
+            **asdict(mdns.counts),
+            "packets": gate.passed,
+            "packets_foreign": gate.foreign,
             "packets_excess": gate.excess,
-        }  # fmt: skip
+        }
     return found
 
 
 def _row(source: str, target: str, outcome: str, cause: str, reason: str, remedy: str = "") -> Json:
     return {
-        "source": source, "target": target, "site": None, "name": None, "outcome": outcome,
-        "cause": cause, "reason": reason, "mend": remedy, "last_at": None, "next_at": None,
+        "source": source,
+        "target": target,
+        "site": None,
+        "name": None,
+        "outcome": outcome,
+        "cause": cause,
+        "reason": reason,
+        "mend": remedy,
+        "last_at": None,
+        "next_at": None,
         "attempts": 0,
-    }  # fmt: skip
+    }
 
 
 def _interfaces(mdns: Mdns | None) -> Iterator[Json]:
@@ -65,9 +74,13 @@ def _interfaces(mdns: Mdns | None) -> Iterator[Json]:
         return
     if mdns.failure:
         yield _row(
-            "mdns", "every interface", "failed", "no multicast", mdns.failure,
+            "mdns",
+            "every interface",
+            "failed",
+            "no multicast",
+            mdns.failure,
             "allow multicast on this network, or name seeds in [discovery]",
-        )  # fmt: skip
+        )
         return
     counts = mdns.counts
     for one in mdns.choice.used:
@@ -76,9 +89,7 @@ def _interfaces(mdns: Mdns | None) -> Iterator[Json]:
         scoped = [a for a in own if a.startswith("fe80:")]
         reason = f"announces {addresses}; {counts.taken} announcements of this cluster heard"
         if scoped and mdns.announced and not own.intersection(mdns.announced):
-            reason += (
-                f"; {scoped[0]} is left out: a link-local IPv6 address means nothing to other sites"
-            )
+            reason += f"; {scoped[0]} is left out: a link-local IPv6 address means nothing to other sites"
         remedy = "" if counts.taken else _FIREWALL
         yield _row("mdns", one.name, "connected", "announced", reason, remedy)
     for name, why in mdns.choice.left_out:
@@ -86,17 +97,22 @@ def _interfaces(mdns: Mdns | None) -> Iterator[Json]:
         yield _row("mdns", name, "left out", "left out", why, remedy)
     if not mdns.choice.used:
         yield _row(
-            "mdns", "every interface", "waiting", "no interface",
+            "mdns",
+            "every interface",
+            "waiting",
+            "no interface",
             "no interface that may be used is up; it is followed",
             "see the interfaces above, and [discovery] interfaces",
-        )  # fmt: skip
+        )
     if mdns.conflict:
         yield _row(
-            "mdns", mdns.conflict, "failed", "name conflict",
-            f"{mdns.conflict} announces something under this site's name"
-            f" ({counts.conflicts} times)",
+            "mdns",
+            mdns.conflict,
+            "failed",
+            "name conflict",
+            f"{mdns.conflict} announces something under this site's name ({counts.conflicts} times)",
             "a copy of this site's state folder runs there, or somebody forges announcements",
-        )  # fmt: skip
+        )
 
 
 def _hints(site: Site) -> Iterator[Json]:
@@ -111,9 +127,13 @@ def _hint(site: Site, hint: Hint, source: str) -> Json:
     if cause is UnreachableReason.WAITING:
         outcome = "waiting"
     row = _row(
-        source, host_port(where.host, where.mesh_port), outcome, cause.value,
-        hint.detail or cause.value, remedy(cause, where.host, where.mesh_port, where.data_port),
-    )  # fmt: skip
+        source,
+        host_port(where.host, where.mesh_port),
+        outcome,
+        cause.value,
+        hint.detail or cause.value,
+        remedy(cause, where.host, where.mesh_port, where.data_port),
+    )
     if hint.is_being_tried:
         row["outcome"] = outcome if cause in REACHED else "trying"
     row["site"] = hint.site.hex() if hint.site is not None else None
@@ -132,17 +152,15 @@ def _members(site: Site, now: float) -> Iterator[Json]:
         if fault is None:
             continue
         where, called = member.record.endpoint, site.reachability.last_call(member.site)
-        outcome = (
-            "blocked"
-            if fault in (UnreachableReason.UDP_BLOCKED, UnreachableReason.TLS_BLOCKED)
-            else "failed"
-        )
+        outcome = "blocked" if fault in (UnreachableReason.UDP_BLOCKED, UnreachableReason.TLS_BLOCKED) else "failed"
         row = _row(
-            "member", host_port(where.host, where.mesh_port), outcome, fault.value,
-            called.detail if called is not None and called.detail else
-            "TCP is answered, UDP is not",
+            "member",
+            host_port(where.host, where.mesh_port),
+            outcome,
+            fault.value,
+            called.detail if called is not None and called.detail else "TCP is answered, UDP is not",
             remedy(fault, where.host, where.mesh_port, where.data_port),
-        )  # fmt: skip
+        )
         row["site"], row["name"] = member.site.hex(), _name(site, member.site)
         row["last_at"] = None if called is None else called.at
         yield row

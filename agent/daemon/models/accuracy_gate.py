@@ -131,9 +131,7 @@ class AccuracyGate:
             return "its upstream is public, and rows do not leave the site"
         return ""
 
-    async def _judge(
-        self, wanted: LoadModel, judged: Judged, load: Callable[[LoadModel], None]
-    ) -> None:
+    async def _judge(self, wanted: LoadModel, judged: Judged, load: Callable[[LoadModel], None]) -> None:
         version, key = wanted.version, wanted.key
         self._site.feed(ModelFailed(key, MEASURING, is_temporary=True))
         try:
@@ -182,16 +180,12 @@ class AccuracyGate:
     async def _measure(self, wanted: LoadModel, judged: Judged) -> AccuracyReply:
         version = wanted.version
         if find_spec("torch") is None:
-            raise UsageError(
-                "the data are read with the packages for training; see docs/install.md"
-            )
+            raise UsageError("the data are read with the packages for training; see docs/install.md")
         async with AsyncExitStack() as stack:
             workers = [await self._start(version, stack)]
             metadata = workers[0].loaded.metadata
             if needs_code(metadata):
-                self._site.feed(
-                    ModelFailed(wanted.key, MEASURING, is_temporary=True, metadata=metadata)
-                )
+                self._site.feed(ModelFailed(wanted.key, MEASURING, is_temporary=True, metadata=metadata))
                 workers.append(await self._start_code(judged, stack))
             request = _request(self._plan.holdouts[judged.holdout], judged, tuple(workers))
             return await _run(request, self._log_of(version))
@@ -206,14 +200,8 @@ class AccuracyGate:
             raise _NotAllowed(why)
         try:
             return await self._start(judged.load, stack)
-        except (
-            NotFound,
-            Corruption,
-            AttemptFailed,
-        ) as error:  # the site fetches it, or its packages
-            raise _CodeAwaited(
-                f"its accuracy is measured when its job's code is here: {error}"
-            ) from None
+        except (NotFound, Corruption, AttemptFailed) as error:  # the site fetches it, or its packages
+            raise _CodeAwaited(f"its accuracy is measured when its job's code is here: {error}") from None
 
     async def _start(self, version: ModelVersion, stack: AsyncExitStack) -> AskedWorker:
         """Load the version in a worker that ends with ``stack``."""
@@ -230,9 +218,8 @@ class AccuracyGate:
         links = GatewayLinks(connect, DEDICATED_SLOTS, plan.slot_bytes, self._numbers)
         stack.callback(links.end)
         trial = ModelTrial(
-            plan.trial(version), log=self._log_of(version), connect=links.renew,
-            needs_sandbox=kind.needs_approval,
-        )  # fmt: skip
+            plan.trial(version), log=self._log_of(version), connect=links.renew, needs_sandbox=kind.needs_approval
+        )
         providers = plan.providers if kind.is_shared or (kind.tries_gpu and plan.gpus) else ()
         with closed_afterwards() as descriptors:
             message = await self._site.files.open(version, providers, descriptors)
@@ -267,9 +254,7 @@ def _label(version: ModelVersion) -> str:
 
 def _request(bound: Holdout, judged: Judged, workers: tuple[AskedWorker, ...]) -> AccuracyRequest:
     terms = Rollout(target=judged.target, inputs=judged.inputs, classes=judged.classes)
-    return AccuracyRequest(
-        str(bound.folder), bound.query, bound.share, bound.memory_bytes, terms, workers
-    )
+    return AccuracyRequest(str(bound.folder), bound.query, bound.share, bound.memory_bytes, terms, workers)
 
 
 async def _run(request: AccuracyRequest, log: Path) -> AccuracyReply:
@@ -277,9 +262,13 @@ async def _run(request: AccuracyRequest, log: Path) -> AccuracyReply:
         process = await asyncio.create_subprocess_exec(
             *module_command("agent.workers.accuracy.measurement"),
             pass_fds=[fd for one in request.workers for fd in (one.doorbell, one.memory)],
-            cwd="/", env=bare_environment(), process_group=0,
-            stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, stderr=output,
-        )  # fmt: skip
+            cwd="/",
+            env=bare_environment(),
+            process_group=0,
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=output,
+        )
     try:
         async with asyncio.timeout(MEASURING_S_MAX):
             reply, _ = await process.communicate(pack(request))

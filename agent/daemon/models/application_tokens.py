@@ -21,13 +21,7 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import NAME
 from agent.serving.cluster_wide_application_tokens import valid_here
-from agent.serving.token_authentication import (
-    EVERY_MODEL,
-    MAKE_ONE,
-    SECRET_BYTES,
-    check_scopes,
-    mint,
-)
+from agent.serving.token_authentication import EVERY_MODEL, MAKE_ONE, SECRET_BYTES, check_scopes, mint
 from agent.serving.token_store import TABLE, KeptToken, TokenChange, TokenStore
 from agent.site.site import Site
 from agent.wire.catalog_documents import Scope
@@ -49,9 +43,7 @@ class AdminApplications:
     site), is_fleet (a document of the catalog says so).
     """
 
-    def __init__(
-        self, store: Store, book: TokenStore, listen: ListenPart, site: Site | None
-    ) -> None:
+    def __init__(self, store: Store, book: TokenStore, listen: ListenPart, site: Site | None) -> None:
         """Not for callers: use ``open``."""
         self._store, self._book, self.listen, self._site = store, book, listen, site
         self._changing = asyncio.Lock()
@@ -61,9 +53,7 @@ class AdminApplications:
         """Sends the valid tokens to the gateway; returns whether it has confirmed them."""
 
     @classmethod
-    async def open(
-        cls, store: Store, listen: ListenPart, site: Site | None = None
-    ) -> "AdminApplications":
+    async def open(cls, store: Store, listen: ListenPart, site: Site | None = None) -> "AdminApplications":
         """Load the tokens from the database.
 
         Args:
@@ -75,11 +65,15 @@ class AdminApplications:
         def read(database: Database) -> list[KeptToken]:
             return [
                 KeptToken(
-                    row["name"], row["hash"], tuple(row["scopes"].split()), row["created_at"],
-                    row["expires_at"], row["revoked_at"],
+                    row["name"],
+                    row["hash"],
+                    tuple(row["scopes"].split()),
+                    row["created_at"],
+                    row["expires_at"],
+                    row["revoked_at"],
                 )
                 for row in database[TABLE].rows
-            ]  # fmt: skip
+            ]
 
         return cls(store, TokenStore(await store.read(read)), listen, site)
 
@@ -192,9 +186,7 @@ class AdminApplications:
                 raise UsageError("scopes: expected a list of scopes")
             life_s, (low, high) = body.get("life_s", 0), LIFE_S
             if type(life_s) not in (int, float) or not (life_s == 0 or low <= life_s <= high):
-                raise UsageError(
-                    f"life_s: {life_s!r}", why=f"expected {low:g} to {high:g} seconds, or 0: no end"
-                )
+                raise UsageError(f"life_s: {life_s!r}", why=f"expected {low:g} to {high:g} seconds, or 0: no end")
             return answer(await self.create(_name(body), check_scopes(scopes), float(life_s)))
 
         async def revoke(request: web.Request) -> web.Response:
@@ -209,10 +201,14 @@ class AdminApplications:
 
 def _row(token: KeptToken) -> Json:
     return {
-        "name": token.name, "scopes": list(token.scopes), "created_at": token.created_at,
-        "expires_at": token.expires_at, "revoked_at": token.revoked_at,
-        "state": token.state(wall_s()), "is_fleet": False,
-    }  # fmt: skip
+        "name": token.name,
+        "scopes": list(token.scopes),
+        "created_at": token.created_at,
+        "expires_at": token.expires_at,
+        "revoked_at": token.revoked_at,
+        "state": token.state(wall_s()),
+        "is_fleet": False,
+    }
 
 
 def _fleet_row(scope: Scope, at: float, valid: set[bytes]) -> Json:
@@ -223,9 +219,14 @@ def _fleet_row(scope: Scope, at: float, valid: set[bytes]) -> Json:
     elif expires_at is not None and wall_s() >= expires_at:
         state = "ended"
     return {
-        "name": scope.name, "scopes": list(scope.scopes), "created_at": at, "expires_at": expires_at,
-        "revoked_at": None if scope.is_active else at, "state": state, "is_fleet": True,
-    }  # fmt: skip
+        "name": scope.name,
+        "scopes": list(scope.scopes),
+        "created_at": at,
+        "expires_at": expires_at,
+        "revoked_at": None if scope.is_active else at,
+        "state": state,
+        "is_fleet": True,
+    }
 
 
 def _name(body: Mapping[str, Any]) -> str:

@@ -34,8 +34,18 @@ STOP_TIMEOUT_S = 1.5
 """Time between SIGTERM and SIGKILL; the whole site stops within 5 s."""
 START_LOOKS = 60
 """Checks for which a starting child may wait for a device or a lock before its first message."""
-KEPT_VARIABLES = ("PATH", "HOME", "LANG", "LC_ALL", "TZ", "VIRTUAL_ENV", "LD_LIBRARY_PATH",
-                  "CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER", "TMPDIR")  # fmt: skip
+KEPT_VARIABLES = (
+    "PATH",
+    "HOME",
+    "LANG",
+    "LC_ALL",
+    "TZ",
+    "VIRTUAL_ENV",
+    "LD_LIBRARY_PATH",
+    "CUDA_VISIBLE_DEVICES",
+    "CUDA_DEVICE_ORDER",
+    "TMPDIR",
+)
 """Variables that a child inherits; no secrets and no settings of other programs."""
 
 _log = logging.getLogger("atoll.processes")
@@ -100,18 +110,19 @@ class ChildProcess:
     def status(self) -> dict[str, Any]:
         """Its row among the ``processes`` of ``atoll status``."""
         return {
-            "name": self.name, "pid": self.pid, "state": self.state, "restarts": self.restarts,
+            "name": self.name,
+            "pid": self.pid,
+            "state": self.state,
+            "restarts": self.restarts,
             "rss_bytes": resident_bytes(self.pid),
-        }  # fmt: skip
+        }
 
     def unsteady(self, now: float) -> str:
         """Why and when it ended recently; empty if it did not."""
         ago_s = now - self._ended_at
         if ago_s > UNSTEADY_S:
             return ""
-        return (
-            f"{self.state}; it ended {ago_s:.0f} s ago ({self._last_end}), {self.restarts} restarts"
-        )
+        return f"{self.state}; it ended {ago_s:.0f} s ago ({self._last_end}), {self.restarts} restarts"
 
     async def run(self) -> None:
         """Keep it running until ``stop``."""
@@ -153,9 +164,14 @@ class ChildProcess:
             with nullcontext() if self._log is None else self._log.open("ab") as output:
                 process = await asyncio.create_subprocess_exec(
                     *module_command(self._module, "--channel-fd", str(theirs.fileno())),
-                    pass_fds=(theirs.fileno(), *self._descriptors), cwd="/", env=bare_environment() | self._environment,
-                    stdin=asyncio.subprocess.DEVNULL, stdout=output, stderr=output, process_group=0,
-                )  # fmt: skip
+                    pass_fds=(theirs.fileno(), *self._descriptors),
+                    cwd="/",
+                    env=bare_environment() | self._environment,
+                    stdin=asyncio.subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=output,
+                    process_group=0,
+                )
         except OSError as error:
             ours.close()
             return f"cannot be started: {error}"

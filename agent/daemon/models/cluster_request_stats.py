@@ -49,30 +49,24 @@ class ClusterModelRequests:
     async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - all may know
         """This site's figures of the versions of one ``model``, with each sample, or else the sums of all."""
         name, now = arguments.get("model"), monotonic_s()
-        versions = {
-            model_key(*one): one
-            for one in self._site.versions.all_versions()
-            if name in (None, one[0])
-        }
+        versions = {model_key(*one): one for one in self._site.versions.all_versions() if name in (None, one[0])}
         used = [key for key in self._recent.used(now) if key in versions][:MODELS_TOLD_MAX]
-        return {"models": {
-            ":".join(versions[key]): _figures(self._recent.total(key, now))
-            | ({} if name is None else _series(self._recent.series(key, now)))
-            for key in used
-        }}  # fmt: skip
+        return {
+            "models": {
+                ":".join(versions[key]): _figures(self._recent.total(key, now))
+                | ({} if name is None else _series(self._recent.series(key, now)))
+                for key in used
+            }
+        }
 
     def asked(self) -> list[str]:
         """The other sites that are asked about all models: of a large fleet a sample, the same each time."""
-        return heapq.nsmallest(
-            LISTED_MAX, living_names(self._site), key=lambda one: zlib.crc32(one.encode())
-        )
+        return heapq.nsmallest(LISTED_MAX, living_names(self._site), key=lambda one: zlib.crc32(one.encode()))
 
     def _alive(self, sites: Collection[str]) -> list[str]:
         return [name for name in living_names(self._site) if name in sites]
 
-    async def by_site(
-        self, model: str = "", sites: Collection[str] | None = None
-    ) -> dict[str, Json]:
+    async def by_site(self, model: str = "", sites: Collection[str] | None = None) -> dict[str, Json]:
         """The answers of ``sites``, or else of this one and those of ``asked``, by name; silent sites are left out."""
         now = monotonic_s()
         for known, (asked_at, _) in tuple(self._kept.items()):
@@ -98,8 +92,10 @@ class ClusterModelRequests:
             async with asyncio.timeout(WAIT_S):
                 await ask_sites(
                     [name for name in names if sites is None or name in sites],
-                    lambda name: self._questions.ask(name, QUESTION, arguments), heard, ASKED_AT_ONCE,
-                )  # fmt: skip
+                    lambda name: self._questions.ask(name, QUESTION, arguments),
+                    heard,
+                    ASKED_AT_ONCE,
+                )
         return found
 
 
@@ -130,10 +126,7 @@ def _is_series(values: object) -> bool:
 
 
 def _figures(counts: RequestCounts) -> Json:
-    return {
-        "requests": counts.requests, "errors": counts.errors,
-        "p99_ms": round(counts.percentile_ms(99), 3),
-    }  # fmt: skip
+    return {"requests": counts.requests, "errors": counts.errors, "p99_ms": round(counts.percentile_ms(99), 3)}
 
 
 def _series(samples: list[RequestCounts]) -> Json:
@@ -141,4 +134,4 @@ def _series(samples: list[RequestCounts]) -> Json:
     return {
         "requests_by_sample": [one.requests for one in samples],
         "p99_ms_by_sample": [round(one.percentile_ms(99), 3) or None for one in samples],
-    }  # fmt: skip
+    }

@@ -193,9 +193,7 @@ class DedicatedWorkers:
         worker.links.hold((message.key,))  # before the view that calls it ready
         if self._ready is not None:
             return
-        self._ready = ModelReady(
-            message.key, message.providers, message.metadata, message.service_us
-        )
+        self._ready = ModelReady(message.key, message.providers, message.metadata, message.service_us)
         if self._is_wanted:
             self._site.feed(self._ready)
         for _ in range(1, self._count):

@@ -38,9 +38,7 @@ class ModelsFeature(Feature):
     requests: ClusterModelRequests
 
 
-async def wire_models(
-    core: Core, audit: AuditLog, connections: GatewayConnections
-) -> ModelsFeature:
+async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnections) -> ModelsFeature:
     """No process starts before ``inference.start``."""
     site = core.site
     tokens = await AdminApplications.open(core.store, core.settings.listen, site)
@@ -53,11 +51,17 @@ async def wire_models(
 
     gateway, plan = of_processes(core.settings)
     inference = GatewayProcess(
-        settings=gateway, plan=plan,
-        blobs=core.blobs, audit=audit, once_keys=await IdempotencyKeys.open(core.store),
-        connections=connections, changes=ViewChanges(site), applications=tokens.valid,
-        feed=core.driver.feed, spawn=core.driver.spawn,
-    )  # fmt: skip
+        settings=gateway,
+        plan=plan,
+        blobs=core.blobs,
+        audit=audit,
+        once_keys=await IdempotencyKeys.open(core.store),
+        connections=connections,
+        changes=ViewChanges(site),
+        applications=tokens.valid,
+        feed=core.driver.feed,
+        spawn=core.driver.spawn,
+    )
     core.lifecycle.close_later(inference.stop)
     core.effect_runner.inference = inference
     audit.on_chained = inference.chained
@@ -79,8 +83,11 @@ async def wire_models(
         member_questions={QUESTION: requests.answer},
         metrics=[inference.workers.render, rollouts.metrics],
         reconfigure=[reconfigure],
-        inference=inference, admin=admin, applications=tokens, requests=requests,
-    )  # fmt: skip
+        inference=inference,
+        admin=admin,
+        applications=tokens,
+        requests=requests,
+    )
 
 
 async def wait_for_gateway(inference: GatewayProcess, lifecycle: Lifecycle) -> None:

@@ -39,9 +39,7 @@ OPERATOR = "the operator"
 class AdminModels:
     """The models of one site."""
 
-    def __init__(
-        self, driver: Driver, effect_runner: EffectRunner, inference: GatewayProcess
-    ) -> None:
+    def __init__(self, driver: Driver, effect_runner: EffectRunner, inference: GatewayProcess) -> None:
         self._driver, self._effect_runner, self._inference = driver, effect_runner, inference
         self._waiting = 0
         inference.control = self.control
@@ -52,21 +50,28 @@ class AdminModels:
         site = self._driver.site
         rows = [
             {
-                "name": item.version.name, "version": item.version.version,
-                "state": shown(item.stage), "reason": self._reason(item),
-                "digest": item.version.manifest.hex(), "providers": list(item.providers),
+                "name": item.version.name,
+                "version": item.version.version,
+                "state": shown(item.stage),
+                "reason": self._reason(item),
+                "digest": item.version.manifest.hex(),
+                "providers": list(item.providers),
             }
             for item in site.site_models.items.values()
-        ]  # fmt: skip
+        ]
         overrides = site.site_blobs.overrides
         return rows + [
             {
-                "name": one.name, "version": one.version, "state": "unloaded",
-                "reason": self._decided(one), "digest": one.manifest.hex(), "providers": [],
+                "name": one.name,
+                "version": one.version,
+                "state": "unloaded",
+                "reason": self._decided(one),
+                "digest": one.manifest.hex(),
+                "providers": [],
             }
             for one in site.versions.planned()
             if overrides.is_unloaded(one.name, one.version)
-        ]  # fmt: skip
+        ]
 
     def models(self, name: str = "") -> list[Json]:
         """Every model version of the catalog; with ``name``, only those of this model.
@@ -80,23 +85,25 @@ class AdminModels:
         self._inference.view.hurry()
         site = self._driver.site
         default = {known.key: known.is_default for known in known_models(site)}
-        every = sorted(
-            one for one in site.versions.all_versions().items() if name in ("", one[0][0])
-        )
+        every = sorted(one for one in site.versions.all_versions().items() if name in ("", one[0][0]))
         others = self._other_holders([model_key(*known) for known, _ in every])
         return [
             {
-                "name": version.name, "version": version.version,
-                "digest": version.manifest.hex(), "weights": version.weights.hex(),
+                "name": version.name,
+                "version": version.version,
+                "digest": version.manifest.hex(),
+                "weights": version.weights.hex(),
                 **({"more_files": [one.hex() for one in version.more_files]} if version.more_files else {}),
                 "bytes": version.bytes,
-                "residency": list(version.residency), "source": version.source,
+                "residency": list(version.residency),
+                "source": version.source,
                 "deployed": default.get(model_key(*known), False),
-                "is_retired": version.is_retired, "is_code": version.is_code,
+                "is_retired": version.is_retired,
+                "is_code": version.is_code,
                 "sites": self._places(version, others[model_key(*known)]),
             }
             for known, version in every
-        ]  # fmt: skip
+        ]
 
     def explain(self, model: str, residency: Sequence[str], application: str) -> Json:
         """Where a request for ``model`` would go now, and why.
@@ -121,7 +128,10 @@ class AdminModels:
         name, _, version = model.partition(":")
         traffic = self._inference.traffic
         found = explain(
-            View(view_of(self._driver.site)), name, version=version or None, residency=residency,
+            View(view_of(self._driver.site)),
+            name,
+            version=version or None,
+            residency=residency,
             is_worker_up=self._inference.workers.shared.is_any_up,
             local_wait_ms=traffic.wait_us / 1000 if traffic is not None else 0.0,
             peers=traffic.peers if traffic is not None else (),
@@ -129,32 +139,26 @@ class AdminModels:
             own_queues=traffic.own_queues if traffic is not None else (),
             loads=traffic.loads if traffic is not None else (),
             own_waits=traffic.own_waits if traffic is not None else (),
-            texts=traffic.texts if traffic is not None else (), application=application,
-        )  # fmt: skip
+            texts=traffic.texts if traffic is not None else (),
+            application=application,
+        )
         return found.as_dict()
 
     def _places(self, version: ModelVersion, others: list[Json]) -> list[Json]:
         lacking = passed_over(self._driver.site, version)
         found = [one for one in (*self._own_place(version), *others) if one["name"] not in lacking]
-        found += [
-            {"name": name, "state": "refused", "reason": NO_LLAMA_SERVER, "service_us": 0}
-            for name in lacking
-        ]
+        found += [{"name": name, "state": "refused", "reason": NO_LLAMA_SERVER, "service_us": 0} for name in lacking]
         return sorted(found, key=itemgetter("name"))
 
     def _own_place(self, version: ModelVersion) -> list[Json]:
         site, key = self._driver.site, model_key(version.name, version.version)
         own, found = site.identity.claims.name, list[Json]()
         if (item := site.site_models.items.get(key)) is not None:
-            found.append({
-                "name": own, "state": shown(item.stage), "reason": self._reason(item),
-                "service_us": item.service_us,
-            })  # fmt: skip
+            found.append(
+                {"name": own, "state": shown(item.stage), "reason": self._reason(item), "service_us": item.service_us}
+            )
         elif site.site_blobs.overrides.is_unloaded(version.name, version.version):
-            found.append({
-                "name": own, "state": "unloaded", "reason": self._decided(version),
-                "service_us": 0,
-            })  # fmt: skip
+            found.append({"name": own, "state": "unloaded", "reason": self._decided(version), "service_us": 0})
         return found
 
     def _other_holders(self, keys: Collection[bytes]) -> dict[bytes, list[Json]]:
@@ -163,12 +167,9 @@ class AdminModels:
         members = [
             (member, served)
             for member in site.swim.members().values()
-            if member.state != "left"
-            and (served := [one for one in member.serving if one.key in found])
+            if member.state != "left" and (served := [one for one in member.serving if one.key in found])
         ]
-        closed = obstacles(
-            site, self._inference.traffic, monotonic_s(), (one for one, _ in members)
-        )
+        closed = obstacles(site, self._inference.traffic, monotonic_s(), (one for one, _ in members))
         for member, served in members:
             if (identity := site.identities.get(member.site)) is None:
                 continue
@@ -180,9 +181,7 @@ class AdminModels:
                     state, reason = "refused", f"atoll status at {name} says why"
                 elif why := closed.get(member.site):
                     reason = f"cannot be called from here: {why}"
-                found[one.key].append(
-                    {"name": name, "state": state, "reason": reason, "service_us": one.service_us}
-                )
+                found[one.key].append({"name": name, "state": state, "reason": reason, "service_us": one.service_us})
         return found
 
     def _reason(self, item: ModelState) -> str:
@@ -197,20 +196,14 @@ class AdminModels:
         return {
             _named(item): self._reason(item)
             for item in self._driver.site.site_models.items.values()
-            if item.is_stuck
-            or item.is_damaged
-            or (item.stage == "refused" and not (item.unable or item.is_forbidden))
+            if item.is_stuck or item.is_damaged or (item.stage == "refused" and not (item.unable or item.is_forbidden))
         }
 
     def check(self) -> Check:
         """For ``atoll doctor``: whether this site can serve all its models."""
         items = self._driver.site.site_models.items.values()
         troubles = [f"{name}: {reason}" for name, reason in self.troubles().items()]
-        waiting = [
-            f"; {_named(item)} is not: {self._reason(item)}"
-            for item in items
-            if item.stage == "refused"
-        ]
+        waiting = [f"; {_named(item)} is not: {self._reason(item)}" for item in items if item.stage == "refused"]
         evidence = "; ".join(troubles) or "".join([f"{len(items)} are to be served here", *waiting])
         return "models", not troubles, evidence, "each reason says what helps; atoll model list"
 
@@ -239,9 +232,7 @@ class AdminModels:
                 f"this site is not to serve {model!r}",
                 mend="name a model and its version as atoll model list shows them",
             )
-        before = {
-            "name": name, "version": version, "state": shown(item.stage), "reason": item.reason,
-        }  # fmt: skip
+        before = {"name": name, "version": version, "state": shown(item.stage), "reason": item.reason}
         self._driver.feed(ModelReleased(key))
         return before
 
@@ -270,9 +261,7 @@ class AdminModels:
         site_models = self._driver.site.site_models
         targets = self._driver.site.site_blobs.check_loadable(name, version)
         if self._waiting >= LOADS_MAX:
-            raise Busy(
-                "too many requests wait for a model to load", why=f"the limit is {LOADS_MAX}"
-            )
+            raise Busy("too many requests wait for a model to load", why=f"the limit is {LOADS_MAX}")
         failures = {key: item.failures for key, item in site_models.items.items()}
         changed = asyncio.Event()
         unwatch = self._effect_runner.watch_models(changed.set)
@@ -301,10 +290,7 @@ class AdminModels:
         """Whether all are ready; raises the errors of ``_load`` if one will not be."""
         are_ready = True
         for one in targets:
-            key, what = (
-                model_key(one.name, one.version),
-                f"model {one.name!r} version {one.version!r}",
-            )
+            key, what = (model_key(one.name, one.version), f"model {one.name!r} version {one.version!r}")
             item = self._driver.site.site_models.items.get(key)
             if item is None:
                 raise Busy(f"{what} is not served here", why=self._decided(one))

@@ -28,11 +28,7 @@ class ModelFiles:
         self._packages = UnpackedWheels(Path(plan.code.packages))
 
     async def open(
-        self,
-        version: ModelVersion,
-        providers: tuple[str, ...],
-        descriptors: list[int],
-        judged: Judged | None = None,
+        self, version: ModelVersion, providers: tuple[str, ...], descriptors: list[int], judged: Judged | None = None
     ) -> LoadModel:
         """Append the open files to ``descriptors``, and return the message that makes a worker load them.
 
@@ -54,10 +50,19 @@ class ModelFiles:
             descriptors += holdout
             accuracy_min, has_floor = judged.accuracy_min, self.holdouts[judged.holdout].has_floor
         return LoadModel(
-            model_key(version.name, version.version), version.name, version.version, self._site_name,
-            hashes[0], providers, version.golden, accuracy_min, b"".join(hashes[1:2]), packages,
-            may_fuse=version.may_fuse, hides_accuracy=has_floor,
-        )  # fmt: skip
+            model_key(version.name, version.version),
+            version.name,
+            version.version,
+            self._site_name,
+            hashes[0],
+            providers,
+            version.golden,
+            accuracy_min,
+            b"".join(hashes[1:2]),
+            packages,
+            may_fuse=version.may_fuse,
+            hides_accuracy=has_floor,
+        )
 
     async def damaged(self, version: ModelVersion) -> Digest | None:
         """Read all files of the version again; return the first that is damaged or not here."""
@@ -85,9 +90,7 @@ class ModelFiles:
         version = f"{model.name}:{model.version}"
         folder = self.holdouts.get(name)
         if folder is None or not folder.may_judge(model.name):
-            _log.info(
-                "model %s is not judged by accuracy here: no hold-out %r for it", version, name
-            )
+            _log.info("model %s is not judged by accuracy here: no hold-out %r for it", version, name)
             return ()
         try:
             return folder.opened()

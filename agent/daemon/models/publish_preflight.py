@@ -122,11 +122,15 @@ class AdminPublishing:
         items = site.site_models.items
         found = [
             Holder(
-                site.me, place_of(site.identity.claims), site.swim.record.capacity, True,
+                site.me,
+                place_of(site.identity.claims),
+                site.swim.record.capacity,
+                True,
                 any(k in keys and item.stage == "ready" for k, item in items.items()),
-                (key in items and items[key].stage == "refused") or site.site_blobs.overrides.is_unloaded(model, version),
+                (key in items and items[key].stage == "refused")
+                or site.site_blobs.overrides.is_unloaded(model, version),
             )
-        ]  # fmt: skip
+        ]
         for member in site.swim.members().values():
             identity, serving = site.identities.get(member.site), member.record.serving
             if identity is not None and member.state != "left":
@@ -134,10 +138,14 @@ class AdminPublishing:
                 refuses = any(one.key == key and one.is_refused for one in serving)
                 found.append(
                     Holder(
-                        member.site, place_of(identity.claims), member.record.capacity,
-                        member.state == "alive", serves, refuses,
+                        member.site,
+                        place_of(identity.claims),
+                        member.record.capacity,
+                        member.state == "alive",
+                        serves,
+                        refuses,
                     )
-                )  # fmt: skip
+                )
         return found
 
     async def reason(self, site: str, model: str) -> str:
@@ -152,9 +160,8 @@ class AdminPublishing:
             identity = self._site.identities.get(member.site)
             if identity is not None and identity.claims.name == site:
                 _, reply = await self._mesh.call(
-                    member.site, member.record.endpoint,
-                    ModelReasonWanted(model_key(name, version)), REASON_TIMEOUT_S,
-                )  # fmt: skip
+                    member.site, member.record.endpoint, ModelReasonWanted(model_key(name, version)), REASON_TIMEOUT_S
+                )
                 if isinstance(reply, Declined):
                     return reply.reason
                 raise Unreachable(f"{site} does not say why")
@@ -181,10 +188,7 @@ class AdminPublishing:
                 loaded = await self._workers.try_model(version)
         finally:
             self._waiting -= 1
-        return {
-            "providers": list(loaded.providers), "service_us": loaded.service_us,
-            "may_fuse": loaded.may_fuse,
-        }  # fmt: skip
+        return {"providers": list(loaded.providers), "service_us": loaded.service_us, "may_fuse": loaded.may_fuse}
 
     async def _check_code(self, version: ModelVersion) -> None:
         """Raise ``Busy`` if this site runs no code, or lacks what this code needs."""
@@ -194,9 +198,7 @@ class AdminPublishing:
         if why := permission.why_no_models or fault:
             mend = f"install what is missing into the agent's environment and restart the agent; {UNCHECKED}"
             raise Busy(
-                "the model cannot be tried at this site",
-                why=why,
-                mend=UNCHECKED if permission.why_no_models else mend,
+                "the model cannot be tried at this site", why=why, mend=UNCHECKED if permission.why_no_models else mend
             )
 
     def routes(self) -> list[web.RouteDef]:
@@ -210,10 +212,7 @@ class AdminPublishing:
             if not isinstance(given, list) or len(given) > BODIES_MAX:
                 raise UsageError(f"bodies: expected a list of at most {BODIES_MAX}")
             try:
-                bodies = [
-                    cast("Body", BODIES.unpack(base64.b64decode(one, validate=True)))
-                    for one in given
-                ]
+                bodies = [cast("Body", BODIES.unpack(base64.b64decode(one, validate=True))) for one in given]
             except (binascii.Error, TypeError, ValueError):
                 raise UsageError("bodies: expected base64 text") from None
             return answer({"plans": self.plan(bodies)})
@@ -251,8 +250,16 @@ def _read_version(body: Mapping[str, object]) -> ModelVersion:
     if not isinstance(more, list) or len(more) > MODEL_FILES_MAX - 2:
         raise UsageError("more_files: expected a shorter list")
     return ModelVersion(
-        str(name), str(version), read_digest(body.get("digest")), 0, "onnx", tuple(places),
-        golden=golden, weights=read_digest(weights) if weights else b"",
-        is_code=body.get("is_code") is True, is_language=body.get("is_language") is True,
-        upstream=upstream, more_files=tuple(map(read_digest, more)),
-    )  # fmt: skip
+        str(name),
+        str(version),
+        read_digest(body.get("digest")),
+        0,
+        "onnx",
+        tuple(places),
+        golden=golden,
+        weights=read_digest(weights) if weights else b"",
+        is_code=body.get("is_code") is True,
+        is_language=body.get("is_language") is True,
+        upstream=upstream,
+        more_files=tuple(map(read_digest, more)),
+    )

@@ -41,9 +41,7 @@ class AdminRollouts:
         for model, part in sorted(self._site.site_blobs.rollouts.parts.items())[:METRICS_MAX]:
             version, stage = part.version.partition(":")[2], part.state.stage.name.lower()
             samples[f'model="{model}",version="{version}",stage="{stage}"'] = 1
-        return metric_family(
-            "atoll_rollout_stage", "gauge", "This site's part in a rollout", samples
-        )
+        return metric_family("atoll_rollout_stage", "gauge", "This site's part in a rollout", samples)
 
     def _row(self, deployment: Deployment) -> Json:
         rollouts, terms = self._site.site_blobs.rollouts, deployment.rollout
@@ -59,16 +57,15 @@ class AdminRollouts:
         sites = others | own
         return {
             "late": [one.name for one in late_sites([[sites[s] for s in wave] for wave in planned])],
-            "model": deployment.model, "version": deployment.version, "previous": terms.previous,
+            "model": deployment.model,
+            "version": deployment.version,
+            "previous": terms.previous,
             "established": deployment.version if has_ended else terms.previous,
             "is_stopped": is_stopped,
             "terms": {one.name: getattr(terms, one.name) for one in fields(RolloutTable)},
-            "waves": [
-                [self._site_row(part, others.get(site)) for site in wave]
-                for wave in planned
-            ],
+            "waves": [[self._site_row(part, others.get(site)) for site in wave] for wave in planned],
             "here": _own_row(part),
-        }  # fmt: skip
+        }
 
     def _site_row(self, part: SiteRollout | None, peer: RolloutPeer | None) -> Json:
         if peer is None:
@@ -89,21 +86,35 @@ def _progress_row(name: str, presence: str, trial: RolloutProgress | None) -> Js
     progress = RolloutProgress(b"", Stage.WAITING) if trial is None else trial
     gate = "" if progress.gate is Gate.NONE else progress.gate.name.lower()
     return {
-        "name": name, "presence": presence, "stage": progress.stage.name.lower(),
-        "requests": progress.requests, "errors": progress.errors, "p99_ms": progress.p99_ms, "gate": gate,
-    }  # fmt: skip
+        "name": name,
+        "presence": presence,
+        "stage": progress.stage.name.lower(),
+        "requests": progress.requests,
+        "errors": progress.errors,
+        "p99_ms": progress.p99_ms,
+        "gate": gate,
+    }
 
 
 def _own_row(part: SiteRollout | None) -> Json:
     if part is None:
         return {
-            "stage": "outside", "reason": "", "waiting": "it is not meant by the deployment",
-            "requests": 0, "errors": 0, "p99_ms": 0.0, "patience_left_s": None,
-        }  # fmt: skip
+            "stage": "outside",
+            "reason": "",
+            "waiting": "it is not meant by the deployment",
+            "requests": 0,
+            "errors": 0,
+            "p99_ms": 0.0,
+            "patience_left_s": None,
+        }
     state, counts = part.state, part.counts
     waiting = "" if state.stage in GONE_BACK else part.why_waiting
     return {
-        "stage": state.stage.name.lower(), "reason": state.reason, "waiting": waiting,
-        "requests": counts.requests, "errors": counts.errors, "p99_ms": counts.p99_ms,
+        "stage": state.stage.name.lower(),
+        "reason": state.reason,
+        "waiting": waiting,
+        "requests": counts.requests,
+        "errors": counts.errors,
+        "p99_ms": counts.p99_ms,
         "patience_left_s": part.patience_left_s(monotonic_s()),
-    }  # fmt: skip
+    }

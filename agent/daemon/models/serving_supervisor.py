@@ -117,13 +117,17 @@ class GatewayProcess:
         """Adds them to the site's history."""
         self._settings = settings
         self.gateway = ChildProcess(
-            "gateway", "agent.gateway", gateway_control_messages.TO_GATEWAY.pack(settings),
+            "gateway",
+            "agent.gateway",
+            gateway_control_messages.TO_GATEWAY.pack(settings),
             Callbacks(
-                self._from_gateway, self._gateway_gone, self._gateway_started,
+                self._from_gateway,
+                self._gateway_gone,
+                self._gateway_started,
                 gateway_control_messages.TO_GATEWAY.pack(worker_messages.LivenessCheck()),
             ),
             descriptors=[one for one in (settings.http_fd, settings.grpc_fd) if one is not None],
-        )  # fmt: skip
+        )
         self.view = ViewSender(changes, self._send, spawn, self._post_changed_applications)
         self.workers = Workers(plan, blobs=blobs, to_gateway=self._post, feed=feed, spawn=spawn)
         self.workers.unloads.requests_under_way = self._requests_under_way
@@ -171,9 +175,13 @@ class GatewayProcess:
                 self._audit(message)
             case gateway_control_messages.AuditOutcome():
                 outcome = Decision(
-                    "outcome", message.request[:200], message.receiver, message.label,
-                    message.bytes, message.outcome[:200],
-                )  # fmt: skip
+                    "outcome",
+                    message.request[:200],
+                    message.receiver,
+                    message.label,
+                    message.bytes,
+                    message.outcome[:200],
+                )
                 self._audit_log.note(outcome, int(wall_s() * 1000))
             case gateway_control_messages.AuditRefusal():
                 refusal = RefusedRequests(message.subject, message.who, message.why, message.count)
@@ -215,9 +223,7 @@ class GatewayProcess:
         """Tell the gateway that the audit chain has the journal's records up to ``journaled``, or why not."""
         self._post(gateway_control_messages.Chained(journaled, error[:1000]))
 
-    def _audit(
-        self, message: gateway_control_messages.AuditForward | gateway_control_messages.AuditBlob
-    ) -> None:
+    def _audit(self, message: gateway_control_messages.AuditForward | gateway_control_messages.AuditBlob) -> None:
         """Write the entry. Without the journal, tell the gateway; by callbacks, as a request waits for it."""
         call, decision, at_ms = message.call, decision_of(message), int(wall_s() * 1000)
         if message.journaled:
@@ -261,9 +267,7 @@ class GatewayProcess:
 
     def label(self, effect: Label) -> None:
         """Send the residency label of one blob at once, as other sites may request the blob next."""
-        self._post(
-            gateway_control_messages.BlobLabel(effect.digest, effect.residency, effect.readers)
-        )
+        self._post(gateway_control_messages.BlobLabel(effect.digest, effect.residency, effect.readers))
         # It may have changed while this waited for the disk.
         self.view.changes.blob_changed(effect.digest)
 

@@ -14,22 +14,8 @@ from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, W
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.serving.model_worker_assignment import LoadInWorker, Pool
-from agent.site.site_events_and_effects import (
-    BlobDamaged,
-    LoadModel,
-    ModelFailed,
-    ModelReady,
-    WorkerDown,
-    WorkerUp,
-)
-from agent.wire.worker_messages import (
-    TO_WORKER,
-    ModelLoaded,
-    ModelRefused,
-    ModelUnreadable,
-    UnloadModel,
-    WorkerReady,
-)
+from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady, WorkerDown, WorkerUp
+from agent.wire.worker_messages import TO_WORKER, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel, WorkerReady
 
 _log = logging.getLogger("atoll.processes")
 
@@ -41,11 +27,7 @@ class SharedWorkers:
     """Native code may hold the interpreter for many minutes while it loads a large model on a small machine."""
 
     def __init__(
-        self,
-        plan: WorkerPlan,
-        supervision: Supervision,
-        to_gateway: ToGateway,
-        isolate: Callable[[LoadModel], None],
+        self, plan: WorkerPlan, supervision: Supervision, to_gateway: ToGateway, isolate: Callable[[LoadModel], None]
     ) -> None:
         """Start nothing yet. ``isolate`` is called with a model that must not run beside others."""
         self._site, self._isolate = supervision, isolate
@@ -59,11 +41,13 @@ class SharedWorkers:
         """Why models of each worker do not run on the preferred provider."""
         self.workers = [
             WorkerProcess(
-                f"model-worker-{index}" if count > 1 else "model-worker", plan.shared(index),
-                GatewayLinks(to_gateway, (plan.slots,), plan.slot_bytes, itertools.repeat(index)), self,
+                f"model-worker-{index}" if count > 1 else "model-worker",
+                plan.shared(index),
+                GatewayLinks(to_gateway, (plan.slots,), plan.slot_bytes, itertools.repeat(index)),
+                self,
             )
             for index in range(count)
-        ]  # fmt: skip
+        ]
 
     # --- status ----------------------------------------------------------------------------------
     @property
@@ -88,26 +72,47 @@ class SharedWorkers:
         return [
             {
                 **one.child.status(),
-                "worker": index, "is_up": index in self._pool.up, "device": self._devices[index],
-                "providers": sorted(self._used[index]), "models": len(self._pool.holds(index)),
-                "loading": self._pool.loading(index), "runtime": one.runtime, "sandbox": one.sandbox,
+                "worker": index,
+                "is_up": index in self._pool.up,
+                "device": self._devices[index],
+                "providers": sorted(self._used[index]),
+                "models": len(self._pool.holds(index)),
+                "loading": self._pool.loading(index),
+                "runtime": one.runtime,
+                "sandbox": one.sandbox,
             }
             for index, one in enumerate(self.workers)
-        ]  # fmt: skip
+        ]
 
     def render(self) -> str:
         """Metrics in the Prometheus text format, one row per worker."""
         indices = {f'worker="{index}"': index for index in range(len(self.workers))}
         metrics: tuple[tuple[str, str, str, Callable[[int], object]], ...] = (
-            ("atoll_worker_up", "gauge", "Whether it can be given models and requests",
-             lambda index: int(index in self._pool.up)),
-            ("atoll_worker_restarts_total", "counter", "Times that its process was started again",
-             lambda index: self.workers[index].child.restarts),
-            ("atoll_worker_memory_bytes", "gauge", "Resident memory of its process",
-             lambda index: resident_bytes(self.workers[index].child.pid)),
-            ("atoll_worker_fallbacks", "gauge", "Models not on the execution provider wanted first",
-             lambda index: len(self._passed_over[index])),
-        )  # fmt: skip
+            (
+                "atoll_worker_up",
+                "gauge",
+                "Whether it can be given models and requests",
+                lambda index: int(index in self._pool.up),
+            ),
+            (
+                "atoll_worker_restarts_total",
+                "counter",
+                "Times that its process was started again",
+                lambda index: self.workers[index].child.restarts,
+            ),
+            (
+                "atoll_worker_memory_bytes",
+                "gauge",
+                "Resident memory of its process",
+                lambda index: resident_bytes(self.workers[index].child.pid),
+            ),
+            (
+                "atoll_worker_fallbacks",
+                "gauge",
+                "Models not on the execution provider wanted first",
+                lambda index: len(self._passed_over[index]),
+            ),
+        )
         return "".join(
             metric_family(name, kind, text, {labels: value(one) for labels, one in indices.items()})
             for name, kind, text, value in metrics
@@ -143,9 +148,12 @@ class SharedWorkers:
 
     async def _load(self, load: LoadInWorker, source: LoadModel) -> None:
         outcome = await self.workers[load.worker].load(
-            self._site.files, source.version, self._providers,
-            lambda: self._sources.get(load.key) is source, source.judged,
-        )  # fmt: skip
+            self._site.files,
+            source.version,
+            self._providers,
+            lambda: self._sources.get(load.key) is source,
+            source.judged,
+        )
         if isinstance(outcome, bool):
             if outcome:
                 self._pool.sent(load)
@@ -196,9 +204,7 @@ class SharedWorkers:
         is_first, loads = self._pool.loaded(index, message.key)
         self._send_models(index)  # before the view that calls it ready
         if is_first:
-            self._site.feed(
-                ModelReady(message.key, message.providers, message.metadata, message.service_us)
-            )
+            self._site.feed(ModelReady(message.key, message.providers, message.metadata, message.service_us))
         self._start_loads(loads)
 
     async def _refused(self, message: ModelRefused) -> None:

@@ -46,24 +46,21 @@ class ModelTrial:
         ``needs_sandbox``: only a complete sandbox may run the model. ``needs``: what helps if the
         process does not start. ``mend``: what helps if the model ends it.
         """
-        self._connect, self._needs_sandbox, self._needs, self._mend = (
-            connect,
-            needs_sandbox,
-            needs,
-            mend,
-        )
+        self._connect, self._needs_sandbox, self._needs, self._mend = (connect, needs_sandbox, needs, mend)
         loop = asyncio.get_running_loop()
         self._spawned: asyncio.Future[None] = loop.create_future()
         self._ready: asyncio.Future[None] = loop.create_future()
         self._answer: asyncio.Future[TrialResult] = loop.create_future()
         self._child = ChildProcess(
-            "model-trial", launch.module, worker_messages.TO_WORKER.pack(launch.settings),
-            Callbacks(self._received, self._gone, self._started), launch.environment, log,
-        )  # fmt: skip
+            "model-trial",
+            launch.module,
+            worker_messages.TO_WORKER.pack(launch.settings),
+            Callbacks(self._received, self._gone, self._started),
+            launch.environment,
+            log,
+        )
 
-    async def run(
-        self, message: worker_messages.LoadModel, descriptors: Sequence[int]
-    ) -> worker_messages.ModelLoaded:
+    async def run(self, message: worker_messages.LoadModel, descriptors: Sequence[int]) -> worker_messages.ModelLoaded:
         """Load the model from its files' ``descriptors`` (which the caller closes) and run it.
 
         Raises:
@@ -92,16 +89,15 @@ class ModelTrial:
             return answer
         if _is_out_of_memory(answer.reason):
             raise Busy(
-                "the model is too big to be tried at this site", why=answer.reason,
+                "the model is too big to be tried at this site",
+                why=answer.reason,
                 mend=f"push it at a site with more memory; {UNCHECKED}",
-            )  # fmt: skip
+            )
         if answer.is_temporary:
             raise Busy("the model cannot be tried now", why=answer.reason, mend=UNCHECKED)
         raise UsageError("the model cannot be served", why=answer.reason)
 
-    async def _await_result(
-        self, message: worker_messages.LoadModel, descriptors: Sequence[int]
-    ) -> TrialResult:
+    async def _await_result(self, message: worker_messages.LoadModel, descriptors: Sequence[int]) -> TrialResult:
         try:
             await asyncio.wait((self._spawned, self._ready), return_when=asyncio.FIRST_COMPLETED)
             async with patient_timeout(START_TIMEOUT_S, self._child.pid):
@@ -112,8 +108,9 @@ class ModelTrial:
         except TimeoutError:
             raise Busy(
                 "the model could not be tried at this site in time",
-                why=f"the limit is {TRIAL_TIMEOUT_S:g} s", mend=UNCHECKED,
-            ) from None  # fmt: skip
+                why=f"the limit is {TRIAL_TIMEOUT_S:g} s",
+                mend=UNCHECKED,
+            ) from None
 
     def _started(self) -> None:
         if not self._spawned.done():
@@ -137,9 +134,7 @@ class ModelTrial:
             if self._needs_sandbox:
                 check_confined(sandbox)
         except AttemptFailed as error:
-            self._ready.set_exception(
-                Busy("the model cannot be tried at this site", why=str(error), mend=UNCHECKED)
-            )
+            self._ready.set_exception(Busy("the model cannot be tried at this site", why=str(error), mend=UNCHECKED))
         else:
             self._connect(self._child)
             self._ready.set_result(None)
@@ -159,9 +154,7 @@ class ModelTrial:
             )
         else:
             ended = UsageError(
-                "the model cannot be served",
-                why=f"the process that loads it crashes ({reason})",
-                mend=self._mend,
+                "the model cannot be served", why=f"the process that loads it crashes ({reason})", mend=self._mend
             )
         if not self._ready.done():
             self._ready.set_exception(no_worker)

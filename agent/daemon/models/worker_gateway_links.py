@@ -85,9 +85,7 @@ class GatewayLinks:
     def _attach(self, worker: ChildProcess) -> None:
         """Give worker and gateway new shared memories, each with a new doorbell."""
         index = next(self._numbers)
-        self._memories[index] = memories = tuple(
-            SharedSlots.create(slots, self._slot_bytes) for slots in self._slots
-        )
+        self._memories[index] = memories = tuple(SharedSlots.create(slots, self._slot_bytes) for slots in self._slots)
         with ExitStack() as opening:
             ours, theirs = list[int](), list[int]()
             for memory in memories:

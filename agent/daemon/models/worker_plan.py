@@ -104,15 +104,16 @@ class WorkerPlan:
         if kind.settings == "llama_server":
             if not self.llama_server.program:
                 raise NotFound(
-                    "this site has no llama-server",
-                    mend="push the model at a site that has it, or with --no-check",
+                    "this site has no llama-server", mend="push the model at a site that has it, or with --no-check"
                 )
             return Launch(kind.worker, self.llama_server, environment, self.llama_server.requests)
         if kind.settings != "upstream":
             settings: dict[str, WorkerSettings] = {
-                "onnx": ISOLATED, "code": self.code, "language": self.language,
+                "onnx": ISOLATED,
+                "code": self.code,
+                "language": self.language,
                 "pipeline": replace(self.language, memory_bytes=self.onnx.memory_bytes),
-            }  # fmt: skip
+            }
             return Launch(kind.worker, settings[kind.settings], environment)
         if (server := self.upstreams.get(version.upstream_name)) is None:
             raise NotFound(
@@ -128,9 +129,15 @@ class WorkerPlan:
         if not version.kind.is_shared:
             return self.dedicated(version)
         alone = replace(
-            self.onnx, workers=1, threads=1, quiet_threads=1, batch_rows_max=1,
-            has_extensions=True, fuse_operators=False, compares_fusion=True,
-        )  # fmt: skip
+            self.onnx,
+            workers=1,
+            threads=1,
+            quiet_threads=1,
+            batch_rows_max=1,
+            has_extensions=True,
+            fuse_operators=False,
+            compares_fusion=True,
+        )
         return replace(self.shared(-1), settings=alone)
 
 

@@ -76,19 +76,13 @@ class WorkerProcess:
     """A supervised worker."""
 
     def __init__(
-        self,
-        name: str,
-        launch: Launch,
-        links: GatewayLinks,
-        group: WorkerGroup,
-        log: Path | None = None,
+        self, name: str, launch: Launch, links: GatewayLinks, group: WorkerGroup, log: Path | None = None
     ) -> None:
         """Start nothing yet. ``log``: as for ``ChildProcess``."""
         self.links, self._group = links, group
         callbacks = Callbacks(
-            self._received, self._gone,
-            ping=TO_WORKER.pack(LivenessCheck()), working_looks=group.working_looks,
-        )  # fmt: skip
+            self._received, self._gone, ping=TO_WORKER.pack(LivenessCheck()), working_looks=group.working_looks
+        )
         self.child = ChildProcess(
             name, launch.module, TO_WORKER.pack(launch.settings), callbacks, launch.environment, log
         )

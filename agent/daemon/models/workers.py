@@ -19,12 +19,7 @@ from agent.daemon.models.delayed_unloads import DelayedUnloads
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
 from agent.daemon.models.shared_workers import SharedWorkers
 from agent.daemon.models.trial import ModelTrial
-from agent.daemon.models.worker_gateway_links import (
-    DEDICATED_INDEX_MIN,
-    DEDICATED_SLOTS,
-    GatewayLinks,
-    ToGateway,
-)
+from agent.daemon.models.worker_gateway_links import DEDICATED_INDEX_MIN, DEDICATED_SLOTS, GatewayLinks, ToGateway
 from agent.daemon.models.worker_plan import DEVICE, Launch, WorkerPlan
 from agent.daemon.models.worker_process import Supervision, WorkerProcess
 from agent.drivers.blobs.blob_store import BlobStore
@@ -211,9 +206,13 @@ class Workers:
             asyncio.get_running_loop().call_soon(self._site.feed, failed)
             return
         self._dedicated[source.key] = group = DedicatedWorkers(
-            source, self._plan, self._site,
-            start_worker=self._start_worker, give_up=self._unload, count_crash=self._count_crash,
-        )  # fmt: skip
+            source,
+            self._plan,
+            self._site,
+            start_worker=self._start_worker,
+            give_up=self._unload,
+            count_crash=self._count_crash,
+        )
         self._start_worker(group)
 
     def _start_worker(self, group: DedicatedWorkers) -> None:
@@ -225,17 +224,15 @@ class Workers:
         if version.kind.tries_gpu and len(self._plan.gpus) > 1:
             launch = replace(launch, environment={**launch.environment, DEVICE: next(self._gpus)})
         worker = WorkerProcess(
-            f"{version.kind.name} {group.label}", launch, self._links(version, launch), group,
-            self._log_of(version),
-        )  # fmt: skip
+            f"{version.kind.name} {group.label}", launch, self._links(version, launch), group, self._log_of(version)
+        )
         group.workers[worker] = "starting"
         self._site.spawn(worker.child.run())
 
     def _links(self, version: ModelVersion, launch: Launch) -> GatewayLinks:
         return GatewayLinks(
-            self._to_gateway, DEDICATED_SLOTS, self._plan.slot_bytes, self._numbers,
-            version.residency, launch.requests,
-        )  # fmt: skip
+            self._to_gateway, DEDICATED_SLOTS, self._plan.slot_bytes, self._numbers, version.residency, launch.requests
+        )
 
     def _count_crash(self) -> None:
         self._crashes += 1
@@ -253,10 +250,13 @@ class Workers:
             trial, providers = ModelTrial(launch), self._plan.providers
         else:
             trial = ModelTrial(
-                launch, log=self._log_of(version), connect=links.renew,
-                needs_sandbox=version.kind.needs_approval, needs="atoll doctor says more",
+                launch,
+                log=self._log_of(version),
+                connect=links.renew,
+                needs_sandbox=version.kind.needs_approval,
+                needs="atoll doctor says more",
                 mend=f"atoll model logs {version.name} shows what it has printed",
-            )  # fmt: skip
+            )
         try:
             with closed_afterwards() as descriptors:
                 message = await self._site.files.open(version, providers, descriptors)
@@ -321,8 +321,7 @@ class Workers:
         """Each dedicated worker, as ``processes`` in ``AdminStatus.status``; with the memory of its texts, once it has any."""
         most = self._plan.language.cache_bytes
         return [
-            one.child.status()
-            | ({"text_bytes": one.text_bytes, "text_bytes_max": most} if one.text_bytes else {})
+            one.child.status() | ({"text_bytes": one.text_bytes, "text_bytes_max": most} if one.text_bytes else {})
             for _, one in self._dedicated_workers()
         ]
 
@@ -336,12 +335,20 @@ class Workers:
         }
         metrics = (
             ("atoll_code_processes", "gauge", "Processes that run the code of models", {"": up}),
-            ("atoll_code_process_ends_total", "counter",
-             "Processes with the code of models that have ended by themselves", {"": self._crashes}),
-            ("atoll_text_memory_max_bytes", "gauge", "Memory for the texts of each language model",
-             {"": self._plan.language.cache_bytes}),
+            (
+                "atoll_code_process_ends_total",
+                "counter",
+                "Processes with the code of models that have ended by themselves",
+                {"": self._crashes},
+            ),
+            (
+                "atoll_text_memory_max_bytes",
+                "gauge",
+                "Memory for the texts of each language model",
+                {"": self._plan.language.cache_bytes},
+            ),
             ("atoll_text_memory_bytes", "gauge", "Memory of a model's texts", texts),
-        )  # fmt: skip
+        )
         return self.shared.render() + "".join(itertools.starmap(metric_family, metrics))
 
 

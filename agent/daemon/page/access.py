@@ -113,9 +113,7 @@ class PageAuthentication:
         """Return what an admin is to sign (see ``sign_in_text``)."""
         return self._issue(self._challenges, now + CHALLENGE_S)
 
-    def sign_in(
-        self, challenge: str, admin: bytes, signature: bytes, origin: str, address: str, now: float
-    ) -> str:
+    def sign_in(self, challenge: str, admin: bytes, signature: bytes, origin: str, address: str, now: float) -> str:
         """Begin a session with a signature; returns the session's secret.
 
         Args:
@@ -143,7 +141,7 @@ class PageAuthentication:
         except InvalidSignature:
             raise Refused(
                 f"the sign-in is not signed by {short(admin)}", mend="reload the page, then choose the key again"
-            ) from None  # fmt: skip
+            ) from None
         return self._begin(Session(address, now + SESSION_S, admin))
 
     def find(self, secret: str, address: str, now: float) -> Session | None:

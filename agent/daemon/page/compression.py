@@ -17,11 +17,7 @@ def packed(body: bytes) -> bytes:
 
 
 def response(
-    request: web.Request,
-    body: bytes,
-    compressed: bytes,
-    headers: Mapping[str, str],
-    status: int = 200,
+    request: web.Request, body: bytes, compressed: bytes, headers: Mapping[str, str], status: int = 200
 ) -> web.Response:
     """The response with the compressed body, if there is one and the browser takes it (RFC 9110, section 12.5.3)."""
     if compressed and "gzip" in request.headers.get("Accept-Encoding", ""):

@@ -72,9 +72,14 @@ class Deployment:
     def as_json(self) -> Json:
         """Keys: id, name, state (uploading, running, signing, done or failed), lines, bodies (to sign), is_published, failure."""
         return {
-            "id": self.id, "name": self._order.name, "state": self._state, "lines": [*filter(None, self._lines)],
-            "bodies": self._bodies, "is_published": self._is_published, "failure": self._error,
-        }  # fmt: skip
+            "id": self.id,
+            "name": self._order.name,
+            "state": self._state,
+            "lines": [*filter(None, self._lines)],
+            "bodies": self._bodies,
+            "is_published": self._is_published,
+            "failure": self._error,
+        }
 
     async def receive(self, request: web.Request) -> None:
         """Store one of the order's files.
@@ -111,9 +116,7 @@ class Deployment:
         if self._state != "uploading":
             raise UsageError("the deployment has ended")
         if left:
-            raise UsageError(
-                f"{target.name} has changed its size since it was chosen", mend="choose it again"
-            )
+            raise UsageError(f"{target.name} has changed its size since it was chosen", mend="choose it again")
 
     def signed(self) -> None:
         """Let the command go on."""
@@ -157,16 +160,26 @@ class Deployment:
     async def _push(self) -> None:
         temporary = str(self._folder / "temporary")
         environment = {
-            **{name: text for name, text in os.environ.items() if _PASSED.fullmatch(name)}, **code_path(),
-            "HF_HOME": temporary, "HOME": temporary, "TMPDIR": temporary, "PYTHONUNBUFFERED": "1", "PYTHONIOENCODING": "utf-8:replace",
+            **{name: text for name, text in os.environ.items() if _PASSED.fullmatch(name)},
+            **code_path(),
+            "HF_HOME": temporary,
+            "HOME": temporary,
+            "TMPDIR": temporary,
+            "PYTHONUNBUFFERED": "1",
+            "PYTHONIOENCODING": "utf-8:replace",
             "TQDM_POSITION": "-1",  # downloads show their progress without a terminal
-        }  # fmt: skip
+        }
         pipe = asyncio.subprocess.PIPE
         process = await asyncio.create_subprocess_exec(
             *module_command(*COMMAND, *self._order.arguments, f"--socket={self._socket}"),
-            stdin=pipe, stdout=pipe, stderr=pipe, cwd=self._folder, env=environment,
-            start_new_session=True, limit=2 * REQUEST_DOCUMENTS_BYTES_MAX,
-        )  # fmt: skip
+            stdin=pipe,
+            stdout=pipe,
+            stderr=pipe,
+            cwd=self._folder,
+            env=environment,
+            start_new_session=True,
+            limit=2 * REQUEST_DOCUMENTS_BYTES_MAX,
+        )
         assert process.stderr is not None
         printing = asyncio.create_task(self._keep_lines(process.stderr))
         try:
@@ -230,8 +243,7 @@ class PageDeployments:
         """Raises ``Busy`` while another one runs, or if the disk lacks room for the files."""
         if self._latest is not None and not self._latest.task.done():
             raise Busy(
-                f"this site is deploying {self._latest.as_json()['name']}",
-                mend="wait for its end, or cancel it",
+                f"this site is deploying {self._latest.as_json()['name']}", mend="wait for its end, or cancel it"
             )
         settings = self._settings()
         needed = COPIES * sum(order.files.values()) + settings.storage.blob_reserve_bytes

@@ -66,9 +66,7 @@ def _matching(given: object, pattern: re.Pattern[str], what: str, form: str) -> 
     return given
 
 
-def _all_matching(
-    body: Mapping[str, Any], key: str, pattern: re.Pattern[str], what: str, form: str
-) -> tuple[str, ...]:
+def _all_matching(body: Mapping[str, Any], key: str, pattern: re.Pattern[str], what: str, form: str) -> tuple[str, ...]:
     given = body.get(key, [])
     if not isinstance(given, list) or len(given) > MEMBERS_MAX:
         raise UsageError(f"{key}: expected a list of at most {MEMBERS_MAX:,}")
@@ -77,9 +75,7 @@ def _all_matching(
 
 def _files(given: object) -> dict[str, int]:
     if not isinstance(given, dict) or len(given) > FILES_MAX:
-        raise UsageError(
-            f"a model may have at most {FILES_MAX:,} files", mend="choose the model's own folder"
-        )
+        raise UsageError(f"a model may have at most {FILES_MAX:,} files", mend="choose the model's own folder")
     for path, size in given.items():
         is_plain = path.isprintable() and len(path.encode()) <= PATH_BYTES_MAX
         if not is_plain or {"", ".", ".."} & {*path.split("/")}:

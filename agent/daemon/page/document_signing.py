@@ -45,10 +45,7 @@ def own_key(request: web.Request, path: Path) -> Ed25519PrivateKey:
         ConfigError: there is no such key here.
     """
     if not request[SESSION].is_local:
-        raise Refused(
-            "this site's admin key signs only for people who ran `atoll ui`",
-            mend="sign with your own key",
-        )
+        raise Refused("this site's admin key signs only for people who ran `atoll ui`", mend="sign with your own key")
     return keystore.load_admin(path)
 
 
@@ -71,20 +68,14 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
         key = own_key(request, admin_key)
         bodies = _listed(await read_object(request), "bodies", _decoded)
         return await submitted(
-            [
-                sign_packed(key, stamp, body)
-                for stamp, body in zip(stamps(len(bodies)), bodies, strict=True)
-            ]
+            [sign_packed(key, stamp, body) for stamp, body in zip(stamps(len(bodies)), bodies, strict=True)]
         )
 
     async def prepare(request: web.Request) -> web.Response:
         given = await read_object(request)
         bodies = _listed(given, "bodies", _for_browser)
         author = read_hex(given.get("admin"), ID_BYTES, "admin")
-        unsigned = [
-            Unsigned(stamp, author, body)
-            for stamp, body in zip(stamps(len(bodies)), bodies, strict=True)
-        ]
+        unsigned = [Unsigned(stamp, author, body) for stamp, body in zip(stamps(len(bodies)), bodies, strict=True)]
         return answer({"unsigned": [base64.b64encode(pack(one)).decode() for one in unsigned]})
 
     async def submit(request: web.Request) -> web.Response:
@@ -99,16 +90,13 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
         for row in results:
             if not row["accepted"]:
                 raise Refused(
-                    f"the site did not accept {row['kind']} {row['name']}", why=row["reason"],
+                    f"the site did not accept {row['kind']} {row['name']}",
+                    why=row["reason"],
                     mend="somebody may have changed it at the same time: check, then try again",
-                )  # fmt: skip
+                )
         return answer({"results": results})
 
-    return [
-        web.post("/sign", sign),
-        web.post("/sign/prepare", prepare),
-        web.post("/sign/submit", submit),
-    ]
+    return [web.post("/sign", sign), web.post("/sign/prepare", prepare), web.post("/sign/submit", submit)]
 
 
 def _listed(body: Mapping[str, Any], key: str, read: Callable[[object], T]) -> list[T]:

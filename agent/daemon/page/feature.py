@@ -29,15 +29,19 @@ def wire_page(core: Core, parts: AdminContext, commands: AdminCommands) -> PageF
     deployments = PageDeployments(lambda: core.settings)
     core.lifecycle.close_later(deployments.close)
     page = AdminPage(
-        core.settings, core.site, core.questions, core.store, commands=commands, members=parts.members,
-        admin_routes=core.routes(), views=lambda: [*view_routes(parts, core.questions), *deployments.routes()],
+        core.settings,
+        core.site,
+        core.questions,
+        core.store,
+        commands=commands,
+        members=parts.members,
+        admin_routes=core.routes(),
+        views=lambda: [*view_routes(parts, core.questions), *deployments.routes()],
         others=lambda: _others(core),
-    )  # fmt: skip
+    )
     core.lifecycle.close_later(page.stop)
     return PageFeature(
-        routes=page.routes(),
-        tasks=[deployments.remove_files],
-        start=lambda: page.start(core.driver.spawn),
+        routes=page.routes(), tasks=[deployments.remove_files], start=lambda: page.start(core.driver.spawn)
     )
 
 

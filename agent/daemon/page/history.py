@@ -81,9 +81,7 @@ class PageHistory:
             names = self._sites()
             if site and site not in names:
                 raise NotFound(f"no site is called {site!r:.80}", mend="atoll members lists them")
-            arguments = orjson.dumps(
-                {"period": request.query.get("period", "hour"), "model": model}
-            )
+            arguments = orjson.dumps({"period": request.query.get("period", "hour"), "model": model})
             kept.asking = asyncio.create_task(self._collect(kept, period, site, names, arguments))
             await asyncio.wait([kept.asking], timeout=WAIT_S)
         if not kept.body:
@@ -134,10 +132,16 @@ class PageHistory:
             await ask_sites(asked, ask, heard, ASKED_AT_ONCE)
         finally:
             kept.asking = None
-        kept.body = orjson.dumps(curves.result() | {
-            "site_count": len(meant), "asked": len(asked), "sites": sorted(names), "models": sorted(self._models()),
-            "missing": [{"name": name, "why": why} for name, why in sorted(missing.items())],
-        })  # fmt: skip
+        kept.body = orjson.dumps(
+            curves.result()
+            | {
+                "site_count": len(meant),
+                "asked": len(asked),
+                "sites": sorted(names),
+                "models": sorted(self._models()),
+                "missing": [{"name": name, "why": why} for name, why in sorted(missing.items())],
+            }
+        )
         fresh_s = min(period.step_s / 6 if site else period.step_s, FRESH_S_MAX)
         kept.fresh_until = monotonic_s() + (fresh_s if len(missing) < len(asked) else RETRY_S)
 

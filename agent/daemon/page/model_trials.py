@@ -96,9 +96,7 @@ async def _session(gateway: Gateway) -> aiohttp.ClientSession:
     context = None if path is None else await asyncio.to_thread(_context, path)
     timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S, sock_read=READ_S)
     connector = aiohttp.TCPConnector(ssl=context or False)
-    return aiohttp.ClientSession(
-        gateway.url, connector=connector, timeout=timeout, auto_decompress=False
-    )
+    return aiohttp.ClientSession(gateway.url, connector=connector, timeout=timeout, auto_decompress=False)
 
 
 async def _headers(gateway: Gateway) -> dict[str, str]:
@@ -131,11 +129,7 @@ async def _forward(gateway: Gateway, request: web.Request) -> web.StreamResponse
         except (aiohttp.ClientError, TimeoutError) as error:
             raise _no_answer(error) from None
         async with upstream:
-            back = {
-                name: upstream.headers[name]
-                for name in RESPONSE_HEADERS
-                if name in upstream.headers
-            }
+            back = {name: upstream.headers[name] for name in RESPONSE_HEADERS if name in upstream.headers}
             response = web.StreamResponse(status=upstream.status, headers=back)
             await response.prepare(request)
             async for piece in upstream.content.iter_chunked(PIECE_BYTES):
@@ -146,6 +140,7 @@ async def _forward(gateway: Gateway, request: web.Request) -> web.StreamResponse
 
 def _no_answer(error: Exception) -> Busy:
     return Busy(
-        "this site's gateway does not answer", why=str(error) or type(error).__name__,
+        "this site's gateway does not answer",
+        why=str(error) or type(error).__name__,
         mend="it restarts automatically; try again in a moment",
-    )  # fmt: skip
+    )

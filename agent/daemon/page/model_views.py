@@ -86,17 +86,26 @@ class PageModels:
                     if (start := starts.get(key)) is not None:
                         letters[start + column] = letter
         return {
-            "unit": unit, "site_count": sum(len(there) for _, there in places),
+            "unit": unit,
+            "site_count": sum(len(there) for _, there in places),
             "sites": [
-                {"name": name, "region": region, "jurisdiction": jurisdiction,
-                 "is_alive": any(member is None or member.state == "alive" for member in there)}
+                {
+                    "name": name,
+                    "region": region,
+                    "jurisdiction": jurisdiction,
+                    "is_alive": any(member is None or member.state == "alive" for member in there),
+                }
                 for (jurisdiction, region, name), there in places
             ],
             "models": [
                 {
-                    "name": one.name, "version": one.version, "kind": version.kind.name,
-                    "bytes": version.bytes, "residency": list(version.residency),
-                    "is_default": one.is_default, "is_retired": version.is_retired,
+                    "name": one.name,
+                    "version": one.version,
+                    "kind": version.kind.name,
+                    "bytes": version.bytes,
+                    "residency": list(version.residency),
+                    "is_default": one.is_default,
+                    "is_retired": version.is_retired,
                     "sites": letters[starts[one.key] : starts[one.key] + width].decode(),
                 }
                 for one in shown
@@ -104,7 +113,7 @@ class PageModels:
             ],
             "left_out": max(0, len(known) - VERSIONS_SHOWN_MAX),
             "rollouts": [_in_short(one) for one in self._rollouts.rollouts("")],
-        }  # fmt: skip
+        }
 
     def _places(self) -> tuple[str, list[tuple[_Place, list[Member | None]]]]:
         """What one letter stands for, and the sites of each; None: this site."""
@@ -137,10 +146,7 @@ class PageModels:
                 if site.site_blobs.overrides.is_unloaded(one.name, one.version)
             ]
             items = site.site_models.items.items()
-            return [
-                (frozenset(unloaded), ord("u")),
-                *((frozenset([key]), _letter(item)) for key, item in items),
-            ]
+            return [(frozenset(unloaded), ord("u")), *((frozenset([key]), _letter(item)) for key, item in items)]
         if member.state != "alive":
             return [(member.ready, ord("a"))]
         return [(member.ready, ord("r")), (member.refused, ord("x"))]
@@ -158,9 +164,11 @@ class PageModels:
                 known["p99_ms"] = max(known["p99_ms"], figures["p99_ms"])
         asked = self._requests.asked()
         return {
-            "window_s": SAMPLE_S * SAMPLES, "models": total,
-            "silent": sorted(set(asked) - by_site.keys()), "asked": len(asked) + 1,
-        }  # fmt: skip
+            "window_s": SAMPLE_S * SAMPLES,
+            "models": total,
+            "silent": sorted(set(asked) - by_site.keys()),
+            "asked": len(asked) + 1,
+        }
 
     async def model(self, name: str, find: str = "") -> Json:
         """See ``ModelViews.model``."""
@@ -183,9 +191,11 @@ class PageModels:
             for one in self._rollouts.rollouts(name)
         ]
         return {
-            "window_s": SAMPLE_S * SAMPLES, "sample_s": SAMPLE_S, "versions": rows,
+            "window_s": SAMPLE_S * SAMPLES,
+            "sample_s": SAMPLE_S,
+            "versions": rows,
             "rollout": rollouts[0] if rollouts else None,
-        }  # fmt: skip
+        }
 
     # --- rollouts --------------------------------------------------------------------------------
     async def draft(self, name: str, change: "Change") -> Json:
@@ -199,8 +209,9 @@ class PageModels:
             raise UsageError(f"the rollout of {name} is in that state already")
         return {
             "bodies": [base64.b64encode(BODIES.pack(wanted)).decode()],
-            "version": wanted.version, "former": present.version,
-        }  # fmt: skip
+            "version": wanted.version,
+            "former": present.version,
+        }
 
     async def _former(self, present: Deployment) -> Deployment:
         """The deployment before, as ``atoll rollback`` finds it."""
@@ -225,7 +236,7 @@ def _in_short(rollout: Json) -> Json:
         **{key: rollout[key] for key in ("model", "version", "previous", "established", "is_stopped")},
         "is_paused": rollout["terms"]["is_paused"],
         "waves": in_short(rollout["waves"]),
-    }  # fmt: skip
+    }
 
 
 def _changed(present: Deployment, change: Literal["pause", "resume", "again"]) -> Deployment:

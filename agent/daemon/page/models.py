@@ -73,9 +73,7 @@ def routes(views: ModelViews) -> list[web.RouteDef]:
         return answer(await views.requests())
 
     async def model(request: web.Request) -> web.Response:
-        return answer(
-            await views.model(request.query.get("name", ""), request.query.get("find", ""))
-        )
+        return answer(await views.model(request.query.get("name", ""), request.query.get("find", "")))
 
     async def draft(request: web.Request) -> web.Response:
         change = request.match_info["change"]

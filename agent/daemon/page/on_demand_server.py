@@ -119,9 +119,7 @@ class AdminPage:
             async with self._opening:
                 await self._serve(await self._loaded(), page.host, page.port, certificate)
         except (ConfigError, OSError) as error:
-            _log.error(
-                "admins cannot open the web UI at %s port %d: %s", page.host, page.port, error
-            )
+            _log.error("admins cannot open the web UI at %s port %d: %s", page.host, page.port, error)
             return
         spawn(certificate.follow())
 
@@ -164,48 +162,39 @@ class AdminPage:
         return self._local
 
     async def _serve(
-        self,
-        access: "PageAuthentication",
-        host: str,
-        port: int,
-        certificate: ServedCertificate | None = None,
+        self, access: "PageAuthentication", host: str, port: int, certificate: ServedCertificate | None = None
     ) -> "PageServer":
-        from agent.daemon.page import (  # noqa: PLC0415 - loaded by now
-            document_signing,
-            questions,
-        )
+        from agent.daemon.page import document_signing, questions  # noqa: PLC0415 - loaded by now
         from agent.daemon.page.server import PageServer, page_routes  # noqa: PLC0415
 
         admin_key = self._settings.identity_dir / "admin.key"
         about: Json = {"name": self._site.identity.claims.name, "signs": admin_key.exists()}
         views = await asyncio.to_thread(self._views)
         server = await PageServer.start(
-            access, host, port,
+            access,
+            host,
+            port,
             [
-                *page_routes(self._admin_routes), *self._site_routes(), *views,
+                *page_routes(self._admin_routes),
+                *self._site_routes(),
+                *views,
                 *document_signing.routes(self._commands, admin_key),
                 *questions.routes(self._questions, admin_key),
             ],
-            about=about, names=self._settings.listen.http_names,
+            about=about,
+            names=self._settings.listen.http_names,
             context=certificate.context if certificate else None,
-        )  # fmt: skip
+        )
         self._servers.append(server)
         _log.info("the web UI is served at %s port %d", host, server.port)
         return server
 
     def _site_routes(self) -> list[web.RouteDef]:
-        from agent.daemon.page import (  # noqa: PLC0415 - loaded by now
-            sites,
-            upgrade_drafts,
-            upgrades,
-        )
+        from agent.daemon.page import sites, upgrade_drafts, upgrades  # noqa: PLC0415 - loaded by now
 
         if self._reports is None:
             self._reports = sites.SiteReports(lambda name: self._questions.ask(name, "report"))
-        views = sites.SiteViews(
-            self._members, self._coordinates, self._reports,
-            self._settings.page.places_by_name,
-        )  # fmt: skip
+        views = sites.SiteViews(self._members, self._coordinates, self._reports, self._settings.page.places_by_name)
         return [
             *sites.routes(views),
             *upgrades.routes(AdminUpgrade(self._site).upgrade, views),

@@ -52,9 +52,7 @@ def routes(operations: SiteQuestionOperations, admin_key: Path) -> list[web.Rout
 
     async def ask_many(request: web.Request) -> web.StreamResponse:
         body = await read_object(request, ("sites", "arguments"))
-        return await stream_answers(
-            request, body.get("sites"), signing(request, body.get("arguments"))
-        )
+        return await stream_answers(request, body.get("sites"), signing(request, body.get("arguments")))
 
     async def sign_statistics(request: web.Request) -> web.Response:
         key = own_key(request, admin_key)

@@ -31,12 +31,7 @@ FOR_VIEWERS = frozenset(
     }
 )
 """They change nothing, run no model, and give out no secret, log, setting, code or trained parameter."""
-FOR_REVIEWERS = FOR_VIEWERS | {
-    "GET /1/code/{digest}",
-    "POST /1/reviews",
-    "POST /sign/prepare",
-    "POST /sign/submit",
-}
+FOR_REVIEWERS = FOR_VIEWERS | {"GET /1/code/{digest}", "POST /1/reviews", "POST /sign/prepare", "POST /sign/submit"}
 """The site takes only the documents that the browser's key may sign."""
 
 

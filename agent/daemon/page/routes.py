@@ -17,13 +17,7 @@ _LOCAL = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not
 
 def view_routes(parts: AdminContext, questions: SiteQuestions) -> list[web.RouteDef]:
     """Return them. Called in a thread, as loading the modules takes a moment."""
-    from agent.daemon.page import (  # noqa: PLC0415
-        flows,
-        history,
-        model_trials,
-        models,
-        training,
-    )
+    from agent.daemon.page import flows, history, model_trials, models, training  # noqa: PLC0415
 
     site, applications = parts.site, parts.applications
     catalog = AdminCatalog(site.catalog, parts.store)
@@ -44,9 +38,7 @@ def view_routes(parts: AdminContext, questions: SiteQuestions) -> list[web.Route
     )
     return [
         *curves.routes(),
-        *models.routes(
-            PageModels(site, parts.models, AdminRollouts(site), catalog, parts.model_requests)
-        ),
+        *models.routes(PageModels(site, parts.models, AdminRollouts(site), catalog, parts.model_requests)),
         *model_trials.routes(gateway),
         *training.routes(parts.jobs.job, site.catalog, parts.results),
         *flows.routes(parts.egress, site.identity.claims.cluster, site.identity.claims.name),

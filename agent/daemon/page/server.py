@@ -110,9 +110,7 @@ class _File:
 
 def _read_files() -> dict[str, _File]:
     return {
-        path.name: _File(
-            body, packed(body), TYPES[path.suffix], hashlib.sha256(body).hexdigest()[:16]
-        )
+        path.name: _File(body, packed(body), TYPES[path.suffix], hashlib.sha256(body).hexdigest()[:16])
         for path in STATIC.iterdir()
         if path.suffix in TYPES
         for body in (path.read_bytes(),)
@@ -122,9 +120,7 @@ def _read_files() -> dict[str, _File]:
 def page_routes(routes: Sequence[web.AbstractRouteDef]) -> list[web.RouteDef]:
     """Those of the admin API's ``routes`` that the page may use."""
     return [
-        route
-        for route in routes
-        if isinstance(route, web.RouteDef) and f"{route.method} {route.path}" in ADMIN_ROUTES
+        route for route in routes if isinstance(route, web.RouteDef) and f"{route.method} {route.path}" in ADMIN_ROUTES
     ]
 
 
@@ -143,11 +139,7 @@ class PageServer:
     """A listening port with the page."""
 
     def __init__(
-        self,
-        access: PageAuthentication,
-        files: Mapping[str, _File],
-        about: Json,
-        names: Collection[str],
+        self, access: PageAuthentication, files: Mapping[str, _File], about: Json, names: Collection[str]
     ) -> None:
         """Use ``start``."""
         etags = "".join(file.etag for _, file in sorted(files.items()))
@@ -197,13 +189,9 @@ class PageServer:
         try:
             if context is None:
                 loop = asyncio.get_running_loop()
-                self._listening = await loop.create_server(
-                    self._accept, host, port, backlog=BACKLOG
-                )
+                self._listening = await loop.create_server(self._accept, host, port, backlog=BACKLOG)
             else:
-                self._listening = HandshakeGate(
-                    self._accept, context, is_for_all=True, is_rated=True
-                )
+                self._listening = HandshakeGate(self._accept, context, is_for_all=True, is_rated=True)
                 self._listening.open(host, port)
         except BaseException:
             await self._runner.cleanup()
@@ -232,17 +220,12 @@ class PageServer:
         handlers = self._runner.server
         assert handlers is not None, "set up before the port was opened"
         return BrowserConnection(
-            self._connections,
-            handlers,
-            keepalive_timeout=IDLE_TIMEOUT_S,
-            lingering_time=1.0,
-            max_headers=64,
+            self._connections, handlers, keepalive_timeout=IDLE_TIMEOUT_S, lingering_time=1.0, max_headers=64
         )
 
     def _application(self, routes: Sequence[web.RouteDef]) -> web.Application:
         application = web.Application(
-            middlewares=[self._connections.middleware(), self._guard],
-            client_max_size=BODY_BYTES_MAX,
+            middlewares=[self._connections.middleware(), self._guard], client_max_size=BODY_BYTES_MAX
         )
         application.on_response_prepare.append(_add_headers)
         application.add_routes(
@@ -287,15 +270,11 @@ class PageServer:
         is_ours = origin == f"{self._scheme}://{host}"
         if request.method != METH_GET and not is_ours:
             raise Refused(
-                "only the web UI itself may make changes",
-                why=f"the request comes from {origin or 'no page'!r:.80}",
+                "only the web UI itself may make changes", why=f"the request comes from {origin or 'no page'!r:.80}"
             )
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         if request.path != "/" and fetch_site not in ("same-origin", "none"):
-            raise Refused(
-                "the request comes from another web page",
-                why=f"Sec-Fetch-Site is {fetch_site!r:.20}",
-            )
+            raise Refused("the request comes from another web page", why=f"Sec-Fetch-Site is {fetch_site!r:.20}")
 
     async def _answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.path in _PUBLIC or request.path.startswith("/static/"):
@@ -355,14 +334,22 @@ class PageServer:
             secret = self._access.open_link(_text(body, "link"), address, _now())
         else:
             secret = self._access.sign_in(
-                _text(body, "challenge"), _bytes(body, "admin"), _bytes(body, "signature"),
-                request.headers[ORIGIN], address, _now(),
-            )  # fmt: skip
+                _text(body, "challenge"),
+                _bytes(body, "admin"),
+                _bytes(body, "signature"),
+                request.headers[ORIGIN],
+                address,
+                _now(),
+            )
         response = answer({})
         response.set_cookie(
-            self._cookie, secret, max_age=int(SESSION_S), httponly=True, samesite="Strict",
+            self._cookie,
+            secret,
+            max_age=int(SESSION_S),
+            httponly=True,
+            samesite="Strict",
             secure=self._scheme == "https",
-        )  # fmt: skip
+        )
         return response
 
     async def _sign_out(self, request: web.Request) -> web.Response:

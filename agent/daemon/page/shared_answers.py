@@ -91,9 +91,7 @@ class SharedAnswers:
         for read in self._reads.values():
             read.computed_at = float("-inf")
 
-    async def events(
-        self, request: web.Request, is_signed_in: Callable[[], bool]
-    ) -> web.StreamResponse:
+    async def events(self, request: web.Request, is_signed_in: Callable[[], bool]) -> web.StreamResponse:
         """Stream the paths whose answers change (WHATWG HTML, section 9.2, server-sent events).
 
         Raises:

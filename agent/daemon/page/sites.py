@@ -154,8 +154,12 @@ class SiteViews:
         self._silences_at = float("-inf")
 
     def sites(
-        self, wanted: SiteFilter = SiteFilter(), kind: str = "", page: int = 0, first: Sequence[str] = ()  # noqa: B008 - immutable
-    ) -> Json:  # fmt: skip
+        self,
+        wanted: SiteFilter = SiteFilter(),  # noqa: B008 - immutable
+        kind: str = "",
+        page: int = 0,
+        first: Sequence[str] = (),
+    ) -> Json:
         """One page of the sites that match and are of this ``kind``: those in ``first``, those in trouble, then by name.
 
         Keys: total (sites in the cluster), matching, page, page_size, counts {kind: sites that match but for their kind},
@@ -177,33 +181,36 @@ class SiteViews:
         if len(matching) > LISTED_MAX:
             # Reports do not count: a site would leave the page because of what is learned while it is there.
             ranks = {name: rank - len(first) for rank, name in enumerate(first)}
-            matching.sort(
-                key=lambda one: ranks.get(one["name"]) or _TROUBLE.index(_kind_by_gossip(one))
-            )
+            matching.sort(key=lambda one: ranks.get(one["name"]) or _TROUBLE.index(_kind_by_gossip(one)))
         members = self._members.members(matching[page * LISTED_MAX : (page + 1) * LISTED_MAX])
         coordinates = self._coordinates([one["site"] for one in members])
         self._reports.watch([one["name"] for one in members if is_present(one)])
         rows = [
-            site_row(one, reports.get(one["name"]), coordinates.get(one["site"])) | self._heard(one)
-            for one in members
+            site_row(one, reports.get(one["name"]), coordinates.get(one["site"])) | self._heard(one) for one in members
         ]
         machines = {
-            name: read_report(name, one.body.get("hardware"))
-            for name, one in reports.items()
-            if one.body is not None
+            name: read_report(name, one.body.get("hardware")) for name, one in reports.items() if one.body is not None
         }
         notes = differences([*machines.values()])
         for row in rows:
             if (machine := machines.get(row["name"])) is not None:
                 row["firmware"] = {
-                    "machine": machine.machine, "profile": machine.profile,
-                    "versions": machine.versions, "differences": notes[machine.site],
-                }  # fmt: skip
+                    "machine": machine.machine,
+                    "profile": machine.profile,
+                    "versions": machine.versions,
+                    "differences": notes[machine.site],
+                }
         return {
-            "total": len(everybody), "matching": len(matching), "page": page, "page_size": LISTED_MAX,
-            "counts": Counter(kinds.values()), "regions": regions[:LISTED_MAX], "region_count": len(regions),
-            "places": self._places, "sites": rows,
-        }  # fmt: skip
+            "total": len(everybody),
+            "matching": len(matching),
+            "page": page,
+            "page_size": LISTED_MAX,
+            "counts": Counter(kinds.values()),
+            "regions": regions[:LISTED_MAX],
+            "region_count": len(regions),
+            "places": self._places,
+            "sites": rows,
+        }
 
     def names(self) -> list[str]:
         """Of all sites."""
@@ -254,19 +261,22 @@ def _kind_by_gossip(brief: Json) -> str:
 
 def site_row(member: Json, report: _Report | None, coordinate: Sequence[float] | None) -> Json:
     """A site as ``SiteViews.sites`` describes it."""
-    body: Mapping[str, Any] = (
-        report.body if report is not None and is_present(member) else None
-    ) or {}
+    body: Mapping[str, Any] = (report.body if report is not None and is_present(member) else None) or {}
     kind, state, causes = health(member, body)
     return {
         **{key: member[key] for key in ("site", "name", "region", "tier", "jurisdiction")},
         **{key: member[key] for key in ("connection", "via", "address", "hidden", "homes")},
-        "is_here": member["self"], "kind": kind, "state": state, "causes": causes[:REASONS_MAX],
-        "rtt_ms": _rounded(member["rtt_ms"]), "load": round(member["load"], 2),
+        "is_here": member["self"],
+        "kind": kind,
+        "state": state,
+        "causes": causes[:REASONS_MAX],
+        "rtt_ms": _rounded(member["rtt_ms"]),
+        "load": round(member["load"], 2),
         "models": len(member["serving"]),
         **{key: body.get(key) for key in ("version", "power_w", "temperature_c")},
-        "coordinate": coordinate, "firmware": None,
-    }  # fmt: skip
+        "coordinate": coordinate,
+        "firmware": None,
+    }
 
 
 def health(member: Json, report: Mapping[str, Any]) -> tuple[str, str, list[str]]:
@@ -278,11 +288,7 @@ def health(member: Json, report: Mapping[str, Any]) -> tuple[str, str, list[str]
         return "off", "left", [away] if away else []
     causes = [one for one in (member["unreachable"], *report.get("reasons", ())) if one]
     if status == "suspect":
-        return (
-            "warning",
-            "silent",
-            ["it does not answer; if that continues, it is marked as away", *causes],
-        )
+        return ("warning", "silent", ["it does not answer; if that continues, it is marked as away", *causes])
     if status == "draining":
         return "off", "draining", causes
     state = str(report.get("state", "ready"))
@@ -306,11 +312,7 @@ def routes(views: SiteViews) -> list[web.RouteDef]:
     async def site(request: web.Request) -> web.Response:
         return answer(await views.site(request.match_info["name"]))
 
-    return [
-        web.get("/data/sites", sites),
-        web.get("/data/sites/{name}", site),
-        web.get("/data/site-names", names),
-    ]
+    return [web.get("/data/sites", sites), web.get("/data/sites/{name}", site), web.get("/data/site-names", names)]
 
 
 def _rounded(value: float | None) -> float | None:

@@ -65,10 +65,7 @@ def routes(
             raise NotFound(f"a job's result has no part {part[:80]!r}")
         path = await results.result(job.id, cast("Part", part))
         name = f"{job.id}-{part}.{ENDINGS[part]}"
-        headers = {
-            "Content-Type": "application/octet-stream",
-            "Content-Disposition": f'attachment; filename="{name}"',
-        }
+        headers = {"Content-Type": "application/octet-stream", "Content-Disposition": f'attachment; filename="{name}"'}
         return web.FileResponse(path, headers=headers)
 
     def _job(name: object) -> Job:

@@ -38,8 +38,9 @@ def changed(release: Release, change: str, site: object, attempt: int) -> Releas
             return withdrawn(release, attempt)
     raise UsageError(
         f"{change!r:.20} would change nothing in the upgrade to {release.version}",
-        why="somebody else may have done it", mend="check the upgrade's current state",
-    )  # fmt: skip
+        why="somebody else may have done it",
+        mend="check the upgrade's current state",
+    )
 
 
 def routes(newest: Callable[[], Release | None]) -> list[web.RouteDef]:
@@ -50,9 +51,7 @@ def routes(newest: Callable[[], Release | None]) -> list[web.RouteDef]:
         if release is None:
             raise NotFound("there has been no upgrade", mend="atoll upgrade FILE begins one")
         site = (await read_object(request, ("site",))).get("site")
-        wanted = changed(
-            release, request.match_info["change"], site, secrets.randbits(ATTEMPT_BITS)
-        )
+        wanted = changed(release, request.match_info["change"], site, secrets.randbits(ATTEMPT_BITS))
         return answer({"bodies": [base64.b64encode(BODIES.pack(wanted)).decode()]})
 
     return [web.post("/data/upgrade/{change}", draft)]

@@ -66,9 +66,12 @@ class AdminBlobs:
             )
         room = self._blobs.room
         return {
-            "blobs": rows, "used_bytes": room.used_bytes, "bytes_max": room.bytes_max,
-            "free_bytes": free_bytes, "reserve_bytes": room.reserve_bytes,
-        }  # fmt: skip
+            "blobs": rows,
+            "used_bytes": room.used_bytes,
+            "bytes_max": room.bytes_max,
+            "free_bytes": free_bytes,
+            "reserve_bytes": room.reserve_bytes,
+        }
 
     async def store_blob(self, stream: AsyncIterator[bytes]) -> Json:
         """Keep a blob under its digest. Keys: digest (hex of its manifest), bytes.

@@ -11,15 +11,7 @@ from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.foundation.errors import NotFound, UsageError
 from agent.site.mesh.removed_keys import RemovedKeys
-from agent.wire.catalog_documents import (
-    ENROLMENT,
-    KINDS,
-    RELEASE,
-    REVIEW_KINDS,
-    Document,
-    Key,
-    key_of,
-)
+from agent.wire.catalog_documents import ENROLMENT, KINDS, RELEASE, REVIEW_KINDS, Document, Key, key_of
 from agent.wire.messagepack_codec import unpack
 
 
@@ -32,11 +24,7 @@ class AdminCatalog:
     def documents(self, kind: str, name: str) -> list[Json]:
         """The newest document of each key; empty texts match all."""
         keyed = ((key_of(entry.body), entry.document) for entry in self._catalog)
-        return [
-            _row(key, document)
-            for key, document in keyed
-            if kind in ("", key.kind) and name in ("", key.name)
-        ]
+        return [_row(key, document) for key, document in keyed if kind in ("", key.kind) and name in ("", key.name)]
 
     async def history(self, key: Key) -> list[Json]:
         """Former versions of the document that this site knows, newest first.
@@ -81,10 +69,14 @@ def orphan_routes(removed: RemovedKeys) -> list[web.RouteDef]:
 
 def _row(key: Key, document: Document) -> Json:
     return {
-        "kind": key.kind, "name": key.name, "wall_ms": document.stamp.wall_ms,
-        "count": document.stamp.count, "author": document.author.hex(),
-        "body": base64.b64encode(document.body).decode(), "signature": document.signature.hex(),
-    }  # fmt: skip
+        "kind": key.kind,
+        "name": key.name,
+        "wall_ms": document.stamp.wall_ms,
+        "count": document.stamp.count,
+        "author": document.author.hex(),
+        "body": base64.b64encode(document.body).decode(),
+        "signature": document.signature.hex(),
+    }
 
 
 def _check_kind(kind: str, *known: str) -> None:

@@ -41,9 +41,7 @@ class AdminDatabase:
             left.unlink(missing_ok=True)
         folder = self._path.parent
         if shutil.disk_usage(folder).free < self._path.stat().st_size + RESERVE_BYTES:
-            raise StoreFault(
-                "there is no room for a copy of the database", mend=f"free some space at {folder}"
-            )
+            raise StoreFault("there is no room for a copy of the database", mend=f"free some space at {folder}")
         try:
             await self._store.copy_to(fresh)
             return fresh.rename(copy)

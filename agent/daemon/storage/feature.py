@@ -14,9 +14,7 @@ from agent.drivers.database.audit_log import AuditLog
 def wire_storage(core: Core, audit: AuditLog) -> Feature:
     """``audit`` is part of a copy of the database."""
     site, blobs = core.site, core.blobs
-    scrubbing = BlobScrubbing(
-        blobs, lambda: site.site_blobs.damaged_here, core.driver.feed, SystemRandom()
-    )
+    scrubbing = BlobScrubbing(blobs, lambda: site.site_blobs.damaged_here, core.driver.feed, SystemRandom())
 
     def reconfigure(settings: SiteSettings) -> None:
         blobs.room.bytes_max = settings.storage.blob_bytes_max

@@ -127,10 +127,15 @@ class CertificateRenewal:
         self._site, self._users = site, users
         now = monotonic_s()
         self._plan = RenewalPlan(
-            self.keys.identity, candidates=self._candidates, may_certify=self._may_certify,
-            rng=self._rng, now=now, wall_offset_s=wall_s() - now,
-            are_others_valid=self._are_others_valid, join_commands=self._join_commands,
-        )  # fmt: skip
+            self.keys.identity,
+            candidates=self._candidates,
+            may_certify=self._may_certify,
+            rng=self._rng,
+            now=now,
+            wall_offset_s=wall_s() - now,
+            are_others_valid=self._are_others_valid,
+            join_commands=self._join_commands,
+        )
         if problem := self._plan.problem(now):
             _log.warning("%s", problem)
         self._step(Woke())
@@ -181,9 +186,7 @@ class CertificateRenewal:
             if reply.trust_entries and self._users is not None:
                 self._users.feed(TrustFetched(reply.trust_entries))
             if not reply.chain:
-                named = [
-                    RenewalAddress(one.endpoint, one.site, is_issuer=True) for one in reply.issuers
-                ]
+                named = [RenewalAddress(one.endpoint, one.site, is_issuer=True) for one in reply.issuers]
                 said = f"no issuer; it names {len(named)}" if named else "no issuer, knows of none"
                 self._step(RenewalRefused(candidate, said, tuple(named)))
                 return
@@ -245,9 +248,7 @@ class CertificateRenewal:
         records = {one.site: record for one, record in self._book}
         records |= {site: one.record for site, one in members.items()}
         known: list[tuple[Endpoint, SiteId | None]] = [
-            (endpoint, site)
-            for site, record in records.items()
-            for endpoint in callable_endpoints(record)
+            (endpoint, site) for site, record in records.items() for endpoint in callable_endpoints(record)
         ]
         # The peer book's addresses are among those above, unless they are of no use.
         hints = self._site.discovery.hints
@@ -293,16 +294,9 @@ class CertificateRenewal:
     def _referrals(self) -> list[Referral]:
         issuers = [one for one in self._candidates() if one.is_issuer and one.site is not None]
         # Every issuer's best address comes before the second best of any.
-        ranks = {
-            one: sum(other.site == one.site for other in issuers[:at])
-            for at, one in enumerate(issuers)
-        }
+        ranks = {one: sum(other.site == one.site for other in issuers[:at]) for at, one in enumerate(issuers)}
         issuers.sort(key=lambda one: (not one.is_alive, ranks[one]))
-        return [
-            Referral(one.site, one.endpoint)
-            for one in issuers[:REFERRALS_MAX]
-            if one.site is not None
-        ]
+        return [Referral(one.site, one.endpoint) for one in issuers[:REFERRALS_MAX] if one.site is not None]
 
     # --- for the operator ------------------------------------------------------------------------
     async def renew(self) -> Json:
@@ -356,9 +350,7 @@ class CertificateRenewal:
         return [
             (one, record.endpoint)
             for one, record in self._book
-            if one.site not in members
-            and one.not_after < now
-            and not self._identities.is_gone(one.site)
+            if one.site not in members and one.not_after < now and not self._identities.is_gone(one.site)
         ]
 
     def reasons(self, members: Collection[object]) -> list[str]:
@@ -367,36 +359,44 @@ class CertificateRenewal:
         if self._users is not None and self._users.client.refusals:
             where, said = next(reversed(self._users.client.refusals.items()))
             count = len(self._users.client.refusals)
-            found.append(
-                f"{count} of {len(members)} members refuse this site; {where} says: {said}"
-            )
+            found.append(f"{count} of {len(members)} members refuse this site; {where} says: {said}")
         return [one for one in found if one]
 
     def checks(self) -> list[Check]:
         """For ``atoll doctor``."""
         identity, problem = self.keys.identity, self.problem()
         text = f"until {identity.not_after:%Y-%m-%d %H:%M} UTC"
-        found = [(
-            "renewal", not problem, problem or f"certificate good {text}",
-            "set the clock, or start an issuer (atoll members); atoll renew tries at once"
-            if self._plan is None or not self._plan.needs_token(monotonic_s())
-            else f"with a new token: {self._join_commands}",
-        )]  # fmt: skip
+        found = [
+            (
+                "renewal",
+                not problem,
+                problem or f"certificate good {text}",
+                "set the clock, or start an issuer (atoll members); atoll renew tries at once"
+                if self._plan is None or not self._plan.needs_token(monotonic_s())
+                else f"with a new token: {self._join_commands}",
+            )
+        ]
         for key, issuer in self._trust.holders().items():
             end = issuer_end(issuer.certificate, self.keys.root)
             left_s = (end - wall()).total_seconds()
             name = self._named(SiteId(issuer.site)) if issuer.site else short(SiteId(key))
-            found.append((
-                f"issuer {name}", left_s > ISSUER_WARNING_S,
-                f"its certificate ends {end:%Y-%m-%d}",
-                "certify an issuer key again with the root key (atoll issuer add)",
-            ))  # fmt: skip
+            found.append(
+                (
+                    f"issuer {name}",
+                    left_s > ISSUER_WARNING_S,
+                    f"its certificate ends {end:%Y-%m-%d}",
+                    "certify an issuer key again with the root key (atoll issuer add)",
+                )
+            )
         if self._are_issuers_hidden():
-            found.append((
-                "issuers", False,
-                "no issuer can be called, so sites in other networks can neither join nor renew their certificates",
-                "make a site that others can call an issuer: atoll issuer add NAME",
-            ))  # fmt: skip
+            found.append(
+                (
+                    "issuers",
+                    False,
+                    "no issuer can be called, so sites in other networks can neither join nor renew their certificates",
+                    "make a site that others can call an issuer: atoll issuer add NAME",
+                )
+            )
         return found
 
     def _are_issuers_hidden(self) -> bool:

@@ -32,15 +32,20 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
     """``book``: the stored peer book; it also has sites whose certificates have expired."""
     site, driver, keys, settings = core.site, core.driver, core.first_keys, core.settings
     renewing = CertificateRenewal(
-        keys, site.trust, core.identities, book, SystemRandom(), driver.spawn,
-        join_commands(settings.state_dir, core.config), proxy_of(settings.network),
-    )  # fmt: skip
+        keys,
+        site.trust,
+        core.identities,
+        book,
+        SystemRandom(),
+        driver.spawn,
+        join_commands(settings.state_dir, core.config),
+        proxy_of(settings.network),
+    )
     core.lifecycle.close_later(renewing.stop)
     core.away = renewing.away
     joining = JoinServer(
-        keys, site.trust, core.identities, core.store, core.first_location.seeds, book,
-        partial(living_records, site),
-    )  # fmt: skip
+        keys, site.trust, core.identities, core.store, core.first_location.seeds, book, partial(living_records, site)
+    )
     issuing = IssuerSetup(site.trust, renewing, joining)
     core.effect_runner.on_trust.append(lambda: driver.spawn(issuing.check_certified()))
     admin = AdminTrust(site.trust, driver, core.effect_runner, core.mesh, issuing, renewing.away)
@@ -54,5 +59,8 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *SiteDependents(site, core.mesh).routes()],
         questions={"token": joining.token_for_admin},
         calls=[issuing.wrap],
-        renewing=renewing, joining=joining, admin=admin, start=start,
-    )  # fmt: skip
+        renewing=renewing,
+        joining=joining,
+        admin=admin,
+        start=start,
+    )

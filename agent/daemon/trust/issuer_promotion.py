@@ -93,7 +93,4 @@ class IssuerSetup:
                 return
             self.trouble = ""
             self._adopt(issuer)
-            _log.info(
-                "this site is an issuer now: key %s admits and renews",
-                short(key_id(private.public_key())),
-            )
+            _log.info("this site is an issuer now: key %s admits and renews", short(key_id(private.public_key())))

@@ -143,11 +143,20 @@ class JoinServer:
             )
         zones = zones_of(self._trust.jurisdictions, self._trust.groups)
         return create_token(
-            cluster=self._keys.cluster, issuer=self._keys.site, name=request.name,
-            region=request.region, tier=request.tier, jurisdiction=parse_jurisdiction(request.jurisdiction, zones),
-            roles=request.roles, seeds=self.seeds, entropy=os.urandom, now=wall(),
-            ttl_s=request.ttl_s, vocabulary=self._trust.jurisdictions, life_s=request.life_s,
-        )  # fmt: skip
+            cluster=self._keys.cluster,
+            issuer=self._keys.site,
+            name=request.name,
+            region=request.region,
+            tier=request.tier,
+            jurisdiction=parse_jurisdiction(request.jurisdiction, zones),
+            roles=request.roles,
+            seeds=self.seeds,
+            entropy=os.urandom,
+            now=wall(),
+            ttl_s=request.ttl_s,
+            vocabulary=self._trust.jurisdictions,
+            life_s=request.life_s,
+        )
 
     async def join(self, body: bytes) -> bytes:
         """The packed reply to a packed request.
@@ -168,9 +177,7 @@ class JoinServer:
             raise outcome
         return pack(self.credentials(request, outcome))
 
-    def credentials(
-        self, request: KeyToCertify, claims: Claims, unseen: Sequence[SiteId] = ()
-    ) -> JoinReply:
+    def credentials(self, request: KeyToCertify, claims: Claims, unseen: Sequence[SiteId] = ()) -> JoinReply:
         """Certify a new site's key. It replaces all known sites of its name, and those in ``unseen``.
 
         Raises:
@@ -214,15 +221,15 @@ class JoinServer:
             return f"create the token at {' or '.join(issuers[:NAMED_MAX])}"
         if names:
             return f"make a site that can be called an issuer (atoll issuer add {min(names.values())}), and create the token there"
-        return "let this site be called: [network] inbound = true, an open or forwarded mesh port, and [listen] announce"
+        return (
+            "let this site be called: [network] inbound = true, an open or forwarded mesh port, and [listen] announce"
+        )
 
     @property
     def is_issuer(self) -> bool:
         """Whether this site may admit others."""
         issuer = self._keys.issuer
-        return (
-            issuer is not None and key_id(issuer.private_key.public_key()) in self._trust.issuers()
-        )
+        return issuer is not None and key_id(issuer.private_key.public_key()) in self._trust.issuers()
 
     def _require_issuer(self) -> IssuerKey:
         if self._keys.issuer is None:
@@ -246,10 +253,7 @@ class JoinServer:
 
     async def _save(self, *rows: TokenRow) -> None:
         await self._store.commit(
-            [
-                Put("tokens", {"id": row.token_id, "row": pack(row), "expires_at": row.expires_at})
-                for row in rows
-            ]
+            [Put("tokens", {"id": row.token_id, "row": pack(row), "expires_at": row.expires_at}) for row in rows]
         )
 
     async def _forget_expired(self, wanted: int) -> None:
@@ -298,9 +302,7 @@ def _with_warning(found: Json, warning: str) -> Json:
 def living_records(site: Site) -> dict[SiteId, SiteRecord]:
     """The records of a site and of the members that it holds alive."""
     members = site.swim.members().values()
-    return {one.site: one.record for one in members if one.state == "alive"} | {
-        site.me: site.swim.record
-    }
+    return {one.site: one.record for one in members if one.state == "alive"} | {site.me: site.swim.record}
 
 
 def _token_request(body: Mapping[str, Any]) -> TokenRequest:

@@ -69,11 +69,7 @@ class AdminTrust:
         found = report(self.trust_log, names, named, policies(site))
         mine = self.issuing.issuer
         own = "" if mine is None else mine.hex()
-        return {
-            **found,
-            "own_issuer": own,
-            "sites": sorted(sites, key=lambda row: str(row["name"])),
-        }
+        return {**found, "own_issuer": own, "sites": sorted(sites, key=lambda row: str(row["name"]))}
 
     def trust_entries(self) -> tuple[bytes, ...]:
         """Every entry known here, packed."""
@@ -105,9 +101,7 @@ class AdminTrust:
                 f"no member {short(site)} is known here",
                 mend="see atoll members; or run atoll issuer request at that site itself",
             )
-        _, reply = await self.mesh.call(
-            site, member.record.endpoint, IssuerKeyWanted(), CALL_TIMEOUT_S
-        )
+        _, reply = await self.mesh.call(site, member.record.endpoint, IssuerKeyWanted(), CALL_TIMEOUT_S)
         if isinstance(reply, IssuerKeyOffer):
             return reply.request
         said = reply.reason if isinstance(reply, Declined) else "an answer of another kind"
@@ -118,9 +112,12 @@ class AdminTrust:
         """For ``atoll status``."""
         log = self.trust_log
         return {
-            "height": log.height, "head": log.head.hex(), "revoked": len(log.revoked()),
-            "forked_at": None if log.fork is None else log.fork.height, "doubt": log.trouble,
-        }  # fmt: skip
+            "height": log.height,
+            "head": log.head.hex(),
+            "revoked": len(log.revoked()),
+            "forked_at": None if log.fork is None else log.fork.height,
+            "doubt": log.trouble,
+        }
 
     def reasons(self) -> list[str]:
         """Problems with this site's own trust or with its trust log."""
@@ -147,12 +144,7 @@ class AdminTrust:
                 log.trouble or f"{log.height} entries, {len(log.revoked())} keys revoked",
                 "let this site meet a member: it fetches what it lacks; check the disk",
             ),
-            (
-                "trust log fork",
-                log.fork is None,
-                self._fork_text(),
-                _MEND_FORK,
-            ),
+            ("trust log fork", log.fork is None, self._fork_text(), _MEND_FORK),
         ]
         if self.issuing.trouble:
             found.append(("issuer key", False, self.issuing.trouble, "mend the identity folder"))
@@ -184,9 +176,7 @@ class AdminTrust:
 
         async def submit(request: web.Request) -> web.Response:
             body = await read_object(request)
-            reasons = await self.submit_trust(
-                read_base64_list(body, "entries", ENTRIES_PER_REQUEST_MAX)
-            )
+            reasons = await self.submit_trust(read_base64_list(body, "entries", ENTRIES_PER_REQUEST_MAX))
             return answer({"results": [{"accepted": not why, "reason": why} for why in reasons]})
 
         async def issuer_request(request: web.Request) -> web.Response:

@@ -43,8 +43,9 @@ async def open_trust(store: Store, keys: SiteKeys) -> TrustLog:
         _log.warning(
             "the trust log may be older than it was: %s; %d entries are kept, and every revocation"
             " that still proves itself; members are asked for the rest",
-            log.trouble, len(log.entries()),
-        )  # fmt: skip
+            log.trouble,
+            len(log.entries()),
+        )
         writes.append(Put("meta", {"key": TRUST_DOUBTED, "value": log.trouble}))
     await store.commit(writes)
     return log

@@ -31,10 +31,7 @@ NAMES_SHOWN_MAX = 200
 
 
 def report(
-    log: TrustLog,
-    names: Mapping[bytes, str],
-    certified: Mapping[bytes, Sequence[str]],
-    policies: Sequence[Policy] = (),
+    log: TrustLog, names: Mapping[bytes, str], certified: Mapping[bytes, Sequence[str]], policies: Sequence[Policy] = ()
 ) -> Json:
     """The log as plain values.
 
@@ -138,11 +135,7 @@ def _describe(action: Action, names: Mapping[bytes, str]) -> str:  # noqa: C901,
         case Genesis():
             return f"the cluster was founded by {named(action.site)}" if action.site else "founded"
         case AddIssuer():
-            return (
-                f"{named(action.site)} may admit sites and renew certificates"
-                if action.site
-                else "a new issuer"
-            )
+            return f"{named(action.site)} may admit sites and renew certificates" if action.site else "a new issuer"
         case RemoveIssuer():
             return f"issuer key {short(action.issuer)} and all it signed are refused"
         case AddAdmin():

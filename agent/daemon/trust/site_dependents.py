@@ -48,9 +48,7 @@ class SiteDependents:
             for one in site.versions.all_versions().values()
             if not one.is_retired and model_key(one.name, one.version) not in elsewhere
         ]
-        served = [
-            one for one in versions if model_key(one.name, one.version) in ready.get(target, ())
-        ]
+        served = [one for one in versions if model_key(one.name, one.version) in ready.get(target, ())]
         jobs = (one for one in site.site_jobs.machines.values() if not one.is_over)
         is_only_issuer = {one.site for one in site.trust.holders().values()} == {target}
         is_only_home = [key for key, one in records.items() if not is_hidden(one)] == [target]
@@ -81,11 +79,7 @@ class SiteDependents:
         held = {one.site: found for one, found in zip(asked, answers, strict=True)}
         there = site.held if target == site.me else held.pop(target, None)
         kept = kept.union(*filter(None, held.values()))
-        return [
-            one
-            for one in versions
-            if (lacking := set(one.blobs) - kept) and (there is None or lacking & there)
-        ]
+        return [one for one in versions if (lacking := set(one.blobs) - kept) and (there is None or lacking & there)]
 
     async def _held_by(self, member: Member, blobs: Sequence[Digest]) -> set[Digest] | None:
         """Those of the blobs that a member has; None if it does not say."""
@@ -98,9 +92,7 @@ class SiteDependents:
                     _, reply = await self._mesh.call(member.site, endpoint, call, ASKING_S_MAX)
                     if not isinstance(reply, HaveReply):
                         return None
-                    found.update(
-                        one for one, has in zip(call.blobs, reply.held, strict=False) if has
-                    )
+                    found.update(one for one, has in zip(call.blobs, reply.held, strict=False) if has)
                 return found
         return None
 

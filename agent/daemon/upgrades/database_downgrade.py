@@ -22,14 +22,10 @@ async def take_back(path: Path, me: SiteId, journal: Journal) -> None:
         return
     staged = path.with_name(f"{path.name}.former")
     if await asyncio.to_thread(downgrade, path, staged):
-        _log.warning(
-            "version %s has changed the database; its own tables are gone", journal.version
-        )
+        _log.warning("version %s has changed the database; its own tables are gone", journal.version)
     elif copy_for(path).exists():
         await stage_copy(copy_for(path), staged, me)
-        _log.warning(
-            "version %s has changed the database; the copy before that is used", journal.version
-        )
+        _log.warning("version %s has changed the database; the copy before that is used", journal.version)
     else:
         return  # opening it says why that is impossible
     await asyncio.to_thread(replace_newer, path, staged)

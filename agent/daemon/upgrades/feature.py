@@ -9,6 +9,5 @@ def wire_upgrades(core: Core) -> Feature:
     """Pass orders to the installer, and its journal to the site."""
     installer = InstallerLink(core.settings.runtime_dir, core.blobs, core.site.trust)
     return Feature(
-        routes=AdminUpgrade(core.site).routes(),
-        tasks=[lambda: installer.run(core.effect_runner, core.driver.feed)],
+        routes=AdminUpgrade(core.site).routes(), tasks=[lambda: installer.run(core.effect_runner, core.driver.feed)]
     )

@@ -28,19 +28,16 @@ class AdminUpgrade:
         part, terms, own = upgrade.part, release.rollout, self._site.identity.claims.name
         peers = upgrade.peers_of(release, monotonic_s())
         rows = {site: _row(peer.name, peer.presence, peer.trial) for site, peer in peers.items()}
-        here: Json = {
-            "stage": "outside",
-            "reason": "",
-            "waiting": "it is not among the sites",
-            "patience_left_s": None,
-        }
+        here: Json = {"stage": "outside", "reason": "", "waiting": "it is not among the sites", "patience_left_s": None}
         planned, sites = upgrade.planned_waves(release, peers), dict(peers)
         if part is not None:
             rows[self._site.me] = _row(own, "this site", part.trial)
             here = {
-                "stage": part.state.stage.name.lower(), "reason": part.state.reason,
-                "waiting": part.why_waiting, "patience_left_s": part.patience_left_s(monotonic_s()),
-            }  # fmt: skip
+                "stage": part.state.stage.name.lower(),
+                "reason": part.state.reason,
+                "waiting": part.why_waiting,
+                "patience_left_s": part.patience_left_s(monotonic_s()),
+            }
             sites[part.me] = part.as_peer(own)
         waves = [[rows.pop(site) for site in wave] for wave in planned]
         if rows:  # they take no part
@@ -49,13 +46,18 @@ class AdminUpgrade:
         return {
             "version": upgrade.program.version,
             "release": {
-                "version": release.version, "is_withdrawn": release.is_withdrawn,
-                "is_paused": terms.is_paused, "is_stopped": bool(stages & {"failed", "stopped"}),
-                "waves_percent": list(terms.waves), "observe_s": terms.observe_s,
-                "patience_s": terms.patience_s, "waves": waves, "here": here,
+                "version": release.version,
+                "is_withdrawn": release.is_withdrawn,
+                "is_paused": terms.is_paused,
+                "is_stopped": bool(stages & {"failed", "stopped"}),
+                "waves_percent": list(terms.waves),
+                "observe_s": terms.observe_s,
+                "patience_s": terms.patience_s,
+                "waves": waves,
+                "here": here,
                 "late": [one.name for one in late_sites([[sites[s] for s in wave] for wave in planned])],
             },
-        }  # fmt: skip
+        }
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
@@ -69,6 +71,9 @@ class AdminUpgrade:
 def _row(name: str, presence: str, trial: RolloutProgress | None) -> Json:
     told = RolloutProgress(b"", Stage.WAITING) if trial is None else trial
     return {
-        "name": name, "presence": presence, "stage": told.stage.name.lower(), "is_up": told.is_up,
+        "name": name,
+        "presence": presence,
+        "stage": told.stage.name.lower(),
+        "is_up": told.is_up,
         "gate": "" if told.gate is Gate.NONE else told.gate.name.lower(),
-    }  # fmt: skip
+    }

@@ -29,14 +29,7 @@ from typing import Final
 
 from agent.distribution.manifest import Manifest, parse
 from agent.drivers.blobs.fetch import BlobFetch, ChunkSource
-from agent.drivers.blobs.file_writing import (
-    BlobFiles,
-    Incoming,
-    PartialFile,
-    absent,
-    file_chunks,
-    name_of,
-)
+from agent.drivers.blobs.file_writing import BlobFiles, Incoming, PartialFile, absent, file_chunks, name_of
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.directory_fsync_and_listing import blobs_in
 from agent.drivers.system.disk_errors import fault_of
@@ -69,12 +62,7 @@ class BlobStore:
     """The blobs of a site."""
 
     def __init__(
-        self,
-        directory: Path,
-        *,
-        reserve_bytes: int = RESERVE_BYTES,
-        bytes_max: int = 0,
-        rng: Rng | None = None,
+        self, directory: Path, *, reserve_bytes: int = RESERVE_BYTES, bytes_max: int = 0, rng: Rng | None = None
     ) -> None:
         """Use ``directory``, which is created by the first write.
 
@@ -156,9 +144,7 @@ class BlobStore:
                 return data
             if folder is self._files.data:
                 self.demote(digest)
-                raise Corruption(
-                    f"chunk {index} of blob {short(digest)} was damaged", why="disk error"
-                )
+                raise Corruption(f"chunk {index} of blob {short(digest)} was damaged", why="disk error")
         raise NotFound(f"chunk {index} of blob {short(digest)} is not here yet")
 
     def read_map(self, digest: Digest) -> bytes:
@@ -279,9 +265,7 @@ class BlobStore:
         chunks = (bytes(view[at : at + CHUNK_BYTES]) for at in range(0, len(view), CHUNK_BYTES))
         return self._stored(await asyncio.to_thread(self._put, chunks))
 
-    async def put_stream(
-        self, stream: AsyncIterator[bytes], *, bytes_max: int = BLOB_BYTES_MAX
-    ) -> Digest:
+    async def put_stream(self, stream: AsyncIterator[bytes], *, bytes_max: int = BLOB_BYTES_MAX) -> Digest:
         """Store a stream of pieces of any size; errors as ``put_file``.
 
         Holds at most one chunk and one piece in memory.
@@ -327,12 +311,7 @@ class BlobStore:
             return writer.publish()
 
     # --- fetching --------------------------------------------------------------------------------
-    async def fetch(
-        self,
-        digest: Digest,
-        sources: Sequence[ChunkSource],
-        bytes_max: int = BLOB_BYTES_MAX,
-    ) -> Path:
+    async def fetch(self, digest: Digest, sources: Sequence[ChunkSource], bytes_max: int = BLOB_BYTES_MAX) -> Path:
         """Fetch the blob from several sources in parallel; return its path when it is complete and durable.
 
         A second call for the same blob joins the first and adds its sources. When the last caller is cancelled
@@ -395,9 +374,7 @@ class BlobStore:
                     count += 1
             with contextlib.suppress(FileNotFoundError):
                 for path in files.manifests.iterdir():
-                    if not (
-                        (files.data / path.name).exists() or (files.partial / path.name).exists()
-                    ):
+                    if not ((files.data / path.name).exists() or (files.partial / path.name).exists()):
                         path.unlink(missing_ok=True)
                         count += 1
             return count

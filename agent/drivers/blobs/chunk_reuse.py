@@ -19,10 +19,7 @@ MANIFEST_BYTES_READ_MAX = 32 << 20
 
 
 def shared_chunks(
-    folder: Path,
-    read_manifest: Callable[[Digest], bytes],
-    manifest: Manifest,
-    held: set[int],
+    folder: Path, read_manifest: Callable[[Digest], bytes], manifest: Manifest, held: set[int]
 ) -> Iterator[tuple[int, bytes]]:
     """Yield chunks that are missing in ``held`` and exist in complete blobs in ``folder``, newest first.
 
@@ -44,9 +41,7 @@ def shared_chunks(
             continue  # damaged or removed: only an optimization
 
 
-def _common(
-    path: Path, known: Manifest, missing: dict[bytes, list[int]]
-) -> Iterator[tuple[int, bytes]]:
+def _common(path: Path, known: Manifest, missing: dict[bytes, list[int]]) -> Iterator[tuple[int, bytes]]:
     indices = [index for index, chunk in enumerate(known.chunks) if chunk in missing]
     if not indices:
         return

@@ -25,13 +25,7 @@ from agent.distribution.fetch_schedule import (
 )
 from agent.distribution.manifest import Manifest, parse
 from agent.drivers.system.cpu_starvation import patient_timeout
-from agent.foundation.errors import (
-    AtollError,
-    Corruption,
-    NotFound,
-    Refused,
-    Unreachable,
-)
+from agent.foundation.errors import AtollError, Corruption, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, short
 from agent.foundation.randomness import Rng
 from agent.foundation.state_machine_interface import Machine, Woke
@@ -189,9 +183,7 @@ class BlobFetch:
                     asked.add(fresh)
                     under_way[asyncio.create_task(self._one_manifest(fresh))] = fresh
                 done, _ = await asyncio.wait(
-                    under_way,
-                    timeout=MANIFEST_STAGGER_S * len(under_way),
-                    return_when=asyncio.FIRST_COMPLETED,
+                    under_way, timeout=MANIFEST_STAGGER_S * len(under_way), return_when=asyncio.FIRST_COMPLETED
                 )
                 for task in done:
                     name = under_way.pop(task)
@@ -240,9 +232,7 @@ class BlobFetch:
             case Complete():
                 return True
             case FetchFailed():
-                raise Unreachable(
-                    f"blob {short(self._digest)} could not be fetched", why=effect.reason
-                )
+                raise Unreachable(f"blob {short(self._digest)} could not be fetched", why=effect.reason)
             case _:
                 assert_never(effect)
         return False

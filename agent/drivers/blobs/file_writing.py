@@ -38,9 +38,7 @@ class BlobFiles:
         self.data = directory / "data"
         self.partial = directory / "partial"
         self.incoming = directory / "incoming"
-        self.room = BlobQuota(
-            (self.data, self.partial), reserve_bytes=reserve_bytes, bytes_max=bytes_max
-        )
+        self.room = BlobQuota((self.data, self.partial), reserve_bytes=reserve_bytes, bytes_max=bytes_max)
         self._marked: set[Digest] = set()
         self._removing = threading.Lock()
 
@@ -285,9 +283,11 @@ class PartialFile:
                 copied.add(index)
         if copied:
             _log.info(
-                "blob %s: %d of its %d chunks are in other blobs here", short(self._digest),
-                len(copied), len(manifest.chunks),
-            )  # fmt: skip
+                "blob %s: %d of its %d chunks are in other blobs here",
+                short(self._digest),
+                len(copied),
+                len(manifest.chunks),
+            )
         return copied
 
     def write(self, manifest: Manifest, index: int, data: bytes) -> bool:

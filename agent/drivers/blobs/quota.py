@@ -18,9 +18,7 @@ from agent.foundation.errors import StoreFault
 class BlobQuota:
     """Tracks the size of each file in the blob store."""
 
-    def __init__(
-        self, folders: tuple[Path, ...], *, reserve_bytes: int, bytes_max: int = 0
-    ) -> None:
+    def __init__(self, folders: tuple[Path, ...], *, reserve_bytes: int, bytes_max: int = 0) -> None:
         """Set the limits; sizes are read on first use.
 
         Args:
@@ -86,8 +84,7 @@ class BlobQuota:
             self.on_full()
             raise StoreFault(
                 "the disk is full",
-                why=f"{needed_bytes:,} bytes are needed, {free:,} are free, {self.reserve_bytes:,} "
-                "stay in reserve",
+                why=f"{needed_bytes:,} bytes are needed, {free:,} are free, {self.reserve_bytes:,} stay in reserve",
                 mend="free space on the disk of state_dir; atoll model retire NAME:VERSION frees the space of a version",
             )
 
@@ -97,9 +94,7 @@ class BlobQuota:
             ("atoll_blobs_bytes", "What blobs take, bytes", self.used_bytes),
             ("atoll_blobs_bytes_max", "What blobs may take, bytes; 0: any", self.bytes_max),
         )
-        return "".join(
-            metric_family(name, "gauge", text, {"": count}) for name, text, count in metrics
-        )
+        return "".join(metric_family(name, "gauge", text, {"": count}) for name, text, count in metrics)
 
     def _counted(self) -> dict[str, int]:
         if self._sizes is None:

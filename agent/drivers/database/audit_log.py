@@ -44,9 +44,7 @@ JOURNALED: Final = "audit.journaled"
 """Row of ``meta``: number of the last journal record that the chain has."""
 
 _LAST: Final = "SELECT sequence, entry, hash FROM audit ORDER BY sequence DESC LIMIT 1"
-_PAGE: Final = (
-    "SELECT sequence, entry, hash FROM audit WHERE sequence > ? ORDER BY sequence LIMIT ?"
-)
+_PAGE: Final = "SELECT sequence, entry, hash FROM audit WHERE sequence > ? ORDER BY sequence LIMIT ?"
 _ONE: Final = "SELECT sequence, entry, hash FROM audit WHERE sequence = ?"
 PAGE_ROWS: Final = 1000
 """Rows in one page; reading them takes the store's thread about 10 ms."""
@@ -78,12 +76,7 @@ class AuditLog:
     """This site's audit chain. Make one with ``await AuditLog.open(...)``."""
 
     def __init__(
-        self,
-        store: Store,
-        site: SiteId,
-        signer: Signer,
-        head: Head,
-        describe: Callable[[Decision], Decision],
+        self, store: Store, site: SiteId, signer: Signer, head: Head, describe: Callable[[Decision], Decision]
     ) -> None:
         """Not for callers: use ``open``."""
         self._describe = describe
@@ -151,9 +144,7 @@ class AuditLog:
             StoreFault: (by the future) the entry was not written, so the decision must not be carried out.
         """
         if len(self._waiting) >= WAITING_MAX:
-            raise Busy(
-                "the audit log is overloaded", why=f"{WAITING_MAX} entries wait for the disk"
-            )
+            raise Busy("the audit log is overloaded", why=f"{WAITING_MAX} entries wait for the disk")
         done: asyncio.Future[Head] = asyncio.get_running_loop().create_future()
         self._waiting.append(_PendingEntry(self._describe(decision), at_ms, done))
         self._start()
@@ -274,8 +265,7 @@ class AuditLog:
             if entry.done is not None and not entry.done.done():
                 entry.done.set_exception(error)
             elif entry.done is None and not entry.journaled:
-                _log.error("not in the audit log: %s of %s: %s",
-                           entry.decision.detail, entry.decision.subject, error)  # fmt: skip
+                _log.error("not in the audit log: %s of %s: %s", entry.decision.detail, entry.decision.subject, error)
         if journaled := _last_journaled(batch):
             self._notes[:0] = [entry for entry, _ in batch.entries if entry.journaled]
             self._start_later()

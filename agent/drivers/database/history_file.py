@@ -55,10 +55,17 @@ _PRUNE: Final = """DELETE FROM points WHERE step_s = :step_s AND at IN (
     SELECT DISTINCT at FROM points WHERE step_s = :step_s
     ORDER BY at BETWEEN :first AND :last DESC, at DESC LIMIT -1 OFFSET :steps
 )"""
-_PASSING: Final = frozenset({
-    sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN, sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED,
-    sqlite3.SQLITE_PERM, sqlite3.SQLITE_NOMEM,
-})  # fmt: skip
+_PASSING: Final = frozenset(
+    {
+        sqlite3.SQLITE_FULL,
+        sqlite3.SQLITE_IOERR,
+        sqlite3.SQLITE_CANTOPEN,
+        sqlite3.SQLITE_BUSY,
+        sqlite3.SQLITE_LOCKED,
+        sqlite3.SQLITE_PERM,
+        sqlite3.SQLITE_NOMEM,
+    }
+)
 """Errors that are not the file's fault."""
 _MEND: Final = "free space on the disk of state_dir, and check that disk"
 
@@ -92,9 +99,7 @@ class HistoryFile:
 
         self._use(write)
 
-    def _add_step(
-        self, database: sqlite3.Connection, step_s: int, at: int, points: Mapping[str, Point]
-    ) -> None:
+    def _add_step(self, database: sqlite3.Connection, step_s: int, at: int, points: Mapping[str, Point]) -> None:
         query = "SELECT model, point, checksum FROM points WHERE step_s = ? AND at = ?"
         stored = {model: rest for model, *rest in database.execute(query, (step_s, at))}
         for model in _admitted(points, {*stored}):
@@ -144,9 +149,7 @@ class HistoryFile:
                 return work(database)
         except (sqlite3.Error, UnicodeDecodeError) as error:
             if is_new or getattr(error, "sqlite_errorcode", 0) & 0xFF in _PASSING:
-                raise StoreFault(
-                    f"{self._path} cannot be used", why=str(error), mend=_MEND
-                ) from None
+                raise StoreFault(f"{self._path} cannot be used", why=str(error), mend=_MEND) from None
             why = str(error)
         with as_store_fault(f"{self._path} is damaged and cannot be moved aside"):
             Path(f"{self._path}-journal").unlink(missing_ok=True)

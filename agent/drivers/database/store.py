@@ -115,9 +115,7 @@ class Store:
         """
         store = cls()
         opened: asyncio.Future[tuple[Corruption, ...]] = store._loop.create_future()
-        thread = threading.Thread(
-            target=store._run, args=(path, opened), name="atoll-store", daemon=True
-        )
+        thread = threading.Thread(target=store._run, args=(path, opened), name="atoll-store", daemon=True)
         thread.start()
         store.findings = await opened
         store._thread = thread
@@ -266,9 +264,7 @@ class Store:
             return [(commit.done, None, self._fault) for commit in commits]
         try:
             connection.execute("BEGIN IMMEDIATE")
-            outcomes = [
-                (commit.done, None, _apply(connection, commit.statements)) for commit in commits
-            ]
+            outcomes = [(commit.done, None, _apply(connection, commit.statements)) for commit in commits]
             connection.execute("COMMIT")
         except sqlite3.Error as error:
             with contextlib.suppress(sqlite3.Error):
@@ -354,9 +350,7 @@ def _fault(error: BaseException) -> StoreFault:
         )
     if name == "SQLITE_FULL":
         return StoreFault("the disk is full", why=str(error), mend="free space on the state_dir")
-    return StoreFault(
-        "the database could not be used", why=f"{name}: {error}", mend="check the disk of state_dir"
-    )
+    return StoreFault("the database could not be used", why=f"{name}: {error}", mend="check the disk of state_dir")
 
 
 def _as_atoll_error(error: BaseException) -> BaseException:

@@ -11,14 +11,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from agent.drivers.database.sqlite_utils_light_import import Database
-from agent.drivers.database.store_schema import (
-    APPLICATION_ID,
-    MIGRATIONS,
-    ROW_HASH,
-    SCHEMA_VERSION,
-    TABLES,
-    damage,
-)
+from agent.drivers.database.store_schema import APPLICATION_ID, MIGRATIONS, ROW_HASH, SCHEMA_VERSION, TABLES, damage
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.disk_space import RESERVE_BYTES
 from agent.foundation.errors import ConfigError

@@ -9,14 +9,7 @@ from typing import Final
 
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store_downgrade import copy_for, keep_copy
-from agent.drivers.database.store_schema import (
-    APPLICATION_ID,
-    MIGRATIONS,
-    SCHEMA_VERSION,
-    TABLES,
-    Table,
-    damage,
-)
+from agent.drivers.database.store_schema import APPLICATION_ID, MIGRATIONS, SCHEMA_VERSION, TABLES, Table, damage
 from agent.drivers.database.store_wal_check import log_damage
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.database_write_requests import Scalar
@@ -235,10 +228,7 @@ def _move_aside(path: Path) -> None:
     numbers = (n for n in range(1, ASIDE_MAX) if not _aside(path, n).exists())
     number = next(numbers, None)
     if number is None:
-        raise ConfigError(
-            f"{path} was damaged {ASIDE_MAX} times",
-            mend="replace the disk, remove the damaged files",
-        )
+        raise ConfigError(f"{path} was damaged {ASIDE_MAX} times", mend="replace the disk, remove the damaged files")
     for suffix in ("", "-wal"):
         with contextlib.suppress(FileNotFoundError):
             os.rename(f"{path}{suffix}", f"{_aside(path, number)}{suffix}")  # noqa: PTH104 - suffixes

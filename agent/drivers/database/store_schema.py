@@ -65,18 +65,13 @@ class Table:
         """
         unknown = set(row) - set(self.columns)
         assert not unknown, f"table {self.name} has no column {sorted(unknown)}"
-        values = tuple(
-            self._typed(name, kind, row.get(name)) for name, kind in self.columns.items()
-        )
+        values = tuple(self._typed(name, kind, row.get(name)) for name, kind in self.columns.items())
         return (*values, row_hash(self.name, values))
 
     def key_values(self, key: tuple[Scalar, ...]) -> tuple[Scalar, ...]:
         """Return the primary key as SQLite stores it; ``AssertionError`` as in ``values``."""
         assert len(key) == self.keys, f"the key of {self.name} is {self.key}"
-        return tuple(
-            self._typed(name, self.columns[name], value)
-            for name, value in zip(self.key, key, strict=True)
-        )
+        return tuple(self._typed(name, self.columns[name], value) for name, value in zip(self.key, key, strict=True))
 
     def _typed(self, name: str, kind: str, value: Scalar) -> Scalar:
         self._assert_storable(name, value)
@@ -104,9 +99,7 @@ class Table:
 
 def row_hash(table: str, values: tuple[Scalar, ...]) -> bytes:
     """Compute a row's hash (BLAKE2b over table name and values)."""
-    return hashlib.blake2b(
-        msgpack.packb((table, *values), use_bin_type=True), digest_size=_ROW_HASH_BYTES
-    ).digest()
+    return hashlib.blake2b(msgpack.packb((table, *values), use_bin_type=True), digest_size=_ROW_HASH_BYTES).digest()
 
 
 _TABLES = """
@@ -140,9 +133,7 @@ def _table(line: str) -> Table:
     return Table(name, int(keys), typed, int(since), outlives_damage=kept == "kept")
 
 
-TABLES: Final[Mapping[str, Table]] = {
-    table.name: table for table in map(_table, _TABLES.strip().splitlines())
-}
+TABLES: Final[Mapping[str, Table]] = {table.name: table for table in map(_table, _TABLES.strip().splitlines())}
 """Every table a ``Put`` or ``Delete`` may name."""
 
 MIGRATIONS: Final = Migrations("atoll")
@@ -155,8 +146,7 @@ def _migration(since: int) -> Callable[[Database], None]:
             if table.since != since:
                 continue
             columns = ", ".join(
-                f"{name} {kind}{' NOT NULL' if name in table.key else ''}"
-                for name, kind in table.columns.items()
+                f"{name} {kind}{' NOT NULL' if name in table.key else ''}" for name, kind in table.columns.items()
             )
             db.execute(
                 f"CREATE TABLE {table.name} ({columns}, {ROW_HASH} BLOB NOT NULL, "
@@ -167,18 +157,25 @@ def _migration(since: int) -> Callable[[Database], None]:
 
 
 for _number, _name in enumerate(
-    ("first_tables", "overrides", "application_tokens", "former_documents", "witnesses", "once_keys",
-     "rollouts", "tombstones"), start=1,
-):  # fmt: skip
+    (
+        "first_tables",
+        "overrides",
+        "application_tokens",
+        "former_documents",
+        "witnesses",
+        "once_keys",
+        "rollouts",
+        "tombstones",
+    ),
+    start=1,
+):
     MIGRATIONS(name=f"m{_number:03}_{_name}")(_migration(_number))
 
 SCHEMA_VERSION: Final = 8
 """Number of migrations, written to ``user_version``."""
 
 
-def damage(
-    connection: sqlite3.Connection, on_row: Callable[[Table, tuple[Scalar, ...]], None]
-) -> str:
+def damage(connection: sqlite3.Connection, on_row: Callable[[Table, tuple[Scalar, ...]], None]) -> str:
     """Check the whole file; return the first problems, or an empty text.
 
     Args:

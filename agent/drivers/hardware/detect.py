@@ -15,9 +15,7 @@ from agent.hardware.runtime_settings import Hardware, judge_hardware
 from agent.hardware.sysfs_facts import has_nvidia, read_facts
 
 
-def detect_hardware(
-    profile: str = "auto", profiles_dir: Path | None = None, *, root: Path = Path("/")
-) -> Hardware:
+def detect_hardware(profile: str = "auto", profiles_dir: Path | None = None, *, root: Path = Path("/")) -> Hardware:
     """Read the hardware and match it with the built-in and the operator's profiles.
 
     Blocks as ``read_machine`` does: call it before the loop runs or in a thread.
@@ -34,9 +32,7 @@ def detect_hardware(
     return judge_facts(facts, findings, profile, profiles_dir)
 
 
-def judge_facts(
-    facts: Facts, findings: Sequence[str], profile: str, profiles_dir: Path | None
-) -> Hardware:
+def judge_facts(facts: Facts, findings: Sequence[str], profile: str, profiles_dir: Path | None) -> Hardware:
     """Match what ``read_machine`` returned; arguments and errors as in ``detect_hardware``."""
     profiles = load_profiles([shipped_dir(), *([profiles_dir] if profiles_dir else [])])
     visible = os.environ.get("CUDA_VISIBLE_DEVICES")

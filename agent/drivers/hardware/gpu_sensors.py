@@ -36,11 +36,7 @@ class GpuSensors:
 
     def temperatures(self) -> list[Temperature]:
         """Return each GPU's temperature."""
-        return [
-            Temperature(SENSOR, celsius, limit_c)
-            for celsius, limit_c, _ in self._readings
-            if celsius is not None
-        ]
+        return [Temperature(SENSOR, celsius, limit_c) for celsius, limit_c, _ in self._readings if celsius is not None]
 
     def power_w(self) -> float:
         """Return what all GPUs draw, as far as they report it."""

@@ -7,18 +7,14 @@ import psutil
 
 from agent.drivers.hardware.detect import read_machine
 from agent.hardware.sysfs_facts import text_of
-from agent.identity.enrolment.requests import (
-    FACT_CHARS_MAX,
-    HARDWARE_CHARS_MAX,
-    MachineDescription,
-)
+from agent.identity.enrolment.requests import FACT_CHARS_MAX, HARDWARE_CHARS_MAX, MachineDescription
 
 SERIAL_FILES = (
     "sys/class/dmi/id/product_serial",
     "sys/class/dmi/id/board_serial",
     "sys/firmware/devicetree/base/serial-number",
 )
-NO_SERIALS = ("default string", "not specified", "none", "n/a", "system serial number", "to be filled by o.e.m.")  # fmt: skip
+NO_SERIALS = ("default string", "not specified", "none", "n/a", "system serial number", "to be filled by o.e.m.")
 """What makers leave in that field."""
 
 

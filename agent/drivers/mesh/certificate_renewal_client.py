@@ -35,10 +35,7 @@ class RenewalCalls:
     """Makes renewal calls, each on a new connection."""
 
     def __init__(
-        self,
-        keys: Callable[[], SiteKeys],
-        trust_head: Callable[[], bytes] = bytes,
-        proxy: Proxy | None = None,
+        self, keys: Callable[[], SiteKeys], trust_head: Callable[[], bytes] = bytes, proxy: Proxy | None = None
     ) -> None:
         """``keys`` and ``trust_head`` return this site's current ones."""
         self._keys, self._trust_head, self._proxy = keys, trust_head, proxy
@@ -58,22 +55,14 @@ class RenewalCalls:
                 raise Unreachable("this site itself answers", why="it is its own address")
             made = make_renewal(
                 there, keys.passport, keys.site_private, keys.gossip_private, wall(), self._trust_head()
-            )  # fmt: skip
+            )
             return pack(made)
 
-        answer = await self.post(
-            endpoint.host, endpoint.mesh_port, RENEWAL_PATH, request, TIMEOUT_S, ANSWER_BYTES_MAX
-        )
+        answer = await self.post(endpoint.host, endpoint.mesh_port, RENEWAL_PATH, request, TIMEOUT_S, ANSWER_BYTES_MAX)
         return unpack(RenewalReply, answer, ANSWER_BYTES_MAX)
 
     async def post(
-        self,
-        host: str,
-        port: int,
-        path: str,
-        request: Callable[[SiteId], bytes],
-        timeout_s: float,
-        bytes_max: int,
+        self, host: str, port: int, path: str, request: Callable[[SiteId], bytes], timeout_s: float, bytes_max: int
     ) -> bytes:
         """Send what ``request`` makes for the site that answers there; returns its answer, and raises as ``ask``."""
         keys = self._keys()
@@ -84,10 +73,9 @@ class RenewalCalls:
             async with (
                 patient_timeout(timeout_s),
                 aiohttp.ClientSession(
-                    base, connector=connector, auto_decompress=False,
-                    cookie_jar=aiohttp.DummyCookieJar(),
+                    base, connector=connector, auto_decompress=False, cookie_jar=aiohttp.DummyCookieJar()
                 ) as session,
-            ):  # fmt: skip
+            ):
                 shown = unpack(IssuerProof, await _request(session, proxy, "GET", CHAIN_PATH, None))
                 there = read_passport(Passport(shown.chain), keys.root)
                 return await _request(session, proxy, "POST", path, request(there.site), bytes_max)

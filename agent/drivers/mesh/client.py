@@ -6,11 +6,7 @@ from http import HTTPStatus
 
 import aiohttp
 
-from agent.distribution.chunk_availability import (
-    HOLDING_BYTES_MAX,
-    ChunkAvailability,
-    parse_holding,
-)
+from agent.distribution.chunk_availability import HOLDING_BYTES_MAX, ChunkAvailability, parse_holding
 from agent.drivers.mesh.call_budget import CallPool, LateRequests
 from agent.drivers.mesh.dialer import Dialer
 from agent.drivers.mesh.routes import CALL_PATH, IDLE_S, REFUSAL_HEADER
@@ -54,13 +50,18 @@ class MeshClient:
         """Refusals by members, by address; removed when a call there succeeds."""
         self._late = LateRequests()
         self._pool = CallPool(
-            verify, dial_directly if dialer is None else dialer.dial, limit=0,
-            limit_per_host=CONNECTIONS_PER_SITE_MAX, keepalive_timeout=IDLE_S / 2,
-        )  # fmt: skip
+            verify,
+            dial_directly if dialer is None else dialer.dial,
+            limit=0,
+            limit_per_host=CONNECTIONS_PER_SITE_MAX,
+            keepalive_timeout=IDLE_S / 2,
+        )
         self._session = aiohttp.ClientSession(
-            connector=self._pool, auto_decompress=False, cookie_jar=aiohttp.DummyCookieJar(),
+            connector=self._pool,
+            auto_decompress=False,
+            cookie_jar=aiohttp.DummyCookieJar(),
             timeout=aiohttp.ClientTimeout(sock_connect=CONNECT_TIMEOUT_S),
-        )  # fmt: skip
+        )
 
     def _use(self, keys: SiteKeys) -> None:
         self._context = tls.client_context(keys)
@@ -114,13 +115,7 @@ class MeshClient:
             self.refusals.popitem(last=False)
 
     async def call(
-        self,
-        site: SiteId | None,
-        endpoint: Endpoint,
-        message: Call,
-        timeout_s: float,
-        *,
-        may_detour: bool = True,
+        self, site: SiteId | None, endpoint: Endpoint, message: Call, timeout_s: float, *, may_detour: bool = True
     ) -> tuple[SiteId, Reply]:
         """Call a member; return the answering site and its reply. ``site`` None: any member at that address.
 
@@ -135,12 +130,15 @@ class MeshClient:
 
         async def post() -> tuple[int, bytes, SiteId]:
             async with self._session.post(
-                _url(endpoint.host, endpoint.mesh_port, CALL_PATH), data=CALLS.pack(message),
-                headers={"Connection": "close"} if site is None else {}, ssl=self._context,
-                server_hostname=Target(site, may_detour=may_detour).key, allow_redirects=False,
+                _url(endpoint.host, endpoint.mesh_port, CALL_PATH),
+                data=CALLS.pack(message),
+                headers={"Connection": "close"} if site is None else {},
+                ssl=self._context,
+                server_hostname=Target(site, may_detour=may_detour).key,
+                allow_redirects=False,
                 # At a seed, the handshake may have to wait for those of all other new sites.
                 timeout=aiohttp.ClientTimeout(sock_connect=None if site is None else CONNECT_TIMEOUT_S),
-            ) as response:  # fmt: skip
+            ) as response:
                 body = await read_body(response, MESH_BODY_BYTES_MAX)
                 return response.status, body, LAST_CONNECTION.get().site
 
@@ -157,9 +155,7 @@ class MeshClient:
             if status == HTTPStatus.FORBIDDEN:
                 self._note_refusal(where, text)
             raise Unreachable(
-                f"{_who(site, endpoint)} refused the call",
-                why=text,
-                cause=cause_of_refusal(status, text),
+                f"{_who(site, endpoint)} refused the call", why=text, cause=cause_of_refusal(status, text)
             )
         self.refusals.pop(where, None)
         return answering, REPLIES.unpack(body, MESH_BODY_BYTES_MAX)
@@ -176,15 +172,15 @@ class MeshClient:
         try:
             async with patient_timeout(SOCKET_TIMEOUT_S):
                 return await self._session.ws_connect(
-                    _url(endpoint.host, endpoint.mesh_port, path), ssl=self._context,
-                    server_hostname=Target(site, may_be_indirect=False).key, heartbeat=heartbeat_s,
+                    _url(endpoint.host, endpoint.mesh_port, path),
+                    ssl=self._context,
+                    server_hostname=Target(site, may_be_indirect=False).key,
+                    heartbeat=heartbeat_s,
                     timeout=aiohttp.ClientWSTimeout(ws_close=1.0),
-                )  # fmt: skip
+                )
         except aiohttp.WSServerHandshakeError as error:
             why = error.headers and error.headers.get(REFUSAL_HEADER)
-            raise Unreachable(
-                f"{_who(site, endpoint)} refuses", why=why or f"status {error.status}"
-            ) from None
+            raise Unreachable(f"{_who(site, endpoint)} refuses", why=why or f"status {error.status}") from None
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise _call_error(_who(site, endpoint), error) from None
 
@@ -192,10 +188,16 @@ class MeshClient:
         """Test a new, direct connection to a port of ``site``; return why it fails, or an empty text."""
         try:
             self._require_certificate()
-            async with patient_timeout(DIAL_TIMEOUT_S), self._session.get(
-                _url(host, port, path), headers={"Connection": "close"}, ssl=self._context,
-                server_hostname=Target(site, is_test=True).key, allow_redirects=False,
-            ) as response:  # fmt: skip
+            async with (
+                patient_timeout(DIAL_TIMEOUT_S),
+                self._session.get(
+                    _url(host, port, path),
+                    headers={"Connection": "close"},
+                    ssl=self._context,
+                    server_hostname=Target(site, is_test=True).key,
+                    allow_redirects=False,
+                ) as response,
+            ):
                 if response.status == HTTPStatus.FORBIDDEN:
                     body = await read_body(response, MESH_BODY_BYTES_MAX)
                     return str(cause_of_refusal(403, body.decode("utf-8", "replace")))
@@ -203,9 +205,7 @@ class MeshClient:
             return str(cause_of(error))
         return ""
 
-    async def get_blob_part(
-        self, site: SiteId, endpoint: Endpoint, path: str, bytes_max: int
-    ) -> bytes:
+    async def get_blob_part(self, site: SiteId, endpoint: Endpoint, path: str, bytes_max: int) -> bytes:
         """Fetch ``path`` from the gateway of ``site``.
 
         Raises:
@@ -216,9 +216,11 @@ class MeshClient:
 
         async def get() -> tuple[int, bytes]:
             async with self._session.get(
-                _url(endpoint.host, endpoint.data_port, path), ssl=self._data_context,
-                server_hostname=Target(site, is_data=True).key, allow_redirects=False,
-            ) as response:  # fmt: skip
+                _url(endpoint.host, endpoint.data_port, path),
+                ssl=self._data_context,
+                server_hostname=Target(site, is_data=True).key,
+                allow_redirects=False,
+            ) as response:
                 return response.status, await read_body(response, bytes_max)
 
         try:
@@ -287,9 +289,7 @@ def _url(host: str, port: int, path: str) -> str:
 def _call_error(who: str, error: aiohttp.ClientError | OSError) -> Unreachable:
     """Convert an error; ``NotConnected`` if the request was not sent."""
     cause = cause_of(error)
-    is_unconnected = isinstance(
-        error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError
-    )
+    is_unconnected = isinstance(error, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)
     kind = NotConnected if is_unconnected and cause in NO_ANSWER else Unreachable
     return kind(f"{who} does not answer", why=_reason(error), cause=cause)
 

@@ -24,13 +24,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.ids import SiteId
-from agent.membership.member_addresses import (
-    can_relay,
-    has_one_port,
-    ip_of,
-    is_hidden,
-    is_off_limits,
-)
+from agent.membership.member_addresses import can_relay, has_one_port, ip_of, is_hidden, is_off_limits
 from agent.site.mesh.connection_planning import DIRECT, ConnectionPlanner, Way
 from agent.wire.home_messages import CallBack
 from agent.wire.membership_records import Address
@@ -103,8 +97,7 @@ class Dialer:
         if (
             site is None
             or where is None
-            or address
-            not in (Address(where.host, where.mesh_port), Address(where.host, where.data_port))
+            or address not in (Address(where.host, where.mesh_port), Address(where.host, where.data_port))
         ):
             async with patient_timeout(DIRECT_TIMEOUT_S):
                 made = await tcp_connect.connect((address,), self._proxy)
@@ -126,9 +119,7 @@ class Dialer:
     async def dial_for(self, caller: SiteId, site: SiteId) -> socket.socket:
         """Connect to a member as the relay of ``caller``; raises ``OSError``."""
         is_guest = site in self._homes.guests
-        ways = self._planner.ways(
-            site, monotonic_s(), is_guest=is_guest, may_detour=False, may_relay=False
-        )
+        ways = self._planner.ways(site, monotonic_s(), is_guest=is_guest, may_detour=False, may_relay=False)
         return (await self._by_any(ways, Target(site), caller)).socket
 
     async def _by_any(self, ways: Sequence[Way], target: Target, caller: SiteId) -> Dialed:
@@ -155,9 +146,7 @@ class Dialer:
 
         with contextlib.suppress(OSError, _ProcessEnded):
             if ways:
-                return await first_success(
-                    [(partial(attempt, way), self._head_start_s(way, site)) for way in ways]
-                )
+                return await first_success([(partial(attempt, way), self._head_start_s(way, site)) for way in ways])
         if is_remembered:
             planner.failed(site)
         if why := planner.obstacle(site):
@@ -168,9 +157,7 @@ class Dialer:
         members = self._planner.members
         if way.kind == "direct":
             return HEAD_START_S if members[site].record.homes else PATIENT_HEAD_START_S
-        slowest_s = max(
-            members[one].rtt_s or 0.0 for one in (site, way.via or site) if one in members
-        )
+        slowest_s = max(members[one].rtt_s or 0.0 for one in (site, way.via or site) if one in members)
         punch_s = PUNCH_TIMEOUT_S if way.kind == "punched" else 0.0
         return HEAD_START_S + DETOUR_ROUND_TRIPS * slowest_s + punch_s
 
@@ -186,9 +173,7 @@ class Dialer:
                     return Dialed(await self._reversed(site, via, caller))
                 if way.kind == "punched":
                     return Dialed(await self._punched(site, via))
-                return Dialed(
-                    await self._relayed(target, via), relay=None if via == self._me else via
-                )
+                return Dialed(await self._relayed(target, via), relay=None if via == self._me else via)
         except OSError as error:
             through = "" if via == self._me else f" through {self._planner.name(via)}"
             why = error.strerror or str(error) or "no answer in time"
@@ -229,9 +214,8 @@ class Dialer:
             raise OSError(errno.EHOSTUNREACH, "it has no address that means anything here")
         is_forbidden = partial(is_off_limits, own_host=self._planner.own().endpoint.host)
         return await tcp_connect.connect(
-            addresses, self._proxy, is_forbidden if is_for_another else lambda _: False,
-            shares_port=shares_port,
-        )  # fmt: skip
+            addresses, self._proxy, is_forbidden if is_for_another else lambda _: False, shares_port=shares_port
+        )
 
     async def _detach(self, made: Connected, site: SiteId, path: str) -> str:
         return await request_detach(made, self._context, self._verify, site, path)
@@ -241,15 +225,11 @@ class Dialer:
             return await self.call_back(site, caller)
         with self._expecting(site) as (number, coming):
             made = await self.connect_directly(home)
-            await self._detach(
-                made, home, ASK_PATH.format(site=site.hex(), number=number, caller=caller.hex())
-            )
+            await self._detach(made, home, ASK_PATH.format(site=site.hex(), number=number, caller=caller.hex()))
             made.close()
             return await coming
 
-    async def call_back(
-        self, guest: SiteId, caller: SiteId, punch: Address | None = None
-    ) -> socket.socket:
+    async def call_back(self, guest: SiteId, caller: SiteId, punch: Address | None = None) -> socket.socket:
         """Have a guest of this site connect to it; see ``CallBack``. The caller limits the time."""
         with self._expecting(guest) as (number, coming):
             self._homes.call_back(guest, CallBack(number, self._me, caller, punch))
@@ -316,9 +296,7 @@ class Dialer:
 
     async def _punch(self, made: Connected, other: Address) -> socket.socket:
         """Connect to the other site from the local port of ``made``, for which the router has a mapping."""
-        if ip_of(other.host) is None or is_off_limits(
-            other.host, self._planner.own().endpoint.host
-        ):
+        if ip_of(other.host) is None or is_off_limits(other.host, self._planner.own().endpoint.host):
             raise Declined("it names no address of another machine")
         async with asyncio.timeout(PUNCH_TIMEOUT_S):
             return (await tcp_connect.connect_to(other, made.socket.getsockname()[1])).socket

@@ -24,13 +24,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, ConfigError, Malformed
 from agent.foundation.ids import SiteId, short
 from agent.foundation.token_bucket import SenderBuckets
-from agent.identity.gossip_encryption import (
-    FORWARD_BYTES,
-    FORWARDED,
-    FORWARDS_MAX,
-    SHORT_ID_BYTES,
-    Forwarded,
-)
+from agent.identity.gossip_encryption import FORWARD_BYTES, FORWARDED, FORWARDS_MAX, SHORT_ID_BYTES, Forwarded
 from agent.membership.gossip_paths import GossipPaths, Hop
 from agent.membership.member_addresses import ip_of
 from agent.wire.gossip import GOSSIP, GossipMessage
@@ -157,9 +151,7 @@ class GossipSocket:
         receive, since = bound.recvfrom, self._behind_since.pop(bound, None)
         for number in range(_DATAGRAMS_PER_TURN):
             try:
-                data, source = receive(
-                    FORWARD_BYTES + PACKET_BYTES_MAX + 1
-                )  # one more, to detect longer ones
+                data, source = receive(FORWARD_BYTES + PACKET_BYTES_MAX + 1)  # one more, to detect longer ones
             except BlockingIOError:
                 if number == 0:  # the error queue has woken us
                     self._drain_errors(bound)

@@ -74,14 +74,10 @@ class HomeConnections:
         async with connection:
             await self._exchange(home, connection, self.homes)
 
-    async def _exchange(
-        self, site: SiteId, connection: WebSocket, outboxes: dict[SiteId, _Outbox]
-    ) -> None:
+    async def _exchange(self, site: SiteId, connection: WebSocket, outboxes: dict[SiteId, _Outbox]) -> None:
         with contextlib.suppress(OSError, AttributeError):  # it has been closed already
             # Probes every three seconds would cost a metered link 3 MB a day.
-            connection.get_extra_info("socket").setsockopt(
-                socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0
-            )
+            connection.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
         outbox = outboxes[site] = _Outbox(QUEUED_MAX)
         writing = asyncio.create_task(_write(connection, outbox))
         self._changed(site)

@@ -115,12 +115,7 @@ class _Listener(RecordUpdateListener):
     """Processes announcements as they arrive, without keeping them."""
 
     def __init__(
-        self,
-        cluster: str,
-        me: Advert | None,
-        gate: PacketFilter,
-        counts: AnnouncementCounts,
-        found: Found,
+        self, cluster: str, me: Advert | None, gate: PacketFilter, counts: AnnouncementCounts, found: Found
     ) -> None:
         self._cluster, self._gate, self._counts, self._found = cluster, gate, counts, found
         self._own = set() if me is None else {f"{me.instance}.{SERVICE}", _server(me)}
@@ -141,9 +136,7 @@ class _Listener(RecordUpdateListener):
         self._zeroconf = zc
         for update in islice(records, RECORDS_MAX):
             record = update.new
-            if record.key in self._own or (
-                isinstance(record, DNSPointer) and record.alias.lower() in self._own
-            ):
+            if record.key in self._own or (isinstance(record, DNSPointer) and record.alias.lower() in self._own):
                 self._check_conflict(record)
                 continue
             self._fresh.append(record)
@@ -274,9 +267,7 @@ class Mdns:
         """Another host that announces this site's name; empty if there is none."""
         return self._listener.conflict
 
-    async def start(
-        self, choice: Choice, endpoint: Endpoint, addresses: Sequence[str], sequence: int
-    ) -> None:
+    async def start(self, choice: Choice, endpoint: Endpoint, addresses: Sequence[str], sequence: int) -> None:
         """Start browsing and announcing; errors are stored in ``failure``, not raised.
 
         Args:
@@ -288,9 +279,7 @@ class Mdns:
         async with self._changing:
             await self._start(choice, endpoint, addresses, sequence)
 
-    async def _start(
-        self, choice: Choice, endpoint: Endpoint, addresses: Sequence[str], sequence: int
-    ) -> None:
+    async def _start(self, choice: Choice, endpoint: Endpoint, addresses: Sequence[str], sequence: int) -> None:
         self.choice, self.announced = choice, tuple(addresses[:ADDRESSES_MAX])
         try:
             self._bound_to = multicast_addresses(choice)
@@ -319,9 +308,7 @@ class Mdns:
     def _start_again(self, again: _Announcement) -> None:
         self._starting = asyncio.ensure_future(self.update(*again))
 
-    async def update(
-        self, choice: Choice, endpoint: Endpoint, addresses: Sequence[str], sequence: int
-    ) -> None:
+    async def update(self, choice: Choice, endpoint: Endpoint, addresses: Sequence[str], sequence: int) -> None:
         """Update the announcement after a change of interfaces or addresses, and query again."""
         async with self._changing:
             if self._zeroconf is None or self.failure:
@@ -356,9 +343,7 @@ class Mdns:
     def _note_own_addresses(self) -> None:
         """Keep former addresses too: packets from them are still on their way when a link goes down."""
         now = [str(address.ip) for one in self.choice.used for address in one.addresses]
-        newest = dict.fromkeys(
-            ("127.0.0.1", *self._bound_to, *self.announced, *now, *self._listener.local)
-        )
+        newest = dict.fromkeys(("127.0.0.1", *self._bound_to, *self.announced, *now, *self._listener.local))
         self._listener.local = tuple(newest)[: len(now) + FORMER_ADDRESSES_MAX]
 
     def _announcement(self, endpoint: Endpoint, sequence: int) -> AsyncServiceInfo:
@@ -414,10 +399,7 @@ class Mdns:
 
 
 async def browse_once(
-    cluster: bytes,
-    interfaces: Sequence[str] = (),
-    for_s: float = 2.0,
-    denied: Sequence[str] = BRIDGES,
+    cluster: bytes, interfaces: Sequence[str] = (), for_s: float = 2.0, denied: Sequence[str] = BRIDGES
 ) -> list[tuple[Endpoint, SiteId]]:
     """Return the sites of ``cluster`` that answer within ``for_s`` seconds, without announcing anything.
 

@@ -19,13 +19,7 @@ from agent.drivers.mesh.dialer import DIRECT_TIMEOUT_S, Dialer
 from agent.drivers.mesh.relay_server import RelayPlaces, number_in, site_in
 from agent.drivers.mesh.server import MemberHandler
 from agent.drivers.network.connection_pool import Target
-from agent.drivers.network.splice import (
-    HEARTBEAT_S,
-    SocketLink,
-    SplicedConnection,
-    StreamLink,
-    splice,
-)
+from agent.drivers.network.splice import HEARTBEAT_S, SocketLink, SplicedConnection, StreamLink, splice
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.foundation.errors import AtollError, Busy, Malformed, NotFound
 from agent.foundation.ids import SiteId
@@ -49,11 +43,7 @@ class OlderRelay:
     """One site's part in such connections: as their relay, their caller, or their target."""
 
     def __init__(
-        self,
-        planner: ConnectionPlanner,
-        dialer: Dialer,
-        places: RelayPlaces,
-        open_socket: OpenSocket,
+        self, planner: ConnectionPlanner, dialer: Dialer, places: RelayPlaces, open_socket: OpenSocket
     ) -> None:
         self._planner, self._dialer, self._places = planner, dialer, places
         self._open_socket = open_socket
@@ -89,9 +79,7 @@ class OlderRelay:
         if relay == self._planner.own().site:
             return await self._socket_of(await self._open(target.site, port))
         try:
-            opened = await self._open_socket(
-                relay, TO_PATH.format(site=target.site.hex(), port=port)
-            )
+            opened = await self._open_socket(relay, TO_PATH.format(site=target.site.hex(), port=port))
         except AtollError as error:
             raise OSError(error.why or str(error)) from None
         return await self._socket_of(SocketLink(opened))
@@ -140,9 +128,7 @@ class OlderRelay:
             made = await self._dialer.connect_directly(site, number, is_for_another=True)
             return StreamLink(*await asyncio.open_connection(sock=made.socket))
 
-    async def _have_it_come(
-        self, site: SiteId, waiting: web.WebSocketResponse, port: str
-    ) -> SplicedConnection:
+    async def _have_it_come(self, site: SiteId, waiting: web.WebSocketResponse, port: str) -> SplicedConnection:
         number = next(self._numbers)
         link: asyncio.Future[SocketLink] = asyncio.get_running_loop().create_future()
         self._coming[number] = site, link

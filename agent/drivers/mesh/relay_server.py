@@ -12,15 +12,7 @@ from typing import Final
 
 from aiohttp import web
 
-from agent.drivers.mesh.dialer import (
-    ASK_PATH,
-    COME_PATH,
-    DETOUR_TIMEOUT_S,
-    FROM_PATH,
-    PUNCH_PATH,
-    TO_PATH,
-    Dialer,
-)
+from agent.drivers.mesh.dialer import ASK_PATH, COME_PATH, DETOUR_TIMEOUT_S, FROM_PATH, PUNCH_PATH, TO_PATH, Dialer
 from agent.drivers.mesh.home_connections import HOME_PATH, HomeConnections
 from agent.drivers.mesh.server import MemberHandler
 from agent.drivers.network.tls_detach import accept_detach
@@ -84,12 +76,7 @@ class RelayServer:
     """The routes under ``/relay/2``."""
 
     def __init__(
-        self,
-        planner: ConnectionPlanner,
-        dialer: Dialer,
-        homes: HomeConnections,
-        places: RelayPlaces,
-        copy: Copy,
+        self, planner: ConnectionPlanner, dialer: Dialer, homes: HomeConnections, places: RelayPlaces, copy: Copy
     ) -> None:
         self._planner, self._dialer, self._homes = planner, dialer, homes
         self._places, self._copy = places, copy
@@ -97,9 +84,13 @@ class RelayServer:
     def handlers(self) -> dict[str, MemberHandler]:
         """The handlers of members' GET requests, by path."""
         return {
-            HOME_PATH: self._home, TO_PATH: self._to, ASK_PATH: self._ask, PUNCH_PATH: self._punch,
-            COME_PATH: self._come, FROM_PATH: self._from,
-        }  # fmt: skip
+            HOME_PATH: self._home,
+            TO_PATH: self._to,
+            ASK_PATH: self._ask,
+            PUNCH_PATH: self._punch,
+            COME_PATH: self._come,
+            FROM_PATH: self._from,
+        }
 
     async def _home(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
         self._places.require_enabled()
@@ -115,10 +106,7 @@ class RelayServer:
         return web.Response()
 
     async def _ask(self, request: web.Request, sender: SiteId) -> web.StreamResponse:
-        guest, message = (
-            self._guest(request),
-            CallBack(number_in(request), sender, site_in(request, "caller")),
-        )
+        guest, message = (self._guest(request), CallBack(number_in(request), sender, site_in(request, "caller")))
         self._homes.call_back(guest, message)
         (await accept_detach(request)).close()
         return web.Response()

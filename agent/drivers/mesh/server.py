@@ -95,9 +95,7 @@ class MeshServer:
         Raises:
             ConfigError: the address cannot be bound.
         """
-        app = web.Application(
-            client_max_size=MESH_BODY_BYTES_MAX, middlewares=[_limit_anonymous_requests()]
-        )
+        app = web.Application(client_max_size=MESH_BODY_BYTES_MAX, middlewares=[_limit_anonymous_requests()])
         app.router.add_post(CALL_PATH, self._call)
         app.router.add_get(CHAIN_PATH, self._show_chain)
         app.router.add_post(JOIN_PATH, self._joined)
@@ -107,9 +105,8 @@ class MeshServer:
         for path, handler in self._relay.items():
             app.router.add_get(path, partial(self._for_member, handler), allow_head=False)
         runner = self._runner = web.AppRunner(
-            app, access_log=None, keepalive_timeout=IDLE_S, lingering_time=1.0, max_headers=32,
-            shutdown_timeout=0.5,
-        )  # fmt: skip
+            app, access_log=None, keepalive_timeout=IDLE_S, lingering_time=1.0, max_headers=32, shutdown_timeout=0.5
+        )
         await runner.setup()
         protocols = runner.server
         assert protocols is not None, "set up just now"

@@ -83,9 +83,7 @@ class MeshTraffic:
             asked.setblocking(True)
             asked.settimeout(1.0)
             for family in (socket.AF_INET, socket.AF_INET6):
-                request = struct.pack(
-                    "=BBBxI48x", family, socket.IPPROTO_TCP, 1 << (_INFO - 1), _ESTABLISHED
-                )
+                request = struct.pack("=BBBxI48x", family, socket.IPPROTO_TCP, 1 << (_INFO - 1), _ESTABLISHED)
                 size = _HEADER.size + len(request)
                 asked.send(_HEADER.pack(size, _SOCK_DIAG_BY_FAMILY, _DUMP, 0, 0) + request)
                 is_done = False
@@ -105,9 +103,7 @@ class MeshTraffic:
             if len(info) < _ACKED_AT + _COUNTS.size:
                 continue
             acked, received, packets_out, packets_in = _COUNTS.unpack_from(info, _ACKED_AT)
-            yield TrafficBytes(
-                acked + packets_out * TCP_HEADER_BYTES, received + packets_in * TCP_HEADER_BYTES
-            )
+            yield TrafficBytes(acked + packets_out * TCP_HEADER_BYTES, received + packets_in * TCP_HEADER_BYTES)
 
 
 def _diagnostics(groups: int) -> socket.socket:

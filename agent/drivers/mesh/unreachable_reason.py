@@ -33,10 +33,15 @@ _ERRNO = {
     errno.EPIPE: UnreachableReason.BROKEN_OFF,
 }
 _VERIFY = {  # X509_V_ERR_* (openssl-verify(1)): faults of the peer's chain
-    2: UnreachableReason.WRONG_CLUSTER, 18: UnreachableReason.WRONG_CLUSTER, 19: UnreachableReason.WRONG_CLUSTER,
-    20: UnreachableReason.WRONG_CLUSTER, 21: UnreachableReason.WRONG_CLUSTER, 7: UnreachableReason.WRONG_CLUSTER,
-    9: UnreachableReason.NOT_YET_VALID, 10: UnreachableReason.EXPIRED,
-}  # fmt: skip
+    2: UnreachableReason.WRONG_CLUSTER,
+    18: UnreachableReason.WRONG_CLUSTER,
+    19: UnreachableReason.WRONG_CLUSTER,
+    20: UnreachableReason.WRONG_CLUSTER,
+    21: UnreachableReason.WRONG_CLUSTER,
+    7: UnreachableReason.WRONG_CLUSTER,
+    9: UnreachableReason.NOT_YET_VALID,
+    10: UnreachableReason.EXPIRED,
+}
 _ALERTS = {  # faults of our chain reported by the peer (RFC 8446, section 6.2), with OpenSSL's names
     "UNKNOWN_CA": UnreachableReason.WE_WRONG_CLUSTER,
     "CERTIFICATE_EXPIRED": UnreachableReason.WE_EXPIRED,
@@ -123,6 +128,4 @@ def _chain(error: BaseException) -> Iterator[BaseException]:
             one.__cause__,
             one.__context__ if not one.__suppress_context__ else None,
         )
-        waiting += [
-            other for other in behind if isinstance(other, BaseException) and other is not one
-        ]
+        waiting += [other for other in behind if isinstance(other, BaseException) and other is not one]

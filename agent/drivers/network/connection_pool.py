@@ -162,9 +162,7 @@ class SitePool(aiohttp.BaseConnector):
         try:
             async with patient_timeout(timeout.sock_connect):
                 dialed = await self._dial(target, Address(host, req.port or 0))
-                site, protocol = await self._handshake(
-                    dialed, cast("ssl.SSLContext", req.ssl), target
-                )
+                site, protocol = await self._handshake(dialed, cast("ssl.SSLContext", req.ssl), target)
         except OSError as error:
             if isinstance(error, TimeoutError) and error.errno is None:
                 raise
@@ -191,9 +189,7 @@ class SitePool(aiohttp.BaseConnector):
                 dialed.socket.detach()
             raise
         try:
-            identity = require_site(
-                transport.get_extra_info("ssl_object"), self._verify, target.site
-            )
+            identity = require_site(transport.get_extra_info("ssl_object"), self._verify, target.site)
         except BaseException:
             transport.abort()
             raise
@@ -217,9 +213,7 @@ class SitePool(aiohttp.BaseConnector):
         """Abort connections from addresses that this machine no longer has."""
         for transport, _ in self._open():
             name = transport.get_extra_info("sockname")
-            if isinstance(name, tuple) and not is_here(
-                _without_zone(name[0]).removeprefix("::ffff:")
-            ):
+            if isinstance(name, tuple) and not is_here(_without_zone(name[0]).removeprefix("::ffff:")):
                 transport.abort()
 
     def silent_relays(self, silent_s: float) -> set[SiteId] | None:

@@ -105,9 +105,7 @@ def url_host(host: str) -> str:
     return f"[{host}]" if ":" in host else host
 
 
-def _head(
-    method: str, path: str, headers: Mapping[str, str], server: Server, body_bytes: int
-) -> bytes:
+def _head(method: str, path: str, headers: Mapping[str, str], server: Server, body_bytes: int) -> bytes:
     lines = [f"{method} {_quoted(path)} HTTP/1.1", f"Host: {url_host(server.host)}:{server.port}"]
     lines += [f"{name}: {value}" for name, value in headers.items()]
     lines += [f"Content-Length: {body_bytes}", "", ""]
@@ -126,6 +124,9 @@ def _quoted(path: str) -> str:
 def _target(server: Server) -> ClientRequest:
     """Return what the pool needs to know to find or make a connection."""
     return ClientRequest(
-        "GET", URL(f"https://{url_host(server.host)}:{server.port}"), ssl=server.context, server_hostname=server.key,
+        "GET",
+        URL(f"https://{url_host(server.host)}:{server.port}"),
+        ssl=server.context,
+        server_hostname=server.key,
         loop=asyncio.get_running_loop(),
-    )  # fmt: skip
+    )

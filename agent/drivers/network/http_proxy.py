@@ -96,9 +96,7 @@ class Proxy:
             )
         found = _STATUS.match(head)
         if found is None or not _HEAD_END.search(head):
-            raise ProxyRefused(
-                f"{self} does not answer as an HTTP proxy does; check [network] proxy"
-            )
+            raise ProxyRefused(f"{self} does not answer as an HTTP proxy does; check [network] proxy")
         status = int(found[1])
         if not HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
             raise self.refusal(status, host, port, head)
@@ -125,16 +123,12 @@ class Proxy:
     def unreachable(self, error: OSError) -> ProxyRefused:
         """Return the error for a failed connection to the proxy itself."""
         why = error.strerror or "no answer in time"
-        return ProxyRefused(
-            f"the proxy {self} cannot be reached ({why}); check its address and that it runs"
-        )
+        return ProxyRefused(f"the proxy {self} cannot be reached ({why}); check its address and that it runs")
 
     def refusal(self, status: int, host: str, port: int, head: bytes = b"") -> ProxyRefused:
         """Return the error for a response with this status; ``head``: its lines, if they are known."""
         remedy = self._remedy(status, head, port)
-        return ProxyRefused(
-            f"the proxy {self} answers {status} for {authority(host, port)}: {remedy}", status
-        )
+        return ProxyRefused(f"the proxy {self} answers {status} for {authority(host, port)}: {remedy}", status)
 
     def _remedy(self, status: int, head: bytes, port: int) -> str:
         # tinyproxy answers a wrong password with 401.
@@ -146,19 +140,13 @@ class Proxy:
                     f"it wants a login by {' or '.join(schemes)}, and Atoll has only Basic;"
                     " ask its administrator for that, or to exempt this machine"
                 )
-            what = (
-                "it refuses the user or password; check"
-                if self.user
-                else "it wants a password; set"
-            )
+            what = "it refuses the user or password; check" if self.user else "it wants a password; set"
             return f"{what} [network] proxy_user and proxy_password_file"
         if status == HTTPStatus.FORBIDDEN:
             allow = "ask its administrator to allow this host and port"
             if port == 443:  # noqa: PLR2004 - HTTPS
                 return allow
-            return (
-                f"{allow}, or give that site mesh_port = 443, the only port that many proxies allow"
-            )
+            return f"{allow}, or give that site mesh_port = 443, the only port that many proxies allow"
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR and status != HTTPStatus.NOT_IMPLEMENTED:
             return "it cannot reach that address; check the name, that the site runs, and that its port is open"
         return "it opens no tunnel; check [network] proxy, and that it allows the method CONNECT"

@@ -37,11 +37,8 @@ OK: Final = 200
 _TOO_LONG: Final = ("maximum context length", "is too large to process")
 
 _NEAR: Final = tuple(
-    ip_network(one)
-    for one in (
-        "127.0.0.0/8", "::1/128", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7",
-    )
-)  # fmt: skip
+    ip_network(one) for one in ("127.0.0.0/8", "::1/128", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
+)
 """Private networks. Link-local addresses are left out, because clouds serve credentials there."""
 
 
@@ -129,8 +126,7 @@ class ModelServer:
                 raise self.unreachable(error) from None
         if response.status != OK:
             raise Unreachable(
-                f"the model server at {self.url} does not list its models",
-                why=refusal(response.status, content)[0],
+                f"the model server at {self.url} does not list its models", why=refusal(response.status, content)[0]
             )
         try:
             rows = orjson.loads(content)["data"] or ()
@@ -200,9 +196,7 @@ class ModelServer:
                 mend="its log may say why; ask again",
             )
         why = (error.strerror if isinstance(error, OSError) else "") or str(error)
-        return Unreachable(
-            f"the model server at {self.url} cannot be reached", why=why or type(error).__name__
-        )
+        return Unreachable(f"the model server at {self.url} cannot be reached", why=why or type(error).__name__)
 
 
 class ServerConnection:
@@ -215,9 +209,7 @@ class ServerConnection:
         self._http.sock = connected
         self._response: HTTPResponse | None = None
 
-    def ask(
-        self, method: str, path: str, body: bytes | None = None, *, is_beside: bool = False
-    ) -> HTTPResponse:
+    def ask(self, method: str, path: str, body: bytes | None = None, *, is_beside: bool = False) -> HTTPResponse:
         """Send the request and return the answer once its headers are there; ``is_beside``: the path is not below ``/v1``.
 
         Raises:
@@ -265,7 +257,7 @@ def refusal(status: int, content: bytes) -> tuple[str, str]:
         text = str(found["message"] if isinstance(found, dict) else found)
         code = found.get("code")
         # llama.cpp and vLLM have only a number there, and applications look for OpenAI's word.
-        is_long = found.get("type") == "exceed_context_size_error" or any(one in text for one in _TOO_LONG)  # fmt: skip
+        is_long = found.get("type") == "exceed_context_size_error" or any(one in text for one in _TOO_LONG)
         if is_long and not isinstance(code, str):
             code = PromptTooLong.code
     return text or f"status {status}", code if isinstance(code, str) else ""

@@ -6,9 +6,7 @@ out of that set, and stays usable here.
 
 import ctypes
 
-NEEDED = (
-    "a port below 1024 needs CAP_NET_BIND_SERVICE, which the unit of the current package grants"
-)
+NEEDED = "a port below 1024 needs CAP_NET_BIND_SERVICE, which the unit of the current package grants"
 UNPRIVILEGED_PORT_MIN = 1024
 _PR_CAP_AMBIENT, _RAISE, _LOWER, _CAP_NET_BIND_SERVICE = 47, 2, 3, 10
 

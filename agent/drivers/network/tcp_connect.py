@@ -62,9 +62,13 @@ def set_link_options(connection: socket.socket) -> None:
     """
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in (
-        (socket.TCP_KEEPIDLE, KEEPALIVE_AFTER_S), (socket.TCP_KEEPINTVL, 1), (socket.TCP_KEEPCNT, 3),
-        (socket.TCP_USER_TIMEOUT, SILENT_MS_MAX), (socket.TCP_MAXSEG, SEGMENT_BYTES), (socket.TCP_NODELAY, 1),
-    ):  # fmt: skip
+        (socket.TCP_KEEPIDLE, KEEPALIVE_AFTER_S),
+        (socket.TCP_KEEPINTVL, 1),
+        (socket.TCP_KEEPCNT, 3),
+        (socket.TCP_USER_TIMEOUT, SILENT_MS_MAX),
+        (socket.TCP_MAXSEG, SEGMENT_BYTES),
+        (socket.TCP_NODELAY, 1),
+    ):
         connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
@@ -156,15 +160,11 @@ async def connect(
     return await first_success([(partial(attempt, one), HEAD_START_S) for one in addresses])
 
 
-async def _by_name(
-    address: Address, is_forbidden: Callable[[str], bool], *, shares_port: bool
-) -> Connected:
+async def _by_name(address: Address, is_forbidden: Callable[[str], bool], *, shares_port: bool) -> Connected:
     hosts = [address.host]
     if ip_of(address.host) is None:
         try:
-            found = await asyncio.get_running_loop().getaddrinfo(
-                address.host, address.port, type=socket.SOCK_STREAM
-            )
+            found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
         except ValueError as error:  # a record may hold any text
             raise socket.gaierror(socket.EAI_NONAME, f"not a host name: {error}") from None
         hosts = list(dict.fromkeys(str(one[4][0]) for one in found))[:RESOLVED_MAX]
@@ -178,9 +178,7 @@ async def _by_name(
 
 def _require_allowed(host: str, is_forbidden: Callable[[str], bool]) -> None:
     if is_forbidden(host):
-        raise OSError(
-            errno.EPERM, f"{host} is a local address, to which no site connects for another"
-        )
+        raise OSError(errno.EPERM, f"{host} is a local address, to which no site connects for another")
 
 
 async def connect_to(address: Address, shared_port: int | None = None) -> Connected:

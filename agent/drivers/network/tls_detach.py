@@ -33,9 +33,7 @@ class Declined(OSError):
     """The other site has answered the request with an error."""
 
 
-async def request_detach(
-    made: Connected, context: ssl.SSLContext, verify: Verify, site: SiteId, path: str
-) -> str:
+async def request_detach(made: Connected, context: ssl.SSLContext, verify: Verify, site: SiteId, path: str) -> str:
     """Ask ``site`` to take the connection for ``path``; return the note in its answer. Closes it on failure.
 
     Raises:
@@ -43,9 +41,8 @@ async def request_detach(
     """
     try:
         reader, writer = await asyncio.open_connection(
-            sock=made.socket.dup(), ssl=context, server_hostname=made.name or server_name(site),
-            limit=TEXT_BYTES_MAX,
-        )  # fmt: skip
+            sock=made.socket.dup(), ssl=context, server_hostname=made.name or server_name(site), limit=TEXT_BYTES_MAX
+        )
         try:
             require_site(writer.get_extra_info("ssl_object"), verify, site)
             writer.write(f"GET {path} HTTP/1.1\r\nHost: {server_name(site)}\r\n\r\n".encode())
@@ -68,13 +65,7 @@ async def _read_answer(reader: asyncio.StreamReader) -> str:
             return str(headers.get(NOTE_HEADER, ""))
         size = min(int(headers.get("Content-Length", 0)), TEXT_BYTES_MAX)
         text = (await reader.readexactly(size)).decode("utf-8", "replace")
-    except (
-        EOFError,
-        ValueError,
-        LookupError,
-        asyncio.LimitOverrunError,
-        http.client.HTTPException,
-    ):
+    except (EOFError, ValueError, LookupError, asyncio.LimitOverrunError, http.client.HTTPException):
         raise ConnectionResetError("the connection broke off") from None
     raise Declined(text)
 
@@ -92,9 +83,7 @@ async def accept_detach(request: web.Request, note: str = "") -> socket.socket:
     bare: socket.socket = connection.dup()
     try:
         bare.setblocking(False)
-        transport.write(
-            f"HTTP/1.1 101 Switching Protocols\r\n{NOTE_HEADER}: {note}\r\n\r\n".encode()
-        )
+        transport.write(f"HTTP/1.1 101 Switching Protocols\r\n{NOTE_HEADER}: {note}\r\n\r\n".encode())
         transport.abort()
         async with patient_timeout(DETACHED_TIMEOUT_S):
             await _skip(bare, len(DETACHED))

@@ -144,9 +144,7 @@ class HandshakeGate:
         """The relay of an adopted connection."""
         return self._relays.get(protocol)
 
-    def adopt(
-        self, connection: socket.socket, relay: SiteId | None = None, *, is_member: bool = True
-    ) -> None:
+    def adopt(self, connection: socket.socket, relay: SiteId | None = None, *, is_member: bool = True) -> None:
         """Serve a connection that was not accepted here, such as one that this site has made for a caller."""
         host = ""
         with contextlib.suppress(OSError):  # then the handshake fails
@@ -361,9 +359,11 @@ class HandshakeGate:
 
         try:
             transport, _ = await loop.connect_accepted_socket(
-                factory, pending.connection, ssl=self._context,
+                factory,
+                pending.connection,
+                ssl=self._context,
                 ssl_handshake_timeout=timeout_s * self._slowdown.factor(),
-            )  # fmt: skip
+            )
         except OSError:  # TLS errors and time-outs are also OSErrors
             self.turned_away += 1
             return

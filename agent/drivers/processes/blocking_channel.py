@@ -87,9 +87,7 @@ class Assembly:
     def read(self, connection: socket.socket) -> bool:
         """Read once; False at the end of the stream."""
         try:
-            data, ancillary, flags, _ = connection.recvmsg(
-                READ_BYTES, _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC
-            )
+            data, ancillary, flags, _ = connection.recvmsg(READ_BYTES, _ANCILLARY_BYTES, socket.MSG_CMSG_CLOEXEC)
         except (ConnectionError, ValueError):
             return False
         for level, kind, content in ancillary:
@@ -97,10 +95,7 @@ class Assembly:
                 complete = content[: len(content) - len(content) % _DESCRIPTOR.size]
                 self._descriptors.extend(number for (number,) in _DESCRIPTOR.iter_unpack(complete))
         if flags & socket.MSG_CTRUNC:
-            raise Malformed(
-                "descriptors were lost on a channel",
-                why="the process may be at its limit of open files",
-            )
+            raise Malformed("descriptors were lost on a channel", why="the process may be at its limit of open files")
         self._data += data
         return bool(data)
 

@@ -8,13 +8,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Self
 
-from agent.drivers.processes.blocking_channel import (
-    Assembly,
-    Frame,
-    ancillary,
-    closed_error,
-    header,
-)
+from agent.drivers.processes.blocking_channel import Assembly, Frame, ancillary, closed_error, header
 from agent.foundation.errors import Busy, Malformed, Unreachable
 
 LATER_S = 0.05

@@ -136,9 +136,7 @@ def _places(wheels: Sequence[Wheel], chosen: Sequence[Wheel]) -> list[Place]:
 
 
 async def _run(folder: Path, places: Sequence[Place], source: int) -> None:
-    command = module_command(
-        "agent.workers.bundles.wheel_unpacking", str(folder), json.dumps(places)
-    )
+    command = module_command("agent.workers.bundles.wheel_unpacking", str(folder), json.dumps(places))
     unpacking = await asyncio.create_subprocess_exec(
         *command, env=dict(code_path()), stdin=source, stdout=PIPE, stderr=DEVNULL
     )

@@ -34,8 +34,7 @@ _16_BYTES: Final = rb"[A-Za-z0-9+/]{21}[AQgw]"
 """In Base64 without padding; the last letter has unused bits, which must be zero."""
 _32_BYTES: Final = rb"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]"
 _HEADER: Final = re.compile(
-    rb"(%s-> scrypt (%s) ([1-9][0-9]?)\n(%s)\n---) (%s)\n"
-    % (re.escape(_VERSION), _16_BYTES, _32_BYTES, _32_BYTES)
+    rb"(%s-> scrypt (%s) ([1-9][0-9]?)\n(%s)\n---) (%s)\n" % (re.escape(_VERSION), _16_BYTES, _32_BYTES, _32_BYTES)
 )
 _HEADER_LINES: Final = 4
 _LINE_BYTES_MAX: Final = 64
@@ -96,9 +95,7 @@ class DecryptedReader:
         try:
             key = ChaCha20Poly1305(wrap_key).decrypt(bytes(12), _decoded(header[4]), None)
         except InvalidTag:
-            raise UsageError(
-                f"{file.name} does not open", why="the passphrase is wrong", mend="try it again"
-            ) from None
+            raise UsageError(f"{file.name} does not open", why="the passphrase is wrong", mend="try it again") from None
         if not hmac.compare_digest(_mac(key, header[1]), _decoded(header[5])):
             raise self._damaged("its header was changed")
         self._cipher = ChaCha20Poly1305(_derived(key, file.read(_KEY_BYTES), b"payload"))
@@ -124,9 +121,7 @@ class DecryptedReader:
         try:
             plain = self._cipher.decrypt(_nonce(self._count, is_last=self._is_over), piece, None)
         except InvalidTag:
-            raise self._damaged(
-                "its end is missing, or was changed" if self._is_over else "it was changed"
-            ) from None
+            raise self._damaged("its end is missing, or was changed" if self._is_over else "it was changed") from None
         self._count += 1
         return plain
 

@@ -213,9 +213,7 @@ def found_cluster(
         _write(staged / "chain.pem", _pem(leaf, issuer.certificate))
         staged.rename(directory)
         synced(directory.parent)
-    return FoundingResult(
-        load(directory), directory / "operator" / "root.key", directory / "admin.key"
-    )
+    return FoundingResult(load(directory), directory / "operator" / "root.key", directory / "admin.key")
 
 
 def prepare_join(directory: Path) -> JoinKeys:
@@ -238,9 +236,7 @@ def prepare_join(directory: Path) -> JoinKeys:
     return JoinKeys(_load_ed25519(directory / "site.key"), _load_x25519(directory / "gossip.key"))
 
 
-def complete_join(
-    directory: Path, *, chain: tuple[bytes, ...], root: bytes, trust: tuple[bytes, ...]
-) -> SiteKeys:
+def complete_join(directory: Path, *, chain: tuple[bytes, ...], root: bytes, trust: tuple[bytes, ...]) -> SiteKeys:
     """Store the issuer's answer, which ``agent.identity.join_tokens.accept_reply`` has verified.
 
     Raises:
@@ -577,9 +573,7 @@ def _as_config_error(directory: Path) -> Iterator[None]:
 
 # --- encodings -----------------------------------------------------------------------------------
 def _pem(*certificates: bytes) -> bytes:
-    return b"".join(
-        x509.load_der_x509_certificate(der).public_bytes(Encoding.PEM) for der in certificates
-    )
+    return b"".join(x509.load_der_x509_certificate(der).public_bytes(Encoding.PEM) for der in certificates)
 
 
 def _private_pem(key: Ed25519PrivateKey | X25519PrivateKey) -> bytes:
@@ -594,12 +588,6 @@ def _encrypted_pem(key: Ed25519PrivateKey, passphrase: str) -> bytes:
 def _derive_password(passphrase: str, cluster: bytes) -> bytes:
     """Derive the PKCS8 password: PKCS8's own 2,048 rounds of PBKDF2 are too few for a passphrase."""
     derived = hashlib.scrypt(
-        passphrase.encode(),
-        salt=cluster,
-        n=_SCRYPT_N,
-        r=_SCRYPT_R,
-        p=_SCRYPT_P,
-        maxmem=64 << 20,
-        dklen=32,
+        passphrase.encode(), salt=cluster, n=_SCRYPT_N, r=_SCRYPT_R, p=_SCRYPT_P, maxmem=64 << 20, dklen=32
     )
     return b64encode(derived)

@@ -10,9 +10,7 @@ def metric_family(name: str, kind: str, help_text: str, samples: Mapping[str, ob
     return "".join(metric_parts(name, kind, help_text, samples))
 
 
-def metric_parts(
-    name: str, kind: str, help_text: str, samples: Mapping[str, object]
-) -> Iterator[str]:
+def metric_parts(name: str, kind: str, help_text: str, samples: Mapping[str, object]) -> Iterator[str]:
     """Yield the text of ``metric_family``, one sample at a time."""
     yield f"# HELP {name} {help_text}\n# TYPE {name} {kind}\n"
     for labels, value in samples.items():

@@ -36,9 +36,7 @@ CHAIN_MAX = 8
 """Causes of an exception that are looked at."""
 READ_MAX = 5000
 """Records read at once."""
-_OLD_JOB_ERROR = re.compile(
-    r"job \S+: (no update for round \d+|the [a-z ]+ was not evaluated here|\w+ failed): "
-)
+_OLD_JOB_ERROR = re.compile(r"job \S+: (no update for round \d+|the [a-z ]+ was not evaluated here|\w+ failed): ")
 """Earlier releases have logged the errors of jobs' code in full, as ``atoll.site``. The file outlives an upgrade."""
 
 

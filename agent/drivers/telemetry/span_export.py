@@ -22,11 +22,7 @@ TIMEOUT_S = 5.0
 SEND_EVERY_S = 1.0
 END_S = 1.0
 """How long the last spans may take when the site stops."""
-_KINDS = {
-    "server": api.SpanKind.SERVER,
-    "client": api.SpanKind.CLIENT,
-    "internal": api.SpanKind.INTERNAL,
-}
+_KINDS = {"server": api.SpanKind.SERVER, "client": api.SpanKind.CLIENT, "internal": api.SpanKind.INTERNAL}
 
 
 class _GivenIds(IdGenerator):
@@ -50,11 +46,9 @@ class SpanExport:
         about = {"service.name": "atoll", "service.instance.id": site, "service.version": version}
         self._provider = TracerProvider(
             sampler=ALWAYS_ON, resource=Resource(about), id_generator=self._ids, shutdown_on_exit=False
-        )  # fmt: skip
-        exporter = OTLPSpanExporter(f"{collector.rstrip('/')}/v1/traces", timeout=TIMEOUT_S)
-        self._provider.add_span_processor(
-            BatchSpanProcessor(exporter, schedule_delay_millis=SEND_EVERY_S * 1000)
         )
+        exporter = OTLPSpanExporter(f"{collector.rstrip('/')}/v1/traces", timeout=TIMEOUT_S)
+        self._provider.add_span_processor(BatchSpanProcessor(exporter, schedule_delay_millis=SEND_EVERY_S * 1000))
         self._tracer = self._provider.get_tracer("atoll")
 
     def add(
@@ -73,7 +67,7 @@ class SpanExport:
         context = Context()
         if trace.parent:
             flags = api.TraceFlags(trace.flags)
-            parent = api.SpanContext(self._ids.trace, int(trace.parent, 16), is_remote=True, trace_flags=flags)  # fmt: skip
+            parent = api.SpanContext(self._ids.trace, int(trace.parent, 16), is_remote=True, trace_flags=flags)
             context = api.set_span_in_context(api.NonRecordingSpan(parent), context)
         span = self._tracer.start_span(
             name, context, _KINDS[kind], attributes, start_time=round((ended_s - took_s) * 1e9)

@@ -57,9 +57,7 @@ class Aggregated:
 class AggregationProcess:
     """Starts the process when it is needed, and again if it has died."""
 
-    def __init__(
-        self, start: Callable[[], Awaitable[WorkerProcess]], folder: Callable[[str], Path]
-    ) -> None:
+    def __init__(self, start: Callable[[], Awaitable[WorkerProcess]], folder: Callable[[str], Path]) -> None:
         """``folder`` creates and returns the folder of a job id, to which results are written."""
         self._start, self._folder = start, folder
         self._lock = asyncio.Lock()
@@ -222,9 +220,7 @@ def _files(one: WeightedUpdate) -> list[Path]:
     return [one.update] if one.started_from is None else [one.update, one.started_from]
 
 
-async def _include_all(
-    worker: WorkerProcess, updates: Sequence[WeightedUpdate], order: Sequence[int]
-) -> Sequence[int]:
+async def _include_all(worker: WorkerProcess, updates: Sequence[WeightedUpdate], order: Sequence[int]) -> Sequence[int]:
     """Include all updates in the given order, and return it."""
     if not updates:
         raise AttemptFailed("a round without updates has no mean")
@@ -236,9 +232,7 @@ async def _include_all(
         try:
             with contextlib.ExitStack() as files:
                 given = [files.enter_context(opened(path)) for path in _files(one)]
-                await worker.ask(
-                    IncludeUpdate(one.weight), given, expect=Included, timeout_s=STEP_S_MAX
-                )
+                await worker.ask(IncludeUpdate(one.weight), given, expect=Included, timeout_s=STEP_S_MAX)
         except AttemptFailed as error:
             if not worker.is_alive and not worker.ended_by_itself:
                 raise

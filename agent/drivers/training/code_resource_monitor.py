@@ -74,12 +74,7 @@ class CodeWatch:
     """Watches a trainer's processes during one request."""
 
     def __init__(
-        self,
-        pids: Sequence[int],
-        folder: Path,
-        limits: CodeLimits,
-        threads: int,
-        expected_cpu_s: float,
+        self, pids: Sequence[int], folder: Path, limits: CodeLimits, threads: int, expected_cpu_s: float
     ) -> None:
         """``pids``: of children that were not reaped yet. ``folder``: the job's; the log is ``folder.log`` beside it.
 
@@ -117,21 +112,28 @@ class CodeWatch:
 
     def _exceeded(self, first: _Use, use: _Use, after_s: float) -> str:
         limits = self._limits
-        disk_bytes = max(
-            use.files_bytes, first.files_bytes + use.written_bytes - first.written_bytes
-        )
+        disk_bytes = max(use.files_bytes, first.files_bytes + use.written_bytes - first.written_bytes)
         reasons = (
             (after_s > limits.request_s, f"it took more than {limits.request_s / 60:g} minutes", "minutes"),
-            (use.memory_bytes > limits.memory_bytes,
-             f"it took more than {limits.memory_bytes >> 20} MiB of memory", "memory_mib"),
+            (
+                use.memory_bytes > limits.memory_bytes,
+                f"it took more than {limits.memory_bytes >> 20} MiB of memory",
+                "memory_mib",
+            ),
             (disk_bytes > limits.disk_bytes, f"it wrote more than {limits.disk_bytes >> 20} MiB", "disk_mib"),
             (use.files > FILES_MAX, f"it has made more than {FILES_MAX} files", ""),
-            (use.log_bytes - first.log_bytes > limits.log_bytes,
-             f"it printed more than {limits.log_bytes >> 20} MiB", "log_mib"),
+            (
+                use.log_bytes - first.log_bytes > limits.log_bytes,
+                f"it printed more than {limits.log_bytes >> 20} MiB",
+                "log_mib",
+            ),
             (use.threads > THREADS_MAX, f"it has started more than {THREADS_MAX} threads", ""),
-            (self.cpu_s > self._threads * after_s + SPARE_CPU_S,
-             f"it computed with more than {self._threads} threads", "threads"),
-        )  # fmt: skip
+            (
+                self.cpu_s > self._threads * after_s + SPARE_CPU_S,
+                f"it computed with more than {self._threads} threads",
+                "threads",
+            ),
+        )
         for is_exceeded, text, setting in reasons:
             if is_exceeded:
                 return text + (f"; the limit is [training.code] {setting}" if setting else "")

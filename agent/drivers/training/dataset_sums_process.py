@@ -26,9 +26,13 @@ async def read_sums(request: SumsRequest) -> DataSums | SumsFailed:
     """Return the sums, or why there are none. Cancelling this ends the process."""
     try:
         process = await asyncio.create_subprocess_exec(
-            *module_command("agent.workers.dataset_sums"), stdin=PIPE, stdout=PIPE, stderr=PIPE,
-            cwd="/", env={**_ENVIRONMENT, **code_path()},
-        )  # fmt: skip
+            *module_command("agent.workers.dataset_sums"),
+            stdin=PIPE,
+            stdout=PIPE,
+            stderr=PIPE,
+            cwd="/",
+            env={**_ENVIRONMENT, **code_path()},
+        )
     except OSError as error:
         return SumsFailed(str(error), "it cannot start a process to read its data")
     try:

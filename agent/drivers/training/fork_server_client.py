@@ -123,9 +123,7 @@ class ForkedChild:
 class ForkServerClient:
     """Starts the fork server on demand and stops it some time after the last worker."""
 
-    def __init__(
-        self, *, folder: Path, python: str, threads: int, kept_s: float, gpu: int = -1
-    ) -> None:
+    def __init__(self, *, folder: Path, python: str, threads: int, kept_s: float, gpu: int = -1) -> None:
         """Store the settings; nothing is started yet.
 
         Args:
@@ -183,10 +181,18 @@ class ForkServerClient:
         """
         began = time.monotonic()
         request = ForkRequest(
-            kind, str(folder), str(dataset or ""), threads or self._threads, memory_bytes or 0,
-            file_bytes, self._gpu if kind == "trainer" else -1, uses_optimizers, rank,
-            str(packages or ""), base=str(base or ""),
-        )  # fmt: skip
+            kind,
+            str(folder),
+            str(dataset or ""),
+            threads or self._threads,
+            memory_bytes or 0,
+            file_bytes,
+            self._gpu if kind == "trainer" else -1,
+            uses_optimizers,
+            rank,
+            str(packages or ""),
+            base=str(base or ""),
+        )
         self._forking += 1
         try:
             forking = self.spawn(self._forked(request, folder.with_suffix(".log")))
@@ -224,9 +230,7 @@ class ForkServerClient:
         self._cancel_idle_timer()
         if self._process is not None and not self._is_wanted() and not self._is_closed:
             loop = asyncio.get_running_loop()
-            self._idle_timer = loop.call_later(
-                self._kept_s, lambda: self.spawn(self._stop_if_idle())
-            )
+            self._idle_timer = loop.call_later(self._kept_s, lambda: self.spawn(self._stop_if_idle()))
 
     def spawn(self, work: Coroutine[Any, Any, ValueT]) -> asyncio.Task[ValueT]:
         """Run a task that outlives its caller; ``close`` waits for it."""
@@ -253,9 +257,7 @@ class ForkServerClient:
             with channel_and_log(log) as (ours, theirs, errors):
                 log_start = errors.tell()
                 given = (theirs.fileno(), errors.fileno())
-                reply = await fork_server.ask(
-                    request, given, expect=ForkReply, timeout_s=FORK_S_MAX
-                )
+                reply = await fork_server.ask(request, given, expect=ForkReply, timeout_s=FORK_S_MAX)
             child = ForkedChild(reply.pid, fork_server, self)
             self._children.add(child)
         return WorkerProcess(request.kind, child, Channel(ours), log, TAGS[request.kind], log_start)

@@ -23,9 +23,7 @@ REMAINDER = "remainder"
 class Gate:
     """Starts a new process for each use, so that none sees the updates of two jobs."""
 
-    def __init__(
-        self, start: Callable[[Job], Awaitable[WorkerProcess]], folder: Callable[[str], Path]
-    ) -> None:
+    def __init__(self, start: Callable[[Job], Awaitable[WorkerProcess]], folder: Callable[[str], Path]) -> None:
         """``folder`` returns the folder of a job id."""
         self._start, self._folder = start, folder
 
@@ -42,9 +40,7 @@ class Gate:
         finally:
             await worker.end()
 
-    async def release(
-        self, job: Job, round_: int, trained: Path, base: Path, *, is_noiseless: bool = False
-    ) -> Path:
+    async def release(self, job: Job, round_: int, trained: Path, base: Path, *, is_noiseless: bool = False) -> Path:
         """Return the update that may leave, and delete ``trained``; the job's next update replaces it.
 
         Raises:
@@ -55,7 +51,7 @@ class Gate:
         await asyncio.to_thread(_make_room, update, round_)
         with contextlib.ExitStack() as files:
             files.callback(trained.unlink, missing_ok=True)
-            given = [files.enter_context(one) for one in (opened(trained), opened(base), created(update))]  # fmt: skip
+            given = [files.enter_context(one) for one in (opened(trained), opened(base), created(update))]
             if job.is_quantized:
                 given.append(files.enter_context(created(left)))
                 if (folder / REMAINDER).exists():
@@ -63,9 +59,7 @@ class Gate:
             async with self.process(job) as worker:
                 request = ReleaseUpdate(job, round_, is_noiseless)
                 await worker.ask(request, given, expect=Released, timeout_s=RELEASE_S_MAX)
-            if (
-                job.is_quantized
-            ):  # after a power cut it must not hold the update, which it held first
+            if job.is_quantized:  # after a power cut it must not hold the update, which it held first
                 await asyncio.to_thread(os.fsync, given[3])
                 left.replace(folder / f"{REMAINDER}-{round_}")
         return update
@@ -80,7 +74,7 @@ class Gate:
 def _make_room(update: Path, round_: int) -> None:
     """Delete the last update, and the remainders of updates that were missed: each is as large as the model."""
     update.unlink(missing_ok=True)
-    pending = {path: int(path.name.rpartition("-")[2]) for path in update.parent.glob(f"{REMAINDER}-*")}  # fmt: skip
+    pending = {path: int(path.name.rpartition("-")[2]) for path in update.parent.glob(f"{REMAINDER}-*")}
     last = max((number for number in pending.values() if number < round_), default=0)
     for path, number in pending.items():
         if number != last:  # its round may have counted it without this site knowing yet

@@ -59,9 +59,7 @@ class IsolatedRound:
     is_trial: bool = False
     """The data are the author's own, so a failure is raised."""
 
-    async def train(
-        self, request: TrainRequest, base: Path, advanced: Callable[[TrainProgress], object]
-    ) -> Path:
+    async def train(self, request: TrainRequest, base: Path, advanced: Callable[[TrainProgress], object]) -> Path:
         """Train from ``base``; return a file with the values of each part's parameters in turn, for the gate alone.
 
         Raises:
@@ -114,20 +112,13 @@ class IsolatedRound:
         data = LocalData(str(self.folder / READER / SHARD), part=number, is_shard=True)
         return data if written.samples else None
 
-    async def _attempt(
-        self, data: LocalData, name: str, request: TrainRequest, base: Path,
-    ) -> Path:  # fmt: skip
+    async def _attempt(self, data: LocalData, name: str, request: TrainRequest, base: Path) -> Path:
         """Return the trained parameters, which no process can change any more."""
         silence_s = max(self.job.round_timeout_s, SILENCE_S_MIN)
         request = replace(request, room_bytes=0)  # it tells the size of the last shard
         async with self.start(data, name) as trainer:
             with opened(base) as descriptor:
-                await trainer.ask(
-                    request,
-                    [descriptor],
-                    expect=TrainReply,
-                    timeout_s=silence_s,
-                )
+                await trainer.ask(request, [descriptor], expect=TrainReply, timeout_s=silence_s)
         update = self.result(request.file, name)
         await trainer.check_update(update, base, has_controls=False)
         return update
@@ -143,9 +134,7 @@ class IsolatedRound:
     def _log(self, printed: bytes, summary: str) -> None:
         log, text = self.folder / "work.log", printed.decode(errors="replace") + summary
         with suppress(OSError), log.open("ab") as file:  # unless the disk is full
-            file.write(
-                text.encode("ascii", "backslashreplace")[-LOG_BYTES:].ljust(LOG_BYTES) + b"\n"
-            )
+            file.write(text.encode("ascii", "backslashreplace")[-LOG_BYTES:].ljust(LOG_BYTES) + b"\n")
         shorten(log)
 
 

@@ -32,14 +32,7 @@ from agent.drivers.training.isolated_training import READER, WEIGHT, IsolatedRou
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.secure_sums import SecureSums
 from agent.drivers.training.sum_secrets import SumSecrets
-from agent.drivers.training.trainer_client import (
-    PREPARE_S_MAX,
-    JobFiles,
-    JobTrainer,
-    OwnCode,
-    do_nothing,
-    read_code,
-)
+from agent.drivers.training.trainer_client import PREPARE_S_MAX, JobFiles, JobTrainer, OwnCode, do_nothing, read_code
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.drivers.training.worker_process import WorkerProcess
 from agent.foundation.errors import Malformed
@@ -47,11 +40,7 @@ from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
 from agent.training.budget.noise_shares import range_problem
 from agent.training.budget.plan import Plan, plan_for
-from agent.training.code_report_filter import (
-    ACROSS_ROWS,
-    NO_EXAMPLE_HERE,
-    START_DIFFERS,
-)
+from agent.training.code_report_filter import ACROSS_ROWS, NO_EXAMPLE_HERE, START_DIFFERS
 from agent.training.egress_policy import EgressPolicy, withhold
 from agent.training.export_verdict import Verdict, verdict_of
 from agent.training.safetensors_header import HEAD_BYTES_MAX, check_start
@@ -179,11 +168,7 @@ class Trainers:
         self.memory = TrainerMemoryLimits(memory_bytes)
         self.logs = JobLogs(self._jobs_dir)
         self._fork_server = ForkServerClient(
-            folder=self._jobs_dir / "fork-server",
-            python=python,
-            threads=threads,
-            kept_s=kept_warm_s,
-            gpu=gpu,
+            folder=self._jobs_dir / "fork-server", python=python, threads=threads, kept_s=kept_warm_s, gpu=gpu
         )
         self._slots: dict[str, _Slot] = {}
         self.aggregation = AggregationProcess(self._start_aggregation, self._folder)
@@ -274,9 +259,12 @@ class Trainers:
                 given = [files.enter_context(opened(one)) for one in (base, carried) if one]
                 async with _time_for_round(job):
                     reply = await trainer.ask(
-                        request, given, expect=TrainReply,
-                        timeout_s=max(job.round_timeout_s, SILENCE_S_MIN), advanced=advanced,
-                    )  # fmt: skip
+                        request,
+                        given,
+                        expect=TrainReply,
+                        timeout_s=max(job.round_timeout_s, SILENCE_S_MIN),
+                        advanced=advanced,
+                    )
             update = self._result(job, request.file)
             await trainer.check_update(update, base, has_controls=job.correction != "none")
             metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
@@ -287,28 +275,32 @@ class Trainers:
         return TrainingResult(update, trainer.samples, metrics, reply.counts)
 
     async def _train_isolated(
-        self, job: Job, reader: JobTrainer, request: TrainRequest, base: Path,
+        self,
+        job: Job,
+        reader: JobTrainer,
+        request: TrainRequest,
+        base: Path,
         advanced: Callable[[TrainProgress], object],
-    ) -> TrainingResult:  # fmt: skip
+    ) -> TrainingResult:
         if problem := range_problem(job):
             raise AttemptFailed(problem, summary=problem, cause="code")
         code = None if reader.code is None else reader.code.files
         isolated = IsolatedRound(
-            job, reader, self._path(job.id), lambda data, folder: self._single_use_trainer(job, data, code, folder=folder),
-            partial(self._result, job), self._is_trial,
-        )  # fmt: skip
+            job,
+            reader,
+            self._path(job.id),
+            lambda data, folder: self._single_use_trainer(job, data, code, folder=folder),
+            partial(self._result, job),
+            self._is_trial,
+        )
         async with _time_for_round(job):
             parts = await isolated.train(request, base, advanced)
-        update = await self.gate.release(
-            job, request.round, parts, base, is_noiseless=request.is_noiseless
-        )
+        update = await self.gate.release(job, request.round, parts, base, is_noiseless=request.is_noiseless)
         return TrainingResult(update, WEIGHT, ())
 
     async def _require_independent_rows(self, job: Job, trainer: JobTrainer) -> None:
         """Refuse code that computes across made-up rows: DP-SGD gives it one row at a time, so it would learn nonsense."""
-        if trainer.has_independent_rows or not (
-            job.privacy.is_dp_sgd and trainer.code and trainer.data
-        ):
+        if trainer.has_independent_rows or not (job.privacy.is_dp_sgd and trainer.code and trainer.data):
             return
         found = await self.check_load(job, trainer.data, trainer.code.files, is_made_up=True)
         if found.verdict not in ("independent", "unknown"):
@@ -329,20 +321,12 @@ class Trainers:
             await self._require_independent_rows(job, trainer)
             with opened(parameters) as descriptor:
                 reply = await trainer.ask(
-                    EvaluateRequest(),
-                    [descriptor],
-                    expect=EvaluateReply,
-                    timeout_s=job.round_timeout_s,
+                    EvaluateRequest(), [descriptor], expect=EvaluateReply, timeout_s=job.round_timeout_s
                 )
             return replace(reply, metrics=trainer.checked(reply.metrics))
 
     async def check(
-        self,
-        job: Job,
-        data: LocalData | None,
-        parameters: Path,
-        model: Path,
-        code: JobFiles | None = None,
+        self, job: Job, data: LocalData | None, parameters: Path, model: Path, code: JobFiles | None = None
     ) -> Verdict:
         """Compare the exported ``model`` with what the job evaluates of ``parameters``, on this site's hold-out.
 
@@ -357,17 +341,11 @@ class Trainers:
         given = [parameters, model]
         if code is not None and job.publish_as != "language":
             given.append(await self._serve(job, data, model, code))
-        holder = (
-            self._result_trainer(job, None, code)
-            if data is None
-            else self._warm_trainer(job, data, code)
-        )
+        holder = self._result_trainer(job, None, code) if data is None else self._warm_trainer(job, data, code)
         async with holder as trainer:
             with contextlib.ExitStack() as files:
                 descriptors = [files.enter_context(opened(one)) for one in given]
-                reply = await trainer.ask(
-                    CheckRequest(), descriptors, expect=CheckReply, timeout_s=EXPORT_S_MAX
-                )
+                reply = await trainer.ask(CheckRequest(), descriptors, expect=CheckReply, timeout_s=EXPORT_S_MAX)
             if reply.figure and reply.figure[0][0] not in built_in_metrics.NAMES:
                 trainer.checked(reply.figure)
         return policy.told_verdict(verdict_of(reply))
@@ -380,9 +358,7 @@ class Trainers:
     async def _serve(self, job: Job, data: LocalData | None, model: Path, code: JobFiles) -> Path:
         """Return the file with what requests get. Its process has a folder of its own, without what training has left."""
         request = ServeRequest("served")
-        async with self._single_use_trainer(
-            job, data, code, is_loaded=False, folder=SERVING
-        ) as trainer:
+        async with self._single_use_trainer(job, data, code, is_loaded=False, folder=SERVING) as trainer:
             with opened(model) as descriptor:
                 await trainer.ask(request, [descriptor], expect=Written, timeout_s=EXPORT_S_MAX)
         return self._result(job, request.file, SERVING)
@@ -421,11 +397,7 @@ class Trainers:
             return trainer.loaded
 
     async def initialise(
-        self,
-        job: Job,
-        data: LocalData | None = None,
-        code: JobFiles | None = None,
-        start: Path | None = None,
+        self, job: Job, data: LocalData | None = None, code: JobFiles | None = None, start: Path | None = None
     ) -> Path:
         """Create the job's initial parameters.
 
@@ -443,9 +415,7 @@ class Trainers:
         needs_example = bool(code and job.publish and not job.publish_as) and data is None
         holder = (
             self._result_trainer(job, data, code)
-            if data is None
-            or job.privacy.is_enforced
-            or (code and EgressPolicy.of(job, data).is_guarded)
+            if data is None or job.privacy.is_enforced or (code and EgressPolicy.of(job, data).is_guarded)
             else self._warm_trainer(job, data, code)
         )
         async with holder as trainer:
@@ -486,18 +456,13 @@ class Trainers:
         async with self._result_trainer(job, data, code) as trainer:
             with opened(parameters) as descriptor:
                 try:
-                    reply = await trainer.ask(
-                        request, [descriptor], expect=Written, timeout_s=EXPORT_S_MAX
-                    )
+                    reply = await trainer.ask(request, [descriptor], expect=Written, timeout_s=EXPORT_S_MAX)
                 except OutOfMemory as error:
                     what = "there is too little memory to export the model to ONNX"
                     raise OutOfMemory(what, why=error.what, summary=what) from None
         answers = reply.answers if reply.answers in (PREDICT, NAMES, *FALLBACKS) else ""
         made = Exported(
-            self._result(job, request.file, trainer.folder.name),
-            reply.error_max,
-            reply.mixes_rows,
-            answers,
+            self._result(job, request.file, trainer.folder.name), reply.error_max, reply.mixes_rows, answers
         )
         if data is not None or code is None or answers in ("", TENSORS):
             return made
@@ -509,9 +474,7 @@ class Trainers:
             raise AttemptFailed(what, summary=what, cause="code")
         return replace(made, rows=verdict.rows)
 
-    async def export_folder(
-        self, job: Job, parameters: Path, data: LocalData | None, code: JobFiles
-    ) -> Path | None:
+    async def export_folder(self, job: Job, parameters: Path, data: LocalData | None, code: JobFiles) -> Path | None:
         """As ``export``, but as a tar file of a folder for transformers; None if the model is not one of theirs."""
         request = ExportRequest("folder.tar", as_folder=True)
         async with self._result_trainer(job, data, code) as trainer:
@@ -563,9 +526,7 @@ class Trainers:
         others = (self.aggregation.process, self._fork_server.process)
         named += [("", worker) for worker in others if worker is not None]
         return tuple(
-            TrainerProcess(
-                worker.name, job, worker.pid, worker.runtime, worker.sandbox, worker.start_s
-            )
+            TrainerProcess(worker.name, job, worker.pid, worker.runtime, worker.sandbox, worker.start_s)
             for job, worker in named
             if worker.is_alive
         )
@@ -589,9 +550,7 @@ class Trainers:
             slot.used = self._uses
             try:
                 trainer = await self._trainer(slot, job, data, await self._own_code(code))
-                await trainer.prepare(
-                    job, self._secret, is_loaded=not job.privacy.is_enforced, before_use=before_use
-                )
+                await trainer.prepare(job, self._secret, is_loaded=not job.privacy.is_enforced, before_use=before_use)
                 yield trainer
             except AttemptFailed as error:
                 is_stopped = self._is_closed or self._slots.get(job.id) is not slot
@@ -604,9 +563,7 @@ class Trainers:
                 raise self.memory.with_remedy(error) from None
             self.memory.succeeded(job.id)
 
-    async def _trainer(
-        self, slot: _Slot, job: Job, data: LocalData, code: OwnCode | None
-    ) -> JobTrainer:
+    async def _trainer(self, slot: _Slot, job: Job, data: LocalData, code: OwnCode | None) -> JobTrainer:
         """Return the slot's trainer, or start one if there is none that fits. Requires the slot's lock."""
         if slot.trainer is not None:
             if slot.trainer.fits(job, data, code) and slot.memory_bytes == self._memory_bytes:
@@ -631,9 +588,7 @@ class Trainers:
             self._freed.set()
 
     @contextlib.asynccontextmanager
-    async def _withholding(
-        self, job: Job, data: LocalData | None, folder: str = WORK
-    ) -> AsyncIterator[None]:
+    async def _withholding(self, job: Job, data: LocalData | None, folder: str = WORK) -> AsyncIterator[None]:
         """Move the text of an error in the block to the log of ``folder``. Every trainer works only within such a block."""
         try:
             yield
@@ -657,9 +612,7 @@ class Trainers:
         if folder == RESULT and data is not None:
             async with self._warm_trainer(job, data, code) as reader:
                 data, outline = None, await reader.outline(policy)
-        async with self._single_use_trainer(
-            job, data, code, folder=folder, outline=outline
-        ) as trainer:
+        async with self._single_use_trainer(job, data, code, folder=folder, outline=outline) as trainer:
             yield trainer
 
     @contextlib.asynccontextmanager
@@ -674,10 +627,7 @@ class Trainers:
         outline: DataOutline | None = None,
     ) -> AsyncIterator[JobTrainer]:
         """Start a trainer for one request; ``is_loaded``, ``outline``: see ``JobTrainer.prepare``."""
-        async with (
-            self._withholding(job, data, folder),
-            self._started_once(job, data, code, folder) as trainer,
-        ):
+        async with self._withholding(job, data, folder), self._started_once(job, data, code, folder) as trainer:
             await trainer.prepare(job, self._secret, is_loaded=is_loaded, outline=outline)
             yield trainer
 
@@ -719,13 +669,7 @@ class Trainers:
         return replace(code, packages=await self._packages.folder(code.bundle, files.wheels))
 
     async def _start(
-        self,
-        job: Job,
-        data: LocalData | None,
-        code: OwnCode | None,
-        name: str = WORK,
-        *,
-        is_alone: bool = False,
+        self, job: Job, data: LocalData | None, code: OwnCode | None, name: str = WORK, *, is_alone: bool = False
     ) -> JobTrainer:
         """Start a trainer in the job's subfolder ``name``; ``is_alone``: as one process, also if the job wants several."""
         dataset = None if data is None else Path(data.path)
@@ -762,19 +706,13 @@ class Trainers:
     async def _start_aggregation(self) -> WorkerProcess:
         self._check_open()
         return await self._fork_server.fork(
-            "aggregation",
-            folder=self._jobs_dir / "aggregation",
-            dataset=None,
-            memory_bytes=self._memory_bytes,
+            "aggregation", folder=self._jobs_dir / "aggregation", dataset=None, memory_bytes=self._memory_bytes
         )
 
     async def _start_gate(self, job: Job) -> WorkerProcess:
         self._check_open()
         return await self._fork_server.fork(
-            "gate",
-            folder=self._folder(job.id) / "gate",
-            dataset=None,
-            memory_bytes=self._memory_bytes,
+            "gate", folder=self._folder(job.id) / "gate", dataset=None, memory_bytes=self._memory_bytes
         )
 
     async def _make_room(self) -> None:
@@ -799,9 +737,7 @@ class Trainers:
 
     def _path(self, job_id: str) -> Path:
         if not JOB_ID.fullmatch(job_id):
-            raise AttemptFailed(
-                f"{job_id!r} is not a job id", why="it is used as the name of a folder"
-            )
+            raise AttemptFailed(f"{job_id!r} is not a job id", why="it is used as the name of a folder")
         return self._jobs_dir / job_id
 
     def _folder(self, job_id: str, name: str = WORK) -> Path:
@@ -845,9 +781,11 @@ async def _time_for_round(job: Job) -> AsyncIterator[None]:
             raise
         what = f"training for a round takes longer than {job.round_s_max:g} s"
         raise TrainingTooLong(
-            what, why=f"the job's round_timeout_s is {job.round_timeout_s:g}",
-            mend="submit it again with a longer one, or without", summary=what,
-        ) from None  # fmt: skip
+            what,
+            why=f"the job's round_timeout_s is {job.round_timeout_s:g}",
+            mend="submit it again with a longer one, or without",
+            summary=what,
+        ) from None
 
 
 async def _keep_rows(trainer: JobTrainer) -> None:
@@ -856,9 +794,7 @@ async def _keep_rows(trainer: JobTrainer) -> None:
         await asyncio.to_thread(trainer.rows.keep)
 
 
-async def _start_together(
-    start: Callable[..., Awaitable[WorkerProcess]], processes: int
-) -> Sequence[WorkerProcess]:
+async def _start_together(start: Callable[..., Awaitable[WorkerProcess]], processes: int) -> Sequence[WorkerProcess]:
     """Start the processes of a trainer, the first of which creates their shared network."""
     workers: list[WorkerProcess] = []
     try:

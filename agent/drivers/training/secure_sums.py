@@ -15,12 +15,7 @@ from pathlib import Path
 from statistics import mode
 
 from agent.drivers.processes.files_passed_to_workers import created, opened
-from agent.drivers.training.aggregation_process import (
-    ROUND_SAMPLES_MAX,
-    Aggregated,
-    AggregationProcess,
-    WeightedUpdate,
-)
+from agent.drivers.training.aggregation_process import ROUND_SAMPLES_MAX, Aggregated, AggregationProcess, WeightedUpdate
 from agent.drivers.training.gate_process import RELEASE_S_MAX, Gate
 from agent.drivers.training.sum_secrets import Kept, SumSecrets
 from agent.foundation.errors import Malformed
@@ -70,9 +65,8 @@ class SecureSums:
     """Every step raises ``AttemptFailed`` or ``OSError`` if it fails, and gives the same bytes when it is repeated."""
 
     def __init__(
-        self, gate: Gate, aggregation: AggregationProcess, secrets: SumSecrets,
-        folder: Callable[[str], Path],
-    ) -> None:  # fmt: skip
+        self, gate: Gate, aggregation: AggregationProcess, secrets: SumSecrets, folder: Callable[[str], Path]
+    ) -> None:
         """``folder`` creates and returns the folder of a job id."""
         self._gate, self._aggregation, self._folder = gate, aggregation, folder
         self._numbers = count()
@@ -129,9 +123,7 @@ class SecureSums:
         await asyncio.to_thread(copy)
         return whole
 
-    async def add_envelopes(
-        self, cohort: SumCohort, envelopes: Sequence[tuple[SiteId, Path]]
-    ) -> bytes:
+    async def add_envelopes(self, cohort: SumCohort, envelopes: Sequence[tuple[SiteId, Path]]) -> bytes:
         """Return the tally.
 
         Raises:
@@ -154,10 +146,16 @@ class SecureSums:
         return await asyncio.to_thread(shares)
 
     async def unmask(
-        self, job: Job, cohort: SumCohort, survivors: Sequence[SiteId], tally: Path,
-        shares: Sequence[tuple[SiteId, bytes]], words: Path | None, base: Path | None,
+        self,
+        job: Job,
+        cohort: SumCohort,
+        survivors: Sequence[SiteId],
+        tally: Path,
+        shares: Sequence[tuple[SiteId, bytes]],
+        words: Path | None,
+        base: Path | None,
         carried: Path | None,
-    ) -> Opened:  # fmt: skip
+    ) -> Opened:
         """Open the sum, and apply the job's rules to the mean; without ``words`` and ``base`` only metrics were summed."""
         terms = _Terms(cohort)
 
@@ -181,14 +179,10 @@ class SecureSums:
             update = WeightedUpdate(mean, min(terms.weight(found.survivors), ROUND_SAMPLES_MAX - 1))
             # The mean of integers would round a single update again, to the scale of each block's largest value.
             as_it_is = replace(job, is_float_mean=True)
-            made = await self._aggregation.aggregate(
-                as_it_is, cohort.round, [update], base, carried
-            )
+            made = await self._aggregation.aggregate(as_it_is, cohort.round, [update], base, carried)
         return Opened(made, metrics, counts)
 
-    def _site(
-        self, job: Job, terms: "_Terms", key: bytes, **more: bytes
-    ) -> tuple[Kept, SiteSecret]:
+    def _site(self, job: Job, terms: "_Terms", key: bytes, **more: bytes) -> tuple[Kept, SiteSecret]:
         kept = self.secrets.use(job.id, terms.given.round, key)
         if kept.base != terms.given.base:
             what = "the cohort of a secure sum has other parameters than the site"
@@ -262,9 +256,7 @@ def _named(terms: _Terms) -> Iterator[None]:
         sites = ", ".join(terms.given.sites[place].hex()[:8] for place in places[:8])
         what = error.what + (f" (from {sites})" if sites else "")
         # What a site has sealed stays in the tally, so another attempt would end the same way.
-        raise AttemptFailed(
-            what, why=error.why, summary=what, cause="site" if places else ""
-        ) from None
+        raise AttemptFailed(what, why=error.why, summary=what, cause="site" if places else "") from None
 
 
 def _tally(terms: _Terms, envelopes: Sequence[tuple[SiteId, Path]]) -> bytes:

@@ -49,17 +49,20 @@ class SumSecrets:
         self._folder = folder
 
     def keep(
-        self, job: Job, round_: int, base: BlobDigest, metrics: Metrics,
-        counts: MetricCounts | None, update: Path | None,
-    ) -> bytes:  # fmt: skip
+        self,
+        job: Job,
+        round_: int,
+        base: BlobDigest,
+        metrics: Metrics,
+        counts: MetricCounts | None,
+        update: Path | None,
+    ) -> bytes:
         """Draw a secret, and return the key to offer. ``update`` is moved here; None: only metrics are summed."""
         kept = Kept(os.urandom(SECRET_BYTES), base, metrics, counts, update is not None)
         key = pack(round_key(public_key(kept.secret), metrics, counts, terms_digest(job)))
         path = self.path(job.id, round_, key, "secret")
         if not path.parent.exists():
-            path.parent.mkdir(
-                mode=0o700, parents=True, exist_ok=True
-            )  # a region's trainer has another folder
+            path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # a region's trainer has another folder
             synced(path.parent.parent)
             synced(path.parent.parent.parent)
         _make_room(path.parent, round_)

@@ -17,26 +17,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TypeVar
 
-from agent.bundles.code_bundle import (
-    BUNDLE_BYTES_MAX,
-    CHECKPOINT,
-    CodeBundle,
-    Words,
-    parse_bundle,
-    words,
-)
+from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CHECKPOINT, CodeBundle, Words, parse_bundle, words
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import append, shorten
 from agent.drivers.training.code_resource_monitor import CodeLimits, CodeWatch, size_of
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.worker_process import WorkerProcess
-from agent.training.code_report_filter import (
-    EXCEEDED,
-    NO_MEMORY,
-    checked_metrics,
-    is_of_code,
-    summary_for_others,
-)
+from agent.training.code_report_filter import EXCEEDED, NO_MEMORY, checked_metrics, is_of_code, summary_for_others
 from agent.training.data_report_filter import data_report, told_columns
 from agent.training.egress_policy import EgressPolicy
 from agent.training.parameter_header import HEADER_BYTES_MAX, LENGTH_BYTES, header_of_update
@@ -212,19 +199,14 @@ class JobTrainer:
         if self.code is None:
             await self.ask(LoadRequest(), expect=LoadReply, timeout_s=PREPARE_S_MAX)
         elif is_loaded:
-            self.loaded = await self.ask(
-                LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s
-            )
+            self.loaded = await self.ask(LoadRequest(), expect=LoadReply, timeout_s=self.code.limits.request_s)
         self._job = job
 
     async def _read_data(self, request: PrepareRequest, code: Sequence[int]) -> None:
         # A recipe's trainer that is prepared again keeps its tables.
         with self.rows.opened() if self.rows and not self.samples else nullcontext(()) as rows:
             reply = await self._ask_all(
-                replace(request, row_files=len(rows)),
-                [*code, *rows],
-                expect=PrepareReply,
-                timeout_s=PREPARE_S_MAX,
+                replace(request, row_files=len(rows)), [*code, *rows], expect=PrepareReply, timeout_s=PREPARE_S_MAX
             )
         self._rows_change = reply.rows
         self.samples, self.holdout = reply.samples, reply.holdout
@@ -275,9 +257,7 @@ class JobTrainer:
         """
         code = self.code
         if code is None:
-            return await self._ask_all(
-                request, descriptors, expect=expect, timeout_s=timeout_s, advanced=advanced
-            )
+            return await self._ask_all(request, descriptors, expect=expect, timeout_s=timeout_s, advanced=advanced)
         knows_its_progress = False
 
         def report(progress: TrainProgress) -> None:
@@ -296,10 +276,9 @@ class JobTrainer:
         watching = asyncio.create_task(watch.excess(report_estimate))
         asking = asyncio.create_task(
             self._ask_all(
-                request, descriptors, expect=expect, timeout_s=code.limits.request_s + SPARE_S,
-                advanced=report,
+                request, descriptors, expect=expect, timeout_s=code.limits.request_s + SPARE_S, advanced=report
             )
-        )  # fmt: skip
+        )
         try:
             await asyncio.wait({asking, watching}, return_when=asyncio.FIRST_COMPLETED)
             if not asking.done():
@@ -308,14 +287,14 @@ class JobTrainer:
         except AttemptFailed as error:
             if isinstance(error, OutOfMemory):
                 raise OutOfMemory(
-                    NO_MEMORY, why=error.what, summary=NO_MEMORY,
+                    NO_MEMORY,
+                    why=error.what,
+                    summary=NO_MEMORY,
                     mend="raise memory_mib in [training.code], or give the machine more memory",
-                ) from None  # fmt: skip
+                ) from None
             summary = summary_for_others(error, code.bundle, code.words)
             cause = "code" if is_of_code(error) else error.cause
-            raise AttemptFailed(
-                error.what, why=error.why, mend=error.mend, summary=summary, cause=cause
-            ) from None
+            raise AttemptFailed(error.what, why=error.why, mend=error.mend, summary=summary, cause=cause) from None
         finally:
             self._each(WorkerProcess.suspend)
             for task in (asking, watching):
@@ -422,20 +401,13 @@ def check_confined(sandbox: str) -> None:
     """
     if not re.fullmatch(r"landlock \d+, seccomp", sandbox):
         what = "this site runs no own code: its kernel cannot confine a process completely"
-        raise AttemptFailed(
-            what,
-            why=f"it has {sandbox}",
-            mend="use Linux 5.13 or newer with Landlock",
-            summary=what,
-        )
+        raise AttemptFailed(what, why=f"it has {sandbox}", mend="use Linux 5.13 or newer with Landlock", summary=what)
 
 
 def _check_update(update: Path, base: Path, *, has_controls: bool) -> None:
     with base.open("rb") as file:
         length = int.from_bytes(file.read(LENGTH_BYTES), "little")
-        header, size = header_of_update(
-            file.read(min(length, HEADER_BYTES_MAX)), has_controls=has_controls
-        )
+        header, size = header_of_update(file.read(min(length, HEADER_BYTES_MAX)), has_controls=has_controls)
     with update.open("rb") as file:
         is_equal = file.read(len(header)) == header
     if not is_equal or update.stat().st_size != len(header) + size:

@@ -59,9 +59,7 @@ class TrainerMemoryLimits:
 
     def with_remedy(self, error: OutOfMemory) -> OutOfMemory:
         """Return the error with a remedy for this site's operator."""
-        return OutOfMemory(
-            error.what, why=error.why, mend=error.mend or self._mend, summary=error.summary
-        )
+        return OutOfMemory(error.what, why=error.why, mend=error.mend or self._mend, summary=error.summary)
 
     def check(self, job: str) -> None:
         """Check that the job's trainer has not failed too often.
@@ -73,8 +71,10 @@ class TrainerMemoryLimits:
         if losses is not None and losses.in_a_row >= LOSSES_MAX:
             raise OutOfMemory(
                 f"no trainer is started for this job until the site restarts: {losses.in_a_row} were lost",
-                why=losses.last, mend=self._mend, summary="OutOfMemory: its trainers were lost",
-            )  # fmt: skip
+                why=losses.last,
+                mend=self._mend,
+                summary="OutOfMemory: its trainers were lost",
+            )
 
     def lost(self, job: str, error: OutOfMemory) -> None:
         """Record an out-of-memory failure."""

@@ -25,13 +25,7 @@ from agent.drivers.system.python_command import SOURCE_ROOT
 from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.hang_criteria import Liveness
 from agent.foundation.state_machine_interface import NEVER
-from agent.training.trainer_messages import (
-    AttemptFailed,
-    OutOfMemory,
-    RequestFailed,
-    TrainerReady,
-    TrainProgress,
-)
+from agent.training.trainer_messages import AttemptFailed, OutOfMemory, RequestFailed, TrainerReady, TrainProgress
 from agent.wire.messagepack_codec import Tagged
 
 ReplyT = TypeVar("ReplyT")
@@ -114,13 +108,7 @@ class WorkerProcess:
     """A running worker. It handles one request at a time, and is ended if it does not answer properly."""
 
     def __init__(
-        self,
-        name: str,
-        child: Child,
-        channel: Channel,
-        log: Path,
-        tags: tuple[Tagged, Tagged],
-        log_start: int = 0,
+        self, name: str, child: Child, channel: Channel, log: Path, tags: tuple[Tagged, Tagged], log_start: int = 0
     ) -> None:
         """Use ``start``, or call ``wait_ready`` for a process that was created otherwise.
 
@@ -142,14 +130,7 @@ class WorkerProcess:
 
     @classmethod
     async def start(
-        cls,
-        module: str,
-        *,
-        name: str,
-        python: str,
-        folder: Path,
-        threads: int,
-        tags: tuple[Tagged, Tagged],
+        cls, module: str, *, name: str, python: str, folder: Path, threads: int, tags: tuple[Tagged, Tagged]
     ) -> Self:
         """Start ``python -m module``; call ``wait_ready`` next.
 
@@ -254,10 +235,7 @@ class WorkerProcess:
         self._status = status if self._status is None else self._status
 
     async def _reply(
-        self,
-        expect: type[ReplyT],
-        timeout_s: float,
-        advanced: Callable[[TrainProgress], object] = lambda _: None,
+        self, expect: type[ReplyT], timeout_s: float, advanced: Callable[[TrainProgress], object] = lambda _: None
     ) -> ReplyT:
         began, reports = time.monotonic(), 0
         try:
@@ -268,9 +246,7 @@ class WorkerProcess:
         except TimeoutError:
             await self.end()
             why = f"no answer within {timeout_s:g} s"
-            raise AttemptFailed(
-                f"the {self.name} was ended", why=why, summary=f"the {self.name} gave {why}"
-            ) from None
+            raise AttemptFailed(f"the {self.name} was ended", why=why, summary=f"the {self.name} gave {why}") from None
         except Malformed as error:
             await self.end()
             raise AttemptFailed(f"the {self.name} was ended", why=str(error)) from None
@@ -282,13 +258,9 @@ class WorkerProcess:
         if isinstance(reply, RequestFailed):
             if reply.is_memory:
                 raise OutOfMemory(reply.reason, summary=reply.summary, fault=reply.fault)
-            raise AttemptFailed(
-                reply.reason, summary=reply.summary, fault=reply.fault, cause="site"
-            )
+            raise AttemptFailed(reply.reason, summary=reply.summary, fault=reply.fault, cause="site")
         await self.end()
-        raise AttemptFailed(
-            f"the {self.name} was ended", why="its answer does not match the request"
-        )
+        raise AttemptFailed(f"the {self.name} was ended", why="its answer does not match the request")
 
     async def _receive(self, timeout_s: float) -> object:
         async with patient_timeout(timeout_s, self.pid):
@@ -341,11 +313,7 @@ class WorkerProcess:
         if status != -signal.SIGKILL or not was_wanted:
             return AttemptFailed(what, why=last_output, summary=what)
         is_certain = kills() > self._kills
-        what += (
-            ": the machine ran out of memory"
-            if is_certain
-            else ", most likely because memory ran out"
-        )
+        what += ": the machine ran out of memory" if is_certain else ", most likely because memory ran out"
         return OutOfMemory(what, summary=what)
 
 

@@ -132,13 +132,10 @@ FAILED_EPOCHS_MAX = 8
 """After this many aggregators in a row have failed to make the first parameters, the job fails: its recipe is at
 fault."""
 Phase = Literal[
-    "waiting", "initialising", "collecting", "averaging", "exporting", "securing", "committing",
-    "resigned", "summing",
-]  # fmt: skip
-Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "export"]
-Timer = Literal[
-    "invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date", "view"
+    "waiting", "initialising", "collecting", "averaging", "exporting", "securing", "committing", "resigned", "summing"
 ]
+Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "export"]
+Timer = Literal["invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date", "view"]
 _WORST_FIRST = ("withdrawn", "training", "offered", "invited", "fetched", "out")
 """States of participants; those that a person has to look at come first."""
 
@@ -163,11 +160,7 @@ class Aggregator:
     """One epoch as the aggregator."""
 
     def __init__(
-        self,
-        env: JobEnv,
-        parts: SharedParts,
-        value: JobValue,
-        adopt: Callable[[JobValue, float], None],
+        self, env: JobEnv, parts: SharedParts, value: JobValue, adopt: Callable[[JobValue, float], None]
     ) -> None:
         """Nothing happens before ``begin``.
 
@@ -178,14 +171,10 @@ class Aggregator:
         self._adopt, self._history, self._whole_job = adopt, parts.history, parts.whole_job
         self._sampled = parts.sampled
         self._cohort = Cohort(env, parts.blob_pins, parts.history.content)
-        self._range_coordinator = RangeCoordinator(
-            env, parts.range_worker, parts.blob_pins.borrow, self._ranges_ended
-        )
+        self._range_coordinator = RangeCoordinator(env, parts.range_worker, parts.blob_pins.borrow, self._ranges_ended)
         self._replication = Replication(env, parts.register, self._secured)
         self._evaluation = EvaluationRequests(env, parts.evaluator, self._evaluated)
-        self.sum = SumCollection(
-            env, parts.register, parts.blob_pins, parts.range_worker, parts.sums, self
-        )
+        self.sum = SumCollection(env, parts.register, parts.blob_pins, parts.range_worker, parts.sums, self)
         self._participants = ParticipantCount(env, parts.sums.gave_up_on, self._consider)
         self._export_check = EvaluationRequests(env, parts.evaluator, self._finish)
         self.epoch = value.epoch
@@ -253,9 +242,7 @@ class Aggregator:
         self._stuck_since = NEVER
         self._made, self._change, self._counted = None, None, ()
         plan = "collect" if self._whole_job is None else self._whole_job.plan(value, now)
-        if (
-            value.sum is not None
-        ):  # a region ends it, too: its sites join no other cohort in this round
+        if value.sum is not None:  # a region ends it, too: its sites join no other cohort in this round
             self.phase = "summing"
             self.sum.begin(value, now)
         elif plan != "collect":
@@ -347,9 +334,7 @@ class Aggregator:
                 check.begin(tuple(evaluation.replies), notice, now)
                 self._waiting_for = check.waiting_for
             return
-        if self._result is not None and (
-            fallback := fallback_of(check.replies.values(), self._fallback)
-        ):
+        if self._result is not None and (fallback := fallback_of(check.replies.values(), self._fallback)):
             self._fallback, self._exported = fallback, None
             check.stop()
             self._export(self._result, now)
@@ -362,9 +347,8 @@ class Aggregator:
                 digest, size, reason = None, 0, f"no model was published: {why}"
         by_site = self._evaluations_stored(evaluation.by_site)
         change = finish(
-            digest, size, self.epoch, self._outbox.operation(), metrics, reason, self._job.best,
-            by_site, findings,
-        )  # fmt: skip
+            digest, size, self.epoch, self._outbox.operation(), metrics, reason, self._job.best, by_site, findings
+        )
         if named := tuple(one for one in (digest, by_site) if one is not None):
             self._secure(named, change, now)
         else:
@@ -489,9 +473,8 @@ class Aggregator:
     def _notice(self, value: JobValue) -> Notice:
         roster = value.roster or CommitteeRoster(0, (), ())
         return Notice(
-            self._job.id, value.epoch, value.round, self._me, roster.generation, roster.members,
-            roster.others,
-        )  # fmt: skip
+            self._job.id, value.epoch, value.round, self._me, roster.generation, roster.members, roster.others
+        )
 
     def collect(self, sender: SiteId, offer: Offer, now: float) -> OfferReply:
         """Note an update and fetch it; the reply ``collected`` promises nothing."""
@@ -508,9 +491,7 @@ class Aggregator:
         if message.is_of_region:
             self._cohort.region_withdrawn(sender, message.reason)
         else:
-            self._cohort.withdrawn(
-                sender, message.reason, is_final=message.is_final, data=message.data
-            )
+            self._cohort.withdrawn(sender, message.reason, is_final=message.is_final, data=message.data)
         self._soon("consider", now)
 
     def blob_arrived(self, digest: Digest, now: float) -> None:
@@ -594,9 +575,7 @@ class Aggregator:
             self._waiting_for = "the committee, which must confirm that this site still aggregates"
             self._read_again(now)
             return
-        if self._cohort.refuse(
-            self._cohort.differently_cut(status.fetched), "it is cut into another number of parts"
-        ):
+        if self._cohort.refuse(self._cohort.differently_cut(status.fetched), "it is cut into another number of parts"):
             self._consider(now)
             return
         self._cohort.closed(status, now)
@@ -666,9 +645,7 @@ class Aggregator:
             self._stalled_round.reset()
         # Looking for members that are away goes through all, and matters only once a site has given up.
         is_away = any(one.has_given_up for one in entries) and context.is_anyone_away()
-        why = self._stalled_round.hopeless_because(
-            entries, context.alive(), now, is_anyone_away=is_away
-        )
+        why = self._stalled_round.hopeless_because(entries, context.alive(), now, is_anyone_away=is_away)
         if self._whole_job is not None:
             self.gave_up_because = why
         elif why:
@@ -730,24 +707,13 @@ class Aggregator:
                 case "aggregate":
                     self.phase = "averaging"
                     summands = tuple(one.summand() for one in self._counted)
-                    effect = Aggregate(
-                        token, self._job, round_, value.parameters, summands, value.carried
-                    )
+                    effect = Aggregate(token, self._job, round_, value.parameters, summands, value.carried)
                 case "join ranges" if groups := self._summed.groups:
                     self.phase = "averaging"
-                    effect = Aggregate(
-                        token, self._job, round_, value.parameters, groups, value.carried
-                    )
+                    effect = Aggregate(token, self._job, round_, value.parameters, groups, value.carried)
                 case "join ranges":
                     self.phase = "averaging"
-                    effect = Join(
-                        token,
-                        self._job,
-                        round_,
-                        value.parameters,
-                        self._summed.ranges,
-                        value.carried,
-                    )
+                    effect = Join(token, self._job, round_, value.parameters, self._summed.ranges, value.carried)
                 case "export":
                     assert self._result is not None, "chosen by ``_export``"
                     self.phase, columns = "exporting", self._cohort.columns(value.round)
@@ -772,9 +738,15 @@ class Aggregator:
             self._failed(ended.reason, now)
 
     def work_done(
-        self, token: int, digest: Digest, size: int, now: float, carried: Digest | None = None,
-        outliers: tuple[Digest, ...] = (), of_export: Findings = NO_FINDINGS,
-    ) -> bool:  # fmt: skip
+        self,
+        token: int,
+        digest: Digest,
+        size: int,
+        now: float,
+        carried: Digest | None = None,
+        outliers: tuple[Digest, ...] = (),
+        of_export: Findings = NO_FINDINGS,
+    ) -> bool:
         """Replicate a result, then commit it; return False if it is not wanted."""
         if token != self._token:
             return self.sum.work_done(token, digest, now)
@@ -789,16 +761,13 @@ class Aggregator:
             self._exported, self._of_export = (digest, size), of_export
             self._finish(now)
         elif self.phase == "averaging":
-            self._counted = tuple(
-                replace(one, is_outlier=one.offer.update in outliers) for one in self._counted
-            )
+            self._counted = tuple(replace(one, is_outlier=one.offer.update in outliers) for one in self._counted)
             self._secure_round(digest, carried, operation, now)
         return True
 
     def _secure_round(
-        self, parameters: Digest, carried: Digest | None, operation: bytes, now: float,
-        summed: SumOutcome | None = None,
-    ) -> None:  # fmt: skip
+        self, parameters: Digest, carried: Digest | None, operation: bytes, now: float, summed: SumOutcome | None = None
+    ) -> None:
         value, round_ = self._value, self._value.round + 1
         assert value.parameters is not None
         if carried is not None:
@@ -806,23 +775,33 @@ class Aggregator:
             self._outbox.emit(Label(carried, self._job.residency))
         pool = self._cohort.pool
         own = [(one, pool.put(one.site, one.offer.counts)) for one in self._counted]
-        counts = pooled_counts(
-            pool, {one.site: one.offer for one in self._counted if not one.late_by}
-        )
+        counts = pooled_counts(pool, {one.site: one.offer for one in self._counted if not one.late_by})
         pooled = metrics_from(counts)
         content = Contributions(
-            self._job.id, round_, self.epoch, self._me, value.parameters, parameters,
+            self._job.id,
+            round_,
+            self.epoch,
+            self._me,
+            value.parameters,
+            parameters,
             tuple(one.contribution(found if pooled else ()) for one, found in own),
-            value.contributions, carried,
+            value.contributions,
+            carried,
             value.above.round + 1 if value.above is not None and not value.alone else 0,
-            self.left_out, pooled, counts if self._whole_job else None,
+            self.left_out,
+            pooled,
+            counts if self._whole_job else None,
             self._cohort.data_check(round_, self._counted),
-        )  # fmt: skip
+        )
         if summed is not None:
             content = replace(
-                content, entries=summed.entries, left_out=summed.left_out, pooled=summed.metrics,
-                counts=summed.counts if self._whole_job else None, data=summed.record.data,
-            )  # fmt: skip
+                content,
+                entries=summed.entries,
+                left_out=summed.left_out,
+                pooled=summed.metrics,
+                counts=summed.counts if self._whole_job else None,
+                data=summed.record.data,
+            )
         metrics = () if self._whole_job else metrics_of_round(content).metrics
         is_stalled = has_stalled(self._job, value.best, value.round, metrics)
         rounds = round_ if is_stalled else self._job.rounds
@@ -836,30 +815,29 @@ class Aggregator:
         digest = self._store(data)
         self._made = (digest, content)
         change = commit_round(
-            round_, parameters, digest, self.epoch, operation,
-            rounds=rounds, has_end=self._whole_job is None, base=value.parameters,
-            carried=kept, samples=max(1, sum(one.samples for one in content.entries)),
-            metrics=metrics, best_by=self._job.best,
-        )  # fmt: skip
+            round_,
+            parameters,
+            digest,
+            self.epoch,
+            operation,
+            rounds=rounds,
+            has_end=self._whole_job is None,
+            base=value.parameters,
+            carried=kept,
+            samples=max(1, sum(one.samples for one in content.entries)),
+            metrics=metrics,
+            best_by=self._job.best,
+        )
         by_site = None
         if self._job.evaluate_only:  # the sites have evaluated the result already
             metrics, findings, of_sites = of_only_round(whole)
             by_site = self._evaluations_stored(of_sites)
-            end = finish(
-                None, 0, self.epoch, self._outbox.operation(), metrics, "", self._job.best, by_site, findings
-            )  # fmt: skip
+            end = finish(None, 0, self.epoch, self._outbox.operation(), metrics, "", self._job.best, by_site, findings)
             change = together(change, end)
         named = tuple(one for one in (parameters, digest, kept, by_site) if one is not None)
         self._secure(named, change, now)
 
-    def work_failed(
-        self,
-        token: int,
-        reason: str,
-        culprits: tuple[Digest, ...],
-        now: float,
-        cause: Cause = "",
-    ) -> None:
+    def work_failed(self, token: int, reason: str, culprits: tuple[Digest, ...], now: float, cause: Cause = "") -> None:
         """Average again without the updates that made the work fail; if none did, try again, then resign."""
         if token != self._token:
             self.sum.work_failed(token, reason, culprits, now)
@@ -936,16 +914,12 @@ class Aggregator:
             self._evaluation.summed(outcome)
             self._finish(now)
         elif result is None or result.parameters is None:
-            self._secure_round(
-                value.parameters, value.carried, self._outbox.operation(), now, outcome
-            )
+            self._secure_round(value.parameters, value.carried, self._outbox.operation(), now, outcome)
         else:
             self._is_worth_sharing = result.bytes > (SHARED_CHUNKS_MIN - 1) * CHUNK_BYTES
             self._blob_pins.made(result.parameters)
             self._outbox.emit(Label(result.parameters, self._job.residency))
-            self._secure_round(
-                result.parameters, result.carried, self._outbox.operation(), now, outcome
-            )
+            self._secure_round(result.parameters, result.carried, self._outbox.operation(), now, outcome)
 
     def sum_stalled(self, stall: Stall, now: float) -> None:
         """Commit an empty round, since its sites join no second cohort; else wait, or fail the job.
@@ -982,9 +956,7 @@ class Aggregator:
         self._range_coordinator.stop()
         self.sum.stop()
         self._timers.pop("work", None)
-        self.phase, self._change, self._keepers, self._stuck_since = (
-            "committing", change, keepers, now,
-        )  # fmt: skip
+        self.phase, self._change, self._keepers, self._stuck_since = ("committing", change, keepers, now)
         self._propose(now, is_retry=False)
 
     def _fail_job(self, reason: str, now: float) -> None:
@@ -1018,9 +990,7 @@ class Aggregator:
             return
         for entry in self.entries.values():
             if entry.site != self._me and entry.state != "out":
-                self._outbox.ask(
-                    entry.site, self._notice(value), INVITE_TIMEOUT_S, lambda _reply, _now: None
-                )
+                self._outbox.ask(entry.site, self._notice(value), INVITE_TIMEOUT_S, lambda _reply, _now: None)
 
     def resigned_because(self, now: float) -> str:
         """Why another site should take over; empty while all goes well."""
@@ -1034,9 +1004,7 @@ class Aggregator:
             return self.sum.resigned_because(now, OUT_OF_REACH_S)
         if self.phase == "collecting" and now - self._cohort.opened_at > OUT_OF_REACH_S:
             missing = self._job.sites_min - len(self._cohort.status().fetched)
-            is_needed = (
-                missing > self._cohort.at_work()
-            )  # of many sites, some are always out of reach
+            is_needed = missing > self._cohort.at_work()  # of many sites, some are always out of reach
             if is_needed and (beyond := self._cohort.out_of_reach()):
                 return f"{missing} more updates are needed, and {len(beyond)} living sites are out of reach"
         return ""
@@ -1084,10 +1052,15 @@ class Aggregator:
     def wake_at(self) -> float:
         """When something is due next."""
         return min(
-            self._cohort.wake_at(), self._range_coordinator.wake_at(), self._replication.wake_at(),
-            self._evaluation.wake_at(), self._export_check.wake_at(),
-            self._successor_search.wake_at(), self.sum.wake_at(), *self._timers.values(),
-        )  # fmt: skip
+            self._cohort.wake_at(),
+            self._range_coordinator.wake_at(),
+            self._replication.wake_at(),
+            self._evaluation.wake_at(),
+            self._export_check.wake_at(),
+            self._successor_search.wake_at(),
+            self.sum.wake_at(),
+            *self._timers.values(),
+        )
 
 
 def not_published(job: JobId, reason: str) -> str:

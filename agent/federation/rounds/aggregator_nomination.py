@@ -49,9 +49,7 @@ class Nominations:
         """Ask the next sites of ``order``, wave after wave, until one can aggregate or a pause is due."""
         context = self._context
         left = [
-            site
-            for site in order
-            if site != self._me and site not in self._asked and context.may_hold(self._job, site)
+            site for site in order if site != self._me and site not in self._asked and context.may_hold(self._job, site)
         ]
         if not left:
             self._again_at = now + (ALL_ASKED_PAUSE_S if self._asked else 0.0)

@@ -73,13 +73,7 @@ started knows few others."""
 class AggregatorClaim:
     """Schedules and makes this site's claims of one job."""
 
-    def __init__(
-        self,
-        env: JobEnv,
-        register: Register,
-        rng: Random,
-        settled: Callable[[Outcome, float], None],
-    ) -> None:
+    def __init__(self, env: JobEnv, register: Register, rng: Random, settled: Callable[[Outcome, float], None]) -> None:
         """``settled`` is called with the outcome of each claim, or of the read that has made it needless."""
         self._job, self._me, self._outbox, self._context = env
         self._register, self._rng, self._settled = register, rng, settled
@@ -150,12 +144,7 @@ class AggregatorClaim:
         return context.why_not_aggregate()[:400] or CANNOT_AGGREGATE
 
     def consider(
-        self,
-        value: JobValue | None,
-        now: float,
-        *,
-        has_resigned: bool = False,
-        is_asked_by_it: bool = False,
+        self, value: JobValue | None, now: float, *, has_resigned: bool = False, is_asked_by_it: bool = False
     ) -> bool:
         """Schedule a claim, unless one is scheduled; the lower this site ranks among living sites, the later.
 
@@ -183,9 +172,7 @@ class AggregatorClaim:
             return False
         pause_s = 0.0
         if has_resigned and not is_asked_by_it:
-            pause_s = min(
-                IDLE_EPOCH_PAUSE_S * 2 ** min(self._idle_epochs, 10), IDLE_EPOCH_PAUSE_MAX_S
-            )
+            pause_s = min(IDLE_EPOCH_PAUSE_S * 2 ** min(self._idle_epochs, 10), IDLE_EPOCH_PAUSE_MAX_S)
         if self.is_nominated(now):  # the site that has asked does not wait for long
             pause_s = min(pause_s, TAKE_OVER_S / 2)
         if self._is_cut_off(value):
@@ -327,14 +314,10 @@ class AggregatorClaim:
         """Whether some living site besides the aggregator cannot be called from here."""
         gone = None if value is None else value.aggregator
         return any(
-            not self._context.is_callable(site)
-            for site in self._context.alive()
-            if site not in (gone, self._me)
+            not self._context.is_callable(site) for site in self._context.alive() if site not in (gone, self._me)
         )
 
-    def _order(
-        self, value: JobValue | None, living: Mapping[SiteId, float] | None = None
-    ) -> list[SiteId]:
+    def _order(self, value: JobValue | None, living: Mapping[SiteId, float] | None = None) -> list[SiteId]:
         """The ``living`` sites (None: all) in the order in which they should claim next."""
         gone = value.aggregator if value is not None and value.aggregator != self._me else None
         living = self._context.alive() if living is None else living
@@ -362,13 +345,7 @@ class TakeoverRequests:
         """Ask no other site: the job is over, or some site aggregates."""
         self._asking += 1
 
-    def ask(
-        self,
-        value: JobValue,
-        order: Iterable[SiteId],
-        now: float,
-        then: Callable[[bool, float], None],
-    ) -> None:
+    def ask(self, value: JobValue, order: Iterable[SiteId], now: float, then: Callable[[bool, float], None]) -> None:
         """Ask one site after the other, in this ``order``, until one agrees to take over from the aggregator.
 
         Args:
@@ -477,12 +454,8 @@ class SuccessorSearch:
         if None in replies or STILL_FETCHING in reasons or NOT_KNOWN in reasons:
             return
         if faults := _starting_with(CODE_FAILED, (self._own_reason, *reasons)):
-            self._failed(
-                f"the job's code fails at every site that could begin the job: {faults}", now
-            )
-        elif NOT_APPROVED not in reasons and (
-            faults := _starting_with(UNABLE, (self._own_reason, *reasons))
-        ):
+            self._failed(f"the job's code fails at every site that could begin the job: {faults}", now)
+        elif NOT_APPROVED not in reasons and (faults := _starting_with(UNABLE, (self._own_reason, *reasons))):
             self._failed(f"no site can begin the job: {faults}", now)
 
 

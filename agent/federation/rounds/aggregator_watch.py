@@ -32,9 +32,7 @@ NOT_THE_AGGREGATOR = "not the aggregator"
 Progress = tuple[int, ...]
 
 
-def answer(
-    watch: Watch, value: JobValue | None, resigned: str | None, *, is_over: bool
-) -> Reply | None:
+def answer(watch: Watch, value: JobValue | None, resigned: str | None, *, is_over: bool) -> Reply | None:
     """The reply to a watcher; None if nothing has changed yet, so that the call is held.
 
     ``resigned``: why another site should aggregate; empty without a reason, None if this site does not aggregate.
@@ -88,9 +86,8 @@ class AggregatorWatch:
         message = Watch(self._job.id, value.epoch, value.round)
         self._asked_at = now
         self._outbox.ask(
-            value.aggregator, message, WATCH_TIMEOUT_S,
-            lambda reply, now: self._answered(target, reply, now),
-        )  # fmt: skip
+            value.aggregator, message, WATCH_TIMEOUT_S, lambda reply, now: self._answered(target, reply, now)
+        )
 
     @property
     def is_doubtful(self) -> bool:

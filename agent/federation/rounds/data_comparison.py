@@ -26,9 +26,7 @@ from agent.wire.data_report import (
 CANDIDATES_MAX = 8
 """Only the most frequent lists of columns are compared with all others: each site may have a list of its own."""
 STILL_UNFIT = "had other columns than other sites, and has sent no report since"
-NOT_COMPARED = (
-    "its columns were not compared: it runs an older version, or its trainer ended too early"
-)
+NOT_COMPARED = "its columns were not compared: it runs an older version, or its trainer ended too early"
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,17 +79,13 @@ class DataComparison:
             for place, one in sorted(self._reported.items(), key=lambda pair: (pair[0] not in objections, pair[0]))
             for text in ([objections[place]] if place in objections else self._warnings(one, usual))
             if objections.get(place) != STILL_UNFIT
-        ]  # fmt: skip
+        ]
         regions = [one.report for one in self._reported.values() if one.region]
         warnings += [one for report in regions for one in report.warnings]
         renewed = {one.site for one in warnings} | {*counted}
         warnings += [one for one in before.warnings if one.site not in renewed]
-        misfits = sorted(
-            ({*before.misfits, *objections} - {*counted}).union(*(one.misfits for one in regions))
-        )
-        return DataCheck(
-            self._lists[usual], tuple(misfits[:MISFITS_MAX]), tuple(warnings[:WARNINGS_MAX])
-        )
+        misfits = sorted(({*before.misfits, *objections} - {*counted}).union(*(one.misfits for one in regions)))
+        return DataCheck(self._lists[usual], tuple(misfits[:MISFITS_MAX]), tuple(warnings[:WARNINGS_MAX]))
 
     def _objection(self, one: _Reported, usual: int, *, was_misfit: bool) -> str:
         if one.columns is None:

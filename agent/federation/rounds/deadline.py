@@ -124,14 +124,11 @@ class TrainingProgress:
         """What ``site`` has reported last."""
         return self._known.get(site)
 
-    def have_most(
-        self, late: Collection[SiteId], counted: int, opened_at: float, now: float
-    ) -> bool:
+    def have_most(self, late: Collection[SiteId], counted: int, opened_at: float, now: float) -> bool:
         """Whether late sites that still make progress train on more than ``counted`` samples."""
         at_work = [
             known.samples
             for site in late
-            if (known := self._known.get(site)) is not None
-            and now - known.moved_at <= self._silence_s
+            if (known := self._known.get(site)) is not None and now - known.moved_at <= self._silence_s
         ]
         return sum(at_work) > counted and now - opened_at < WAIT_S_MAX

@@ -18,23 +18,9 @@ from agent.bundles.answer_checks import FALLBACKS, GENERATED, HELD_OUT
 from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.rounds.sum_outcome import SumOutcome
 from agent.federation.state.effect_queue import JobEnv
-from agent.federation.state.events import (
-    Check,
-    Checked,
-    Evaluate,
-    Evaluated,
-    FetchBlob,
-    ForgetBlob,
-    Label,
-    Metrics,
-)
+from agent.federation.state.events import Check, Checked, Evaluate, Evaluated, FetchBlob, ForgetBlob, Label, Metrics
 from agent.federation.state.job_register_transitions import Contributions, Findings
-from agent.federation.state.metric_averaging import (
-    combine_metrics,
-    finite,
-    metrics_of_round,
-    pooled_counts,
-)
+from agent.federation.state.metric_averaging import combine_metrics, finite, metrics_of_round, pooled_counts
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import CountsPool, metrics_from
@@ -67,7 +53,9 @@ PERSONAL = (
     "the sites evaluated with tensors that share leaves out, such as personal layers or BatchNorm statistics;"
     " add them to share, or freeze their layers with requires_grad_(False)"
 )
-NOT_PERSONAL = "look for what the model takes from a site's data without sharing it, and for what evaluate changes in it"
+NOT_PERSONAL = (
+    "look for what the model takes from a site's data without sharing it, and for what evaluate changes in it"
+)
 NOT_PREDICTED = "predict must answer each row by itself, without random numbers or anything that load or train has left; atoll job logs names the row"
 _UNDER_WAY = NoticeReply(participates=True, is_evaluating=True)
 
@@ -91,9 +79,7 @@ class SiteEvaluations:
 def of_only_round(content: Contributions) -> tuple[Metrics, Findings, dict[SiteId, Metrics]]:
     """As ``combined`` and ``by_site`` of ``EvaluationRequests``, for a job whose only round is its evaluation."""
     by_site = {
-        one.site: tuple(dict(one.built_in + one.metrics).items())[:SENT_MAX]
-        for one in content.entries
-        if one.metrics
+        one.site: tuple(dict(one.built_in + one.metrics).items())[:SENT_MAX] for one in content.entries if one.metrics
     }
     found = metrics_of_round(content).metrics
     metrics = (*found, ("sites", float(len(content.entries)))) if found else ()
@@ -172,9 +158,7 @@ class Evaluator:
                 is_secret = self._sums is not None and event.verdict == "differs"
                 is_secret &= not event.reason.startswith(OTHER_ANSWERS)
                 reason = "other metrics" if is_secret else event.reason[:400]
-                self._reply = NoticeReply(
-                    True, reason, verdict=event.verdict, fallback=event.fallback, rows=event.rows
-                )
+                self._reply = NoticeReply(True, reason, verdict=event.verdict, fallback=event.fallback, rows=event.rows)
         elif self._sums is not None:
             self.gave_up_on = None if event.key else event.parameters
             if event.key:
@@ -184,9 +168,8 @@ class Evaluator:
                 self._reply = NoticeReply(True, is_personal=event.is_personal, key=key)
         elif self._asked == (event.parameters, None):
             self._reply = NoticeReply(
-                participates=True, metrics=finite(event.metrics), counts=event.counts,
-                is_personal=event.is_personal,
-            )  # fmt: skip
+                participates=True, metrics=finite(event.metrics), counts=event.counts, is_personal=event.is_personal
+            )
 
     def end(self) -> None:
         """The job is over: forget the files, unless the register names one."""
@@ -230,9 +213,7 @@ class EvaluationRequests:
     def by_site(self) -> dict[SiteId, Metrics]:
         """The metrics of each site that has reported some."""
         return {
-            site: tuple((dict(self._pool.put(site, one.counts)) | dict(one.metrics)).items())[
-                :SENT_MAX
-            ]
+            site: tuple((dict(self._pool.put(site, one.counts)) | dict(one.metrics)).items())[:SENT_MAX]
             for site, one in self.replies.items()
             if one.metrics
         }
@@ -253,9 +234,7 @@ class EvaluationRequests:
         assert notice is not None, "begun"
         assert notice.evaluate is not None, "asked about parameters"
         job, round_, base = self._job.id, notice.round + 1, notice.evaluate
-        offered = (
-            one.key for site, one in self.replies.items() if one.key and one.key.site == site
-        )
+        offered = (one.key for site, one in self.replies.items() if one.key and one.key.site == site)
         return [key for key in offered if is_signed_key(self._context, job, round_, base, key)]
 
     def summed(self, outcome: SumOutcome) -> None:

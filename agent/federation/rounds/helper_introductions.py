@@ -38,17 +38,13 @@ class HelperIntroductions:
             told.update(new)
             if one.site == self._me:
                 blobs = one.offer.parts or (one.offer.update,)
-                self._outbox.emit(
-                    *(Label(blob, self._job.residency, readers=new) for blob in blobs)
-                )
+                self._outbox.emit(*(Label(blob, self._job.residency, readers=new) for blob in blobs))
             elif one.site in alive:
                 self._calls[one.site] += 1
                 message, ended = LetFetch(self._job.id, new), partial(self._ended, one.site)
                 self._outbox.ask(one.site, message, LET_FETCH_TIMEOUT_S, ended)
 
-    def when_told(
-        self, counted: Sequence[CountedUpdate], then: Callable[[float], None], now: float
-    ) -> None:
+    def when_told(self, counted: Sequence[CountedUpdate], then: Callable[[float], None], now: float) -> None:
         """Call ``then`` once no call to the sites of these updates is under way."""
         if sites := {one.site for one in counted if self._calls[one.site]}:
             self._waiting.append((sites, then))

@@ -58,12 +58,7 @@ class StalledRound:
         self._since = NEVER
 
     def hopeless_because(
-        self,
-        entries: Collection[CohortMember],
-        alive: Collection[SiteId],
-        now: float,
-        *,
-        is_anyone_away: bool,
+        self, entries: Collection[CohortMember], alive: Collection[SiteId], now: float, *, is_anyone_away: bool
     ) -> str:
         """Why the job ends, once that is certain; empty until then.
 
@@ -75,8 +70,7 @@ class StalledRound:
         """
         given_up = [entry for entry in entries if entry.has_given_up]
         is_at_work = any(
-            entry.state in ("training", "offered") and (entry.region or entry.site in alive)
-            for entry in entries
+            entry.state in ("training", "offered") and (entry.region or entry.site in alive) for entry in entries
         )
         if not given_up or is_at_work:
             self.reset()

@@ -11,12 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from agent.federation.rounds.sum_contribution import SumContribution
-from agent.federation.rounds.update_submission import (
-    OFFER_TIMEOUT_S,
-    RETRY_AFTER_S,
-    OfferListener,
-    UpdateOffer,
-)
+from agent.federation.rounds.update_submission import OFFER_TIMEOUT_S, RETRY_AFTER_S, OfferListener, UpdateOffer
 from agent.federation.rounds.update_weighting import is_counted
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import (
@@ -227,11 +222,7 @@ class Participant:
             self._activity = idle
             return
         update = self.update
-        is_current = (
-            update is not None
-            and update.round == value.round + 1
-            and update.base == value.parameters
-        )
+        is_current = update is not None and update.round == value.round + 1 and update.base == value.parameters
         is_here = update is not None and self._is_here(update)
         if update is not None and is_here and (is_current or self._is_late(update.round, value)):
             self._offer(update, value, now)
@@ -317,11 +308,7 @@ class Participant:
             event.data,
         )
         value = self._value
-        is_too_late = (
-            value is not None
-            and value.round >= event.round
-            and not self._is_late(event.round, value)
-        )
+        is_too_late = value is not None and value.round >= event.round and not self._is_late(event.round, value)
         if self._is_over or is_too_late:
             self._persist(update, "missed")
             self._outbox.emit(*(ForgetBlob(blob) for blob in update.blobs))
@@ -348,10 +335,14 @@ class Participant:
 
     def _persist(self, update: Update, state: str) -> None:
         row: dict[str, Scalar] = {
-            "job": self._job.id, "round": update.round, "base": update.base,
-            "digest": update.digest, "samples": update.samples,
-            "metrics": json.dumps(update.metrics), "state": state,
-        }  # fmt: skip
+            "job": self._job.id,
+            "round": update.round,
+            "base": update.base,
+            "digest": update.digest,
+            "samples": update.samples,
+            "metrics": json.dumps(update.metrics),
+            "state": state,
+        }
         writes: list[Write] = [Put("updates", row)]
         for start, part in ((COUNTS_KEY, update.counts), (DATA_KEY, update.data)):
             if part is not None and state == "open":
@@ -397,14 +388,7 @@ class Participant:
         if self._withdrawn == key or self._is_withdrawing:
             return
         self._activity = f"gave up: {self._summary}"[:400]
-        message = Withdraw(
-            self._job.id,
-            value.epoch,
-            value.round + 1,
-            self._summary[:400],
-            self._is_final,
-            self._data,
-        )
+        message = Withdraw(self._job.id, value.epoch, value.round + 1, self._summary[:400], self._is_final, self._data)
         if value.aggregator == self._me:
             self._withdrawn = key
             self._withdraw(self._me, message, now)
@@ -468,9 +452,17 @@ class Participant:
                 # It does not name its helpers. Only it and they ever learn the digests of parts.
                 self._label(update.parts, None)
         offer = Offer(
-            self._job.id, value.epoch, update.round, update.base, update.digest, update.samples,
-            update.metrics, parts=update.parts, counts=update.counts, data=update.data,
-        )  # fmt: skip
+            self._job.id,
+            value.epoch,
+            update.round,
+            update.base,
+            update.digest,
+            update.samples,
+            update.metrics,
+            parts=update.parts,
+            counts=update.counts,
+            data=update.data,
+        )
         if self._sums is not None:
             offer = replace(offer, metrics=(), key=self._sums.offer())
         self._update_offer.offer(offer, now)

@@ -47,9 +47,7 @@ class _Count:
 class ParticipantCount:
     """One count at a time."""
 
-    def __init__(
-        self, env: JobEnv, gave_up_on: Callable[[], Digest | None], done: Callable[[float], None]
-    ) -> None:
+    def __init__(self, env: JobEnv, gave_up_on: Callable[[], Digest | None], done: Callable[[float], None]) -> None:
         """``gave_up_on``: as in ``NoticeReply``, of this site. ``done`` is called when a count that had to wait has ended."""
         self._job, self._me, self._outbox, self._context = env
         self._gave_up_on, self._done = gave_up_on, done
@@ -57,9 +55,7 @@ class ParticipantCount:
         self._last: _Count | None = None
         self._absent_until: dict[SiteId, float] = {}
 
-    def survivors_min(
-        self, sites: Collection[SiteId], base: Digest, enough: int, now: float
-    ) -> int | None:
+    def survivors_min(self, sites: Collection[SiteId], base: Digest, enough: int, now: float) -> int | None:
         """The fewest sites in a sum of ``sites`` that starts from ``base``; None until ``done`` is called.
 
         A result up to ``enough`` may be too low, which saves calls. A higher one is repeated while it is being renewed.
@@ -86,9 +82,7 @@ class ParticipantCount:
         job, context = self._job, self._context
         self._absent_until = {site: at for site, at in self._absent_until.items() if at > now}
         others = [
-            site
-            for site in context.alive()
-            if site not in sites and site != self._me and context.may_hold(job, site)
+            site for site in context.alive() if site not in sites and site != self._me and context.may_hold(job, site)
         ]
         is_left_out = not (self._me in sites or context.refusal(job) or self._gave_up_on() == base)
         unasked = deque(site for site in others if site not in self._absent_until)

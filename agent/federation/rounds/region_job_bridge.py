@@ -39,9 +39,8 @@ class WholeJobLink:
     """What a region's machine knows of the whole job, and what its aggregator does next."""
 
     def __init__(
-        self, job: Job, parent: JobId, outbox: Outbox,
-        is_held: Callable[[Digest], bool] = lambda _: False,
-    ) -> None:  # fmt: skip
+        self, job: Job, parent: JobId, outbox: Outbox, is_held: Callable[[Digest], bool] = lambda _: False
+    ) -> None:
         """``job``: the region's; ``parent``: the whole; ``is_held``: whether a blob is here."""
         self._is_held = is_held
         self._staleness_max, self._alone_max = job.staleness_max, job.local_rounds_max
@@ -73,9 +72,7 @@ class WholeJobLink:
         is_here = all(context.is_held(blob) for blob in blobs)
         found = None if first is None else first.round_metrics
         check = first.content.data if isinstance(first, CommittedRound) else None
-        data = (
-            None if check is None else DataReport(check.columns, "", check.misfits, check.warnings)
-        )
+        data = None if check is None else DataReport(check.columns, "", check.misfits, check.warnings)
         metrics = () if found is None else found.metrics
         if found is not None and found.is_pooled:
             metrics = tuple(one for one in metrics if one[0] not in NOT_AVERAGED)
@@ -101,9 +98,7 @@ class WholeJobLink:
             is_ahead = (whole.recoveries, whole.round) > (above.recoveries, above.round)
             is_in_reach = now < self.alone_at(value) or self._is_held(whole.parameters)
             if is_ahead and is_in_reach:
-                is_lost = whole.recoveries > above.recoveries or (
-                    whole.round - above.round > self._staleness_max
-                )
+                is_lost = whole.recoveries > above.recoveries or (whole.round - above.round > self._staleness_max)
                 is_idle = not value.alone and not is_collecting
                 if is_lost or is_idle or self._is_settled(value) or self._is_past(value):
                     return "adopt"
@@ -115,9 +110,7 @@ class WholeJobLink:
 
     def _is_settled(self, value: JobValue) -> bool:
         """Whether the whole job has counted all that the region has made, so far as its delegate knows."""
-        return (
-            self.news is not None and self.news.settled_until >= value.round and bool(value.alone)
-        )
+        return self.news is not None and self.news.settled_until >= value.round and bool(value.alone)
 
     def _is_past(self, value: JobValue) -> bool:
         """Whether the last region round that the whole job counted is one whose parameters no site keeps.
@@ -155,10 +148,16 @@ class RegionDelegate:
     progress: Advanced | None = None
 
     def __init__(
-        self, job: Job, region: Region, me: SiteId, outbox: Outbox, listener: OfferListener,
-        sources: Callable[[], tuple[SiteId, ...]], known: Callable[[int], Contributions | None],
+        self,
+        job: Job,
+        region: Region,
+        me: SiteId,
+        outbox: Outbox,
+        listener: OfferListener,
+        sources: Callable[[], tuple[SiteId, ...]],
+        known: Callable[[int], Contributions | None],
         withdraw: Callable[[SiteId, Withdraw, float], None],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``job``: the whole job; ``known`` returns what one of its rounds counted, if that was read here.
 
         ``withdraw`` tells this site's own aggregation that no update will come, if it is the aggregator.
@@ -299,9 +298,18 @@ class RegionDelegate:
             return None
         assert region.parameters is not None, "a region's round has made some"
         return Offer(
-            self._job.id, value.epoch, made_for, base, region.parameters, above.samples,
-            self._metrics, counted, region.round, counts=self._counts, data=self._data,
-        )  # fmt: skip
+            self._job.id,
+            value.epoch,
+            made_for,
+            base,
+            region.parameters,
+            above.samples,
+            self._metrics,
+            counted,
+            region.round,
+            counts=self._counts,
+            data=self._data,
+        )
 
     # --- events that concern the region's machine only -------------------------------------------
     def invited(self, round_: int, now: float) -> None:

@@ -29,14 +29,7 @@ from agent.federation.rounds.aggregator_watch import ENDED_HERE
 from agent.federation.rounds.helper_introductions import HelperIntroductions
 from agent.federation.rounds.update_weighting import CountedUpdate
 from agent.federation.state.effect_queue import SOURCES_MAX, JobEnv
-from agent.federation.state.events import (
-    AddMasked,
-    AggregateRange,
-    FetchBlob,
-    ForgetBlob,
-    Label,
-    SendReply,
-)
+from agent.federation.state.events import AddMasked, AggregateRange, FetchBlob, ForgetBlob, Label, SendReply
 from agent.federation.state.job_register_transitions import JobValue
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -92,9 +85,7 @@ class RangeWorker:
     # --- what is needed --------------------------------------------------------------------------
     def needs(self, digest: Digest) -> bool:
         """Whether a range needs the blob."""
-        return any(
-            digest in one.inputs or digest in (one.wanted.base, one.result) for one in self._works
-        )
+        return any(digest in one.inputs or digest in (one.wanted.base, one.result) for one in self._works)
 
     @property
     def kept(self) -> set[Digest]:
@@ -163,9 +154,7 @@ class RangeWorker:
             digest, sites = work.to_fetch.popleft()
             work.under_way.add(digest)
             self._unwanted.pop(digest, None)
-            self._outbox.emit(
-                Label(digest, self._job.residency, readers=()), FetchBlob(digest, sites)
-            )
+            self._outbox.emit(Label(digest, self._job.residency, readers=()), FetchBlob(digest, sites))
         if work.to_fetch or work.under_way:
             return
         if work.missing:
@@ -177,15 +166,11 @@ class RangeWorker:
             self._outbox.emit(AddMasked(work.token, self._job, wanted.round, parts))
             return
         part = (wanted.part, wanted.parts)
-        self._outbox.emit(
-            AggregateRange(work.token, self._job, wanted.round, wanted.base, wanted.summands, part)
-        )
+        self._outbox.emit(AggregateRange(work.token, self._job, wanted.round, wanted.base, wanted.summands, part))
 
     def _missing_reply(self, work: _Work) -> Reply:
         parts = tuple(
-            one.part
-            for one in work.wanted.summands
-            if one.part in work.missing or one.started_from in work.missing
+            one.part for one in work.wanted.summands if one.part in work.missing or one.started_from in work.missing
         )
         if not parts:
             return Declined("the parameters of the round could not be fetched")
@@ -229,9 +214,7 @@ class RangeWorker:
             readers = (self._value.aggregator,)
             self._outbox.emit(Label(result, self._job.residency, readers=readers))
 
-    def work_failed(
-        self, token: int, reason: str, culprits: tuple[Digest, ...], now: float
-    ) -> None:
+    def work_failed(self, token: int, reason: str, culprits: tuple[Digest, ...], now: float) -> None:
         """Answer that the range cannot be made."""
         work = self._by_token(token)
         if work is not None:
@@ -346,9 +329,15 @@ class RangeCoordinator:
         """Number of calls of ``begin`` and ``stop``: replies to earlier requests are ignored."""
 
     def begin(
-        self, round_: int, epoch: int, base: Digest, counted: Sequence[CountedUpdate], now: float,
-        *, is_alone: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        round_: int,
+        epoch: int,
+        base: Digest,
+        counted: Sequence[CountedUpdate],
+        now: float,
+        *,
+        is_alone: bool = False,
+    ) -> None:
         """Have the mean of ``counted`` made; all these updates have equally many parts, or none.
 
         ``is_alone``: this site makes every range itself.
@@ -452,21 +441,17 @@ class RangeCoordinator:
             case RangeNotSummed() if one.part is None and site != self._me:
                 one.order, one.asks = (self._me,), 0  # that site may be cut off, or may lie
                 self._put_off(one, now)
-            case RangeNotSummed(missing, spoiled, reason) if self._updates_of(
-                one, missing, spoiled
-            ):
+            case RangeNotSummed(missing, spoiled, reason) if self._updates_of(one, missing, spoiled):
                 self._fail(
                     RangesEnded(
-                        (), self._updates_of(one, missing), self._updates_of(one, spoiled), reason,
-                        site == self._me,
+                        (), self._updates_of(one, missing), self._updates_of(one, spoiled), reason, site == self._me
                     ),
                     now,
-                )  # fmt: skip
+                )
             case None if (
                 now - one.asked_at >= SUM_TIMEOUT_S - TICK_S
                 and site in self._context.alive()
-                and now - one.began_at
-                < max(self._job.round_timeout_s - SUM_TIMEOUT_S, SUM_TIMEOUT_S)
+                and now - one.began_at < max(self._job.round_timeout_s - SUM_TIMEOUT_S, SUM_TIMEOUT_S)
             ):
                 one.joins += 1
                 self._ask(one, site, now)

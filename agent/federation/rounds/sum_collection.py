@@ -170,9 +170,7 @@ class SumCollection:
         assert value.parameters is not None, "a sum has parameters to start from"
         number = value.round.to_bytes(8, "big")  # each round leaves out others
         drawn = sorted(keys, key=lambda one: sha256(number + one.site).digest())
-        cohort = terms_of(self._job).cohort(
-            value.round + 1, value.parameters, drawn[:SUM_SITES_MAX]
-        )
+        cohort = terms_of(self._job).cohort(value.round + 1, value.parameters, drawn[:SUM_SITES_MAX])
         why = f"a secure sum has at most {SUM_SITES_MAX} sites"
         left_out += tuple(LeftOut(one.site, why) for one in drawn[SUM_SITES_MAX:])
         packed = pack(CohortRecord(cohort, left_out[:LEFT_OUT_MAX], data, is_personal))
@@ -219,9 +217,7 @@ class SumCollection:
 
     @property
     def _survivors(self) -> tuple[SiteId, ...]:
-        return tuple(
-            site for at, site in enumerate(self._cohort.sites) if at in self._step.survivors
-        )
+        return tuple(site for at, site in enumerate(self._cohort.sites) if at in self._step.survivors)
 
     @property
     def _has_parts(self) -> bool:
@@ -319,9 +315,7 @@ class SumCollection:
             case _:
                 if reply is None and not one.failures:
                     self._outbox.emit(Doubt(site))
-                self._put_off(
-                    one, reply.reason if isinstance(reply, Declined) else "no answer", now
-                )
+                self._put_off(one, reply.reason if isinstance(reply, Declined) else "no answer", now)
 
     def _take(self, site: SiteId, one: _Site, vector: MaskedVector) -> None:
         if bool(vector.parts) != self._has_parts or len(vector.parts) > parts_of(self._job):
@@ -374,9 +368,7 @@ class SumCollection:
         if self._is_repeated():
             self._stalled(now, is_hopeless=True)
         elif len(done) < needed:
-            is_hopeless = len(done) + len(self._pending()) < needed or (
-                is_overdue and self._lacks_signers()
-            )
+            is_hopeless = len(done) + len(self._pending()) < needed or (is_overdue and self._lacks_signers())
             if is_hopeless or (is_overdue and len(done) + len(self._at_work()) < needed):
                 self._stalled(now, is_hopeless=is_hopeless)
         elif self._step.survivors:
@@ -400,17 +392,13 @@ class SumCollection:
         reason = f"the secure sum has {len(self._done())} of the {self._needed()} {what} that it needs; of the other sites: {why}"
         too_few = "too few sites stayed in the secure sum"
         dropouts = tuple(
-            LeftOut(
-                site, _dropped_out(one.reason) if one.reason and one.state != "done" else too_few
-            )
+            LeftOut(site, _dropped_out(one.reason) if one.reason and one.state != "done" else too_few)
             for site, one in self._sites.items()
         )
         given_up = SumOutcome(self._record, dropouts=dropouts)
         is_repeated = self._is_repeated()
         reason = REPEATED_BY_RECOVERY if is_repeated else reason
-        self._listener.sum_stalled(
-            Stall(reason, is_hopeless, given_up, not self._step.survivors, is_repeated), now
-        )
+        self._listener.sum_stalled(Stall(reason, is_hopeless, given_up, not self._step.survivors, is_repeated), now)
 
     @property
     def waiting_for(self) -> str:
@@ -447,21 +435,15 @@ class SumCollection:
             return
         self._adding = done
         envelopes = tuple((site, one.envelope) for site, one in vectors.items())
-        self._outbox.emit(
-            AddEnvelopes(self._token("tally"), self._job, self._cohort, envelopes), Progressed()
-        )
+        self._outbox.emit(AddEnvelopes(self._token("tally"), self._job, self._cohort, envelopes), Progressed())
         if parts:
             self._add_parts(vectors, now, is_alone=self._is_alone or parts == 1)
 
-    def _add_parts(
-        self, vectors: Mapping[SiteId, MaskedVector], now: float, *, is_alone: bool
-    ) -> None:
+    def _add_parts(self, vectors: Mapping[SiteId, MaskedVector], now: float, *, is_alone: bool) -> None:
         assert self._value is not None, "begun"
         epoch, round_, base = self._value.epoch, self._cohort.round, self._cohort.base
         counted = [
-            CountedUpdate(
-                Offer(self._job.id, epoch, round_, base, one.envelope, 1, (), parts=one.parts), site
-            )
+            CountedUpdate(Offer(self._job.id, epoch, round_, base, one.envelope, 1, (), parts=one.parts), site)
             for site, one in vectors.items()
         ]
         self._ranges.begin(round_, epoch, base, counted, now, is_alone=is_alone)
@@ -509,9 +491,7 @@ class SumCollection:
         assert self._value is not None, "begun"
         self._dropouts = {site: one.reason for site, one in self._sites.items()}
         places = bytes(at for at, site in enumerate(self._cohort.sites) if site in self._adding)
-        self._advance(
-            self._value, replace(self._step, survivors=places, tally=tally, masked=masked), now
-        )
+        self._advance(self._value, replace(self._step, survivors=places, tally=tally, masked=masked), now)
 
     def work_done(self, token: int, digest: Digest, now: float) -> bool:
         """Commit the survivors once their masked sum and tally are made; return False if the result is not wanted."""
@@ -521,9 +501,7 @@ class SumCollection:
         self._added(what, digest, now)
         return True
 
-    def work_failed(
-        self, token: int, reason: str, culprits: tuple[Digest, ...], now: float
-    ) -> None:
+    def work_failed(self, token: int, reason: str, culprits: tuple[Digest, ...], now: float) -> None:
         """Add again without the vectors that made the work fail; if none did, try again after a pause."""
         if token not in self._tokens:
             return
@@ -545,9 +523,15 @@ class SumCollection:
         assert step.tally is not None, "the survivors are named"
         shares = tuple((site, self._sites[site].shares) for site in done)
         unmask = Unmask(
-            self._token("unmask"), self._job, self._cohort, self._survivors, step.masked, step.tally,
-            shares, value.carried,
-        )  # fmt: skip
+            self._token("unmask"),
+            self._job,
+            self._cohort,
+            self._survivors,
+            step.masked,
+            step.tally,
+            shares,
+            value.carried,
+        )
         self._outbox.emit(unmask, Progressed())
 
     def unmasked(self, event: Unmasked, now: float) -> bool:

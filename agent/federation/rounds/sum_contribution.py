@@ -74,10 +74,12 @@ def terms_of(job: Job) -> Terms:
     """What every sum of the job has to meet. With regions, the whole job's only sum is that of the final metrics."""
     privacy = job.privacy
     return Terms(
-        job.id, privacy.colluders, job.region_sites_min if job.regions else job.sites_min,
+        job.id,
+        privacy.colluders,
+        job.region_sites_min if job.regions else job.sites_min,
         has_equal_weights=bool(privacy.epsilon) and privacy.unit != "record",
         digest=terms_digest(job) if privacy.secure_sum else b"",
-    )  # fmt: skip
+    )
 
 
 @dataclass(slots=True)
@@ -148,9 +150,7 @@ class SumContribution:
         if self._member.memory != self._saved:
             self._saved = self._member.memory
             row = pack(StoredSums(self._saved, self._boot_epoch, self._is_barred))
-            self._outbox.emit(
-                Persist((Put("meta", {"key": SUM_KEY + self._job.id, "value": row}),))
-            )
+            self._outbox.emit(Persist((Put("meta", {"key": SUM_KEY + self._job.id, "value": row}),)))
 
     # --- the vector ------------------------------------------------------------------------------
     @property
@@ -236,9 +236,7 @@ class SumContribution:
             return
         least: int | None = 0
         if not self._member.has_joined(cohort):
-            least = self._count.survivors_min(
-                cohort.sites, Digest(cohort.base), cohort.survivors_min, now
-            )
+            least = self._count.survivors_min(cohort.sites, Digest(cohort.base), cohort.survivors_min, now)
         if least is None:
             self._uncounted = [*self._uncounted[-1:], (sender, call, then)]  # as ``_Work.wait``
             return
@@ -285,17 +283,10 @@ class SumContribution:
 
     def _open_if_here(self) -> None:
         call, work = self._wanted, self._opening
-        if (
-            call is not None
-            and work.asking
-            and work.token < 0
-            and self._context.is_held(call.tally)
-        ):
+        if call is not None and work.asking and work.token < 0 and self._context.is_held(call.tally):
             work.token = self._outbox.number()
             self._outbox.emit(
-                OpenShares(
-                    work.token, self._job, call.cohort, self._member.key, call.survivors, call.tally
-                )
+                OpenShares(work.token, self._job, call.cohort, self._member.key, call.survivors, call.tally)
             )
 
     # --- blobs and work --------------------------------------------------------------------------

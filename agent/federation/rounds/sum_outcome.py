@@ -3,25 +3,15 @@
 from dataclasses import dataclass
 from typing import Annotated
 
-from agent.federation.state.events import (
-    Unmasked,
-)
-from agent.federation.state.job_register_transitions import (
-    LEFT_OUT_MAX,
-    Contribution,
-    LeftOut,
-    Metrics,
-    blob_digest,
-)
+from agent.federation.state.events import Unmasked
+from agent.federation.state.job_register_transitions import LEFT_OUT_MAX, Contribution, LeftOut, Metrics, blob_digest
 from agent.federation.state.metric_averaging import combine_metrics, finite
 from agent.foundation.ids import SiteId
 from agent.training.built_in_metrics import metrics_from
 from agent.wire.data_report import DataCheck
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost
-from agent.wire.secure_sum_messages import (
-    SumCohort,
-)
+from agent.wire.secure_sum_messages import SumCohort
 
 METRICS_MAX = 16
 """As ``agent.wire.mesh_calls.Metrics``."""

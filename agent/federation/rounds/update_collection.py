@@ -23,13 +23,7 @@ from agent.federation.rounds.update_weighting import CountedUpdate, late_by
 from agent.federation.state.blob_pins import BlobPins
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import Doubt, FetchBlob, Progressed
-from agent.federation.state.job_register_transitions import (
-    LEFT_OUT_MAX,
-    Contributions,
-    JobValue,
-    LeftOut,
-    blob_digest,
-)
+from agent.federation.state.job_register_transitions import LEFT_OUT_MAX, Contributions, JobValue, LeftOut, blob_digest
 from agent.federation.state.region import late_by as region_late_by
 from agent.federation.state.region import region_id
 from agent.foundation.ids import Digest, SiteId
@@ -119,9 +113,7 @@ class CohortStatus:
 class Cohort:
     """Collects the updates of one round after the other."""
 
-    def __init__(
-        self, env: JobEnv, blob_pins: BlobPins, known: Callable[[int], Contributions | None]
-    ) -> None:
+    def __init__(self, env: JobEnv, blob_pins: BlobPins, known: Callable[[int], Contributions | None]) -> None:
         """``known`` returns what a committed round counted, or None if this site has not read it."""
         self._job, self._me, self._outbox, self._context = env
         self._blob_pins, self._known, self._terms = blob_pins, known, terms_of(env.job)
@@ -171,9 +163,7 @@ class Cohort:
             return
         for site in self._uninvited(now):
             if region := self.region(site):  # the region's delegate finds this site
-                self.entries.setdefault(
-                    self._regions[region], CohortMember("training", site, region)
-                )
+                self.entries.setdefault(self._regions[region], CohortMember("training", site, region))
             elif self._enter(site, now).state == "invited":
                 invited.append(site)
         for site in invited:
@@ -193,20 +183,13 @@ class Cohort:
     def _enter(self, site: SiteId, now: float) -> CohortMember:
         """Note what is known of a site without asking it; it is ``invited`` if it has to be asked."""
         if self._job.is_protected and self._context.is_older(site):
-            entry = CohortMember(
-                "out", site, reason="its Atoll is too old for this job; upgrade it"
-            )
+            entry = CohortMember("out", site, reason="its Atoll is too old for this job; upgrade it")
         elif not self._context.may_hold(self._job, site):
             entry = CohortMember("out", site, reason="its jurisdiction is not allowed")
         elif site == self._me:
             reason = self._context.refusal(self._job)
             awaits_approval = bool(reason) and self._context.awaits_approval(self._job)
-            entry = CohortMember(
-                "out" if reason else "training",
-                site,
-                reason=reason,
-                awaits_approval=awaits_approval,
-            )
+            entry = CohortMember("out" if reason else "training", site, reason=reason, awaits_approval=awaits_approval)
         elif site in self._declined:
             entry = replace(self._declined[site])
         else:
@@ -249,9 +232,7 @@ class Cohort:
         entry = self.entries.get(site)
         if entry is None or entry.state in ("out", "withdrawn"):
             return False
-        return entry.state == "fetched" or (
-            site in self._context.alive() and entry.fetches <= FETCHES_TRIED
-        )
+        return entry.state == "fetched" or (site in self._context.alive() and entry.fetches <= FETCHES_TRIED)
 
     def remind(self, now: float, notify: Callable[[SiteId], None]) -> None:
         """Ask again what may be out of date, as the round lacks updates."""
@@ -286,16 +267,11 @@ class Cohort:
     def peers(self, site: SiteId) -> tuple[SiteId, ...]:
         """Some sites of the round, others for each ``site``, from which that one can fetch."""
         invited, first = self._invited, int.from_bytes(site[:4], "big")
-        return tuple(
-            invited[(first + n) % len(invited)] for n in range(min(len(invited), PEERS_MAX))
-        )
+        return tuple(invited[(first + n) % len(invited)] for n in range(min(len(invited), PEERS_MAX)))
 
     def evaluators(self, round_: int) -> list[SiteId]:
         """The sites that evaluate the result of the last round, ``round_``; only its own if they were sampled."""
-        alive, last = (
-            self._context.alive(),
-            self._known(round_) if self._job.sites_per_round else None,
-        )
+        alive, last = (self._context.alive(), self._known(round_) if self._job.sites_per_round else None)
         sampled = [one.site for one in last.entries if one.site in alive] if last else []
         allowed = (one for one in sampled or alive if self._context.may_hold(self._job, one))
         return self.fitting((one for one in allowed if one not in self._declined), round_)
@@ -322,19 +298,14 @@ class Cohort:
         """Living sites that cannot be invited from here, or whose updates cannot be fetched."""
         alive = self._context.alive()
         unfetched = {
-            entry.site
-            for entry in self.entries.values()
-            if entry.state == "offered" and entry.fetches > FETCHES_TRIED
+            entry.site for entry in self.entries.values() if entry.state == "offered" and entry.fetches > FETCHES_TRIED
         }
         return tuple(sorted(site for site in self._unanswered | unfetched if site in alive))
 
     def at_work(self) -> int:
         """The number of living sites that have agreed to train, and have no update yet."""
         alive = self._context.alive()
-        return sum(
-            one.state == "training" and not one.region and one.site in alive
-            for one in self.entries.values()
-        )
+        return sum(one.state == "training" and not one.region and one.site in alive for one in self.entries.values())
 
     def region(self, site: SiteId) -> str:
         """The region for which ``site`` may speak; empty if it takes part by itself."""
@@ -350,15 +321,11 @@ class Cohort:
     def _place(self, site: SiteId) -> SiteId:
         return self._regions.get(self.region(site), site)
 
-    def withdrawn(
-        self, sender: SiteId, reason: str, *, is_final: bool = False, data: DataReport | None = None
-    ) -> None:
+    def withdrawn(self, sender: SiteId, reason: str, *, is_final: bool = False, data: DataReport | None = None) -> None:
         """The site will have no update for this round; its region may still have one."""
         if not self.region(sender):
             self._declined.pop(sender, None)
-            self.entries[sender] = CohortMember(
-                "withdrawn", sender, reason=reason[:400], is_final=is_final
-            )
+            self.entries[sender] = CohortMember("withdrawn", sender, reason=reason[:400], is_final=is_final)
             self._comparison.add(sender, data, 0)
 
     def region_withdrawn(self, sender: SiteId, reason: str) -> None:
@@ -366,9 +333,7 @@ class Cohort:
         region = self.region(sender)
         known = self.entries.get(self._place(sender))
         if region and (known is None or known.offer is None):
-            self.entries[self._place(sender)] = CohortMember(
-                "withdrawn", sender, region, reason=reason
-            )
+            self.entries[self._place(sender)] = CohortMember("withdrawn", sender, region, reason=reason)
 
     def compare_data(self, round_: int) -> None:
         """Leave out updates that were trained on other columns than those of the others, and say so.
@@ -406,9 +371,7 @@ class Cohort:
 
     def refuse(self, updates: Collection[Digest], reason: str) -> bool:
         """Leave out updates that no mean can be made with; return whether any was to be counted."""
-        refused = [
-            one for one in self.entries.values() if one.offer and one.offer.update in updates
-        ]
+        refused = [one for one in self.entries.values() if one.offer and one.offer.update in updates]
         for entry in refused:
             entry.state, entry.reason = "withdrawn", f"update refused: {reason}"[:400]
         return bool(refused)
@@ -428,15 +391,11 @@ class Cohort:
         counts = Counter(len(offer.parts) for offer in offers.values())
         # This site's own update has the right number of parts. Without one, the larger number wins a tie: a small file
         # has few parts.
-        usual = (
-            max(counts, key=lambda parts: (counts[parts], parts)) if own is None else len(own.parts)
-        )
+        usual = max(counts, key=lambda parts: (counts[parts], parts)) if own is None else len(own.parts)
         return {offer.update for offer in offers.values() if len(offer.parts) != usual}
 
     # --- updates ---------------------------------------------------------------------------------
-    def collect(
-        self, sender: SiteId, offer: Offer, value: JobValue, now: float, *, is_open: bool
-    ) -> OfferReply:
+    def collect(self, sender: SiteId, offer: Offer, value: JobValue, now: float, *, is_open: bool) -> OfferReply:
         """Note an update and fetch it; the reply ``collected`` promises nothing.
 
         Args:
@@ -507,13 +466,9 @@ class Cohort:
         most = parts_of(self._job)
         if most == 1 or not offer.parts:
             return most == 1 and not offer.parts
-        return len(offer.parts) <= most and offer.update == blob_digest(
-            pack(UpdateParts(offer.parts))
-        )
+        return len(offer.parts) <= most and offer.update == blob_digest(pack(UpdateParts(offer.parts)))
 
-    def _take(
-        self, place: SiteId, entry: CohortMember, offer: Offer, late: int, now: float
-    ) -> None:
+    def _take(self, place: SiteId, entry: CohortMember, offer: Offer, late: int, now: float) -> None:
         entry.state, entry.offer, entry.late_by, entry.fetches = "offered", offer, late, 0
         entry.reason = entry.objection = ""
         entry.is_remote = bool(offer.parts) or offer.key is not None or self._is_large()

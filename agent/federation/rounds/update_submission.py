@@ -34,11 +34,7 @@ class UpdateOffer:
     """Offers one update after the other; one call at a time."""
 
     def __init__(
-        self,
-        me: SiteId,
-        outbox: Outbox,
-        listener: OfferListener,
-        again: Callable[[JobValue, float], None],
+        self, me: SiteId, outbox: Outbox, listener: OfferListener, again: Callable[[JobValue, float], None]
     ) -> None:
         """``again`` is called to decide once more what to offer."""
         self._me, self._outbox, self._listener, self._again = me, outbox, listener, again

@@ -47,10 +47,18 @@ class CountedUpdate:
         """What the committed round says about the update; ``built_in``: the metrics of its counts."""
         offer = self.offer
         return Contribution(
-            self.site, offer.update, offer.samples, offer.metrics,
-            offer.round if self.late_by else 0, offer.base if self.late_by else None,
-            self.region, offer.after, offer.until, built_in, is_outlier=self.is_outlier,
-        )  # fmt: skip
+            self.site,
+            offer.update,
+            offer.samples,
+            offer.metrics,
+            offer.round if self.late_by else 0,
+            offer.base if self.late_by else None,
+            self.region,
+            offer.after,
+            offer.until,
+            built_in,
+            is_outlier=self.is_outlier,
+        )
 
 
 def weight_of(samples: int, late_by: int) -> int:
@@ -70,9 +78,7 @@ def made_for(entry: Contribution, counted_in: int) -> int:
     return entry.round or counted_in
 
 
-def is_counted(
-    site: SiteId, round_: int, known: Callable[[int], Contributions | None], until: int
-) -> bool | None:
+def is_counted(site: SiteId, round_: int, known: Callable[[int], Contributions | None], until: int) -> bool | None:
     """Whether a round up to ``until`` has counted the update that ``site`` made for ``round_``.
 
     Returns:
@@ -83,9 +89,7 @@ def is_counted(
         content = known(number)
         if content is None:
             is_all_known = False
-        elif any(
-            entry.site == site and made_for(entry, number) == round_ for entry in content.entries
-        ):
+        elif any(entry.site == site and made_for(entry, number) == round_ for entry in content.entries):
             return True
     return False if is_all_known else None
 

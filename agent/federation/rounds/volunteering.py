@@ -58,10 +58,7 @@ class Volunteering:
         if self._is_calling or now < self._again_at < NEVER or self._aggregator is None:
             return
         self._again_at = NEVER
-        if self._told is None:
-            is_news = not reason or self._context.awaits_approval(self._job)
-        else:
-            is_news = reason != self._told
+        is_news = not reason or self._context.awaits_approval(self._job) if self._told is None else reason != self._told
         if not is_news or self._aggregator not in self._context.alive():
             return
         self._is_calling, asked = True, (self._aggregator, self._answers)

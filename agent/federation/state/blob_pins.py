@@ -64,9 +64,7 @@ class BlobPins:
         value = self._value()
         if value is not None:
             is_recent = self._parameters.get(digest, self._step - 2) >= self._step - 1
-            if digest in self._named_by(value) or (
-                is_recent and value.state in ("running", "exporting")
-            ):
+            if digest in self._named_by(value) or (is_recent and value.state in ("running", "exporting")):
                 return True
         reasons = (self._promised, self._borrowed, self._history, self._made)
         return any(digest in reason for reason in reasons)
@@ -87,18 +85,14 @@ class BlobPins:
     def keep(self, call: int, sender: SiteId, message: Keep) -> None:
         """Answer ``Done`` when the blobs are on this site's disk."""
         if not self._context.may_hold(self._job, self._me):
-            self._outbox.emit(
-                SendReply(call, Declined("the job's residency does not allow it here"))
-            )
+            self._outbox.emit(SendReply(call, Declined("the job's residency does not allow it here")))
             return
         self._take_in(sender, message.blobs)
         missing = {blob for blob in message.blobs if not self._context.is_held(blob)}
         if not missing:
             self._kept(call, message.blobs)
         elif len(self._keep_calls) >= KEEPING_MAX:
-            self._outbox.emit(
-                SendReply(call, Declined(f"{KEEPING_MAX} calls to keep are under way"))
-            )
+            self._outbox.emit(SendReply(call, Declined(f"{KEEPING_MAX} calls to keep are under way")))
         else:
             self._keep_calls[call] = missing, message.blobs
             residency = self._job.residency
@@ -128,14 +122,12 @@ class BlobPins:
     def _kept(self, call: int, blobs: tuple[Digest, ...]) -> None:
         if any(blob not in self._promised for blob in blobs):
             self._outbox.emit(*(ForgetBlob(blob) for blob in blobs))
-            self._outbox.emit(
-                SendReply(call, Declined("other sites have asked to keep too many blobs meanwhile"))
-            )
+            self._outbox.emit(SendReply(call, Declined("other sites have asked to keep too many blobs meanwhile")))
             return
         # Any member may ask, and must not open up an update that way. Blobs that were fetched are open already.
-        self._outbox.emit(*(
-            Label(blob, self._job.residency, readers=() if blob in self._guests else None) for blob in blobs
-        ))  # fmt: skip
+        self._outbox.emit(
+            *(Label(blob, self._job.residency, readers=() if blob in self._guests else None) for blob in blobs)
+        )
         self._outbox.emit(SendReply(call, Done()))
 
     def blob_arrived(self, digest: Digest, _now: float) -> None:
@@ -303,9 +295,7 @@ class Replication:
                 self._end_if_kept(now)
                 return
             self._refusals = min(self._refusals + 1, REFUSALS_COUNTED_MAX)
-            pause_s = min(
-                RETRY_S * 2 ** (self._refusals // len(self._register.members)), RETRY_MAX_S
-            )
+            pause_s = min(RETRY_S * 2 ** (self._refusals // len(self._register.members)), RETRY_MAX_S)
             self._again_at = min(self._again_at, now + pause_s)
 
         self._outbox.ask(site, Keep(self._job.id, self.blobs), KEEP_TIMEOUT_S, answered)

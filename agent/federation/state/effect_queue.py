@@ -99,9 +99,7 @@ class JobContext(Signer, Protocol):
 class LivingSites(Mapping[SiteId, float]):
     """A live view for ``JobContext.alive``: most events look up a few sites, and must not pay for all."""
 
-    def __init__(
-        self, capacity: Callable[[SiteId], float | None], sites: Callable[[], Iterable[SiteId]]
-    ) -> None:
+    def __init__(self, capacity: Callable[[SiteId], float | None], sites: Callable[[], Iterable[SiteId]]) -> None:
         """``capacity`` is None for a site that is not alive; ``sites`` returns all that may be, in order."""
         self._capacity, self._sites = capacity, sites
 
@@ -132,16 +130,12 @@ class BlobListener(Protocol):
         ...
 
 
-def sources(
-    first: Iterable[SiteId], alive: Mapping[SiteId, float], me: SiteId
-) -> tuple[SiteId, ...]:
+def sources(first: Iterable[SiteId], alive: Mapping[SiteId, float], me: SiteId) -> tuple[SiteId, ...]:
     """Sites to fetch a job's blobs from: those of ``first`` that are alive, then all others alive."""
     return living_sources(chain(first, alive), alive, me)
 
 
-def living_sources(
-    sites: Iterable[SiteId], alive: Mapping[SiteId, float], me: SiteId
-) -> tuple[SiteId, ...]:
+def living_sources(sites: Iterable[SiteId], alive: Mapping[SiteId, float], me: SiteId) -> tuple[SiteId, ...]:
     """The first of ``sites`` that are alive, as many as a fetch takes."""
     found: dict[SiteId, None] = {}
     for site in sites:

@@ -293,11 +293,33 @@ class Observed:
 
 
 JobEvent = (
-    Called | Replied | ViewChanged | BlobStored | BlobFailed | BlobLoaded | Trained | Advanced
-    | AttemptEnded | Evaluated | Checked | WorkDone | WorkFailed | Persisted | Cancelled | Paused
-    | ReplaceMember | Masked | SharesOpened | Unmasked
-    | RecoverRegister | FromWhole | FromRegion | LookAgain | Observed | Woke
-)  # fmt: skip
+    Called
+    | Replied
+    | ViewChanged
+    | BlobStored
+    | BlobFailed
+    | BlobLoaded
+    | Trained
+    | Advanced
+    | AttemptEnded
+    | Evaluated
+    | Checked
+    | WorkDone
+    | WorkFailed
+    | Persisted
+    | Cancelled
+    | Paused
+    | ReplaceMember
+    | Masked
+    | SharesOpened
+    | Unmasked
+    | RecoverRegister
+    | FromWhole
+    | FromRegion
+    | LookAgain
+    | Observed
+    | Woke
+)
 
 
 # --- effects -------------------------------------------------------------------------------------
@@ -611,9 +633,26 @@ SumWork = AddMasked | JoinMasked | AddEnvelopes
 """Effects of a secure sum that end in ``WorkDone`` or ``WorkFailed``."""
 SumEffect = Mask | SumWork | OpenShares | Unmask | ForgetSecrets
 JobEffect = (
-    Persist | Ask | SendReply | FetchBlob | ReadBlob | StoreBytes | Label | ForgetBlob | Train | Evaluate | Check
-    | CarryRemainder | Work | ReleaseTrainer | Progressed | Doubt | Tell | Finished | SumEffect
-)  # fmt: skip
+    Persist
+    | Ask
+    | SendReply
+    | FetchBlob
+    | ReadBlob
+    | StoreBytes
+    | Label
+    | ForgetBlob
+    | Train
+    | Evaluate
+    | Check
+    | CarryRemainder
+    | Work
+    | ReleaseTrainer
+    | Progressed
+    | Doubt
+    | Tell
+    | Finished
+    | SumEffect
+)
 
 
 def finished(job: Job, value: JobValue | None) -> Finished:

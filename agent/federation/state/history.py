@@ -12,12 +12,7 @@ from typing import Any
 
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import FetchBlob, ForgetBlob, Label, Metrics, Persist, ReadBlob
-from agent.federation.state.job_register_transitions import (
-    ENDED,
-    Contributions,
-    JobValue,
-    blob_digest,
-)
+from agent.federation.state.job_register_transitions import ENDED, Contributions, JobValue, blob_digest
 from agent.federation.state.metric_averaging import RoundMetrics, metrics_of_round
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.errors import Malformed
@@ -92,15 +87,11 @@ def split_pooled(rows: list[dict[str, Any]]) -> tuple[list[dict[str, Any]], Metr
     """Separate a round's built-in metrics from its stored rows."""
     first = rows[0].items() if rows else ()
     pooled = tuple((key.removeprefix(POOLED), one) for key, one in first if key.startswith(POOLED))
-    return [
-        {key: one for key, one in row.items() if not key.startswith(POOLED)} for row in rows
-    ], pooled
+    return [{key: one for key, one in row.items() if not key.startswith(POOLED)} for row in rows], pooled
 
 
 def read_back(
-    named: Mapping[int, Digest],
-    value: JobValue | None,
-    read: Callable[[Digest], Contributions | None],
+    named: Mapping[int, Digest], value: JobValue | None, read: Callable[[Digest], Contributions | None]
 ) -> tuple[CommittedRound | RoundSummary, ...]:
     """Read a job's rounds at start.
 
@@ -135,10 +126,7 @@ class RoundHistory:
     """Follows the chain of contributions back to the first round."""
 
     def __init__(
-        self,
-        env: JobEnv,
-        sources: Callable[[], tuple[SiteId, ...]],
-        settled: Callable[[Contributions], None],
+        self, env: JobEnv, sources: Callable[[], tuple[SiteId, ...]], settled: Callable[[Contributions], None]
     ) -> None:
         """``settled`` is called once for each round whose contributions have become known."""
         self._job, _, self._outbox, self._context = env
@@ -258,17 +246,19 @@ class RoundHistory:
         if counted:
             counted[0] |= {POOLED + name: metric for name, metric in content.pooled}
         counted += [  # the key ``left_out`` tells them apart
-            {
-                "site": one.site.hex(), "left_out": one.reason,
-                **({"region": one.region} if one.region else {}),
-            }
+            {"site": one.site.hex(), "left_out": one.reason, **({"region": one.region} if one.region else {})}
             for one in content.left_out
-        ]  # fmt: skip
+        ]
         row: dict[str, Scalar] = {
-            "job": self._job.id, "round": content.round, "epoch": content.epoch,
-            "aggregator": content.aggregator, "parameters": content.parameters,
-            "contributions": digest, "counted": json.dumps(counted), "committed_at": self._context.unix_s(now),
-        }  # fmt: skip
+            "job": self._job.id,
+            "round": content.round,
+            "epoch": content.epoch,
+            "aggregator": content.aggregator,
+            "parameters": content.parameters,
+            "contributions": digest,
+            "counted": json.dumps(counted),
+            "committed_at": self._context.unix_s(now),
+        }
         self._outbox.emit(Persist((Put("rounds", row),)), Label(digest, self._job.residency))
         self._settled(content)
         self._seek_gap()
@@ -289,9 +279,7 @@ class RoundHistory:
             previous = known.previous
             if before is not None and before.contributions == previous:
                 previous = before.contributions  # share one object for equal bytes
-            self._rounds[number] = RoundSummary(
-                number, known.contributions, previous, known.round_metrics
-            )
+            self._rounds[number] = RoundSummary(number, known.contributions, previous, known.round_metrics)
         self._summarised = max(self._summarised, until)
 
     def blob_arrived(self, digest: Digest, _now: float) -> None:

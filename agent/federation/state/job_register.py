@@ -29,14 +29,7 @@ from agent.election.reader import Reader
 from agent.election.round_trips import RoundTrips
 from agent.federation.state.effect_queue import Outbox
 from agent.federation.state.events import Persist
-from agent.federation.state.job_register_transitions import (
-    ENDED,
-    Change,
-    JobValue,
-    decode,
-    encode_value,
-    roster_of,
-)
+from agent.federation.state.job_register_transitions import ENDED, Change, JobValue, decode, encode_value, roster_of
 from agent.foundation.database_write_requests import Scalar
 from agent.foundation.errors import Corruption, Malformed
 from agent.foundation.ids import SiteId
@@ -117,9 +110,7 @@ class Register:
             self._acceptor = Acceptor(job.id) if row is None else Acceptor.restored(row)
         except Corruption as fault:  # the promises are lost, so do not vote for this job
             self._acceptor, self._barred_because = Acceptor(job.id), str(fault)[:400]
-        self._conversations: dict[
-            int, tuple[Machine[RegisterEvent, RegisterEffect], Then, float]
-        ] = {}
+        self._conversations: dict[int, tuple[Machine[RegisterEvent, RegisterEffect], Then, float]] = {}
         self._end: bytes | None = None
         self._committed: JobValue | None = None
         self._heard: dict[SiteId, tuple[Report, int, float]] = {}
@@ -187,11 +178,18 @@ class Register:
         # A read gives up before its calls do, so that a site which is cut off soon asks others. Late replies still
         # count as round trips, and give the next read more time.
         reader = Reader(
-            job=self._job.id, committee=self._job.committee, me=self._me,
-            boot_epoch=self._boot_epoch, rng=self._rng, now=now,
-            timeout_s=self._reads.usual_timeout_s(self.members), write_timeout_s=self.timeout_s(),
-            known=self._known, roster_of=roster_of, is_abandoned=self._is_abandoned,
-        )  # fmt: skip
+            job=self._job.id,
+            committee=self._job.committee,
+            me=self._me,
+            boot_epoch=self._boot_epoch,
+            rng=self._rng,
+            now=now,
+            timeout_s=self._reads.usual_timeout_s(self.members),
+            write_timeout_s=self.timeout_s(),
+            known=self._known,
+            roster_of=roster_of,
+            is_abandoned=self._is_abandoned,
+        )
         self._open(reader, then, now)
 
     def _is_abandoned(self, ballot: mesh_calls.Ballot) -> bool:
@@ -234,12 +232,20 @@ class Register:
             then(NoMajority(self._cannot_propose_because), now)
             return
         proposer = Proposer(
-            job=self._job.id, committee=self._job.committee, me=self._me,
-            boot_epoch=self._boot_epoch, rng=self._rng, now=now, change=_readable(change),
-            timeout_s=self.timeout_s(), is_retry=is_retry, yields=yields,
+            job=self._job.id,
+            committee=self._job.committee,
+            me=self._me,
+            boot_epoch=self._boot_epoch,
+            rng=self._rng,
+            now=now,
+            change=_readable(change),
+            timeout_s=self.timeout_s(),
+            is_retry=is_retry,
+            yields=yields,
             after=max(after, self._highest, self._acceptor.state.promised.number),
-            known=recovered or self._known, roster_of=None if recovered else roster_of,
-        )  # fmt: skip
+            known=recovered or self._known,
+            roster_of=None if recovered else roster_of,
+        )
         self._open(proposer, then, now)
 
     def called(
@@ -257,16 +263,10 @@ class Register:
         if not isinstance(reply, mesh_calls.ReadReply):
             return reply
         if (known := self._newest()).generation:
-            reply = replace(
-                reply, generation=known.generation, members=known.members, others=known.others
-            )
+            reply = replace(reply, generation=known.generation, members=known.members, others=known.others)
         if self._end is not None:
             reply = replace(reply, end=self._end)
-        if (
-            isinstance(call, mesh_calls.Read)
-            and call.wants_committed
-            and self._committed is not None
-        ):
+        if isinstance(call, mesh_calls.Read) and call.wants_committed and self._committed is not None:
             reply = replace(reply, committed=encode_value(self._committed))
         return reply
 
@@ -293,10 +293,7 @@ class Register:
                 self._replied(number, self._me, answer.reply, now)
 
     def _ask_myself(
-        self,
-        number: int,
-        call: mesh_calls.Prepare | mesh_calls.Accept | mesh_calls.Read,
-        now: float,
+        self, number: int, call: mesh_calls.Prepare | mesh_calls.Accept | mesh_calls.Read, now: float
     ) -> None:
         if self._barred_because:
             self._replied(number, self._me, mesh_calls.Declined(self._barred_because), now)
@@ -342,9 +339,7 @@ class Register:
 
     def _perform(self, number: int, effects: Sequence[RegisterEffect], now: float) -> None:
         # This site votes last: calls to the others would wait until its vote is on disk.
-        for effect in sorted(
-            effects, key=lambda one: isinstance(one, Ask) and one.site == self._me
-        ):
+        for effect in sorted(effects, key=lambda one: isinstance(one, Ask) and one.site == self._me):
             match effect:
                 case Ask(site, call) if site == self._me:
                     self._ask_myself(number, call, now)
@@ -426,16 +421,11 @@ class Register:
         for data in (reply.value, self._acceptor.state.value):
             with contextlib.suppress(Malformed):
                 one = decode(data)
-                if one and (one.progress, one.operations) == (
-                    reported.progress,
-                    reported.operations,
-                ):
+                if one and (one.progress, one.operations) == (reported.progress, reported.operations):
                     return one
         return reported
 
-    def hear(
-        self, reporter: SiteId, report: Report, now: float, *, is_answer: bool = False
-    ) -> None:
+    def hear(self, reporter: SiteId, report: Report, now: float, *, is_answer: bool = False) -> None:
         """Take a report about the register: who holds it, what it holds, or how the job has ended.
 
         A member of the committee is believed about the value. Any other report needs two sites that agree: a single
@@ -460,9 +450,7 @@ class Register:
         alike = sum(one == report for one, *_ in self._heard.values())
         is_holder = not isinstance(report, CommitteeRoster) and reporter in self.voters().everyone
         is_running = isinstance(report, JobValue) and report.state not in ENDED
-        answers_min = (
-            RUNNING_ANSWERS_MIN if is_running or now - since >= REPEATED_S else ANSWERS_MIN
-        )
+        answers_min = RUNNING_ANSWERS_MIN if is_running or now - since >= REPEATED_S else ANSWERS_MIN
         if is_holder or alike >= REPORTERS_MIN or answers >= answers_min:
             self._heard.clear()
             if isinstance(report, CommitteeRoster):
@@ -474,9 +462,7 @@ class Register:
         elif len(self._heard) > HEARD_MAX:
             del self._heard[next(iter(self._heard))]
 
-    def _replied(
-        self, number: int, site: SiteId, reply: mesh_calls.Reply | None, now: float
-    ) -> None:
+    def _replied(self, number: int, site: SiteId, reply: mesh_calls.Reply | None, now: float) -> None:
         self._take_report(site, reply, now)
         if isinstance(reply, mesh_calls.Buried):
             reply = None

@@ -107,9 +107,7 @@ class Evaluation:
     parameters: BlobDigest
     metrics: Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(METRICS_READ)]
     """The first of ``all_metrics``."""
-    more_metrics: Annotated[
-        tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(METRICS_READ)
-    ] = omitted(())
+    more_metrics: Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(METRICS_READ)] = omitted(())
     """The others."""
     by_site: BlobDigest | None = omitted(None)
     """Digest of each site's metrics (``SiteEvaluations``); set for the last parameters only."""
@@ -140,9 +138,7 @@ def evaluation(round_: int, parameters: Digest, metrics: Metrics) -> Evaluation:
     """The evaluation of the parameters of ``round_``, with as many ``metrics`` as fit into a register."""
     sizes = accumulate(len(name.encode()) for name, _ in metrics)
     kept = tuple(one for one, size in zip(metrics, sizes, strict=True) if size <= METRIC_BYTES_MAX)
-    return Evaluation(
-        round_, parameters, kept[:METRICS_READ], kept[METRICS_READ : 2 * METRICS_READ]
-    )
+    return Evaluation(round_, parameters, kept[:METRICS_READ], kept[METRICS_READ : 2 * METRICS_READ])
 
 
 @dataclass(frozen=True, slots=True)
@@ -362,9 +358,7 @@ def claim(job: Job, me: SiteId, expected_epoch: int, operation: bytes) -> Change
     def change(value: bytes | None) -> bytes | Refusal:
         now = decode(value)
         if now is None:
-            return encode_value(
-                JobValue(job.id, 1, me, 0, None, None, "running", None, 0, "", (operation,))
-            )
+            return encode_value(JobValue(job.id, 1, me, 0, None, None, "running", None, 0, "", (operation,)))
         if operation in now.operations:
             return encode_value(now)
         if now.state in ENDED:
@@ -441,11 +435,17 @@ def commit_round(
         state: State = "running" if not last else "exporting" if has_end else "finished"
         above = None if now.above is None else replace(now.above, samples=samples)
         return _with(
-            now, operation,
-            round=round_, parameters=parameters, contributions=contributions, state=state,
-            carried=carried, above=above, best=better(now.best, round_ - 1, base, metrics, best_by),
+            now,
+            operation,
+            round=round_,
+            parameters=parameters,
+            contributions=contributions,
+            state=state,
+            carried=carried,
+            above=above,
+            best=better(now.best, round_ - 1, base, metrics, best_by),
             sum=None,
-        )  # fmt: skip
+        )
 
     return _fenced(epoch, operation, apply)
 
@@ -504,10 +504,16 @@ def go_on_alone(round_: int, epoch: int, operation: bytes) -> Change:
 
 
 def finish(
-    exported: Digest | None, exported_bytes: int, epoch: int, operation: bytes,
-    metrics: Metrics = (), reason: str = "", best_by: str = "", by_site: Digest | None = None,
+    exported: Digest | None,
+    exported_bytes: int,
+    epoch: int,
+    operation: bytes,
+    metrics: Metrics = (),
+    reason: str = "",
+    best_by: str = "",
+    by_site: Digest | None = None,
     findings: Findings = NO_FINDINGS,
-) -> Change:  # fmt: skip
+) -> Change:
     """End the job after its last round.
 
     Args:
@@ -529,10 +535,16 @@ def finish(
         if final is not None:
             final = replace(final, by_site=by_site, findings=findings)
         return _with(
-            now, operation, state="failed" if reason else "finished", reason=reason[:400],
-            exported=exported, exported_bytes=exported_bytes, final=final, sum=None,
+            now,
+            operation,
+            state="failed" if reason else "finished",
+            reason=reason[:400],
+            exported=exported,
+            exported_bytes=exported_bytes,
+            final=final,
+            sum=None,
             best=better(now.best, now.round, now.parameters, metrics, best_by),
-        )  # fmt: skip
+        )
 
     return _fenced(epoch, operation, apply)
 
@@ -558,9 +570,7 @@ def fail(reason: str, epoch: int, operation: bytes) -> Change:
     return _fenced(epoch, operation, apply)
 
 
-def replace_member(
-    job: Job, gone: SiteId, by: SiteId, kept: frozenset[Digest], operation: bytes
-) -> Change:
+def replace_member(job: Job, gone: SiteId, by: SiteId, kept: frozenset[Digest], operation: bytes) -> Change:
     """Name ``by`` as the one to take the place of ``gone``; ``kept``: the blobs that ``by`` holds."""
 
     def apply(now: JobValue) -> JobValue | str:
@@ -593,11 +603,7 @@ def release_member(kept: frozenset[Digest], operation: bytes) -> Change:
 
 
 def recover(
-    best: JobValue,
-    members: Members,
-    me: SiteId,
-    operation: bytes,
-    nowhere: frozenset[Digest] = frozenset(),
+    best: JobValue, members: Members, me: SiteId, operation: bytes, nowhere: frozenset[Digest] = frozenset()
 ) -> Change:
     """Set the register up at ``members``, whatever they hold, from the newest value that is left.
 
@@ -622,10 +628,15 @@ def recover(
         roster = CommitteeRoster((generation + EPOCH_JUMP) // 2 * 2, members, ())
         return encode_value(
             _with(
-                base, operation, roster=roster, aggregator=me, epoch=epoch + EPOCH_JUMP,
-                recoveries=base.recoveries + 1, sum=base.sum if base.sum == best.sum else None,
+                base,
+                operation,
+                roster=roster,
+                aggregator=me,
+                epoch=epoch + EPOCH_JUMP,
+                recoveries=base.recoveries + 1,
+                sum=base.sum if base.sum == best.sum else None,
             )
-        )  # fmt: skip
+        )
 
     return change
 

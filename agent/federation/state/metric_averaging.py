@@ -53,21 +53,16 @@ def measured(metrics: Metrics) -> dict[str, float]:
 def metrics_of_round(content: Contributions) -> RoundMetrics:
     """Combine the metrics of the updates that a round counted."""
     return combine_metrics(
-        ((one.samples, dict(one.metrics), bool(one.round)) for one in content.entries),
-        content.pooled,
+        ((one.samples, dict(one.metrics), bool(one.round)) for one in content.entries), content.pooled
     )
 
 
-def pooled_counts(
-    pool: CountsPool, reports: Mapping[Any, Offer | NoticeReply | EvaluateReply]
-) -> MetricCounts | None:
+def pooled_counts(pool: CountsPool, reports: Mapping[Any, Offer | NoticeReply | EvaluateReply]) -> MetricCounts | None:
     """Add the counts of the sites that report metrics; None if one has none, because its version is older."""
     return pool.total({site: one.counts for site, one in reports.items() if measured(one.metrics)})
 
 
-def combine_metrics(
-    entries: Iterable[tuple[int, Mapping[str, float], bool]], pooled: Metrics = ()
-) -> RoundMetrics:
+def combine_metrics(entries: Iterable[tuple[int, Mapping[str, float], bool]], pooled: Metrics = ()) -> RoundMetrics:
     """Combine the metrics of a round's updates, each weighted by the samples that its site holds out.
 
     A region counts with all of its hold-outs, also for a metric that some of its sites lack.
@@ -105,9 +100,7 @@ def combine_metrics(
     if found and not is_summed:
         beside = (("holdout", holdout), ("chance", chance.mean if chance.sites else nan))
         found += finite(beside)
-    mean_loss = (
-        loss_sum / with_loss if with_loss else dict(pooled).get("loss") if is_summed else None
-    )
+    mean_loss = loss_sum / with_loss if with_loss else dict(pooled).get("loss") if is_summed else None
     return RoundMetrics(participants, samples, mean_loss, found, bool(pooled))
 
 

@@ -54,12 +54,19 @@ def regional(job: Job, region: Region) -> Job:
     if len(name) > ID_CHARS_MAX:
         name = sha256(name.encode()).hexdigest()
     return replace(
-        job, id=JobId(name), committee=region.committee, rounds=ROUNDS_MAX, regions=(),
-        sites_min=job.region_sites_min, publish="", deploy_sites=(), outer="none",
+        job,
+        id=JobId(name),
+        committee=region.committee,
+        rounds=ROUNDS_MAX,
+        regions=(),
+        sites_min=job.region_sites_min,
+        publish="",
+        deploy_sites=(),
+        outer="none",
         robust_rule="" if job.privacy.secure_sum else job.robust_rule,
         privacy=replace(job.privacy, rounds=job.rounds) if job.privacy.epsilon else job.privacy,
         trees=job.trees and replace(job.trees, is_regional=True),
-    )  # fmt: skip
+    )
 
 
 def region_id(region: str) -> SiteId:
@@ -76,9 +83,7 @@ class RegionContext:
     def alive(self) -> Mapping[SiteId, float]:
         """Capacity of the region's living sites."""
         alive = self._around.alive()
-        return LivingSites(
-            lambda site: alive.get(site) if self._is_within(site) else None, lambda: alive
-        )
+        return LivingSites(lambda site: alive.get(site) if self._is_within(site) else None, lambda: alive)
 
     def is_callable(self, site: SiteId) -> bool:
         """See ``JobContext``."""
@@ -160,17 +165,13 @@ class RegionContext:
 def overlaps(region: str, after: int, contents: Iterable[Contributions]) -> list[Contribution]:
     """Contributions that count rounds of the region after ``after``."""
     return [
-        entry
-        for content in contents
-        for entry in content.entries
-        if entry.region == region and entry.until > after
+        entry for content in contents for entry in content.entries if entry.region == region and entry.until > after
     ]
 
 
 def late_by(
-    region: str, offer: Offer, open_round: int, staleness_max: int,
-    known: Callable[[int], Contributions | None],
-) -> int | None:  # fmt: skip
+    region: str, offer: Offer, open_round: int, staleness_max: int, known: Callable[[int], Contributions | None]
+) -> int | None:
     """How many rounds late a region's update is; None if the open round may not count it.
 
     It may if every round that could have counted some of it is known here, none has, and it started
@@ -193,9 +194,7 @@ def late_by(
     return late if any(counted) else None
 
 
-def known_rounds(
-    numbers: range, known: Callable[[int], Contributions | None]
-) -> dict[int, Contributions] | None:
+def known_rounds(numbers: range, known: Callable[[int], Contributions | None]) -> dict[int, Contributions] | None:
     """What these rounds counted; None if one of them is not known."""
     found = {number: content for number in numbers if (content := known(number)) is not None}
     return found if len(found) == len(numbers) else None

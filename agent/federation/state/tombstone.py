@@ -46,9 +46,7 @@ class Tombstone:
 
     def row(self, job: JobId) -> Mapping[str, Scalar]:
         """The database row; key and content together have at most ``BYTES_MAX`` bytes."""
-        content = msgpack.packb(
-            [ENDS.index(self.end), self.round, self.result, self.model_bytes], use_bin_type=True
-        )
+        content = msgpack.packb([ENDS.index(self.end), self.round, self.result, self.model_bytes], use_bin_type=True)
         return {"job": key_of(job), "content": content}
 
 
@@ -70,9 +68,7 @@ def of(value: JobValue | None, *, is_cancelled: bool) -> Tombstone:
     return Tombstone(end, value.round, value.exported or value.parameters, size)
 
 
-def ended(
-    buried: Buried, known: JobValue | None, job: JobId, me: SiteId, *, has_history: bool
-) -> JobValue:
+def ended(buried: Buried, known: JobValue | None, job: JobId, me: SiteId, *, has_history: bool) -> JobValue:
     """The value of a job that finished or failed, as far as a tombstone tells.
 
     Args:
@@ -86,11 +82,16 @@ def ended(
     base = known or JobValue(job, 1, me, 0, None, None, "failed", None, 0, "", ())
     is_model = buried.model_bytes > 0
     return replace(
-        base, state=buried.end, round=buried.round,
+        base,
+        state=buried.end,
+        round=buried.round,
         parameters=base.parameters if is_model else buried.result,
-        exported=buried.result if is_model else None, exported_bytes=buried.model_bytes,
-        contributions=base.contributions if has_history else None, carried=None, sum=None,
-    )  # fmt: skip
+        exported=buried.result if is_model else None,
+        exported_bytes=buried.model_bytes,
+        contributions=base.contributions if has_history else None,
+        carried=None,
+        sum=None,
+    )
 
 
 def read(row: Mapping[str, Scalar]) -> tuple[bytes, Tombstone]:
@@ -103,9 +104,8 @@ def read(row: Mapping[str, Scalar]) -> tuple[bytes, Tombstone]:
     try:
         end, round_, result, model_bytes = msgpack.unpackb(content)
         found = Tombstone(
-            ENDS[int(end)], int(round_), None if result is None else Digest(bytes(result)),
-            int(model_bytes),
-        )  # fmt: skip
+            ENDS[int(end)], int(round_), None if result is None else Digest(bytes(result)), int(model_bytes)
+        )
     except (ValueError, TypeError, IndexError, msgpack.UnpackException) as error:
         raise Malformed("a tombstone does not decode", why=type(error).__name__) from None
     if not isinstance(key, bytes) or (found.result and len(found.result) != ID_BYTES):

@@ -69,9 +69,7 @@ class CodeProcess:
 class CodeWorkerPool:
     """The processes of one model version."""
 
-    def __init__(
-        self, key: bytes, admission: Admission, servers: dict[str, FairPlaces[None]]
-    ) -> None:
+    def __init__(self, key: bytes, admission: Admission, servers: dict[str, FairPlaces[None]]) -> None:
         """Needs a running loop when it is used.
 
         ``servers``: places of the requests to each model server beside the site, whose models share them.
@@ -115,9 +113,7 @@ class CodeWorkerPool:
             return None
         in_flight = self.admission.in_flight
         idle_s = 0.0 if in_flight else monotonic_s() - self._measured_at
-        return self.meter.times(
-            min(in_flight + 1, self.runners), idle_s // IDLE_STEP_S * IDLE_STEP_S
-        )
+        return self.meter.times(min(in_flight + 1, self.runners), idle_s // IDLE_STEP_S * IDLE_STEP_S)
 
     @property
     def run_us(self) -> int | None:
@@ -191,9 +187,7 @@ class CodeWorkerPool:
         if not self._processes:
             self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._fail_waiting)
 
-    async def infer(
-        self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn
-    ) -> Reply:
+    async def infer(self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn) -> Reply:
         """Run a request in the first free process, and return its reply.
 
         Raises:
@@ -207,9 +201,8 @@ class CodeWorkerPool:
             process = await self._acquire(request, turn)
             try:
                 return await process.link.infer(
-                    request.body, header_bytes, self.key, request.deadline, turn, received_at,
-                    request.answer_to,
-                )  # fmt: skip
+                    request.body, header_bytes, self.key, request.deadline, turn, received_at, request.answer_to
+                )
             except WorkerGone as error:
                 lost += error.was_running
                 await _check_repeatable(request, process, error, is_allowed=lost < LOST_MAX)
@@ -217,12 +210,7 @@ class CodeWorkerPool:
                 self._abandon(process, turn)
 
     async def stream(
-        self,
-        request: InferenceRequest,
-        header_bytes: int | None,
-        turn: QueueTurn,
-        *,
-        is_patient: bool = True,
+        self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn, *, is_patient: bool = True
     ) -> AsyncGenerator[Reply, None]:
         """Run a request and yield every reply; errors as for ``infer``.
 
@@ -234,18 +222,15 @@ class CodeWorkerPool:
                 self._check_room(turn)
             process = await self._acquire(request, turn)
             replies = process.link.stream(
-                request.body, header_bytes, self.key, request.deadline, turn, received_at,
-                request.text_until,
-            )  # fmt: skip
+                request.body, header_bytes, self.key, request.deadline, turn, received_at, request.text_until
+            )
             try:
                 async with aclosing(replies):
                     async for reply in replies:
                         has_answered = not request.wants_last_only
                         if request.text_until and not reply.is_last:
                             now_s = monotonic_s()
-                            process.calls.extend(
-                                extended_deadline(request.deadline, request.text_until, now_s)
-                            )
+                            process.calls.extend(extended_deadline(request.deadline, request.text_until, now_s))
                         yield reply
             except WorkerGone as error:
                 lost += error.was_running

@@ -107,9 +107,7 @@ class _AuditWrite:
 class ControlChannel:
     """The gateway's end of the channel."""
 
-    def __init__(
-        self, channel: Channel, state: SiteState, audit_journal: Path | None = None
-    ) -> None:
+    def __init__(self, channel: Channel, state: SiteState, audit_journal: Path | None = None) -> None:
         """Set ``on_view`` to be called with each change of the view, after it is applied."""
         self._channel = channel
         self._state = state
@@ -143,9 +141,7 @@ class ControlChannel:
         """Serves a connection of another site that has come to the control process."""
         self.on_relay: Callable[[RelayStarted, socket.socket, socket.socket], None] | None = None
 
-    async def say_ready(
-        self, http_port: int, data_port: int, grpc_port: int, metrics_port: int
-    ) -> None:
+    async def say_ready(self, http_port: int, data_port: int, grpc_port: int, metrics_port: int) -> None:
         """Report that all ports are open; the last two are 0 if there is none."""
         ready = GatewayReady(http_port, data_port, grpc_port, metrics_port)
         await self._channel.send(FROM_GATEWAY.pack(ready))
@@ -305,9 +301,7 @@ class ControlChannel:
             return
         link = WorkerLink(message.index, doorbell, slots, GRACE_S)
         doorbell, slots = socket.socket(fileno=descriptors[2]), SharedSlots(descriptors[3])
-        calls = CallsLink(
-            doorbell, slots, message.residency, self.answer_call, stays_here=message.stays_here
-        )
+        calls = CallsLink(doorbell, slots, message.residency, self.answer_call, stays_here=message.stays_here)
         self._state.code.attach(CodeProcess(link, calls, partial(self._stuck, message.index)))
 
     def _stuck(self, index: int) -> None:
@@ -329,19 +323,20 @@ class ControlChannel:
         The future fails with ``Busy`` if the entry cannot be written; the request must not leave then.
         """
         entry = partial(
-            AuditForward, request=request_id, model=f"{model.name}:{model.version}",
-            receiver=receiver, label=label, bytes=size, trace=trace,
-            policy=self._state.rules_digest, relay=self._name(relay),
-        )  # fmt: skip
+            AuditForward,
+            request=request_id,
+            model=f"{model.name}:{model.version}",
+            receiver=receiver,
+            label=label,
+            bytes=size,
+            trace=trace,
+            policy=self._state.rules_digest,
+            relay=self._name(relay),
+        )
         return self._write(entry, "the request")
 
     async def blob(
-        self,
-        digest: Digest,
-        receiver: SiteId,
-        label: tuple[str, ...],
-        size: int,
-        relay: SiteId | None = None,
+        self, digest: Digest, receiver: SiteId, label: tuple[str, ...], size: int, relay: SiteId | None = None
     ) -> None:
         """Return when the audit entry is on disk, before parts of a blob of ``size`` bytes go to a member.
 
@@ -350,9 +345,14 @@ class ControlChannel:
             Unreachable: the control process is gone.
         """
         entry = partial(
-            AuditBlob, blob=digest, receiver=receiver, label=label, bytes=size,
-            policy=self._state.rules_digest, relay=self._name(relay),
-        )  # fmt: skip
+            AuditBlob,
+            blob=digest,
+            receiver=receiver,
+            label=label,
+            bytes=size,
+            policy=self._state.rules_digest,
+            relay=self._name(relay),
+        )
         await self._write(entry, f"blob {short(digest)}")
 
     def _name(self, relay: SiteId | None) -> str:
@@ -361,9 +361,7 @@ class ControlChannel:
         remote = self._state.remote(relay)
         return short(relay) if remote is None else remote.name
 
-    def _write(
-        self, entry: Callable[..., AuditForward | AuditBlob], what: str
-    ) -> "asyncio.Future[None]":
+    def _write(self, entry: Callable[..., AuditForward | AuditBlob], what: str) -> "asyncio.Future[None]":
         """Write an entry to the journal, and send it to the control process; the future is done when it is on disk.
 
         ``entry`` makes the message from ``call`` and ``journaled``. While the disk is late, only one entry waits for it;
@@ -406,17 +404,13 @@ class ControlChannel:
         else:
             entry.written.set_exception(_not_written(entry.what, error or DISK_LATE))
 
-    def outcome(
-        self, request_id: str, receiver: SiteId, label: tuple[str, ...], size: int, text: str
-    ) -> None:
+    def outcome(self, request_id: str, receiver: SiteId, label: tuple[str, ...], size: int, text: str) -> None:
         """Send the outcome of a forward for the audit log; nobody waits for it."""
         outcome = AuditOutcome(request_id, receiver, label, size, text)
         try:
             self._channel.post_later(FROM_GATEWAY.pack(outcome))
         except (Busy, Unreachable) as error:
-            _log.warning(
-                "the outcome of request %s is missing in the audit log: %s", request_id, error
-            )
+            _log.warning("the outcome of request %s is missing in the audit log: %s", request_id, error)
 
     async def repository(self, model: str, who: str, *, is_load: bool) -> None:
         """Load or unload a model here; return when it is done and the view shows it.
@@ -427,9 +421,7 @@ class ControlChannel:
         request = partial(RepositoryAsked, model=model, is_load=is_load, who=who)
         answer = await self._ask(request, REPOSITORY_TIMEOUT_S)
         if not isinstance(answer, RepositoryAnswered):
-            raise Unreachable(
-                "the control process does not answer", why="it is busy, or its disk is slow"
-            )
+            raise Unreachable("the control process does not answer", why="it is busy, or its disk is slow")
         if answer.error:
             raise error_of(answer.status, answer.error)
 
@@ -446,15 +438,9 @@ class ControlChannel:
         try:
             self._channel.post(FROM_GATEWAY.pack(ReleaseKey(key)))
         except (Busy, Unreachable) as error:
-            _log.warning(
-                "an idempotency key stays claimed although its request did not run: %s", error
-            )
+            _log.warning("an idempotency key stays claimed although its request did not run: %s", error)
 
-    async def _ask(
-        self,
-        make: Callable[[int], RepositoryAsked | ClaimKey],
-        timeout_s: float,
-    ) -> _Reply | None:
+    async def _ask(self, make: Callable[[int], RepositoryAsked | ClaimKey], timeout_s: float) -> _Reply | None:
         """Send the message that ``make`` returns for the number of the call; return the reply, or None if it is late.
 
         Raises:

@@ -29,9 +29,7 @@ class RequestLog:
         self._since = float("-inf")
         self._lines = self._unlogged = 0
 
-    def answered(
-        self, request: str, model: str, trace: Trace | None, status: int, took_s: float, text: str
-    ) -> None:
+    def answered(self, request: str, model: str, trace: Trace | None, status: int, took_s: float, text: str) -> None:
         """Log a request if it failed or was slow.
 
         Args:
@@ -58,6 +56,12 @@ class RequestLog:
         self._unlogged = 0
         _log.warning(
             "request %s%s for %s: %d after %.0f ms%s%s",
-            request, of, model, status, 1000 * took_s, why, more,
+            request,
+            of,
+            model,
+            status,
+            1000 * took_s,
+            why,
+            more,
             extra={"private": shown},  # a model's server may quote the request
-        )  # fmt: skip
+        )

@@ -29,11 +29,7 @@ def add_count(counts: dict[Key, int], key: Key, more: int) -> None:
 class FairPlaces(Generic[Place]):
     """The free places, and the requests that wait for one."""
 
-    def __init__(
-        self,
-        places: Iterable[Place] = (),
-        flow_max: Callable[[int], int] = flow_requests_max,
-    ) -> None:
+    def __init__(self, places: Iterable[Place] = (), flow_max: Callable[[int], int] = flow_requests_max) -> None:
         """``flow_max`` returns how many of a number of places one flow may hold."""
         self._free = deque(places)
         self._total, self._flow_max = len(self._free), flow_max
@@ -81,14 +77,7 @@ class FairPlaces(Generic[Place]):
                 raise deadline_exceeded() from None
             raise
 
-    def give_back(
-        self,
-        turn: QueueTurn,
-        place: Place,
-        *,
-        is_removed: bool = False,
-        used_us: int | None = None,
-    ) -> None:
+    def give_back(self, turn: QueueTurn, place: Place, *, is_removed: bool = False, used_us: int | None = None) -> None:
         """Give the place of a request to the next one, unless it was removed meanwhile.
 
         ``used_us``: how long the request has really held the place, so that long requests cost their application more;

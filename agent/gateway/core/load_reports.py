@@ -24,9 +24,7 @@ async def add_load(state: SiteState, request: web.Request, response: web.StreamR
             response.headers[WAIT_HEADER] = str(pool.wait_us // 1000)
 
 
-def note_load(
-    state: SiteState, site: SiteId, answer: PeerResponse, in_flight: int, key: bytes = b""
-) -> None:
+def note_load(state: SiteState, site: SiteId, answer: PeerResponse, in_flight: int, key: bytes = b"") -> None:
     """Record what a site's answer reports.
 
     ``in_flight``: other requests from here that it has. ``key``: the model that was asked for, if any.

@@ -26,9 +26,7 @@ async def in_turns(items: Iterable[T]) -> AsyncIterator[list[T]]:
         await asyncio.sleep(0)
 
 
-async def json_list(
-    parts: AsyncIterator[list[Any]], before: bytes = b"", after: bytes = b""
-) -> web.Response:
+async def json_list(parts: AsyncIterator[list[Any]], before: bytes = b"", after: bytes = b"") -> web.Response:
     """Return a response with all parts as one JSON array, between two pieces of JSON text."""
 
     async def pieces() -> AsyncIterator[bytes]:

@@ -10,10 +10,7 @@ from agent.drivers.telemetry.histogram import REQUEST_BOUNDS_S, Histogram
 from agent.drivers.telemetry.prometheus_format import metric_family, metric_parts
 from agent.serving import fair_queue
 from agent.serving.admission import OTHERS
-from agent.serving.error_responses import (
-    CLIENT_ERROR,
-    OK,
-)
+from agent.serving.error_responses import CLIENT_ERROR, OK
 from agent.serving.fair_queue import PRIORITY_WEIGHTS, Priority
 from agent.serving.shared_memory_doorbell import RunStats
 
@@ -28,9 +25,7 @@ BATCH_SIZES_MAX = 128
 APPLICATIONS_MAX = 300
 """Applications with counters: as many as a site may have tokens, and some other sites."""
 
-DECISIONS = (
-    "away", "retried", "retry refused", "hedged", "hedge won", "hedge refused", "left silent", "broken",
-)  # fmt: skip
+DECISIONS = ("away", "retried", "retry refused", "hedged", "hedge won", "hedge refused", "left silent", "broken")
 """``away``: forwarded although this site could answer. ``retried``: sent to another site after a failure. ``hedged``: sent
 to another site as the first was late. ``left silent``: the same because the first may be dead. ``broken``: a circuit
 breaker opened."""
@@ -112,9 +107,7 @@ class ModelMetrics:
     """Runs by the number of requests in them, which a worker's slots limit."""
     batches: dict[int, _Batches] = field(default_factory=dict)
     """Runs by number of rows; beyond ``BATCH_SIZES_MAX`` sizes, a run counts for the next smaller one."""
-    times: tuple[Histogram, ...] = field(
-        default_factory=lambda: tuple(Histogram(REQUEST_BOUNDS_S) for _ in _TIMES)
-    )
+    times: tuple[Histogram, ...] = field(default_factory=lambda: tuple(Histogram(REQUEST_BOUNDS_S) for _ in _TIMES))
     """Histograms in the order of ``_TIMES``."""
 
     def succeeded(self, took_s: float, now_s: float, ran: RunStats) -> None:
@@ -276,9 +269,7 @@ class GatewayMetrics:
         yield from self._model_families()
         yield from self._application_families()
         decisions = {f'decision="{name}"': count for name, count in self.routing.items()}
-        yield metric_family(
-            "atoll_routing_total", "counter", "Decisions about other sites", decisions
-        )
+        yield metric_family("atoll_routing_total", "counter", "Decisions about other sites", decisions)
         for name, text in _TOTALS.items():
             yield metric_family(f"atoll_{name}_total", "counter", text, {"": getattr(self, name)})
         for name, text, now in gauges:
@@ -303,9 +294,7 @@ class GatewayMetrics:
             times = {labels: one.times[place] for labels, one in models.items()}
             yield from metric_parts(name, "histogram", text, times)
         runs = {
-            f'{labels},requests="{size}"': count
-            for labels, one in models.items()
-            for size, count in one.sizes.items()
+            f'{labels},requests="{size}"': count for labels, one in models.items() for size, count in one.sizes.items()
         }
         text = "Runs of the model by how many requests shared them"
         yield from metric_parts("atoll_model_runs_total", "counter", text, runs)
@@ -316,14 +305,11 @@ class GatewayMetrics:
             ("errors", "Of these, answered with an error"),
         ):
             counts = {
-                f'application="{_escape(name)}"': getattr(one, column)
-                for name, one in self._applications.items()
+                f'application="{_escape(name)}"': getattr(one, column) for name, one in self._applications.items()
             }
             yield metric_family(f"atoll_application_{column}_total", "counter", text, counts)
         counts = {f'reason="{reason}"': count for reason, count in self.turned_away.items()}
-        yield metric_family(
-            "atoll_turned_away_total", "counter", "Requests without a valid token", counts
-        )
+        yield metric_family("atoll_turned_away_total", "counter", "Requests without a valid token", counts)
 
 
 class QueueMetrics:

@@ -16,14 +16,7 @@ from agent.drivers.processes.shared_memory import SharedSlots
 from agent.foundation.errors import AtollError, Malformed, Refused
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.serving.error_responses import (
-    CANCELLED,
-    INTERNAL_ERROR,
-    SERVER_ERROR,
-    TooLarge,
-    error_body,
-    status_of,
-)
+from agent.serving.error_responses import CANCELLED, INTERNAL_ERROR, SERVER_ERROR, TooLarge, error_body, status_of
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 
 _log = logging.getLogger(__name__)
@@ -124,9 +117,7 @@ class CallsLink:
         try:
             ring = self._checked(packet)
         except Malformed as error:  # only code that wrote to the socket itself sends this
-            _log.warning(
-                "the code of a model sent an invalid call, and may call no more: %s", error
-            )
+            _log.warning("the code of a model sent an invalid call, and may call no more: %s", error)
             self.close()
             return
         self._number += 1
@@ -176,9 +167,15 @@ class CallsLink:
         name = str(slot[: ring.name_bytes], "utf-8", "replace")
         body = slot[ring.offset : ring.offset + ring.body_bytes]
         call = Call(
-            number, name, body, ring.header_bytes, slot, self._request, self._residency,  # type: ignore[arg-type]
+            number,
+            name,
+            body,  # type: ignore[arg-type]
+            ring.header_bytes,
+            slot,
+            self._request,
+            self._residency,
             self._stays_here,
-        )  # fmt: skip
+        )
         response = await self._answer(call)
         if len(response.body) > self._slots.slot_bytes:
             raise TooLarge(f"the answer of model {name!r} is too large")

@@ -107,9 +107,14 @@ class NoFreeConnection(NotConnected):
     """This site has sent as many requests as it may; the other one has not failed."""
 
 
-REFUSES_US = frozenset({
-    UnreachableReason.WE_WRONG_CLUSTER, UnreachableReason.WE_EXPIRED, UnreachableReason.WE_NOT_YET_VALID, UnreachableReason.WE_REVOKED
-})  # fmt: skip
+REFUSES_US = frozenset(
+    {
+        UnreachableReason.WE_WRONG_CLUSTER,
+        UnreachableReason.WE_EXPIRED,
+        UnreachableReason.WE_NOT_YET_VALID,
+        UnreachableReason.WE_REVOKED,
+    }
+)
 CERTIFICATE = "certificate of "
 """Start of the error text if a site refuses the caller itself (``identity.certificates.check_standing``)."""
 
@@ -234,9 +239,7 @@ class PeerClient:
         """
         self._require_certificate(remote)
         with self._long_request(remote) if is_long else nullcontext(self._pool) as pool:
-            send = partial(
-                self._call, pool, remote, method, path, headers, body, deadline, on_answer, text_until
-            )  # fmt: skip
+            send = partial(self._call, pool, remote, method, path, headers, body, deadline, on_answer, text_until)
             return await self._sent(send, remote, deadline, before_sending, may_repeat=may_repeat)
 
     @contextmanager
@@ -250,10 +253,7 @@ class PeerClient:
                 f" {self._long.total()} to all sites; the limits are {LONG_PER_SITE_MAX} and {LONG_MAX} at once",
                 mend=FEWER_AT_ONCE,
             )
-        may_share = (
-            self.under_way.get(site, 0) < LONG_SHARING_PER_SITE_MAX
-            and self._long.total() < LONG_SHARING_MAX
-        )
+        may_share = self.under_way.get(site, 0) < LONG_SHARING_PER_SITE_MAX and self._long.total() < LONG_SHARING_MAX
         self._long[site] += 1
         try:
             yield self._pool if may_share else self._long_pool
@@ -278,9 +278,7 @@ class PeerClient:
             try:
                 answer = await send()
             except (aiohttp.ServerDisconnectedError, aiohttp.ClientOSError) as error:
-                if not (
-                    isinstance(error, ClosedBeforeSending) or (may_repeat and _is_broken_off(error))
-                ):
+                if not (isinstance(error, ClosedBeforeSending) or (may_repeat and _is_broken_off(error))):
                     raise
                 answer = await send()
         except TimeoutError:
@@ -301,9 +299,7 @@ class PeerClient:
             else:
                 del self.under_way[remote.site]
 
-    async def _before_sending(
-        self, wanted: BeforeSending | None, connection: PooledConnection | None
-    ) -> None:
+    async def _before_sending(self, wanted: BeforeSending | None, connection: PooledConnection | None) -> None:
         if wanted is not None:
             await wanted(connection)
         if connection is not None and connection.relay is not None:
@@ -355,9 +351,7 @@ class PeerClient:
         text_until: float,
     ) -> PeerResponse:
         left_s = max(deadline - clock.monotonic_s(), 0.001)
-        server = Server(
-            remote.host, remote.data_port, self._context, Target(remote.site, is_data=True).key
-        )
+        server = Server(remote.host, remote.data_port, self._context, Target(remote.site, is_data=True).key)
         limit = asyncio.timeout(left_s)
 
         async def take(answer: PeerResponse) -> None:
@@ -385,16 +379,11 @@ class PeerClient:
             raise
 
     async def _answered(self, on_answer: OnAnswer | None, response: Response) -> PeerResponse:
-        if (
-            on_answer is not None
-            and response.headers.get(CONTENT_TYPE) == forwarded_answer_framing.CONTENT_TYPE
-        ):
+        if on_answer is not None and response.headers.get(CONTENT_TYPE) == forwarded_answer_framing.CONTENT_TYPE:
             return await self._read_answers(response, on_answer)
         begun_at = clock.monotonic_s()
         content = await self._read(response)
-        return PeerResponse(
-            response.status, response.headers, content, IS_NEW_CONNECTION.get(), begun_at=begun_at
-        )
+        return PeerResponse(response.status, response.headers, content, IS_NEW_CONNECTION.get(), begun_at=begun_at)
 
     async def _read_answers(self, response: Response, on_answer: OnAnswer) -> PeerResponse:
         """Pass on all answers but the last, which is returned."""
@@ -411,12 +400,7 @@ class PeerClient:
             if frame.json_bytes is not None:
                 headers[HEADER_NAME] = str(frame.json_bytes)
             answer = PeerResponse(
-                frame.status,
-                headers,
-                frame.body,
-                is_cold=True,
-                is_last=frame.is_last,
-                begun_at=begun_at,
+                frame.status, headers, frame.body, is_cold=True, is_last=frame.is_last, begun_at=begun_at
             )
             if frame.is_last:
                 with suppress(OSError, aiohttp.ClientError):
@@ -432,9 +416,7 @@ class PeerClient:
             chunks.append(chunk)
             size += len(chunk)
             if size > self._body_bytes_max:
-                raise aiohttp.ClientPayloadError(
-                    f"answer of more than {self._body_bytes_max} bytes"
-                )
+                raise aiohttp.ClientPayloadError(f"answer of more than {self._body_bytes_max} bytes")
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
 
@@ -481,7 +463,5 @@ def _check_refusal(remote: RemoteSite, text: str) -> None:
     cause = cause_of_refusal(FORBIDDEN, text)
     if text.startswith(CERTIFICATE) and cause in REFUSES_US:
         raise RefusedByPeer(
-            f"site {remote.name} ({short(remote.site)}) refuses this site",
-            why=f"{cause}: {text}",
-            cause=cause,
+            f"site {remote.name} ({short(remote.site)}) refuses this site", why=f"{cause}: {text}", cause=cause
         )

@@ -110,9 +110,7 @@ class RequestRecorder:
         self._audit = audit
         self._log = RequestLog()
 
-    def request(
-        self, request_id: str, application: str, *, is_received: bool = False
-    ) -> Measurement:
+    def request(self, request_id: str, application: str, *, is_received: bool = False) -> Measurement:
         """Count a request from its arrival to its answer; a failed or slow one gets a line in the log.
 
         ``is_received``: another site has forwarded it.
@@ -164,17 +162,17 @@ class RequestRecorder:
             named = {"atoll.request": request_id, "atoll.model": f"{model.name}:{model.version}"}
             status = outcome.status or SERVER_ERROR
             spans.ended(
-                kind, f"{what} {model.name}", outcome.trace, status, outcome.took_s, outcome.ran,
+                kind,
+                f"{what} {model.name}",
+                outcome.trace,
+                status,
+                outcome.took_s,
+                outcome.ran,
                 {**named, **attributes},
-            )  # fmt: skip
+            )
 
     def _record(
-        self,
-        request_id: str,
-        model: KnownModel,
-        outcome: RequestOutcome,
-        *,
-        is_received: bool = False,
+        self, request_id: str, model: KnownModel, outcome: RequestOutcome, *, is_received: bool = False
     ) -> None:
         status = outcome.status or SERVER_ERROR
         self._state.history.note(model.name, status, outcome.took_s, is_received=is_received)
@@ -202,9 +200,7 @@ class RequestRecorder:
         return Measurement(record)
 
     @contextmanager
-    def forward(
-        self, request: InferenceRequest, receiver: SiteId, label: tuple[str, ...]
-    ) -> Iterator[Forward]:
+    def forward(self, request: InferenceRequest, receiver: SiteId, label: tuple[str, ...]) -> Iterator[Forward]:
         """Let the block write the audit entry of a forward, and note how the forward ended.
 
         The block must await ``Forward.written`` before the first byte leaves.
@@ -215,9 +211,7 @@ class RequestRecorder:
 
         def written(relay: SiteId | None) -> asyncio.Future[None]:
             if relay not in entries:
-                entry = self._audit.forward(
-                    request.id, request.model, receiver, label, len(request.body), trace, relay
-                )
+                entry = self._audit.forward(request.id, request.model, receiver, label, len(request.body), trace, relay)
                 entries[relay] = asyncio.ensure_future(entry)
             return entries[relay]
 

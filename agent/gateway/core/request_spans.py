@@ -74,19 +74,24 @@ class RequestSpans:
         if trace is None or not trace.flags & SAMPLED:
             return
         measured = {
-            "atoll.queue_ms": ran.queue_us / 1000, "atoll.compute_ms": ran.run_us / 1000,
-            "atoll.prompt_tokens": ran.prompt_tokens, "atoll.answer_tokens": ran.answer_tokens,
-        }  # fmt: skip
+            "atoll.queue_ms": ran.queue_us / 1000,
+            "atoll.compute_ms": ran.run_us / 1000,
+            "atoll.prompt_tokens": ran.prompt_tokens,
+            "atoll.answer_tokens": ran.answer_tokens,
+        }
         times = {key: value for key, value in measured.items() if value}
         self._sink.add(
-            name, kind, trace, wall_s(), took_s,
-            {"http.response.status_code": status, **attributes, **times}, is_failed=status >= SERVER_ERROR,
-        )  # fmt: skip
+            name,
+            kind,
+            trace,
+            wall_s(),
+            took_s,
+            {"http.response.status_code": status, **attributes, **times},
+            is_failed=status >= SERVER_ERROR,
+        )
 
 
-def trace_of(
-    headers: Headers, spans: RequestSpans | None, *, is_forwarded: bool = False
-) -> Trace | None:
+def trace_of(headers: Headers, spans: RequestSpans | None, *, is_forwarded: bool = False) -> Trace | None:
     """The trace context of a request; without ``spans`` the one that its caller has sent."""
     caller = read_trace(headers)
     return caller if spans is None else spans.entered(caller, is_forwarded=is_forwarded)

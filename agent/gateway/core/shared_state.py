@@ -84,9 +84,7 @@ class SiteState:
 
     def _new_admission(self) -> Admission:
         limits = self.limits
-        return Admission(
-            queue_max_s=limits.queue_max_s, waiting_max=WAITING_MAX, weights=dict(limits.weights)
-        )
+        return Admission(queue_max_s=limits.queue_max_s, waiting_max=WAITING_MAX, weights=dict(limits.weights))
 
     def set_limits(self, limits: GatewayLimits) -> None:
         """Use these limits for further requests; only their live fields may have changed."""
@@ -103,9 +101,7 @@ class SiteState:
     @property
     def is_settled(self) -> bool:
         """Whether each model of this site is ready, or will not be soon."""
-        return self._view is not None and not any(
-            one.is_about_to_be_ready for one in self._view.local.values()
-        )
+        return self._view is not None and not any(one.is_about_to_be_ready for one in self._view.local.values())
 
     @property
     def view(self) -> View:
@@ -134,9 +130,7 @@ class SiteState:
             self.admission.forget(set(view.local))
         if change.local or change.local_gone:
             self.code.follow(view.local)
-        self.model_changes += any(
-            (change.local, change.local_gone, change.known, change.known_gone)
-        )
+        self.model_changes += any((change.local, change.local_gone, change.known, change.known_gone))
         if self._view is None and change.has_more:
             return
         if self._view is None or rules != (view.vocabulary, view.groups, view.policies):
@@ -275,13 +269,9 @@ class SiteState:
             ("atoll_worker_slots", "Requests it can hold", lambda w: w.slots),
             ("atoll_worker_models", "Models it can answer for", lambda w: len(w.models)),
         )
-        links = {
-            f'worker="{index}"': link for index, link in sorted(self.workers.items()) if link.is_up
-        }
+        links = {f'worker="{index}"': link for index, link in sorted(self.workers.items()) if link.is_up}
         return "".join(
-            metric_family(
-                name, "gauge", text, {labels: value(link) for labels, link in links.items()}
-            )
+            metric_family(name, "gauge", text, {labels: value(link) for labels, link in links.items()})
             for name, text, value in gauges
         )
 

@@ -78,9 +78,7 @@ class Shutdown:
 
     def enter(self, *, has_begun: bool) -> asyncio.Task[object]:
         """Begin the block of ``request``; return the task for ``leave``."""
-        if self._time_is_up.is_set() or (
-            self.refusing.is_set() and not has_begun and not self._is_followed
-        ):
+        if self._time_is_up.is_set() or (self.refusing.is_set() and not has_begun and not self._is_followed):
             raise self.refusal()
         task = asyncio.current_task()
         assert task is not None, "called in a coroutine"
@@ -93,11 +91,7 @@ class Shutdown:
             self._under_way[task] = blocks
         elif not self._under_way:
             self._none_left.set()
-        if (
-            isinstance(error, asyncio.CancelledError)
-            and self._time_is_up.is_set()
-            and task.cancelling()
-        ):
+        if isinstance(error, asyncio.CancelledError) and self._time_is_up.is_set() and task.cancelling():
             task.uncancel()
             raise self.refusal("the request was not answered in the time left") from None
 
@@ -111,9 +105,7 @@ class Shutdown:
         if await self._wait_until_idle(until - loop.time()):
             return
         _log.warning(
-            "the site stops: %d requests were not answered within %g s and are cut off",
-            len(self._under_way),
-            within_s,
+            "the site stops: %d requests were not answered within %g s and are cut off", len(self._under_way), within_s
         )
         self._time_is_up.set()
         for task in tuple(self._under_way):

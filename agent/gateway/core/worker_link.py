@@ -87,9 +87,7 @@ class _Call:
 class WorkerLink:
     """The gateway's end of the connection; exists as long as the worker process."""
 
-    def __init__(
-        self, index: int, doorbell: socket.socket, slots: SharedSlots, grace_s: float = GRACE_S
-    ) -> None:
+    def __init__(self, index: int, doorbell: socket.socket, slots: SharedSlots, grace_s: float = GRACE_S) -> None:
         """Take ownership of ``doorbell`` and ``slots``; needs a running loop.
 
         ``grace_s``: how long after the deadline the worker may still answer.
@@ -176,9 +174,7 @@ class WorkerLink:
             DeadlineExceeded: there was no free slot or no reply in time.
             TooLarge: the body does not fit into a slot.
         """
-        call = await self._begin(
-            body, header_bytes, key, deadline, turn, received_at, is_quiet=is_quiet
-        )
+        call = await self._begin(body, header_bytes, key, deadline, turn, received_at, is_quiet=is_quiet)
         call.answer_to = answer_to
         try:
             return await call.answered
@@ -199,9 +195,7 @@ class WorkerLink:
 
         Closing the generator tells the worker to stop. ``text_until``: see ``InferenceRequest``.
         """
-        call = await self._begin(
-            body, header_bytes, key, deadline, turn, received_at, takes_several=True
-        )
+        call = await self._begin(body, header_bytes, key, deadline, turn, received_at, takes_several=True)
         try:
             while True:
                 reply = await call.answered
@@ -285,9 +279,18 @@ class WorkerLink:
         late_at = max(deadline, monotonic_s()) + self._grace_s
         call = _Call(self._number, self._loop.create_future(), slot, len(body), turn, late_at)
         ring = InferRing(
-            call.number, slot, offset, len(body), header_bytes, key, deadline, received_at, turn,
-            takes_several, is_quiet,
-        )  # fmt: skip
+            call.number,
+            slot,
+            offset,
+            len(body),
+            header_bytes,
+            key,
+            deadline,
+            received_at,
+            turn,
+            takes_several,
+            is_quiet,
+        )
         self._send(ring.pack())
         self._calls[call.number] = call
         self._check_by(late_at)

@@ -25,11 +25,7 @@ from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.dead_peer_cancellation import PeerGone, PeerMoved
-from agent.gateway.core.inference_dataclasses import (
-    InferenceRequest,
-    InferenceResponse,
-    extended_deadline,
-)
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
 from agent.gateway.core.load_reports import note_load
 from agent.gateway.core.peer_calls import (
     DEPTH_HEADER,
@@ -51,11 +47,7 @@ from agent.gateway.forwarding.forwarded_answers import ForwardedAnswers, respons
 from agent.routing.policy_residency_labels import forwarded_label
 from agent.routing.retry_budget import Budget
 from agent.routing.score import Prediction, predict
-from agent.routing.site_eligibility import (
-    THROTTLED_S,
-    Eligibility,
-    RoutingRequest,
-)
+from agent.routing.site_eligibility import THROTTLED_S, Eligibility, RoutingRequest
 from agent.routing.site_selection import expected, is_text_better_away
 from agent.serving.error_responses import (
     OK,
@@ -100,9 +92,7 @@ class ForwardDeclined(Unreachable):
 class _AuditGate:
     """Keeps a request here until its audit entry is on disk, and notes when it leaves."""
 
-    def __init__(
-        self, audited: Audited | None, on_open: Callable[[float], None], *, may_be_relayed: bool
-    ) -> None:
+    def __init__(self, audited: Audited | None, on_open: Callable[[float], None], *, may_be_relayed: bool) -> None:
         """``on_open`` is called with the monotonic time.
 
         ``may_be_relayed``: the entry names the relay, so it must wait for the connection. Else it is begun at once.
@@ -234,9 +224,7 @@ class Forwarding:
             for _, one in begun:
                 await one.close()
 
-    async def fetch(
-        self, routing: RoutingRequest, path: str, request_id: str, deadline: float
-    ) -> tuple[int, bytes]:
+    async def fetch(self, routing: RoutingRequest, path: str, request_id: str, deadline: float) -> tuple[int, bytes]:
         """Get a model's metadata from the best site that serves it; status and body.
 
         Raises:
@@ -247,9 +235,7 @@ class Forwarding:
         headers = {ID_HEADER: request_id, HOPS_HEADER: str(routing.hops + 1)}
         for candidate, _ in self.candidates(routing)[:ATTEMPTS_MAX]:
             try:
-                answer = await self.call(
-                    candidate, key, "GET", path, headers=headers, body=None, deadline=deadline
-                )
+                answer = await self.call(candidate, key, "GET", path, headers=headers, body=None, deadline=deadline)
             except Unreachable as error:
                 failure = error
             else:
@@ -305,11 +291,7 @@ class Forwarding:
         return failure
 
     async def _race(
-        self,
-        routing: RoutingRequest,
-        found: list[Eligibility],
-        tried: list[Eligibility],
-        send: Send,
+        self, routing: RoutingRequest, found: list[Eligibility], tried: list[Eligibility], send: Send
     ) -> InferenceResponse | AtollError:
         """Return the first good response of the best site and the next ones, and cancel the others.
 
@@ -477,9 +459,7 @@ class Forwarding:
         expectation = expected(candidate, self._under_way[site, key])
         # The time for a text depends on what the model writes, and says little about the site.
         is_text = candidate.wait_us is not None
-        gate = _AuditGate(
-            audited, partial(site_latency.sent, site), may_be_relayed=remote.may_be_relayed
-        )
+        gate = _AuditGate(audited, partial(site_latency.sent, site), may_be_relayed=remote.may_be_relayed)
         self._under_way[site, key] += 1
         try:
             async with self._state.peer_failures.watch(remote, may_repeat=may_repeat):
@@ -553,11 +533,7 @@ def _may_have_run(failure: AtollError) -> bool:
 
 
 def _headers(
-    request: InferenceRequest,
-    routing: RoutingRequest,
-    remote: RemoteSite,
-    label: tuple[str, ...],
-    trace: Trace | None,
+    request: InferenceRequest, routing: RoutingRequest, remote: RemoteSite, label: tuple[str, ...], trace: Trace | None
 ) -> dict[str, str]:
     """Headers of a forwarded request; the ``label`` is spelled so that older receivers understand it.
 

@@ -54,18 +54,14 @@ class HealthChecker:
         """Call a site, and record the load that it reports."""
         deadline = monotonic_s() + connect_timeout_s(remote) + ANSWER_S
         headers = {ID_HEADER: os.urandom(8).hex(), HOPS_HEADER: "1"}
-        answer = await self._peers.call(
-            remote, "GET", path, headers=headers, body=None, deadline=deadline
-        )
+        answer = await self._peers.call(remote, "GET", path, headers=headers, body=None, deadline=deadline)
         note_load(self._state, remote.site, answer, self._peers.under_way.get(remote.site, 0), key)
 
     async def _poll(self, site: SiteId, model: KnownModel) -> None:
         remote = self._state.remote(site)
         if remote is not None and not self._state.checks.obstacle(remote):
             with suppress(AtollError):  # requests and checks find out why
-                await self._get(
-                    remote, f"/v2/models/{model.name}/versions/{model.version}/ready", model.key
-                )
+                await self._get(remote, f"/v2/models/{model.name}/versions/{model.version}/ready", model.key)
         self._state.router.polls.ended(site, model, monotonic_s())
 
     async def _check(self, remote: RemoteSite) -> None:

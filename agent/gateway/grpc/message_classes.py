@@ -19,16 +19,11 @@ def _load() -> tuple[dict[str, Any], dict[str, tuple[Any, Any, bool]]]:
     pool.AddSerializedFile(file.SerializeToString())  # type: ignore[no-untyped-call]
     found = pool.FindFileByName(file.name)  # type: ignore[no-untyped-call]
     classes = {
-        name: message_factory.GetMessageClass(descriptor)
-        for name, descriptor in found.message_types_by_name.items()
+        name: message_factory.GetMessageClass(descriptor) for name, descriptor in found.message_types_by_name.items()
     }
     service = found.services_by_name[SERVICE.rpartition(".")[2]]
     methods = {
-        method.name: (
-            classes[method.input_type.name],
-            classes[method.output_type.name],
-            method.client_streaming,
-        )
+        method.name: (classes[method.input_type.name], classes[method.output_type.name], method.client_streaming)
         for method in service.methods
     }
     return classes, methods

@@ -85,8 +85,7 @@ def body_of(request: Any) -> tuple[bytes, int]:
         header["id"] = request.id
     if request.outputs:
         header["outputs"] = [
-            {"name": output.name, "parameters": _parameters(output.parameters)}
-            for output in request.outputs
+            {"name": output.name, "parameters": _parameters(output.parameters)} for output in request.outputs
         ]
     text = orjson.dumps(header)
     return b"".join((text, *tensors)), len(text)
@@ -101,16 +100,12 @@ def response_of(body: bytes, json_bytes: int | None) -> Any:
     try:
         header = orjson.loads(memoryview(body)[: len(body) if json_bytes is None else json_bytes])
         response = ModelInferResponse(
-            model_name=header["model_name"],
-            model_version=header["model_version"],
-            id=header.get("id", ""),
+            model_name=header["model_name"], model_version=header["model_version"], id=header.get("id", "")
         )
         _set_parameters(response.parameters, header.get("parameters", {}))
         at = json_bytes or len(body)
         for output in header["outputs"]:
-            response.outputs.add(
-                name=output["name"], datatype=output["datatype"], shape=output["shape"]
-            )
+            response.outputs.add(name=output["name"], datatype=output["datatype"], shape=output["shape"])
             size = output["parameters"]["binary_data_size"]
             if not 0 <= size <= len(body) - at:
                 raise Malformed("an answer is cut off", why=f"output {output['name']!r}")
@@ -126,8 +121,7 @@ def _tensors(request: Any) -> list[bytes]:
     if not raw:
         if sum(len(one.contents.bytes_contents) for one in request.inputs) > TENSOR_ITEMS_MAX:
             raise UsageError(
-                f"bytes_contents has more than {TENSOR_ITEMS_MAX} elements",
-                mend="send them in raw_input_contents",
+                f"bytes_contents has more than {TENSOR_ITEMS_MAX} elements", mend="send them in raw_input_contents"
             )
         return [_packed(tensor) for tensor in request.inputs]
     if mixed := next((one.name for one in request.inputs if one.HasField("contents")), None):
@@ -138,8 +132,7 @@ def _tensors(request: Any) -> list[bytes]:
         )
     if len(raw) != len(request.inputs):
         raise UsageError(
-            "raw_input_contents does not fit the inputs",
-            why=f"{len(raw)} contents for {len(request.inputs)} inputs",
+            "raw_input_contents does not fit the inputs", why=f"{len(raw)} contents for {len(request.inputs)} inputs"
         )
     return list(raw)
 
@@ -149,8 +142,7 @@ def _packed(tensor: Any) -> bytes:
     name, datatype = tensor.name, tensor.datatype
     if datatype not in _CONTENTS:
         raise UsageError(
-            f"input {name!r:.80} is {datatype!r:.40}, which has no typed contents",
-            mend="send it in raw_input_contents",
+            f"input {name!r:.80} is {datatype!r:.40}, which has no typed contents", mend="send it in raw_input_contents"
         )
     field, code = _CONTENTS[datatype]
     filled = [other.name for other, _ in tensor.contents.ListFields()]
@@ -168,9 +160,7 @@ def _packed(tensor: Any) -> bytes:
     try:
         return array(code, values).tobytes()
     except OverflowError:
-        raise UsageError(
-            f"value of input {name!r:.80} is out of range", why=f"it is {datatype}"
-        ) from None
+        raise UsageError(f"value of input {name!r:.80} is out of range", why=f"it is {datatype}") from None
 
 
 def _parameters(given: Mapping[str, Any]) -> dict[str, Any]:

@@ -50,14 +50,7 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import FilesInLoad, Repository
 from agent.gateway.rest.http_listeners import Port, listen
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import (
-    CLIENT_ERROR,
-    INTERNAL_ERROR,
-    TooLarge,
-    error_message,
-    error_text,
-    status_of,
-)
+from agent.serving.error_responses import CLIENT_ERROR, INTERNAL_ERROR, TooLarge, error_message, error_text, status_of
 from agent.serving.fair_queue import Priority, read_priority
 from agent.serving.model_signature import Signature
 from agent.serving.token_authentication import LOCAL
@@ -151,8 +144,7 @@ def _reader(request: Any, bytes_max: int) -> Callable[[bytes], Any]:
             )
         if has_too_many_fields(data):
             return _Oversized(
-                "the message has too many tensors, parameters and dimensions",
-                why=f"the limit is {FIELDS_MAX}",
+                "the message has too many tensors, parameters and dimensions", why=f"the limit is {FIELDS_MAX}"
             )
         return request.FromString(data)
 
@@ -188,8 +180,8 @@ class GrpcServer:
         self.port = 0
 
     async def open(
-        self, host: str, port: int, certificate: ServedCertificate | None = None, kept: socket.socket | None = None,
-    ) -> None:  # fmt: skip
+        self, host: str, port: int, certificate: ServedCertificate | None = None, kept: socket.socket | None = None
+    ) -> None:
         """Listen; over TLS if there is a ``certificate``.
 
         ``kept``: the socket, if it is open already; then calls are answered after ``start``.
@@ -217,9 +209,7 @@ class GrpcServer:
         await self._server.start()
         context = None if certificate is None else certificate.grpc_context
         try:
-            self._listening = Port(
-                await listen(self._connections.accept, host, port, context, kept, CONNECTIONS_MAX)
-            )
+            self._listening = Port(await listen(self._connections.accept, host, port, context, kept, CONNECTIONS_MAX))
         except OSError:
             await self.close()
             where = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
@@ -273,9 +263,7 @@ class GrpcServer:
                 )
             else:
                 handlers[name] = grpc.unary_unary_rpc_method_handler(
-                    partial(self._handle_call, name, answers[name]),
-                    read,
-                    response.SerializeToString,
+                    partial(self._handle_call, name, answers[name]), read, response.SerializeToString
                 )
         return grpc.method_handlers_generic_handler(SERVICE, handlers)
 
@@ -330,15 +318,11 @@ class GrpcServer:
         return response
 
     async def _load(self, request: Any, context: Context) -> Any:
-        await self._repository.load(
-            request.model_name, _parameters(request), self._describe_caller(context)
-        )
+        await self._repository.load(request.model_name, _parameters(request), self._describe_caller(context))
         return message("RepositoryModelLoadResponse")()
 
     async def _unload(self, request: Any, context: Context) -> Any:
-        await self._repository.unload(
-            request.model_name, _parameters(request), self._describe_caller(context)
-        )
+        await self._repository.unload(request.model_name, _parameters(request), self._describe_caller(context))
         return message("RepositoryModelUnloadResponse")()
 
     def _describe_caller(self, context: Context) -> str:
@@ -348,14 +332,11 @@ class GrpcServer:
     def _host(self, context: Context) -> str:
         return self._connections.client(context.peer()).host
 
-    def _routing(
-        self, name: str, version: str, headers: CIMultiDict[str], application: str = ""
-    ) -> RoutingRequest:
+    def _routing(self, name: str, version: str, headers: CIMultiDict[str], application: str = "") -> RoutingRequest:
         """``application``: the sender of data for the model; empty if the call only asks about the model."""
         return read_routing(
-            self._state, name, version or None, headers, None, application or LOCAL,
-            is_data=bool(application),
-        )  # fmt: skip
+            self._state, name, version or None, headers, None, application or LOCAL, is_data=bool(application)
+        )
 
     # --- inference -------------------------------------------------------------------------------
     async def _infer(self, request: Any, context: Context) -> Any:
@@ -391,10 +372,7 @@ class GrpcServer:
         try:
             _check_size(request)
             request_id = read_request_id(CIMultiDict())
-            with (
-                self._connections.asking(context.peer()),
-                self._state.shutdown.request(has_begun=True),
-            ):
+            with self._connections.asking(context.peer()), self._state.shutdown.request(has_begun=True):
                 with self._received(request, context, headers, request_id) as (converted, outcome):
                     async with aclosing(self._inference.stream(converted)) as answers:
                         async for answered in answers:
@@ -418,9 +396,7 @@ class GrpcServer:
         self, request: Any, context: Context, headers: CIMultiDict[str], request_id: str
     ) -> Iterator[tuple[InferenceRequest, RequestOutcome]]:
         """Convert a request, and record the outcome of the block that answers it."""
-        application = self._authorizer.admit(
-            _tokens(context), needs("infer", request.model_name), self._host(context)
-        )
+        application = self._authorizer.admit(_tokens(context), needs("infer", request.model_name), self._host(context))
         begun = monotonic_s()
         with self._inference.recorder.request(request_id, application) as outcome:
             routing = self._routing(request.model_name, request.model_version, headers, application)
@@ -556,6 +532,4 @@ def _parameter(request: Any, name: str) -> object:
 
 def _headers(context: Context) -> CIMultiDict[str]:
     """Return the call's metadata as HTTP headers, without binary values."""
-    return CIMultiDict(
-        (key, value) for key, value in context.invocation_metadata() or () if isinstance(value, str)
-    )
+    return CIMultiDict((key, value) for key, value in context.invocation_metadata() or () if isinstance(value, str))

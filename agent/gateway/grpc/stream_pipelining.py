@@ -49,9 +49,7 @@ class _ReadAhead:
         return request
 
 
-async def received(
-    requests: AsyncIterator[Any], shutdown: Shutdown, ahead_bytes_max: int
-) -> AsyncGenerator[Any, None]:
+async def received(requests: AsyncIterator[Any], shutdown: Shutdown, ahead_bytes_max: int) -> AsyncGenerator[Any, None]:
     """Yield the requests of a stream.
 
     Args:

@@ -27,14 +27,7 @@ from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.openai.document import OPERATIONS, openai_document
 from agent.gateway.openai.several_prompts import answer_each, has_several_prompts
-from agent.gateway.openai.text_exchange import (
-    content_of,
-    headers_of,
-    response_of,
-    text_of,
-    upstream_body,
-    with_content,
-)
+from agent.gateway.openai.text_exchange import content_of, headers_of, response_of, text_of, upstream_body, with_content
 from agent.gateway.openai.translated_routes import CALLER_TOKEN, ItemMemory, answer_translated
 from agent.gateway.requests.authorization import APPLICATION, Authorizer
 from agent.gateway.requests.bodies import BodyReader
@@ -44,11 +37,7 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
 from agent.gateway.rest.open_inference_http import Endpoints, errors_as_json, json_response
 from agent.routing.site_eligibility import RoutingRequest, resolve
-from agent.serving.error_responses import (
-    OK,
-    ScopeLacking,
-    error_body,
-)
+from agent.serving.error_responses import OK, ScopeLacking, error_body
 from agent.serving.json_size_limits import check_json_size
 from agent.serving.json_with_nan import read_json
 from agent.serving.language.openai_response_bodies import TextResponse, list_response, openai_error
@@ -96,10 +85,7 @@ class OpenAiApi:
             web.get("/v1/models/{model:.+}", self._route(self.model)),
             web.post("/v1/chat/completions", self._route(self.complete)),
             web.post("/v1/completions", self._route(self.complete)),
-            *(
-                web.post(f"/v1{path}", self._route(partial(self.translate, route)))
-                for path, route in ROUTES.items()
-            ),
+            *(web.post(f"/v1{path}", self._route(partial(self.translate, route))) for path, route in ROUTES.items()),
             web.post("/v1/embeddings", self._route(self.embed)),
             web.post("/v1/rerank", self._route(self.rerank)),
             web.post("/v1/audio/transcriptions", self._route(self.transcribe)),
@@ -156,14 +142,10 @@ class OpenAiApi:
                         with suppress(ScopeLacking):
                             application.require((READ, infer(one.name)))
                             asked = (
-                                None
-                                if one.kind.takes_text
-                                else asking.create_task(self._is_listed(one, request_id))
+                                None if one.kind.takes_text else asking.create_task(self._is_listed(one, request_id))
                             )
                             allowed.append((one, asked))
-        found = (
-            _described(request, one) for one, asked in allowed if asked is None or asked.result()
-        )
+        found = (_described(request, one) for one, asked in allowed if asked is None or asked.result())
         start = b'"has_more":false' if _is_anthropic(request) else b'"object":"list"'
         return await json_list(in_turns(found), b'{%b,"data":' % start, b"}")
 
@@ -196,9 +178,7 @@ class OpenAiApi:
         """``POST /v1/rerank``."""
         return await self._encode(request, application, RERANK)
 
-    async def _encode(
-        self, request: web.Request, application: Application, task: str
-    ) -> web.StreamResponse:
+    async def _encode(self, request: web.Request, application: Application, task: str) -> web.StreamResponse:
         """Answer with the model's own JSON, which has the right form but for two fields."""
         async with self._bodies.body(request, application.name) as body:
             content = _read(body)
@@ -211,21 +191,15 @@ class OpenAiApi:
                 request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
             ) -> web.StreamResponse:
                 asked = with_content(request, asked, content, task=task)
-                return await self._answer_at_end(
-                    asked, outcome, lambda text: list_response(text, model)
-                )
+                return await self._answer_at_end(asked, outcome, lambda text: list_response(text, model))
 
             return await self._endpoints.recorded(request, answer)
 
-    async def transcribe(
-        self, request: web.Request, application: Application
-    ) -> web.StreamResponse:
+    async def transcribe(self, request: web.Request, application: Application) -> web.StreamResponse:
         """``POST /v1/audio/transcriptions`` and ``translations``: the code of a model gets the file."""
         async with self._bodies.body(request, application.name) as body:
             wanted = read_transcription(
-                body,
-                request.headers.get(CONTENT_TYPE, ""),
-                is_translation=request.path.endswith("/translations"),
+                body, request.headers.get(CONTENT_TYPE, ""), is_translation=request.path.endswith("/translations")
             )
             self._choose(request, application, wanted.model)
 
@@ -236,10 +210,7 @@ class OpenAiApi:
                 converted, json_bytes = form_request(wanted.fields(signature), signature)
                 priority = priority_of(request.headers, None, b"")
                 until = text_until(self._state, request.headers)
-                asked = replace(
-                    asked, header=str(json_bytes), body=converted, priority=priority,
-                    text_until=until,
-                )  # fmt: skip
+                asked = replace(asked, header=str(json_bytes), body=converted, priority=priority, text_until=until)
                 found = await last_answer(self._inference, asked)
                 outcome.answered(found)
                 response = response_of(asked, found)
@@ -250,16 +221,12 @@ class OpenAiApi:
 
             return await self._endpoints.recorded(request, answer)
 
-    async def translate(
-        self, route: Route, request: web.Request, application: Application
-    ) -> web.StreamResponse:
+    async def translate(self, route: Route, request: web.Request, application: Application) -> web.StreamResponse:
         """``POST /v1/responses``, ``POST /v1/messages``, and the paths below them that count tokens."""
         async with self._bodies.body(request, application.name) as body:
             content = _read(body)
             self._choose_language(request, application, content["model"])
-            answer = partial(
-                answer_translated, self._state, self._inference, self._memory, route, content
-            )
+            answer = partial(answer_translated, self._state, self._inference, self._memory, route, content)
             return await self._endpoints.recorded(request, answer)
 
     async def complete(self, request: web.Request, application: Application) -> web.StreamResponse:
@@ -290,20 +257,19 @@ class OpenAiApi:
         is_stream = content.get("stream") or False
         options = content.get("stream_options")
         form = TextResponse(
-            f"{'chatcmpl' if is_chat else 'cmpl'}-{asked.id}", content["model"], int(wall_s()), is_chat,
+            f"{'chatcmpl' if is_chat else 'cmpl'}-{asked.id}",
+            content["model"],
+            int(wall_s()),
+            is_chat,
             has_usage=isinstance(options, dict) and options.get("include_usage") is True,
-        )  # fmt: skip
+        )
         if not asked.model.kind.passes_through:
             drop_unused(content)
             if not is_stream and has_several_prompts(content):
-                return await answer_each(
-                    self._state, self._inference, content, form, request, asked, outcome
-                )
+                return await answer_each(self._state, self._inference, content, form, request, asked, outcome)
         asked = with_content(request, asked, content, stream=is_stream)
         if not is_stream:
-            return await self._answer_at_end(
-                asked, outcome, lambda text: form.whole(content_of(text))
-            )
+            return await self._answer_at_end(asked, outcome, lambda text: form.whole(content_of(text)))
         async with aclosing(self._inference.stream(asked)) as answers:
             first = await anext(answers)
             outcome.answered(first)
@@ -311,9 +277,7 @@ class OpenAiApi:
                 return response_of(asked, first)
             response = web.StreamResponse(headers=headers_of(asked, first))
             encoding, shutdown = _events(form), self._state.shutdown
-            await send_answers(
-                request, response, first, answers, encoding, outcome, asked, shutdown
-            )
+            await send_answers(request, response, first, answers, encoding, outcome, asked, shutdown)
         return response
 
     async def _answer_at_end(
@@ -364,9 +328,7 @@ class OpenAiApi:
         """
         self._choose(request, application, model)
         name = request.match_info["model"]
-        if not any(
-            one.is_default and one.kind.takes_text for one in self._state.view.versions(name)
-        ):
+        if not any(one.is_default and one.kind.takes_text for one in self._state.view.versions(name)):
             raise _no_model(name)
 
 

@@ -10,20 +10,10 @@ from aiohttp import web
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import UsageError
-from agent.gateway.core.inference_dataclasses import (
-    InferenceRequest,
-    InferenceResponse,
-    extended_deadline,
-)
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.openai.text_exchange import (
-    content_of,
-    not_passed_on,
-    response_of,
-    text_of,
-    with_content,
-)
+from agent.gateway.openai.text_exchange import content_of, not_passed_on, response_of, text_of, with_content
 from agent.gateway.requests.inference import InferenceHandler, last_answer
 from agent.serving.error_responses import OK
 from agent.serving.language.openai_response_bodies import TextResponse, joined_answers
@@ -94,7 +84,7 @@ def _requests(content: dict[str, Any]) -> Iterator[dict[str, Any]]:
     if len(prompts) > PROMPTS_MAX:
         raise UsageError(
             f"prompt is a list of {len(prompts)}", why=f"the limit is {PROMPTS_MAX}", mend="send several requests"
-        )  # fmt: skip
+        )
     try:
         shared, *own = (orjson.dumps(one) for one in (content, *prompts))
     except orjson.JSONEncodeError as error:

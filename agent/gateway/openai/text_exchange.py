@@ -27,11 +27,7 @@ def with_content(
         raise not_passed_on(error) from None
     content.clear()
     tensor = {"name": "request", "datatype": "BYTES", "shape": [1], "data": [text]}
-    return replace(
-        asked,
-        body=orjson.dumps({"inputs": [tensor]}),
-        priority=priority_of(request.headers, None, b""),
-    )
+    return replace(asked, body=orjson.dumps({"inputs": [tensor]}), priority=priority_of(request.headers, None, b""))
 
 
 def not_passed_on(error: Exception) -> UsageError:
@@ -41,12 +37,7 @@ def not_passed_on(error: Exception) -> UsageError:
 
 def response_of(asked: InferenceRequest, answer: InferenceResponse) -> web.Response:
     """Return the answer as the worker wrote it; unless it is an error, the caller replaces the body."""
-    return web.Response(
-        status=answer.status,
-        body=answer.body,
-        content_type=JSON,
-        headers=headers_of(asked, answer),
-    )
+    return web.Response(status=answer.status, body=answer.body, content_type=JSON, headers=headers_of(asked, answer))
 
 
 def headers_of(asked: InferenceRequest, answer: InferenceResponse) -> dict[str, str]:

@@ -14,30 +14,13 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.openai.text_exchange import (
-    content_of,
-    headers_of,
-    not_passed_on,
-    response_of,
-    text_of,
-    with_content,
-)
+from agent.gateway.openai.text_exchange import content_of, headers_of, not_passed_on, response_of, text_of, with_content
 from agent.gateway.requests.inference import InferenceHandler, last_answer, takes_no_key
 from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
 from agent.serving.error_responses import OK
 from agent.serving.language.translation.answer_blocks import AnswerBlocks
-from agent.serving.language.translation.recent_items import (
-    RecentItems,
-    items_of_body,
-    items_of_events,
-)
-from agent.serving.language.translation.routes import (
-    NATIVE,
-    Route,
-    server_request,
-    site_request,
-    upstream_request,
-)
+from agent.serving.language.translation.recent_items import RecentItems, items_of_body, items_of_events
+from agent.serving.language.translation.routes import NATIVE, Route, server_request, site_request, upstream_request
 
 ENVELOPE_BYTES: Final = 1024
 """More than the tensor's JSON adds to a request."""
@@ -119,9 +102,7 @@ async def answer_translated(
             return response_of(asked, first)
         response = web.StreamResponse(headers=headers_of(asked, first))
         encoding = Encoding(EVENTS, encode)
-        await send_answers(
-            request, response, first, answers, encoding, outcome, asked, state.shutdown
-        )
+        await send_answers(request, response, first, answers, encoding, outcome, asked, state.shutdown)
     return response
 
 
@@ -135,12 +116,7 @@ def _is_stream(route: Route, content: dict[str, Any]) -> bool:
 
 
 def _chat(
-    state: SiteState,
-    route: Route,
-    content: dict[str, Any],
-    asked: InferenceRequest,
-    *,
-    is_stream: bool,
+    state: SiteState, route: Route, content: dict[str, Any], asked: InferenceRequest, *, is_stream: bool
 ) -> dict[str, Any]:
     """Return the request in the form for the model's kind."""
     if asked.model.kind.needs_upstream:

@@ -18,11 +18,7 @@ from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.gateway.core.shared_state import SiteState
-from agent.serving.error_responses import (
-    ScopeLacking,
-    Unauthenticated,
-    site_starting,
-)
+from agent.serving.error_responses import ScopeLacking, Unauthenticated, site_starting
 from agent.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, infer
 
 APPLICATION: web.RequestKey[str] = web.RequestKey("application", str)
@@ -90,9 +86,7 @@ class Authorizer:
             self._refused(error.reason, error.what, peer)
             raise
 
-    def admit(
-        self, authorizations: Sequence[str], wanted: Sequence[str], peer: str | None = None
-    ) -> str:
+    def admit(self, authorizations: Sequence[str], wanted: Sequence[str], peer: str | None = None) -> str:
         """Return the application's name if its token has one of the scopes ``wanted``.
 
         Raises:

@@ -78,11 +78,7 @@ class BodyReader:
         """How many of them are paused."""
 
     def body(
-        self,
-        request: web.Request,
-        application: str,
-        bytes_max: int | None = None,
-        deadline: float | None = None,
+        self, request: web.Request, application: str, bytes_max: int | None = None, deadline: float | None = None
     ) -> AbstractAsyncContextManager[bytes]:
         """Read the whole body, decompressed; its memory counts until the block ends.
 
@@ -103,8 +99,7 @@ class BodyReader:
         encoding = request.headers.get("Content-Encoding", "identity").lower()
         if encoding not in ENCODINGS:
             raise UnknownEncoding(
-                f"Content-Encoding {encoding!r:.40} is not supported",
-                why=f"supported are {', '.join(ENCODINGS)}",
+                f"Content-Encoding {encoding!r:.40} is not supported", why=f"supported are {', '.join(ENCODINGS)}"
             )
         if (request.content_length or 0) > bytes_max:
             raise self._too_large(bytes_max)
@@ -184,16 +179,13 @@ class BodyReader:
         ):
             return False
         return self._held_by.get(application, 0) < BODIES_OF_ONE * self.bytes_max or not (
-            application in self._complete
-            or any(one.application == application for one in self._before(reading))
+            application in self._complete or any(one.application == application for one in self._before(reading))
         )
 
     def _before(self, reading: _Reading) -> Iterator[_Reading]:
         return takewhile(lambda one: one is not reading, self._reading)
 
-    async def _wait_for_room(
-        self, request: web.Request, reading: _Reading, deadline: float
-    ) -> float:
+    async def _wait_for_room(self, request: web.Request, reading: _Reading, deadline: float) -> float:
         """Return when there is memory for more of the body; the result is the time waited, in seconds."""
         if self._has_room(reading):
             return 0.0

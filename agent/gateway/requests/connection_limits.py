@@ -46,9 +46,7 @@ class Connection(web.RequestHandler):
 
     __slots__ = ("__weakref__", "_connections")
 
-    def __init__(
-        self, connections: "ConnectionLimits", server: web.Server, **settings: Any
-    ) -> None:
+    def __init__(self, connections: "ConnectionLimits", server: web.Server, **settings: Any) -> None:
         """``settings``: keyword arguments of ``web.RequestHandler``."""
         settings |= {"access_log": None, "loop": asyncio.get_running_loop()}
         super().__init__(server, **settings)
@@ -77,11 +75,7 @@ class Connection(web.RequestHandler):
             super().log_exception(*args, **kw)
 
     def handle_error(
-        self,
-        request: web.BaseRequest,
-        status: int = 500,
-        exc: BaseException | None = None,
-        message: str | None = None,
+        self, request: web.BaseRequest, status: int = 500, exc: BaseException | None = None, message: str | None = None
     ) -> web.StreamResponse:
         """Return the protocol's error object for invalid HTTP; only defects of the gateway are logged as errors."""
         if request.writer.output_size > 0:
@@ -93,9 +87,7 @@ class Connection(web.RequestHandler):
             _log.debug("not HTTP", exc_info=exc)
             why = (message or "").strip().splitlines() or ["it breaks off"]
             text = f"the request is not valid HTTP; {why[0][:100].rstrip(':')}"
-        response = web.Response(
-            status=status, body=error_body(text), content_type="application/json"
-        )
+        response = web.Response(status=status, body=error_body(text), content_type="application/json")
         response.force_close()
         return response
 
@@ -210,10 +202,7 @@ class ConnectionLimits:
             if now - since - late_s >= HEADERS_TIMEOUT_S:
                 self._abort(one)
         idle = [(one, (since, 0)) for one, since in self._idle.items()]
-        active = [
-            (one, (since, request.writer.output_size))
-            for one, (since, request) in self._active.items()
-        ]
+        active = [(one, (since, request.writer.output_size)) for one, (since, request) in self._active.items()]
         for one, written in (*idle, *active):
             self._review_answer(one, written, now)
         if len(self):

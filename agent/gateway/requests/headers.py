@@ -34,12 +34,7 @@ from agent.routing.policy_residency_labels import (
     require_label,
 )
 from agent.routing.site_eligibility import RoutingRequest, check_received, parse_residency, resolve
-from agent.serving.fair_queue import (
-    APPLICATION_CHARS_MAX,
-    Priority,
-    is_application_name,
-    read_priority,
-)
+from agent.serving.fair_queue import APPLICATION_CHARS_MAX, Priority, is_application_name, read_priority
 from agent.serving.request import header_length
 from agent.serving.token_authentication import LOCAL
 
@@ -225,7 +220,6 @@ def application_of(application: str, headers: Mapping[str, str]) -> str:
     if not is_application_name(name):
         raise UsageError(
             f"{APPLICATION_HEADER} is not a name",
-            why=f"given {name[:40]!r}; it has letters, digits, '.', '_' and '-',"
-            f" {APPLICATION_CHARS_MAX} at most",
+            why=f"given {name[:40]!r}; it has letters, digits, '.', '_' and '-', {APPLICATION_CHARS_MAX} at most",
         )
     return name

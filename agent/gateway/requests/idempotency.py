@@ -21,14 +21,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
 from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
-from agent.serving.error_responses import (
-    CLIENT_ERROR,
-    SERVER_ERROR,
-    KeyReused,
-    KeySpent,
-    deadline_exceeded,
-    status_of,
-)
+from agent.serving.error_responses import CLIENT_ERROR, SERVER_ERROR, KeyReused, KeySpent, deadline_exceeded, status_of
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.limits import ONCE_KEYS_MAX
 
@@ -96,9 +89,7 @@ class IdempotencyCache:
         self, key: bytes, digest: bytes, run: Callable[[], Awaitable[InferenceResponse]]
     ) -> "asyncio.Task[InferenceResponse]":
         if self._running >= RUNNING_MAX:
-            raise Busy(
-                "too many requests with idempotency keys at once", why=f"the limit is {RUNNING_MAX}"
-            )
+            raise Busy("too many requests with idempotency keys at once", why=f"the limit is {RUNNING_MAX}")
         if len(self._known) >= ONCE_KEYS_MAX:
             oldest = next(key for key, known in self._known.items() if known.running is None)
             del self._known[oldest]
@@ -108,9 +99,7 @@ class IdempotencyCache:
         self._known[key] = _KeyRecord(digest, running)
         return running
 
-    async def _run(
-        self, key: bytes, run: Callable[[], Awaitable[InferenceResponse]]
-    ) -> InferenceResponse:
+    async def _run(self, key: bytes, run: Callable[[], Awaitable[InferenceResponse]]) -> InferenceResponse:
         may_have_run = True
         try:
             if not await self._keys.claim(key):
@@ -148,8 +137,7 @@ class IdempotencyCache:
 def _spent() -> KeySpent:
     return KeySpent(
         "the request of this idempotency key was run before, or may have been",
-        why="its answer is not kept: it never came, is older than ten minutes, or the site has"
-        " restarted since",
+        why="its answer is not kept: it never came, is older than ten minutes, or the site has restarted since",
         mend="send it with a new key if it may run again",
     )
 
@@ -173,9 +161,7 @@ async def _await_even_if_cancelled(running: "asyncio.Task[InferenceResponse]") -
         raise
 
 
-async def _await_until(
-    deadline: float, running: "asyncio.Task[InferenceResponse]"
-) -> InferenceResponse:
+async def _await_until(deadline: float, running: "asyncio.Task[InferenceResponse]") -> InferenceResponse:
     try:
         async with asyncio.timeout(max(0.0, deadline - monotonic_s())):
             return await asyncio.shield(running)

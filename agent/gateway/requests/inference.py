@@ -118,10 +118,7 @@ class InferenceHandler:
         """Return where to try a request for several answers, the best first; ``pool``: None if not here."""
         if pool is None:
             return [self.forwarding.stream(request)]
-        attempts = [
-            self._stream_here(request, pool),
-            self.forwarding.stream(replace(request, is_patient=False)),
-        ]
+        attempts = [self._stream_here(request, pool), self.forwarding.stream(replace(request, is_patient=False))]
         if self.forwarding.is_better(request.routing, local):
             attempts.reverse()
         if request.is_patient:
@@ -153,9 +150,7 @@ class InferenceHandler:
         # Yield outside the blocks above: callers stop after the last answer, which would count as a cancellation there.
         yield answer
 
-    def _with_current_version(
-        self, request: InferenceRequest
-    ) -> tuple[InferenceRequest, Eligibility]:
+    def _with_current_version(self, request: InferenceRequest) -> tuple[InferenceRequest, Eligibility]:
         """Return the request for the current default version, if it names none, and whether this site may answer it."""
         local = self._local(request.routing)
         if local.removed.ground == "absent" and request.is_default:
@@ -196,9 +191,7 @@ class InferenceHandler:
         is_up = state.is_up(key) and (key in state.code.pools or not routing.model.kind.takes_text)
         return evaluate_local(state.view, routing, is_worker_up=is_up)
 
-    async def _run_here(
-        self, request: InferenceRequest, *, is_patient: bool = False
-    ) -> InferenceResponse:
+    async def _run_here(self, request: InferenceRequest, *, is_patient: bool = False) -> InferenceResponse:
         """Run the request in this site's workers; ``is_patient``: also if the queue is long."""
         state = self._state
         header_bytes = header_length(request.header, len(request.body))
@@ -278,9 +271,7 @@ class InferenceHandler:
             raise
         return admission, ticket
 
-    async def _ask_workers(
-        self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn
-    ) -> Reply:
+    async def _ask_workers(self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn) -> Reply:
         """Return the reply of the least busy worker, or of another one if that worker ends meanwhile.
 
         A request that was running when its worker ended may be what crashed it. It runs again only if the
@@ -301,20 +292,22 @@ class InferenceHandler:
             state.metrics.rerun += bool(lost)
             try:
                 return await link.infer(
-                    request.body, header_bytes, key, request.deadline, turn,
-                    answer_to=request.answer_to, is_quiet=is_quiet,
-                )  # fmt: skip
+                    request.body,
+                    header_bytes,
+                    key,
+                    request.deadline,
+                    turn,
+                    answer_to=request.answer_to,
+                    is_quiet=is_quiet,
+                )
             except WorkerGone as error:
                 lost.append(link.index)
                 if len(lost) >= WORKERS_LOST_MAX:
                     raise RequestLost(
-                        "the model worker has stopped",
-                        why="the worker that had this request before has stopped too",
+                        "the model worker has stopped", why="the worker that had this request before has stopped too"
                     ) from error
                 if error.was_running and (request.idempotency_key or not await link.is_blameless()):
-                    raise RequestLost(
-                        "the model worker has stopped", why="it was running this request"
-                    ) from error
+                    raise RequestLost("the model worker has stopped", why="it was running this request") from error
 
 
 def takes_no_key(model: str) -> UsageError:
@@ -326,9 +319,7 @@ def takes_no_key(model: str) -> UsageError:
     )
 
 
-async def _first(
-    answers: AsyncGenerator[InferenceResponse, None],
-) -> InferenceResponse | AtollError:
+async def _first(answers: AsyncGenerator[InferenceResponse, None]) -> InferenceResponse | AtollError:
     """Return the first answer, or the error if another site may still be able to answer."""
     try:
         return await anext(answers)

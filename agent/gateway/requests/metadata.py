@@ -17,8 +17,13 @@ from agent.serving.model_signature import Signature, signature_of_metadata
 from agent.wire.gateway_control_messages import KnownModel
 
 EXTENSIONS = (
-    "binary_tensor_data", "classification", "model_repository", "statistics", "model_configuration", "schedule_policy",
-)  # fmt: skip
+    "binary_tensor_data",
+    "classification",
+    "model_repository",
+    "statistics",
+    "model_configuration",
+    "schedule_policy",
+)
 METADATA_TIMEOUT_S = 5.0
 NAMED_MAX = 5
 """Sites that the repository index names for a model."""
@@ -38,11 +43,7 @@ class ServerMetadata:
 
     def server(self) -> dict[str, Any]:
         """Return the protocol's server metadata."""
-        return {
-            "name": self._state.limits.server_name,
-            "version": agent.__version__,
-            "extensions": list(EXTENSIONS),
-        }
+        return {"name": self._state.limits.server_name, "version": agent.__version__, "extensions": list(EXTENSIONS)}
 
     def is_ready(self, routing: RoutingRequest) -> bool:
         """Return whether any site can answer a request now."""
@@ -72,9 +73,7 @@ class ServerMetadata:
             "reason": reason,
         }
 
-    async def statistics(
-        self, name: str | None, version: str | None
-    ) -> AsyncIterator[list[dict[str, Any]]]:
+    async def statistics(self, name: str | None, version: str | None) -> AsyncIterator[list[dict[str, Any]]]:
         """List the counters of requests that came through this site, some models at a time (statistics extension).
 
         Args:
@@ -85,19 +84,11 @@ class ServerMetadata:
             NotFound: there is no such model or version.
         """
         view, metrics = self._state.view, self._state.metrics
-        if name is not None and not any(
-            version in (None, one.version) for one in view.versions(name)
-        ):
-            raise NotFound(
-                f"Request for unknown model {name!r}" + (f" version {version!r}" if version else "")
-            )
+        if name is not None and not any(version in (None, one.version) for one in view.versions(name)):
+            raise NotFound(f"Request for unknown model {name!r}" + (f" version {version!r}" if version else ""))
         async for some in in_turns(view.all_versions() if name is None else view.versions(name)):
             yield [
-                {
-                    "name": one.name,
-                    "version": one.version,
-                    **metrics.statistics(one.name, one.version),
-                }
+                {"name": one.name, "version": one.version, **metrics.statistics(one.name, one.version)}
                 for one in some
                 if version in (None, one.version)
             ]
@@ -112,13 +103,10 @@ class ServerMetadata:
         others = tuple(
             known.version
             for known in self._state.view.versions(model.name)
-            if known.key != model.key
-            and self.is_ready(replace(routing, model=known))
-        )  # fmt: skip
+            if known.key != model.key and self.is_ready(replace(routing, model=known))
+        )
         return replace(
-            await self._signature(routing, request_id),
-            others=others,
-            batch_max=self._state.batch_max.get(model.name),
+            await self._signature(routing, request_id), others=others, batch_max=self._state.batch_max.get(model.name)
         )
 
     async def tensors(self, routing: RoutingRequest, request_id: str) -> Signature:
@@ -141,9 +129,7 @@ class ServerMetadata:
         if local is not None and local.metadata:
             return signature_of_metadata(local.metadata)
         path = f"/v2/models/{routing.model.name}/versions/{routing.model.version}"
-        status, body = await self._forwarding.fetch(
-            routing, path, request_id, monotonic_s() + METADATA_TIMEOUT_S
-        )
+        status, body = await self._forwarding.fetch(routing, path, request_id, monotonic_s() + METADATA_TIMEOUT_S)
         if status != OK:
             raise error_of(status, error_message(body))
         return signature_of_metadata(body)

@@ -34,9 +34,7 @@ class Repository:
     def __init__(self, state: SiteState, control: ControlChannel) -> None:
         self._state, self._control = state, control
 
-    async def load(
-        self, model: str, parameters: Mapping[str, Any], who: str, caller: SiteId | None = None
-    ) -> None:
+    async def load(self, model: str, parameters: Mapping[str, Any], who: str, caller: SiteId | None = None) -> None:
         """Serve a model of the catalog here; return when it is ready.
 
         Args:
@@ -68,9 +66,7 @@ class Repository:
         else:
             self._state.batch_max[model] = batch_max
 
-    async def unload(
-        self, model: str, parameters: Mapping[str, Any], who: str, caller: SiteId | None = None
-    ) -> None:
+    async def unload(self, model: str, parameters: Mapping[str, Any], who: str, caller: SiteId | None = None) -> None:
         """Stop serving all versions of a model here; requests in progress are answered.
 
         Args:

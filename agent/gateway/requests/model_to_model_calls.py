@@ -59,9 +59,7 @@ class _Caller:
 class ModelCallServer:
     """Runs the calls of all processes."""
 
-    def __init__(
-        self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata
-    ) -> None:
+    def __init__(self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata) -> None:
         self._state, self._inference, self._metadata = state, inference, server_metadata
 
     async def answer(self, call: Call) -> InferenceResponse:
@@ -155,9 +153,7 @@ class ModelCallServer:
         origin = RequestOrigin(self._state.view.jurisdiction, LOCAL, is_call=True)
         return _Caller(os.urandom(8).hex(), call.residency, origin, deadline, depth=1)
 
-    def _routing(
-        self, name: str, version: str, caller: _Caller, *, is_data: bool
-    ) -> RoutingRequest:
+    def _routing(self, name: str, version: str, caller: _Caller, *, is_data: bool) -> RoutingRequest:
         """Find the called model and the limits on where the call may be answered."""
         view = self._state.view
         model = resolve(view, name, version or None)

@@ -21,14 +21,10 @@ DIGEST_CHARS_SHOWN = 12
 class NamedQuestions:
     """Converts questions for the models of any site."""
 
-    def __init__(
-        self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata
-    ) -> None:
+    def __init__(self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata) -> None:
         self._state, self._inference, self._metadata = state, inference, server_metadata
 
-    async def answer(
-        self, question: Question, asked: InferenceRequest
-    ) -> tuple[InferenceResponse, Converted | None]:
+    async def answer(self, question: Question, asked: InferenceRequest) -> tuple[InferenceResponse, Converted | None]:
         """Return the model's last response, and the answer; None if that response is an error.
 
         Raises:
@@ -71,12 +67,8 @@ class NamedQuestions:
     def _routing(self, question: Question, asked: InferenceRequest) -> RoutingRequest:
         """Route to the version with the code, under the labels and policies of the request."""
         name, version = asked.model.name, load_version(asked.model.version)
-        known = next(
-            (one for one in self._state.view.versions(name) if one.version == version), None
-        )
-        if known is not None and self._metadata.is_ready(
-            routing := replace(asked.routing, model=known)
-        ):
+        known = next((one for one in self._state.view.versions(name) if one.version == version), None)
+        if known is not None and self._metadata.is_ready(routing := replace(asked.routing, model=known)):
             return routing
         local = None if known is None else self._state.local(known.key)
         raise Busy(

@@ -20,21 +20,10 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.forwarded_answer_framing import Frame, pack_frame
-from agent.gateway.core.inference_dataclasses import (
-    InferenceRequest,
-    InferenceResponse,
-    extended_deadline,
-)
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse, extended_deadline
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.shutdown import Shutdown
-from agent.serving.error_responses import (
-    CANCELLED,
-    INTERNAL_ERROR,
-    OK,
-    DeadlineExceeded,
-    error_body,
-    status_of,
-)
+from agent.serving.error_responses import CANCELLED, INTERNAL_ERROR, OK, DeadlineExceeded, error_body, status_of
 from agent.serving.model_signature import Signature
 from agent.serving.plain_output_conversion import JSON, plain_response
 

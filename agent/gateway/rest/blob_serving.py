@@ -71,12 +71,7 @@ class BlobEndpoints:
     """``GET /blobs/<hex>/manifest``, ``.../held`` and ``.../chunks/<index>`` on the data port."""
 
     def __init__(
-        self,
-        state: SiteState,
-        callers: Callers,
-        directory: Path,
-        control: ControlChannel,
-        bytes_per_s: float,
+        self, state: SiteState, callers: Callers, directory: Path, control: ControlChannel, bytes_per_s: float
     ) -> None:
         """``bytes_per_s``: upload limit for all blobs together; 0 means no limit."""
         self._state = state
@@ -166,9 +161,7 @@ class BlobEndpoints:
         self._ways.note(digest, _way(identity.site, relay), monotonic_s())
         return digest
 
-    async def _audit_reader(
-        self, digest: Digest, site: SiteId, label: tuple[str, ...], relay: SiteId | None
-    ) -> None:
+    async def _audit_reader(self, digest: Digest, site: SiteId, label: tuple[str, ...], relay: SiteId | None) -> None:
         """Make sure that the audit log says that the site reads this blob, and through which relay."""
         if self._ways.is_reading(digest, _way(site, relay), monotonic_s()):
             return

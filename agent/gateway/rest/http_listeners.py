@@ -81,10 +81,7 @@ class Listener(Port):
     """A listening port and the web application behind it."""
 
     def __init__(
-        self,
-        runner: web.AppRunner,
-        listening: asyncio.Server | HandshakeGate,
-        connections: ConnectionLimits,
+        self, runner: web.AppRunner, listening: asyncio.Server | HandshakeGate, connections: ConnectionLimits
     ) -> None:
         """Use ``open_listener`` or ``open_members_listener``."""
         super().__init__(listening)
@@ -158,9 +155,7 @@ async def open_listener(
     Raises:
         OSError: the address cannot be bound.
     """
-    runner, accept, connections = await _build_application(
-        routes, local_names_only(names), shutdown or Shutdown()
-    )
+    runner, accept, connections = await _build_application(routes, local_names_only(names), shutdown or Shutdown())
     try:
         server = await listen(accept, host, port, context, listening)
     except BaseException:
@@ -187,9 +182,7 @@ async def open_members_listener(
         OSError: the address cannot be bound.
     """
     members_only = _members_only(callers, lambda protocol: gate.relay_of(protocol))  # noqa: PLW0108 - made next
-    runner, accept, connections = await _build_application(
-        routes, members_only, shutdown, *on_response
-    )
+    runner, accept, connections = await _build_application(routes, members_only, shutdown, *on_response)
     gate = HandshakeGate(accept, context, member_addresses)
     try:
         if host:
@@ -201,10 +194,7 @@ async def open_members_listener(
 
 
 async def _build_application(
-    routes: Sequence[web.RouteDef],
-    check_caller: Middleware,
-    shutdown: Shutdown,
-    *on_response: OnResponse,
+    routes: Sequence[web.RouteDef], check_caller: Middleware, shutdown: Shutdown, *on_response: OnResponse
 ) -> tuple[web.AppRunner, Callable[[], asyncio.Protocol], ConnectionLimits]:
     """Return the web application's runner, a factory for its connections, and their limits."""
     connections = ConnectionLimits()
@@ -213,12 +203,9 @@ async def _build_application(
     )
     application.on_response_prepare.extend((shutdown.close_after, let_page_read, *on_response))
     application.add_routes(
-        web.route(route.method, route.path, route.handler, **route.kwargs, expect_handler=_expect)
-        for route in routes
+        web.route(route.method, route.path, route.handler, **route.kwargs, expect_handler=_expect) for route in routes
     )
-    runner = web.AppRunner(
-        application, access_log=None, handler_cancellation=True, shutdown_timeout=CLOSE_S
-    )
+    runner = web.AppRunner(application, access_log=None, handler_cancellation=True, shutdown_timeout=CLOSE_S)
     await runner.setup()
     handlers = runner.server
     assert handlers is not None
@@ -249,9 +236,7 @@ async def _expect(request: web.Request) -> web.Response | None:
     return None
 
 
-def _members_only(
-    callers: Callers, relay_of: Callable[[asyncio.BaseProtocol], SiteId | None]
-) -> Middleware:
+def _members_only(callers: Callers, relay_of: Callable[[asyncio.BaseProtocol], SiteId | None]) -> Middleware:
     @web.middleware
     async def identify(request: web.Request, handler: Handler) -> web.StreamResponse:
         identity = callers.identify(request.transport)

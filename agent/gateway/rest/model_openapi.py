@@ -35,14 +35,12 @@ def model_document(signature: Signature, *, is_token_required: bool) -> Schema:
     described["responses"]["200"]["content"] = _answer(outputs, is_stream=kinds.is_stream)
     if (names := names_of(signature)) is not None and names.columns:
         _add_names(names, content, described["responses"]["200"]["content"])
-    return envelope(f"Atoll: the model {name}", {f"/v2/models/{name}/ask": {"post": described}}, {"Error"})  # fmt: skip
+    return envelope(f"Atoll: the model {name}", {f"/v2/models/{name}/ask": {"post": described}}, {"Error"})
 
 
 def _add_names(names: ModelNames, request: Schema, response: Schema) -> None:
     """Put the rows that a trained model takes before its tensors, and likewise its answers."""
-    request[JSON]["schema"] = {
-        "anyOf": [*one_or_several(row_schema(names)), request[JSON]["schema"]]
-    }
+    request[JSON]["schema"] = {"anyOf": [*one_or_several(row_schema(names)), request[JSON]["schema"]]}
     request[MULTIPART]["schema"] = row_schema(names, is_form=True)
     types = [one.type for one in names.columns]
     if types in ([IMAGE], [TEXT]):
@@ -64,9 +62,7 @@ def _answer(outputs: dict[str, tuple[TensorSpec, Kind]], *, is_stream: bool) -> 
     return {content_type: {} if content_type in _FILES.values() else {"schema": schema}}
 
 
-def _object(
-    fields: dict[str, tuple[TensorSpec, Kind]], required: list[str], *, is_form: bool = False
-) -> Schema:
+def _object(fields: dict[str, tuple[TensorSpec, Kind]], required: list[str], *, is_form: bool = False) -> Schema:
     properties = {name: _field(*field, is_form=is_form) for name, field in fields.items()}
     return {"type": "object", "properties": properties, "required": required}
 

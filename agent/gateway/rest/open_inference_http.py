@@ -24,13 +24,7 @@ from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.long_responses import in_turns, json_list, long_response
-from agent.gateway.core.peer_calls import (
-    ID_HEADER,
-    IMPATIENT_HEADER,
-    LOST_HEADER,
-    MODEL_BUSY_HEADER,
-    SERVED_BY_HEADER,
-)
+from agent.gateway.core.peer_calls import ID_HEADER, IMPATIENT_HEADER, LOST_HEADER, MODEL_BUSY_HEADER, SERVED_BY_HEADER
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
 from agent.gateway.core.shared_state import SiteState
@@ -51,12 +45,7 @@ from agent.gateway.requests.headers import (
 )
 from agent.gateway.requests.inference import InferenceHandler, last_answer
 from agent.gateway.requests.metadata import ServerMetadata
-from agent.gateway.requests.model_repository import (
-    PUSH,
-    Repository,
-    read_parameters,
-    read_ready_only,
-)
+from agent.gateway.requests.model_repository import PUSH, Repository, read_parameters, read_ready_only
 from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.rest.answer_streams import FRAMES, Encoding, events, send_answers
 from agent.gateway.rest.model_openapi import model_document
@@ -158,9 +147,7 @@ class Endpoints:
         self._repository = repository
         self._control_metrics = control_metrics
 
-    def routes(
-        self, authorizer: Authorizer | None, operations: Sequence[Operation] = OPERATIONS
-    ) -> list[web.RouteDef]:
+    def routes(self, authorizer: Authorizer | None, operations: Sequence[Operation] = OPERATIONS) -> list[web.RouteDef]:
         """Return the routes of a port.
 
         Inference comes first, as aiohttp tries routes with a common prefix in order.
@@ -211,9 +198,7 @@ class Endpoints:
             ("atoll_wait_seconds", "Predicted wait", state.admission.wait_s(state.runners)),
         )
         parts = chain(
-            state.metrics.render(gauges),
-            (state.render_workers(), state.lag.render()),
-            state.queue_metrics.render(),
+            state.metrics.render(gauges), (state.render_workers(), state.lag.render()), state.queue_metrics.render()
         )
 
         async def pieces() -> AsyncIterator[bytes]:
@@ -225,9 +210,7 @@ class Endpoints:
 
     async def repository_index(self, request: web.Request) -> web.Response:
         """``POST /v2/repository/index``: the models of the catalog and their state here."""
-        async with self._bodies.body(
-            request, request[APPLICATION], REPOSITORY_BODY_BYTES_MAX
-        ) as body:
+        async with self._bodies.body(request, request[APPLICATION], REPOSITORY_BODY_BYTES_MAX) as body:
             is_ready_only = read_ready_only(body)
         return await json_list(self._server_metadata.repository(is_ready_only=is_ready_only))
 
@@ -239,13 +222,9 @@ class Endpoints:
         """``POST /v2/repository/models/M/unload``: stop serving a model here."""
         return await self._control(request, self._repository.unload)
 
-    async def _control(
-        self, request: web.Request, carry_out: Callable[..., Awaitable[None]]
-    ) -> web.Response:
+    async def _control(self, request: web.Request, carry_out: Callable[..., Awaitable[None]]) -> web.Response:
         try:
-            async with self._bodies.body(
-                request, request[APPLICATION], REPOSITORY_BODY_BYTES_MAX
-            ) as body:
+            async with self._bodies.body(request, request[APPLICATION], REPOSITORY_BODY_BYTES_MAX) as body:
                 parameters = read_parameters(body)
         except TooLarge:
             raise TooLarge(
@@ -271,19 +250,14 @@ class Endpoints:
         """``GET /v2/models/M[/versions/V]/openapi.json``: what ``ask`` takes and gives for this model."""
         is_token_required = self._state.limits.is_token_required
         return await self._signature(
-            request,
-            lambda signature: orjson.dumps(
-                model_document(signature, is_token_required=is_token_required)
-            ),
+            request, lambda signature: orjson.dumps(model_document(signature, is_token_required=is_token_required))
         )
 
     async def model_ready(self, request: web.Request) -> web.Response:
         """``GET /v2/models/M[/versions/V]/ready``: whether any site can answer now."""
         routing = self._routing(request)
         is_ready = self._server_metadata.is_ready(routing)
-        return json_response(
-            {"name": routing.model.name, "ready": is_ready}, 200 if is_ready else 400
-        )
+        return json_response({"name": routing.model.name, "ready": is_ready}, 200 if is_ready else 400)
 
     async def statistics(self, request: web.Request) -> web.Response:
         """``GET /v2/models[/M[/versions/V]]/stats``: counters of requests that came through this site."""
@@ -301,9 +275,7 @@ class Endpoints:
             request[APPLICATION],
         )
 
-    async def _signature(
-        self, request: web.Request, form: Callable[[Signature], bytes]
-    ) -> web.Response:
+    async def _signature(self, request: web.Request, form: Callable[[Signature], bytes]) -> web.Response:
         request_id = read_request_id(request.headers)
         signature = await self._server_metadata.signature(self._routing(request), request_id)
         return web.Response(body=form(signature), content_type=JSON)
@@ -321,9 +293,7 @@ class Endpoints:
         """Return what ``answer`` makes of a request to a model, or its error, and count both."""
         request_id = read_request_id(request.headers)
         caller, application = request.get(CALLER), request[APPLICATION]
-        measurement = self._inference.recorder.request(
-            request_id, application, is_received=caller is not None
-        )
+        measurement = self._inference.recorder.request(request_id, application, is_received=caller is not None)
         outcome = measurement.outcome
         try:
             with measurement:
@@ -337,19 +307,12 @@ class Endpoints:
         return response
 
     def _begin(
-        self,
-        request: web.Request,
-        request_id: str,
-        caller: SiteId | None,
-        application: str,
-        outcome: RequestOutcome,
+        self, request: web.Request, request_id: str, caller: SiteId | None, application: str, outcome: RequestOutcome
     ) -> InferenceRequest:
         """Return the request as its headers have it, without the body."""
         headers, path = request.headers, request.match_info
         version = path.get("version")
-        routing = read_routing(
-            self._state, path["model"], version, headers, caller, application, is_data=True
-        )
+        routing = read_routing(self._state, path["model"], version, headers, caller, application, is_data=True)
         until, is_received = 0.0, caller is not None
         trace = trace_of(headers, self._state.spans, is_forwarded=is_received)
         outcome.model, outcome.trace = routing.model, trace
@@ -392,11 +355,7 @@ class Endpoints:
         return _response(answered)
 
     async def _stream(
-        self,
-        request: web.Request,
-        asked: InferenceRequest,
-        encoding: Encoding,
-        outcome: RequestOutcome,
+        self, request: web.Request, asked: InferenceRequest, encoding: Encoding, outcome: RequestOutcome
     ) -> web.StreamResponse:
         """Send all answers of the model; if the first is an error, or another site's only one, an ordinary response."""
         async with aclosing(self._inference.stream(asked)) as answers:
@@ -407,14 +366,10 @@ class Endpoints:
             headers = {SERVED_BY_HEADER: first.served_by, ID_HEADER: asked.id}
             response = web.StreamResponse(headers=headers)
             shutdown = self._state.shutdown
-            await send_answers(
-                request, response, first, answers, encoding, outcome, asked, shutdown
-            )
+            await send_answers(request, response, first, answers, encoding, outcome, asked, shutdown)
         return response
 
-    async def _ask(
-        self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
-    ) -> web.StreamResponse:
+    async def _ask(self, request: web.Request, asked: InferenceRequest, outcome: RequestOutcome) -> web.StreamResponse:
         headers = request.headers
         signature = await self._server_metadata.tensors(asked.routing, asked.id)
         async with self._bodies.body(request, asked.application, deadline=asked.deadline) as body:
@@ -436,9 +391,7 @@ class Endpoints:
         outcome.answered(answered)
         response = _response(answered)
         if answered.status == OK:
-            plain = plain or plain_response(
-                answered.body, answered.json_bytes, signature, headers.get(ACCEPT, "")
-            )
+            plain = plain or plain_response(answered.body, answered.json_bytes, signature, headers.get(ACCEPT, ""))
             response.body, response.headers[CONTENT_TYPE] = plain.body, plain.content_type
             response.headers.popall(HEADER_NAME, None)
         return response

@@ -14,16 +14,9 @@ from typing import Any, Final
 import agent
 from agent.gateway.core.peer_calls import PRIORITY_HEADER
 from agent.gateway.requests.authorization import needs
-from agent.gateway.requests.headers import (
-    APPLICATION_HEADER,
-    IDEMPOTENCY_CHARS_MAX,
-    IDEMPOTENCY_HEADER,
-)
+from agent.gateway.requests.headers import APPLICATION_HEADER, IDEMPOTENCY_CHARS_MAX, IDEMPOTENCY_HEADER
 from agent.serving.datatypes import DATATYPES
-from agent.serving.error_responses import (
-    CLIENT_ERROR,
-    OK,
-)
+from agent.serving.error_responses import CLIENT_ERROR, OK
 from agent.serving.fair_queue import APPLICATION_PATTERN, Priority
 from agent.serving.form_data import MULTIPART
 from agent.serving.plain_output_conversion import JSON, TYPES
@@ -57,45 +50,99 @@ class Operation:
 _MODEL = (400, 403, 404)
 _INFERENCE = (*_MODEL, 408, 409, 413, 415, 422, 499, 500, 504)
 _OPERATIONS_OF_A_MODEL = (
-    ("GET", "", "model_metadata", "Inputs and outputs of a model", "ModelMetadata", "model",
-     (*_MODEL, 504)),
-    ("GET", "/ready", "model_ready", "Whether a site can answer requests for the model now", "ModelReady",
-     "model", _MODEL),
-    ("GET", "/config", "model_config", "The configuration of a model, in Triton's form", "ModelConfig", "model",
-     (*_MODEL, 504)),
-    ("GET", "/openapi.json", "model_openapi", "What `ask` takes and gives for a model, as OpenAPI", "Document", "model",
-     (*_MODEL, 504)),
+    ("GET", "", "model_metadata", "Inputs and outputs of a model", "ModelMetadata", "model", (*_MODEL, 504)),
+    (
+        "GET",
+        "/ready",
+        "model_ready",
+        "Whether a site can answer requests for the model now",
+        "ModelReady",
+        "model",
+        _MODEL,
+    ),
+    (
+        "GET",
+        "/config",
+        "model_config",
+        "The configuration of a model, in Triton's form",
+        "ModelConfig",
+        "model",
+        (*_MODEL, 504),
+    ),
+    (
+        "GET",
+        "/openapi.json",
+        "model_openapi",
+        "What `ask` takes and gives for a model, as OpenAPI",
+        "Document",
+        "model",
+        (*_MODEL, 504),
+    ),
     ("GET", "/stats", "statistics", "Counters of a model", "Statistics", "read", _MODEL),
-    ("POST", "/infer", "infer", "Run a model", "InferResponse", "infer",
-     _INFERENCE),
-    ("POST", "/ask", "ask", "Run a model with files, texts and JSON values in place of tensors", "PlainAnswer",
-     "infer", _INFERENCE),
-)  # fmt: skip
+    ("POST", "/infer", "infer", "Run a model", "InferResponse", "infer", _INFERENCE),
+    (
+        "POST",
+        "/ask",
+        "ask",
+        "Run a model with files, texts and JSON values in place of tensors",
+        "PlainAnswer",
+        "infer",
+        _INFERENCE,
+    ),
+)
 OPERATIONS: Final = (
     Operation("GET", "/v2", "server_metadata", "Name, version and extensions of this server", "ServerMetadata", "read"),
     Operation("GET", "/v2/", "server_metadata", "The same", "ServerMetadata", "read"),
     Operation("GET", "/v2/openapi.json", "openapi", "This document", "Document", "read"),
     Operation("GET", "/v2/health/live", "live", "Whether this process answers", "Live", ""),
-    Operation("GET", "/v2/health/ready", "ready", "Whether the site takes requests", "Ready", "",
-              (400,)),
-    Operation("GET", "/v2/models/stats", "statistics", "Counters of all models", "Statistics",
-              "read"),
-    Operation("POST", "/v2/repository/index", "repository_index", "The models of the cluster",
-              "RepositoryIndex", "read", (400, 408, 413, 415), "IndexRequest"),
-    Operation("POST", "/v2/repository/models/{model}/load", "repository_load",
-              "Load a model of the catalog at this site; answers when the model is ready", "Done",
-              "repository", (*_MODEL, 408, 413, 415), "LoadRequest"),
-    Operation("POST", "/v2/repository/models/{model}/unload", "repository_unload",
-              "Unload a model at this site, until it is loaded again", "Done",
-              "repository", (*_MODEL, 408, 413, 415), "UnloadRequest"),
+    Operation("GET", "/v2/health/ready", "ready", "Whether the site takes requests", "Ready", "", (400,)),
+    Operation("GET", "/v2/models/stats", "statistics", "Counters of all models", "Statistics", "read"),
+    Operation(
+        "POST",
+        "/v2/repository/index",
+        "repository_index",
+        "The models of the cluster",
+        "RepositoryIndex",
+        "read",
+        (400, 408, 413, 415),
+        "IndexRequest",
+    ),
+    Operation(
+        "POST",
+        "/v2/repository/models/{model}/load",
+        "repository_load",
+        "Load a model of the catalog at this site; answers when the model is ready",
+        "Done",
+        "repository",
+        (*_MODEL, 408, 413, 415),
+        "LoadRequest",
+    ),
+    Operation(
+        "POST",
+        "/v2/repository/models/{model}/unload",
+        "repository_unload",
+        "Unload a model at this site, until it is loaded again",
+        "Done",
+        "repository",
+        (*_MODEL, 408, 413, 415),
+        "UnloadRequest",
+    ),
     Operation("GET", "/metrics", "metrics", "Counters for Prometheus", "", "read"),
     *(
-        Operation(method, base + path, by, summary, content, scope, statuses,
-                  {"infer": "InferRequest", "ask": "PlainRequest"}.get(by, ""))
+        Operation(
+            method,
+            base + path,
+            by,
+            summary,
+            content,
+            scope,
+            statuses,
+            {"infer": "InferRequest", "ask": "PlainRequest"}.get(by, ""),
+        )
         for base in (MODEL_PATH, VERSION_PATH)
         for method, path, by, summary, content, scope, statuses in _OPERATIONS_OF_A_MODEL
     ),
-)  # fmt: skip
+)
 """Every route for applications."""
 ASK: Final = next(one for one in OPERATIONS if one.handler == "ask")
 METRICS: Final = tuple(one for one in OPERATIONS if one.handler == "metrics")
@@ -107,8 +154,7 @@ _HEADERS = ("Atoll-Residency", "Atoll-Request-Id", "Atoll-Deadline-Ms")
 _STATUS_TEXTS: Mapping[int, str] = {
     400: "The request is wrong, or the server or model is not ready",
     401: "The request needs a token, or the token is not valid (RFC 6750)",
-    403: "The token is for something else, or the request may not be answered here or anywhere that"
-    " serves the model",
+    403: "The token is for something else, or the request may not be answered here or anywhere that serves the model",
     404: "There is no such model or version",
     408: "The body came too slowly",
     409: "The request of this idempotency key was run before, or may have been",
@@ -149,8 +195,7 @@ _TEXT: Schema = {"type": "string"}
 _IDEMPOTENCY_KEY: Schema = {
     "type": "string",
     "pattern": f"^[A-Za-z0-9._:-]{{1,{IDEMPOTENCY_CHARS_MAX}}}$",
-    "description": "The model runs at most once for a key. The same request with the same key gets the"
-    " same answer",
+    "description": "The model runs at most once for a key. The same request with the same key gets the same answer",
 }
 _NAME: Schema = {"type": "string", "minLength": 1}
 _COUNT: Schema = {"type": "integer", "minimum": 0}
@@ -180,13 +225,10 @@ _MODEL_STATISTICS = _object(
 )
 _BINARY = {"binary_data_size": {**_SIZE, "description": "Its bytes follow the JSON, in order"}}
 _RESHAPE = _object({"shape": _list(_FREE_SIZE)})
-_CONFIG_TENSOR = _object(
-    {"name": _NAME, "data_type": _NAME, "dims": _list(_FREE_SIZE)}, reshape=_RESHAPE
-)
+_CONFIG_TENSOR = _object({"name": _NAME, "data_type": _NAME, "dims": _list(_FREE_SIZE)}, reshape=_RESHAPE)
 _FORMAT = {"enum": ["FORMAT_NONE", "FORMAT_NHWC", "FORMAT_NCHW"]}
 _CONFIG_INPUT = _object(
-    {"name": _NAME, "data_type": _NAME, "dims": _list(_FREE_SIZE), "format": _FORMAT},
-    reshape=_RESHAPE,
+    {"name": _NAME, "data_type": _NAME, "dims": _list(_FREE_SIZE), "format": _FORMAT}, reshape=_RESHAPE
 )
 _BINARY_BODIES = {
     "infer": f"{HEADER_NAME} bytes of JSON, then the binary tensors in order",
@@ -226,23 +268,10 @@ _SCHEMAS: Mapping[str, Schema] = {
     "Statistics": _object({"model_stats": _list(_MODEL_STATISTICS)}),
     "IndexRequest": {"type": "object", "properties": {"ready": _FLAG}},
     "Done": _object({}),
-    "LoadRequest": {
-        "type": "object",
-        "properties": {"parameters": {"type": "object", "maxProperties": 0}},
-    },
-    "UnloadRequest": {
-        "type": "object",
-        "properties": {"parameters": _object({}, unload_dependents=_FLAG)},
-    },
+    "LoadRequest": {"type": "object", "properties": {"parameters": {"type": "object", "maxProperties": 0}}},
+    "UnloadRequest": {"type": "object", "properties": {"parameters": _object({}, unload_dependents=_FLAG)}},
     "RepositoryIndex": _list(
-        _object(
-            {
-                "name": _NAME,
-                "version": _NAME,
-                "state": {"enum": ["READY", "UNAVAILABLE"]},
-                "reason": _TEXT,
-            }
-        )
+        _object({"name": _NAME, "version": _NAME, "state": {"enum": ["READY", "UNAVAILABLE"]}, "reason": _TEXT})
     ),
     "InferRequest": {
         "type": "object",
@@ -290,9 +319,7 @@ _SCHEMAS: Mapping[str, Schema] = {
         "description": "The model's inputs by name: files and texts as form fields, or JSON values, with files in"
         " base64. Tensors are nested lists. If the model needs one input, it may be the whole body",
     },
-    "PlainAnswer": {
-        "description": "The model's output, or an object of its outputs by name. Tensors are nested lists"
-    },
+    "PlainAnswer": {"description": "The model's output, or an object of its outputs by name. Tensors are nested lists"},
     "InferResponse": _object(
         {
             "model_name": _NAME,
@@ -354,9 +381,7 @@ def describe(operation: Operation, *, is_token_required: bool, model: str = "{mo
         either: list[Schema] = [{"token": [one]} for one in needs(operation.scope, model)]
         described["security"] = either if is_token_required else [{}, *either]
     if operation.path.startswith(MODEL_PATH):
-        described["parameters"] += [
-            {"name": name, "in": "header", "schema": _TEXT} for name in _HEADERS
-        ]
+        described["parameters"] += [{"name": name, "in": "header", "schema": _TEXT} for name in _HEADERS]
     if operation.body:
         described["requestBody"] = {
             "required": operation.handler in _BINARY_BODIES,
@@ -367,18 +392,12 @@ def describe(operation: Operation, *, is_token_required: bool, model: str = "{mo
         content["application/octet-stream"] = {
             "schema": {"type": "string", "description": _BINARY_BODIES[operation.handler]}
         }
-        more = {
-            PRIORITY_HEADER: _PRIORITY,
-            APPLICATION_HEADER: _APPLICATION,
-            IDEMPOTENCY_HEADER: _IDEMPOTENCY_KEY,
-        }
+        more = {PRIORITY_HEADER: _PRIORITY, APPLICATION_HEADER: _APPLICATION, IDEMPOTENCY_HEADER: _IDEMPOTENCY_KEY}
         if operation.handler == "infer":
             more[HEADER_NAME] = _TEXT
         else:
             content[MULTIPART] = {"schema": _ref(operation.body)}
-        described["parameters"] += [
-            {"name": name, "in": "header", "schema": schema} for name, schema in more.items()
-        ]
+        described["parameters"] += [{"name": name, "in": "header", "schema": schema} for name, schema in more.items()]
     return described
 
 

@@ -49,10 +49,7 @@ class Terms:
             Refused: it is revoked or has expired.
         """
         if not key.is_active:
-            raise Refused(
-                f"the enrolment key {key.name} is revoked",
-                mend="give this machine another key, or a token",
-            )
+            raise Refused(f"the enrolment key {key.name} is revoked", mend="give this machine another key, or a token")
         if now_s > key.expires_at_s:
             raise Refused(
                 f"the enrolment key {key.name} has expired",
@@ -76,9 +73,8 @@ class Terms:
         """What the certificate says."""
         place = self.place
         return Claims(
-            cluster, name, place.region, place.tier, place.jurisdiction, place.roles, gossip_key,
-            life_s=place.life_s,
-        )  # fmt: skip
+            cluster, name, place.region, place.tier, place.jurisdiction, place.roles, gossip_key, life_s=place.life_s
+        )
 
 
 def revocation_of(key: EnrolmentKey) -> EnrolmentKey:
@@ -179,11 +175,7 @@ class Admissions:
             raise Refused(f"{ADMISSIONS_MAX} machines were enrolled", mend="use join tokens")
 
     def check(
-        self,
-        wanted: Admission,
-        terms: Terms,
-        holders: Collection[SiteId],
-        under_way: Sequence[Admission] = (),
+        self, wanted: Admission, terms: Terms, holders: Collection[SiteId], under_way: Sequence[Admission] = ()
     ) -> None:
         """Check that a machine may be admitted.
 

@@ -18,13 +18,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.identity.certificates import is_signed_with, site_id
-from agent.identity.join_tokens import (
-    Host,
-    JoinReply,
-    compacted,
-    decode_checked,
-    encode_checked,
-)
+from agent.identity.join_tokens import Host, JoinReply, compacted, decode_checked, encode_checked
 from agent.wire.membership_records import Identifier, Passport, Port, Signature, Site
 from agent.wire.messagepack_codec import AtMost, Range, pack
 
@@ -123,9 +117,7 @@ def decode_key(text: str) -> PrivateEnrolmentKey:
     Raises:
         UsageError: it is cut off or mistyped.
     """
-    return decode_checked(
-        PREFIX, PrivateEnrolmentKey, compacted(text), "enrolment key", "atoll enrol key create"
-    )
+    return decode_checked(PREFIX, PrivateEnrolmentKey, compacted(text), "enrolment key", "atoll enrol key create")
 
 
 def make_request(
@@ -140,14 +132,19 @@ def make_request(
 ) -> EnrolRequest:
     """The request to the site ``asked``; ``prover`` is the enrolment key, or the key of ``original``."""
     unsigned = EnrolRequest(
-        asked, site_private.public_key().public_bytes_raw(), gossip_private.public_key().public_bytes_raw(),
-        machine, prover.public_key().public_bytes_raw(), original, is_probe, b"", b"",
-    )  # fmt: skip
+        asked,
+        site_private.public_key().public_bytes_raw(),
+        gossip_private.public_key().public_bytes_raw(),
+        machine,
+        prover.public_key().public_bytes_raw(),
+        original,
+        is_probe,
+        b"",
+        b"",
+    )
     body = pack(unsigned)
     return replace(
-        unsigned,
-        signature=site_private.sign(_SIGNATURE_DOMAIN + body),
-        proof=prover.sign(_PROOF_DOMAIN + body),
+        unsigned, signature=site_private.sign(_SIGNATURE_DOMAIN + body), proof=prover.sign(_PROOF_DOMAIN + body)
     )
 
 

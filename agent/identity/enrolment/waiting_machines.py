@@ -44,9 +44,7 @@ class WaitingMachines:
 
     def listed(self, now_s: float) -> dict[SiteId, WaitingMachine]:
         """Those that still ask, the first to come first."""
-        self._machines = {
-            site: one for site, one in self._machines.items() if now_s - one.heard_s < FORGET_S
-        }
+        self._machines = {site: one for site, one in self._machines.items() if now_s - one.heard_s < FORGET_S}
         return self._machines
 
     def get(self, site: SiteId, now_s: float) -> WaitingMachine:
@@ -63,9 +61,7 @@ class WaitingMachines:
             )
         return found
 
-    def heard(
-        self, site: SiteId, request: EnrolRequest, terms: Terms, address: str, now_s: float
-    ) -> WaitingMachine:
+    def heard(self, site: SiteId, request: EnrolRequest, terms: Terms, address: str, now_s: float) -> WaitingMachine:
         """Note a verified request.
 
         The first description and key stay, so that an admin accepts what was on the screen.
@@ -79,8 +75,7 @@ class WaitingMachines:
             known = self._machines[site] = WaitingMachine(request, terms, address, now_s, now_s)
         elif known.terms.key != terms.key:
             raise Busy(
-                "this machine waits with another key",
-                mend=f"it can use the new one in {FORGET_S / 60:.0f} minutes",
+                "this machine waits with another key", mend=f"it can use the new one in {FORGET_S / 60:.0f} minutes"
             )
         known.terms, known.address, known.heard_s = terms, address, now_s
         return known
@@ -106,7 +101,7 @@ class WaitingMachines:
         sources = Counter((one.terms.key, one.address) for one in machines.values())
 
         def crowd(one: WaitingMachine) -> tuple[bool, int, int, float]:
-            return one.is_rejected, keys[one.terms.key], sources[one.terms.key, one.address], one.since_s  # fmt: skip
+            return one.is_rejected, keys[one.terms.key], sources[one.terms.key, one.address], one.since_s
 
         site = max(machines, key=lambda one: crowd(machines[one]))
         is_rejected, of_key, of_source, _ = crowd(machines[site])

@@ -33,9 +33,16 @@ class TokenizerFiles:
 
 
 def decoder_notes(
-    graph: bytes, model: Mapping[str, Any], files: TokenizerFiles, original: Mapping[str, Any],
-    generation: Mapping[str, Any], *, source: str, is_own: bool, warn: Callable[[str], None],
-) -> dict[str, str]:  # fmt: skip
+    graph: bytes,
+    model: Mapping[str, Any],
+    files: TokenizerFiles,
+    original: Mapping[str, Any],
+    generation: Mapping[str, Any],
+    *,
+    source: str,
+    is_own: bool,
+    warn: Callable[[str], None],
+) -> dict[str, str]:
     """Return the notes.
 
     Args:
@@ -52,32 +59,30 @@ def decoder_notes(
         UsageError: the settings are wrong.
     """
     tokenizer, special = files.tokenizer, files.special
-    eos = {token for one in (model, original, generation) for token in _as_list(one.get("eos_token_id"))}  # fmt: skip
-    eos |= {
-        one["id"]
-        for one in tokenizer.get("added_tokens", ())
-        if one["content"] == special.get("eos_token")
-    }
+    eos = {token for one in (model, original, generation) for token in _as_list(one.get("eos_token_id"))}
+    eos |= {one["id"] for one in tokenizer.get("added_tokens", ()) if one["content"] == special.get("eos_token")}
     if not eos:
         raise UsageError(
-            f"{source} names no token that ends an answer",
-            mend="write its eos_token_id into generation_config.json",
+            f"{source} names no token that ends an answer", mend="write its eos_token_id into generation_config.json"
         )
-    context, is_beyond_window = _context(graph, model["context_length"], original, warn, is_own=is_own)  # fmt: skip
+    context, is_beyond_window = _context(graph, model["context_length"], original, warn, is_own=is_own)
     settings = {
-        "context": context, "head_size": model["decoder"]["head_size"], "eos": sorted(eos),
-        "special": special, "defaults": _defaults(generation),
-    }  # fmt: skip
+        "context": context,
+        "head_size": model["decoder"]["head_size"],
+        "eos": sorted(eos),
+        "special": special,
+        "defaults": _defaults(generation),
+    }
     if _adds_blank([tokenizer.get("normalizer"), tokenizer.get("pre_tokenizer")]):
         # Sites of the release before would leave the blank out. They refuse the model with this text.
-        settings |= {"head_size": "the model needs a newer Atoll", "head_width": settings["head_size"]}  # fmt: skip
+        settings |= {"head_size": "the model needs a newer Atoll", "head_width": settings["head_size"]}
     return {
         "atoll.language.settings": json.dumps(settings),
         "atoll.language.tokenizer": files.text,
         "atoll.language.chat_template": files.templates.get("default", ""),
         "atoll.language.tool_use_template": files.templates.get("tool_use", ""),
         **({BEYOND_WINDOW: "yes"} if is_beyond_window else {}),
-    }  # fmt: skip
+    }
 
 
 def _adds_blank(step: Any) -> bool:
@@ -93,12 +98,7 @@ def _adds_blank(step: Any) -> bool:
 
 
 def _context(
-    graph: bytes,
-    context: int,
-    original: Mapping[str, Any],
-    warn: Callable[[str], None],
-    *,
-    is_own: bool,
+    graph: bytes, context: int, original: Mapping[str, Any], warn: Callable[[str], None], *, is_own: bool
 ) -> tuple[int, bool]:
     """Return how many tokens the graph answers as the ``original`` would, and whether they are more than its windows hold."""
     try:
@@ -109,7 +109,7 @@ def _context(
     rope = original.get("rope_scaling") or original.get("rope_parameters") or {}
     if "long_factor" in rope:
         # Beyond it, all tokens are rotated in another way, also those that the cache holds already.
-        first = original.get("original_max_position_embeddings") or rope.get("original_max_position_embeddings")  # fmt: skip
+        first = original.get("original_max_position_embeddings") or rope.get("original_max_position_embeddings")
         limits = {"LongRoPE is not supported for longer texts": first or context, **limits}
     if window and b"sliding_window_cache" in graph:
         limits["its cache drops what is before its sliding window"] = window

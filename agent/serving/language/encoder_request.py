@@ -16,15 +16,8 @@ TEXTS_MAX: Final = 2048
 """Most texts in a request, as in OpenAI's API."""
 TOKEN_MAX: Final = (1 << 31) - 1
 
-_WITHOUT_EFFECT: Final = frozenset(
-    {"model", "task", "user", "request_id", "priority", "keep_alive"}
-)
-_TRUNCATION: Final = (
-    "truncate",
-    "truncation_direction",
-    "truncate_prompt_tokens",
-    "truncation_side",
-)
+_WITHOUT_EFFECT: Final = frozenset({"model", "task", "user", "request_id", "priority", "keep_alive"})
+_TRUNCATION: Final = ("truncate", "truncation_direction", "truncate_prompt_tokens", "truncation_side")
 _PAIR_TRUNCATION: Final = ("max_tokens_per_query", "max_tokens_per_doc")
 
 Text: TypeAlias = str | tuple[int, ...]
@@ -79,9 +72,7 @@ def read_embedding_request(content: Any) -> EmbeddingRequest:
     given = _given(content, {"input", "encoding_format", "dimensions", *_TRUNCATION}, "input")
     encoding = given.get("encoding_format", "float")
     if encoding not in ("float", "base64"):
-        raise UsageError(
-            "encoding_format is neither float nor base64", why=f"given {encoding!r:.40}"
-        )
+        raise UsageError("encoding_format is neither float nor base64", why=f"given {encoding!r:.40}")
     texts = given["input"]
     if isinstance(texts, str) or (isinstance(texts, list) and texts and is_token(texts[0])):
         texts = [texts]
@@ -111,9 +102,7 @@ def read_rerank_request(content: Any) -> RerankRequest:
     top_n = _count(given, "top_n")
     return RerankRequest(
         given["query"],
-        tuple(
-            _document(one, f"documents[{index}]") for index, one in enumerate(given["documents"])
-        ),
+        tuple(_document(one, f"documents[{index}]") for index, one in enumerate(given["documents"])),
         TEXTS_MAX if top_n is None else top_n,
         has_documents,
         _truncation(given),
@@ -125,9 +114,7 @@ def _truncation(given: Mapping[str, Any]) -> Truncation | None:
     wanted = given.get("truncate", False)
     word = wanted.upper() if isinstance(wanted, str) else ""
     if not isinstance(wanted, bool) and word not in ("NONE", "START", "END"):
-        raise UsageError(
-            "truncate is neither true, false, NONE, START nor END", why=f"given {wanted!r:.40}"
-        )
+        raise UsageError("truncate is neither true, false, NONE, START nor END", why=f"given {wanted!r:.40}")
     is_left = word == "START"
     for name in ("truncation_direction", "truncation_side"):
         side = str(given.get(name, "right"))
@@ -162,7 +149,7 @@ def _check_list(value: Any, name: str) -> None:
     if len(value) > TEXTS_MAX:
         raise UsageError(
             f"{name} has {len(value)} texts", why=f"the limit is {TEXTS_MAX}", mend="send several requests"
-        )  # fmt: skip
+        )
 
 
 def is_token(value: Any) -> bool:

@@ -82,7 +82,7 @@ def task_of(parts: Sequence[GgufHeader]) -> str:
     first = parts[0]
     pooling = first.number(f"{first.architecture}.pooling_type")
     # Most files of rerankers name no pooling; they have a classifier.
-    if pooling == _POOLING_RANK or any(one.startswith("cls.") for part in parts for one in part.tensors):  # fmt: skip
+    if pooling == _POOLING_RANK or any(one.startswith("cls.") for part in parts for one in part.tensors):
         return RERANK
     is_causal = first.values.get(f"{first.architecture}.attention.causal", True)
     return EMBED if pooling or not is_causal else GENERATE
@@ -103,7 +103,7 @@ def read_header(descriptor: int) -> GgufHeader:
         except (struct.error, KeyError, OverflowError):
             raise Malformed("its header is cut off or damaged") from None
     if last_tensor_at > size:
-        raise Malformed(f"it is cut off: it has {size:,} bytes, and needs more than {last_tensor_at:,}")  # fmt: skip
+        raise Malformed(f"it is cut off: it has {size:,} bytes, and needs more than {last_tensor_at:,}")
     return header
 
 

@@ -11,14 +11,16 @@ UPSTREAM, SERVER_MODEL = "upstream", "server_model"
 """Notes with the name of the model server beside the site that has the model, and with the model's name there."""
 
 
-def language_signature(
-    name: str, version: str, notes: Sequence[tuple[str, str]], task: str = GENERATE
-) -> Signature:
+def language_signature(name: str, version: str, notes: Sequence[tuple[str, str]], task: str = GENERATE) -> Signature:
     """Return what the model takes and gives; ``notes``: limits, for people; ``task``: what it does."""
     text = DATATYPES["BYTES"]
     kinds = (("inputs", f'{{"{REQUEST}":"json"}}'), ("outputs", f'{{"{RESPONSE}":"json"}}'))
     streams = [("streams", "true")] if task == GENERATE else []
     return Signature(
-        name, version, (TensorSpec(REQUEST, text, (1,)),), (TensorSpec(RESPONSE, text, (1,)),),
-        notes=(*kinds, ("tasks", f'["{task}"]'), *streams, *notes), platform=LANGUAGE,
-    )  # fmt: skip
+        name,
+        version,
+        (TensorSpec(REQUEST, text, (1,)),),
+        (TensorSpec(RESPONSE, text, (1,)),),
+        notes=(*kinds, ("tasks", f'["{task}"]'), *streams, *notes),
+        platform=LANGUAGE,
+    )

@@ -11,9 +11,7 @@ from typing import Any, Final
 import orjson
 
 DONE: Final = b"data: [DONE]\n\n"
-_KINDS: Final = {
-    401: "authentication_error", 403: "permission_error", 404: "not_found_error", 429: "rate_limit_error",
-}  # fmt: skip
+_KINDS: Final = {401: "authentication_error", 403: "permission_error", 404: "not_found_error", 429: "rate_limit_error"}
 
 
 @dataclass(slots=True)
@@ -58,7 +56,7 @@ class TextResponse:
     def _delta(self, answer: Mapping[str, Any]) -> dict[str, Any]:
         """Return what is new of a message. Its role comes once, as clients join texts that come again."""
         text, index = answer["text"], answer.get("index", 0)
-        others = {name: answer[name] for name in ("reasoning_content", "tool_calls") if name in answer}  # fmt: skip
+        others = {name: answer[name] for name in ("reasoning_content", "tool_calls") if name in answer}
         if index in self._begun:
             return {"content": text, **others} if text else others
         self._begun.add(index)
@@ -91,9 +89,7 @@ def _message(answer: Mapping[str, Any]) -> dict[str, Any]:
         found["reasoning_content"] = thoughts
     if calls:
         found["content"] = text or None
-        found["tool_calls"] = [
-            {key: value for key, value in one.items() if key != "index"} for one in calls
-        ]
+        found["tool_calls"] = [{key: value for key, value in one.items() if key != "index"} for one in calls]
     return found
 
 

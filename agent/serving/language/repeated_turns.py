@@ -33,11 +33,7 @@ def _role(message: Any) -> str:
     if not isinstance(message, Mapping) or message.get("tool_calls"):
         return ""
     is_plain = isinstance(message.get("content"), str | list)
-    return (
-        message["role"]
-        if is_plain and message.get("role") in ("system", "user", "assistant")
-        else ""
-    )
+    return message["role"] if is_plain and message.get("role") in ("system", "user", "assistant") else ""
 
 
 def _parts(content: str | list[Any]) -> list[Any]:

@@ -58,9 +58,7 @@ def read_tools(given: Mapping[str, Any]) -> Tools:
     functions = [_function(tool, f"tools[{index}]") for index, tool in enumerate(tools)]
     is_parallel = given.get("parallel_tool_calls", True)
     if not isinstance(is_parallel, bool):
-        raise UsageError(
-            "parallel_tool_calls is neither true nor false", why=f"given {is_parallel!r:.40}"
-        )
+        raise UsageError("parallel_tool_calls is neither true nor false", why=f"given {is_parallel!r:.40}")
     calls_max = CALLS_MAX if is_parallel else 1
     match choice:
         case "none":
@@ -90,17 +88,14 @@ def _function(tool: Any, where: str) -> Function:
             )
     if not _NAME.fullmatch(name):
         raise UsageError(
-            f"the name of {where} is not made of 1 to 64 letters, digits, _, . and -",
-            why=f"given {name!r:.80}",
+            f"the name of {where} is not made of 1 to 64 letters, digits, _, . and -", why=f"given {name!r:.80}"
         )
     if not isinstance(parameters, dict) or parameters.get("type", "object") != "object":
         raise UsageError(f"parameters of {where} is not the JSON schema of an object")
     try:
         orjson.dumps(parameters)
     except TypeError:  # it was read, so only its depth or the size of a number can be wrong
-        raise UsageError(
-            f"parameters of {where} is nested too deep, or has too large a number"
-        ) from None
+        raise UsageError(f"parameters of {where} is nested too deep, or has too large a number") from None
     schema = {"type": "object", **parameters}
     if "properties" in schema:  # others would surprise the function
         schema.setdefault("additionalProperties", False)
@@ -136,15 +131,10 @@ def read_calls(value: Any, where: str) -> list[Mapping[str, Any]]:
     found: list[Mapping[str, Any]] = []
     for call in value if isinstance(value, list) else [None]:
         match call:
-            case {
-                "function": {"name": str() as name, "arguments": str() | dict() as arguments},
-                **more,
-            }:
+            case {"function": {"name": str() as name, "arguments": str() | dict() as arguments}, **more}:
                 function = {"name": name, "arguments": _object(arguments)}
             case _:
-                raise UsageError(
-                    f"tool_calls of {where} has an element that is not a function call"
-                )
+                raise UsageError(f"tool_calls of {where} has an element that is not a function call")
         found.append({"id": call_id(more.get("id")), "type": "function", "function": function})
     return found
 

@@ -17,14 +17,7 @@ import orjson
 from agent.foundation.errors import UsageError
 from agent.serving.json_size_limits import check_json_size
 from agent.serving.language.encoder_request import Text, is_token, read_text
-from agent.serving.language.requested_tools import (
-    Tools,
-    arguments_in,
-    call_id,
-    name_results,
-    read_calls,
-    read_tools,
-)
+from agent.serving.language.requested_tools import Tools, arguments_in, call_id, name_results, read_calls, read_tools
 
 STOPS_MAX: Final = 16
 """Texts that end the answer; OpenAI takes four, others more."""
@@ -38,28 +31,82 @@ BIASES_MAX: Final = 1024
 CHOICES_MAX: Final = 16
 """Most answers to one request: they are written together only as far as the model has room."""
 
-_READ: Final = frozenset({
-    "messages", "prompt", "max_tokens", "max_completion_tokens", "temperature", "top_p", "seed", "stop", "stream",
-    "logprobs", "top_logprobs", "response_format", "top_k", "min_p", "repetition_penalty", "tools", "tool_choice",
-    "parallel_tool_calls", "n", "frequency_penalty", "presence_penalty", "logit_bias", "reasoning_effort",
-    "chat_template_kwargs", "continue_final_message", "echo",
-})  # fmt: skip
-_WITHOUT_EFFECT: Final = frozenset({
-    "model", "task", "user", "metadata", "store", "stream_options", "service_tier", "safety_identifier",
-    "prompt_cache_key", "prompt_cache_retention", "prompt_cache_options", "cache_prompt", "cache_control", "keep_alive",
-    "prediction", "request_id", "priority", "id_slot", "timings_per_token", "return_progress",
-})  # fmt: skip
+_READ: Final = frozenset(
+    {
+        "messages",
+        "prompt",
+        "max_tokens",
+        "max_completion_tokens",
+        "temperature",
+        "top_p",
+        "seed",
+        "stop",
+        "stream",
+        "logprobs",
+        "top_logprobs",
+        "response_format",
+        "top_k",
+        "min_p",
+        "repetition_penalty",
+        "tools",
+        "tool_choice",
+        "parallel_tool_calls",
+        "n",
+        "frequency_penalty",
+        "presence_penalty",
+        "logit_bias",
+        "reasoning_effort",
+        "chat_template_kwargs",
+        "continue_final_message",
+        "echo",
+    }
+)
+_WITHOUT_EFFECT: Final = frozenset(
+    {
+        "model",
+        "task",
+        "user",
+        "metadata",
+        "store",
+        "stream_options",
+        "service_tier",
+        "safety_identifier",
+        "prompt_cache_key",
+        "prompt_cache_retention",
+        "prompt_cache_options",
+        "cache_prompt",
+        "cache_control",
+        "keep_alive",
+        "prediction",
+        "request_id",
+        "priority",
+        "id_slot",
+        "timings_per_token",
+        "return_progress",
+    }
+)
 """They do not concern the text: they are about caches, speed and accounting, or whoever translates the API has used them."""
 COUNT_ONLY: Final[Mapping[str, Any]] = MappingProxyType({"max_tokens": 1, "metadata": "count"})
 """Asks only for the number of the prompt's tokens. Earlier releases ignore ``metadata``, and write one token."""
 NO_DEFAULTS: Final[Mapping[str, Any]] = MappingProxyType({})
 _NEUTRAL: Final[Mapping[str, tuple[Any, ...]]] = {
-    "best_of": (1,), "suffix": ("",), "functions": ([],), "function_call": ("none",), "modalities": (["text"],),
-    "verbosity": ("medium",), "typical_p": (1,), "repeat_penalty": (1,), "length_penalty": (1,), "min_tokens": (0,),
-    "use_beam_search": (False,), "ignore_eos": (False,), "stop_token_ids": ([],), "skip_special_tokens": (True,),
+    "best_of": (1,),
+    "suffix": ("",),
+    "functions": ([],),
+    "function_call": ("none",),
+    "modalities": (["text"],),
+    "verbosity": ("medium",),
+    "typical_p": (1,),
+    "repeat_penalty": (1,),
+    "length_penalty": (1,),
+    "min_tokens": (0,),
+    "use_beam_search": (False,),
+    "ignore_eos": (False,),
+    "stop_token_ids": ([],),
+    "skip_special_tokens": (True,),
     "include_stop_str_in_output": (False,),
     "add_generation_prompt": (False,),  # vLLM wants it beside continue_final_message
-}  # fmt: skip
+}
 """Parameters that are not supported, with the values that clients send although they want nothing."""
 
 _SUCCESSORS: Final = {"functions": "tools", "function_call": "tool_choice"}
@@ -206,8 +253,7 @@ def _unsupported(name: str) -> UsageError:
     close = get_close_matches(name[:80], sorted(_READ), 1, _SIMILAR)
     meant = _SUCCESSORS.get(name) or "".join(close)
     return UsageError(
-        f"{name!r:.80} is not supported",
-        mend=f"send {meant}, or leave it out" if meant else "leave it out",
+        f"{name!r:.80} is not supported", mend=f"send {meant}, or leave it out" if meant else "leave it out"
     )
 
 
@@ -227,16 +273,18 @@ def _prompt(prompt: Any) -> Text:
 def _is_begun(messages: Sequence[Mapping[str, Any]] | None) -> bool:
     """Whether the client has written the beginning of the answer."""
     last = messages[-1] if messages else {}
-    return last.get("role") == "assistant" and bool(
-        last["content"].strip() and "tool_calls" not in last
-    )
+    return last.get("role") == "assistant" and bool(last["content"].strip() and "tool_calls" not in last)
 
 
 def _sampling(given: Mapping[str, Any]) -> Sampling:
     ranges = {
-        "temperature": (0, 2), "top_p": (0, 1), "min_p": (0, 1), "repetition_penalty": (0.01, 100),
-        "frequency_penalty": (-2, 2), "presence_penalty": (-2, 2),
-    }  # fmt: skip
+        "temperature": (0, 2),
+        "top_p": (0, 1),
+        "min_p": (0, 1),
+        "repetition_penalty": (0.01, 100),
+        "frequency_penalty": (-2, 2),
+        "presence_penalty": (-2, 2),
+    }
     found = {name: _number(given, name, *ends) for name, ends in ranges.items()}
     if found["min_p"] is None:
         found["min_p"] = MIN_P
@@ -270,9 +318,7 @@ def _template_options(given: Mapping[str, Any]) -> Mapping[str, Any]:
 
 def _messages(value: Any) -> tuple[Mapping[str, Any], ...]:
     if not isinstance(value, list) or not value:
-        raise UsageError(
-            "messages is not a list with at least one message", mend=f"send [{_MESSAGE}]"
-        )
+        raise UsageError("messages is not a list with at least one message", mend=f"send [{_MESSAGE}]")
     check_json_size(*arguments_in(value))
     found = [_message(item, f"messages[{index}]") for index, item in enumerate(value)]
     name_results(found)
@@ -377,9 +423,7 @@ def _schema(value: Any) -> str | None:
             try:
                 return orjson.dumps(schema).decode()
             except TypeError:  # it was read, so only its depth or the size of a number can be wrong
-                raise UsageError(
-                    "the JSON schema is nested too deep, or has too large a number"
-                ) from None
+                raise UsageError("the JSON schema is nested too deep, or has too large a number") from None
         case _:
             raise UsageError(
                 "response_format is neither text, json_object nor json_schema",

@@ -40,9 +40,7 @@ class TokenIdCheck:
             return
         text = self._decode(inner)
         # SentencePiece puts a blank before a text, which not every decoder removes.
-        if all(
-            self._encode(one, has_marks=False) != inner for one in {text, text.removeprefix(" ")}
-        ):
+        if all(self._encode(one, has_marks=False) != inner for one in {text, text.removeprefix(" ")}):
             raise foreign_tokens(where, "the model's tokenizer would divide their text differently")
 
 

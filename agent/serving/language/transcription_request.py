@@ -22,9 +22,11 @@ VERBOSE: Final = "verbose_json"
 OPTIONS: Final = ("language", "prompt", "temperature")
 """Fields that a model's code gets if it has a parameter of that name."""
 _NEUTRAL: Final = {
-    "temperature": (b"0", b"0.0"), "timestamp_granularities[]": (b"segment",), "timestamp_granularities": (b"segment",),
+    "temperature": (b"0", b"0.0"),
+    "timestamp_granularities[]": (b"segment",),
+    "timestamp_granularities": (b"segment",),
     "chunking_strategy": (b"auto",),
-}  # fmt: skip
+}
 """Values that clients send although they want nothing."""
 _TEXT: Final = "text/plain; charset=utf-8"
 _EVENTS: Final = "text/event-stream"
@@ -67,9 +69,7 @@ class TranscriptionRequest:
         if "temperature" not in kinds.inputs:  # its likeliest text is right at any temperature
             options.pop("temperature", None)
         if missing := options.keys() - kinds.inputs.keys():
-            raise UsageError(
-                f"model {signature.name!r} does not take {min(missing)}", mend="leave it out"
-            )
+            raise UsageError(f"model {signature.name!r} does not take {min(missing)}", mend="leave it out")
         fields = [FormField(_audio_input(signature), self.file)]
         if kinds.inputs.get(VERBOSE) == "json":
             fields.append(FormField(VERBOSE, b"true"))
@@ -90,9 +90,7 @@ class TranscriptionRequest:
             content["language"] = "english"  # here OpenAI's API names that of the text
         if self.is_stream:
             delta = server_sent_event({"type": "transcript.text.delta", "delta": text})
-            return _EVENTS, delta + server_sent_event(
-                {"type": "transcript.text.done", "text": text}
-            )
+            return _EVENTS, delta + server_sent_event({"type": "transcript.text.done", "text": text})
         if self.format == "text":
             return _TEXT, f"{text}\n".encode()
         if self.format in ("srt", "vtt"):
@@ -109,7 +107,7 @@ def _subtitles(content: Mapping[str, Any], *, is_srt: bool) -> str:
 
     def clock(seconds: float) -> str:
         whole, part = divmod(round(seconds * 1000), 1000)
-        return f"{whole // 3600:02}:{whole // 60 % 60:02}:{whole % 60:02}{',' if is_srt else '.'}{part:03}"  # fmt: skip
+        return f"{whole // 3600:02}:{whole // 60 % 60:02}:{whole % 60:02}{',' if is_srt else '.'}{part:03}"
 
     try:
         cues = [
@@ -141,19 +139,14 @@ def _audio_input(signature: Signature) -> str:
     return needed[0] if is_audio else ""
 
 
-def read_transcription(
-    body: bytes, content_type: str, *, is_translation: bool = False
-) -> TranscriptionRequest:
+def read_transcription(body: bytes, content_type: str, *, is_translation: bool = False) -> TranscriptionRequest:
     """Check the form and return what it asks for.
 
     Raises:
         UsageError: the text names the field.
     """
     if content_type.partition(";")[0].strip().lower() != MULTIPART:
-        raise UsageError(
-            f"the request is not {MULTIPART}",
-            mend="curl -F file=@speech.wav -F model=NAME sends it",
-        )
+        raise UsageError(f"the request is not {MULTIPART}", mend="curl -F file=@speech.wav -F model=NAME sends it")
     given = {
         field.name: field.content
         for field in read_multipart(body, content_type)
@@ -165,9 +158,7 @@ def read_transcription(
     file, model = given.pop("file"), given.pop("model").decode("utf-8", "replace")
     wanted = given.pop("response_format", b"json").decode("utf-8", "replace")
     if wanted not in FORMATS:
-        raise UsageError(
-            f"response_format is none of {', '.join(FORMATS)}", why=f"given {wanted!r:.40}"
-        )
+        raise UsageError(f"response_format is none of {', '.join(FORMATS)}", why=f"given {wanted!r:.40}")
     is_stream = given.pop("stream", b"").lower() in (b"true", b"1")
     if is_stream and wanted not in ("json", "text"):
         raise UsageError(f"a stream has no response_format {wanted}", mend="leave out one of them")

@@ -181,25 +181,34 @@ def _without_defaults(value: object) -> dict[str, object]:
 
 def _column(found: Any) -> Column:
     return Column(
-        str(found["name"]), str(found["type"]), str(found.get("form", "")),
-        tuple(map(str, found.get("classes", ()))), bool(found.get("may_be_missing")),
-    )  # fmt: skip
+        str(found["name"]),
+        str(found["type"]),
+        str(found.get("form", "")),
+        tuple(map(str, found.get("classes", ()))),
+        bool(found.get("may_be_missing")),
+    )
 
 
 def _term(found: Any) -> Term:
     missing = found.get("missing")
     return Term(
-        str(found.get("column", "")), float(found.get("scale", 1)), float(found.get("offset", 0)),
-        None if missing is None else float(missing), tuple(map(float, found.get("by_class", ()))),
-    )  # fmt: skip
+        str(found.get("column", "")),
+        float(found.get("scale", 1)),
+        float(found.get("offset", 0)),
+        None if missing is None else float(missing),
+        tuple(map(float, found.get("by_class", ()))),
+    )
 
 
 def _prediction(found: Any) -> Prediction:
     return Prediction(
-        int(found["output"]), tuple(map(str, found.get("classes", ()))),
-        bool(found.get("is_logits")), tuple(map(_term, found.get("values", ()))),
-        str(found.get("target", "")), tuple(map(_term, found.get("units", ()))),
-    )  # fmt: skip
+        int(found["output"]),
+        tuple(map(str, found.get("classes", ()))),
+        bool(found.get("is_logits")),
+        tuple(map(_term, found.get("values", ()))),
+        str(found.get("target", "")),
+        tuple(map(_term, found.get("units", ()))),
+    )
 
 
 def _entry(found: Any) -> Entry:

@@ -16,13 +16,7 @@ import orjson
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import AtollError, UsageError
 from agent.serving.error_responses import TooLarge
-from agent.serving.form_data import (
-    MULTIPART,
-    URLENCODED,
-    FormField,
-    read_multipart,
-    read_urlencoded,
-)
+from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import Signature
 from agent.serving.named.answers import UNFIT, named_answer, predicted_answer
@@ -35,8 +29,15 @@ ROWS_MAX: Final = 10_000
 VALUES_MAX: Final = 200_000
 """Elements that the gateway computes for a request. It answers nobody else meanwhile, some 50 ms."""
 ARRAY_CODES: Final = {
-    "FP32": "f", "FP64": "d", "INT64": "q", "INT32": "i", "INT16": "h", "INT8": "b", "UINT8": "B", "BOOL": "B",
-}  # fmt: skip
+    "FP32": "f",
+    "FP64": "d",
+    "INT64": "q",
+    "INT32": "i",
+    "INT16": "h",
+    "INT8": "b",
+    "UINT8": "B",
+    "BOOL": "B",
+}
 _NUMBERS: Final = re.compile(rb'\s*(?:\{\s*"([^"\\]{1,200})"\s*:\s*)?\[[\s\[]{0,200}[-\d]')
 """How most tensors begin; it spares them being parsed twice."""
 _NO_JSON: Final = object()
@@ -93,9 +94,7 @@ class Question:
             answered += LENGTHS.pack(json_bytes or len(body), len(body)) + body
         raise AtollError(f"predict calls the model more than {CALLS_MAX} times for a row")
 
-    def answer(
-        self, ask_code: Callable[[list[FormField]], bytes], ask_model: Callable[[Message], Message]
-    ) -> Any:
+    def answer(self, ask_code: Callable[[list[FormField]], bytes], ask_model: Callable[[Message], Message]) -> Any:
         """Take the ``steps`` with functions that block, and return the answer as a value of JSON."""
         steps, reply = self.steps(), None
         try:
@@ -108,22 +107,14 @@ class Question:
     def for_code(self, answered: bytes = b"") -> list[FormField]:
         """Return the inputs of the version that runs the code; ``answered``: the model's responses to its calls so far."""
         files = [cell for cell in self.rows[0].values() if isinstance(cell, bytes)]
-        rows = [
-            {name: cell for name, cell in row.items() if not isinstance(cell, bytes)}
-            for row in self.rows
-        ]
+        rows = [{name: cell for name, cell in row.items() if not isinstance(cell, bytes)} for row in self.rows]
         task = {
             "names": replace(self.names, prediction=None).written(),
-            "inputs": [
-                (one.name, one.datatype.name, one.shape[1:]) for one in self.signature.inputs
-            ],
+            "inputs": [(one.name, one.datatype.name, one.shape[1:]) for one in self.signature.inputs],
             "rows": rows,
             "is_list": self.is_list,
         }
-        fields = [
-            FormField("task", orjson.dumps(task)),
-            *(FormField("image", one) for one in files),
-        ]
+        fields = [FormField("task", orjson.dumps(task)), *(FormField("image", one) for one in files)]
         return [*fields, FormField("answered", answered)] if answered else fields
 
     def request(self, from_code: bytes = b"", count: int = 0) -> Message:
@@ -136,14 +127,7 @@ class Question:
         for spec in self.signature.inputs:
             shape = (count or len(self.rows), *spec.shape[1:])
             size = {"binary_data_size": prod(shape) * spec.datatype.element_bytes}
-            inputs.append(
-                {
-                    "name": spec.name,
-                    "datatype": spec.datatype.name,
-                    "shape": shape,
-                    "parameters": size,
-                }
-            )
+            inputs.append({"name": spec.name, "datatype": spec.datatype.name, "shape": shape, "parameters": size})
         outputs = self.signature.outputs
         if prediction is not None:
             outputs = outputs[prediction.output : prediction.output + 1]
@@ -197,9 +181,7 @@ def read_question(body: bytes, content_type: str, signature: Signature) -> Quest
         return None
     if not names.columns:
         inputs = ", ".join(one.name for one in signature.inputs)
-        raise UsageError(
-            f"model {signature.name!r} takes only tensors ({inputs})", why=names.tensors_only
-        )
+        raise UsageError(f"model {signature.name!r} takes only tensors ({inputs})", why=names.tensors_only)
     rows = given if isinstance(given, list) else [given]
     _check_count(len(rows), names)
     reader, found = RowReader(names), []
@@ -219,11 +201,7 @@ def _check_count(rows: int, names: ModelNames) -> None:
     if not rows:
         raise UsageError("the list has no rows")
     if rows > most:
-        raise TooLarge(
-            f"{rows} rows are too many",
-            why=f"this model takes {most}",
-            mend="send several requests",
-        )
+        raise TooLarge(f"{rows} rows are too many", why=f"this model takes {most}", mend="send several requests")
 
 
 class _Body:
@@ -278,10 +256,7 @@ class _Body:
             return value
         if self._only or not self._names.columns:
             return {self._only: value}
-        raise UsageError(
-            "a row is not a JSON object with the names of columns",
-            why=RowReader(self._names).described(),
-        )
+        raise UsageError("a row is not a JSON object with the names of columns", why=RowReader(self._names).described())
 
     def _of_form(self, fields: Sequence[FormField]) -> dict[str, Any] | None:
         row = {one.name: one.content for one in fields}
@@ -307,12 +282,12 @@ class _Body:
             return True
         # Single numbers are a row, unless the model gets them unchanged: then released clients keep their answer.
         is_unchanged = all(self._is_unchanged(name) for name in given)
-        return all(self._is_tensor(one) and (is_unchanged or isinstance(one, list)) for one in given.values())  # fmt: skip
+        return all(self._is_tensor(one) and (is_unchanged or isinstance(one, list)) for one in given.values())
 
     def _is_unchanged(self, name: str) -> bool:
         """Whether the model's input of this name is just the column of this name."""
         terms = self._names.terms.get(name, ())
-        return [(one.column, one.scale, one.offset, one.by_class) for one in terms] == [(column_name(name), 1, 0, ())]  # fmt: skip
+        return [(one.column, one.scale, one.offset, one.by_class) for one in terms] == [(column_name(name), 1, 0, ())]
 
     def _is_tensor(self, value: Any) -> bool:
         first = value

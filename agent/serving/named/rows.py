@@ -13,17 +13,7 @@ from agent.bundles.cell_values import MISSING, OTHERS, TRUTH, composed
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
 from agent.serving.input_file_type_detection import describe, may_be_image, text_of
-from agent.serving.named.model_names import (
-    CLASS,
-    DATE,
-    IMAGE,
-    INTEGER,
-    NUMBER,
-    TEXT,
-    Cell,
-    Column,
-    ModelNames,
-)
+from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, TEXT, Cell, Column, ModelNames
 
 Row: TypeAlias = dict[str, Cell | bytes]
 """By the names of the columns; an image is its file."""
@@ -35,9 +25,12 @@ EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
 """JSON can have half of a character, which UTF-8 cannot."""
 _EXPECTED: Final = {
-    NUMBER: "a number", INTEGER: "a whole number", DATE: "a date such as 2024-12-31 or 2024-12-31T23:59:00Z",
-    TEXT: "a text", IMAGE: "an image file (in JSON as base64)",
-}  # fmt: skip
+    NUMBER: "a number",
+    INTEGER: "a whole number",
+    DATE: "a date such as 2024-12-31 or 2024-12-31T23:59:00Z",
+    TEXT: "a text",
+    IMAGE: "an image file (in JSON as base64)",
+}
 
 
 class RowReader:
@@ -61,17 +54,16 @@ class RowReader:
         for written, value in given.items():
             name = written if written in self._columns else column_name(written)
             if name in row:
-                raise UsageError(
-                    f"column {name!r} is given twice", why="letter case does not matter"
-                )
+                raise UsageError(f"column {name!r} is given twice", why="letter case does not matter")
             if (column := self._columns.get(name)) is not None:
                 row[name] = _cell(column, value)
             elif name not in self._unused:
                 similar = get_close_matches(name[: 2 * SHOWN_CHARS], self._columns, 1)
                 raise UsageError(
-                    f"unknown column {written!r:.80}", why=self.described(),
+                    f"unknown column {written!r:.80}",
+                    why=self.described(),
                     mend=f"did you mean {similar[0]!r}?" if similar else "leave it out",
-                )  # fmt: skip
+                )
         if len(row) < len(self._columns):
             missing = [one for one in self._columns.values() if one.name not in row]
             are_nullable = all(one.may_be_missing for one in missing)

@@ -3,14 +3,7 @@
 from typing import Any, Final
 
 from agent.bundles.cell_values import OTHERS
-from agent.serving.named.model_names import (
-    DATE,
-    IMAGE,
-    INTEGER,
-    NUMBER,
-    Column,
-    ModelNames,
-)
+from agent.serving.named.model_names import DATE, IMAGE, INTEGER, NUMBER, Column, ModelNames
 
 _CELLS: Final[dict[str, dict[str, Any]]] = {
     NUMBER: {"type": "number"},
@@ -29,12 +22,7 @@ def answer_schema(names: ModelNames) -> dict[str, Any] | None:
     if len(entries := names.entries) == 1 and entries[0].is_probabilities:
         return _classified(entries[0].classes)
     if entries:
-        return _object(
-            {
-                one.path[0]: _classified(one.classes) if one.is_probabilities else {}
-                for one in entries
-            }
-        )
+        return _object({one.path[0]: _classified(one.classes) if one.is_probabilities else {} for one in entries})
     if (prediction := names.prediction) is None:
         return None
     if prediction.classes:

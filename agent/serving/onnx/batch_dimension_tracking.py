@@ -62,9 +62,7 @@ class Size:
             unknowns.remove(one)
         if other.factor == 0 or self.factor % other.factor or other.has_rows > self.has_rows:
             return None
-        return Size(
-            self.factor // other.factor, tuple(unknowns), self.has_rows and not other.has_rows
-        )
+        return Size(self.factor // other.factor, tuple(unknowns), self.has_rows and not other.has_rows)
 
 
 ONE = Size(1)
@@ -175,10 +173,7 @@ def broadcast(values: Sequence[Value], unknown: Unknowns) -> Value:
     known = [shape for shape in shapes if shape is not None]
     rank = max(map(len, known), default=0)
     return with_shape(
-        [
-            _merged([shape[place] for shape in known if len(shape) >= -place], unknown)
-            for place in range(-rank, 0)
-        ]
+        [_merged([shape[place] for shape in known if len(shape) >= -place], unknown) for place in range(-rank, 0)]
     )
 
 
@@ -192,9 +187,7 @@ def _merged(sizes: Sequence[Size], unknown: Unknowns) -> Size:
     return unknown.merged(others) if others else ONE
 
 
-def reshaped(
-    value: Value, wanted: Sequence[Element], *, is_zero_copied: bool, unknown: Unknowns
-) -> Value:
+def reshaped(value: Value, wanted: Sequence[Element], *, is_zero_copied: bool, unknown: Unknowns) -> Value:
     """Reshape a tensor, with the same elements in the same order.
 
     Rows stay independent if the sequence of all rows repeats as often as before and each row is still one
@@ -213,8 +206,7 @@ def reshaped(
     if shape is None:
         raise Unproven("the shape of a tensor is unknown")
     sizes = [
-        _wanted(place, one, value, is_zero_copied=is_zero_copied, unknown=unknown)
-        for place, one in enumerate(wanted)
+        _wanted(place, one, value, is_zero_copied=is_zero_copied, unknown=unknown) for place, one in enumerate(wanted)
     ]
     others = [size for size in sizes if size != _REST]
     if len(others) < len(sizes) - 1:
@@ -253,9 +245,7 @@ def _with_inferred_unknown(shape: Shape, count: Size) -> Shape:
     return shape
 
 
-def _wanted(
-    place: int, one: Element, value: Value, *, is_zero_copied: bool, unknown: Unknowns
-) -> Size:
+def _wanted(place: int, one: Element, value: Value, *, is_zero_copied: bool, unknown: Unknowns) -> Size:
     """Return a dimension of the new shape; ``_REST`` if it is to be computed."""
     if isinstance(one, float):
         raise Unproven("a shape has a fraction")

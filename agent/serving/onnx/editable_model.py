@@ -64,9 +64,7 @@ def message(kind: str, /, **values: object) -> Any:
     return _schema()[f"onnx.{kind}"](**values)
 
 
-def new_node(
-    operator: str, inputs: Sequence[str], outputs: Sequence[str], **attributes: object
-) -> "NodeProto":
+def new_node(operator: str, inputs: Sequence[str], outputs: Sequence[str], **attributes: object) -> "NodeProto":
     """Return a node with one of ONNX's own operators."""
     node: NodeProto = message("NodeProto", op_type=operator, input=inputs, output=outputs)
     for name, value in attributes.items():

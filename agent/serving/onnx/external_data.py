@@ -108,9 +108,7 @@ def _find(view: memoryview) -> WeightsFile | None:
     return found
 
 
-def _external(
-    view: memoryview, start: int, end: int, *, is_initializer: bool
-) -> WeightsFile | None:
+def _external(view: memoryview, start: int, end: int, *, is_initializer: bool) -> WeightsFile | None:
     """Return where a tensor's data lies; None if it is in the model."""
     name, location, has_own_data = "", 0, False
     entries: list[tuple[str, str]] = []
@@ -148,9 +146,7 @@ def _external(
 def _entry(view: memoryview, start: int, end: int) -> tuple[str, str]:
     """Return key and value of a ``StringStringEntryProto``."""
     found = {
-        number: _text(view, begin, stop)
-        for number, form, begin, stop in fields(view, start, end)
-        if form is Kind.BYTES
+        number: _text(view, begin, stop) for number, form, begin, stop in fields(view, start, end) if form is Kind.BYTES
     }
     return found.get(1, ""), found.get(2, "")
 

@@ -13,14 +13,7 @@ from itertools import islice
 from math import prod
 from typing import Final
 
-from agent.serving.onnx.protobuf_wire_format import (
-    DecodeError,
-    Kind,
-    fields,
-    integers,
-    signed,
-    within,
-)
+from agent.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields, integers, signed, within
 
 NODES_MAX = 20_000
 """The largest published models have about ten thousand; each takes a tenth of a millisecond."""
@@ -133,9 +126,7 @@ def has_only_tensors(content: bytes) -> bool:
 def _opset(view: memoryview, model: _Message) -> int:
     """Return the version of ONNX's operators; 0 if missing. Some converters write it twice."""
     found = [_message(view, begin, end) for _, begin, end in model.get(8, _NONE)]
-    versions = {
-        tuple(_integers(view, one.get(2, _NONE))) for one in found if not _domain(view, one, 1)
-    }
+    versions = {tuple(_integers(view, one.get(2, _NONE))) for one in found if not _domain(view, one, 1)}
     if len(versions) > 1 or any(len(one) != 1 for one in versions):
         raise Unreadable("the file names several versions of ONNX's operators")
     return versions.pop()[0] if versions else 0
@@ -202,15 +193,11 @@ def _constant(view: memoryview, tensor: _Message) -> Constant:
     form = _FORMS.get(kinds[0]) if len(kinds) == 1 else None
     is_small = form is not None and 0 <= count <= NUMBERS_MAX
     return Constant(
-        tuple(shape),
-        _numbers(view, tensor, form, count) if form and is_small else None,
-        kinds[0] if kinds else 0,
+        tuple(shape), _numbers(view, tensor, form, count) if form and is_small else None, kinds[0] if kinds else 0
     )
 
 
-def _numbers(
-    view: memoryview, tensor: _Message, form: str, count: int
-) -> tuple[int | float, ...] | None:
+def _numbers(view: memoryview, tensor: _Message, form: str, count: int) -> tuple[int | float, ...] | None:
     """Return the values of a small tensor; None if their number does not match the shape."""
     if _RAW_DATA in tensor:
         _, at, stop = tensor[_RAW_DATA][-1]

@@ -39,9 +39,9 @@ def with_half_attention(content: bytes, *, has_half_products: bool = False) -> b
     operators = _FLOATS if has_half_products else (ATTENTION,)
     # Weights that are stored in float32 stay so; those in float16 come from a cast.
     widened = {node.output[0] for node in graph.node if node.op_type == "Cast"}
-    widened |= {node.output[0] for node in graph.node if node.op_type == "Mul" and node.input[0] in widened}  # fmt: skip
+    widened |= {node.output[0] for node in graph.node if node.op_type == "Mul" and node.input[0] in widened}
     for place, node in enumerate(graph.node):
-        if node.op_type not in operators or (node.op_type == FLOAT_PRODUCT and node.input[1] not in widened):  # fmt: skip
+        if node.op_type not in operators or (node.op_type == FLOAT_PRODUCT and node.input[1] not in widened):
             continue
         if node.op_type == ATTENTION:
             if not floats.issuperset(node.input[_PAST]):

@@ -13,14 +13,7 @@ import json
 from copy import deepcopy
 from typing import TYPE_CHECKING, Final
 
-from agent.serving.onnx.editable_model import (
-    FLOAT,
-    EditableModel,
-    add_attribute,
-    message,
-    new_node,
-    splice,
-)
+from agent.serving.onnx.editable_model import FLOAT, EditableModel, add_attribute, message, new_node, splice
 from agent.serving.onnx.graph import has_only_tensors
 
 if TYPE_CHECKING:
@@ -72,10 +65,7 @@ def _rewrite(graph: "GraphProto", notes: dict[str, str]) -> None:
         if [one.dim_value for one in shape] == [1]:
             shape[0].Clear()
     nodes = {}
-    for infos, beside, change in (
-        (graph.input, consumers, _input),
-        (graph.output, producers, _output),
-    ):
+    for infos, beside, change in ((graph.input, consumers, _input), (graph.output, producers, _output)):
         tensors = {}
         for at, info in enumerate(infos):
             if not info.type.HasField("tensor_type"):
@@ -88,9 +78,7 @@ def _rewrite(graph: "GraphProto", notes: dict[str, str]) -> None:
 def _input(info: "ValueInfoProto", node: "NodeProto", notes: dict[str, str]) -> _Change:
     """Change an input: a dictionary to a table of its values, an optional tensor to one that must be given."""
     if info.type.HasField("optional_type"):  # since opset 18 their operators take tensors as well
-        return [node], [
-            message("ValueInfoProto", name=info.name, type=info.type.optional_type.elem_type)
-        ]
+        return [node], [message("ValueInfoProto", name=info.name, type=info.type.optional_type.elem_type)]
     if node.op_type != "DictVectorizer":
         raise LookupError("no known way to make this input a tensor")
     keys = _listed(node)
@@ -106,17 +94,11 @@ def _output(info: "ValueInfoProto", node: "NodeProto", notes: dict[str, str]) ->
         classes = _listed(node)
         key = f"{LABELS} of {name}" if LABELS in notes else LABELS
         notes[key] = json.dumps(classes, ensure_ascii=False)
-        return [new_node("Identity", node.input, [name])], [
-            _tensor(name, FLOAT, _ANY, len(classes))
-        ]
-    element = _element(
-        (info.type.optional_type if is_optional else info.type.sequence_type).elem_type
-    )
+        return [new_node("Identity", node.input, [name])], [_tensor(name, FLOAT, _ANY, len(classes))]
+    element = _element((info.type.optional_type if is_optional else info.type.sequence_type).elem_type)
     if node.op_type == "SequenceConstruct":
         names = [f"{name}_{number}" for number in range(len(node.input))]
-        copies = [
-            new_node("Identity", [one], [new]) for one, new in zip(node.input, names, strict=True)
-        ]
+        copies = [new_node("Identity", [one], [new]) for one, new in zip(node.input, names, strict=True)]
         return copies, [_tensor(new, element) for new in names]
     packed = f"{name}_packed"
     renamed = deepcopy(node)

@@ -22,8 +22,7 @@ GENERATORS: Final = ("ForCausalLM", "LMHeadModel")
 """How the names of Hugging Face's architectures end that continue a text."""
 
 _TORCH_EXPORT: Final = (
-    "load it in Python and export it: torch.onnx.export(model.eval(), (example,), 'model.onnx',"
-    " external_data=False)"
+    "load it in Python and export it: torch.onnx.export(model.eval(), (example,), 'model.onnx', external_data=False)"
 )
 _TF_EXPORT: Final = "python -m tf2onnx.convert {} --output model.onnx"
 _SKLEARN_EXPORT: Final = "load it in Python and convert it: skl2onnx.to_onnx(model, X[:1])"
@@ -41,13 +40,21 @@ class WrongFileType:
 
 
 _BY_BEGINNING: Final = (
-    (b"version https://git-lfs", "a Git LFS pointer: the model itself was not downloaded",
-     "git lfs pull, where the repository is"),
-    (b"\x89HDF\r\n\x1a\n", "an HDF5 file, as Keras saves models",
-     "load it in Python, model.export('folder'), then "
-     + _TF_EXPORT.format("--saved-model folder")),
-    (b"GGUF", "a GGUF file, as llama.cpp uses them",
-     "push the folder of the original model as Hugging Face has it, with .safetensors files"),
+    (
+        b"version https://git-lfs",
+        "a Git LFS pointer: the model itself was not downloaded",
+        "git lfs pull, where the repository is",
+    ),
+    (
+        b"\x89HDF\r\n\x1a\n",
+        "an HDF5 file, as Keras saves models",
+        "load it in Python, model.export('folder'), then " + _TF_EXPORT.format("--saved-model folder"),
+    ),
+    (
+        b"GGUF",
+        "a GGUF file, as llama.cpp uses them",
+        "push the folder of the original model as Hugging Face has it, with .safetensors files",
+    ),
     (b"\x93NUMPY", "a NumPy array", "export the model that it belongs to"),
     (b"\x1f\x8b", "a gzip archive", "unpack it (gunzip, or tar xzf) and push the .onnx file inside"),
     (b"\xfd7zXZ\x00", "an xz archive", "unpack it (unxz, or tar xJf) and push the .onnx file inside"),
@@ -58,17 +65,19 @@ _BY_BEGINNING: Final = (
     (b"ptrt", "a TensorRT engine, which runs on one kind of GPU only", "push the ONNX model it was built from"),
     (b"CBM1", "a CatBoost model", "save_model('model.onnx', format='onnx')"),
     (b"tree\nversion=", "a LightGBM model", "convert it with onnxmltools.convert_lightgbm"),
-)  # fmt: skip
+)
 _BY_NAME_INSIDE: Final = (
-    (r"/archive_format$", "a PyTorch program (torch.export.save)",
-     "export it in Python: torch.onnx.export(torch.export.load('model.pt2'), dynamo=True).save('model.onnx')"),
+    (
+        r"/archive_format$",
+        "a PyTorch program (torch.export.save)",
+        "export it in Python: torch.onnx.export(torch.export.load('model.pt2'), dynamo=True).save('model.onnx')",
+    ),
     (r"/constants\.pkl$", "a TorchScript file", _TORCH_EXPORT),
     (r"/data\.pkl$", "a PyTorch file (torch.save)", _TORCH_EXPORT),
-    (r"^model\.weights\.h5$", "a Keras file",
-     "load it in Python, then model.export('model.onnx', format='onnx')"),
+    (r"^model\.weights\.h5$", "a Keras file", "load it in Python, then model.export('model.onnx', format='onnx')"),
     (r"\.onnx$", "a ZIP file with {} inside", "unpack it and push that"),
     (r"\.npy$", "a file of NumPy arrays", "export the model that they belong to"),
-)  # fmt: skip
+)
 """Patterns of file names in ZIP archives; the first match counts."""
 _AT_FOUR: Final = (
     (b"TFL3", "a TensorFlow Lite model", _TF_EXPORT.format("--tflite model.tflite")),
@@ -86,21 +95,14 @@ def wrong_file_type(file: BinaryIO) -> WrongFileType | None:
     head = file.read(HEAD_BYTES)
     if head.startswith((ZIP, b"PK\x05\x06")):
         return _of_zip(file)
-    return (
-        _of_compressed(head)
-        or _of_beginning(head)
-        or _of_pickle(head)
-        or _of_text(head)
-        or _of_tensorflow(head)
-    )
+    return _of_compressed(head) or _of_beginning(head) or _of_pickle(head) or _of_text(head) or _of_tensorflow(head)
 
 
 def wrong_folder_type(path: Path) -> WrongFileType | None:
     """As ``wrong_file_type``, for a folder."""
     if (path / "saved_model.pb").is_file():
         return WrongFileType(
-            "a TensorFlow SavedModel folder",
-            f"{_TF_EXPORT.format(f'--saved-model {path}')}, then push model.onnx",
+            "a TensorFlow SavedModel folder", f"{_TF_EXPORT.format(f'--saved-model {path}')}, then push model.onnx"
         )
     if found := sorted(path.glob("*.onnx")) or sorted(path.glob("*/*.onnx")):
         files = "an ONNX file" if len(found) == 1 else f"{len(found)} ONNX files"
@@ -139,19 +141,33 @@ def advice(error: str) -> str:
 
 
 _ADVICE: Final = (
-    (r"^(seq|map|optional)\(",
-     "let the graph begin and end with tensors: SplitToSequence and ConcatFromSequence convert them inside it"),
-    (r"max supported IR version: (?P<most>\d+)",
-     ("the file's format is newer than this site's ONNX Runtime: set model.ir_version = {most} with the onnx"
-     " package and save it, or update onnxruntime at the sites")),
-    (r"opset (?P<found>\d+) is under development.*till opset (?P<most>\d+)",
-     "export it with opset_version={most}, or update onnxruntime at the sites"),
-    (r"(No Op registered for|not a registered function/op|No opset import for domain|is not registered)",
-     ("it uses a custom operator, and sites run those of ONNX, ONNX Runtime and onnxruntime-extensions only: export the"
-     " model without it")),
-    (r"Could not find an implementation for",
-     "ONNX Runtime lacks this operator for these types here: export the model in float32, or with another opset_version"),
-)  # fmt: skip
+    (
+        r"^(seq|map|optional)\(",
+        "let the graph begin and end with tensors: SplitToSequence and ConcatFromSequence convert them inside it",
+    ),
+    (
+        r"max supported IR version: (?P<most>\d+)",
+        (
+            "the file's format is newer than this site's ONNX Runtime: set model.ir_version = {most} with the onnx"
+            " package and save it, or update onnxruntime at the sites"
+        ),
+    ),
+    (
+        r"opset (?P<found>\d+) is under development.*till opset (?P<most>\d+)",
+        "export it with opset_version={most}, or update onnxruntime at the sites",
+    ),
+    (
+        r"(No Op registered for|not a registered function/op|No opset import for domain|is not registered)",
+        (
+            "it uses a custom operator, and sites run those of ONNX, ONNX Runtime and onnxruntime-extensions only: export the"
+            " model without it"
+        ),
+    ),
+    (
+        r"Could not find an implementation for",
+        "ONNX Runtime lacks this operator for these types here: export the model in float32, or with another opset_version",
+    ),
+)
 
 
 def _of_zip(file: BinaryIO) -> WrongFileType:
@@ -159,9 +175,7 @@ def _of_zip(file: BinaryIO) -> WrongFileType:
         with zipfile.ZipFile(file) as archive:
             names = archive.namelist()[:NAMES_MAX]
     except (zipfile.BadZipFile, OSError, ValueError, RuntimeError):
-        return WrongFileType(
-            "the beginning of a ZIP or PyTorch file", "it is cut off: fetch it again"
-        )
+        return WrongFileType("the beginning of a ZIP or PyTorch file", "it is cut off: fetch it again")
     for pattern, kind, mend in _BY_NAME_INSIDE:
         if found := next((name for name in names if re.search(pattern, name)), ""):
             return WrongFileType(kind.format(found[:80]), mend)
@@ -194,9 +208,7 @@ def _of_beginning(head: bytes) -> WrongFileType | None:
             "for a language model, push the whole folder; load others in Python and export them: torch.onnx.export",
         )
     if head and not head.strip(b"\0"):
-        return WrongFileType(
-            "a file of zero bytes: a copy or download that was not finished", "fetch it again"
-        )
+        return WrongFileType("a file of zero bytes: a copy or download that was not finished", "fetch it again")
     return None
 
 
@@ -208,8 +220,7 @@ def _of_pickle(head: bytes) -> WrongFileType | None:
     if b"sklearn" in head:
         return WrongFileType("a scikit-learn model (pickle or joblib)", _SKLEARN_EXPORT)
     return WrongFileType(
-        "a Python pickle",
-        "load it in Python where it was made, and export the model to ONNX from there",
+        "a Python pickle", "load it in Python where it was made, and export the model to ONNX from there"
     )
 
 
@@ -229,9 +240,7 @@ def _of_text(head: bytes) -> WrongFileType | None:
     except UnicodeDecodeError:
         return None
     shown = head[:60].decode("utf-8", "replace").splitlines()[0]
-    return WrongFileType(
-        f"a text that begins {shown!r}", "name the file of the model itself, or download it again"
-    )
+    return WrongFileType(f"a text that begins {shown!r}", "name the file of the model itself, or download it again")
 
 
 def _of_tensorflow(head: bytes) -> WrongFileType | None:
@@ -245,7 +254,6 @@ def _of_tensorflow(head: bytes) -> WrongFileType | None:
         rb"\x12.(Placeholder|Const|VarHandleOp|NoOp)", head, re.DOTALL
     ):
         return WrongFileType(
-            "a frozen TensorFlow graph",
-            _TF_EXPORT.format("--graphdef model.pb --inputs NAME:0 --outputs NAME:0"),
+            "a frozen TensorFlow graph", _TF_EXPORT.format("--graphdef model.pb --inputs NAME:0 --outputs NAME:0")
         )
     return None

@@ -31,9 +31,7 @@ BYTES_MAX: Final = 256 << 20
 OPSETS: Final = range(9, 27)
 """Versions of ONNX in which the new operators mean the same."""
 
-_KEEP_CHANNELS = frozenset({
-    "Add", "Clip", "Div", "GlobalAveragePool", "HardSigmoid", "Mul", "Relu", "Sigmoid",
-})  # fmt: skip
+_KEEP_CHANNELS = frozenset({"Add", "Clip", "Div", "GlobalAveragePool", "HardSigmoid", "Mul", "Relu", "Sigmoid"})
 
 
 def with_fused_operators(content: bytes) -> bytes:
@@ -62,7 +60,7 @@ class _Fusion:
             node.outputs[0]: value
             for node in graph.nodes
             if node.operator == "Constant" and isinstance(value := node.attributes.get("value"), Constant)
-        }  # fmt: skip
+        }
         every = chain(graph.outputs, *(node.inputs for node in graph.nodes))
         self._uses = Counter(every)
         self._consumers = {name: at for at, node in enumerate(graph.nodes) for name in node.inputs}
@@ -109,12 +107,7 @@ class _Fusion:
         output = self._nodes[at].outputs[0]
         for x, product in (self._nodes[at].inputs, self._nodes[at].inputs[::-1]):
             last = self._producers.get(product)
-            if (
-                x not in channels
-                or last is None
-                or self._next(last) != at
-                or {at, last} & self.new.keys()
-            ):
+            if x not in channels or last is None or self._next(last) != at or {at, last} & self.new.keys():
                 continue
             made = self._nodes[last]
             weights = [one for one in made.inputs if one != x]
@@ -143,7 +136,7 @@ class _Fusion:
         self.new[last] = [
             *(_constant(n, [v] * channels) for n, v in zip(names, (scale, shift, 0, 1), strict=True)),
             new_node("BatchNormalization", [x, *names], [output], epsilon=0.0),
-        ]  # fmt: skip
+        ]
 
     def _channels(self, node: Node, channels: dict[str, int]) -> int:
         """Return the size of the second dimension of an operator's output; 0 if that is not certain."""

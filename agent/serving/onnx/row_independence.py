@@ -28,34 +28,97 @@ from agent.serving.onnx.batch_dimension_tracking import (
 )
 from agent.serving.onnx.graph import WITH_GRAPHS, Graph, Node, Unreadable, read_graph
 from agent.serving.onnx.row_independence_of_ml_operators import DOMAIN, ML_RULES
-from agent.serving.onnx.row_independence_of_operators import (
-    RULES,
-    OperatorUse,
-    Outcome,
-    Rule,
-    value_of,
-)
+from agent.serving.onnx.row_independence_of_operators import RULES, OperatorUse, Outcome, Rule, value_of
 
 _RULES: Final[Mapping[str, Mapping[str, Rule]]] = {"": RULES, DOMAIN: ML_RULES}
 """Rules by operator domain."""
 OPSETS = range(7, 27)
 """Versions of ONNX's operators that ``row_independence_of_operators`` was written for."""
-_RANDOM = frozenset({
-    "Bernoulli", "Multinomial", "RandomNormal", "RandomNormalLike", "RandomUniform",
-    "RandomUniformLike",
-})  # fmt: skip
-_EXACT = frozenset({
-    "Abs", "Add", "And", "ArrayFeatureExtractor", "ArgMax", "ArgMin", "BitShift", "BitwiseAnd",
-    "BitwiseNot", "BitwiseOr", "BitwiseXor", "Binarizer", "Cast", "CategoryMapper", "Ceil",
-    "Clip", "Concat", "ConstantOfShape", "ConvInteger", "DepthToSpace", "DequantizeLinear", "Div",
-    "Dropout", "Equal", "Expand", "FeatureVectorizer", "Flatten", "Floor", "Gather",
-    "GatherElements", "GlobalMaxPool", "Greater", "GreaterOrEqual", "Hardmax", "Identity",
-    "Imputer", "IsInf", "IsNaN", "LabelEncoder", "Less", "LessOrEqual", "MatMulInteger", "Max",
-    "MaxPool", "Min", "Mod", "Mul", "Neg", "Not", "OneHot", "OneHotEncoder", "Or", "PRelu", "Pad",
-    "QLinearConv", "QLinearMatMul", "QuantizeLinear", "ReduceMax", "ReduceMin", "Relu", "Reshape",
-    "Round", "Scaler", "Sign", "Slice", "SpaceToDepth", "Split", "Sqrt", "Squeeze",
-    "StringConcat", "Sub", "Tile", "TopK", "Transpose", "Trilu", "Unsqueeze", "Where", "Xor",
-})  # fmt: skip
+_RANDOM = frozenset(
+    {"Bernoulli", "Multinomial", "RandomNormal", "RandomNormalLike", "RandomUniform", "RandomUniformLike"}
+)
+_EXACT = frozenset(
+    {
+        "Abs",
+        "Add",
+        "And",
+        "ArrayFeatureExtractor",
+        "ArgMax",
+        "ArgMin",
+        "BitShift",
+        "BitwiseAnd",
+        "BitwiseNot",
+        "BitwiseOr",
+        "BitwiseXor",
+        "Binarizer",
+        "Cast",
+        "CategoryMapper",
+        "Ceil",
+        "Clip",
+        "Concat",
+        "ConstantOfShape",
+        "ConvInteger",
+        "DepthToSpace",
+        "DequantizeLinear",
+        "Div",
+        "Dropout",
+        "Equal",
+        "Expand",
+        "FeatureVectorizer",
+        "Flatten",
+        "Floor",
+        "Gather",
+        "GatherElements",
+        "GlobalMaxPool",
+        "Greater",
+        "GreaterOrEqual",
+        "Hardmax",
+        "Identity",
+        "Imputer",
+        "IsInf",
+        "IsNaN",
+        "LabelEncoder",
+        "Less",
+        "LessOrEqual",
+        "MatMulInteger",
+        "Max",
+        "MaxPool",
+        "Min",
+        "Mod",
+        "Mul",
+        "Neg",
+        "Not",
+        "OneHot",
+        "OneHotEncoder",
+        "Or",
+        "PRelu",
+        "Pad",
+        "QLinearConv",
+        "QLinearMatMul",
+        "QuantizeLinear",
+        "ReduceMax",
+        "ReduceMin",
+        "Relu",
+        "Reshape",
+        "Round",
+        "Scaler",
+        "Sign",
+        "Slice",
+        "SpaceToDepth",
+        "Split",
+        "Sqrt",
+        "Squeeze",
+        "StringConcat",
+        "Sub",
+        "Tile",
+        "TopK",
+        "Transpose",
+        "Trilu",
+        "Unsqueeze",
+        "Where",
+        "Xor",
+    }
+)
 """Operators whose result for a row is identical to the last bit in any batch: they add nothing up."""
 _WHOLE_NUMBERS = frozenset({"Ceil", "Floor", "Mod", "Round"})
 """Operators that round 2.9999998 and 3.0 to different integers, and so could show the last bit."""
@@ -64,7 +127,7 @@ _CHOICES: Final[Mapping[str, int]] = {
     **dict.fromkeys(["Less", "LessOrEqual", "LinearClassifier", "QLinearConv", "QLinearMatMul"], 0),
     **dict.fromkeys(["QuantizeLinear", "SVMClassifier", "TreeEnsembleClassifier"], 0),
     "TopK": 1,
-}  # fmt: skip
+}
 """Operators with an output (by index) that selects among few values. It counts as exact: only a tie to the last
 bit could be decided differently."""
 _RESHAPING = frozenset({"Flatten", "Reshape"})
@@ -108,9 +171,7 @@ def _follow(graph: Graph, signature: Signature) -> dict[str, Outcome]:
             the number of rows.
     """
     unknowns = Unknowns()
-    known: dict[str, Outcome] = {
-        name: value_of(constant) for name, constant in graph.constants.items()
-    }
+    known: dict[str, Outcome] = {name: value_of(constant) for name, constant in graph.constants.items()}
     known |= {spec.name: _input(spec, unknowns) for spec in signature.inputs}
     for node in graph.nodes:
         found = _outcomes(node, graph, known, unknowns)
@@ -124,9 +185,7 @@ def _input(spec: TensorSpec, unknown: Unknowns) -> Value:
     return with_shape([ROWS, *rest])
 
 
-def _outcomes(
-    node: Node, graph: Graph, known: dict[str, Outcome], unknown: Unknowns
-) -> Sequence[Outcome]:
+def _outcomes(node: Node, graph: Graph, known: dict[str, Outcome], unknown: Unknowns) -> Sequence[Outcome]:
     """Return what is known about each output of an operator."""
     inputs: list[Value | None] = []
     later = Unproven("an operator uses a tensor before it is computed")
@@ -172,9 +231,7 @@ def _applied(use: OperatorUse) -> Sequence[Outcome]:
     return [UNKNOWN] * len(use.node.outputs)
 
 
-def _with_order(
-    node: Node, inputs: Sequence[Value | None], found: Sequence[Outcome]
-) -> Sequence[Outcome]:
+def _with_order(node: Node, inputs: Sequence[Value | None], found: Sequence[Outcome]) -> Sequence[Outcome]:
     """Check that the rows have the same order in all inputs.
 
     Only reshaping splits a dimension; all other operators treat its elements alike.
@@ -202,9 +259,7 @@ def _with_order(
     return ordered
 
 
-def _with_bits(
-    node: Node, inputs: Sequence[Value | None], found: Sequence[Outcome]
-) -> Sequence[Outcome]:
+def _with_bits(node: Node, inputs: Sequence[Value | None], found: Sequence[Outcome]) -> Sequence[Outcome]:
     """Track whether the last bits depend on the batch, and refuse if that could become visible."""
     was_rounded = any(value is not None and value.is_rounded for value in inputs)
     makes_whole = node.operator in _WHOLE_NUMBERS or (
@@ -215,8 +270,6 @@ def _with_bits(
     is_rounded = was_rounded or node.operator not in _EXACT
     chosen = _CHOICES.get(node.operator)
     return [
-        one
-        if isinstance(one, Unproven)
-        else rounded(one, is_rounded=is_rounded and index != chosen)
+        one if isinstance(one, Unproven) else rounded(one, is_rounded=is_rounded and index != chosen)
         for index, one in enumerate(found)
     ]

@@ -9,14 +9,7 @@ Source: onnx/onnx ``docs/Operators-ml.md``.
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from agent.serving.onnx.batch_dimension_tracking import (
-    ONE,
-    Shape,
-    Size,
-    Unproven,
-    total,
-    with_shape,
-)
+from agent.serving.onnx.batch_dimension_tracking import ONE, Shape, Size, Unproven, total, with_shape
 from agent.serving.onnx.row_independence_of_operators import OperatorUse, Outcome, Rule, unary
 
 DOMAIN: Final = "ai.onnx.ml"

@@ -247,9 +247,7 @@ def normalize_variance(use: OperatorUse) -> Sequence[Outcome]:
     """``MeanVarianceNormalization``, by default over the batch too."""
     axes = use.integers("axes")
     rank = len(use.shape())
-    _require_no_rows(
-        use.tensor(), [_axis(axis, rank) for axis in ((0, 2, 3) if axes is None else axes)]
-    )
+    _require_no_rows(use.tensor(), [_axis(axis, rank) for axis in ((0, 2, 3) if axes is None else axes)])
     return unary(use)
 
 
@@ -381,11 +379,7 @@ def einsum(use: OperatorUse) -> Sequence[Outcome]:
     equation = use.node.attributes.get("equation")
     terms, arrow, result = str(equation).replace(" ", "").partition("->")
     letters = terms.split(",")
-    if (
-        not arrow
-        or not (terms.replace(",", "") + result).isalpha()
-        or len(letters) != len(use.inputs)
-    ):
+    if not arrow or not (terms.replace(",", "") + result).isalpha() or len(letters) != len(use.inputs):
         raise Unproven("its equation is not spelled out")
     sizes: dict[str, Size] = {}
     for index, term in enumerate(letters):
@@ -440,9 +434,7 @@ def _windows(use: OperatorUse, shape: Shape, kernels: Sequence[int | None]) -> l
     strides = use.integers("strides") or (1,) * count
     dilations = use.integers("dilations") or (1,) * count
     pads = use.integers("pads") or (0,) * (2 * count)
-    is_plain = use.node.attributes.get("auto_pad", "NOTSET") == "NOTSET" and not use.integer(
-        "ceil_mode", 0
-    )
+    is_plain = use.node.attributes.get("auto_pad", "NOTSET") == "NOTSET" and not use.integer("ceil_mode", 0)
     found = []
     for index, size in enumerate(shape[2:]):
         kernel, number = kernels[index] if index < len(kernels) else None, size.number
@@ -671,9 +663,7 @@ def slice_(use: OperatorUse) -> Sequence[Outcome]:
         raise Unproven("an input is missing")
     places = _sizes(range(len(starts))) if axes is None else axes
     elements = value.elements
-    for start, end, axis, step in zip(
-        starts, ends, places or (), steps or (ONE,) * len(starts), strict=True
-    ):
+    for start, end, axis, step in zip(starts, ends, places or (), steps or (ONE,) * len(starts), strict=True):
         if not isinstance(axis, Size) or axis.number is None:
             raise Unproven("its axes are computed")
         place = _axis(axis.number, len(shape))
@@ -704,9 +694,7 @@ def slice_(use: OperatorUse) -> Sequence[Outcome]:
     return [found]
 
 
-def _along(
-    elements: Sequence[Element], shape: Sequence[Size], axis: int, places: Sequence[int]
-) -> tuple[Element, ...]:
+def _along(elements: Sequence[Element], shape: Sequence[Size], axis: int, places: Sequence[int]) -> tuple[Element, ...]:
     """``Gather`` from a short list or table."""
     size, after = shape[axis].number or 0, total(shape[axis + 1 :]).number or 0
     return tuple(
@@ -745,9 +733,7 @@ def gather_elements(use: OperatorUse) -> Sequence[Outcome]:
     value, places = use.tensor(), use.tensor(1)
     shape, wanted = use.shape(), use.shape(1)
     _require_no_rows(value, [_axis(use.integer("axis", 0), len(shape))])
-    if value.axis != places.axis or (
-        value.axis is not None and shape[value.axis] != wanted[value.axis]
-    ):
+    if value.axis != places.axis or (value.axis is not None and shape[value.axis] != wanted[value.axis]):
         raise Unproven("rows are combined with a tensor that has no batch dimension")
     return [with_shape(wanted)]
 
@@ -838,15 +824,96 @@ def one_hot(use: OperatorUse) -> Sequence[Outcome]:
 
 RULES: Final[Mapping[str, Rule]] = {
     **dict.fromkeys(
-        ["Abs", "Acos", "Acosh", "Asin", "Asinh", "Atan", "Atanh", "BitwiseNot", "Ceil", "Celu", "Clip", "Cos", "Cosh", "Elu", "Erf", "Exp", "Floor", "Gelu", "HardSigmoid", "HardSwish", "IsInf", "IsNaN", "LeakyRelu", "Log", "Mish", "Neg", "Not", "Reciprocal", "Relu", "Round", "Selu", "Shrink", "Sigmoid", "Sign", "Sin", "Sinh", "Softplus", "Softsign", "Sqrt", "Tan", "Tanh", "ThresholdedRelu"],
+        [
+            "Abs",
+            "Acos",
+            "Acosh",
+            "Asin",
+            "Asinh",
+            "Atan",
+            "Atanh",
+            "BitwiseNot",
+            "Ceil",
+            "Celu",
+            "Clip",
+            "Cos",
+            "Cosh",
+            "Elu",
+            "Erf",
+            "Exp",
+            "Floor",
+            "Gelu",
+            "HardSigmoid",
+            "HardSwish",
+            "IsInf",
+            "IsNaN",
+            "LeakyRelu",
+            "Log",
+            "Mish",
+            "Neg",
+            "Not",
+            "Reciprocal",
+            "Relu",
+            "Round",
+            "Selu",
+            "Shrink",
+            "Sigmoid",
+            "Sign",
+            "Sin",
+            "Sinh",
+            "Softplus",
+            "Softsign",
+            "Sqrt",
+            "Tan",
+            "Tanh",
+            "ThresholdedRelu",
+        ],
         unary,
     ),
     **dict.fromkeys(
-        ["Add", "And", "BitShift", "BitwiseAnd", "BitwiseOr", "BitwiseXor", "Div", "Equal", "Greater", "GreaterOrEqual", "Less", "LessOrEqual", "Max", "Mean", "Min", "Mod", "Mul", "Or", "PRelu", "Pow", "StringConcat", "Sub", "Sum", "Where", "Xor"],
+        [
+            "Add",
+            "And",
+            "BitShift",
+            "BitwiseAnd",
+            "BitwiseOr",
+            "BitwiseXor",
+            "Div",
+            "Equal",
+            "Greater",
+            "GreaterOrEqual",
+            "Less",
+            "LessOrEqual",
+            "Max",
+            "Mean",
+            "Min",
+            "Mod",
+            "Mul",
+            "Or",
+            "PRelu",
+            "Pow",
+            "StringConcat",
+            "Sub",
+            "Sum",
+            "Where",
+            "Xor",
+        ],
         elementwise,
     ),
-    **dict.fromkeys(["ReduceL1", "ReduceL2", "ReduceLogSum", "ReduceLogSumExp", "ReduceMax", "ReduceMean",
-                     "ReduceMin", "ReduceProd", "ReduceSumSquare"], reduce(18)),
+    **dict.fromkeys(
+        [
+            "ReduceL1",
+            "ReduceL2",
+            "ReduceLogSum",
+            "ReduceLogSumExp",
+            "ReduceMax",
+            "ReduceMean",
+            "ReduceMin",
+            "ReduceProd",
+            "ReduceSumSquare",
+        ],
+        reduce(18),
+    ),
     **dict.fromkeys(["Softmax", "LogSoftmax", "Hardmax"], softmax),
     **dict.fromkeys(["CumSum", "CumProd"], cumulate),
     **dict.fromkeys(["LayerNormalization", "RMSNormalization"], normalize_layer),
@@ -896,4 +963,4 @@ RULES: Final[Mapping[str, Rule]] = {
     "Transpose": transpose,
     "Trilu": trilu,
     "Unsqueeze": unsqueeze,
-}  # fmt: skip
+}

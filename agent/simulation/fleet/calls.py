@@ -103,9 +103,7 @@ class Calls:
             ways = [DIRECT]
             if target.id in planner.members:
                 is_guest = target.router is not None and target.id in caller.site.gossip_paths.links
-                ways = planner.ways(
-                    target.id, now, is_guest=is_guest, may_detour=exchange.may_detour
-                )
+                ways = planner.ways(target.id, now, is_guest=is_guest, may_detour=exchange.may_detour)
             for place, way in enumerate(ways):
                 if self._works(caller.host, target, way):
                     planner.worked(target.id, way, now)
@@ -135,9 +133,7 @@ class Calls:
         if via is not None:
             legs += [(caller.host, via), (target, via)][: 1 + (way.kind == "relayed")]
         for host in (one for leg in legs for one in leg):
-            host.sent["relayed" if host is via and host is not target else exchange.purpose] += (
-                HANDSHAKE_BYTES
-            )
+            host.sent["relayed" if host is via and host is not target else exchange.purpose] += HANDSHAKE_BYTES
             if host.process is not None:
                 host.process.do(HANDSHAKE_S, lambda: None)
         self.handshakes += len(legs)

@@ -19,9 +19,13 @@ def add_arguments(parser: ArgumentParser) -> None:
     parser.add_argument("--link", choices=("lan", "wan"), default="wan")
     parser.add_argument("--hidden", type=float, default=0.3, help="share of sites behind NAT")
     parser.add_argument(
-        "--phases", nargs="+", choices=list(PHASES)[1:], default=list(PHASES)[1:], metavar="PHASE",
+        "--phases",
+        nargs="+",
+        choices=list(PHASES)[1:],
+        default=list(PHASES)[1:],
+        metavar="PHASE",
         help=f"after the start: {', '.join(list(PHASES)[1:])}",
-    )  # fmt: skip
+    )
     parser.add_argument("--traffic", action="store_true", help="show what the bytes were sent for")
 
 

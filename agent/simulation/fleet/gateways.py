@@ -44,9 +44,7 @@ class Gateways:
         """Have some sites forward requests for a model from now on."""
         running = [one.process for one in self._links.hosts.values() if one.process is not None]
         for one in running[:APPLICATIONS]:
-            self._applications[one] = Application(
-                one, model, self._links, self._calls, self._serve, self.times_s
-            )
+            self._applications[one] = Application(one, model, self._links, self._calls, self._serve, self.times_s)
 
     def view_changed(self, process: Process, member: SiteId | None) -> None:
         """Send a change of the view soon."""

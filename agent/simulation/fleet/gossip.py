@@ -75,10 +75,7 @@ class Gossip:
         """Send a message in each way that the site's paths name."""
         site, target, message = process.site, effect.target, effect.message
         member = site.swim.members().get(target)
-        epoch = max(
-            0 if member is None else member.record.boot_epoch,
-            self._ways[process].epochs.get(target, 0),
-        )
+        epoch = max(0 if member is None else member.record.boot_epoch, self._ways[process].epochs.get(target, 0))
         packet = _Packet(message, len(GOSSIP.pack(message)) + PACKET_BYTES, process, target, epoch)
         for hop in site.gossip_paths.hops(target, effect.endpoint, message, self._clock.now):
             self._pass(process, hop, packet, 1)
@@ -107,9 +104,7 @@ class Gossip:
             return
         if receiver.router is None or receiver.router.inbound(hop.address.port, source, now):
             at = now + links.one_way_s(host, receiver)
-            self._clock.call_at(
-                at, self._arrive, receiver.process, Hop(host.id, source), packet, count
-            )
+            self._clock.call_at(at, self._arrive, receiver.process, Hop(host.id, source), packet, count)
 
     def _arrive(self, process: Process, by: Hop, packet: _Packet, count: int) -> None:
         if by.address is None or not process.is_full:
@@ -147,15 +142,11 @@ class Gossip:
             del ways.stays[left]
             if (home := ways.homes.pop(left, None)) is not None:
                 self._note_links(process)
-                home.later(
-                    self._links.one_way_s(process.host, home.host), self._closed, home, process
-                )
+                home.later(self._links.one_way_s(process.host, home.host), self._closed, home, process)
         for new in [one for one in chosen if one not in ways.stays]:
             ways.stays[new] = attempt = object()
             ended = partial(self._moved_in, process, new, attempt)
-            exchange = Exchange(
-                process, self._links.hosts[new], "homes", 0, self._take_guest, ended
-            )
+            exchange = Exchange(process, self._links.hosts[new], "homes", 0, self._take_guest, ended)
             self._calls.begin(exchange, SOCKET_TIMEOUT_S, is_pooled=False)
         if homes != site.swim.record.homes:
             process.feed(HomesChanged(homes))

@@ -71,10 +71,7 @@ class Host:
             peers=self.peers,
             documents=tuple(unpack(Document, row["document"]) for row in tables["documents"]),
             rollouts={
-                row["model"]: (
-                    row["rollout"],
-                    RolloutState(Stage(row["stage"]), Gate(row["gate"]), row["reason"]),
-                )
+                row["model"]: (row["rollout"], RolloutState(Stage(row["stage"]), Gate(row["gate"]), row["reason"]))
                 for row in tables[ROLLOUTS]
             },
             blobs=frozenset(self.blobs),
@@ -176,11 +173,7 @@ class Process:
             waited_s = (self.cpu_s - self._checked_cpu_s) * (1 - 1 / self._plan.cpu_factor)
             if waited_s > STARVED_SHARE * since_s:
                 self._lagged(waited_s - self._reported_s)
-            self._checked_at, self._checked_cpu_s, self._reported_s = (
-                self._clock.now,
-                self.cpu_s,
-                0.0,
-            )
+            self._checked_at, self._checked_cpu_s, self._reported_s = (self._clock.now, self.cpu_s, 0.0)
         self.feed(Woke())
 
     def _lagged(self, lag_s: float) -> None:

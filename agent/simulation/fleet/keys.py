@@ -75,9 +75,7 @@ class ClusterKeys:
         self._identities[identity.site] = identity
         return SiteKeys(private, passport, identity)
 
-    def open(
-        self, keys: SiteKeys, pay: Callable[[float], None]
-    ) -> tuple[TrustLog, KnownIdentities, SiteSigner]:
+    def open(self, keys: SiteKeys, pay: Callable[[float], None]) -> tuple[TrustLog, KnownIdentities, SiteSigner]:
         """What a starting site builds from its keys; ``pay`` gets the CPU seconds of each check."""
 
         def read(passport: Passport, root: bytes) -> Identity:
@@ -98,11 +96,7 @@ class ClusterKeys:
 
 class _PayingSigner(SiteSigner):
     def __init__(
-        self,
-        keys: SiteKeys,
-        identities: KnownIdentities,
-        cluster: ClusterKeys,
-        pay: Callable[[float], None],
+        self, keys: SiteKeys, identities: KnownIdentities, cluster: ClusterKeys, pay: Callable[[float], None]
     ) -> None:
         super().__init__(keys.private, identities)
         self._cluster, self._pay = cluster, pay

@@ -56,9 +56,11 @@ class _Meter:
         running = self._fleet.running()
         cpu_s = (sum(one.cpu_s for one in running) - self._cpu_s) / len(running)
         return {
-            "sent kB/s": self.mean_kb() / seconds, "busiest site kB/s": most / seconds, "CPU %": 100 * cpu_s / seconds,
+            "sent kB/s": self.mean_kb() / seconds,
+            "busiest site kB/s": most / seconds,
+            "CPU %": 100 * cpu_s / seconds,
             "gossip kB/s": fmean(self.kb(one.host, "gossip") for one in running) / seconds,
-        }  # fmt: skip
+        }
 
 
 def _agrees(fleet: Fleet) -> Callable[[Process], bool]:
@@ -112,9 +114,7 @@ def _any_site(fleet: Fleet) -> Process:
 def start(fleet: Fleet) -> Figures:
     """All sites start, and are told of each other as if they had joined."""
     fleet.power_on(fleet.hosts, 1.0)
-    everybody = tuple(
-        Introduction(one.host.keys.passport, one.site.swim.signed) for one in fleet.running()
-    )
+    everybody = tuple(Introduction(one.host.keys.passport, one.site.swim.signed) for one in fleet.running())
     for one in fleet.running():
         one.do(EVENT_S, one.feed, CallReceived(0, one.host.id, Push(everybody, ())))
     fleet.run(2.0)
@@ -253,18 +253,18 @@ def sampling(fleet: Fleet) -> Figures:
     round_s = _wait_for(fleet, the_job, 2)
     sent_kb = {one: meter.kb(one, "jobs") + meter.kb(one, "blobs") for one in fleet.hosts}
     content_kb = max(meter.kb(one, "content") for one in fleet.hosts)
-    _wait_for(
-        fleet, the_job, 3
-    )  # its invitations, like the end of the first, are in the measured time
+    _wait_for(fleet, the_job, 3)  # its invitations, like the end of the first, are in the measured time
     trained = fleet.work.trained
     involved = {one.id for n in (1, 2, 3) for one in trained.get((the_job.id, n), ())}
     others = [one for one in fleet.hosts if one.id not in {*involved, *the_job.committee}]
     figures = {
-        "first round s": first_s, "round s": round_s, "sites that train": len(trained.get((the_job.id, 2), ())),
+        "first round s": first_s,
+        "round s": round_s,
+        "sites that train": len(trained.get((the_job.id, 2), ())),
         "sent by the others kB": sum(sent_kb[one] for one in others if one.has_data),
         "sites without data that are asked": sum(sent_kb[one] > 0 for one in others if not one.has_data),
         "most content sent MB": content_kb / 1e3,
-    }  # fmt: skip
+    }
     fleet.submit(origin, replace(the_job, is_cancelled=True))
     fleet.run(REST_S)
     return figures
@@ -284,20 +284,7 @@ def election(fleet: Fleet) -> Figures:
 
 PHASES: Final[dict[str, Callable[[Fleet], Figures]]] = {
     one.__name__: one
-    for one in (
-        start,
-        deploy,
-        idle,
-        load,
-        change,
-        push,
-        rollout,
-        deaths,
-        partition,
-        power,
-        sampling,
-        election,
-    )
+    for one in (start, deploy, idle, load, change, push, rollout, deaths, partition, power, sampling, election)
 }
 
 
@@ -306,8 +293,10 @@ def run_phase(fleet: Fleet, name: str) -> Figures:
     fleet.wrong_deaths.clear()
     (times_s := fleet.gateways.times_s).clear()
     return PHASES[name](fleet) | {
-        "requests": len(times_s), "failed requests": times_s.count(None), "wrong deaths": len(fleet.wrong_deaths),
-    }  # fmt: skip
+        "requests": len(times_s),
+        "failed requests": times_s.count(None),
+        "wrong deaths": len(fleet.wrong_deaths),
+    }
 
 
 def has_failed(figures: Figures) -> bool:

@@ -28,13 +28,7 @@ class Application:
     """Sends requests as if its own site could not answer them. It does not hedge."""
 
     def __init__(
-        self,
-        process: Process,
-        model: str,
-        links: Links,
-        calls: Calls,
-        serve: Serve,
-        times_s: list[float | None],
+        self, process: Process, model: str, links: Links, calls: Calls, serve: Serve, times_s: list[float | None]
     ) -> None:
         """``times_s`` gets the duration of each request; None if no site answered."""
         self._process, self._model, self._links, self._calls = process, model, links, calls
@@ -86,13 +80,7 @@ class Application:
         return servers == [swim.record.site]
 
     def _ended(
-        self,
-        request: RoutingRequest,
-        began: float,
-        site: Eligibility,
-        before: int,
-        sent_at: float,
-        load: object,
+        self, request: RoutingRequest, began: float, site: Eligibility, before: int, sent_at: float, load: object
     ) -> None:
         latency, now = self._router.latency, self._links.clock.now
         self._in_flight[site.site] -= 1

@@ -11,13 +11,7 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.simulation.fleet.calls import Calls, Exchange
 from agent.simulation.fleet.host import Host, Process
 from agent.simulation.fleet.links import Links
-from agent.site.site_events_and_effects import (
-    BlobFailed,
-    BlobLoaded,
-    BlobStored,
-    FetchBlob,
-    JobEventReceived,
-)
+from agent.site.site_events_and_effects import BlobFailed, BlobLoaded, BlobStored, FetchBlob, JobEventReceived
 
 BLOB_BYTES: Final = 1_000_000
 """Size of a model, of parameters and of an update."""
@@ -121,9 +115,7 @@ class Work:
             sending_s = size / self._links.plan.uplink_bytes_per_s
             sender.uplink_free_at = max(sender.uplink_free_at, now) + sending_s
             # One round trip asks which chunks it has, and one for them.
-            takes_s = (
-                sender.uplink_free_at - now + self._links.stream_s(sender, one.process.host, 4)
-            )
+            takes_s = sender.uplink_free_at - now + self._links.stream_s(sender, one.process.host, 4)
             self.transfer_s[one.process.host.id, one.digest] = sending_s
             one.ends_at = now + takes_s + self._links.plan.commit_s
             if (upstream := self._fetches.get((source, one.digest))) is not None:
@@ -139,16 +131,12 @@ class Work:
             one.process.feed(BlobFailed(one.digest, "its source is gone"))
 
     # --- jobs ------------------------------------------------------------------------------------
-    def begin(
-        self, process: Process, effect: job.Train | job.Evaluate | job.Check | job.Work
-    ) -> None:
+    def begin(self, process: Process, effect: job.Train | job.Evaluate | job.Check | job.Work) -> None:
         """Begin a piece of a job's work."""
         mean_s = TRAIN_S if isinstance(effect, job.Train) else WORK_S
         process.later(mean_s * self._links.rng.uniform(0.5, 1.5), self._end, process, effect)
 
-    def _end(
-        self, process: Process, effect: job.Train | job.Evaluate | job.Check | job.Work
-    ) -> None:
+    def _end(self, process: Process, effect: job.Train | job.Evaluate | job.Check | job.Work) -> None:
         result: job.JobEvent
         match effect:
             case job.Train(the_job, number, base):

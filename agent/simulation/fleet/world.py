@@ -27,17 +27,7 @@ from agent.site.restored_state import SiteCapabilities
 from agent.site.site import Site
 from agent.wire.catalog_documents import Body
 from agent.wire.membership_records import Closed, Endpoint, Signed
-from agent.wire.mesh_calls import (
-    CALLS,
-    REPLIES,
-    Call,
-    DialBack,
-    DialedBack,
-    Introduction,
-    Push,
-    Reply,
-    SyncRequest,
-)
+from agent.wire.mesh_calls import CALLS, REPLIES, Call, DialBack, DialedBack, Introduction, Push, Reply, SyncRequest
 
 DATASET: Final = "data"
 REGION_WIDTH: Final = 0.1
@@ -82,9 +72,7 @@ class Fleet:
         address = public if router is None else f"10.{number >> 8}.{number & 255}.2"
         keys = self._keys.admit(f"site-{number}", f"region-{region}")
         has_data = _is_among(self.plan.sites - 1 - number, self.plan.data_share)
-        host = Host(
-            keys, keys.identity.site, Endpoint(address, PORT, PORT + 1), (x, y), router, has_data
-        )
+        host = Host(keys, keys.identity.site, Endpoint(address, PORT, PORT + 1), (x, y), router, has_data)
         self.links.hosts[host.id] = self.links.at_address[public] = host
         return host
 
@@ -98,9 +86,7 @@ class Fleet:
         """Let time pass."""
         self._clock.run_until(self.now + seconds)
 
-    def wait(
-        self, is_done: Callable[[Process], bool], most_s: float, step_s: float = 0.25
-    ) -> float:
+    def wait(self, is_done: Callable[[Process], bool], most_s: float, step_s: float = 0.25) -> float:
         """Run until each running site has been done at some moment; returns the seconds, or ``NEVER``."""
         began, waiting = self.now, self.running()
         while self.now - began <= most_s:
@@ -129,12 +115,21 @@ class Fleet:
         trust, identities, signer = self._keys.open(host.keys, process.pay)
         datasets: dict[str, tuple[str, ...]] = {DATASET: ("*",)} if host.has_data else {}
         process.site = Site(
-            identity=host.keys.identity, passport=host.keys.passport, endpoint=host.endpoint,
-            boot_epoch=host.boot_epoch, settings=SiteCapabilities(datasets, True, "", 1.0),
-            swim_settings=getattr(Settings, self.plan.link)(), signer=signer, identities=identities, trust=trust,
-            stored=host.stored(), rng=self.rng, now=self.now, wall_offset_s=BEGIN.timestamp(),
+            identity=host.keys.identity,
+            passport=host.keys.passport,
+            endpoint=host.endpoint,
+            boot_epoch=host.boot_epoch,
+            settings=SiteCapabilities(datasets, True, "", 1.0),
+            swim_settings=getattr(Settings, self.plan.link)(),
+            signer=signer,
+            identities=identities,
+            trust=trust,
+            stored=host.stored(),
+            rng=self.rng,
+            now=self.now,
+            wall_offset_s=BEGIN.timestamp(),
             read=self._statements.read,
-        )  # fmt: skip
+        )
         host.peers = ()
         self._gossip.started(process)
         self.gateways.started(process)
@@ -173,9 +168,7 @@ class Fleet:
     def _break_silent(self) -> None:
         self.calls.break_silent()
         self._gossip.break_silent()
-        self._unanswered = {
-            number: one for number, one in self._unanswered.items() if one.caller.is_running
-        }
+        self._unanswered = {number: one for number, one in self._unanswered.items() if one.caller.is_running}
 
     def submit(self, process: Process, *bodies: Body) -> None:
         """Sign documents, and hand them to a site."""
@@ -250,9 +243,14 @@ class Fleet:
 
         caller = asked.caller.host
         test = Exchange(
-            process, caller if caller.router is None else None, asked.purpose, 0,
-            lambda _, one: self.calls.answer(one, True, 0), ended, may_detour=False,
-        )  # fmt: skip
+            process,
+            caller if caller.router is None else None,
+            asked.purpose,
+            0,
+            lambda _, one: self.calls.answer(one, True, 0),
+            ended,
+            may_detour=False,
+        )
         self.calls.begin(test, DIAL_TIMEOUT_S, is_pooled=False)
 
     def _note_death(self, observer: Process, text: str) -> None:

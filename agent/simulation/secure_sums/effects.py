@@ -18,10 +18,7 @@ from agent.simulation.secure_sums.liar import Liar
 from agent.training.update_ranges import parts_of
 from agent.wire.mesh_calls import NoticeReply, Offer
 from agent.wire.messagepack_codec import pack
-from agent.wire.secure_sum_messages import (
-    MaskedVector,
-    SumCohort,
-)
+from agent.wire.secure_sum_messages import MaskedVector, SumCohort
 
 if TYPE_CHECKING:
     from agent.simulation.job_fleet import Fleet
@@ -59,9 +56,7 @@ class SimulatedSums:
         """Do the work after a random time; it may fail."""
         job = effect.job
         if isinstance(effect, job_events.ForgetSecrets):
-            site.secrets = {
-                one for one in site.secrets if one[0] != job.id or one[1] > effect.until
-            }
+            site.secrets = {one for one in site.secrets if one[0] != job.id or one[1] > effect.until}
             return
         fleet, token = self._fleet, effect.token
         try:
@@ -84,9 +79,7 @@ class SimulatedSums:
         self._effects.after(fleet.rng.uniform(*fleet.scenario.work_s) / 4, site, end)
 
     def _result(
-        self,
-        site: JobSite,
-        effect: job_events.Mask | job_events.SumWork | job_events.OpenShares | job_events.Unmask,
+        self, site: JobSite, effect: job_events.Mask | job_events.SumWork | job_events.OpenShares | job_events.Unmask
     ) -> tuple[JobEvent, list[bytes]]:
         token = effect.token
         if isinstance(effect, job_events.Mask | job_events.OpenShares):
@@ -104,10 +97,7 @@ class SimulatedSums:
         if isinstance(effect, job_events.JoinMasked):
             data = _blob([term for one in effect.ranges for term in self._read(site, one)])
             return job_events.WorkDone(token, named(data)), [data]
-        if isinstance(effect, job_events.AddMasked):
-            inputs = effect.parts
-        else:
-            inputs = tuple(one for _, one in effect.envelopes)
+        inputs = effect.parts if isinstance(effect, job_events.AddMasked) else tuple(one for _, one in effect.envelopes)
         terms = {one: self._read(site, one)[0] for one in inputs}
         spoilt = tuple(one for one in inputs if self._effects.is_poisoned(named(terms[one][2][0])))
         if spoilt:
@@ -120,9 +110,7 @@ class SimulatedSums:
     def _read(self, site: JobSite, digest: Digest) -> list[Any]:
         if digest not in site.blobs:
             raise _Unheld
-        terms: list[Any] = literal_eval(
-            self._fleet.evidence.blobs[digest].removeprefix(MASKED).decode()
-        )
+        terms: list[Any] = literal_eval(self._fleet.evidence.blobs[digest].removeprefix(MASKED).decode())
         return terms
 
     def _mask(self, site: JobSite, effect: job_events.Mask) -> tuple[JobEvent, list[bytes]]:
@@ -138,9 +126,7 @@ class SimulatedSums:
         self._read(site, effect.tally)
         opened = self._fleet.books[effect.job.id].opened_for
         opened.setdefault(effect.cohort, set()).add(effect.survivors)
-        return job_events.SharesOpened(
-            effect.token, _shares(site.id, effect.cohort, effect.survivors)
-        )
+        return job_events.SharesOpened(effect.token, _shares(site.id, effect.cohort, effect.survivors))
 
     def _unmask(self, site: JobSite, effect: job_events.Unmask) -> tuple[JobEvent, list[bytes]]:
         cohort, job = effect.cohort, effect.job
@@ -148,9 +134,7 @@ class SimulatedSums:
         found = [] if effect.masked is None else self._read(site, effect.masked)
         kinds = ["envelope", *range(parts_of(job) if found else 0)]
         wanted = [(kind, _name(cohort), sorted(one.key for one in counted)) for kind in kinds]
-        right = {
-            one for one, data in effect.shares if data == _shares(one, cohort, effect.survivors)
-        }
+        right = {one for one, data in effect.shares if data == _shares(one, cohort, effect.survivors)}
         if self._read(site, effect.tally) + found != wanted or len(right) < cohort.threshold:
             self._fleet.evidence.unheld.append(f"the masks of round {cohort.round} do not cancel")
         metrics = summed_metrics(effect.survivors, cohort.base)

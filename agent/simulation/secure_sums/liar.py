@@ -28,9 +28,12 @@ Lie = Literal["", "cohort", "split", "few", "restart", "backup"]
 """What the aggregator tries: a second cohort after a restart of all sites; other survivors for half of the sites; too few survivors; other
 survivors once the sum is open, after all sites were restarted, or restored from a backup."""
 _WAITS_FOR = {
-    "cohort": SignatureWanted, "split": SignatureWanted, "few": SignatureWanted, "restart": SharesReleased,
+    "cohort": SignatureWanted,
+    "split": SignatureWanted,
+    "few": SignatureWanted,
+    "restart": SharesReleased,
     "backup": SharesReleased,
-}  # fmt: skip
+}
 SIGNATURES_KEPT = 256
 ANSWER_S = 0.3
 """Time that a liar gives the sites."""
@@ -85,9 +88,12 @@ class Liar:
             self._open(colluder, others, call, call.survivors[: 2 if lie == "few" else -1])
 
     def _open(
-        self, colluder: JobSite, sites: list[JobSite], call: SignatureWanted | SharesWanted,
+        self,
+        colluder: JobSite,
+        sites: list[JobSite],
+        call: SignatureWanted | SharesWanted,
         survivors: tuple[SiteId, ...],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """Ask ``sites`` to sign these survivors, and then for their shares."""
         fleet, cohort = self._fleet, call.cohort
         context = SimulatedContext(fleet, colluder)
@@ -99,9 +105,7 @@ class Liar:
                 self._signatures.append(signed)
 
         def ask_for_shares() -> None:
-            good = tuple(
-                one for one in self._signatures if signers(context, cohort, survivors, (one,))
-            )
+            good = tuple(one for one in self._signatures if signers(context, cohort, survivors, (one,)))
             self._call(sites, SharesWanted(call.job, cohort, survivors, call.tally, good))
 
         fleet.network.call_at(fleet.network.now + ANSWER_S, ask_for_shares)

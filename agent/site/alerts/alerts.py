@@ -99,20 +99,11 @@ class Alerts:
     def observe(self, causes: Iterable[Cause], now: float) -> None:
         """Take all causes that there are now."""
         present = {one.key: one for one in causes}
-        changed = {
-            key: one
-            for key, one in present.items()
-            if not self._is_open(key) and one.group != ELSEWHERE
-        }
+        changed = {key: one for key, one in present.items() if not self._is_open(key) and one.group != ELSEWHERE}
         if now >= self._settled_at:
-            changed |= {
-                key: one.cause
-                for key, one in self._last.items()
-                if one.is_open and key not in present
-            }
+            changed |= {key: one.cause for key, one in self._last.items() if one.is_open and key not in present}
         self._changed = {
-            key: (cause, self._changed[key][1] if key in self._changed else now)
-            for key, cause in changed.items()
+            key: (cause, self._changed[key][1] if key in self._changed else now) for key, cause in changed.items()
         }
 
     def due(self, now: float, *, is_first: bool) -> list[Cause]:
@@ -127,13 +118,12 @@ class Alerts:
         found += [
             cause
             for key, share in lasted.items()
-            if TOGETHER_SHARE <= share < 1
-            and ((cause := self._changed[key][0]).group, self._is_open(key)) in groups
+            if TOGETHER_SHARE <= share < 1 and ((cause := self._changed[key][0]).group, self._is_open(key)) in groups
         ]
         room = ALERTS_MAX - sum(one.is_open for one in self._last.values())
-        return [one for one in found if self._is_open(one.key)] + [
-            one for one in found if not self._is_open(one.key)
-        ][: max(0, room)]
+        return [one for one in found if self._is_open(one.key)] + [one for one in found if not self._is_open(one.key)][
+            : max(0, room)
+        ]
 
     def tell(self, causes: Iterable[Cause], wall_s: float) -> list[Alert]:
         """Remember that these are told now, and return what to say of each."""
@@ -149,11 +139,7 @@ class Alerts:
             self._last[cause.key] = alert
             self._changed.pop(cause.key, None)
             changed.append(alert)
-        self._last = {
-            key: one
-            for key, one in self._last.items()
-            if one.is_open or abs(wall_s - one.at_s) < DAY_S
-        }
+        self._last = {key: one for key, one in self._last.items() if one.is_open or abs(wall_s - one.at_s) < DAY_S}
         return changed
 
     def _is_open(self, key: str) -> bool:
@@ -168,19 +154,13 @@ class Alerts:
     # --- with the other sites that send alerts ---------------------------------------------------
     def shared(self) -> dict[str, list[object]]:
         """What was told of causes that all see, for those that may have to go on with it."""
-        return {
-            one.cause.key: [one.is_open, one.at_s]
-            for one in self._last.values()
-            if one.cause.group in SHARED
-        }
+        return {one.cause.key: [one.is_open, one.at_s] for one in self._last.values() if one.cause.group in SHARED}
 
     def learn(self, theirs: Mapping[str, object], known: Iterable[Cause], wall_s: float) -> None:
         """Take what another site has told since; ``known``: all that it may have begun to tell."""
         for cause in (*known, *(one.cause for one in self.told)):
             match theirs.get(cause.key):
-                case [bool() as is_open, int() | float() as at_s] if (
-                    at_s < wall_s + CLOCKS_DIFFER_S
-                ):
+                case [bool() as is_open, int() | float() as at_s] if at_s < wall_s + CLOCKS_DIFFER_S:
                     pass
                 case _:
                     continue
@@ -193,6 +173,4 @@ class Alerts:
 
 def senders(members: Iterable[Member]) -> Sequence[SiteId]:
     """Other sites that send alerts now, in the order in which they tell that a site is gone."""
-    return sorted(
-        one.site for one in members if one.record.sends_alerts and one.state in ("alive", "suspect")
-    )
+    return sorted(one.site for one in members if one.record.sends_alerts and one.state in ("alive", "suspect"))

@@ -49,9 +49,7 @@ class LastingAlerts:
         self._sites[site] = {key: one for key, one in known.items() if not one.alert.is_open}
         self._add(site, alerts, now + CONFIRMED_S, now + OVER_S)
 
-    def _add(
-        self, site: str, alerts: Iterable[Alert], open_until: float, over_until: float
-    ) -> None:
+    def _add(self, site: str, alerts: Iterable[Alert], open_until: float, over_until: float) -> None:
         known = self._sites.setdefault(site, {})
         for alert in alerts:
             known.pop(alert.cause.key, None)

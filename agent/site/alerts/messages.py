@@ -66,20 +66,12 @@ class Message:
             lines.append(f"and {self.more} more")
         if self.is_over:
             return "\n".join([f"This is over, says the site {self.site} at {when}:", "", *lines])
-        lines += [
-            "",
-            *(f"Try: {fix}" for fix in dict.fromkeys(one.fix for one in self.causes) if fix),
-        ]
-        lines += [
-            "",
-            f"Reported by the site {self.site} at {when}. Another message follows when it is over.",
-        ]
+        lines += ["", *(f"Try: {fix}" for fix in dict.fromkeys(one.fix for one in self.causes) if fix)]
+        lines += ["", f"Reported by the site {self.site} at {when}. Another message follows when it is over."]
         return "\n".join(lines)
 
 
-def compose(
-    changed: Iterable[Alert], site: str, to: Sequence[str], per_cause: Sequence[str] = ()
-) -> list[Message]:
+def compose(changed: Iterable[Alert], site: str, to: Sequence[str], per_cause: Sequence[str] = ()) -> list[Message]:
     """One message for each cause, or group of causes, that has begun or ended.
 
     ``per_cause``: those of ``to`` that follow each cause by itself; they also get the causes that a message only counts.
@@ -124,9 +116,7 @@ class AlertOutbox:
         added = tuple(name for name in channels if name not in self._channels)
         self._use(channels, self.waiting, added)
 
-    def _use(
-        self, channels: Iterable[str], waiting: Iterable[Message], added: tuple[str, ...]
-    ) -> None:
+    def _use(self, channels: Iterable[str], waiting: Iterable[Message], added: tuple[str, ...]) -> None:
         self._channels, self.waiting = {name: _Channel() for name in channels}, ()
         for message in waiting:
             kept = tuple(name for name in message.to if name in self._channels)
@@ -160,16 +150,12 @@ class AlertOutbox:
         self._tries.pop((message.id, channel), None)
         self._channels[channel] = _Channel()
         kept = [
-            replace(one, to=tuple(to for to in one.to if to != channel))
-            if one.id == message.id
-            else one
+            replace(one, to=tuple(to for to in one.to if to != channel)) if one.id == message.id else one
             for one in self.waiting
         ]
         self.waiting = tuple(one for one in kept if one.to)
 
-    def failed(
-        self, message: Message, channel: str, problem: str, now: float, wait_s: float = 0.0
-    ) -> None:
+    def failed(self, message: Message, channel: str, problem: str, now: float, wait_s: float = 0.0) -> None:
         """Try again later, after longer and longer pauses, and at least ``wait_s`` if the receiver asks for that."""
         known = {one.id for one in self.waiting}
         self._tries = {key: count for key, count in self._tries.items() if key[0] in known}
@@ -181,8 +167,4 @@ class AlertOutbox:
     def problems(self) -> dict[str, str]:
         """Why messages wait, by channel."""
         awaited = {name for message in self.waiting for name in message.to}
-        return {
-            name: one.problem
-            for name, one in self._channels.items()
-            if one.problem and name in awaited
-        }
+        return {name: one.problem for name, one in self._channels.items() if one.problem and name in awaited}

@@ -109,9 +109,7 @@ class ConnectionPlanner:
         found = dict.fromkeys((*addresses_of(record), *self.found_at(site)))
         is_lan_useless = is_hidden(record) and not (is_test or is_private(own.endpoint.host))
         usable = [
-            one
-            for one in found
-            if one not in addresses_of(own) and not (is_lan_useless and is_private(one.host))
+            one for one in found if one not in addresses_of(own) and not (is_lan_useless and is_private(one.host))
         ]
         is_outside = any(not is_private(one.host) for one in usable)
         return tuple(sorted(usable, key=lambda one: is_outside and is_private(one.host)))
@@ -138,9 +136,13 @@ class ConnectionPlanner:
             if one is not None and can_relay(one.record) and (claims := self.claims(one.site)):
                 guess_s = RTT_UNKNOWN_S / 2 if claims.region == region else RTT_UNKNOWN_S
                 candidate = HomeCandidate(
-                    one.site, claims.region, distance_s(one.site) or guess_s, one.state == "alive",
-                    self.is_public(one.site), allows(folded(claims.jurisdiction)),
-                )  # fmt: skip
+                    one.site,
+                    claims.region,
+                    distance_s(one.site) or guess_s,
+                    one.state == "alive",
+                    self.is_public(one.site),
+                    allows(folded(claims.jurisdiction)),
+                )
                 if one.state in REACHABLE:
                     living.append(candidate)
                 elif candidate.is_public:
@@ -172,9 +174,7 @@ class ConnectionPlanner:
         return is_within(place, allowed, self.groups())
 
     # --- ways ------------------------------------------------------------------------------------
-    def ways(
-        self, site: SiteId, now: float, *, is_guest: bool, may_detour: bool, may_relay: bool = True
-    ) -> list[Way]:
+    def ways(self, site: SiteId, now: float, *, is_guest: bool, may_detour: bool, may_relay: bool = True) -> list[Way]:
         """The ways to try, in order.
 
         Args:
@@ -218,9 +218,7 @@ class ConnectionPlanner:
         others: Sequence[SiteId] = relays(site, among, self.jurisdiction)
         if not has_one_port(record):  # it waits at the first ones
             here = [own.site] if self.waits_here(site) else []
-            return (
-                here + [one for one in others if not self.refusal(one, own.site, site)][:RELAYS_MAX]
-            )
+            return here + [one for one in others if not self.refusal(one, own.site, site)][:RELAYS_MAX]
         others = [
             one
             for one in others
@@ -234,9 +232,7 @@ class ConnectionPlanner:
     def _living(self, sites: Sequence[SiteId]) -> list[SiteId]:
         """Those that are alive, then the suspects."""
         states = {site: one.state for site in sites if (one := self.members.get(site))}
-        return [
-            site for wanted in ("alive", "suspect") for site in states if states[site] == wanted
-        ]
+        return [site for wanted in ("alive", "suspect") for site in states if states[site] == wanted]
 
     def has_relay_failed(self, relay: SiteId) -> bool:
         """Whether connections through a relay are lost."""
@@ -245,11 +241,7 @@ class ConnectionPlanner:
     def obstacle(self, site: SiteId) -> str:
         """Why residency leaves no way to a member, if both sites are hidden; else empty."""
         own, record = self.own(), self.record(site)
-        if (
-            record is None
-            or not (is_hidden(own) and is_hidden(record))
-            or self._memory(site).way == DIRECT
-        ):
+        if record is None or not (is_hidden(own) and is_hidden(record)) or self._memory(site).way == DIRECT:
             return ""
         relays_in_reach = self._living(list(dict.fromkeys((*record.homes, *own.homes))))
         refusals = [self.refusal(one, own.site, site) for one in relays_in_reach]

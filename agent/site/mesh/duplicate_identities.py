@@ -98,9 +98,7 @@ class DuplicateIdentities:
         """The latest finding about it."""
 
     # --- this site's own key ---------------------------------------------------------------------
-    def check_own(
-        self, record: SiteRecord, now: float, here: Endpoint, *, is_live: bool
-    ) -> DuplicateFinding | None:
+    def check_own(self, record: SiteRecord, now: float, here: Endpoint, *, is_live: bool) -> DuplicateFinding | None:
         """Check a record signed by this site's key; None if this process made it.
 
         Args:
@@ -122,8 +120,7 @@ class DuplicateIdentities:
                 self._must_leave(record)
                 if is_comparable
                 else (
-                    (record.boot_epoch, record.mark)
-                    > (self._boot_epoch, self._mark)  # as the other decides
+                    (record.boot_epoch, record.mark) > (self._boot_epoch, self._mark)  # as the other decides
                 )
             )
             that_leaves = "that one has to leave the mesh"
@@ -163,16 +160,12 @@ class DuplicateIdentities:
         ahead = other.boot_epoch - self._boot_epoch
         if other.mark[0] == self._mark[0] and abs(ahead) >= RESTORED_STARTS:
             return ahead > 0
-        return _start_order(self._mark, self._boot_epoch) > _start_order(
-            other.mark, other.boot_epoch
-        )
+        return _start_order(self._mark, self._boot_epoch) > _start_order(other.mark, other.boot_epoch)
 
     def stay_out(self) -> str:
         """This process is known to be a copy before it has sent anything; returns the finding."""
         self.state = "left"
-        self.text = (
-            f"{DUPLICATE}: this machine has a copy of another's state folder; {_THIS_LEAVES}"
-        )
+        self.text = f"{DUPLICATE}: this machine has a copy of another's state folder; {_THIS_LEAVES}"
         return self.text
 
     # --- others' keys ----------------------------------------------------------------------------

@@ -101,9 +101,7 @@ class InboundReachability:
 
         ``sites``: those that have changed; None: any.
         """
-        if self._is_decided or not all(
-            is_private(one.host) for one in addresses_of(self._swim.record)
-        ):
+        if self._is_decided or not all(is_private(one.host) for one in addresses_of(self._swim.record)):
             return
         if (sites is None or any(map(self._is_public, sites))) and self._askable()[1]:
             self._is_decided, self._ports = True, Closed.MESH | Closed.DATA
@@ -128,9 +126,7 @@ class InboundReachability:
             return
         alive, self._is_public_asked = self._askable()
         self._is_costly = self._swim.is_metered or all(one.record.is_metered for one in alive)
-        self._next_at = now + (
-            METERED_PAUSE_S / 12 if alive and self._is_costly else CLOSED_PAUSE_S
-        )
+        self._next_at = now + (METERED_PAUSE_S / 12 if alive and self._is_costly else CLOSED_PAUSE_S)
         self._votes, self.evidence = [], self.evidence if alive else ()
         count = 1 if self._equal_results else ASKED
         self._lag_s, self._is_sample = 0.0, count == 1 < len(alive)

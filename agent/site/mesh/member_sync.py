@@ -16,14 +16,7 @@ from agent.identity.trust_log import TrustLog
 from agent.membership.member_addresses import has_digests
 from agent.membership.settings import SMALL_SITES
 from agent.membership.swim import Swim
-from agent.site.mesh.member_tree import (
-    Head,
-    MemberTree,
-    mask_of,
-    pack_heads,
-    parts_in,
-    unpack_heads,
-)
+from agent.site.mesh.member_tree import Head, MemberTree, mask_of, pack_heads, parts_in, unpack_heads
 from agent.wire.membership_records import Passport, Signed
 from agent.wire.mesh_calls import PARTS, Introduction, MemberHead, SyncReply, SyncRequest
 
@@ -80,9 +73,7 @@ def _has_evidence_for(head: Head, other: Head) -> bool:
 class MemberSync:
     """Fills and reads the members' fields of sync messages."""
 
-    def __init__(
-        self, passport: Passport, identities: KnownIdentities, swim: Swim, trust: TrustLog
-    ) -> None:
+    def __init__(self, passport: Passport, identities: KnownIdentities, swim: Swim, trust: TrustLog) -> None:
         """``passport`` is this site's."""
         self._me, self._passport, self._issued_at = swim.record.site, passport, 0
         self._identities, self._swim, self._trust = identities, swim, trust
@@ -217,9 +208,11 @@ class MemberSync:
         if member is None:
             return None
         return Head(
-            site[:SHORT_ID_BYTES], member.record.sequence, _issued_at(self._identities.known(site)),
+            site[:SHORT_ID_BYTES],
+            member.record.sequence,
+            _issued_at(self._identities.known(site)),
             member.state != "alive" and self._swim.is_condemned(site),
-        )  # fmt: skip
+        )
 
     def _current(self) -> MemberTree:
         self._tree.update((self._me, *self._swim.take_touched()))
@@ -233,9 +226,7 @@ class MemberSync:
             if _has_evidence_for(mine, theirs):
                 condemned.append(site)
             has_passport = mine.issued_at > theirs.issued_at
-            if not _has_record_for(mine, theirs) or (
-                has_passport and self._has_expired(site, wall_s)
-            ):
+            if not _has_record_for(mine, theirs) or (has_passport and self._has_expired(site, wall_s)):
                 continue
             if room <= 0:
                 answer.is_all = False
@@ -288,9 +279,7 @@ class MemberSync:
         answer = self._with_passports(newer, asker)
         refused = self._trust.revoked() | self._identities.retired()
         answer.wanted = tuple(
-            site
-            for site, head in sorted(theirs.items())
-            if _is_ahead(head, mine.get(site)) and site not in refused
+            site for site, head in sorted(theirs.items()) if _is_ahead(head, mine.get(site)) and site not in refused
         )
         return answer
 

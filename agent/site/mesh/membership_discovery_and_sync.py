@@ -54,16 +54,7 @@ from agent.wire.catalog_documents import Document
 from agent.wire.gossip import CatalogChange
 from agent.wire.limits import RUMOR_BYTES_MAX
 from agent.wire.membership_records import STATEMENTS, Closed, Endpoint, Passport, SiteRecord
-from agent.wire.mesh_calls import (
-    Call,
-    Declined,
-    Done,
-    Introduction,
-    Push,
-    SyncReply,
-    SyncRequest,
-    TrustHeads,
-)
+from agent.wire.mesh_calls import Call, Declined, Done, Introduction, Push, SyncReply, SyncRequest, TrustHeads
 from agent.wire.messagepack_codec import pack
 
 SYNC_TIMEOUT_S = 10.0
@@ -86,14 +77,10 @@ class MembersHost(Protocol):
     def emit(self, *effects: SiteEffect) -> None:
         """Add effects, to be carried out after those before them."""
 
-    def ask(
-        self, site: SiteId | None, endpoint: Endpoint, message: Call, timeout_s: float, then: Then
-    ) -> None:
+    def ask(self, site: SiteId | None, endpoint: Endpoint, message: Call, timeout_s: float, then: Then) -> None:
         """Call a site (None: any site at that address); ``then`` gets the result."""
 
-    def take_documents(
-        self, documents: tuple[Document, ...], now: float, *, has_more: bool = False
-    ) -> list[str]:
+    def take_documents(self, documents: tuple[Document, ...], now: float, *, has_more: bool = False) -> list[str]:
         """Merge documents; returns why each was refused, empty if it was taken.
 
         ``has_more``: further documents follow at once.
@@ -144,27 +131,21 @@ class SiteMembership:
         self._host, self._rng, self._identities = host, rng, identities
         self._emit, self._own_claims = host.emit, identity.claims
         self.duplicates = DuplicateIdentities(me, record.boot_epoch, record.mark)
-        self.swim = Swim(
-            record=record, signer=signer, settings=settings, rng=rng, now=now, read=read
-        )
+        self.swim = Swim(record=record, signer=signer, settings=settings, rng=rng, now=now, read=read)
         self.discovery, self.reachability = Discovery(rng), Reachability()
         self.joining: JoinBatching[SyncRequest] = JoinBatching()
-        self.state_sync = StateSync(
-            me, passport, identities, self.swim, catalog, clock, trust, history
-        )
+        self.state_sync = StateSync(me, passport, identities, self.swim, catalog, clock, trust, history)
         self.inventories = ModelListFetch(self.swim, rng, host.ask, self.step)
         self.gossip_paths = GossipPaths(lambda: self.swim.record, self.swim.members())
         self.planner = ConnectionPlanner(
-            lambda: self.swim.record, self.swim.members(), self._claims, lambda: identities.groups,
+            lambda: self.swim.record,
+            self.swim.members(),
+            self._claims,
+            lambda: identities.groups,
             self.discovery.found_at,
-        )  # fmt: skip
+        )
         self.inbound = InboundReachability(
-            self.swim,
-            rng,
-            host.ask,
-            self._inbound_changed,
-            self.planner.is_public,
-            self.gossip_paths.links,
+            self.swim, rng, host.ask, self._inbound_changed, self.planner.is_public, self.gossip_paths.links
         )
         self.state_sync.recertified(passport, identity)
         identities.learn_retired(identity)
@@ -192,9 +173,12 @@ class SiteMembership:
     def wake_at(self) -> float:
         """When the next timer is due."""
         return min(
-            self.swim.wake_at(), self.discovery.wake_at(), self.joining.due_at,
-            self.inventories.wake_at(), self.inbound.wake_at(),
-        )  # fmt: skip
+            self.swim.wake_at(),
+            self.discovery.wake_at(),
+            self.joining.due_at,
+            self.inventories.wake_at(),
+            self.inbound.wake_at(),
+        )
 
     def woke(self, now: float) -> None:
         """Do what is due."""
@@ -220,9 +204,7 @@ class SiteMembership:
             why = closed_reason(closed, self.swim.record.endpoint)
             self._emit(Noted(f"other sites cannot call this one: {why}", is_warning=True))
         elif closed & Closed.MESH:
-            self._emit(
-                Noted("other sites cannot call this one, so it keeps connections to two homes")
-            )
+            self._emit(Noted("other sites cannot call this one, so it keeps connections to two homes"))
         else:
             self._emit(Noted("other sites can call this one"))
         self.step(swim_events.LocalChanged(closed=int(closed)), now)
@@ -302,9 +284,7 @@ class SiteMembership:
                     self.inventories.changed(site, now)
                     name = self._name(site)
                     was = "" if before is None else f" (was {before})"
-                    self._emit(
-                        Noted(f"{name} is {after}{was}", after == "dead"), GatewayChanged(site)
-                    )
+                    self._emit(Noted(f"{name} is {after}{was}", after == "dead"), GatewayChanged(site))
                 case swim_events.RecordChanged(site, record, has_other_address):
                     if has_other_address:
                         self._emit(MemberMoved(site, record.endpoint.host))
@@ -359,9 +339,7 @@ class SiteMembership:
             wall_s = self._host.wall_s(now)
             day = datetime.fromtimestamp(wall_s, UTC).date()
             row = {"key": VOTING_BARRED_KEY, "value": f"{self.me.hex()} {day} {COPIED}"}
-            self._emit(
-                Persist((Put("meta", row), lost_at(wall_s))), Noted(finding.text, is_warning=True)
-            )
+            self._emit(Persist((Put("meta", row), lost_at(wall_s))), Noted(finding.text, is_warning=True))
             self._host.bar_from_voting(finding.text, wall_s)
         if finding.call is not None:
             self._sync(self.me, finding.call)
@@ -373,26 +351,22 @@ class SiteMembership:
         passport = self._identities.passport(site)
         if passport is not None:
             row: dict[str, Scalar] = {
-                "site": site, "record": record, "signature": signature,
-                "passport": pack(passport), "seen_at": 0.0,
-            }  # fmt: skip
+                "site": site,
+                "record": record,
+                "signature": signature,
+                "passport": pack(passport),
+                "seen_at": 0.0,
+            }
             self._emit(Persist((Put("peers", row),)))
 
     def introduce(
-        self,
-        introductions: Sequence[Introduction],
-        now: float,
-        *,
-        is_from_book: bool = False,
-        is_caller: bool = False,
+        self, introductions: Sequence[Introduction], now: float, *, is_from_book: bool = False, is_caller: bool = False
     ) -> None:
         """Admit sites with a valid passport and take their records."""
         admitted = self.state_sync.admit(tuple(introductions), self._host.wall_s(now))
         if admitted:
             records = tuple(one.record for one in admitted)
-            self.step(
-                swim_events.Introduced(records, is_from_book, not is_from_book, is_caller), now
-            )
+            self.step(swim_events.Introduced(records, is_from_book, not is_from_book, is_caller), now)
         self._passports_changed(now)
 
     def _passports_changed(self, now: float) -> None:
@@ -433,9 +407,7 @@ class SiteMembership:
         if self.is_isolated:
             alive = {}  # nobody answers any more; a call shows the reason
         # The private address of a hidden site elsewhere may be that of a new one in this network.
-        records = [
-            one.record for one in alive.values() if not (is_hidden(one.record) and one.record.homes)
-        ]
+        records = [one.record for one in alive.values() if not (is_hidden(one.record) and one.record.homes)]
         own = self.swim.record.endpoint
         addresses = {(one.host, one.port) for record in records for one in addresses_of(record)}
         addresses |= {(one.endpoint.host, one.endpoint.mesh_port) for one in records}
@@ -459,17 +431,13 @@ class SiteMembership:
             elif not error:
                 error = reply.reason if isinstance(reply, Declined) else "no answer"
             self._syncing.discard(address)
-            self.discovery.attempt_ended(
-                endpoint, error, who, at, cause=ended.cause, is_me=who == self.me
-            )
+            self.discovery.attempt_ended(endpoint, error, who, at, cause=ended.cause, is_me=who == self.me)
             if site is None:
                 self.inbound.members_changed(at)  # a member may be known at a public address now
                 self.contact_candidates(at)  # a slot is free for the next address
             target = who if who is not None else site
             if target is not None:
-                self.reachability.record_call(
-                    target, at, ended.cause if error else UnreachableReason.ANSWERED, error
-                )
+                self.reachability.record_call(target, at, ended.cause if error else UnreachableReason.ANSWERED, error)
             if target is not None and target != self.me:
                 self.step(swim_events.SyncEnded(target, not error), at)
 
@@ -479,13 +447,7 @@ class SiteMembership:
         self._host.ask(site, endpoint, request, timeout_s, answered)
 
     def _synced(
-        self,
-        who: SiteId | None,
-        endpoint: Endpoint,
-        reply: SyncReply,
-        page: int,
-        reason: str,
-        now: float,
+        self, who: SiteId | None, endpoint: Endpoint, reply: SyncReply, page: int, reason: str, now: float
     ) -> None:
         """Apply the reply, push what the other side lacks, and go on while either has more."""
         has_learned = self.learn_trust(reply.trust_entries, reply.trust, now)

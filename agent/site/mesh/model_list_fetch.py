@@ -30,9 +30,7 @@ RETRY_S, RETRY_S_MAX = 1.0, 60.0
 class ModelListFetch:
     """The lists that this site lacks, and when to request them."""
 
-    def __init__(
-        self, swim: Swim, rng: Random, ask: AskSite, tell: Callable[[InventoryTold, float], None]
-    ) -> None:
+    def __init__(self, swim: Swim, rng: Random, ask: AskSite, tell: Callable[[InventoryTold, float], None]) -> None:
         """``tell`` gives an event to membership."""
         self._swim, self._rng, self._ask, self._tell = swim, rng, ask, tell
         self._due: dict[SiteId, float] = {}

@@ -208,17 +208,13 @@ class Discovery:
                 del self._hints[key]
 
     def _limit_answered(self) -> None:
-        answered = [
-            key for key, hint in self._hints.items() if hint.has_answered and not hint.is_configured
-        ]
+        answered = [key for key, hint in self._hints.items() if hint.has_answered and not hint.is_configured]
         if len(answered) > ANSWERED_MAX:
             answered.sort(key=lambda key: self._hints[key].learned_at)
             del self._hints[answered[0]]
 
     # --- trying ----------------------------------------------------------------------------------
-    def take_due(
-        self, now: float, met: set[tuple[str, int]], alive: Collection[SiteId] = ()
-    ) -> list[Hint]:
+    def take_due(self, now: float, met: set[tuple[str, int]], alive: Collection[SiteId] = ()) -> list[Hint]:
         """Return the addresses to try now, and mark them as being tried.
 
         Args:
@@ -276,9 +272,7 @@ class Discovery:
             return
         hint.is_being_tried = False
         hint.failures = hint.failures + 1 if error else 0
-        hint.cause = (
-            cause if error else UnreachableReason.MYSELF if is_me else UnreachableReason.ANSWERED
-        )
+        hint.cause = cause if error else UnreachableReason.MYSELF if is_me else UnreachableReason.ANSWERED
         hint.detail = error
         for mechanism in hint.mechanisms:
             self.outcomes[mechanism, hint.cause] += 1
@@ -298,9 +292,7 @@ class Discovery:
         """
         self._wake_at = None
         for hint in self._hints.values():
-            if hint.failures or (
-                is_alone and hint.cause in {UnreachableReason.MET, UnreachableReason.ANSWERED}
-            ):
+            if hint.failures or (is_alone and hint.cause in {UnreachableReason.MET, UnreachableReason.ANSWERED}):
                 hint.failures, hint.next_at = 0, now
 
     def wake_at(self) -> float:

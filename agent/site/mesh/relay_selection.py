@@ -20,18 +20,10 @@ WAITING_RELAYS: Final = 4
 ANYWHERE: Final = "*"
 
 
-def relays(
-    site: SiteId,
-    members: Mapping[SiteId, Member],
-    jurisdiction: Callable[[SiteId], str],
-) -> tuple[SiteId, ...]:
+def relays(site: SiteId, members: Mapping[SiteId, Member], jurisdiction: Callable[[SiteId], str]) -> tuple[SiteId, ...]:
     """The living members that others can call, in the order to try them: first those in the jurisdiction of ``site``."""
     home = jurisdiction(site)
-    able = [
-        one
-        for one in members.values()
-        if one.state == "alive" and one.site != site and not one.record.closed
-    ]
+    able = [one for one in members.values() if one.state == "alive" and one.site != site and not one.record.closed]
 
     def place(one: Member) -> tuple[bool, bytes]:
         digest = sha256(b"atoll relay\0" + site + one.site).digest()

@@ -83,10 +83,7 @@ class RemovedKeys:
         Raises:
             Refused, Malformed: it never was valid.
         """
-        former = (
-            *self._catalog.of_kind(Submitter),
-            *(one for _, one in self.orphans.of_kind(Submitter)),
-        )
+        former = (*self._catalog.of_kind(Submitter), *(one for _, one in self.orphans.of_kind(Submitter)))
         submitters = (replace(one, is_active=True) for one in former)
         body = check_document(document, self._trust.every_admin(), submitters)
         valid = self._catalog.get(key_of(body))

@@ -31,27 +31,10 @@ from agent.site.long_site_lists import reads_long_lists
 from agent.site.mesh.member_sync import MemberSync
 from agent.site.mesh.removed_keys import RemovedKeys
 from agent.site.site_events_and_effects import Noted, Persist, SiteEffect
-from agent.wire.catalog_documents import (
-    BODIES,
-    Body,
-    Document,
-    Key,
-    ModelVersion,
-    Review,
-    Reviewer,
-    Submitter,
-    key_of,
-)
+from agent.wire.catalog_documents import BODIES, Body, Document, Key, ModelVersion, Review, Reviewer, Submitter, key_of
 from agent.wire.limits import HEADS_MAX
 from agent.wire.membership_records import Feature, Passport
-from agent.wire.mesh_calls import (
-    PRINT_BYTES,
-    Introduction,
-    Push,
-    SyncReply,
-    SyncRequest,
-    TrustHeads,
-)
+from agent.wire.mesh_calls import PRINT_BYTES, Introduction, Push, SyncReply, SyncRequest, TrustHeads
 
 DOCUMENTS_PER_MESSAGE_MAX = 128
 LISTED_MAX = 1000
@@ -117,18 +100,19 @@ class StateSync:
         """Use this site's renewed passport from now on."""
         self.members.recertified(passport, identity)
 
-    def request(
-        self, to: SiteId | None = None, reason: str = "", *, is_next_page: bool = False
-    ) -> SyncRequest:
+    def request(self, to: SiteId | None = None, reason: str = "", *, is_next_page: bool = False) -> SyncRequest:
         """Build a request that says what this site has, in the shortest form that ``to`` understands."""
         has_tree = self.members.has_tree(to)
         is_routine = has_tree and reason in (PERIODIC, VIEWS_DIFFER)
         is_fetch = has_tree and reason == CATALOG_DIFFERS
         knows_us = is_routine or is_fetch or (has_tree and is_next_page)
         base = SyncRequest(
-            self.members.me(has_passport=not knows_us), (), (),
-            load_percent=self._swim.vitals.load_percent, skips_members=is_fetch,
-        )  # fmt: skip
+            self.members.me(has_passport=not knows_us),
+            (),
+            (),
+            load_percent=self._swim.vitals.load_percent,
+            skips_members=is_fetch,
+        )
         if is_routine and not is_next_page and not self._trust.trouble:
             base = replace(base, trust_digest=self._trust.digest8)
         else:
@@ -158,10 +142,7 @@ class StateSync:
     def note_reply(self, site: SiteId, reply: SyncReply) -> None:
         """Note which message forms a member understands, and where its catalog differs."""
         is_member = site in self._swim.members()
-        for readers, knows in (
-            (self._print_readers, reply.knows_prints),
-            (self._part_readers, reply.knows_parts),
-        ):
+        for readers, knows in ((self._print_readers, reply.knows_prints), (self._part_readers, reply.knows_parts)):
             if knows and is_member:
                 readers.add(site)
             else:
@@ -171,9 +152,7 @@ class StateSync:
         elif not reply.has_more:
             self._differing.pop(site, None)
 
-    def answer(
-        self, request: SyncRequest, asker: SiteId | None = None, wall_s: float = 0.0
-    ) -> SyncReply:
+    def answer(self, request: SyncRequest, asker: SiteId | None = None, wall_s: float = 0.0) -> SyncReply:
         """Reply with what the caller lacks (accusations against it included), and list what it should push."""
         members = self.members.answer(request, asker, wall_s)
         is_all = members.is_all
@@ -195,13 +174,22 @@ class StateSync:
         has_same_trust = request.trust_digest == self._trust.digest8 and not self._trust.trouble
         is_all_trust = is_all_trust and (has_same_trust or not request.trust_digest)
         return SyncReply(
-            tuple(members.members), documents, members.wanted, difference.wanted,
-            has_more=not (is_all and is_all_trust), trust=None if has_same_trust else self._trust.heads(),
-            trust_entries=entries, wall_ms=max(0, int(wall_s * 1000)),
-            wanted_prints=difference.wanted_prints, knows_prints=True, knows_parts=True, parts=parts,
-            load_percent=self._swim.vitals.load_percent, member_parts=members.parts,
+            tuple(members.members),
+            documents,
+            members.wanted,
+            difference.wanted,
+            has_more=not (is_all and is_all_trust),
+            trust=None if has_same_trust else self._trust.heads(),
+            trust_entries=entries,
+            wall_ms=max(0, int(wall_s * 1000)),
+            wanted_prints=difference.wanted_prints,
+            knows_prints=True,
+            knows_parts=True,
+            parts=parts,
+            load_percent=self._swim.vitals.load_percent,
+            member_parts=members.parts,
             wanted_heads=members.wanted_heads,
-        )  # fmt: skip
+        )
 
     def push(self, reply: SyncReply, to: SiteId | None = None) -> tuple[Push | None, bool]:
         """Return a ``Push`` with what the other side lacks (None: nothing), and whether that is all of it."""
@@ -220,9 +208,7 @@ class StateSync:
         something = members or documents or entries
         return (Push(members, documents, entries) if something else None), is_all
 
-    def _readable(
-        self, documents: tuple[Document, ...], site: SiteId | None
-    ) -> tuple[Document, ...]:
+    def _readable(self, documents: tuple[Document, ...], site: SiteId | None) -> tuple[Document, ...]:
         """Leave out what an older site cannot read, for which it would drop the whole message, and what it would refuse."""
         member = None if site is None else self._swim.members().get(site)
         catalog = self._catalog
@@ -234,8 +220,7 @@ class StateSync:
         return tuple(
             one
             for one in documents
-            if one.signature not in catalog.long
-            and (one.signature not in catalog.reviews or one.author in admins)
+            if one.signature not in catalog.long and (one.signature not in catalog.reviews or one.author in admins)
         )
 
     def _trust_lacking(self, theirs: TrustHeads | None) -> tuple[tuple[bytes, ...], bool]:
@@ -270,9 +255,7 @@ class StateSync:
                 reasons.append("")
         return writes, tuple(reasons)
 
-    def remove_refused(
-        self, writes: Sequence[Write]
-    ) -> tuple[tuple[SiteId, ...], list[SiteEffect]]:
+    def remove_refused(self, writes: Sequence[Write]) -> tuple[tuple[SiteId, ...], list[SiteEffect]]:
         """Remove members that the trust log, changed by ``writes``, no longer admits."""
         gone = [site for site in self._swim.members() if self._identities.get(site) is None]
         forgotten = (Delete("peers", (site,)) for site in gone)
@@ -348,10 +331,7 @@ class StateSync:
     def _admins_first(self, documents: Sequence[Document]) -> list[tuple[int, Document]]:
         """Documents with their indices; admins' first, because they say who else may sign."""
         signers, former = self._trust.signers(), self._trust.every_admin()
-        return sorted(
-            enumerate(documents),
-            key=lambda one: (one[1].author not in signers, one[1].author not in former),
-        )
+        return sorted(enumerate(documents), key=lambda one: (one[1].author not in signers, one[1].author not in former))
 
     def come_back(self) -> list[Key]:
         """Documents that were replaced here once, and came back when an earlier release dropped their successor."""

@@ -129,9 +129,7 @@ class BlobRetention:
     def _packages(self) -> dict[Digest, list[tuple[str, BlobUse]]]:
         """Packages of the agent, which sites fetch from each other."""
         return {
-            Digest(build.manifest): [
-                (f"Atoll {release.version} for {build.machine}", BlobUse.NAMED)
-            ]
+            Digest(build.manifest): [(f"Atoll {release.version} for {build.machine}", BlobUse.NAMED)]
             for release in self._catalog.of_kind(Release)
             for build in release.builds
         }

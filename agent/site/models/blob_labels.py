@@ -23,9 +23,7 @@ class BlobLabels(MutableMapping[Digest, tuple[str, ...]]):
         """Let members fetch the blob."""
         self.give(digest, label, None)
 
-    def give(
-        self, digest: Digest, label: tuple[str, ...], readers: tuple[SiteId, ...] | None
-    ) -> None:
+    def give(self, digest: Digest, label: tuple[str, ...], readers: tuple[SiteId, ...] | None) -> None:
         """Set the label; ``readers``: as in ``agent.federation.state.events.Label``."""
         before = self._labels.get(digest), self.readers(digest)
         if readers is None:

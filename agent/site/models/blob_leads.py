@@ -22,12 +22,7 @@ class BlobLeads:
     """Reads catalog, jobs and members; changes nothing."""
 
     def __init__(
-        self,
-        catalog: Catalog,
-        swim: Swim,
-        identities: KnownIdentities,
-        site_jobs: SiteJobs,
-        versions: ModelVersions,
+        self, catalog: Catalog, swim: Swim, identities: KnownIdentities, site_jobs: SiteJobs, versions: ModelVersions
     ) -> None:
         """``versions`` says where replicas are placed."""
         self._catalog, self._swim, self._identities = catalog, swim, identities
@@ -63,9 +58,7 @@ class BlobLeads:
         """The job that has published a version, if one has."""
         jobs = (one for one in self._catalog.of_kind(Job) if one.publish == version.name)
         named = ((one, version_name(one.id)) for one in jobs)
-        return next(
-            (one for one, name in named if version.version in (name, load_version(name))), None
-        )
+        return next((one for one, name in named if version.version in (name, load_version(name))), None)
 
     def _keepers(self, job: Job) -> tuple[SiteId, ...]:
         """The sites that store a job's files: its aggregator and its committee."""

@@ -83,12 +83,7 @@ class BlobSearch:
     """The running searches. Each ends with the ``BlobStored`` or ``BlobFailed`` of its last ``FetchBlob``."""
 
     def __init__(
-        self,
-        swim: Swim,
-        identities: KnownIdentities,
-        rng: Random,
-        emit: Callable[[SiteEffect], None],
-        ask: AskSite,
+        self, swim: Swim, identities: KnownIdentities, rng: Random, emit: Callable[[SiteEffect], None], ask: AskSite
     ) -> None:
         """``emit`` takes effects in order."""
         self._swim, self._identities, self._rng = swim, identities, rng
@@ -209,9 +204,7 @@ class BlobSearch:
         first, asked.up_to = asked.up_to, asked.up_to + count
         share = (members[(first + at) % len(members)] for at in range(min(count, len(members))))
         likely = (*leads.origins, *self._best(leads.holders(), PARENTS), *self._guesses(leads))
-        search.unasked = deque(
-            one for one in dict.fromkeys((*likely, *share)) if one not in asked.holders
-        )
+        search.unasked = deque(one for one in dict.fromkeys((*likely, *share)) if one not in asked.holders)
         self._ask_next(digest, search)
 
     def _ask_next(self, digest: Digest, search: _Search) -> None:
@@ -224,9 +217,7 @@ class BlobSearch:
         if not search.open_calls:  # this fetch gives the reason for the operator
             self._try_last(digest, search, search.sources)
 
-    def _answered(
-        self, digest: Digest, search: _Search, site: SiteId, _now: float, *, is_held: bool
-    ) -> None:
+    def _answered(self, digest: Digest, search: _Search, site: SiteId, _now: float, *, is_held: bool) -> None:
         search.open_calls -= 1
         if self._searches.get(digest) is not search or search.is_last_try:
             return

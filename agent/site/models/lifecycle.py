@@ -14,14 +14,7 @@ from agent.foundation.database_write_requests import Delete, Put, Scalar
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
 from agent.site.code_permission import CodePermission
-from agent.site.site_events_and_effects import (
-    Judged,
-    LoadModel,
-    Noted,
-    Persist,
-    SiteEffect,
-    UnloadModel,
-)
+from agent.site.site_events_and_effects import Judged, LoadModel, Noted, Persist, SiteEffect, UnloadModel
 from agent.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import BEING_LOADED, BEING_READ, model_key
@@ -32,12 +25,8 @@ RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
 REASON_CHARS_MAX = 400
 STUCK_AFTER = 4
 """Failed fetches, some seconds apart; by then a full disk has had time to be cleared."""
-_REMEDY = (
-    "atoll model push FILE --name {0.name} --version {0.version} with the same file repairs it"
-)
-DAMAGED = (
-    f"its file on this site's disk is damaged; other sites are asked for it, and {_REMEDY} too"
-)
+_REMEDY = "atoll model push FILE --name {0.name} --version {0.version} with the same file repairs it"
+DAMAGED = f"its file on this site's disk is damaged; other sites are asked for it, and {_REMEDY} too"
 BEYOND_REPAIR = f"its file on this site's disk is damaged and no other site can send it; {_REMEDY}"
 
 Stage = Literal["fetching", "held", "loading", "ready", "refused"]
@@ -121,9 +110,7 @@ class SiteModels:
         """Serve exactly these versions; ``unable``: why some of them cannot be served here."""
         wanted = {model_key(v.name, v.version): v for v in versions}
         gone = [key for key in self.items if key not in wanted]
-        effects: list[SiteEffect] = [
-            UnloadModel(key) for key in gone if self.items.pop(key).is_at_worker
-        ]
+        effects: list[SiteEffect] = [UnloadModel(key) for key in gone if self.items.pop(key).is_at_worker]
         self._asked_for &= wanted.keys()
         for key, version in wanted.items():
             known = self.items.get(key)
@@ -153,9 +140,7 @@ class SiteModels:
                 if self._is_complete(item.version):
                     if item.stage == "ready":
                         # Some workers may lack it, or have the damaged file open.
-                        effects.append(
-                            LoadModel(key, item.version, self._accuracy_required(item.version))
-                        )
+                        effects.append(LoadModel(key, item.version, self._accuracy_required(item.version)))
                     else:
                         item.stage = "held"
                         if item.version.kind.needs_approval:
@@ -163,9 +148,7 @@ class SiteModels:
                     item.reason, item.is_damaged, item.failures = "", False, 0
                 elif now >= item.retry_at and not self._must_wait(key, item, now):
                     item.retry_at = NEVER
-                    item.reason = item.reason or (
-                        DAMAGED.format(item.version) if item.is_damaged else "being fetched"
-                    )
+                    item.reason = item.reason or (DAMAGED.format(item.version) if item.is_damaged else "being fetched")
                     self._fetch(item.version)
             if item.stage == "held":
                 effects += self._load(key, item)
@@ -245,10 +228,7 @@ class SiteModels:
 
     def has_code(self, digest: Digest) -> bool:
         """Whether a model to serve here is this code."""
-        return any(
-            one.version.kind.needs_approval and one.version.manifest == digest
-            for one in self.items.values()
-        )
+        return any(one.version.kind.needs_approval and one.version.manifest == digest for one in self.items.values())
 
     def code_decided(self, digest: Digest, now: float) -> list[SiteEffect]:
         """The operator has approved or revoked code, or this site has read it: load or unload its models."""
@@ -288,9 +268,7 @@ class SiteModels:
         is_news = False
         for item in self.items.values():
             if digest in item.version.blobs and item.needs_fetch:
-                what = (
-                    BEYOND_REPAIR.format(item.version) if item.is_damaged else "cannot be fetched"
-                )
+                what = BEYOND_REPAIR.format(item.version) if item.is_damaged else "cannot be fetched"
                 item.reason = f"{what}: {reason}"[:REASON_CHARS_MAX]
                 if item.retry_at != NEVER:
                     continue  # another file of the model, or another model with this file, was first
@@ -316,9 +294,7 @@ class SiteModels:
 
     def is_fetching(self, digest: Digest) -> bool:
         """Whether a model is waiting for this blob."""
-        return any(
-            digest in item.version.blobs and item.needs_fetch for item in self.items.values()
-        )
+        return any(digest in item.version.blobs and item.needs_fetch for item in self.items.values())
 
     def retry_soon(self, now: float) -> None:
         """Disk space became free: retry failed fetches soon."""
@@ -328,9 +304,7 @@ class SiteModels:
             elif item.needs_fetch:
                 item.retry_at = min(item.retry_at, now + RETRY_MIN_S)
 
-    def ready(
-        self, key: bytes, providers: tuple[str, ...], metadata: str, service_us: int
-    ) -> list[SiteEffect]:
+    def ready(self, key: bytes, providers: tuple[str, ...], metadata: str, service_us: int) -> list[SiteEffect]:
         """A worker has loaded it."""
         item = self.items.get(key)
         if item is None:
@@ -398,9 +372,7 @@ class SiteModels:
         self._has_worker = True
         return self.advance(now)
 
-    def worker_down(
-        self, reason: str, lost: Collection[bytes], now: float, *, is_any_up: bool
-    ) -> list[SiteEffect]:
+    def worker_down(self, reason: str, lost: Collection[bytes], now: float, *, is_any_up: bool) -> list[SiteEffect]:
         """A worker is gone, and with it the models in ``lost``; another worker, if any, loads them."""
         self._has_worker = is_any_up
         for key in lost:

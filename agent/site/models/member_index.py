@@ -113,9 +113,7 @@ class MemberIndex:
         self._is_for_rollouts = self._is_for_replicas = self._is_first_or_last = False
         return news
 
-    def _move_trials(
-        self, site: SiteId, before: Iterable[RolloutProgress], after: Iterable[RolloutProgress]
-    ) -> None:
+    def _move_trials(self, site: SiteId, before: Iterable[RolloutProgress], after: Iterable[RolloutProgress]) -> None:
         old, new = {one.rollout: one for one in before}, {one.rollout: one for one in after}
         for rollout in old.keys() - new.keys():
             del self._trials[rollout][site]
@@ -155,7 +153,9 @@ def _entry_of(member: Member | None, identity: Identity | None) -> _Entry:
     is_older = is_living and not has_one_port(record)
     claims = None if identity is None else identity.claims
     return _Entry(
-        member.ready if member.state == "alive" else _NO_KEYS, record.trials, is_older,
+        member.ready if member.state == "alive" else _NO_KEYS,
+        record.trials,
+        is_older,
         (member.state, record.status, claims),
         (is_living, is_older, _fitness(record), member.refused, claims),
-    )  # fmt: skip
+    )

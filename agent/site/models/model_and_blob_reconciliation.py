@@ -99,18 +99,11 @@ class SiteBlobs:
         """Complete blobs that are damaged on this site's disk and were not fetched again yet."""
         self.labels = BlobLabels()
         self.site_models = SiteModels(
-            held.__contains__,
-            self._fetch_model,
-            dict(crashes),
-            self._accuracy_required,
-            permission,
-            transfers,
+            held.__contains__, self._fetch_model, dict(crashes), self._accuracy_required, permission, transfers
         )
         self._place, self.overrides = claims.jurisdiction, overrides
         self.index = MemberIndex(swim, identities)
-        self.rollouts = Rollouts(
-            claims, catalog, self.site_models, swim, overrides, identities, rollouts, self.index
-        )
+        self.rollouts = Rollouts(claims, catalog, self.site_models, swim, overrides, identities, rollouts, self.index)
         self.versions = ModelVersions(
             claims,
             catalog,
@@ -139,11 +132,7 @@ class SiteBlobs:
         versions = self.versions.to_serve(placed, now)
         for version in versions:
             # Other jobs may have the same code, and have labelled it for their sites.
-            blobs = [
-                one
-                for one in version.blobs
-                if not (version.kind.is_attached and one in self.labels)
-            ]
+            blobs = [one for one in version.blobs if not (version.kind.is_attached and one in self.labels)]
             self.labels.update(dict.fromkeys(blobs, version.residency))
         self._label_models(self.held)
         for effect in self.site_models.want(versions, now, unable(placed)):
@@ -202,9 +191,7 @@ class SiteBlobs:
 
     def wake_at(self) -> float:
         """When the next placement, rollout check or fetch is due."""
-        return min(
-            self._placement_at(), self._rollouts_at, self.rollouts.wake_at(), self.search.wake_at()
-        )
+        return min(self._placement_at(), self._rollouts_at, self.rollouts.wake_at(), self.search.wake_at())
 
     def _placement_at(self) -> float:
         lingers_until = max(self.versions.wake_at(), self._updated_at + LOOK_INTERVAL_S)
@@ -212,9 +199,7 @@ class SiteBlobs:
 
     def serving_changed(self, now: float) -> None:
         """Announce which models are ready and which are refused here, and how far its rollouts are."""
-        self._update_record(
-            LocalChanged(serving=self._serving(), trials=self.rollouts.trials()), now
-        )
+        self._update_record(LocalChanged(serving=self._serving(), trials=self.rollouts.trials()), now)
         self._emit(GatewayChanged())
 
     def gateway_answers(self, models: frozenset[bytes], now: float) -> None:
@@ -246,9 +231,7 @@ class SiteBlobs:
             Busy: no room for another override.
         """
         every = self.versions.all_versions()
-        matching = allowed_versions(
-            find_versions(every, name, version), self._place, self._identities.groups
-        )
+        matching = allowed_versions(find_versions(every, name, version), self._place, self._identities.groups)
         self.overrides.require_room(name, version)
         if version != ALL:
             return matching
@@ -270,16 +253,12 @@ class SiteBlobs:
 
     def override(self, event: ModelOverridden, wall_s: float, now: float) -> None:
         """Load or unload a model here whatever the catalog says; durable before it takes effect."""
-        decided = ModelOverride(
-            event.name, event.version, event.is_served, event.who[:WHO_CHARS_MAX], wall_s
-        )
+        decided = ModelOverride(event.name, event.version, event.is_served, event.who[:WHO_CHARS_MAX], wall_s)
         if event.is_served:
             targets = self.check_loadable(event.name, event.version)
             planned = {(one.name, one.version) for one in self.versions.planned()}
             numbers = [one.version for one in targets]
-            writes: list[Write] = self.overrides.load(
-                event.name, event.version, numbers, planned, decided.who, wall_s
-            )
+            writes: list[Write] = self.overrides.load(event.name, event.version, numbers, planned, decided.who, wall_s)
             for one in targets:
                 self.site_models.retry(model_key(one.name, one.version))
         else:
@@ -406,9 +385,7 @@ class SiteBlobs:
         for version in self._catalog.of_kind(ModelVersion):
             for digest in digests.intersection(version.blobs):
                 known = found.get(digest)
-                found[digest] = (
-                    version.residency if known is None else _either(known, version.residency)
-                )
+                found[digest] = version.residency if known is None else _either(known, version.residency)
         self.labels.update(found)
 
     def forget(self, digest: Digest) -> None:
@@ -417,10 +394,7 @@ class SiteBlobs:
             return
         models = [item.version for item in self.site_models.items.values()]
         models += [version for version, _ in self.versions.published()]  # of deleted jobs too
-        if all(
-            digest not in version.blobs
-            for version in (*models, *self._catalog.of_kind(ModelVersion))
-        ):
+        if all(digest not in version.blobs for version in (*models, *self._catalog.of_kind(ModelVersion))):
             self.withdraw(digest)
             self._emit(job.ForgetBlob(digest))
 
@@ -448,7 +422,13 @@ class SiteBlobs:
         loads = {} if version.kind.needs_approval else load_versions(self._catalog)
         load = loads.get((version.name, version.version))
         return Judged(
-            terms.holdout, terms.accuracy_min, terms.target, terms.inputs, terms.classes,
-            not permission.lacks_approval((load or version).manifest, "approved"), load,
-            "" if load is None else permission.refusal_of_model(load), terms.attempt,
-        )  # fmt: skip
+            terms.holdout,
+            terms.accuracy_min,
+            terms.target,
+            terms.inputs,
+            terms.classes,
+            not permission.lacks_approval((load or version).manifest, "approved"),
+            load,
+            "" if load is None else permission.refusal_of_model(load),
+            terms.attempt,
+        )

@@ -70,6 +70,9 @@ class ReplicaShortlists:
             self._candidates.pop(site, None)
             return
         self._candidates[site] = PlacementCandidate(
-            site, place_of(identity.claims), member.record.capacity,
-            self.takes_replicas(member.record), refuses=member.refused,
-        )  # fmt: skip
+            site,
+            place_of(identity.claims),
+            member.record.capacity,
+            self.takes_replicas(member.record),
+            refuses=member.refused,
+        )

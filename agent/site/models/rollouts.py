@@ -46,9 +46,7 @@ LOOK_INTERVAL_S = 0.5
 """Many members change at once when a cluster is in trouble; a rollback still takes only seconds."""
 PEERS_PER_S = 2000
 """Checking one peer takes one or two microseconds, so checks never use more than half a percent of the event loop."""
-_TRIAL_ORDER = (
-    Stage.FAILED, Stage.STOPPED, Stage.TRYING, Stage.PASSED, Stage.UNABLE, Stage.ALONE, Stage.ENDED,
-)  # fmt: skip
+_TRIAL_ORDER = (Stage.FAILED, Stage.STOPPED, Stage.TRYING, Stage.PASSED, Stage.UNABLE, Stage.ALONE, Stage.ENDED)
 _FAILURES = (Stage.FAILED, Stage.STOPPED)
 _SETTLED = (*GONE_BACK, Stage.ENDED)
 _Peers = dict[SiteId, RolloutPeer]
@@ -67,10 +65,7 @@ class RolloutCatalog:
 
     def of_kind(self, kind: type[Deployment]) -> list[Deployment]:
         """See ``deployment_site_matching.ModelCatalog``."""
-        return [
-            replace(one, version=self.rollouts.version_here(one))
-            for one in self.catalog.of_kind(kind)
-        ]
+        return [replace(one, version=self.rollouts.version_here(one)) for one in self.catalog.of_kind(kind)]
 
 
 class Rollouts:
@@ -177,11 +172,7 @@ class Rollouts:
 
     def trials(self) -> tuple[RolloutProgress, ...]:
         """The progress to announce in this site's record; rollouts that other sites wait for come first."""
-        found = [
-            part.trial
-            for _, part in sorted(self.parts.items())
-            if part.state.stage is not Stage.WAITING
-        ]
+        found = [part.trial for _, part in sorted(self.parts.items()) if part.state.stage is not Stage.WAITING]
         found.sort(key=lambda trial: _TRIAL_ORDER.index(trial.stage))
         if self.release_trial is not None:
             found.insert(0, self.release_trial)
@@ -189,9 +180,7 @@ class Rollouts:
 
     def wake_at(self) -> float:
         """When to check again if nothing changes."""
-        return min(
-            (max(part.wake_at(), self._checked_at) for part in self.parts.values()), default=NEVER
-        )
+        return min((max(part.wake_at(), self._checked_at) for part in self.parts.values()), default=NEVER)
 
     def next_check_at(self, now: float) -> float:
         """When to check after a change ``now``; ``NEVER`` if this site has no part in a rollout."""
@@ -210,20 +199,14 @@ class Rollouts:
         if part is not None:
             stages[part.me] = part.state.stage
         unable = sorted(site for site, stage in stages.items() if stage is Stage.UNABLE)
-        found = waves(
-            deployment.rollout,
-            f"{deployment.model}:{deployment.version}",
-            stages.keys() - set(unable),
-        )
+        found = waves(deployment.rollout, f"{deployment.model}:{deployment.version}", stages.keys() - set(unable))
         if unable:
             found = [*found[:-1], [*(found[-1] if found else ()), *unable]]
         return found
 
     def peers(self, deployment: Deployment) -> dict[SiteId, RolloutPeer]:
         """The other sites in a rollout."""
-        return self._peers(
-            deployment, self._holders.get(deployment.model, ()), self._swim.members()
-        )
+        return self._peers(deployment, self._holders.get(deployment.model, ()), self._swim.members())
 
     # --- changes ---------------------------------------------------------------------------------
     def count_requests(self, counts: Mapping[bytes, RequestCounts]) -> None:
@@ -233,9 +216,7 @@ class Rollouts:
 
     def all_counts(self) -> RequestCounts:
         """The requests to all counted versions since this process started."""
-        return reduce(
-            RequestCounts.plus, (meter.total for meter in self._meters.values()), NO_COUNTS
-        )
+        return reduce(RequestCounts.plus, (meter.total for meter in self._meters.values()), NO_COUNTS)
 
     def crashed(self, key: bytes, reason: str) -> None:
         """A model crashed its worker."""
@@ -295,9 +276,8 @@ class Rollouts:
         key = model_key(deployment.model, deployment.version)
         self._crashed.pop(key, None)
         return SiteRollout(
-            self._swim.record.site, id_, f"{deployment.model}:{deployment.version}",
-            restored(id_, stored),
-        )  # fmt: skip
+            self._swim.record.site, id_, f"{deployment.model}:{deployment.version}", restored(id_, stored)
+        )
 
     def _forget_counts(self) -> None:
         watched = self.counted_models()
@@ -363,20 +343,14 @@ class Rollouts:
         found.update(self._peers(deployment, holders, sorted(changed)))
         return found
 
-    def _peers(
-        self, deployment: Deployment, holders: Iterable[SiteId], among: Iterable[SiteId]
-    ) -> _Peers:
+    def _peers(self, deployment: Deployment, holders: Iterable[SiteId], among: Iterable[SiteId]) -> _Peers:
         """Those of ``among`` that are in the rollout, and any other that reports a failure."""
         version = self._catalog.model(deployment.model, deployment.version)
         chosen, members, groups = set(holders), self._swim.members(), self._identities.groups
         trials = self._index.trials(rollout_id(deployment))
         found: _Peers = {}
         for site in among:
-            member, identity, trial = (
-                members.get(site),
-                self._identities.get(site),
-                trials.get(site),
-            )
+            member, identity, trial = (members.get(site), self._identities.get(site), trials.get(site))
             if member is None or identity is None or member.state == "left" or version is None:
                 continue
             is_included = selects(deployment, version.residency, place_of(identity.claims), groups)

@@ -20,9 +20,7 @@ JOB_KINDS = {kind.name: kind for kind in (LANGUAGE, PIPELINE)}
 
 
 def published(
-    machines: Iterable[JobMachine],
-    catalog: Catalog,
-    tombstone: Callable[[JobId], Tombstone | None],
+    machines: Iterable[JobMachine], catalog: Catalog, tombstone: Callable[[JobId], Tombstone | None]
 ) -> list[Published]:
     """Each finished job's model and the names of the sites to serve it (empty: all), oldest job first."""
     found: list[tuple[Job, ModelVersion]] = []
@@ -41,9 +39,8 @@ def published(
 
 def _version(job: Job, exported: Digest, size: int, rounds: int) -> ModelVersion:
     version = ModelVersion(
-        job.publish, version_name(job.id), exported, size, "onnx", job.residency,
-        f"job {job.id}, {rounds} rounds",
-    )  # fmt: skip
+        job.publish, version_name(job.id), exported, size, "onnx", job.residency, f"job {job.id}, {rounds} rounds"
+    )
     return version.as_kind(JOB_KINDS.get(job.publish_as, ONNX))
 
 
@@ -54,12 +51,19 @@ def load_versions(catalog: Catalog) -> dict[tuple[str, str], ModelVersion]:
     """
     return {
         (job.publish, version_name(job.id)): ModelVersion(
-            job.publish, load_version(version_name(job.id)), Digest(job.code), 0, "onnx", job.residency,
-            f"job {job.id}, its load", weights=job.wheels, origin=job.origin,
+            job.publish,
+            load_version(version_name(job.id)),
+            Digest(job.code),
+            0,
+            "onnx",
+            job.residency,
+            f"job {job.id}, its load",
+            weights=job.wheels,
+            origin=job.origin,
         ).as_kind(LOAD)
         for job in catalog.of_kind(Job)
         if job.publish and job.code and not job.publish_as
-    }  # fmt: skip
+    }
 
 
 def stamp_of(catalog: Catalog, key: Key) -> Stamp:

@@ -8,13 +8,7 @@ one away.
 from collections.abc import Iterable, Sequence
 
 from agent.catalog.catalog import Catalog
-from agent.catalog.deployment_site_matching import (
-    Abilities,
-    Placement,
-    PlacementCandidate,
-    place_of,
-    placements,
-)
+from agent.catalog.deployment_site_matching import Abilities, Placement, PlacementCandidate, place_of, placements
 from agent.catalog.replica_placement import Lingering
 from agent.foundation.ids import SiteId
 from agent.identity.claims import Claims
@@ -95,8 +89,7 @@ class ModelVersions:
         needing = [
             (one.name, one.version)
             for one in versions
-            if (item := items.get(model_key(one.name, one.version))) is not None
-            and needs_code(item.metadata)
+            if (item := items.get(model_key(one.name, one.version))) is not None and needs_code(item.metadata)
         ]
         loads = load_versions(self._catalog) if needing else {}
         return [loads[one] for one in needing if one in loads and self._may_stay(loads[one])]
@@ -104,9 +97,7 @@ class ModelVersions:
     def to_serve(self, placed: Sequence[Placement], now: float) -> list[ModelVersion]:
         """All versions to serve here: placed by the catalog, overridden, or kept for a while."""
         place = self._claims.jurisdiction
-        chosen = self._overrides.apply(
-            self._planned(placed), self.all_versions(), place, self._identities.groups
-        )
+        chosen = self._overrides.apply(self._planned(placed), self.all_versions(), place, self._identities.groups)
         chosen += self._kept_by_rollouts(chosen)
         former = self._former(chosen)
         chosen += former
@@ -216,9 +207,7 @@ class ModelVersions:
                 and item.stage == "ready"
             ):
                 outside[key] = version
-                missing[key] = [
-                    s for s in one.holders if s not in members or key not in members[s].ready
-                ]
+                missing[key] = [s for s in one.holders if s not in members or key not in members[s].ready]
         kept = self._lingering.update(outside, missing, now)
         return [outside[key] for key in sorted(kept)]
 

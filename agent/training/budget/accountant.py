@@ -41,10 +41,9 @@ def _one_step(order: int, noise: float, rate: float) -> float:
         return order * scale
     taken, left, factorials = log(rate), log1p(-rate), _LOG_FACTORIALS
     terms = [
-        factorials[order] - factorials[k] - factorials[order - k]
-        + k * taken + (order - k) * left + (k * k - k) * scale
+        factorials[order] - factorials[k] - factorials[order - k] + k * taken + (order - k) * left + (k * k - k) * scale
         for k in range(order + 1)
-    ]  # fmt: skip
+    ]
     most = max(terms)
     return max(0.0, most + log(fsum(exp(term - most) for term in terms))) / (order - 1)
 
@@ -64,8 +63,7 @@ def epsilon_of(curve: Curve, delta: float) -> float:
     if not any(curve):
         return 0.0
     bounds = (
-        cost + log1p(-1 / order) - log(delta * order) / (order - 1)
-        for order, cost in zip(ORDERS, curve, strict=True)
+        cost + log1p(-1 / order) - log(delta * order) / (order - 1) for order, cost in zip(ORDERS, curve, strict=True)
     )
     return float(max(0.0, min(bounds)))
 
@@ -76,9 +74,7 @@ def least_epsilon(delta: float) -> float:
 
 
 @lru_cache(maxsize=CACHED_MAX)
-def noise_for(
-    epsilon: float, delta: float, rate: float = 1.0, steps: int = 1, beside: Curve = NOTHING
-) -> float:
+def noise_for(epsilon: float, delta: float, rate: float = 1.0, steps: int = 1, beside: Curve = NOTHING) -> float:
     """The least noise with which ``gaussian(noise, rate, steps)`` and ``beside`` together stay within ``epsilon``.
 
     With a ``rate`` below 1 it takes some 30 ms.
@@ -94,8 +90,7 @@ def noise_for(
     # Without sampling the cost is never rounded to nothing, which would pass for any epsilon.
     if epsilon_of(add(gaussian(high, 1.0, steps), beside), delta) > epsilon:
         raise UsageError(
-            f"no noise is enough for epsilon {epsilon:g} at delta {delta:g}",
-            mend="raise epsilon or delta",
+            f"no noise is enough for epsilon {epsilon:g} at delta {delta:g}", mend="raise epsilon or delta"
         )
     while high / low > PRECISION:
         middle = sqrt(low * high)

@@ -14,16 +14,7 @@ from math import log, log1p
 from typing import Annotated, Final
 
 from agent.foundation.errors import UsageError
-from agent.training.budget.accountant import (
-    NOTHING,
-    ORDERS,
-    Curve,
-    add,
-    epsilon_of,
-    gaussian,
-    noise_for,
-    times,
-)
+from agent.training.budget.accountant import NOTHING, ORDERS, Curve, add, epsilon_of, gaussian, noise_for, times
 from agent.training.budget.plan import Plan, evaluations_of, metrics_cost, rounds_of
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import AttemptFailed
@@ -83,14 +74,8 @@ def protection_of(privacy: Privacy) -> str:
     """A job's protection in words."""
     parts = ["secure sums"] if privacy.secure_sum else []
     if privacy.epsilon:
-        whose = {
-            "record": "a record",
-            "shard": "a record, against any code",
-            "site": "a whole site",
-        }
-        parts.append(
-            f"epsilon {privacy.epsilon:g} (delta {privacy.delta:g}) for {whose[privacy.unit]}"
-        )
+        whose = {"record": "a record", "shard": "a record, against any code", "site": "a whole site"}
+        parts.append(f"epsilon {privacy.epsilon:g} (delta {privacy.delta:g}) for {whose[privacy.unit]}")
     return ", ".join(parts) or "none"
 
 
@@ -142,7 +127,7 @@ class Ledger:
         )
         # A round costs what the plan of its time says, and the number of rows may have changed since.
         privacy, after = job.privacy, add(account.spent, plan.cost)
-        if privacy.unit == "record" and epsilon_of(after, privacy.delta) > privacy.epsilon * TOLERANCE:  # fmt: skip
+        if privacy.unit == "record" and epsilon_of(after, privacy.delta) > privacy.epsilon * TOLERANCE:
             raise OverBudget("the job's epsilon is spent here, as the data changed while it ran")
         self._check(account, owed)
         return replace(account, reserved=owed)
@@ -185,9 +170,13 @@ class Ledger:
         """Count what leaves without noise; without a ``job``, one answer with statistics."""
         account = self._account(EXACT_STATISTICS, "none") if job is None else self._of_job(job)
         return replace(
-            account, is_exact=True, last_s=self.now_s, updates=account.updates + updates,
-            evaluations=account.evaluations + evaluations, answers=account.answers + (job is None),
-        )  # fmt: skip
+            account,
+            is_exact=True,
+            last_s=self.now_s,
+            updates=account.updates + updates,
+            evaluations=account.evaluations + evaluations,
+            answers=account.answers + (job is None),
+        )
 
     def confirm(self, spent: float, under_way: Iterable[Job]) -> list[Account]:
         """Raise the total to the epsilon that the operator says was ``spent``, and close the jobs that are ``under_way``.
@@ -228,9 +217,14 @@ class Ledger:
             return None
         into = self._account(EARLIER_EXACT if old.is_exact else EARLIER, "various")
         return old.name, replace(
-            into, first_s=min(into.first_s, old.first_s), last_s=old.last_s, spent=add(into.spent, old.spent),
-            updates=into.updates + old.updates, evaluations=into.evaluations + old.evaluations, is_exact=old.is_exact,
-        )  # fmt: skip
+            into,
+            first_s=min(into.first_s, old.first_s),
+            last_s=old.last_s,
+            spent=add(into.spent, old.spent),
+            updates=into.updates + old.updates,
+            evaluations=into.evaluations + old.evaluations,
+            is_exact=old.is_exact,
+        )
 
     def _of_job(self, job: Job) -> Account:
         return self._account(job.id, protection_of(job.privacy))
@@ -248,9 +242,7 @@ class Ledger:
                 f"the ledger of data set '{self.dataset}' may be out of date; its operator must run atoll dataset confirm"
             )
         if account.is_closed:
-            raise OverBudget(
-                "the job was under way when this site's ledger was restored; submit it again"
-            )
+            raise OverBudget("the job was under way when this site's ledger was restored; submit it again")
         total, delta = self.floor.epsilon_total, self.floor.delta
         if not total:
             return

@@ -26,9 +26,7 @@ from agent.wire.statistics_messages import ColumnSums, DataSums
 
 NOISY_METRICS: Final = ("accuracy", "precision", "recall", "f1", "auc")
 """Those that follow from counts. One row can change a loss or an error without bound."""
-SCORE_BINS: Final = tuple(
-    (1 << BIN_BITS - 1) + step * 512 for step in (-32, -4, -2, -1, 0, 1, 2, 4)
-)
+SCORE_BINS: Final = tuple((1 << BIN_BITS - 1) + step * 512 for step in (-32, -4, -2, -1, 0, 1, 2, 4))
 """Where the bins of two classes begin: at probabilities of 0, 0.03, 0.24, 0.37, 0.5, 0.63, 0.76 and 0.97. Each bin adds noise."""
 SHIFT_MAX: Final = 9
 """Bins that a site has merged up to this far still lie within one of ``SCORE_BINS``."""
@@ -81,9 +79,7 @@ def has_counts(counts: MetricCounts | None, held_out: int) -> bool:
     return len(counts.actual) != BINARY or counts.shift <= SHIFT_MAX
 
 
-def noisy_evaluation(
-    counts: MetricCounts, held_out: int, deviation: float, rng: Random
-) -> EvaluateReply:
+def noisy_evaluation(counts: MetricCounts, held_out: int, deviation: float, rng: Random) -> EvaluateReply:
     """What may leave of counts for which ``has_counts`` holds: of two classes a coarse histogram, else the right answers."""
     if len(counts.actual) == BINARY:
         found = _of_two_classes(counts, held_out, deviation, rng)
@@ -96,29 +92,22 @@ def noisy_evaluation(
     # Without a mistake, the missing loss would pass for that of a perfect model.
     if sum(found.correct) == rows:
         most = found.correct.index(max(found.correct))
-        found = replace(
-            found, correct=tuple(n - (at == most) for at, n in enumerate(found.correct))
-        )
+        found = replace(found, correct=tuple(n - (at == most) for at, n in enumerate(found.correct)))
     return EvaluateReply((("accuracy", sum(found.correct) / rows), ("holdout", float(rows))), found)
 
 
-def _of_two_classes(
-    counts: MetricCounts, held_out: int, deviation: float, rng: Random
-) -> MetricCounts:
+def _of_two_classes(counts: MetricCounts, held_out: int, deviation: float, rng: Random) -> MetricCounts:
     bins, half = len(SCORE_BINS), len(SCORE_BINS) // 2
     cells = [0] * (BINARY * bins)
     for key, rows in rows_by_key(counts.histogram):
         side, score = divmod(key, 1 << BIN_BITS)
         cells[side % BINARY * bins + bisect_right(SCORE_BINS, score) - 1] += rows
     cells = _noisy_part(cells, held_out, deviation, rng)
-    no_no, no_yes, yes_no, yes_yes = (sum(cells[at : at + half]) for at in range(0, len(cells), half))  # fmt: skip
+    no_no, no_yes, yes_no, yes_yes = (sum(cells[at : at + half]) for at in range(0, len(cells), half))
     found = MetricCounts(
         sum(cells), 0.0, 0.0, (no_no + no_yes, yes_no + yes_yes), (no_no + yes_no, no_yes + yes_yes), (no_no, yes_yes)
-    )  # fmt: skip
-    histogram = {
-        ((BINARY + at // bins) << BIN_BITS) + SCORE_BINS[at % bins]: rows
-        for at, rows in enumerate(cells)
-    }
+    )
+    histogram = {((BINARY + at // bins) << BIN_BITS) + SCORE_BINS[at % bins]: rows for at, rows in enumerate(cells)}
     return with_histogram(found, histogram)
 
 
@@ -150,9 +139,7 @@ def noisy_sums(sums: DataSums, request: StatisticsRequest, noise: float, rng: Ra
     return replace(sums, columns=tuple(columns))
 
 
-def _noisy_numbers(
-    column: ColumnSums, rows: int, ends: Sequence[float], deviation: float, rng: Random
-) -> ColumnSums:
+def _noisy_numbers(column: ColumnSums, rows: int, ends: Sequence[float], deviation: float, rng: Random) -> ColumnSums:
     """Values count as the lower edge of their bucket, and those outside the range as its ends."""
     lower, (low, high) = edges(column.kind), ends
     half = (high - low) / 2
@@ -166,9 +153,7 @@ def _noisy_numbers(
     if not (count := rows - missing):
         return ColumnSums(column.name, column.kind, missing)
     first, second = (
-        min(
-            1.0, max(-1.0, (one + round(rng.normalvariate(0.0, GRID * deviation))) / (GRID * count))
-        )
+        min(1.0, max(-1.0, (one + round(rng.normalvariate(0.0, GRID * deviation))) / (GRID * count)))
         for one in (total, squares)
     )
     variance = max(0.0, (second + 1) / 2 - first**2) * half**2
@@ -178,6 +163,10 @@ def _noisy_numbers(
             value = low + 2 * half * (bar + (point + 0.5) / POINTS) / BARS
             buckets[bisect_right(lower, value) - 1] += (in_bar + point * 7 % POINTS) // POINTS
     return ColumnSums(
-        column.name, column.kind, missing, (), *packed_moments(count, low + half * (first + 1), count * variance),
+        column.name,
+        column.kind,
+        missing,
+        (),
+        *packed_moments(count, low + half * (first + 1), count * variance),
         b"".join(starmap(BUCKET.pack, sorted((+buckets).items()))),
-    )  # fmt: skip
+    )

@@ -4,15 +4,7 @@ from dataclasses import dataclass
 from math import ceil, log
 from typing import Annotated, Final
 
-from agent.training.budget.accountant import (
-    NOTHING,
-    ORDERS,
-    Curve,
-    epsilon_of,
-    gaussian,
-    noise_for,
-    times,
-)
+from agent.training.budget.accountant import NOTHING, ORDERS, Curve, epsilon_of, gaussian, noise_for, times
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost

@@ -30,7 +30,7 @@ _MONTHS = (1, 3, 6, 12, 24, 60, 120, 240, 600, 1200, 2400)
 def edges(kind: str) -> Sequence[float]:
     """The lower edge of each bucket; dates are days since 1970. The first and the last bucket have no end."""
     if kind == DATES:
-        days = ((date(year, month, 1) - date(1970, 1, 1)).days for year in _YEARS for month in range(1, 13))  # fmt: skip
+        days = ((date(year, month, 1) - date(1970, 1, 1)).days for year in _YEARS for month in range(1, 13))
         return array("d", (-inf, *days))
     above = {float(f"{digits}e{power}") for power in _EXPONENTS for digits in range(100, 1000)}
     return array("d", sorted({-inf, 0.0, *above, *(-one for one in above), *range(1900, 2101)}))

@@ -37,10 +37,13 @@ def _column(kinds: dict[str, ColumnTotal], classes: Sequence[str]) -> dict[str, 
     fitting = [total for one, total in kinds.items() if one in (kind, EMPTY)]
     total, missing = kinds[kind], sum(one.missing for one in fitting)
     found: dict[str, Any] = {
-        "kind": kind, "sites": sum(one.sites for one in fitting), "rows": total.count + missing,
+        "kind": kind,
+        "sites": sum(one.sites for one in fitting),
+        "rows": total.count + missing,
         "other_kinds": {one: other.sites for one, other in kinds.items() if one not in (kind, EMPTY)},
-        "count": None, "missing": None,
-    }  # fmt: skip
+        "count": None,
+        "missing": None,
+    }
     if kind == UNCLEAR:
         return found
     if kind in (NUMBERS, DATES):
@@ -70,13 +73,9 @@ def _hidden(cells: Sequence[int], missing: int) -> tuple[list[int | None], int |
     return shown, None if len(cells) in hidden else missing
 
 
-def _classes(
-    names: Sequence[str], total: ColumnTotal, missing: int
-) -> tuple[int | None, dict[str, Any]]:
+def _classes(names: Sequence[str], total: ColumnTotal, missing: int) -> tuple[int | None, dict[str, Any]]:
     """A rare class counts among the others, so that listing somebody's name changes no number."""
-    common = {
-        name: rows for name, rows in zip(names, total.classes, strict=True) if rows >= CELL_ROWS_MIN
-    }
+    common = {name: rows for name, rows in zip(names, total.classes, strict=True) if rows >= CELL_ROWS_MIN}
     others = total.count - sum(common.values())
     cells, shown_missing = _hidden([*common.values(), *([others] if others else [])], missing)
     counts = dict.fromkeys(names) | dict(zip(common, cells, strict=False))
@@ -106,9 +105,12 @@ def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, d
     ends = pairwise([None, *(lower[one] for one in starts), None])
     bars = [{"from": a, "to": b, "rows": rows} for (a, b), rows in zip(ends, cells, strict=True)]
     return shown_missing, {
-        "mean": mean, "deviation": deviation, "median": quantiles["0.5"], "quantiles": quantiles,
+        "mean": mean,
+        "deviation": deviation,
+        "median": quantiles["0.5"],
+        "quantiles": quantiles,
         "histogram": bars if starts else [],
-    }  # fmt: skip
+    }
 
 
 def _moments_betray(buckets: Counter[int]) -> bool:

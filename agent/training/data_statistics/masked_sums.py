@@ -102,9 +102,7 @@ class Layout:
             for column, sites in sorted(holders.items())
             if len(sites) >= max(cohort.keys[place].sites_min for place in sites)
         ]
-        self.first_parts = tuple(
-            (at, 0) for at, one in enumerate(self.columns) if one.shape.has_buckets
-        )
+        self.first_parts = tuple((at, 0) for at, one in enumerate(self.columns) if one.shape.has_buckets)
 
     def widths(self, level: int, parts: Sequence[Part]) -> list[int]:
         """Return the bytes of each number in a row.
@@ -124,20 +122,16 @@ class Layout:
 class OwnSums:
     """A site's sums for one request, which it masks for one cohort only."""
 
-    def __init__(
-        self, me: SiteId, signer: Signer, request: str, sums: DataSums, sites_min: int, secret: bytes
-    ) -> None:  # fmt: skip
+    def __init__(self, me: SiteId, signer: Signer, request: str, sums: DataSums, sites_min: int, secret: bytes) -> None:
         """``sites_min``: fewest sites in a sum with these numbers. ``secret``: new, from the system's randomness."""
         self._signer, self._request, self._secret = signer, request, secret
         self._columns = {
-            mark_of(request, one.name, one.kind): one
-            for one in sums.columns
-            if one.kind not in WITHOUT_SUMS
+            mark_of(request, one.name, one.kind): one for one in sums.columns if one.kind not in WITHOUT_SUMS
         }
         shapes = tuple(
             ColumnShape(mark, len(one.classes), bool(one.buckets) or (one.missing == sums.rows and not one.classes))
             for mark, one in self._columns.items()
-        )  # fmt: skip
+        )
         key = StatisticsKey(me, public_key(secret), _digest_of(shapes), sites_min, bytes(64))
         key = replace(key, signature=signer.sign(_statement(request, key)))
         names = tuple((one.name, one.kind) for one in sums.columns)
@@ -158,7 +152,7 @@ class OwnSums:
         if own not in cohort.keys or len(sites) < max(own.sites_min, len(cohort.keys)):
             raise Refused(f"its numbers go only into a sum of {own.sites_min} different sites")
         for one in cohort.keys:
-            if not self._signer.is_signed_by(one.site, _statement(self._request, one), one.signature):  # fmt: skip
+            if not self._signer.is_signed_by(one.site, _statement(self._request, one), one.signature):
                 raise Refused("a key of the sum is not signed by a site that it knows")
         self._cohort = cohort
 
@@ -183,7 +177,7 @@ class OwnSums:
         own = [
             self._columns[one.shape.mark] if place in one.places else ColumnSums("", "", 0, (0,) * one.shape.classes)
             for one in layout.columns
-        ]  # fmt: skip
+        ]
         for one in () if wanted.level else own:
             yield from (one.missing, *one.classes, *map(unpacked_number, (one.total, one.squares)))
         counts, span = Counter[tuple[int, int]](), SPANS[wanted.level]
@@ -227,13 +221,13 @@ class CohortTotal:
         numbers = iter(numbers_of(row, layout.widths(wanted.level, wanted.parts)))
         for one in () if wanted.level else layout.columns:
             missing, *classes, total, squares = islice(numbers, len(one.widths))
-            self._sums.append(ColumnSums("", "", missing, tuple(classes), *map(packed_number, (total, squares))))  # fmt: skip
+            self._sums.append(ColumnSums("", "", missing, tuple(classes), *map(packed_number, (total, squares))))
         found: dict[int, dict[int, int]] = {}
         for column, part in wanted.parts:
             counts = enumerate(islice(numbers, FAN), part * FAN)
             found.setdefault(column, {}).update({at: count for at, count in counts if count})
         span = SPANS[wanted.level]
-        if any(count < 0 or at * span >= BUCKETS_MAX for some in found.values() for at, count in some.items()):  # fmt: skip
+        if any(count < 0 or at * span >= BUCKETS_MAX for some in found.values() for at, count in some.items()):
             raise Malformed("the sites' numbers contradict each other")
         if span == 1:
             self._buckets, self.wanted = found, None
@@ -244,9 +238,7 @@ class CohortTotal:
     def columns(self) -> Iterator[tuple[ColumnSums, int, int]]:
         """Return the total of each column, with its sites and their rows."""
         assert self.wanted is None, "complete"
-        names = {
-            mark_of(self._request, *one): one for offer in self._offers for one in offer.names
-        }  # fmt: skip
+        names = {mark_of(self._request, *one): one for offer in self._offers for one in offer.names}
         for at, (column, sums) in enumerate(zip(self._layout.columns, self._sums, strict=True)):
             name, kind = names[column.shape.mark]
             buckets = b"".join(starmap(BUCKET.pack, self._buckets.get(at, {}).items()))
@@ -274,7 +266,7 @@ def check_offer(request: str, site: SiteId, signer: Signer, offer: StatisticsOff
         Malformed: its parts do not fit together.
     """
     marks = [mark_of(request, *one) for one in offer.names if one[1] not in WITHOUT_SUMS]
-    is_whole = marks == [one.mark for one in offer.shapes] and offer.key.columns == _digest_of(offer.shapes)  # fmt: skip
+    is_whole = marks == [one.mark for one in offer.shapes] and offer.key.columns == _digest_of(offer.shapes)
     is_signed = signer.is_signed_by(site, _statement(request, offer.key), offer.key.signature)
     is_unique = len({name for name, _ in offer.names}) == len(offer.names)
     if not (is_whole and is_signed and is_unique and offer.key.site == site):
@@ -287,9 +279,7 @@ def _finer_parts(found: Mapping[int, Mapping[int, int]]) -> tuple[Part, ...]:
     for column in sorted(found, key=lambda one: len(found[one])):
         if len(parts) + len(found[column]) <= PARTS_MAX:
             parts += ((column, at) for at in found[column])
-        elif (
-            len(found[column]) <= CELL_ROWS_MIN
-        ):  # only its buckets show whether its mean betrays a small cell
+        elif len(found[column]) <= CELL_ROWS_MIN:  # only its buckets show whether its mean betrays a small cell
             raise UsageError("the sites have too many columns", mend="ask for some by name")
     return tuple(parts)
 
@@ -304,8 +294,4 @@ def _digest_of(shapes: Shapes) -> bytes:
 
 
 def _statement(request: str, key: StatisticsKey) -> bytes:
-    return (
-        b"atoll statistics key 1\0"
-        + request_digest(request)
-        + pack(replace(key, signature=bytes(64)))
-    )
+    return b"atoll statistics key 1\0" + request_digest(request) + pack(replace(key, signature=bytes(64)))

@@ -41,12 +41,8 @@ class StatisticsRequest:
 
     dataset: Annotated[str, Matches(NAME, "it must be lower-case letters, digits and . _ -")]
     columns: Columns = (ALL,)
-    classes: Annotated[dict[str, Any], LengthLimit(DESCRIBED_COLUMNS_MAX)] = field(
-        default_factory=dict
-    )
-    types: Annotated[dict[str, Any], LengthLimit(DESCRIBED_COLUMNS_MAX)] = field(
-        default_factory=dict
-    )
+    classes: Annotated[dict[str, Any], LengthLimit(DESCRIBED_COLUMNS_MAX)] = field(default_factory=dict)
+    types: Annotated[dict[str, Any], LengthLimit(DESCRIBED_COLUMNS_MAX)] = field(default_factory=dict)
     """Both as in a job file."""
     is_for_job: bool = False
     residency: Annotated[
@@ -69,7 +65,7 @@ class StatisticsRequest:
         return {
             column_name(column): [one for one in dict.fromkeys(names) if one.strip() not in NO_CLASSES]
             for column, names in self.classes.items()
-        }  # fmt: skip
+        }
 
 
 def signed_text(request: str) -> bytes:

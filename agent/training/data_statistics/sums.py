@@ -102,9 +102,7 @@ class Totals:
         if not is_unique or not all(self._fits(sums.rows, one) for one in sums.columns):
             raise Malformed("its numbers contradict each other")
         if len({*self.columns, *keys}) > ADDED_COLUMNS_MAX:
-            raise Malformed(
-                f"with its columns, the sites have more than {ADDED_COLUMNS_MAX:,} different ones"
-            )
+            raise Malformed(f"with its columns, the sites have more than {ADDED_COLUMNS_MAX:,} different ones")
         self.rows += sums.rows
         for key, one in zip(keys, sums.columns, strict=True):
             self.columns.setdefault(key, ColumnTotal()).add(sums.rows, one)

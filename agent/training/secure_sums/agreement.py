@@ -27,14 +27,7 @@ from agent.wire.catalog_documents import BlobDigest
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import Declined
 from agent.wire.messagepack_codec import AtMost, omitted, pack, unpack
-from agent.wire.secure_sum_messages import (
-    KEY_BYTES_MAX,
-    SumCohort,
-    SumKey,
-    SumRefused,
-    Survivors,
-    SurvivorsSigned,
-)
+from agent.wire.secure_sum_messages import KEY_BYTES_MAX, SumCohort, SumKey, SumRefused, Survivors, SurvivorsSigned
 
 Objection = Declined | SumRefused
 Key = Annotated[bytes, AtMost(KEY_BYTES_MAX)]
@@ -157,9 +150,7 @@ def signers(
     """The sites of the cohort whose signatures of these survivors are among ``signatures``."""
     statement, sites = _of_survivors(cohort, survivors), set(cohort.sites)
     return {
-        one.site
-        for one in signatures
-        if one.site in sites and signer.is_signed_by(one.site, statement, one.signature)
+        one.site for one in signatures if one.site in sites and signer.is_signed_by(one.site, statement, one.signature)
     }
 
 
@@ -201,10 +192,7 @@ class SumMember:
         return pledge is not None and pledge.may_mask and pledge.cohort == _hash(cohort)
 
     def join(
-        self,
-        cohort: SumCohort,
-        is_gone: Callable[[SiteId], bool] = lambda _: False,
-        survivors_min: int = 0,
+        self, cohort: SumCohort, is_gone: Callable[[SiteId], bool] = lambda _: False, survivors_min: int = 0
     ) -> Objection | None:
         """Join the cohort; unless this objects, the vector of ``key`` may be masked for it.
 
@@ -269,10 +257,8 @@ class SumMember:
         """The same sites may sum the same parameters again, as in a job that has stopped learning."""
         if (used := self._used(cohort)) is None:
             return None
-        if used.survivors:
-            is_safe = used.survivors == _short_hash(*cohort.sites)
-        else:  # after a recovery nobody knows whether others have signed
-            is_safe = used.recoveries == self.recoveries
+        # After a recovery nobody knows whether others have signed.
+        is_safe = used.survivors == _short_hash(*cohort.sites) if used.survivors else used.recoveries == self.recoveries
         return None if is_safe else SumRefused(REPEATED, cohort.round)
 
     def _unfit(self, cohort: SumCohort) -> SumRefused | None:

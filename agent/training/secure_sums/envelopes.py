@@ -70,9 +70,7 @@ class Tally:
 
     def __post_init__(self) -> None:
         """Refuse a tally that names a site twice, or lacks shares."""
-        if [*self.survivors] != sorted({*self.survivors}) or len(self.shares) != len(
-            self.survivors
-        ):
+        if [*self.survivors] != sorted({*self.survivors}) or len(self.shares) != len(self.survivors):
             raise ValueError("the survivors and their shares do not fit")
 
     def boxes_for(self, place: int) -> list[bytes]:
@@ -85,9 +83,7 @@ def check_of(seed: bytes) -> bytes:
     return sha256(b"atoll seed check" + seed).digest()[:CHECK_BYTES]
 
 
-def tally_of(
-    cohort: Cohort, envelopes: Iterable[tuple[int, Envelope]], figures: int, wide: int = 0
-) -> Tally:
+def tally_of(cohort: Cohort, envelopes: Iterable[tuple[int, Envelope]], figures: int, wide: int = 0) -> Tally:
     """Add up the envelopes of these places, whose rows must have ``figures`` and ``wide`` bytes.
 
     Raises:
@@ -133,9 +129,7 @@ def opening_masks(cohort: Cohort, tally: Tally, released: Mapping[int, bytes]) -
     """
     wanted = list(seeds_to_open(cohort, tally.survivors))
     checks = {place: one.checks for place, one in zip(tally.survivors, tally.shares, strict=True)}
-    holders = sorted(
-        place for place, one in released.items() if len(one) == len(wanted) * SHARE_BYTES
-    )
+    holders = sorted(place for place, one in released.items() if len(one) == len(wanted) * SHARE_BYTES)
     for group in islice(_groups(holders, cohort.threshold), GROUPS_MAX):
         factors, masks = factors_of(group), []
         for number, (owner, partner) in enumerate(wanted):

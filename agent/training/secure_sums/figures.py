@@ -41,9 +41,7 @@ class RoundKey:
     """``terms_digest`` of the job as the site has run it; empty: an older site."""
 
 
-def round_key(
-    public: bytes, metrics: Metrics, counts: MetricCounts | None, terms: bytes = b""
-) -> RoundKey:
+def round_key(public: bytes, metrics: Metrics, counts: MetricCounts | None, terms: bytes = b"") -> RoundKey:
     """Return what a site with these results offers."""
     has_rows = dict(metrics).get("holdout", 0.0) > 0
     finite = {name for name, value in metrics if has_rows and isfinite(value)}
@@ -70,9 +68,7 @@ class Figures:
         keys_end = 2 * classes << BIN_BITS if BINARY <= classes <= AUC_CLASSES_MAX else 0
         self._bins = keys_end - self._first >> self._shift
         self._widths = (
-            [REAL_BYTES] * (2 * len(self._names) + 3)
-            + [COUNT_BYTES] * (1 + 3 * classes)
-            + [BIN_BYTES] * self._bins
+            [REAL_BYTES] * (2 * len(self._names) + 3) + [COUNT_BYTES] * (1 + 3 * classes) + [BIN_BYTES] * self._bins
         )
         self.bytes = sum(self._widths)
 

@@ -48,8 +48,7 @@ def row_of(numbers: Iterable[int], widths: Sequence[int]) -> bytes:
         OverflowError: a number does not fit. That the sum of all sites' numbers fits is up to the caller.
     """
     digits = b"".join(
-        (number + (1 << 8 * width - 1)).to_bytes(width, "little")
-        for number, width in zip(numbers, widths, strict=True)
+        (number + (1 << 8 * width - 1)).to_bytes(width, "little") for number, width in zip(numbers, widths, strict=True)
     )
     return _row(int.from_bytes(digits, "little") - _middles(widths), len(digits))
 

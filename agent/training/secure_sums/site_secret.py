@@ -11,12 +11,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from agent.foundation.errors import Malformed
 from agent.training.secure_sums.cohort import Cohort
-from agent.training.secure_sums.envelopes import (
-    SealedShares,
-    SitesAtFault,
-    check_of,
-    seeds_to_open,
-)
+from agent.training.secure_sums.envelopes import SealedShares, SitesAtFault, check_of, seeds_to_open
 from agent.training.secure_sums.masks import Stream, key_stream
 from agent.training.secure_sums.shamir import SEED_BYTES, SHARE_BYTES, split
 from agent.training.secure_sums.worker_messages import Mask
@@ -66,8 +61,7 @@ class SiteSecret:
         self.cohort, self.place, self._digest = cohort, cohort.keys.index(mine), cohort.digest
         key = _private_key(secret)
         self._common = [
-            secret if place == self.place else _exchanged(key, cohort.keys[place])
-            for place in cohort.places
+            secret if place == self.place else _exchanged(key, cohort.keys[place]) for place in cohort.places
         ]
         if faulty := [place for place, one in enumerate(self._common) if not one]:
             raise SitesAtFault("a key of a secure sum is unusable", faulty)
@@ -80,10 +74,7 @@ class SiteSecret:
         """Return shares of the seeds of ``masks``."""
         cohort, seeds = self.cohort, [one.seed for one in self.masks()]
         stream = key_stream(self._key(self.place, "sharing"), Stream.SHARING)
-        shares = [
-            split(seed, len(seeds), cohort.threshold, lambda size: stream.update(bytes(size)))
-            for seed in seeds
-        ]
+        shares = [split(seed, len(seeds), cohort.threshold, lambda size: stream.update(bytes(size))) for seed in seeds]
         boxes = (
             self._box(self.place, holder).encrypt(_NONCE, b"".join(held), None)
             for holder, held in enumerate(zip(*shares, strict=True))
@@ -101,9 +92,7 @@ class SiteSecret:
         is_whole = len(counted) == len(survivors) == len(boxes) >= cohort.threshold
         if not (is_whole and counted <= set(cohort.places)):
             raise Malformed(f"the survivors are not {cohort.threshold} sites of the cohort")
-        held = {
-            owner: self._opened(owner, box) for owner, box in zip(survivors, boxes, strict=True)
-        }
+        held = {owner: self._opened(owner, box) for owner, box in zip(survivors, boxes, strict=True)}
         if faulty := [one for one in held if len(held[one]) != len(cohort.keys) * SHARE_BYTES]:
             raise SitesAtFault("the sealed shares of a secure sum do not open", faulty)
         return b"".join(

@@ -45,9 +45,7 @@ def prediction_in(answer: Any) -> Prediction:  # noqa: PLR0911 - one case a form
         case [_, *_] if all(map(_is_number, answer)):
             is_finite = not any(map(math.isnan, answer))
             return max(range(len(answer)), key=answer.__getitem__) if is_finite else None
-        case [_, *_] if all(
-            isinstance(one, dict) and _is_number(one.get("score")) for one in answer
-        ):
+        case [_, *_] if all(isinstance(one, dict) and _is_number(one.get("score")) for one in answer):
             return prediction_in(max(answer, key=lambda one: one["score"]))
     raise Unmeasurable(
         "its answer names no class",
@@ -59,9 +57,7 @@ def _is_number(value: Any) -> bool:
     return isinstance(value, int | float)
 
 
-def count_right(
-    predictions: Sequence[Prediction], expected: Sequence[str], classes: Sequence[str]
-) -> int:
+def count_right(predictions: Sequence[Prediction], expected: Sequence[str], classes: Sequence[str]) -> int:
     """Count the predictions that are the expected class; ``classes``: the names of the class numbers, if they have any.
 
     Raises:
@@ -72,9 +68,7 @@ def count_right(
     are_whole = all(one.is_integer() for one in scores)
     threshold = 0.5 if all(0 <= one <= 1 for one in scores) else 0.0
     found = [
-        (int(one.value) if are_whole else int(one.value > threshold))
-        if isinstance(one, Score)
-        else one
+        (int(one.value) if are_whole else int(one.value > threshold)) if isinstance(one, Score) else one
         for one in predictions
     ]
     wanted = [*map(_comparable, expected)]
@@ -86,8 +80,7 @@ def count_right(
         )
     names = dict(enumerate(classes))
     return sum(
-        one is not None
-        and _comparable(str(names.get(one, one) if isinstance(one, int) else one)) == want
+        one is not None and _comparable(str(names.get(one, one) if isinstance(one, int) else one)) == want
         for one, want in zip(found, wanted, strict=True)
     )
 

@@ -13,13 +13,7 @@ from agent.serving.model_signature import signature_of_metadata
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.python_function_signature import kinds_of
-from agent.serving.shared_memory_doorbell import (
-    RING_BYTES_MAX,
-    AnswerRing,
-    InferRing,
-    MoreRing,
-    unpack_ring,
-)
+from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
 from agent.wire.accuracy_messages import AskedWorker
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 
@@ -78,9 +72,8 @@ class ModelLink:
         self._number += 1
         now = monotonic_s()
         message: InferRing | MoreRing = InferRing(
-            self._number, 0, offset, len(body), json_bytes, self._key, now + ROW_S_MAX, now, _TURN,
-            self.kinds.is_stream,
-        )  # fmt: skip
+            self._number, 0, offset, len(body), json_bytes, self._key, now + ROW_S_MAX, now, _TURN, self.kinds.is_stream
+        )
         answers = []
         for _ in range(ANSWERS_MAX):
             ring = self._exchange(message)

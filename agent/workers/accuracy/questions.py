@@ -36,9 +36,7 @@ def text_columns(model: ModelLink, inputs: Sequence[str]) -> list[str]:
     if (names := names_of(model.signature)) is not None and names.columns:
         return [one.name for one in names.columns if one.type in (TEXT, CLASS)]
     kinds, specs = model.kinds.inputs, model.signature.inputs
-    found = [
-        one.name for one in specs if one.datatype.kind == "bytes" and kinds[one.name] != "json"
-    ]
+    found = [one.name for one in specs if one.datatype.kind == "bytes" and kinds[one.name] != "json"]
     is_only = len(inputs) == 1 and (specs[0].name in found or model.signature.platform == LANGUAGE)
     return [*found, *inputs] if is_only else found
 
@@ -118,8 +116,7 @@ def _for_trained(models: Sequence[ModelLink], rows: HeldOutRows, columns: list[s
 def _only(columns: Sequence[str]) -> str:
     if len(columns) != 1:
         raise Unmeasurable(
-            f"it takes one column, and there are {len(columns)}",
-            mend='name it in the rollout table: inputs = ["text"]',
+            f"it takes one column, and there are {len(columns)}", mend='name it in the rollout table: inputs = ["text"]'
         )
     return columns[0]
 
@@ -140,9 +137,7 @@ def _for_one_input(
                 f"it takes one tensor, {spec.name}, and the order of its columns is not known",
                 mend='list them in the rollout table: inputs = ["age", "bmi"]',
             )
-        return lambda row: _ask(
-            model, {spec.name: _batch(spec, [rows.element(one, row) for one in columns])}
-        )
+        return lambda row: _ask(model, {spec.name: _batch(spec, [rows.element(one, row) for one in columns])})
     column = _only(columns)
     if kind == "tensor" and rows.is_image(column):
         return lambda row: _of_pixels(model, spec, rows.pixels(row))
@@ -171,9 +166,7 @@ def _ask(model: ModelLink, values: dict[str, Any]) -> Prediction:
     return _class_in(model, model.ask(json.dumps(values).encode()))
 
 
-def _of_pixels(
-    model: ModelLink, spec: TensorSpec, pixels: NDArray[np.uint8 | np.uint16]
-) -> Prediction:
+def _of_pixels(model: ModelLink, spec: TensorSpec, pixels: NDArray[np.uint8 | np.uint16]) -> Prediction:
     """Send a picture as a binary tensor, from 0 to 1 unless the model takes bytes."""
     batch, *shape = spec.shape or (FREE,)
     last = pixels.transpose(1, 2, 0)
@@ -181,26 +174,23 @@ def _of_pixels(
     fitting = (
         one
         for one in layouts
-        if one.ndim == len(shape)
-        and all(a in (FREE, b) for a, b in zip(shape, one.shape, strict=True))
+        if one.ndim == len(shape) and all(a in (FREE, b) for a, b in zip(shape, one.shape, strict=True))
     )
     found, dtype = next(fitting, None), _NUMPY.get(spec.datatype.name)
     if found is None or dtype is None:
-        raise RowFailed(
-            f"it takes {spec.datatype.name} {[*spec.shape]}, and a picture has {[*pixels.shape]}"
-        )
+        raise RowFailed(f"it takes {spec.datatype.name} {[*spec.shape]}, and a picture has {[*pixels.shape]}")
     white = 255 if dtype == "u1" else 1
-    given = np.stack([found * float(white) / np.iinfo(found.dtype).max] * max(1, batch)).astype(
-        dtype
-    )
+    given = np.stack([found * float(white) / np.iinfo(found.dtype).max] * max(1, batch)).astype(dtype)
     tensor = {
-        "name": spec.name, "datatype": spec.datatype.name, "shape": given.shape,
+        "name": spec.name,
+        "datatype": spec.datatype.name,
+        "shape": given.shape,
         "parameters": {"binary_data_size": given.nbytes},
-    }  # fmt: skip
+    }
     outputs = [
         {"name": one.name, "parameters": {"binary_data": is_binary(one, model.kinds.outputs[one.name])}}
         for one in model.signature.outputs
-    ]  # fmt: skip
+    ]
     header = json.dumps({"inputs": [tensor], "outputs": outputs}).encode()
     return _class_in(model, model.values(model.infer(header + given.tobytes(), len(header))))
 
@@ -224,12 +214,7 @@ def _generated(model: ModelLink, rows: HeldOutRows, column: str, row: int) -> Pr
     try:
         if column.casefold() == "messages":
             messages = json.loads(cell)
-        content = {
-            "messages": messages,
-            "temperature": 0,
-            "max_tokens": TOKENS_MAX,
-            "stream": False,
-        }
+        content = {"messages": messages, "temperature": 0, "max_tokens": TOKENS_MAX, "stream": False}
         last = model.ask(json.dumps({REQUEST: content}).encode())[-1]
         if "written" in last:  # by a model server
             return str(json.loads(last["written"])["choices"][0]["message"]["content"] or "")

@@ -32,14 +32,7 @@ from agent.training.trainer_messages import (
 from agent.training.update_ranges import cut
 from agent.wire.catalog_documents import RANGES_MAX, Job
 from agent.workers.aggregation import rules
-from agent.workers.aggregation.blockwise import (
-    BlockHandler,
-    Place,
-    blocks,
-    make_all,
-    make_range,
-    within,
-)
+from agent.workers.aggregation.blockwise import BlockHandler, Place, blocks, make_all, make_range, within
 from agent.workers.aggregation.joined_ranges import JoinedRanges
 from agent.workers.aggregation.masked_files import add_words, unmask_sum
 from agent.workers.aggregation.outer_optimizer import OuterOptimizer, state_outline
@@ -62,8 +55,7 @@ from agent.workers.sandbox.sandbox import confine
 from agent.workers.trees.growth import grow
 
 RULES: Final[Mapping[str, type[Rule]]] = {
-    one.name: import_module(f"{rules.__name__}.{one.name}").RULE
-    for one in iter_modules(rules.__path__)
+    one.name: import_module(f"{rules.__name__}.{one.name}").RULE for one in iter_modules(rules.__path__)
 }
 """Every file of ``rules``, by name."""
 
@@ -106,9 +98,7 @@ class AggregationWorker:
             case UnmaskSum() as request, [words, wide, base_file, out]:
                 unmask_sum(request, words, wide, base_file, out)
             case _:
-                raise AssertionError(
-                    f"{type(message).__name__} with {len(descriptors)} descriptors"
-                )
+                raise AssertionError(f"{type(message).__name__} with {len(descriptors)} descriptors")
         return Included()
 
     def _current(self) -> "_Round":
@@ -223,6 +213,4 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     """
     sandbox = confine(read=(), memory_bytes=wanted.memory_bytes or None)
     channel.send(FROM_AGGREGATION.pack(TrainerReady(f"numpy {np.__version__}", sandbox)))
-    serve_requests(
-        channel, TO_AGGREGATION, FROM_AGGREGATION, AggregationWorker(wanted.threads).answer
-    )
+    serve_requests(channel, TO_AGGREGATION, FROM_AGGREGATION, AggregationWorker(wanted.threads).answer)

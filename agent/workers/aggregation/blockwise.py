@@ -23,8 +23,7 @@ def blocks(like: Parameters, chunks: range | None = None) -> Iterator[slice]:
     head, size = head_of(like)
     (wanted,) = cut(len(head) + size, 1) if chunks is None else (chunks,)
     borders = [
-        min(max(0, number * CHUNK_BYTES - len(head)), size) // 4
-        for number in range(wanted.start, wanted.stop + 1)
+        min(max(0, number * CHUNK_BYTES - len(head)), size) // 4 for number in range(wanted.start, wanted.stop + 1)
     ]
     return (slice(start, stop) for start, stop in pairwise(borders) if start < stop)
 
@@ -36,9 +35,8 @@ Place = Callable[[slice], Floats]
 
 
 def make_all(
-    rule: Rule, wanted: Iterator[slice], threads: int, *, place: Place | None = None,
-    take: BlockHandler | None = None,
-) -> None:  # fmt: skip
+    rule: Rule, wanted: Iterator[slice], threads: int, *, place: Place | None = None, take: BlockHandler | None = None
+) -> None:
     """Compute every block of ``wanted`` in several threads.
 
     Args:

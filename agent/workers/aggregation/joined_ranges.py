@@ -7,13 +7,7 @@ import numpy as np
 from agent.foundation.errors import Malformed
 from agent.wire.catalog_documents import Job
 from agent.wire.limits import CHUNK_BYTES
-from agent.workers.aggregation.parameter_files import (
-    Floats,
-    Parameters,
-    head_of,
-    name_at,
-    not_finite,
-)
+from agent.workers.aggregation.parameter_files import Floats, Parameters, head_of, name_at, not_finite
 from agent.workers.aggregation.rule import Buffers, Rule
 from agent.workers.aggregation.updates import Updates
 
@@ -31,12 +25,11 @@ class JoinedRanges(Rule):
         head, size = head_of(like)
         given = sum(len(one) for one in ranges)
         if given != len(head) + size or any(len(one) % CHUNK_BYTES for one in ranges[:-1]):
-            raise Malformed(
-                f"ranges of {given} bytes", why=f"they make a mean of {len(head) + size}"
-            )
-        self._head, self._blocks = len(head), [
-            one[at : at + CHUNK_BYTES] for one in ranges for at in range(0, len(one), CHUNK_BYTES)
-        ]  # fmt: skip
+            raise Malformed(f"ranges of {given} bytes", why=f"they make a mean of {len(head) + size}")
+        self._head, self._blocks = (
+            len(head),
+            [one[at : at + CHUNK_BYTES] for one in ranges for at in range(0, len(one), CHUNK_BYTES)],
+        )
         found = b"".join(bytes(self._blocks[n]) for n in range(-(-len(head) // CHUNK_BYTES)))
         if found[: len(head)] != head:
             raise Malformed("the first range has another head")

@@ -58,9 +58,7 @@ def unmask_sum(request: UnmaskSum, words: int, wide: int, base: int, out: int) -
     start, job = read(base), request.job
     row = os.pread(wide, min(os.fstat(wide).st_size, ROW_BYTES_MAX), 0)
     mean = create(_layout(job, start), out)
-    masking.unmask(
-        _words(words), row, request.masks, start, job.privacy.change_max, request.share, mean
-    )
+    masking.unmask(_words(words), row, request.masks, start, job.privacy.change_max, request.share, mean)
 
 
 def _layout(job: Job, base: Stored) -> Parameters:

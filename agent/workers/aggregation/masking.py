@@ -15,23 +15,11 @@ from numpy.typing import NDArray
 
 from agent.foundation.errors import Malformed
 from agent.training.secure_sums.envelopes import ROW_BYTES_MAX
-from agent.training.secure_sums.masks import (
-    Stream,
-    key_stream,
-    masked,
-    numbers_of,
-    row_of,
-)
+from agent.training.secure_sums.masks import Stream, key_stream, masked, numbers_of, row_of
 from agent.training.secure_sums.worker_messages import Mask
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.aggregation.outer_optimizer import STATISTICS, places_of
-from agent.workers.aggregation.parameter_files import (
-    Parameters,
-    Stored,
-    max_magnitude,
-    name_at,
-    not_finite,
-)
+from agent.workers.aggregation.parameter_files import Parameters, Stored, max_magnitude, name_at, not_finite
 
 Words: TypeAlias = NDArray[np.uint32]
 
@@ -62,9 +50,7 @@ def check_range(update: Stored, base: Stored, change_max: float) -> None:
     _wide_values(update)
 
 
-def mask(
-    update: Stored, base: Stored, change_max: float, share: float, masks: Sequence[Mask], out: Words
-) -> bytes:
+def mask(update: Stored, base: Stored, change_max: float, share: float, masks: Sequence[Mask], out: Words) -> bytes:
     """Write the masked words of an update to ``out``, and return its masked wide numbers.
 
     Raises:
@@ -87,9 +73,8 @@ def add(terms: Sequence[Words], out: Words) -> None:
 
 
 def unmask(
-    words: Words, wide: bytes, masks: Sequence[Mask], base: Stored, change_max: float,
-    share: float, out: Stored,
-) -> None:  # fmt: skip
+    words: Words, wide: bytes, masks: Sequence[Mask], base: Stored, change_max: float, share: float, out: Stored
+) -> None:
     """Write the survivors' weighted mean. Only single IEEE 754 operations are used, so all machines agree.
 
     Args:
@@ -147,9 +132,7 @@ def _blocks(size: int) -> Iterator[slice]:
     return (slice(at, min(at + BLOCK_WORDS, size)) for at in range(0, size, BLOCK_WORDS))
 
 
-def _changes(
-    update: Stored, base: Stored, change_max: float
-) -> Iterator[tuple[slice, NDArray[np.float64]]]:
+def _changes(update: Stored, base: Stored, change_max: float) -> Iterator[tuple[slice, NDArray[np.float64]]]:
     """Return each block of the update's change, with 0 for wide numbers; the memory is reused."""
     wide, buffer = _wide_indices(update), np.empty(BLOCK_WORDS)
     for at in _blocks(update.values.size):
@@ -184,7 +167,8 @@ def _wide_values(update: Stored) -> NDArray[np.float64]:
 def _too_large(name: str, change_max: float) -> AttemptFailed:
     what = f"a value of tensor {name[:80]!r} has changed by more than {change_max:g} in one round"
     return AttemptFailed(
-        what, why="a secure sum has no room for it",
+        what,
+        why="a secure sum has no room for it",
         mend="lower learning_rate, scale inputs and targets, or raise change_max in [privacy]",
         summary=f"{what}: lower learning_rate, or raise change_max",
-    )  # fmt: skip
+    )

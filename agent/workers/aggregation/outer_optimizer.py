@@ -109,9 +109,7 @@ class OuterOptimizer(Rule):
         for prefix, place in places.items():
             self._after.values[place] = state[prefix]
         for place in self._statistics:
-            inside = slice(
-                max(place.start, at.start) - at.start, min(place.stop, at.stop) - at.start
-            )
+            inside = slice(max(place.start, at.start) - at.start, min(place.stop, at.stop) - at.start)
             if inside.start < inside.stop:
                 moved[inside] = mean[inside]
         mean[:] = moved

@@ -23,13 +23,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from agent.foundation.errors import Malformed
-from agent.training.parameter_header import (
-    ALIGNMENT,
-    CONTROL,
-    HEADER_BYTES_MAX,
-    LABEL,
-    header_of,
-)
+from agent.training.parameter_header import ALIGNMENT, CONTROL, HEADER_BYTES_MAX, LABEL, header_of
 
 Floats: TypeAlias = NDArray[np.float32]
 
@@ -163,10 +157,7 @@ def parse(content: bytes | memoryview) -> Stored:
 def with_controls(like: Parameters) -> Parameters:
     """Return the layout of parameters with a control variate for each; the latter take no memory."""
     nothing = np.float32(0)
-    controls = {
-        CONTROL + name: np.broadcast_to(nothing, tensor.shape)
-        for name, tensor in like.tensors.items()
-    }
+    controls = {CONTROL + name: np.broadcast_to(nothing, tensor.shape) for name, tensor in like.tensors.items()}
     return Parameters(like.label, {**like.tensors, **controls})
 
 
@@ -177,9 +168,7 @@ def check_like(given: Parameters, wanted: Parameters) -> None:
         Malformed: names the first difference.
     """
     if given.label != wanted.label:
-        raise Malformed(
-            f"parameters of {given.label!r}", why=f"those of {wanted.label!r} are wanted"
-        )
+        raise Malformed(f"parameters of {given.label!r}", why=f"those of {wanted.label!r} are wanted")
     mine, theirs = given.outline(), wanted.outline()
     for name, shape in theirs.items():
         if name not in mine:
@@ -211,9 +200,7 @@ def max_magnitude(values: Floats) -> float:
 
 def not_finite(name: str) -> Malformed:
     """Return the error for a tensor with NaN or infinity."""
-    return Malformed(
-        f"tensor {name!r} is not finite", why="training diverged, or the values were tampered with"
-    )
+    return Malformed(f"tensor {name!r} is not finite", why="training diverged, or the values were tampered with")
 
 
 def write(parameters: Parameters, file: BinaryIO) -> int:

@@ -82,9 +82,7 @@ class QuantizedChange:
             return _scaled(multiples, steps[first // BLOCK : -(-end // BLOCK)])[skipped:]
 
 
-def write_quantized(
-    update: Stored, base: Stored, left_before: Stored | None, bits: int, round_: int, out: int
-) -> None:
+def write_quantized(update: Stored, base: Stored, left_before: Stored | None, bits: int, round_: int, out: int) -> None:
     """Write the change from ``base`` to ``update``, with what rounding has left over before, to the descriptor ``out``.
 
     ``update`` must be finite and writable: its values are replaced by what is left over now.

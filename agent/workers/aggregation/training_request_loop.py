@@ -14,10 +14,7 @@ REASON_CHARS_MAX = 1000
 
 
 def serve_requests(
-    channel: BlockingChannel,
-    requests: Tagged,
-    replies: Tagged,
-    answer: Callable[[object, list[int]], object],
+    channel: BlockingChannel, requests: Tagged, replies: Tagged, answer: Callable[[object, list[int]], object]
 ) -> None:
     """Reply to each request with the result of ``answer``.
 
@@ -29,13 +26,13 @@ def serve_requests(
         try:
             reply = answer(requests.unpack(data), descriptors)
         except (AtollError, OSError, MemoryError) as error:
-            text = (
-                str(error) if isinstance(error, AtollError) else f"{type(error).__name__}: {error}"
-            )
+            text = str(error) if isinstance(error, AtollError) else f"{type(error).__name__}: {error}"
             reply = RequestFailed(
-                text[:REASON_CHARS_MAX], summary_of(error), isinstance(error, MemoryError),
+                text[:REASON_CHARS_MAX],
+                summary_of(error),
+                isinstance(error, MemoryError),
                 getattr(error, "fault", None),
-            )  # fmt: skip
+            )
         finally:
             for descriptor in descriptors:
                 os.close(descriptor)

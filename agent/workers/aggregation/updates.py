@@ -122,9 +122,7 @@ class Updates:
         change = QuantizedChange(update, self._base, bits)
         self._add(_QuantizedUpdate(change, self._base.row), samples)
 
-    def include_part(
-        self, update: memoryview, chunks: range, samples: int, started_from: Stored | None = None
-    ) -> None:
+    def include_part(self, update: memoryview, chunks: range, samples: int, started_from: Stored | None = None) -> None:
         """As ``include``, for an update of which only these chunks are available.
 
         Raises:
@@ -134,9 +132,7 @@ class Updates:
         first, stop = chunks.start * CHUNK_BYTES, chunks.stop * CHUNK_BYTES
         before = head[first:stop]
         if len(update) != min(stop, len(head) + size) - first or update[: len(before)] != before:
-            raise Malformed(
-                "part of other parameters", why=f"{len(update)} bytes of chunks {chunks}"
-            )
+            raise Malformed("part of other parameters", why=f"{len(update)} bytes of chunks {chunks}")
         values = np.frombuffer(update[len(before) :], "<f4")
         row = ParameterSpan(values, update, max(0, first - len(head)) // 4)
         self._include(row, samples, started_from)
@@ -195,6 +191,4 @@ class Updates:
 def _check_layout(given: Stored, wanted: Parameters) -> None:
     check_like(given, wanted)
     if given.head != head_of(wanted)[0]:
-        raise Malformed(
-            "the parameters have another layout", why="they were not written by a trainer"
-        )
+        raise Malformed("the parameters have another layout", why="they were not written by a trainer")

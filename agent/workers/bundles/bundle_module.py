@@ -51,9 +51,7 @@ class BundleModule:
         files = [frame.filename for frame in printed.stack]
         if own := [at for at, file in enumerate(files) if self._has(file)]:
             after = printed.stack[own[0] :]
-            printed.stack[:] = [
-                one for one in after if not Path(one.filename).is_relative_to(_ATOLL)
-            ]
+            printed.stack[:] = [one for one in after if not Path(one.filename).is_relative_to(_ATOLL)]
         sys.stderr.write("".join(printed.format()))
 
     def _has(self, file: str) -> bool:
@@ -74,15 +72,9 @@ class BundleModule:
         places = [(one.filename, one.lineno) for one in traceback.extract_tb(error.__traceback__)]
         if isinstance(error, SyntaxError):
             places.append((error.filename or "", error.lineno))
-        own = [
-            (Path(file).relative_to(self._folder), line) for file, line in places if self._has(file)
-        ]
+        own = [(Path(file).relative_to(self._folder), line) for file, line in places if self._has(file)]
         file, line = own[-1] if own else (None, 0)
-        name = (
-            error.args[0]
-            if isinstance(error, KeyError) and error.args
-            else getattr(error, "name", "")
-        )
+        name = error.args[0] if isinstance(error, KeyError) and error.args else getattr(error, "name", "")
         return CodeFault(
             type(error).__name__[:NAME_CHARS_MAX],
             str(name or "")[:NAME_CHARS_MAX],

@@ -44,9 +44,7 @@ Place = tuple[str, int, int, str]
 class Unpacking:
     """Unpacks wheels into one folder, within limits that hold for all of them."""
 
-    def __init__(
-        self, folder: Path, files_max: int = FILES_MAX, bytes_max: int = UNPACKED_BYTES_MAX
-    ) -> None:
+    def __init__(self, folder: Path, files_max: int = FILES_MAX, bytes_max: int = UNPACKED_BYTES_MAX) -> None:
         """``folder``: empty."""
         self._folder, self._files_left, self._bytes_left = folder, files_max, bytes_max
 

@@ -17,13 +17,7 @@ import numpy as np
 from onnx import TensorProto, helper
 
 from agent.workers.convert.decoder_shape import Array, NotSupported, OtherArchitecture, Rotation
-from agent.workers.convert.decoder_weights import (
-    EMBEDDINGS,
-    HEAD,
-    DecoderWeights,
-    read_folder,
-    read_gguf,
-)
+from agent.workers.convert.decoder_weights import EMBEDDINGS, HEAD, DecoderWeights, read_folder, read_gguf
 from agent.workers.convert.graph_writer import CONTRIB, DATA, GraphWriter, Matrix
 from agent.workers.convert.weight_rounding import bits_of
 
@@ -56,33 +50,30 @@ class _Graph(GraphWriter):
         """Return the tables of cosines and sines, which layers share. They are computed when the graph is loaded."""
         if rotation not in self._rotations:
             name = f"rotation{len(self._rotations)}"
-            ends = [self.constant(f"{name}.{at}", np.array(one, np.float32)) for at, one in enumerate((0, self.shape.context, 1))]  # fmt: skip
-            places = self.node("Unsqueeze", [self.node("Range", ends, f"{name}.row"), "one"], f"{name}.places")  # fmt: skip
-            frequencies = self.constant(f"{name}.frequencies", np.array(rotation.frequencies, np.float32))  # fmt: skip
+            ends = [
+                self.constant(f"{name}.{at}", np.array(one, np.float32))
+                for at, one in enumerate((0, self.shape.context, 1))
+            ]
+            places = self.node("Unsqueeze", [self.node("Range", ends, f"{name}.row"), "one"], f"{name}.places")
+            frequencies = self.constant(f"{name}.frequencies", np.array(rotation.frequencies, np.float32))
             angles = self.node("Mul", [places, frequencies], f"{name}.angles")
             self._rotations[rotation] = [
                 self.times(self.node(table, [angles], f"{name}.{table}"), rotation.factor, f"{name}.{table}_scaled")
                 for table in ("Cos", "Sin")
-            ]  # fmt: skip
+            ]
         return self._rotations[rotation]
 
-    def stacked(
-        self, *names: str, factor: float = 1, scaled: int = 0, is_head: bool = False
-    ) -> Matrix:
+    def stacked(self, *names: str, factor: float = 1, scaled: int = 0, is_head: bool = False) -> Matrix:
         """Add matrices below each other, with the first ``scaled`` rows multiplied by ``factor``."""
         whole = np.concatenate([self.read(f"{name}.weight") for name in names])
         factors = np.where(np.arange(len(whole)) < scaled, factor, 1) if scaled else None
         bits = bits_of(names[0], self._precision, len(self.shape.layers), is_head=is_head)
         return self.matrix(names[0], whole, bits, factors)
 
-    def projection(
-        self, x: str, *names: str, factor: float = 1, scaled: int = 0
-    ) -> tuple[str, int]:
+    def projection(self, x: str, *names: str, factor: float = 1, scaled: int = 0) -> tuple[str, int]:
         """Multiply by weights of the model, as ``stacked``, and add their bias; return the result and its width."""
         products, width = list[str](), 0
-        for _, alike in groupby(
-            names, lambda name: bits_of(name, self._precision, len(self.shape.layers))
-        ):
+        for _, alike in groupby(names, lambda name: bits_of(name, self._precision, len(self.shape.layers))):
             matrix = self.stacked(*alike, factor=factor, scaled=max(0, scaled - width))
             products.append(self.product(x, matrix, f"{names[0]}.output{len(products)}"))
             width += matrix.rows
@@ -108,7 +99,7 @@ def write_decoder(weights: DecoderWeights, folder: Path, precision: str = "int8"
         graph = _Graph(weights, data, precision)
         vocabulary, kv_heads = _layers(graph)
     if graph.unused:
-        raise NotSupported(f"it has a tensor {min(graph.unused)}, for which its architecture has no use")  # fmt: skip
+        raise NotSupported(f"it has a tensor {min(graph.unused)}, for which its architecture has no use")
     past = [f"{layer}.{kind}" for layer in range(len(shape.layers)) for kind in ("key", "value")]
 
     def cache(name: str, length: str) -> Any:
@@ -121,11 +112,12 @@ def write_decoder(weights: DecoderWeights, folder: Path, precision: str = "int8"
     ]
     logits = helper.make_tensor_value_info("logits", TensorProto.FLOAT, ["batch", 1, vocabulary])
     made = helper.make_graph(
-        graph.nodes, "decoder",
+        graph.nodes,
+        "decoder",
         [*ids, *(cache(f"past_key_values.{name}", "past") for name in past)],
         [logits, *(cache(f"present.{name}", "total") for name in past)],
         graph.initializers,
-    )  # fmt: skip
+    )
     opsets = [helper.make_opsetid("", 21), helper.make_opsetid(CONTRIB, 1)]
     model = helper.make_model(made, opset_imports=opsets, ir_version=10)
     (folder / "model.onnx").write_bytes(model.SerializeToString())
@@ -155,7 +147,7 @@ def _layers(graph: _Graph) -> tuple[int, int]:
         x, normed = _added(graph, x, branch, f"{layer}.input_layernorm")
         branch, kv_heads = _attention(graph, normed, number)
         if number == len(shape.layers) - 1:  # only the last token's scores are of interest
-            x, branch = (node("Gather", [each, "last"], f"{each}.last", axis=1) for each in (x, branch))  # fmt: skip
+            x, branch = (node("Gather", [each, "last"], f"{each}.last", axis=1) for each in (x, branch))
         branch = graph.projection(branch, f"{layer}.self_attn.o_proj")[0]
         norm = f"{layer}.post_attention_layernorm"
         if shape.is_gemma:
@@ -201,10 +193,16 @@ def _attention(graph: _Graph, x: str, number: int) -> tuple[str, int]:
     attention = graph.node(
         "GroupQueryAttention",
         [*inputs, *(f"past_key_values.{one}" for one in places), "seqlens", "total", *graph.rotation(own.rotation)],
-        f"{layer}.attention", *(f"present.{one}" for one in places),
-        num_heads=shape.heads, kv_num_heads=kv_heads, do_rotary=1, local_window_size=own.window,
-        rotary_interleaved=int(shape.is_interleaved), scale=1.0, softcap=float(shape.attention_cap) or None,
-    )  # fmt: skip
+        f"{layer}.attention",
+        *(f"present.{one}" for one in places),
+        num_heads=shape.heads,
+        kv_num_heads=kv_heads,
+        do_rotary=1,
+        local_window_size=own.window,
+        rotary_interleaved=int(shape.is_interleaved),
+        scale=1.0,
+        softcap=float(shape.attention_cap) or None,
+    )
     return attention, kv_heads
 
 
@@ -228,7 +226,9 @@ def _gated(graph: _Graph, x: str, layer: str) -> str:
 
 def _normed(graph: _Graph, x: str, name: str, factor: float = 1) -> str:
     inputs = [x, graph.norm_weight(name, factor)]
-    return graph.node("SimplifiedLayerNormalization", inputs, f"{name}.weight.normed", epsilon=float(graph.shape.epsilon), axis=-1)  # fmt: skip
+    return graph.node(
+        "SimplifiedLayerNormalization", inputs, f"{name}.weight.normed", epsilon=float(graph.shape.epsilon), axis=-1
+    )
 
 
 def _added(graph: _Graph, x: str, branch: str, name: str) -> tuple[str, str]:
@@ -237,7 +237,7 @@ def _added(graph: _Graph, x: str, branch: str, name: str) -> tuple[str, str]:
         return x, _normed(graph, x, name)
     inputs = [x, branch, graph.norm_weight(name)]
     outputs = f"{name}.weight.normed", "", "", f"{name}.weight.sum"
-    normed = graph.node("SkipSimplifiedLayerNormalization", inputs, *outputs, epsilon=float(graph.shape.epsilon))  # fmt: skip
+    normed = graph.node("SkipSimplifiedLayerNormalization", inputs, *outputs, epsilon=float(graph.shape.epsilon))
     return outputs[-1], normed
 
 

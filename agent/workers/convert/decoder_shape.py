@@ -15,35 +15,66 @@ import numpy.typing as npt
 Array = npt.NDArray[Any]
 
 ARCHITECTURES: Final = {
-    "LlamaForCausalLM": "llama", "MistralForCausalLM": "mistral", "MinistralForCausalLM": "ministral",
-    "Qwen2ForCausalLM": "qwen2", "Qwen3ForCausalLM": "qwen3", "Phi3ForCausalLM": "phi3",
-    "Gemma2ForCausalLM": "gemma2", "Gemma3ForCausalLM": "gemma3_text",
-}  # fmt: skip
+    "LlamaForCausalLM": "llama",
+    "MistralForCausalLM": "mistral",
+    "MinistralForCausalLM": "ministral",
+    "Qwen2ForCausalLM": "qwen2",
+    "Qwen3ForCausalLM": "qwen3",
+    "Phi3ForCausalLM": "phi3",
+    "Gemma2ForCausalLM": "gemma2",
+    "Gemma3ForCausalLM": "gemma3_text",
+}
 """The model type of each."""
 _COMMON: Final = {
-    "num_hidden_layers": 32, "num_attention_heads": 32, "hidden_size": 4096, "rms_norm_eps": 1e-6, "hidden_act": "silu",
+    "num_hidden_layers": 32,
+    "num_attention_heads": 32,
+    "hidden_size": 4096,
+    "rms_norm_eps": 1e-6,
+    "hidden_act": "silu",
     "rope_theta": 10_000.0,
-}  # fmt: skip
+}
 _MISTRAL: Final = {"max_position_embeddings": 131_072, "sliding_window": 4096}
 _QWEN: Final = {"max_position_embeddings": 32_768, "sliding_window": 4096, "max_window_layers": 28}
 _GEMMA: Final = {
-    "num_hidden_layers": 26, "num_attention_heads": 8, "hidden_size": 2304, "head_dim": 256, "sliding_window": 4096,
-    "hidden_activation": "gelu_pytorch_tanh", "query_pre_attn_scalar": 256, "tie_word_embeddings": True,
-}  # fmt: skip
+    "num_hidden_layers": 26,
+    "num_attention_heads": 8,
+    "hidden_size": 2304,
+    "head_dim": 256,
+    "sliding_window": 4096,
+    "hidden_activation": "gelu_pytorch_tanh",
+    "query_pre_attn_scalar": 256,
+    "tie_word_embeddings": True,
+}
 _DEFAULTS: Final[Mapping[str, Mapping[str, Any]]] = {
     "llama": {"max_position_embeddings": 2048},
-    "mistral": _MISTRAL, "ministral": _MISTRAL, "qwen2": _QWEN, "qwen3": {**_QWEN, "head_dim": 128},
+    "mistral": _MISTRAL,
+    "ministral": _MISTRAL,
+    "qwen2": _QWEN,
+    "qwen3": {**_QWEN, "head_dim": 128},
     "phi3": {"max_position_embeddings": 4096, "original_max_position_embeddings": 4096, "rms_norm_eps": 1e-5},
-    "gemma2": {**_GEMMA, "max_position_embeddings": 8192, "attn_logit_softcapping": 50.0, "final_logit_softcapping": 30.0},
+    "gemma2": {
+        **_GEMMA,
+        "max_position_embeddings": 8192,
+        "attn_logit_softcapping": 50.0,
+        "final_logit_softcapping": 30.0,
+    },
     "gemma3_text": {
-        **_GEMMA, "max_position_embeddings": 131_072, "sliding_window_pattern": 6, "rope_theta": 1e6,
+        **_GEMMA,
+        "max_position_embeddings": 131_072,
+        "sliding_window_pattern": 6,
+        "rope_theta": 1e6,
         "rope_local_base_freq": 10_000.0,
     },
-}  # fmt: skip
+}
 """Values of the settings that ``config.json`` leaves out, by model type."""
 _ACTIVATIONS: Final = {
-    "silu": "silu", "swish": "silu", "gelu": "gelu", "gelu_new": "gelu_tanh", "gelu_pytorch_tanh": "gelu_tanh", "relu": "relu",
-}  # fmt: skip
+    "silu": "silu",
+    "swish": "silu",
+    "gelu": "gelu",
+    "gelu_new": "gelu_tanh",
+    "gelu_pytorch_tanh": "gelu_tanh",
+    "relu": "relu",
+}
 _FULL, _SLIDING = "full_attention", "sliding_attention"
 
 
@@ -134,14 +165,21 @@ def read_shape(given: Mapping[str, Any]) -> DecoderShape:
         window = config["sliding_window"] if layer_type == _SLIDING else -1
         layers.append(Attention(rotation(size, rope, config["max_position_embeddings"]), window))
     return DecoderShape(
-        tuple(layers), heads, head_size, context, config["rms_norm_eps"],
+        tuple(layers),
+        heads,
+        head_size,
+        context,
+        config["rms_norm_eps"],
         (config["query_pre_attn_scalar"] if is_gemma else head_size) ** -0.5,
-        _ACTIVATIONS[activation], _biased(kind, config),
-        is_tied=bool(config.get("tie_word_embeddings")), is_fused=kind == "phi3",
-        has_head_norms=kind in ("qwen3", "gemma3_text"), is_gemma=is_gemma,
+        _ACTIVATIONS[activation],
+        _biased(kind, config),
+        is_tied=bool(config.get("tie_word_embeddings")),
+        is_fused=kind == "phi3",
+        has_head_norms=kind in ("qwen3", "gemma3_text"),
+        is_gemma=is_gemma,
         attention_cap=(kind == "gemma2" and config["attn_logit_softcapping"]) or 0.0,
         score_cap=(is_gemma and config.get("final_logit_softcapping")) or 0.0,
-    )  # fmt: skip
+    )
 
 
 def _biased(kind: str, config: Mapping[str, Any]) -> tuple[str, ...]:
@@ -183,10 +221,12 @@ def _rope(kind: str, config: Mapping[str, Any], layer_type: str) -> dict[str, An
     else:
         given, theta = given.get(_SLIDING) or {}, config["rope_local_base_freq"]
     rope = {
-        "rope_theta": theta, "rope_type": given.get("type", "default"),
+        "rope_theta": theta,
+        "rope_type": given.get("type", "default"),
         "partial_rotary_factor": config.get("partial_rotary_factor") or 1.0,
-        "original_max_position_embeddings": config["max_position_embeddings"], **given,
-    }  # fmt: skip
+        "original_max_position_embeddings": config["max_position_embeddings"],
+        **given,
+    }
     if original := config.get("original_max_position_embeddings"):
         rope["original_max_position_embeddings"] = original
     if kind == "phi3" and rope["rope_type"] in ("su", "yarn"):

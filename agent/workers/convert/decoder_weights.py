@@ -17,32 +17,41 @@ from typing import Any, Final
 import numpy as np
 
 from agent.serving.safetensors_files import weight_files
-from agent.workers.convert.decoder_shape import (
-    Array,
-    Attention,
-    DecoderShape,
-    NotSupported,
-    read_shape,
-    rotation,
-)
+from agent.workers.convert.decoder_shape import Array, Attention, DecoderShape, NotSupported, read_shape, rotation
 
 EMBEDDINGS, HEAD = "model.embed_tokens.weight", "lm_head.weight"
 GGUF_ARCHITECTURES: Final = ("llama", "qwen2", "qwen3")
 _TYPES: Final = {"F64": np.float64, "F32": np.float32, "F16": np.float16, "BF16": np.uint16}
 _GGUF_NAMES: Final = {
-    "token_embd": "model.embed_tokens", "output_norm": "model.norm", "output": "lm_head",
-    "attn_norm": "input_layernorm", "ffn_norm": "post_attention_layernorm", "attn_output": "self_attn.o_proj",
+    "token_embd": "model.embed_tokens",
+    "output_norm": "model.norm",
+    "output": "lm_head",
+    "attn_norm": "input_layernorm",
+    "ffn_norm": "post_attention_layernorm",
+    "attn_output": "self_attn.o_proj",
     **{f"attn_{one}": f"self_attn.{one}_proj" for one in "qkv"},
     **{f"attn_{one}_norm": f"self_attn.{one}_norm" for one in "qk"},
     **{f"ffn_{one}": f"mlp.{one}_proj" for one in ("gate", "up", "down")},
-}  # fmt: skip
-_GGUF_SETTINGS: Final = frozenset({
-    "attention.head_count", "attention.head_count_kv", "attention.key_length", "attention.value_length",
-    "attention.layer_norm_rms_epsilon", "attention.layer_norm_epsilon", "attention.causal",
-    "attention.sliding_window",  # llama.cpp has no windows for these architectures
-    "rope.freq_base", "rope.dimension_count", "rope.scale_linear", "rope.scaling.type", "rope.scaling.factor",
-    "rope.scaling.original_context_length", "rope.scaling.finetuned",
-})  # fmt: skip
+}
+_GGUF_SETTINGS: Final = frozenset(
+    {
+        "attention.head_count",
+        "attention.head_count_kv",
+        "attention.key_length",
+        "attention.value_length",
+        "attention.layer_norm_rms_epsilon",
+        "attention.layer_norm_epsilon",
+        "attention.causal",
+        "attention.sliding_window",  # llama.cpp has no windows for these architectures
+        "rope.freq_base",
+        "rope.dimension_count",
+        "rope.scale_linear",
+        "rope.scaling.type",
+        "rope.scaling.factor",
+        "rope.scaling.original_context_length",
+        "rope.scaling.finetuned",
+    }
+)
 """The known settings of attention and positions; any other one may change the answers."""
 
 Tensors = Mapping[str, Callable[[], Array]]
@@ -67,7 +76,7 @@ def read_folder(path: Path) -> DecoderWeights:
     shape = read_shape(json.loads((path / "config.json").read_text("utf-8")))
     tensors = folder_tensors(path)
     # A model that was saved without its head has no prefix.
-    tensors = {re.sub(r"^(?=(embed_tokens|layers|norm)\.)", "model.", name): one for name, one in tensors.items()}  # fmt: skip
+    tensors = {re.sub(r"^(?=(embed_tokens|layers|norm)\.)", "model.", name): one for name, one in tensors.items()}
     if shape.is_tied and HEAD in tensors:
         # Fine-tuning often leaves the setting although it has trained a head. Then transformers does not tie either.
         tensors.setdefault(EMBEDDINGS, tensors[HEAD])
@@ -112,7 +121,7 @@ def safetensors(content: bytes | mmap.mmap) -> Tensors:
         kind, (first, last) = described["dtype"], described["data_offsets"]
         if kind not in _TYPES:
             raise NotSupported(f"its weights are {kind}")
-        found = np.frombuffer(content, _TYPES[kind], (last - first) // np.dtype(_TYPES[kind]).itemsize, begin + first)  # fmt: skip
+        found = np.frombuffer(content, _TYPES[kind], (last - first) // np.dtype(_TYPES[kind]).itemsize, begin + first)
         if kind == "BF16":  # the upper half of a float32
             found = (found.astype(np.uint32) << 16).view(np.float32)
         return found.astype(np.float32, copy=False).reshape(described["shape"])
@@ -144,25 +153,32 @@ def read_gguf(reader: Any) -> DecoderWeights:
     tensors = {_usual_name(one.name): partial(read, one) for one in reader.tensors}
     heads, context = setting("attention.head_count"), setting("context_length")
     head_size = setting("attention.key_length", setting("embedding_length") // heads)
-    if {setting("rope.dimension_count", head_size), setting("attention.value_length", head_size)} != {head_size}:  # fmt: skip
+    if {setting("rope.dimension_count", head_size), setting("attention.value_length", head_size)} != {head_size}:
         raise NotSupported("its keys, values and positions differ in size")
     scaling = setting("rope.scaling.type", "linear")
     if scaling not in ("none", "linear", "yarn"):
         raise NotSupported(f"its positions are scaled by {scaling!r}")
     rope = {
-        "rope_type": "default" if scaling == "none" else scaling, "rope_theta": setting("rope.freq_base", 10_000.0),
+        "rope_type": "default" if scaling == "none" else scaling,
+        "rope_theta": setting("rope.freq_base", 10_000.0),
         "factor": setting("rope.scaling.factor", setting("rope.scale_linear", 0)) or 1,
         "original_max_position_embeddings": setting("rope.scaling.original_context_length", context),
-    }  # fmt: skip
+    }
     turned = rotation(head_size, rope, context)
     if kind == "llama" and (divisors := tensors.pop("rope_freqs.weight", None)):
         turned = replace(turned, frequencies=tuple(np.divide(turned.frequencies, divisors())))
     shape = DecoderShape(
-        (Attention(turned),) * setting("block_count"), heads, head_size, context,
-        setting("attention.layer_norm_rms_epsilon"), head_size**-0.5,
+        (Attention(turned),) * setting("block_count"),
+        heads,
+        head_size,
+        context,
+        setting("attention.layer_norm_rms_epsilon"),
+        head_size**-0.5,
         biased=tuple({name.split(".")[-2] for name in tensors if name.endswith("_proj.bias")}),
-        is_tied=True, is_interleaved=kind == "llama", has_head_norms=kind == "qwen3",
-    )  # fmt: skip
+        is_tied=True,
+        is_interleaved=kind == "llama",
+        has_head_norms=kind == "qwen3",
+    )
     return DecoderWeights(shape, tensors)
 
 

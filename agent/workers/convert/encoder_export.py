@@ -39,9 +39,13 @@ def export(task: str, folder: Path, file: Path) -> None:
     """Write the model, and check that it computes what PyTorch does."""
     kind = AutoModelForSequenceClassification if task == RERANK else AutoModel
     loaded, report = kind.from_pretrained(
-        folder, local_files_only=True, trust_remote_code=False, use_safetensors=True, dtype=torch.float32,
+        folder,
+        local_files_only=True,
+        trust_remote_code=False,
+        use_safetensors=True,
+        dtype=torch.float32,
         output_loading_info=True,
-    )  # fmt: skip
+    )
     # transformers fills in random numbers. BERT's pooler has no part in the vectors of the tokens.
     missing = [one for one in report["missing_keys"] if task == RERANK or "pooler." not in one]
     if missing:
@@ -51,10 +55,14 @@ def export(task: str, folder: Path, file: Path) -> None:
     model = _Outputs(loaded.eval(), names)
     dimensions = {0: torch.export.Dim("texts"), 1: torch.export.Dim("tokens")}
     program = torch.onnx.export(
-        model, _inputs(names, 2, 16), input_names=names,
+        model,
+        _inputs(names, 2, 16),
+        input_names=names,
         output_names=["logits" if task == RERANK else "last_hidden_state"],
-        dynamic_shapes=((dimensions,) * len(names),), dynamo=True, verbose=False,
-    )  # fmt: skip
+        dynamic_shapes=((dimensions,) * len(names),),
+        dynamo=True,
+        verbose=False,
+    )
     assert program is not None, "the exporter returns a program when it is given no file"
     strip_debug_information(program.model)
     program.save(file)

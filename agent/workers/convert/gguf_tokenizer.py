@@ -11,7 +11,9 @@ from typing import Any, Final
 from agent.workers.convert.decoder_shape import NotSupported
 from agent.workers.convert.decoder_weights import field
 
-_WORDS: Final = r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}%s| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
+_WORDS: Final = (
+    r"(?i:'s|'t|'re|'ve|'m|'ll|'d)|[^\r\n\p{L}\p{N}]?\p{L}+|\p{N}%s| ?[^\s\p{L}\p{N}]+[\r\n]*|\s*[\r\n]+|\s+(?!\S)|\s+"
+)
 
 _GPT2_WORDS: Final = r"'s|'t|'re|'ve|'m|'ll|'d| ?\p{L}+| ?\p{N}+| ?[^\s\p{L}\p{N}]+|\s+(?!\S)"
 
@@ -30,20 +32,45 @@ _SPLITS: Final[dict[str, list[dict[str, Any]]]] = {
 """How a text is split into words, by ``tokenizer.ggml.pre``."""
 _SAME: Final = {"llama3": "llama-bpe", "llama-v3": "llama-bpe", "deepseek-r1-qwen": "qwen2"}
 """Other names of these."""
-_ENDS: Final = frozenset({
-    "<|endoftext|>", "<|end_of_text|>", "<|im_end|>", "<|eot_id|>", "<|eom_id|>", "<|eot|>", "<|end|>", "<|return|>", "<|call|>",
-    "<|calls|>", "<|flush|>", "<end_of_turn>", "<end_of_utterance>", "<eos>", "</s>", "<EOT>", "_<EOT>", "[EOT]", "[EOS]",
-    "<turn|>", "<|tool_response>", "<\uff5cend▁of▁sentence\uff5c>", "[e~[", "<|ifm|im_end|>",
-})  # fmt: skip
+_ENDS: Final = frozenset(
+    {
+        "<|endoftext|>",
+        "<|end_of_text|>",
+        "<|im_end|>",
+        "<|eot_id|>",
+        "<|eom_id|>",
+        "<|eot|>",
+        "<|end|>",
+        "<|return|>",
+        "<|call|>",
+        "<|calls|>",
+        "<|flush|>",
+        "<end_of_turn>",
+        "<end_of_utterance>",
+        "<eos>",
+        "</s>",
+        "<EOT>",
+        "_<EOT>",
+        "[EOT]",
+        "[EOS]",
+        "<turn|>",
+        "<|tool_response>",
+        "<\uff5cend▁of▁sentence\uff5c>",
+        "[e~[",
+        "<|ifm|im_end|>",
+    }
+)
 """Tokens that end an answer, whichever the file names."""
 _NAMED_ENDS: Final = {
-    "eos": (), "eot": (), "eom": (),
+    "eos": (),
+    "eot": (),
+    "eom": (),
     "fim_pad": ("<|fim_pad|>", "<fim-pad>", "<fim_pad>", "<PAD>", "[PAD]"),
     "fim_rep": ("<|fim_repo|>", "<|repo_name|>", "<fim-repo>", "<REPO>", "<reponame>"),
     "fim_sep": ("<|file_sep|>",),
-}  # fmt: skip
+}
 """Roles of tokens that end it too, and the tokens that have them if the file names none."""
-_SAMPLING: Final = {"temp": "temperature", "top_k": "top_k", "top_p": "top_p", "penalty_repeat": "repetition_penalty"}  # fmt: skip
+_SAMPLING: Final = {"temp": "temperature", "top_k": "top_k", "top_p": "top_p", "penalty_repeat": "repetition_penalty"}
 """Names in ``general.sampling``, and in ``generation_config.json``."""
 _UNKNOWN, _CONTROL, _USER_DEFINED = 2, 3, 4
 """``tokenizer.ggml.token_type``."""
@@ -74,28 +101,36 @@ def write_tokenizer(reader: Any, folder: Path) -> None:
     types = dict(enumerate(given("token_type", []))) | dict.fromkeys(ends, _CONTROL)
     plain = {"single_word": False, "lstrip": False, "rstrip": False, "normalized": False}
     level = {
-        "type": "ByteLevel", "add_prefix_space": False, "trim_offsets": False,
+        "type": "ByteLevel",
+        "add_prefix_space": False,
+        "trim_offsets": False,
         "use_regex": split in ("smollm", "gpt-2"),
-    }  # fmt: skip
+    }
     bos = given("bos_token_id")
     begin = "" if bos is None else tokens[bos]
     # Files of Llama 3 do not say that texts begin with it: llama.cpp knows.
     has_begin = bos is not None and given("add_bos_token", default=split == "llama-bpe")
-    processor = _processor(tokens, [bos] if has_begin else [], [end] if given("add_eos_token") else [])  # fmt: skip
+    processor = _processor(tokens, [bos] if has_begin else [], [end] if given("add_eos_token") else [])
     tokenizer = {
-        "version": "1.0", "truncation": None, "padding": None,
+        "version": "1.0",
+        "truncation": None,
+        "padding": None,
         "added_tokens": [
             {"id": index, "content": tokens[index], **plain, "special": one != _USER_DEFINED}
-            for index, one in sorted(types.items()) if one in (_UNKNOWN, _CONTROL, _USER_DEFINED)
+            for index, one in sorted(types.items())
+            if one in (_UNKNOWN, _CONTROL, _USER_DEFINED)
         ],
         "normalizer": {"type": "NFC"} if split == "qwen2" else None,
         "pre_tokenizer": {"type": "Sequence", "pretokenizers": [*_SPLITS[split], level]},
-        "post_processor": processor, "decoder": {**level, "use_regex": True},
+        "post_processor": processor,
+        "decoder": {**level, "use_regex": True},
         "model": {
-            "type": "BPE", "vocab": {one: index for index, one in enumerate(tokens)}, "merges": given("merges"),
+            "type": "BPE",
+            "vocab": {one: index for index, one in enumerate(tokens)},
+            "merges": given("merges"),
             "ignore_merges": split == "llama-bpe",
         },
-    }  # fmt: skip
+    }
     templates = [
         {"name": name, "template": _begun(template, begin) if has_begin else template}
         for name, key in (("default", ""), ("tool_use", ".tool_use"))
@@ -114,7 +149,7 @@ def _ends(reader: Any, tokens: list[str]) -> list[int]:
     for role, usual in _NAMED_ENDS.items():
         named = field(reader, f"tokenizer.ggml.{role}_token_id", len(tokens))
         texts.update(tokens[named : named + 1] or usual)
-    if any({*pair} <= {*tokens} for pair in (("<|return|>", "<|call|>"), ("<|calls|>", "<|flush|>"))):  # fmt: skip
+    if any({*pair} <= {*tokens} for pair in (("<|return|>", "<|call|>"), ("<|calls|>", "<|flush|>"))):
         texts.remove("<|end|>")  # there it ends only a part of the answer
     return [index for index, text in enumerate(tokens) if text in texts]
 
@@ -125,10 +160,10 @@ def _processor(tokens: list[str], before: list[int], after: list[int]) -> dict[s
         return None
     parts = [{"SpecialToken": {"id": tokens[one], "type_id": 0}} for one in (*before, *after)]
     parts.insert(len(before), {"Sequence": {"id": "A", "type_id": 0}})
-    special = {tokens[one]: {"id": tokens[one], "ids": [one], "tokens": [tokens[one]]} for one in (*before, *after)}  # fmt: skip
+    special = {tokens[one]: {"id": tokens[one], "ids": [one], "tokens": [tokens[one]]} for one in (*before, *after)}
     return {"type": "TemplateProcessing", "single": parts, "pair": parts, "special_tokens": special}
 
 
 def _begun(template: str, begin: str) -> str:
     """Return a template that begins with the first token; llama.cpp adds it where the template does not."""
-    return template if "bos_token" in template or begin in template else f"{{{{ bos_token }}}}{template}"  # fmt: skip
+    return template if "bos_token" in template or begin in template else f"{{{{ bos_token }}}}{template}"

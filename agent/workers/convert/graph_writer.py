@@ -19,9 +19,9 @@ DATA: Final = "model.onnx.data"
 CONTRIB: Final = "com.microsoft"
 ACCURACY: Final = 4
 """Numbers are multiplied in 8 bits."""
-_OF_CONTRIB: Final = frozenset({
-    "FusedMatMul", "GatherBlockQuantized", "GroupQueryAttention", "MatMulNBits", "SkipSimplifiedLayerNormalization",
-})  # fmt: skip
+_OF_CONTRIB: Final = frozenset(
+    {"FusedMatMul", "GatherBlockQuantized", "GroupQueryAttention", "MatMulNBits", "SkipSimplifiedLayerNormalization"}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,9 +55,7 @@ class GraphWriter:
     def constant(self, name: str, value: Array) -> str:
         """Add a small tensor to the graph itself."""
         kind = helper.np_dtype_to_tensor_dtype(value.dtype)
-        self.initializers.append(
-            helper.make_tensor(name, kind, value.shape, value.tobytes(), raw=True)
-        )
+        self.initializers.append(helper.make_tensor(name, kind, value.shape, value.tobytes(), raw=True))
         return name
 
     def tensor(self, name: str, value: Array) -> str:
@@ -91,7 +89,7 @@ class GraphWriter:
     def matrix(self, name: str, values: Array, bits: int, factors: Array | None = None) -> Matrix:
         """Round a matrix and add it. Each row is multiplied by one of ``factors`` after that."""
         found = rounded(values, bits)
-        floats = self.floats(f"{name}.floats", found.levels if found.scales is None else found.scales)  # fmt: skip
+        floats = self.floats(f"{name}.floats", found.levels if found.scales is None else found.scales)
         if factors is not None:
             floats = self.times(floats, factors[:, None], f"{name}.scaled")
         rows, columns = values.shape
@@ -110,15 +108,26 @@ class GraphWriter:
             return self.node("Gather", [levels, numbers], name)
         flat = self.constant(f"{name}.shape", np.array([matrix.rows, -1]))
         return self.node(
-            "GatherBlockQuantized", [self.node("Reshape", [levels, flat], f"{name}.table"), numbers, *others], name,
-            bits=matrix.bits, block_size=matrix.block, gather_axis=0, quantize_axis=1,
-        )  # fmt: skip
+            "GatherBlockQuantized",
+            [self.node("Reshape", [levels, flat], f"{name}.table"), numbers, *others],
+            name,
+            bits=matrix.bits,
+            block_size=matrix.block,
+            gather_axis=0,
+            quantize_axis=1,
+        )
 
     def product(self, x: str, matrix: Matrix, name: str) -> str:
         """Multiply by a matrix."""
         if not matrix.block:
             return self.node("FusedMatMul", [x, *matrix.tensors], name, transB=1)
         return self.node(
-            "MatMulNBits", [x, *matrix.tensors], name,
-            K=matrix.columns, N=matrix.rows, bits=matrix.bits, block_size=matrix.block, accuracy_level=ACCURACY,
-        )  # fmt: skip
+            "MatMulNBits",
+            [x, *matrix.tensors],
+            name,
+            K=matrix.columns,
+            N=matrix.rows,
+            bits=matrix.bits,
+            block_size=matrix.block,
+            accuracy_level=ACCURACY,
+        )

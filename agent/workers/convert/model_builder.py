@@ -21,11 +21,16 @@ from agent.workers.convert.graph_writer import DATA, GraphWriter
 from agent.workers.convert.weight_rounding import BITS, BYTE, HALF, rounded
 
 OPTIONS: Final = (
-    "accuracy_level=4", "block_size=32", "prune_lm_head=true", "hf_remote=false", "hf_token=false", "windowed_kv_cache=false",
-)  # fmt: skip
+    "accuracy_level=4",
+    "block_size=32",
+    "prune_lm_head=true",
+    "hf_remote=false",
+    "hf_token=false",
+    "windowed_kv_cache=false",
+)
 """Multiply in 8 bits; compute scores for the last token of a prompt only; run no code from the folder; keep all tokens in the
 cache, so that a conversation can go on from any of them."""
-_BUILT: Final = {"int4": ("int4", "algo_config=rtn_last"), "int8": ("int8",), "fp16": ("fp32",), "fp32": ("fp32",)}  # fmt: skip
+_BUILT: Final = {"int4": ("int4", "algo_config=rtn_last"), "int8": ("int8",), "fp16": ("fp32",), "fp32": ("fp32",)}
 """By precision, the builder's and further options. With 4 bits the head keeps 8."""
 
 
@@ -58,7 +63,7 @@ def _round_rest(folder: Path, bits: int) -> None:
     with (folder / DATA).open("rb") as file:
         former = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
     (folder / DATA).unlink()
-    tables = {node.input[0]: node for node in graph.node if node.op_type == "Gather" and node.input[1] == "input_ids"}  # fmt: skip
+    tables = {node.input[0]: node for node in graph.node if node.op_type == "Gather" and node.input[1] == "input_ids"}
     weights = {node.input[1] for node in graph.node if node.op_type == "MatMul"}
     shared = {name for node in graph.node if node.op_type != "Gather" for name in node.input}
     with (folder / DATA).open("wb") as data:
@@ -70,16 +75,18 @@ def _round_rest(folder: Path, bits: int) -> None:
             begin = int(place.get("offset", 0))
             content = former[begin : begin + int(place["length"])]
             is_table = one.name in tables and one.name not in shared
-            if one.data_type != onnx.TensorProto.FLOAT or not (is_table or (bits == HALF and one.name in weights)):  # fmt: skip
+            if one.data_type != onnx.TensorProto.FLOAT or not (is_table or (bits == HALF and one.name in weights)):
                 writer.external(one.name, one.data_type, one.dims, content)
                 continue
             values = np.frombuffer(content, np.float32).reshape(one.dims)
             if is_table:
-                writer.rows_of(writer.matrix(one.name, values, bits), "input_ids", tables[one.name].output[0])  # fmt: skip
+                writer.rows_of(writer.matrix(one.name, values, bits), "input_ids", tables[one.name].output[0])
                 graph.node.remove(tables[one.name])
             else:
                 writer.floats(one.name, rounded(values, bits).levels)
-    made = onnx.helper.make_graph([*writer.nodes, *graph.node], graph.name, graph.input, graph.output, writer.initializers)  # fmt: skip
+    made = onnx.helper.make_graph(
+        [*writer.nodes, *graph.node], graph.name, graph.input, graph.output, writer.initializers
+    )
     graph.CopyFrom(made)
     (folder / "model.onnx").write_bytes(model.SerializeToString())
 

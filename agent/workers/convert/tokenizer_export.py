@@ -20,14 +20,10 @@ def export(folder: Path, target: Path) -> None:
     """
     from transformers import AutoTokenizer  # noqa: PLC0415 - after ``main`` has hidden PyTorch
 
-    found: Any = AutoTokenizer.from_pretrained(
-        folder, local_files_only=True, trust_remote_code=False
-    )
+    found: Any = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     if not isinstance(getattr(found, "backend_tokenizer", None), Tokenizer):
         raise ValueError(f"{type(found).__name__} is written in Python")  # noqa: TRY004 - the folder is wrong
-    if not any(
-        (folder / name).is_file() for name in {"tokenizer.json", *found.vocab_files_names.values()}
-    ):
+    if not any((folder / name).is_file() for name in {"tokenizer.json", *found.vocab_files_names.values()}):
         raise ValueError("the vocabulary is missing")  # transformers would go on with an empty one
     found.save_pretrained(target)
     if "token_type_ids" not in found.model_input_names:

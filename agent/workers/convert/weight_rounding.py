@@ -65,7 +65,7 @@ def rounded(matrix: Array, bits: int) -> Rounded:
         return Rounded(bits, _half(matrix))
     rows, columns = matrix.shape
     if columns % BLOCK:
-        raise NotSupported(f"it has a matrix of {columns} columns, which needs --precision fp16 or fp32")  # fmt: skip
+        raise NotSupported(f"it has a matrix of {columns} columns, which needs --precision fp16 or fp32")
     blocks = matrix.reshape(-1, BLOCK)
     levels = np.empty(blocks.shape, np.uint8)
     scales, zeros = np.empty(len(blocks), np.float16), np.empty(len(blocks), np.uint8)
@@ -74,7 +74,7 @@ def rounded(matrix: Array, bits: int) -> Rounded:
         # With a block in each column, numpy works on many blocks at once.
         x = np.ascontiguousarray(blocks[part].T)
         with np.errstate(invalid="ignore", over="ignore"):  # ``_half`` refuses the result
-            scale, zero = _search(x) if bits == NIBBLE else (np.abs(x).max(0) / 127, np.float32(128))  # fmt: skip
+            scale, zero = _search(x) if bits == NIBBLE else (np.abs(x).max(0) / 127, np.float32(128))
         scales[part], zeros[part] = _half(scale), zero
         steps = np.rint(x * _divided(1, scales[part].astype(np.float32)))
         levels[part] = np.clip(steps + zero, 0, 2**bits - 1).T
@@ -86,7 +86,7 @@ def _search(x: Array) -> tuple[Array, Array]:
     """Return the scale and the zero point of each column that leave the least squared error with 16 levels."""
     most, least = np.maximum(x.max(0), 0), np.minimum(x.min(0), 0)
     # The first one is llama.cpp's Q4_0, so weights in that format lose nothing.
-    tries = [(_divided(8, np.maximum(most, -least)), np.where(most > -least, 7, 8).astype(np.float32))]  # fmt: skip
+    tries = [(_divided(8, np.maximum(most, -least)), np.where(most > -least, 7, 8).astype(np.float32))]
     for span in _SPANS:
         factor = _divided(span, most - least)
         tries.append((factor, np.clip(np.rint(7.5 - (most + least) / 2 * factor), 0, 15)))
@@ -112,7 +112,7 @@ def _half(values: Array) -> Array:
     with np.errstate(over="ignore"):
         found = values.astype(np.float16)
     if not np.isfinite(found).all():
-        raise NotSupported("it has weights that are not numbers, or too large for any precision but fp32")  # fmt: skip
+        raise NotSupported("it has weights that are not numbers, or too large for any precision but fp32")
     return found
 
 

@@ -63,9 +63,7 @@ def differ_in_zeros(parts: Sequence[Part]) -> bool:
     bare = {ZEROS.sub(r"\1\2", cell) for cell in padded}
     if len(bare) < len(padded):
         return True
-    return bool(bare) and any(
-        not bare.isdisjoint(map(str.strip, text.split(END))) for text in texts
-    )
+    return bool(bare) and any(not bare.isdisjoint(map(str.strip, text.split(END))) for text in texts)
 
 
 def may_be_serial_dates(name: str, numbers: NDArray[np.float64]) -> bool:

@@ -99,11 +99,7 @@ class ColumnTable(Mapping[str, Column]):
     """
 
     def __init__(
-        self,
-        columns: Mapping[str, Stored],
-        count: int,
-        infos: Iterable[ColumnInfo] = (),
-        skipped: Sequence[str] = (),
+        self, columns: Mapping[str, Stored], count: int, infos: Iterable[ColumnInfo] = (), skipped: Sequence[str] = ()
     ) -> None:
         """``count``: number of rows. ``infos``: what the columns hold. An unclear column is raised when it is used."""
         self._columns: MutableMapping[str, Stored] = {
@@ -182,9 +178,7 @@ class ColumnTable(Mapping[str, Column]):
 
     def __array__(self, *_: object, **__: object) -> NoReturn:
         """Refuse, because pandas and numpy would take the table for the list of its names."""
-        raise TypeError(
-            "the table is a mapping of columns, not an array: write pd.DataFrame(dict(table))"
-        )
+        raise TypeError("the table is a mapping of columns, not an array: write pd.DataFrame(dict(table))")
 
     def _read(self, name: str) -> Column | LazyImages:
         column = self._columns.get(name.casefold())
@@ -192,9 +186,7 @@ class ColumnTable(Mapping[str, Column]):
             error = KeyError(name)
             error.add_note(f"the columns are: {', '.join(self._columns)}"[:NOTE_CHARS_MAX])
             if self.lazy_images is not None and PATH not in self._columns:
-                error.add_note(
-                    f'code that reads table["{PATH}"] can open the files itself, such as masks'
-                )
+                error.add_note(f'code that reads table["{PATH}"] can open the files itself, such as masks')
             raise error
         if isinstance(column, ColumnUnclear):
             raise column

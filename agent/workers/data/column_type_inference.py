@@ -135,9 +135,7 @@ def columns_of(
                 if is_lenient and column.wanted not in ("grey", "rgb"):
                     found = _without_misfits(column, settled, time_column, may_be_text=not readings)
                     note = f"cells that do not fit, which count as missing; one is: {unclear.what}; {unclear.why}"
-                    columns[name] = (
-                        Typed(unclear) if found is None else replace(found, misfits=note)
-                    )
+                    columns[name] = Typed(unclear) if found is None else replace(found, misfits=note)
             if is_lenient and column.wanted and columns[name].kind == EMPTY:
                 kind = DATES if column.wanted.endswith("date") else NUMBERS
                 columns[name] = replace(columns[name], kind=kind)
@@ -171,9 +169,7 @@ class _Source:
         """Yield the cells; numbers are written so that they have one meaning."""
         return chain.from_iterable(_text(part).split(END) for part in self.parts)
 
-    def unclear(
-        self, row: int, why: str, mend: str = "correct the cell, or empty it"
-    ) -> ColumnUnclear:
+    def unclear(self, row: int, why: str, mend: str = "correct the cell, or empty it") -> ColumnUnclear:
         """Return the error for a cell."""
         cell = next(islice(self.texts(), row, None))
         what = f"cannot read column {self.name!r} in {self.cells.place(row)}"
@@ -191,8 +187,7 @@ def _check_total(cells: Cells, columns: Sequence[Column | ColumnUnclear]) -> Non
     summed = [one for one in tensors if cells.count >= ROWS_SUMMED_MIN and not one[-1].isnan()]
     if len(summed) >= COLUMNS_SUMMED_MIN and all(_ends_with_sum(one.numpy()) for one in summed):
         raise DatasetUnreadable(
-            f"{cells.place(cells.count - 1)} has the sums of the rows above, and is not a sample",
-            mend="delete it",
+            f"{cells.place(cells.count - 1)} has the sums of the rows above, and is not a sample", mend="delete it"
         )
 
 
@@ -296,9 +291,7 @@ def _without_misfits(
         numbers[(numbers < 1) | (numbers >= SERIALS_END)] = nan
         numbers = _days_of_serials(column, numbers)
     if column.wanted == "int64":  # it has no value for a missing cell
-        whole = {
-            cell: int(one) for cell, one in values.items() if abs(one) < 2**63 and one % 1 == 0
-        }
+        whole = {cell: int(one) for cell, one in values.items() if abs(one) < 2**63 and one % 1 == 0}
         kept: NDArray[Any] = np.array([whole.get(cell, 0) for cell in cells], np.int64)
     else:
         with np.errstate(over="ignore"):
@@ -319,9 +312,7 @@ def _number(reading: Reading, cell: str) -> float | None:
     return None
 
 
-def _caveat(
-    column: _Source, kind: str, numbers: Numbers, exact: NDArray[Any], kept: NDArray[Any]
-) -> str:
+def _caveat(column: _Source, kind: str, numbers: Numbers, exact: NDArray[Any], kept: NDArray[Any]) -> str:
     if kind == EMPTY or column.wanted in ("float32", "int64"):
         return ""
     is_whole = bool(np.array_equal(numbers, np.rint(numbers), equal_nan=True))
@@ -355,17 +346,13 @@ def _exact(column: _Source, numbers: Numbers) -> NDArray[Any]:
         return numbers
     pairs = zip(column.texts(), numbers.tolist(), strict=True)
     return np.array(
-        [int(plain(cell)) if EXACT_MAX <= abs(one) < inf else 0 if isnan(one) else one for cell, one in pairs],
-        object,
-    )  # fmt: skip
+        [int(plain(cell)) if EXACT_MAX <= abs(one) < inf else 0 if isnan(one) else one for cell, one in pairs], object
+    )
 
 
 def _integers(column: _Source, numbers: Numbers, exact: NDArray[Any]) -> NDArray[np.int64]:
     if (is_empty := np.isnan(numbers)).any():
-        why, mend = (
-            "is empty, which int64 cannot hold",
-            'fill the cell, or name the type "float64" or "text"',
-        )
+        why, mend = ("is empty, which int64 cannot hold", 'fill the cell, or name the type "float64" or "text"')
         raise column.unclear(int(is_empty.argmax()), why, mend)
     most = EXACT_MAX if exact is numbers else 2**63
     if (is_unfit := (numbers != np.rint(numbers)) | (exact >= most) | (exact < -most)).any():
@@ -395,9 +382,10 @@ def _check_misfits(column: _Source) -> None:
             raise column.unclear(0, why, "save dates as 2024-12-31")
         if others > 1 and len(misfits) <= max(1, others // MISFITS_SHARE):
             raise column.unclear(
-                misfits[0], f"does not fit the other {others} values of the column",
+                misfits[0],
+                f"does not fit the other {others} values of the column",
                 'correct the cell, or empty it; for codes, have the job name the type "text"',
-            )  # fmt: skip
+            )
 
 
 def _text(part: Part) -> str:

@@ -9,14 +9,7 @@ import torch
 
 from agent.bundles.cell_values import OTHERS
 from agent.bundles.code_bundle import CodeBundle, words
-from agent.bundles.column_kinds import (
-    DAMAGED_FILES,
-    ROWS_CHANGED,
-    GpuState,
-    caveat_warnings,
-    column_name,
-    gpu_warning,
-)
+from agent.bundles.column_kinds import DAMAGED_FILES, ROWS_CHANGED, GpuState, caveat_warnings, column_name, gpu_warning
 from agent.training.trainer_messages import COLUMNS_KNOWN_MAX, LocalData, UseReply
 from agent.wire.data_report import NAME_CHARS_MAX, ColumnInfo
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
@@ -29,18 +22,21 @@ SKIPPED_SHOWN = 20
 
 
 def read_for_job(
-    data: LocalData, bundle: CodeBundle, *, is_recipe: bool, advanced: Callable[[float], object] = lambda _: None,
-    is_lenient: bool = False, row_files: Sequence[int] = (),
-) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
+    data: LocalData,
+    bundle: CodeBundle,
+    *,
+    is_recipe: bool,
+    advanced: Callable[[float], object] = lambda _: None,
+    is_lenient: bool = False,
+    row_files: Sequence[int] = (),
+) -> tuple[ColumnTable, ColumnTable]:
     """As ``read_local_data``, with what the job says about the data.
 
     ``is_lenient``: a cell that does not fit counts as missing; among classes without one for that, as the first. An error
     would tell a job with ``epsilon`` exactly whether a row has such a cell. ``row_files``: see ``PrepareRequest``.
     """
     classes = {one.column: one.names for one in bundle.classes}
-    closed = {
-        name: some for name, some in classes.items() if is_lenient and some and OTHERS not in some
-    }
+    closed = {name: some for name, some in classes.items() if is_lenient and some and OTHERS not in some}
     classes |= {name: (*classes[name], OTHERS) for name in closed}
     source = words(bundle).casefold()
     # Code that opens the files of a mixed folder itself gets all of them.
@@ -48,11 +44,19 @@ def read_for_job(
     wants_paths = names_paths and not any(map(source.has_string, ("image", "text")))
     rows = read_rows(data, row_files)
     tables = read_local_data(
-        data, classes, bundle.time_column,
-        types=dict(bundle.types), group_column=bundle.group_column, wants_paths=wants_paths, may_want_paths=names_paths,
-        is_for_recipe=is_recipe, is_lenient=is_lenient, advanced=advanced, rows=rows,
+        data,
+        classes,
+        bundle.time_column,
+        types=dict(bundle.types),
+        group_column=bundle.group_column,
+        wants_paths=wants_paths,
+        may_want_paths=names_paths,
+        is_for_recipe=is_recipe,
+        is_lenient=is_lenient,
+        advanced=advanced,
+        rows=rows,
         wants_samples=not wants_paths or "dataset" in source,
-    )  # fmt: skip
+    )
     write_rows(rows, row_files)
     tables[0].rows_change = rows.change
     if rows.change:
@@ -83,11 +87,7 @@ def skipped_files(table: ColumnTable) -> list[str]:
     """Name the damaged files of a folder, or the lines and cells of a table that do not fit; for this site only."""
     lines = [f"left out {one}" for one in table.skipped[:SKIPPED_SHOWN]]
     more = len(table.skipped) - len(lines)
-    what = (
-        "damaged files"
-        if any(one.caveat == DAMAGED_FILES for one in table.infos)
-        else "lines or cells"
-    )
+    what = "damaged files" if any(one.caveat == DAMAGED_FILES for one in table.infos) else "lines or cells"
     return [*lines, f"left out {more} more {what}"] if more else lines
 
 

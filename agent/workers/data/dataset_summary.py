@@ -58,9 +58,13 @@ def check(data: LocalData) -> dict[str, object]:
     classes = {name: found for name in names if (found := _classes(trained, held, name))}
     caveats = caveat_warnings(one for one in trained.infos if one.caveat != DAMAGED_FILES)
     return {
-        "rows": trained.count + held.count, "columns": list(trained), "unclear": unclear,
-        "warnings": [*skipped_files(trained), *caveats], "classes": classes, "sorted": [name for name in names if _is_sorted(trained, name)],
-    }  # fmt: skip
+        "rows": trained.count + held.count,
+        "columns": list(trained),
+        "unclear": unclear,
+        "warnings": [*skipped_files(trained), *caveats],
+        "classes": classes,
+        "sorted": [name for name in names if _is_sorted(trained, name)],
+    }
 
 
 def _is_sorted(table: ColumnTable, name: str) -> bool:

@@ -36,9 +36,7 @@ class Layout:
     """Lines up to the names and including them."""
 
 
-def records(
-    lines: Iterable[str], separator: str, *, is_strict: bool = False
-) -> Iterator[tuple[int, list[str]]]:
+def records(lines: Iterable[str], separator: str, *, is_strict: bool = False) -> Iterator[tuple[int, list[str]]]:
     """Yield the cells of each record with the number of its last line.
 
     Raises:
@@ -46,9 +44,7 @@ def records(
     """
     if separator == " ":  # columns are often aligned with several spaces
         lines = (" ".join(line.split()) for line in lines)
-    reader = csv.reader(
-        lines, delimiter=separator, skipinitialspace=separator != " ", strict=is_strict
-    )
+    reader = csv.reader(lines, delimiter=separator, skipinitialspace=separator != " ", strict=is_strict)
     for cells in reader:
         yield reader.line_num, cells
 
@@ -90,9 +86,10 @@ def layout_of(first: Iterable[tuple[int, list[str]]], separator: str = NONE) -> 
 def _regular(lines: Sequence[str], layout: Layout) -> float:
     """Return the share of records below the names that have as many cells."""
     widths = [
-        len(cells) for line, cells in records(lines, layout.separator)
+        len(cells)
+        for line, cells in records(lines, layout.separator)
         if line > layout.lines and any(map(str.strip, cells))
-    ]  # fmt: skip
+    ]
     return widths.count(len(layout.names)) / max(1, len(widths))
 
 
@@ -103,14 +100,10 @@ def _are_numbered(rows: Sequence[Sequence[str]]) -> bool:
 def _are_names(names: Sequence[str], below: Sequence[Sequence[str]]) -> bool:
     """Tell a line of names from data: it has words above numbers, or no numbers at all."""
     is_number = [_is_number(name) for name in names]
-    if not any(is_number) or list(filter(None, names)) == [
-        str(at) for at in range(len(names) - (not names[0]))
-    ]:
+    if not any(is_number) or list(filter(None, names)) == [str(at) for at in range(len(names) - (not names[0]))]:
         return True
     return any(
-        names[column].strip()
-        and not is_number[column]
-        and any(_is_number(cells[column]) for cells in below)
+        names[column].strip() and not is_number[column] and any(_is_number(cells[column]) for cells in below)
         for column in range(len(names))
     )
 

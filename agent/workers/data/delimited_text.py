@@ -31,9 +31,10 @@ def read_delimited(path: Path, *, is_lenient: bool = False) -> Cells:
         layout = find_layout(_first(lines))
     if layout is None:
         raise _bad(
-            path.name, "no line has a name for each column",
+            path.name,
+            "no line has a name for each column",
             "write the names of the columns, separated like the cells, into the first line",
-        )  # fmt: skip
+        )
     with open_text(path, encoding) as lines:
         for _ in islice(lines, layout.lines):
             pass
@@ -68,9 +69,8 @@ def _cells(name: str, lines: TextIO, layout: Layout, *, is_lenient: bool) -> Cel
             line = layout.lines + last
     except csv.Error as error:
         raise _bad(
-            f"{name} line {line + 1}", str(error),
-            "close the quotation mark there, or write those inside a text twice",
-        ) from None  # fmt: skip
+            f"{name} line {line + 1}", str(error), "close the quotation mark there, or write those inside a text twice"
+        ) from None
     cells.pack()
     return cells
 
@@ -83,9 +83,10 @@ def _fit(row: list[str], width: int, where: str) -> None:
         del row[width:]
     else:
         raise _bad(
-            where, f"it has {len(row)} cells, the line of names has {width}",
+            where,
+            f"it has {len(row)} cells, the line of names has {width}",
             "correct or delete the line; a text that contains the separator needs quotation marks",
-        )  # fmt: skip
+        )
 
 
 def _bad(what: str, why: str, mend: str) -> DatasetUnreadable:

@@ -47,19 +47,33 @@ from agent.workers.data.images.yolo import read_yolo
 from agent.workers.data.label_encoding import LabelEncoder
 
 T = TypeVar("T")
-NO_CLASSES = f'; if the subfolders are no classes, such as images and masks, have the code open the files in table["{PATH}"]'
+NO_CLASSES = (
+    f'; if the subfolders are no classes, such as images and masks, have the code open the files in table["{PATH}"]'
+)
 KEY_BYTES = 1 << 18
 """So much of a file's beginning is compared; videos and scans would take hours."""
-ROLES = re.compile(
-    r"[ _.-]*(?<![a-z])(?:image|img|mask|seg|segmentation|label|annotation|gt)s?(?![a-z])[ _.-]*"
-)
+ROLES = re.compile(r"[ _.-]*(?<![a-z])(?:image|img|mask|seg|segmentation|label|annotation|gt)s?(?![a-z])[ _.-]*")
 PAIRED_MAX = 8
 """Files of one sample: an image, and a mask for each of several classes or annotators."""
 CHANNELS = {"grey": GREY, "rgb": COLOUR}
 NO_SAMPLES = {
-    "", ".txt", ".md", ".csv", ".tsv", ".json", ".jsonl", ".xml", ".yaml", ".yml", ".xlsx", ".py", ".log",
-    ".names", ".data", ".cache",
-}  # fmt: skip
+    "",
+    ".txt",
+    ".md",
+    ".csv",
+    ".tsv",
+    ".json",
+    ".jsonl",
+    ".xml",
+    ".yaml",
+    ".yml",
+    ".xlsx",
+    ".py",
+    ".log",
+    ".names",
+    ".data",
+    ".cache",
+}
 """Suffixes of files that describe the samples, so that leaving them out is worth no warning."""
 
 
@@ -67,10 +81,18 @@ class Folder:
     """The files of a folder, in the order in which they become rows."""
 
     def __init__(
-        self, folder: Path, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str],
-        advanced: Callable[[float], object] = lambda _: None, select: Callable[[list[int]], Iterable[object]] | None = None,
-        *, is_paired: bool = False, has_paths: bool = False, is_lenient: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        folder: Path,
+        form: Format,
+        classes: Mapping[str, Sequence[str]],
+        types: Mapping[str, str],
+        advanced: Callable[[float], object] = lambda _: None,
+        select: Callable[[list[int]], Iterable[object]] | None = None,
+        *,
+        is_paired: bool = False,
+        has_paths: bool = False,
+        is_lenient: bool = False,
+    ) -> None:
         """``form``: one of a folder. ``types``: may name the channels of ``image``. ``advanced``: gets the share read.
 
         ``select``: tells by their keys which files are rows. ``is_paired``: see ``are_paths_wanted``. ``has_paths``: images and
@@ -159,7 +181,7 @@ class Folder:
                 f"cannot read {len(self._skipped)} of the {len(self._skipped) + len(kept)} samples in {self._folder}",
                 why=next(iter(self._skipped), "it has none"),
                 mend="correct or delete these files; texts must be saved as UTF-8",
-            )  # fmt: skip
+            )
         self.samples, self.readable = [self.samples[at] for at in kept], kept
         return found
 
@@ -179,26 +201,30 @@ class Folder:
         sizes = [fact.upright if is_turned else fact.stored for fact in facts]
         if not is_turned and any(one.size == fact.upright != fact.stored for one, fact in pairs):
             raise DatasetUnreadable(
-                f"cannot read the boxes in {self._folder}", why="some are drawn on upright photos, and some on photos as they are stored",
+                f"cannot read the boxes in {self._folder}",
+                why="some are drawn on upright photos, and some on photos as they are stored",
                 mend="apply the EXIF orientation to the photos, and export the boxes again",
-            )  # fmt: skip
+            )
         depths = {fact.is_deep: one.file for one, fact in pairs}
         if len(depths) > 1:
             raise ImagesUnsuitable(
-                f"cannot train on {self._folder}", why=f"{depths[True]} has 16 bits a pixel, and {depths[False]} has 8",
+                f"cannot train on {self._folder}",
+                why=f"{depths[True]} has 16 bits a pixel, and {depths[False]} has 8",
                 mend="save all images with the same number of bits",
-            )  # fmt: skip
+            )
         if self.samples[0].boxes is not None:
             self._columns[BOXES] = list(map(_in_pixels, self.samples, sizes))
         files = [one.file for one in self.samples]
-        linked = (
-            one for one in files if links and not links.keys().isdisjoint((one, *one.parents))
-        )
+        linked = (one for one in files if links and not links.keys().isdisjoint((one, *one.parents)))
         return ImageFiles(
-            self._folder, files, channels or max(fact.channels for fact in facts), is_deep=True in depths,
-            size=sizes[0] if len({*sizes}) == 1 else None, is_turned=is_turned,
+            self._folder,
+            files,
+            channels or max(fact.channels for fact in facts),
+            is_deep=True in depths,
+            size=sizes[0] if len({*sizes}) == 1 else None,
+            is_turned=is_turned,
             outside=[self._folder / one for one in linked],
-        )  # fmt: skip
+        )
 
     def _examine(self, sample: Sample) -> ImageFacts:
         facts = examine(self._folder / sample.file)
@@ -228,9 +254,7 @@ def found_classes(path: Path) -> dict[str, list[str]]:
     return {}
 
 
-def are_paths_wanted(
-    folder: Path, form: Format, classes: Mapping[str, Sequence[str]], *, wants_samples: bool
-) -> bool:
+def are_paths_wanted(folder: Path, form: Format, classes: Mapping[str, Sequence[str]], *, wants_samples: bool) -> bool:
     """Whether code that names ``path`` gets nothing else of a folder of images or texts, as it needs for masks."""
     labels = _of_column(classes, LABEL)
     if form not in (Format.IMAGES, Format.TEXTS) or labels:
@@ -258,9 +282,7 @@ def are_subfolders_classes(files: Sequence[Path], classes: Mapping[str, Sequence
     return bool(found) and found <= {*map(str.casefold, _of_column(classes, LABEL) or ())}
 
 
-def _listing(
-    folder: Path, files: Sequence[Path], form: Format, classes: Mapping[str, Sequence[str]]
-) -> Listing:
+def _listing(folder: Path, files: Sequence[Path], form: Format, classes: Mapping[str, Sequence[str]]) -> Listing:
     if form in WITH_BOXES:
         return (read_yolo if form is Format.YOLO else read_coco)(folder, files, images_among(files))
     chosen = samples_among(files, form)
@@ -309,6 +331,7 @@ def _check_links(folder: Path, links: Mapping[Path, Path], form: Format) -> None
         else:
             continue
         raise DatasetUnreadable(
-            f"cannot follow the link {folder / link} to {target}", why=why,
+            f"cannot follow the link {folder / link} to {target}",
+            why=why,
             mend="replace the link with a copy, a hard link or a bind mount",
-        )  # fmt: skip
+        )

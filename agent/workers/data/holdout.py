@@ -39,9 +39,10 @@ def split_by_group(data: LocalData, groups: Sequence[str]) -> tuple[torch.Tensor
     sizes = Counter(groups)
     if len(sizes) < ROWS_MIN * data.parts:
         raise HoldoutEmpty(
-            f"cannot train on {data.path}", why=f"it has fewer than {ROWS_MIN * data.parts} groups, and some must be held out",
+            f"cannot train on {data.path}",
+            why=f"it has fewer than {ROWS_MIN * data.parts} groups, and some must be held out",
             mend="bind a data set with more groups, or correct group_column in the job file",
-        )  # fmt: skip
+        )
     order = sorted(sizes, key=lambda name: sha256(name.encode(errors="replace")).digest())
     ends = accumulate(sizes[name] for name in order)
     middles = [end - sizes[name] / 2 for name, end in zip(order, ends, strict=True)]
@@ -53,9 +54,7 @@ def split_by_group(data: LocalData, groups: Sequence[str]) -> tuple[torch.Tensor
     return own[places[own] >= held], own[places[own] < held]
 
 
-def split_as_given(
-    data: LocalData, trained: Sequence[int], held: Sequence[int]
-) -> tuple[torch.Tensor, torch.Tensor]:
+def split_as_given(data: LocalData, trained: Sequence[int], held: Sequence[int]) -> tuple[torch.Tensor, torch.Tensor]:
     """Return this site's share of rows that the data set has divided itself.
 
     Raises:
@@ -85,15 +84,11 @@ def split_by_time(data: LocalData, times: torch.Tensor) -> tuple[torch.Tensor, t
     is_reversed = bool((steps <= 0).all() and (steps < 0).any())
     order = torch.arange(len(times)).flip(0) if is_reversed else times.argsort(stable=True)
     # Pretended sites have one period each, because neighbouring rows belong together.
-    earlier, later = (
-        torch.tensor_split(some, data.parts)[data.part] for some in (order[:-held], order[-held:])
-    )
+    earlier, later = (torch.tensor_split(some, data.parts)[data.part] for some in (order[:-held], order[-held:]))
     return earlier, later
 
 
-def split_in_place(
-    data: LocalData, columns: Iterable[torch.Tensor], count: int
-) -> tuple[slice, slice]:
+def split_in_place(data: LocalData, columns: Iterable[torch.Tensor], count: int) -> tuple[slice, slice]:
     """Move random rows of the ``count`` to the end; return where those to train on and those held out are then.
 
     For data that were read as one block, which choosing rows would copy. They may be sorted by class.
@@ -121,8 +116,9 @@ def _held_out(data: LocalData, count: int) -> int:
     rows_min = ROWS_MIN * data.parts
     if count < rows_min:
         raise HoldoutEmpty(
-            f"cannot train on {data.path}", why=f"it has fewer than {rows_min} rows, and some must be held out",
+            f"cannot train on {data.path}",
+            why=f"it has fewer than {rows_min} rows, and some must be held out",
             mend="bind a data set with more rows",
-        )  # fmt: skip
+        )
     # Each pretended site needs a row to train on and one held out.
     return min(max(data.parts, int(count * data.holdout)), count - data.parts)

@@ -71,9 +71,7 @@ class JobRows:
             RowsGone: most are missing, although the operator has bound no other data.
         """
         self._present = present = _distinct(np.array(keys, KEY))
-        if self._sides and any(
-            2 * np.isin(one, present).sum() < len(one) for one in self._sides[:2]
-        ):
+        if self._sides and any(2 * np.isin(one, present).sum() < len(one) for one in self._sides[:2]):
             if self._binding == self._first_binding:
                 raise self._gone("most have been changed or deleted since the job began")
             self._sides, self._first_binding, self._is_replaced = [], self._binding, True

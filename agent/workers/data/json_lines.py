@@ -97,6 +97,5 @@ def _cell(value: object) -> Cell:
 
 def _bad(path: Path, place: str, why: str) -> DatasetUnreadable:
     return DatasetUnreadable(
-        f"cannot read {path.name} {place}", why=why,
-        mend='write one object a line, such as {"age": 34, "bmi": 22.5}',
-    )  # fmt: skip
+        f"cannot read {path.name} {place}", why=why, mend='write one object a line, such as {"age": 34, "bmi": 22.5}'
+    )

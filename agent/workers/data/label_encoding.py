@@ -30,11 +30,12 @@ class LabelEncoder(ClassNumbers):
         """Return the error for classes that are not declared. Its text is for this site only, and ends with ``advice``."""
         if cells[0].lower() in MISSING:
             return ClassUndeclared(
-                f"{where} has no value in column {self._column!r}", why="the job expects one of its classes there",
+                f"{where} has no value in column {self._column!r}",
+                why="the job expects one of its classes there",
                 mend="fill the cell, delete the row, or have a class for missing values added to the job file:"
                 f" {declaration({self._column: ['', *self._names]})}",
                 column=self._column,
-            )  # fmt: skip
+            )
         names = [*self._names, *cells[:CLASSES_SHOWN]]
         more = len(cells) - CLASSES_SHOWN
         rest = f" with {more} more that are not shown here" if more > 0 else ""

@@ -13,14 +13,7 @@ import torch
 from agent.bundles.cell_values import MISSING, plain
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import ConfigError
-from agent.training.data_format_detection import (
-    WITH_BOXES,
-    Format,
-    files_in,
-    format_of,
-    format_of_files,
-    images_among,
-)
+from agent.training.data_format_detection import WITH_BOXES, Format, files_in, format_of, format_of_files, images_among
 from agent.training.folder_layouts import TEST, TRAIN, VAL
 from agent.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
@@ -29,13 +22,7 @@ from agent.workers.data.column_table import Column, ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import Typed, columns_of, written_cells
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.errors import DatasetUnreadable
-from agent.workers.data.holdout import (
-    ROWS_MIN,
-    split_as_given,
-    split_by_chance,
-    split_by_group,
-    split_by_time,
-)
+from agent.workers.data.holdout import ROWS_MIN, split_as_given, split_by_chance, split_by_group, split_by_time
 from agent.workers.data.images.folder_samples import Sample
 from agent.workers.data.images.idx_images import read_idx_images
 from agent.workers.data.job_rows import JobRows, Rows
@@ -61,9 +48,10 @@ class TimeColumnUnsuitable(ConfigError):
 
     def __init__(self, name: str, path: Path, why: str) -> None:
         super().__init__(
-            f"cannot sort the rows of {path} by {name!r}", why=why,
+            f"cannot sort the rows of {path} by {name!r}",
+            why=why,
             mend="correct time_column in the job file, or the data",
-        )  # fmt: skip
+        )
         self.summary = f"the site's data cannot be sorted by {name!r}"
 
 
@@ -72,9 +60,10 @@ class GroupColumnUnsuitable(ConfigError):
 
     def __init__(self, name: str, path: object, why: str) -> None:
         super().__init__(
-            f"cannot group the rows of {path} by {name!r}", why=why,
+            f"cannot group the rows of {path} by {name!r}",
+            why=why,
             mend="correct group_column in the job file, or the data",
-        )  # fmt: skip
+        )
         self.summary = f"the site's data cannot be grouped by {name!r}"
 
 
@@ -127,9 +116,7 @@ def read_local_data(
             from agent.workers.data.folders import Folder, are_paths_wanted  # noqa: PLC0415 - Pillow
 
             form = _format_for_job(path, form, classes, may_want_paths=may_want_paths)
-            is_paired = may_want_paths and are_paths_wanted(
-                path, form, classes, wants_samples=wants_samples
-            )
+            is_paired = may_want_paths and are_paths_wanted(path, form, classes, wants_samples=wants_samples)
             folder = Folder(
                 path,
                 Format.FILES if is_paired else form,
@@ -146,42 +133,36 @@ def read_local_data(
             tables = folder.table(trained), folder.table(held)
         else:
             tables = _file_tables(
-                data,
-                form,
-                classes,
-                types,
-                time_column,
-                group_column,
-                rows or JobRows(data),
-                is_lenient=is_lenient,
+                data, form, classes, types, time_column, group_column, rows or JobRows(data), is_lenient=is_lenient
             )
     except (OSError, EOFError, zlib.error) as error:  # the last two: damaged gzip
         raise DatasetUnreadable(
-            f"cannot read {getattr(error, 'filename', None) or data.path}", why=getattr(error, "strerror", None) or str(error),
+            f"cannot read {getattr(error, 'filename', None) or data.path}",
+            why=getattr(error, "strerror", None) or str(error),
             mend="correct the path of the data set in the configuration, or the file and its permissions",
-        ) from None  # fmt: skip
+        ) from None
     except ImportError as error:
         # Of Parquet, workbooks or images, at a site that was installed before they could be read.
         raise DatasetUnreadable(
-            f"cannot read {data.path}", why=str(error),
+            f"cannot read {data.path}",
+            why=str(error),
             mend="install the packages for training again: see docs/install.md",
-        ) from None  # fmt: skip
+        ) from None
     except (MemoryError, RuntimeError) as error:
         if not is_out_of_memory(error):
             raise
         raise DatasetTooLarge(
-            f"cannot train on {data.path}", why="it does not fit into the memory that training may use",
+            f"cannot train on {data.path}",
+            why="it does not fit into the memory that training may use",
             mend="bind fewer rows or columns, or allow more memory",
-        ) from None  # fmt: skip
+        ) from None
     tables[0].is_training = True
     return tables
 
 
 def _check_fit(path: Path, form: Format, query: str, time_column: str, group_column: str) -> None:
     if time_column and path.is_dir():
-        raise TimeColumnUnsuitable(
-            time_column, path, "a folder has no such column; leave time_column out"
-        )
+        raise TimeColumnUnsuitable(time_column, path, "a folder has no such column; leave time_column out")
     if group_column and form is Format.IDX:
         raise GroupColumnUnsuitable(group_column, path, f"{form} have no groups")
     if group_column and path.is_dir() and column_name(group_column) != FOLDER:
@@ -192,14 +173,13 @@ def _check_fit(path: Path, form: Format, query: str, time_column: str, group_col
         raise GroupColumnUnsuitable(group_column, path, why)
     if query and form not in (Format.SQLITE, Format.WORKBOOK):
         raise DatasetUnreadable(
-            f"cannot query {path}", why=f"it is {form}, and only SQLite databases can be queried",
+            f"cannot query {path}",
+            why=f"it is {form}, and only SQLite databases can be queried",
             mend="remove query from the data set's configuration, or import the file into a database",
-        )  # fmt: skip
+        )
 
 
-def _format_for_job(
-    path: Path, form: Format, classes: Mapping[str, Sequence[str]], *, may_want_paths: bool
-) -> Format:
+def _format_for_job(path: Path, form: Format, classes: Mapping[str, Sequence[str]], *, may_want_paths: bool) -> Format:
     """Leave the boxes of a folder alone if the job reads it as paths, or classifies its images."""
     from agent.workers.data.folders import are_subfolders_classes  # noqa: PLC0415 - Pillow
 
@@ -219,9 +199,7 @@ def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str) 
         splits[(is_split and sample.split) or TRAIN].append(row)
     trained, held = splits[TRAIN], splits[VAL] or splits[TEST]
     if group_column:
-        _check_groups(
-            data, group_column, [samples[row] for row in trained], [samples[row] for row in held]
-        )
+        _check_groups(data, group_column, [samples[row] for row in trained], [samples[row] for row in held])
     if held:
         return split_as_given(data, trained, held)
     if group_column:
@@ -231,9 +209,7 @@ def _folder_rows(data: LocalData, samples: Sequence[Sample], group_column: str) 
     return split_by_chance(data, [Random(one.file.as_posix()).random() for one in samples])  # noqa: S311 - not a secret
 
 
-def _check_groups(
-    data: LocalData, name: str, trained: Sequence[Sample], held: Sequence[Sample]
-) -> None:
+def _check_groups(data: LocalData, name: str, trained: Sequence[Sample], held: Sequence[Sample]) -> None:
     if loose := next((one for one in (*trained, *held) if not one.group), None):
         why = f"{loose.file} is in no group's folder, as in CLASS/GROUP/FILE"
         raise GroupColumnUnsuitable(name, data.path, why)
@@ -243,21 +219,25 @@ def _check_groups(
 
 
 def _file_tables(
-    data: LocalData, form: Format, classes: Mapping[str, Sequence[str]], types: Mapping[str, str], time_column: str,
-    group_column: str, job_rows: JobRows, *, is_lenient: bool,
-) -> tuple[ColumnTable, ColumnTable]:  # fmt: skip
+    data: LocalData,
+    form: Format,
+    classes: Mapping[str, Sequence[str]],
+    types: Mapping[str, str],
+    time_column: str,
+    group_column: str,
+    job_rows: JobRows,
+    *,
+    is_lenient: bool,
+) -> tuple[ColumnTable, ColumnTable]:
     path = Path(data.path)
     cells = _cells(path, form, data.query, is_lenient=is_lenient)
-    cells.keep(
-        job_rows.select(cells.keys)
-    )  # first, because new rows could give a column another meaning
+    cells.keep(job_rows.select(cells.keys))  # first, because new rows could give a column another meaning
     random, count = Random(0), cells.count  # noqa: S311 - not a secret
     groups = _groups(cells, group_column, is_lenient=is_lenient) if group_column else None
     columns = columns_of(cells, classes, types, time_column, is_lenient=is_lenient)
     skipped = [*cells.skipped, *(one.misfits for one in columns.values() if one.misfits)]
     infos = [
-        ColumnInfo(name, one.kind, one.caveat, is_like_cell=is_value(name))
-        for name, one in sorted(columns.items())
+        ColumnInfo(name, one.kind, one.caveat, is_like_cell=is_value(name)) for name, one in sorted(columns.items())
     ]
 
     def first_split() -> Rows:
@@ -276,9 +256,7 @@ def _file_tables(
         name, column = columns.popitem()
         for part, chosen in zip(parts, rows, strict=True):
             part[name] = _rows(column.values, chosen)
-    return ColumnTable(parts[0], len(rows[0]), infos, skipped), ColumnTable(
-        parts[1], len(rows[1]), infos
-    )
+    return ColumnTable(parts[0], len(rows[0]), infos, skipped), ColumnTable(parts[1], len(rows[1]), infos)
 
 
 def _cells(path: Path, form: Format, query: str, *, is_lenient: bool) -> Cells:
@@ -323,9 +301,7 @@ def _rows(column: Column | ColumnUnclear, chosen: torch.Tensor) -> Column | Colu
     return [column[row] for row in chosen.tolist()]
 
 
-def _times(
-    columns: Mapping[str, Typed], name: str, path: Path, *, is_lenient: bool
-) -> torch.Tensor:
+def _times(columns: Mapping[str, Typed], name: str, path: Path, *, is_lenient: bool) -> torch.Tensor:
     """Return numbers in the order of the exact values of the column by which the rows are sorted.
 
     Raises:

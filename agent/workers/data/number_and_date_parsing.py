@@ -40,9 +40,7 @@ class Reading:
     """Converts joined cells that match. Raises ``ValueError(cell)`` for a day that does not exist."""
 
 
-def _reading(
-    cell: str, numbers: Callable[[str], Numbers | Sequence[float]], usual: str = ""
-) -> Reading:  # fmt: skip
+def _reading(cell: str, numbers: Callable[[str], Numbers | Sequence[float]], usual: str = "") -> Reading:
     """``usual``: simple pattern that many cells match, tried first because it is fast."""
     cell = f"(?:{usual}|{_GAP}(?:{cell}|{_MISSING}){_GAP})"
     # Possessive, because the cells before a misfit need no second attempt.
@@ -79,17 +77,9 @@ def _float_array(cells: Sequence[str]) -> Numbers:
 
 
 INTEGERS = _reading(r"[-+]?\d+", partial(_floats, _LEFT_OUT), r"\d+")
-POINT = _reading(
-    _number_pattern(".", ","), partial(_floats, {**_LEFT_OUT, ",": None}), r"-?\d+(?:\.\d+)?"
-)
-COMMA = _reading(
-    _number_pattern(",", "."),
-    partial(_floats, {**_LEFT_OUT, ".": None, ",": "."}),
-    r"-?\d+(?:,\d+)?",
-)
-BOOLEANS = _reading(
-    "|".join(TRUTH), lambda joined: [TRUTH.get(cell.strip(), nan) for cell in joined.split(END)]
-)
+POINT = _reading(_number_pattern(".", ","), partial(_floats, {**_LEFT_OUT, ",": None}), r"-?\d+(?:\.\d+)?")
+COMMA = _reading(_number_pattern(",", "."), partial(_floats, {**_LEFT_OUT, ".": None, ",": "."}), r"-?\d+(?:,\d+)?")
+BOOLEANS = _reading("|".join(TRUTH), lambda joined: [TRUTH.get(cell.strip(), nan) for cell in joined.split(END)])
 
 
 # --- dates ---------------------------------------------------------------------------------------
@@ -143,9 +133,7 @@ def _days(patterns: Sequence[re.Pattern[str]], cell: str) -> float:
 YEAR_FIRST = _date_reading(*_UNAMBIGUOUS)
 DAY_FIRST = _date_reading(*_UNAMBIGUOUS, rf"{_DAY}[-/.] ?{_MONTH}[-/.] ?{_YEAR}")
 MONTH_FIRST = _date_reading(*_UNAMBIGUOUS, rf"{_MONTH}[-/]{_DAY}[-/]{_YEAR}")
-SHORT_YEARS = _reading(
-    r"(?:0?[1-9]|[12]\d|3[01])[-/.](?:0?[1-9]|[12]\d|3[01])[-/.]\d\d", lambda _: ()
-)
+SHORT_YEARS = _reading(r"(?:0?[1-9]|[12]\d|3[01])[-/.](?:0?[1-9]|[12]\d|3[01])[-/.]\d\d", lambda _: ())
 """Dates whose century and order are unknown; they have no numbers."""
 
 UNAMBIGUOUS = (INTEGERS, BOOLEANS, YEAR_FIRST)

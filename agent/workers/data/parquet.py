@@ -17,9 +17,7 @@ from agent.workers.data.errors import DatasetUnreadable
 
 Convert = Callable[[Array], list[Cell]]
 EXTENSION = "ARROW:extension:name"
-_BINARY = (
-    DataType.is_binary, DataType.is_large_binary, DataType.is_binary_view, DataType.is_fixed_size_binary,
-)  # fmt: skip
+_BINARY = (DataType.is_binary, DataType.is_large_binary, DataType.is_binary_view, DataType.is_fixed_size_binary)
 
 
 def read_parquet(path: Path) -> Cells:
@@ -33,13 +31,11 @@ def read_parquet(path: Path) -> Cells:
         fields = [schema.field(at) for at in range(len(schema))]
         cells = Cells(path.name, [field.name for field in fields], "row")
         cells.opaque = _opaque_columns(path, fields, cells.rows_packed)
-        converters = [
-            _converter(one, is_opaque=at in cells.opaque) for at, one in enumerate(fields)
-        ]
+        converters = [_converter(one, is_opaque=at in cells.opaque) for at, one in enumerate(fields)]
         rows = chain.from_iterable(
             zip(*(convert(one) for convert, one in zip(converters, batch.columns, strict=True)), strict=True)
             for batch in open_parquet(path, batch_size=cells.rows_packed)
-        )  # fmt: skip
+        )
         for number, row in enumerate(rows, start=1):
             cells.add(row, number)
     except (MemoryError, KeyboardInterrupt):

@@ -59,9 +59,7 @@ def _padding(rows: Sequence[NDArray[Any]]) -> tuple[int, bool] | None:
     if not all(one.dtype.kind == "i" and len(one) > 1 for one in rows):
         return None
     first, last = (int(mode(int(one[end]) for one in rows)) for end in (0, -1))
-    is_left = any(one[1] == first for one in rows) and all(
-        np.trim_zeros(one - first, "f").all() for one in rows
-    )
+    is_left = any(one[1] == first for one in rows) and all(np.trim_zeros(one - first, "f").all() for one in rows)
     return first if is_left else last, is_left
 
 

@@ -44,9 +44,7 @@ NEW_LETTERS, WORD_CHARS = "!0a~", 3
 """New texts repeat one of these, which sort before and after most others. Vocabularies often skip shorter words."""
 
 
-def check_rows(
-    table: ColumnTable, load: Callable[[ColumnTable, int], object], *, has_generator: bool
-) -> Verdict:
+def check_rows(table: ColumnTable, load: Callable[[ColumnTable, int], object], *, has_generator: bool) -> Verdict:
     """Tell whether what ``load`` makes of a row depends on other rows.
 
     Args:
@@ -72,10 +70,7 @@ def check_rows(
 
 
 def are_inputs_dependent(
-    table: ColumnTable,
-    inputs: Callable[[ColumnTable, int], Sequence[Tensor]],
-    *,
-    has_generator: bool,
+    table: ColumnTable, inputs: Callable[[ColumnTable, int], Sequence[Tensor]], *, has_generator: bool
 ) -> bool:
     """As ``check_rows``, for the tensors of a model's first call; False if their first dimension is not the rows."""
     shapes, sample = [], _sample(table)
@@ -86,9 +81,7 @@ def are_inputs_dependent(
             shapes.append([one.shape[1:] for one in inputs(ColumnTable(deepcopy(some), size), 0)])
     except (Exception, SystemExit):  # noqa: BLE001 - the code need not cope with a sample
         return False
-    return shapes[0] == shapes[1] and (
-        check_rows(table, inputs, has_generator=has_generator) == "dependent"
-    )
+    return shapes[0] == shapes[1] and (check_rows(table, inputs, has_generator=has_generator) == "dependent")
 
 
 def _has_range_or_vocabulary(trial: "_Trial", sample: Columns) -> bool:
@@ -104,9 +97,7 @@ def _has_range_or_vocabulary(trial: "_Trial", sample: Columns) -> bool:
 class _Trial:
     """The results of ``load`` for one sample."""
 
-    def __init__(
-        self, sample: Columns, load: Callable[[ColumnTable, int], object], *, has_generator: bool
-    ) -> None:
+    def __init__(self, sample: Columns, load: Callable[[ColumnTable, int], object], *, has_generator: bool) -> None:
         """Raises ``Incomparable`` if ``load`` fails, or no part of its result can be repeated."""
         self._sample, self._load, self._fingerprints = sample, load, Fingerprints()
         self._count = len(next(iter(sample.values()), ()))
@@ -114,18 +105,14 @@ class _Trial:
         first, again = self._parts(sample, 0), self._parts(sample, 0)
         self._steady = [
             at for at, (one, other) in enumerate(zip(first, again, strict=False)) if _are_in(one, other).all()
-        ]  # fmt: skip
+        ]
         self._rows = rows = self._joined(first)
         self.numbers = [name for name in self.read if _is_measured(sample[name])]
-        backwards = self._run(
-            {name: _rows(one, range(self._count)[::-1]) for name, one in sample.items()}
-        )
+        backwards = self._run({name: _rows(one, range(self._count)[::-1]) for name, one in sample.items()})
         self._is_random = not _are_in(rows, self._run(sample, 1)).all() or (
             has_generator and not _are_in(rows, backwards).all()
         )
-        self._keeps_order = (
-            len(rows) == len(backwards) == self._count and _are_close(rows, backwards[::-1]).all()
-        )
+        self._keeps_order = len(rows) == len(backwards) == self._count and _are_close(rows, backwards[::-1]).all()
 
     def is_moved_by(self, change: Change, names: Sequence[str]) -> bool | None:
         """Whether changing some rows of these columns changes others; None if ``load`` fails with the change."""
@@ -134,7 +121,7 @@ class _Trial:
             results = [
                 self._run({**self._sample, **{name: change(self._sample[name], part) for name in names}})
                 for part in (range(self._count - third, self._count), range(third))
-            ]  # fmt: skip
+            ]
         except Incomparable:
             return None
         is_same_size = all(len(one) == len(rows) for one in results)

@@ -11,11 +11,7 @@ UNEQUAL = "the samples of a batch must have one shape: resize the images in the 
 
 def is_dataset(data: object) -> TypeGuard[Any]:
     """Whether it is a ``Dataset`` whose samples can be asked for by number."""
-    return (
-        isinstance(data, Dataset)
-        and not isinstance(data, IterableDataset)
-        and isinstance(data, Sized)
-    )
+    return isinstance(data, Dataset) and not isinstance(data, IterableDataset) and isinstance(data, Sized)
 
 
 def collated(parts: Iterable[Any]) -> Any:

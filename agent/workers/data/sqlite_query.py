@@ -11,9 +11,7 @@ from agent.workers.data.errors import DatasetUnreadable
 READ_VERSION, WITH_LOG = 19, b"\2"
 """Offset in SQLite's header, and its value with a write-ahead log (sqlite.org/fileformat2.html, section 1.3)."""
 TABLES_SHOWN = 5
-TABLES = (
-    "select name from sqlite_master where type = 'table' and name not like 'sqlite\\_%' escape '\\'"
-)
+TABLES = "select name from sqlite_master where type = 'table' and name not like 'sqlite\\_%' escape '\\'"
 
 
 def read_query(path: Path, query: str) -> Cells:
@@ -56,14 +54,12 @@ def _whole_table(path: Path, database: sqlite3.Connection) -> str:
     if len(names) == 1:
         name = names[0].replace('"', '""')
         return f'select * from "{name}"'  # noqa: S608 - of the operator's database
-    raise _bad(
-        path,
-        f"it has {len(names)} tables ({', '.join(names[:TABLES_SHOWN])}) and the data set has no query",
-    )
+    raise _bad(path, f"it has {len(names)} tables ({', '.join(names[:TABLES_SHOWN])}) and the data set has no query")
 
 
 def _bad(path: Path, why: str) -> DatasetUnreadable:
     return DatasetUnreadable(
-        f"cannot read {path.name}", why=why,
+        f"cannot read {path.name}",
+        why=why,
         mend='correct the data set\'s query in the configuration, such as query = "select age, bmi from visits"',
-    )  # fmt: skip
+    )

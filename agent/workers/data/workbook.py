@@ -37,11 +37,7 @@ def read_workbook(path: Path, wanted: str) -> Cells:
 
 def _sheet(path: Path, workbook: CalamineWorkbook, wanted: str) -> CalamineSheet:
     sheets = [one for one in workbook.sheets_metadata if one.typ == SheetTypeEnum.WorkSheet]
-    names = [
-        one.name
-        for one in sheets
-        if (one.name == wanted if wanted else one.visible == SheetVisibleEnum.Visible)
-    ]
+    names = [one.name for one in sheets if (one.name == wanted if wanted else one.visible == SheetVisibleEnum.Visible)]
     filled = list(islice((one for one in map(workbook.get_sheet_by_name, names) if one.height), 2))
     if len(filled) == 1:
         return filled[0]
@@ -56,9 +52,10 @@ def _cells(path: Path, sheet: CalamineSheet) -> Cells:
     first = [(at, [_shown(one) for one in row]) for at, row in islice(filled, LINES_LOOKED_AT)]
     if (layout := layout_of(first)) is None:
         raise _bad(
-            path, f"no row of the sheet {sheet.name!r} has a name for each column",
+            path,
+            f"no row of the sheet {sheet.name!r} has a name for each column",
             "write the names of the columns into the first row, and move notes beside the table to another sheet",
-        )  # fmt: skip
+        )
     cells = Cells(f"{path.name} sheet {sheet.name!r}", layout.names, "row")
     for number, row in islice(enumerate(sheet.iter_rows(), 1), layout.lines, None):
         cells.add([_cell(one) for one in row], number)

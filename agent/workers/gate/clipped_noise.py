@@ -30,10 +30,7 @@ def noised(job: Job, base: Stored, parts: memoryview, *, is_noiseless: bool = Fa
     if len(parts) != count * base.values.nbytes:
         raise Malformed(f"{len(parts)} bytes are not {count} times the round's parameters")
     deviation = site_deviation(job)
-    if (
-        job.privacy.secure_sum
-        and max_magnitude(base.values) * 2.0**-23 * STEPS_MIN > deviation / count
-    ):
+    if job.privacy.secure_sum and max_magnitude(base.values) * 2.0**-23 * STEPS_MIN > deviation / count:
         raise AttemptFailed(TOO_LARGE, mend="raise clip", summary=TOO_LARGE, cause="code")
     total = np.zeros(len(base.values))
     with np.errstate(invalid="ignore"):

@@ -28,9 +28,7 @@ from agent.workers.gate.clipped_noise import noised
 NOT_FINITE = "the update is not finite: training diverged"
 
 
-def release(
-    request: ReleaseUpdate, trained: int, base: int, out: int, left: int = -1, left_before: int = -1
-) -> None:
+def release(request: ReleaseUpdate, trained: int, base: int, out: int, left: int = -1, left_before: int = -1) -> None:
     """Write the update to ``out``; the arguments are the descriptors of ``ReleaseUpdate``.
 
     Raises:
@@ -64,9 +62,7 @@ def _checked_copy(update: Parameters, descriptor: int) -> Stored:
     try:
         check_finite(copy)
     except Malformed as error:
-        raise AttemptFailed(
-            NOT_FINITE, why=error.what, mend="lower learning_rate", summary=NOT_FINITE
-        ) from None
+        raise AttemptFailed(NOT_FINITE, why=error.what, mend="lower learning_rate", summary=NOT_FINITE) from None
     return copy
 
 

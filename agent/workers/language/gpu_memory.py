@@ -61,16 +61,12 @@ class GpuMemory:
         self._call("cudaMemset", address, 0, size)
         self.wait()
 
-    def copy(
-        self, target: int, target_step: int, source: int, source_step: int, width: int, count: int
-    ) -> None:
+    def copy(self, target: int, target_step: int, source: int, source_step: int, width: int, count: int) -> None:
         """Begin to copy ``count`` parts of ``width`` bytes; ``wait`` ends it.
 
         Each part begins ``target_step`` and ``source_step`` bytes after the former one, on the GPU or not.
         """
-        self._call(
-            "cudaMemcpy2D", target, target_step, source, source_step, width, count, _ANY_DIRECTION
-        )
+        self._call("cudaMemcpy2D", target, target_step, source, source_step, width, count, _ANY_DIRECTION)
 
     def wait(self) -> None:
         """Wait for what was begun: ONNX Runtime does not."""

@@ -69,7 +69,7 @@ class IdleCores:
 
     def __init__(
         self, session: Any, threads: int, *, keeps_spinning: bool = True, runnable: Callable[[], int] = runnable_threads
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``threads``: as in the session's options; ``keeps_spinning``: they do so for a while after a run."""
         self._session, self._keeps_spinning, self._runnable = session, keeps_spinning, runnable
         self._choice = ThreadChoice(threads, os.cpu_count() or threads)

@@ -14,28 +14,16 @@ from queue import SimpleQueue
 from typing import NoReturn, TypeAlias
 
 # OpenBLAS starts threads when numpy is imported; Landlock would not confine them.
-os.environ |= {
-    "OPENBLAS_NUM_THREADS": "1",
-    "OMP_NUM_THREADS": "1",
-    "TOKENIZERS_PARALLELISM": "false",
-}
+os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "TOKENIZERS_PARALLELISM": "false"}
 
 import numpy as np
 
-from agent.drivers.processes.blocking_channel import (
-    BlockingChannel,
-    exit_with_parent,
-    inherited_descriptor,
-)
+from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
 from agent.serving.language.model_interface import REQUEST, language_signature
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST, ANSWER_TOKENS, PROMPT_TOKENS
 from agent.serving.onnx.metadata_props import read_notes
-from agent.wire.worker_messages import (
-    AttachGateway,
-    LoadModel,
-    ModelLoaded,
-)
+from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
 from agent.wire.worker_settings import LanguageSettings
 from agent.workers.language.encoders.encoder import NOTE as ENCODER
 from agent.workers.language.encoders.encoder import Encoder, read_settings
@@ -95,9 +83,7 @@ class LanguageWorker:
             except (AtollError, MemoryError) as error:
                 self._control.send(refusal(message.key, error))
             else:
-                threading.Thread(
-                    target=self._accept_gateways, args=(requests,), name="gateways", daemon=True
-                ).start()
+                threading.Thread(target=self._accept_gateways, args=(requests,), name="gateways", daemon=True).start()
                 if isinstance(requests, EncoderRequests):
                     self._language.close()
                 self._control.send(answer)
@@ -121,10 +107,13 @@ class LanguageWorker:
             # On a busy machine the model would look slow until somebody asks it, which nobody would do.
             trial_s = min(trial_s, (time.process_time() - cpu) / self._threads)
         loaded = ModelLoaded(
-            key=message.key, providers=(self._provider,), metadata=requests.signature.metadata().decode(),
+            key=message.key,
+            providers=(self._provider,),
+            metadata=requests.signature.metadata().decode(),
             service_us=max(1, round(trial_s * 1e6 * STANDARD_COST / requests.trial_cost)),
-            passed_over=self._passed_over, requests=self._rows,
-        )  # fmt: skip
+            passed_over=self._passed_over,
+            requests=self._rows,
+        )
         return requests, loaded
 
     def _load_decoder(
@@ -136,18 +125,20 @@ class LanguageWorker:
 
         def build(gpu: GpuMemory | None, *, is_half: bool = False) -> Decoder:
             return Decoder(
-                model, weights,
-                context_max=language.limits.context, head_size=language.limits.head_size,
-                rows=self._rows, threads=self._threads, cache_bytes=self._cache_bytes,
-                gpu=gpu, has_half_products=is_half, spins=gpu is None,
-            )  # fmt: skip
+                model,
+                weights,
+                context_max=language.limits.context,
+                head_size=language.limits.head_size,
+                rows=self._rows,
+                threads=self._threads,
+                cache_bytes=self._cache_bytes,
+                gpu=gpu,
+                has_half_products=is_half,
+                spins=gpu is None,
+            )
 
         decoder, self._passed_over = open_model(
-            build,
-            decoders_differ,
-            message.providers,
-            self._gpu,
-            lambda gpu: build(gpu, is_half=True),
+            build, decoders_differ, message.providers, self._gpu, lambda gpu: build(gpu, is_half=True)
         )
         self._adopt(decoder)
         limits = (
@@ -170,9 +161,14 @@ class LanguageWorker:
 
         def build(gpu: GpuMemory | None) -> Encoder:
             session = ModelSession(
-                model, message.name, message.version, () if gpu is None else (gpu.provider,),
-                gpu_memory_bytes=self._gpu.bytes_max, weights=weights, threads_per_run=self._threads,
-            )  # fmt: skip
+                model,
+                message.name,
+                message.version,
+                () if gpu is None else (gpu.provider,),
+                gpu_memory_bytes=self._gpu.bytes_max,
+                weights=weights,
+                threads_per_run=self._threads,
+            )
             return Encoder(session, settings, gpu)
 
         # CUDA lacks this operator, and would wait for the CPU in every layer.
@@ -192,9 +188,7 @@ class LanguageWorker:
     def _accept_gateways(self, requests: Requests) -> None:
         while True:
             link = self._gateways.get()
-            threading.Thread(
-                target=requests.listen, args=(link,), name="gateway", daemon=True
-            ).start()
+            threading.Thread(target=requests.listen, args=(link,), name="gateway", daemon=True).start()
 
     def _handle(self, message: object, descriptors: list[int]) -> None:
         match message:
@@ -225,9 +219,7 @@ def main() -> NoReturn:
     sandbox = enter_sandbox(given.memory_bytes)
     threads = given.threads or len(os.sched_getaffinity(0))
     control.send_ready(RUNTIME, sandbox)
-    LanguageWorker(
-        control, language, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes
-    ).run()
+    LanguageWorker(control, language, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes).run()
 
 
 if __name__ == "__main__":

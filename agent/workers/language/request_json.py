@@ -75,9 +75,7 @@ def receive_requests(
 class RequestInbox(Generic[Parsed]):
     """Hands requests from the threads of the connections to the thread that runs the model."""
 
-    def __init__(
-        self, signature: Signature, read: Callable[[Work, InferRequest, Any], Parsed | None]
-    ) -> None:
+    def __init__(self, signature: Signature, read: Callable[[Work, InferRequest, Any], Parsed | None]) -> None:
         """``read`` checks and tokenizes a request, in the thread of its connection; it returns None if it has answered it."""
         self._signature, self._read = signature, read
         self._queue: SimpleQueue[Parsed | None] = SimpleQueue()

@@ -59,19 +59,12 @@ def _differ(one: Array, other: Array, together: Array) -> bool:
     if expected.shape != together.shape or expected.dtype.kind != "f":
         return not np.array_equal(expected, together)
     largest = np.abs(expected[np.isfinite(expected)]).max(initial=0.0)
-    return not np.allclose(
-        together, expected, rtol=0, atol=NOISE_MAX * float(largest), equal_nan=True
-    )
+    return not np.allclose(together, expected, rtol=0, atol=NOISE_MAX * float(largest), equal_nan=True)
 
 
-def random_inputs(
-    session: ModelSession, like: dict[str, Array], random: np.random.Generator
-) -> dict[str, Array]:
+def random_inputs(session: ModelSession, like: dict[str, Array], random: np.random.Generator) -> dict[str, Array]:
     """Return inputs of the shapes of ``like`` with small random values, which every model accepts."""
-    return {
-        spec.name: _random(spec.datatype, like[spec.name].shape, random)
-        for spec in session.signature.inputs
-    }
+    return {spec.name: _random(spec.datatype, like[spec.name].shape, random) for spec in session.signature.inputs}
 
 
 def _random(datatype: Datatype, shape: tuple[int, ...], random: np.random.Generator) -> Array:
@@ -89,10 +82,7 @@ def _joined(parts: Sequence[dict[str, Array]]) -> dict[str, Array]:
 
 
 def run_together(
-    session: ModelSession,
-    requests: Sequence[InferRequest],
-    inputs: Sequence[Sequence[Array]],
-    options: Any,
+    session: ModelSession, requests: Sequence[InferRequest], inputs: Sequence[Sequence[Array]], options: Any
 ) -> list[list[Array]] | None:
     """Run several requests as one batch.
 

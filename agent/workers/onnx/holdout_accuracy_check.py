@@ -20,12 +20,7 @@ BATCH = 50
 
 
 def check_accuracy(
-    session: ModelSession,
-    images: int,
-    labels: int,
-    accuracy_min: float,
-    *,
-    hides_accuracy: bool = False,
+    session: ModelSession, images: int, labels: int, accuracy_min: float, *, hides_accuracy: bool = False
 ) -> None:
     """Measure the accuracy on the first ``IMAGES_MAX`` images; the descriptors stay open.
 
@@ -51,8 +46,7 @@ def check_accuracy(
     if not checked or right < accuracy_min * checked:
         found_text = "too low" if hides_accuracy else f"{right / max(1, checked):.3f}"
         raise LoadRefused(
-            f"its accuracy on {checked} images of this site's hold-out is"
-            f" {found_text}; {accuracy_min:g} is asked for"
+            f"its accuracy on {checked} images of this site's hold-out is {found_text}; {accuracy_min:g} is asked for"
         )
 
 

@@ -15,32 +15,16 @@ from pathlib import Path
 # OpenBLAS starts threads when numpy is imported; Landlock would not confine them.
 os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
-from agent.drivers.processes.blocking_channel import (
-    BlockingChannel,
-    exit_with_parent,
-    inherited_descriptor,
-)
+from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError, Malformed
 from agent.serving.batch_selection import BatchSettings
-from agent.wire.worker_messages import (
-    AttachGateway,
-    LoadModel,
-    ModelLoaded,
-    ModelRefused,
-    ModelUnreadable,
-    UnloadModel,
-)
+from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel
 from agent.wire.worker_settings import OnnxSettings
 from agent.workers.onnx.holdout_accuracy_check import check_accuracy
 from agent.workers.onnx.models import MemoryReader, ModelLoader
 from agent.workers.onnx.scheduler import Runner, end_process
 from agent.workers.onnx.session_opening import SessionOpener
-from agent.workers.runtime.control_channel import (
-    TEXT_CHARS_MAX,
-    ControlChannel,
-    refusal,
-    unexpected,
-)
+from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, ControlChannel, refusal, unexpected
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.onnx_extensions import NeedsOwnProcess
@@ -96,21 +80,13 @@ class ModelWorker:
                 os.close(one)
         self._control.send(answer)
 
-    def _add(
-        self, message: LoadModel, source: Source, holdout: Sequence[int]
-    ) -> ModelLoaded | ModelRefused:
+    def _add(self, message: LoadModel, source: Source, holdout: Sequence[int]) -> ModelLoaded | ModelRefused:
         opened = self._models.add(message.key, source)
         session = opened.session
         if holdout:
             try:
                 images, labels = holdout
-                check_accuracy(
-                    session,
-                    images,
-                    labels,
-                    message.accuracy_min,
-                    hides_accuracy=message.hides_accuracy,
-                )
+                check_accuracy(session, images, labels, message.accuracy_min, hides_accuracy=message.hides_accuracy)
             except LoadRefused:
                 self._models.remove(message.key)
                 raise
@@ -124,8 +100,7 @@ class ModelWorker:
             metadata=metadata,
             service_us=session.service_us,
             passed_over=tuple(reason[:TEXT_CHARS_MAX] for reason in opened.skipped),
-            alone=opened.alone
-            and f"{session.name}:{session.version}: {opened.alone}"[:TEXT_CHARS_MAX],
+            alone=opened.alone and f"{session.name}:{session.version}: {opened.alone}"[:TEXT_CHARS_MAX],
             may_fuse=opened.may_fuse,
         )
 
@@ -147,23 +122,28 @@ def main() -> None:
     memory = MemoryReader()
     # Before the first thread: Landlock confines only the calling thread and its children.
     sandbox = confine(
-        read=(),
-        write=[engines] if engines else (),
-        devices=gpu_devices(),
-        memory_bytes=given.memory_bytes or None,
+        read=(), write=[engines] if engines else (), devices=gpu_devices(), memory_bytes=given.memory_bytes or None
     )
     batching = BatchSettings(given.batch_delay_s, tuple(sorted(given.batch_preferred)))
     runner = Runner(given.threads, batching=batching)
     opener = SessionOpener(
-        gpu_memory_bytes=given.gpu_memory_bytes, threads_per_run=given.threads_per_run,
-        quiet_threads=given.quiet_threads, has_fusion=given.fuse_operators, engines=engines,
+        gpu_memory_bytes=given.gpu_memory_bytes,
+        threads_per_run=given.threads_per_run,
+        quiet_threads=given.quiet_threads,
+        has_fusion=given.fuse_operators,
+        engines=engines,
         has_extensions=given.has_extensions,
-    )  # fmt: skip
+    )
     models = ModelLoader(
-        runner, memory, _budget_bytes(given), rows_max=given.batch_rows_max,
-        trusted=given.batch_models, opener=opener, parallel_bytes=round(PARALLEL_PART * MACHINE_BYTES),
+        runner,
+        memory,
+        _budget_bytes(given),
+        rows_max=given.batch_rows_max,
+        trusted=given.batch_models,
+        opener=opener,
+        parallel_bytes=round(PARALLEL_PART * MACHINE_BYTES),
         compares_fusion=given.compares_fusion,
-    )  # fmt: skip
+    )
 
     def configure(settings: OnnxSettings) -> None:
         models.budget_bytes = _budget_bytes(settings)

@@ -212,9 +212,7 @@ class ModelLoader:
     def _work_forever(self) -> None:
         while True:
             try:
-                task = self._tasks.get(
-                    timeout=MEMORY_CHECK_EVERY_S if self._runner.models else None
-                )
+                task = self._tasks.get(timeout=MEMORY_CHECK_EVERY_S if self._runner.models else None)
             except queue.Empty:
                 self._evict_idle()
             else:
@@ -254,11 +252,7 @@ class ModelLoader:
         session, passed, is_fused = self._opener.first(source, content)
         may_fuse = self._compares_fusion and self._opener.may_fuse(source, content, session)
         size = len(content)
-        alone = (
-            why_not_batched(session, content, self._trusted)
-            if is_new and self._rows_max > 1
-            else ""
-        )
+        alone = why_not_batched(session, content, self._trusted) if is_new and self._rows_max > 1 else ""
         del content
         cost_bytes = max(size, self._memory.held_bytes() - before - size)
         return Opened(session, passed, cost_bytes, alone, is_fused, may_fuse)
@@ -298,9 +292,7 @@ class ModelLoader:
         loaded.asks_at = math.inf
         with contextlib.suppress(AtollError, MemoryError, OSError):  # the first session serves on
             content = with_tensors_only(known.source.read())
-            loaded.parallel = self._opener.second(
-                known.source, content, loaded.session, is_fused=known.is_fused
-            )
+            loaded.parallel = self._opener.second(known.source, content, loaded.session, is_fused=known.is_fused)
 
     def _make_room_for_parallel(self, cost_bytes: int) -> bool:
         """Evict idle second sessions until another one fits; False if it does not."""

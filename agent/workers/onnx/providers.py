@@ -13,13 +13,7 @@ import onnxruntime as ort
 
 from agent.workers.onnx.batch_safety import random_inputs
 from agent.workers.runtime.exceptions import LoadRefused
-from agent.workers.runtime.session import (
-    CPU_PROVIDER,
-    CUDA_PROVIDER,
-    TENSORRT_PROVIDER,
-    ModelSession,
-    zero_inputs,
-)
+from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER, TENSORRT_PROVIDER, ModelSession, zero_inputs
 from agent.workers.runtime.tensors import Array
 from agent.workers.sandbox import cuda_libraries
 
@@ -31,12 +25,7 @@ Build = Callable[[bytes, str, str, Sequence[str]], ModelSession]
 
 
 def open_session(
-    model: bytes,
-    name: str,
-    version: str,
-    wanted: Sequence[str],
-    *,
-    build: Build = ModelSession,
+    model: bytes, name: str, version: str, wanted: Sequence[str], *, build: Build = ModelSession
 ) -> tuple[ModelSession, tuple[str, ...]]:
     """Load a model; return the session, and why preferred providers were skipped.
 

@@ -218,9 +218,7 @@ class Runner:
     def _run_alone(self, loaded: ScheduledModel, one: _Prepared) -> None:
         try:
             found, run_us, cost_us = self._run(
-                loaded,
-                [one],
-                lambda session, options: session.run(one.request, one.inputs, options),
+                loaded, [one], lambda session, options: session.run(one.request, one.inputs, options)
             )
         except (AtollError, MemoryError) as error:
             self.fail(one.work, error)
@@ -237,9 +235,7 @@ class Runner:
         requests, inputs = [one.request for one in members], [one.inputs for one in members]
         try:
             found, run_us, cost_us = self._run(
-                loaded,
-                members,
-                lambda session, options: run_together(session, requests, inputs, options),
+                loaded, members, lambda session, options: run_together(session, requests, inputs, options)
             )
         except (UsageError, RunFailed, MemoryError):
             return False
@@ -260,9 +256,7 @@ class Runner:
                 shared = replace(shared, is_first=False)
         return True
 
-    def _run(
-        self, loaded: ScheduledModel, members: Sequence[_Prepared], run: _Compute
-    ) -> tuple[Any, int, int]:
+    def _run(self, loaded: ScheduledModel, members: Sequence[_Prepared], run: _Compute) -> tuple[Any, int, int]:
         """Call ``run`` with one of the model's sessions.
 
         Returns:
@@ -302,9 +296,7 @@ class Runner:
             return None
         return session if loaded.choice.is_worthwhile(size, time.monotonic()) else None
 
-    def _run_watched(
-        self, session: ModelSession, works: list[Work], size: int, run: _Compute
-    ) -> tuple[Any, int]:
+    def _run_watched(self, session: ModelSession, works: list[Work], size: int, run: _Compute) -> tuple[Any, int]:
         """Call ``run`` under the watchdog; return its result and duration. ``size``: bytes of the inputs."""
         is_large = size > LARGE_BYTES
         is_shrinking = is_large and not session.keeps_memory
@@ -342,9 +334,7 @@ class Runner:
             return run_options()
 
     # --- answers ---------------------------------------------------------------------------------
-    def _answer(
-        self, loaded: ScheduledModel, one: _Prepared, outputs: Sequence[Array], ran: RunStats
-    ) -> None:
+    def _answer(self, loaded: ScheduledModel, one: _Prepared, outputs: Sequence[Array], ran: RunStats) -> None:
         session = loaded.session
         try:
             given = [

@@ -14,11 +14,7 @@ from agent.workers.runtime.engine_cache import engine_options
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.model_files import Source
-from agent.workers.runtime.onnx_extensions import (
-    NeedsOwnProcess,
-    extensions_library,
-    uses_extensions,
-)
+from agent.workers.runtime.onnx_extensions import NeedsOwnProcess, extensions_library, uses_extensions
 from agent.workers.runtime.session import CPU_PROVIDER, ModelSession
 
 
@@ -55,9 +51,7 @@ class SessionOpener:
             return fused, (), True
         return *self._open(source, content, providers, library), False
 
-    def second(
-        self, source: Source, content: bytes, first: ModelSession, *, is_fused: bool
-    ) -> ModelSession | None:
+    def second(self, source: Source, content: bytes, first: ModelSession, *, is_fused: bool) -> ModelSession | None:
         """Return a session like ``first`` with ``quiet_threads``; None if its answers are not the same.
 
         Raises:
@@ -90,22 +84,18 @@ class SessionOpener:
         return None
 
     def _open(
-        self,
-        source: Source,
-        content: bytes,
-        providers: Sequence[str] = (),
-        library: str = "",
-        threads: int = 0,
+        self, source: Source, content: bytes, providers: Sequence[str] = (), library: str = "", threads: int = 0
     ) -> tuple[ModelSession, tuple[str, ...]]:
         """Return what ``open_session`` does, if the session answers the golden question."""
         with source.mapped_weights() as weights:
             build = partial(
-                ModelSession, gpu_memory_bytes=self.gpu_memory_bytes, weights=weights,
-                threads_per_run=threads or self.threads_per_run, extensions=library,
+                ModelSession,
+                gpu_memory_bytes=self.gpu_memory_bytes,
+                weights=weights,
+                threads_per_run=threads or self.threads_per_run,
+                extensions=library,
                 engine_cache=engine_options(self.engines, source.id) if self.engines else {},
-            )  # fmt: skip
-            session, skipped = open_session(
-                content, source.name, source.version, providers, build=build
             )
+            session, skipped = open_session(content, source.name, source.version, providers, build=build)
         check_golden(session, source.golden)
         return session, skipped

@@ -14,9 +14,7 @@ from agent.workers.pipelines.texts import TextPipeline
 from agent.workers.runtime.tensors import Array
 
 
-def best_labels(
-    logits: Array, settings: Mapping[str, Any], top_k: int | None, function: str
-) -> list[dict[str, Any]]:
+def best_labels(logits: Array, settings: Mapping[str, Any], top_k: int | None, function: str) -> list[dict[str, Any]]:
     """Return the ``top_k`` best labels, or all for None; ``function`` makes the scores, by default as the model was trained.
 
     Raises:

@@ -58,9 +58,7 @@ def _resized(width: int, height: int, settings: Mapping[str, Any]) -> tuple[int,
 class ImageClassification(Pipeline):
     """Says what an image shows."""
 
-    def answer(
-        self, image: Image.Image, *, top_k: int | None = 5, function_to_apply: str = ""
-    ) -> list[dict[str, Any]]:
+    def answer(self, image: Image.Image, *, top_k: int | None = 5, function_to_apply: str = "") -> list[dict[str, Any]]:
         """Return ``label`` and ``score`` of the best classes."""
         (logits,) = self.run({"pixel_values": pixel_values(image, self.settings)})
         return best_labels(logits[0], self.settings, top_k, function_to_apply)
@@ -75,15 +73,16 @@ class ObjectDetection(Pipeline):
         logits, boxes = self.run({"pixel_values": pixel_values(image, self.settings)})
         scores = softmax(logits[0])[:, :-1]  # the last class is "no object"
         centers, halves = boxes[0, :, :2], boxes[0, :, 2:] / 2
-        corners = np.hstack([centers - halves, centers + halves]) * np.array(image.size * 2, np.float32)  # fmt: skip
+        corners = np.hstack([centers - halves, centers + halves]) * np.array(image.size * 2, np.float32)
         return [
             {
-                "score": float(row.max()), "label": self.settings["labels"][row.argmax()],
+                "score": float(row.max()),
+                "label": self.settings["labels"][row.argmax()],
                 "box": dict(zip(_CORNERS, map(int, box), strict=True)),
             }
             for row, box in zip(scores, corners, strict=True)
             if row.max() > threshold
-        ]  # fmt: skip
+        ]
 
 
 Image.MAX_IMAGE_PIXELS = PIXELS_MAX // 2  # Pillow refuses files with twice as many

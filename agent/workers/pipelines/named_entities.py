@@ -43,7 +43,7 @@ class NamedEntities(TextPipeline):
         check_choice("aggregation_strategy", strategy, STRATEGIES)
         parts = [tokens := self.tokens(text)]
         if stride is None:
-            self.check_length(tokens, f"send stride={self.context // 4} to have it read in overlapping parts")  # fmt: skip
+            self.check_length(tokens, f"send stride={self.context // 4} to have it read in overlapping parts")
         else:
             check_range("stride", stride, 0, self.context // 2)
             parts = windows(tokens, 0, self.context, stride)
@@ -76,7 +76,7 @@ class NamedEntities(TextPipeline):
 
     def _entities(self, tokens: list[_Scored], strategy: str) -> list[Entity]:
         if strategy in ("none", "simple"):
-            entities = [self._entity(one.scores, one.word, one, one) | {"index": one.index} for one in tokens]  # fmt: skip
+            entities = [self._entity(one.scores, one.word, one, one) | {"index": one.index} for one in tokens]
         else:
             words: list[list[_Scored]] = []
             for token in tokens:
@@ -89,7 +89,7 @@ class NamedEntities(TextPipeline):
         groups: list[list[Entity]] = []
         for entity in entities:
             label = entity["entity"]
-            if not groups or label.startswith("B-") or _tag(label) != _tag(groups[-1][-1]["entity"]):  # fmt: skip
+            if not groups or label.startswith("B-") or _tag(label) != _tag(groups[-1][-1]["entity"]):
                 groups.append([])
             groups[-1].append(entity)
         return [
@@ -97,10 +97,11 @@ class NamedEntities(TextPipeline):
                 "entity_group": group[0]["entity"].split("-", 1)[-1],
                 "score": float(np.mean([one["score"] for one in group])),
                 "word": self._joined([one["word"] for one in group]),
-                "start": group[0]["start"], "end": group[-1]["end"],
+                "start": group[0]["start"],
+                "end": group[-1]["end"],
             }
             for group in groups
-        ]  # fmt: skip
+        ]
 
     def _word(self, tokens: list[_Scored], strategy: str) -> Entity:
         """Return the one label of a word, whose tokens may disagree."""
@@ -111,7 +112,7 @@ class NamedEntities(TextPipeline):
 
     def _entity(self, scores: Array, word: str, first: _Scored, last: _Scored) -> Entity:
         label = self.settings["labels"][scores.argmax()]
-        return {"entity": label, "score": float(scores.max()), "word": word, "start": first.start, "end": last.end}  # fmt: skip
+        return {"entity": label, "score": float(scores.max()), "word": word, "start": first.start, "end": last.end}
 
     def _joined(self, words: list[str]) -> str:
         decoder = self.tokenizer.decoder
@@ -128,7 +129,7 @@ def _without_overlaps(entities: list[Entity]) -> list[Entity]:
     found: list[Entity] = []
     for entity in sorted(entities, key=lambda one: one["start"]):
         if found and entity["start"] < found[-1]["end"]:
-            found[-1] = max(found[-1], entity, key=lambda one: (one["end"] - one["start"], one["score"]))  # fmt: skip
+            found[-1] = max(found[-1], entity, key=lambda one: (one["end"] - one["start"], one["score"]))
         else:
             found.append(entity)
     return found

@@ -63,9 +63,7 @@ class Pipeline:
         return session.run_named(names, feeds, run_options())
 
 
-def open_pipeline(
-    model: bytes, notes: Mapping[str, str], open_graph: Callable[[bytes], ModelSession]
-) -> Pipeline:
+def open_pipeline(model: bytes, notes: Mapping[str, str], open_graph: Callable[[bytes], ModelSession]) -> Pipeline:
     """Load the file that ``export`` has written.
 
     Raises:
@@ -81,7 +79,7 @@ def open_pipeline(
         return kind(notes, [open_graph(one) for one in graphs])
     except ModuleNotFoundError as error:
         package, source = _PACKAGES[str(error.name)]
-        raise LoadRefused(f"this site lacks the package {package}", why=f"it comes with {source}") from None  # fmt: skip
+        raise LoadRefused(f"this site lacks the package {package}", why=f"it comes with {source}") from None
     except (LookupError, TypeError, ValueError) as error:
         why = f"{type(error).__name__}: {error}"
         raise LoadRefused("the file is not that of a pipeline", why=why) from None

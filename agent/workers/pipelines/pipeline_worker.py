@@ -10,17 +10,9 @@ from queue import SimpleQueue
 from typing import NoReturn
 
 # OpenBLAS starts threads when numpy is imported; Landlock would not confine them.
-os.environ |= {
-    "OPENBLAS_NUM_THREADS": "1",
-    "OMP_NUM_THREADS": "1",
-    "TOKENIZERS_PARALLELISM": "false",
-}
+os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1", "TOKENIZERS_PARALLELISM": "false"}
 
-from agent.drivers.processes.blocking_channel import (
-    BlockingChannel,
-    exit_with_parent,
-    inherited_descriptor,
-)
+from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
 from agent.serving.onnx.metadata_props import read_notes
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
@@ -59,18 +51,18 @@ class PipelineWorker:
             while True:
                 start_thread("requests", requests.serve, self._gateways.get())
 
-    def _load(
-        self, message: LoadModel, descriptors: list[int]
-    ) -> tuple[PipelineRequests, ModelLoaded]:
+    def _load(self, message: LoadModel, descriptors: list[int]) -> tuple[PipelineRequests, ModelLoaded]:
         source, passed_over = Source.from_message(message, descriptors), list[str]()
         threads = self._settings.threads or len(os.sched_getaffinity(0))
         try:
             model = source.read()
             with source.mapped_weights() as weights:
                 build = partial(
-                    ModelSession, gpu_memory_bytes=self._settings.gpu_memory_bytes,
-                    threads_per_run=threads, weights=weights,
-                )  # fmt: skip
+                    ModelSession,
+                    gpu_memory_bytes=self._settings.gpu_memory_bytes,
+                    threads_per_run=threads,
+                    weights=weights,
+                )
 
                 def open_graph(graph: bytes) -> ModelSession:
                     session, skipped = open_session(
@@ -85,11 +77,13 @@ class PipelineWorker:
         requests = PipelineRequests(pipeline, message.name, message.version, message.site)
         check_golden(requests, message.golden)
         return requests, ModelLoaded(
-            key=message.key, providers=pipeline.sessions[0].providers,
+            key=message.key,
+            providers=pipeline.sessions[0].providers,
             metadata=requests.signature.metadata().decode(),
             service_us=requests.service_us or sum(one.service_us for one in pipeline.sessions),
-            passed_over=tuple(passed_over), requests=min(self._settings.requests, threads + 1),
-        )  # fmt: skip
+            passed_over=tuple(passed_over),
+            requests=min(self._settings.requests, threads + 1),
+        )
 
     def _handle(self, message: object, descriptors: list[int]) -> None:
         match message:

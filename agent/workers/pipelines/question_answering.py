@@ -68,7 +68,7 @@ class QuestionAnswering(TextPipeline):
     def _probabilities(self, window: list[Token]) -> list[Array]:
         """Return for each token how likely the answer begins there, and ends there; the class token stands for no answer."""
         is_possible = [one.text == 1 or one.id == self.settings["class_token"] for one in window]
-        return [softmax(np.where(is_possible, one[0], -10_000.0)) for one in self.run(self.feeds(window))]  # fmt: skip
+        return [softmax(np.where(is_possible, one[0], -10_000.0)) for one in self.run(self.feeds(window))]
 
 
 def _spans(

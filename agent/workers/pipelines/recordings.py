@@ -38,17 +38,16 @@ def read_recording(file: bytes, check: Callable[[], None]) -> Array:
     """
     samples, seconds = bytearray(), 0.0
     try:
-        with av.open(io.BytesIO(file), "r", options={"format_whitelist": _CONTAINERS}, metadata_errors="ignore") as opened:  # fmt: skip
+        with av.open(
+            io.BytesIO(file), "r", options={"format_whitelist": _CONTAINERS}, metadata_errors="ignore"
+        ) as opened:
             for _, frames in groupby(_frames(opened, check), _form):
                 mono = av.AudioResampler("flt", "mono", RATE)  # it takes frames of only one form
                 for frame in chain(frames, [None]):  # None: what the resampler holds
                     # Before it is resampled: at a low rate, a single frame lasts for hours.
                     seconds += frame.samples / frame.sample_rate if frame else 0
                     if seconds > RECORDING_S_MAX:
-                        raise UsageError(
-                            f"the recording is longer than {RECORDING_S_MAX} s",
-                            mend="send it in parts",
-                        )
+                        raise UsageError(f"the recording is longer than {RECORDING_S_MAX} s", mend="send it in parts")
                     for part in mono.resample(frame):
                         samples += part.to_ndarray().tobytes()
     except (av.FFmpegError, IndexError, ValueError, ZeroDivisionError):

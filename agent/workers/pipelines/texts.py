@@ -50,18 +50,15 @@ class TextPipeline(Pipeline):
         """
         if (chars := len(text) + len(pair or "")) > TEXT_CHARS_MAX:
             raise UsageError(
-                f"the text has {chars} characters, and the limit is {TEXT_CHARS_MAX}",
-                mend="send it in parts",
+                f"the text has {chars} characters, and the limit is {TEXT_CHARS_MAX}", mend="send it in parts"
             )
         found = self.tokenizer.encode(text, pair)
-        return [*map(Token, found.ids, found.type_ids, found.sequence_ids, found.word_ids, found.offsets)]  # fmt: skip
+        return [*map(Token, found.ids, found.type_ids, found.sequence_ids, found.word_ids, found.offsets)]
 
     def check_length(self, tokens: list[Token], mend: str) -> None:
         """Raise ``UsageError`` if the model cannot read so many at once."""
         if len(tokens) > self.context:
-            raise UsageError(
-                f"the text has {len(tokens)} tokens, and the model takes {self.context}", mend=mend
-            )
+            raise UsageError(f"the text has {len(tokens)} tokens, and the model takes {self.context}", mend=mend)
 
     def truncated(self, tokens: list[Token], length: int) -> list[Token]:
         """Return at most ``length`` tokens; of two texts, the longer one is cut first."""
@@ -71,15 +68,13 @@ class TextPipeline(Pipeline):
         kept = min(counts[shorter], room // 2)
         for text, count in ((shorter, kept), (1 - shorter, room - kept)):
             before, inside, after = _split(tokens, text)
-            first = (
-                0 if self.settings["truncation_side"] == "right" else max(len(inside) - count, 0)
-            )
+            first = 0 if self.settings["truncation_side"] == "right" else max(len(inside) - count, 0)
             tokens = before + inside[first : first + count] + after
         return tokens
 
     def feeds(self, tokens: list[Token]) -> dict[str, Array]:
         """Return the inputs of the graph."""
-        given = {"input_ids": [one.id for one in tokens], "token_type_ids": [one.type for one in tokens]}  # fmt: skip
+        given = {"input_ids": [one.id for one in tokens], "token_type_ids": [one.type for one in tokens]}
         inputs = self.sessions[0].signature.inputs
         return {spec.name: np.array([given[spec.name]], np.int64) for spec in inputs}
 

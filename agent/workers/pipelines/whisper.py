@@ -21,14 +21,7 @@ from tokenizers import Tokenizer
 from agent.foundation.errors import UsageError
 from agent.workers.pipelines.beam_search import best_tokens, drawn_tokens
 from agent.workers.pipelines.pipeline import TOKENIZER, Pipeline, check_choice, check_range
-from agent.workers.pipelines.recordings import (
-    HOP,
-    LOUDNESS_FRAMES,
-    RATE,
-    loudness,
-    read_recording,
-    spectrogram,
-)
+from agent.workers.pipelines.recordings import HOP, LOUDNESS_FRAMES, RATE, loudness, read_recording, spectrogram
 from agent.workers.runtime.session import ModelSession
 from agent.workers.runtime.tensors import Array
 
@@ -170,13 +163,9 @@ class Whisper(Pipeline):
                 spoken, start = self._start(decoder, language, task, has_times=has_times)
             first = min(at // LOUDNESS_FRAMES, len(levels) - 1)
             own = levels[first : first + FRAMES // LOUDNESS_FRAMES]
-            tokens, sure = self._listen(
-                decoder, before + start, own, beams, temperature, has_times=has_times
-            )
+            tokens, sure = self._listen(decoder, before + start, own, beams, temperature, has_times=has_times)
             cuts, heard = self._cuts(tokens) if has_times else ([0, len(tokens)], FRAMES)
-            segments += self._segments(
-                tokens, cuts, at, min(at + FRAMES, frames), {"seek": at, **sure}
-            )
+            segments += self._segments(tokens, cuts, at, min(at + FRAMES, frames), {"seek": at, **sure})
             at += heard
         if verbose_json:
             name = self.settings["language_names"].get(spoken, "english")
@@ -202,9 +191,7 @@ class Whisper(Pipeline):
             check_choice("language", code, (*names,) or ("en", "english"))
         return code if names else ""
 
-    def _start(
-        self, decoder: Decoder, language: str, task: str, *, has_times: bool
-    ) -> tuple[str, list[int]]:
+    def _start(self, decoder: Decoder, language: str, task: str, *, has_times: bool) -> tuple[str, list[int]]:
         """Return the language, and the tokens that tell the model what to do."""
         settings = self.settings
         tokens = [settings["start"]]
@@ -226,14 +213,7 @@ class Whisper(Pipeline):
         return [self.settings["previous"], *tokens[1 - self.settings["positions"] // 2 :]]
 
     def _listen(
-        self,
-        decoder: Decoder,
-        start: list[int],
-        levels: Array,
-        beams: int,
-        temperature: float,
-        *,
-        has_times: bool,
+        self, decoder: Decoder, start: list[int], levels: Array, beams: int, temperature: float, *, has_times: bool
     ) -> tuple[list[int], dict[str, float]]:
         """Return the tokens of a window that follow ``start``, and how sure the model is of them; nothing for silence.
 
@@ -251,12 +231,7 @@ class Whisper(Pipeline):
         limits = {"end": self._end, "tokens_max": self._tokens_max(len(start))}
         if temperature:
             tokens = drawn_tokens(
-                first,
-                decoder.step,
-                choices,
-                temperature=temperature,
-                random=np.random.default_rng(),
-                **limits,
+                first, decoder.step, choices, temperature=temperature, random=np.random.default_rng(), **limits
             )
         else:
             tokens = best_tokens(first, decoder.step, choices, beams=beams, **limits)
@@ -313,7 +288,7 @@ class Whisper(Pipeline):
             start, end = (
                 first + (one[0] - self._zero) * FRAMES_PER_TIME if one and one[0] >= self._zero else usual
                 for one, usual in ((part[:1], first), (part[-1:], last))
-            )  # fmt: skip
+            )
             if text := [token for token in part if token < self._end]:
                 yield _Segment(start * HOP / RATE, max(start, end) * HOP / RATE, text, window)
 
@@ -324,5 +299,5 @@ class Whisper(Pipeline):
         listed = [
             {"id": at, "start": one.start, "end": one.end, "text": self._text(one), "tokens": one.tokens, **one.window}
             for at, one in enumerate(segments)
-        ]  # fmt: skip
+        ]
         return {"text": "".join(map(self._text, segments)).strip(), "segments": listed}

@@ -19,20 +19,14 @@ from agent.serving.python_function_signature import FUNCTION, MODELS, read_signa
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.python_models.cancellation import Interruption, RequestCancelled, RequestOver
 from agent.workers.python_models.function_model import WHY_CHARS_MAX, CodeFailed, FunctionModel
-from agent.workers.python_models.model_to_model_calls import (
-    ModelCallClient,
-    ModelCallFailed,
-    Models,
-)
+from agent.workers.python_models.model_to_model_calls import ModelCallClient, ModelCallFailed, Models
 from agent.workers.runtime.exceptions import LoadRefused, Terminated
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
 LOAD_S_MAX = 300.0
 """Time for running the source and the golden question: a small machine imports PyTorch in a minute."""
 INSTALL = "install the package at this site, into the agent's environment, and restart the agent"
-_CONFINED = (
-    "The code of models has no network, starts no programs and processes, and writes no files."
-)
+_CONFINED = "The code of models has no network, starts no programs and processes, and writes no files."
 _END = object()
 _RETRYABLE = (429, 503, 504)
 """Statuses of a called model that are passed on, because the client may try again."""
@@ -44,12 +38,7 @@ class CodeModel(FunctionModel):
     """The function ``answer`` of a bundle."""
 
     def __init__(
-        self,
-        module: BundleModule,
-        name: str,
-        version: str,
-        calls: ModelCallClient,
-        interruption: Interruption,
+        self, module: BundleModule, name: str, version: str, calls: ModelCallClient, interruption: Interruption
     ) -> None:
         """Run the bundle's main file, whose folder must be in ``sys.path``.
 
@@ -68,9 +57,7 @@ class CodeModel(FunctionModel):
             if isinstance(error, RequestOver):
                 why = f"it does not end within {LOAD_S_MAX:g} s"
             mend = INSTALL if isinstance(error, ModuleNotFoundError) else ""
-            raise LoadRefused(
-                f"the model's code fails{where}", why=why[:WHY_CHARS_MAX], mend=mend
-            ) from None
+            raise LoadRefused(f"the model's code fails{where}", why=why[:WHY_CHARS_MAX], mend=mend) from None
         answer = self._function()
         try:
             super().__init__(read_signature(answer, name, version))
@@ -132,9 +119,7 @@ class CodeModel(FunctionModel):
             if isinstance(error, RequestCancelled):
                 raise Terminated(str(error)) from None
             if isinstance(error, ValueError) and self._module.raises(error):
-                raise UsageError(
-                    str(error)[:WHY_CHARS_MAX] or "the model refuses the input"
-                ) from None
+                raise UsageError(str(error)[:WHY_CHARS_MAX] or "the model refuses the input") from None
             where = self._log(error)
             if isinstance(error, RequestOver):
                 raise DeadlineExceeded(

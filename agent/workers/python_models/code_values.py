@@ -154,8 +154,7 @@ def in_json(kind: Kind, element: bytes | str) -> str:
 def _refused(name: str, expected: str, content: Content, why: object) -> UsageError:
     start = bytes(content[:16])
     return UsageError(
-        f"input {name!r} is not {expected}",
-        why=f"given {len(content)} bytes that begin with {start!r}: {why}",
+        f"input {name!r} is not {expected}", why=f"given {len(content)} bytes that begin with {start!r}: {why}"
     )
 
 

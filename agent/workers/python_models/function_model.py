@@ -70,9 +70,7 @@ class FunctionModel(ABC):
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:
         """Return all outputs for the golden question, as they stand in JSON."""
         arguments = {
-            name: array
-            if self._declared.kinds.inputs[name] == "tensor"
-            else self._value(name, array.item())
+            name: array if self._declared.kinds.inputs[name] == "tensor" else self._value(name, array.item())
             for name, array in feeds.items()
         }
         begun = time.perf_counter()
@@ -81,9 +79,7 @@ class FunctionModel(ABC):
         except CodeFailed as error:  # the question has no data of clients
             raise RunFailed(str(error), why=error.detail) from None
         except UsageError as error:
-            raise RunFailed(
-                f"the code of model {self._name!r} refuses it", why=str(error)
-            ) from None
+            raise RunFailed(f"the code of model {self._name!r} refuses it", why=str(error)) from None
         self.service_us = max(1, round((time.perf_counter() - begun) * 1e6))
         return self.outputs(found, [WantedOutput(spec, False) for spec in self.signature.outputs])
 

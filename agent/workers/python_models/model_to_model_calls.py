@@ -22,21 +22,10 @@ from agent.drivers.processes.shared_memory import ALIGNMENT, SharedSlots
 from agent.foundation.errors import Malformed
 from agent.serving.datatypes import DATATYPES
 from agent.serving.error_responses import error_message
-from agent.serving.model_signature import (
-    FREE,
-    PYTHON,
-    Signature,
-    TensorSpec,
-    signature_of_metadata,
-)
+from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec, signature_of_metadata
 from agent.serving.python_function_signature import Kinds, kinds_of
 from agent.serving.request import InputTensor
-from agent.serving.shared_memory_doorbell import (
-    RING_BYTES_MAX,
-    AnswerRing,
-    CallRing,
-    unpack_ring,
-)
+from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, unpack_ring
 from agent.workers.python_models.cancellation import CHECK_EVERY_S
 from agent.workers.python_models.code_values import (
     NotAsDeclared,
@@ -74,9 +63,7 @@ class _CalledModel:
 class Models:
     """Other models by name: ``models.det(x=array)``, or ``models["det-v2:3"](x=array)``."""
 
-    def __init__(
-        self, calls: "ModelCallClient", is_over: Callable[[], bool] = lambda: False
-    ) -> None:
+    def __init__(self, calls: "ModelCallClient", is_over: Callable[[], bool] = lambda: False) -> None:
         """``is_over``: whether the request was answered that these calls belong to."""
         self._calls, self._is_over = calls, is_over
 
@@ -85,7 +72,9 @@ class Models:
 
         def call(**inputs: Any) -> Mapping[str, Any]:
             if self._is_over():  # a later request may have another residency label
-                text = f"model {name!r} is called for a request that was answered; use the models that each request gets"
+                text = (
+                    f"model {name!r} is called for a request that was answered; use the models that each request gets"
+                )
                 raise ModelCallFailed(text, 500)
             return self._calls.call(name, inputs)
 
@@ -137,9 +126,7 @@ class ModelCallClient:
 
     def _fetch_signature(self, name: str) -> _CalledModel:
         """Ask for the model's metadata."""
-        signature = signature_of_metadata(
-            self._exchange(name, b"", (), lambda body, _: bytes(body))
-        )
+        signature = signature_of_metadata(self._exchange(name, b"", (), lambda body, _: bytes(body)))
         return _CalledModel(signature, kinds_of(signature))
 
     def _run(self, name: str, called: _CalledModel, inputs: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -159,17 +146,11 @@ class ModelCallClient:
                 spec = replace(spec, is_any_shape=True)
             kind = called.kinds.inputs[key]
             try:
-                array = (
-                    write_tensor(value, spec)
-                    if kind == "tensor"
-                    else np.array([write_value(kind, value)], object)
-                )
+                array = write_tensor(value, spec) if kind == "tensor" else np.array([write_value(kind, value)], object)
             except NotAsDeclared as error:
                 raise TypeError(f"input {key!r} of model {name!r}: {error}") from None
             is_text = spec.datatype.kind == "bytes"
-            parts.append(
-                np.frombuffer(binary_form(array, spec.datatype), np.uint8) if is_text else array
-            )
+            parts.append(np.frombuffer(binary_form(array, spec.datatype), np.uint8) if is_text else array)
             described.append(
                 {
                     "name": key,
@@ -179,17 +160,9 @@ class ModelCallClient:
                 }
             )
         header = orjson.dumps({"inputs": described, "parameters": {"binary_data_output": True}})
-        return self._exchange(
-            name, header, parts, lambda body, json_bytes: _outputs(body, json_bytes, called.kinds)
-        )
+        return self._exchange(name, header, parts, lambda body, json_bytes: _outputs(body, json_bytes, called.kinds))
 
-    def _exchange(
-        self,
-        name: str,
-        header: bytes,
-        parts: Sequence[Array],
-        read: Callable[[memoryview, int], T],
-    ) -> T:
+    def _exchange(self, name: str, header: bytes, parts: Sequence[Array], read: Callable[[memoryview, int], T]) -> T:
         """Send a request and return what ``read`` makes of the answer and the length of its JSON part."""
         link = self._link  # a new gateway may take its place meanwhile
         if link is None:
@@ -223,9 +196,7 @@ class ModelCallClient:
 class _Link:
     """The connection over which one gateway answers calls."""
 
-    def __init__(
-        self, doorbell: socket.socket, slots: SharedSlots, check: Callable[[], None]
-    ) -> None:
+    def __init__(self, doorbell: socket.socket, slots: SharedSlots, check: Callable[[], None]) -> None:
         doorbell.settimeout(CHECK_EVERY_S)
         self._doorbell, self._slots, self._check = doorbell, slots, check
         self._number = 0
@@ -260,9 +231,7 @@ class _Link:
                     self._free.append(index)
                     self._changed.notify_all()
 
-    def ask(
-        self, slot: int, name_bytes: int, offset: int, body_bytes: int, header_bytes: int
-    ) -> AnswerRing:
+    def ask(self, slot: int, name_bytes: int, offset: int, body_bytes: int, header_bytes: int) -> AnswerRing:
         """Tell the gateway of the request in a slot, and wait for the answer."""
         with self._changed:
             self._number = number = self._number + 1
@@ -339,9 +308,7 @@ def _outputs(body: memoryview, json_bytes: int, kinds: Kinds) -> Mapping[str, An
     for item in orjson.loads(body[:json_bytes])["outputs"]:
         name, shape = item["name"], tuple(item["shape"])
         size = item["parameters"]["binary_data_size"]
-        tensor = InputTensor(
-            TensorSpec(name, DATATYPES[item["datatype"]], shape), shape, None, at, size
-        )
+        tensor = InputTensor(TensorSpec(name, DATATYPES[item["datatype"]], shape), shape, None, at, size)
         kind = kinds.outputs.get(name, "tensor")
         if kind != "tensor" and prod(shape) == 1:
             (element,) = elements_of(body[at : at + size], tensor)

@@ -21,18 +21,10 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
-from agent.drivers.processes.blocking_channel import (
-    BlockingChannel,
-    exit_with_parent,
-    inherited_descriptor,
-)
+from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.drivers.system.memory_tuning import keep_free
 from agent.foundation.errors import AtollError, Busy
-from agent.wire.worker_messages import (
-    AttachGateway,
-    LoadModel,
-    ModelLoaded,
-)
+from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
 from agent.wire.worker_settings import CodeSettings
 from agent.workers.bundles.bundle_module import BundleModule
 from agent.workers.bundles.package_path import add_packages
@@ -53,7 +45,7 @@ PREFIX = "atoll-code-"
 """Start of the name of each process's folder; the process id follows."""
 PROVIDER = "python"
 """What runs the model, in the place of an execution provider."""
-THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")  # fmt: skip
+THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
 KEPT_FREE_BYTES = 128 << 20
 """Freed memory that the heap keeps for the next request, enough for the tensors of an image. With glibc's defaults, their
 pages would be returned and fetched again, which takes longer than copying them. An idle process returns it."""
@@ -72,9 +64,7 @@ def _code_model() -> "type[CodeModel]":
 class CodeWorker:
     """Loads the model that the control process sends, and serves it to the gateways that are attached."""
 
-    def __init__(
-        self, control: ControlChannel, folder: Path, model_type: ModelType = _code_model
-    ) -> None:
+    def __init__(self, control: ControlChannel, folder: Path, model_type: ModelType = _code_model) -> None:
         """``folder``: of this process, for the bundle's files."""
         self._control, self._folder, self._model_type = control, folder, model_type
         self._gateways: SimpleQueue[GatewayConnection] = SimpleQueue()
@@ -116,14 +106,10 @@ class CodeWorker:
         for one in packages:
             add_packages(one)
         if gap := confine_further(read=(self._folder, *packages), write=()):
-            raise LoadRefused(
-                "the code of models is not run at this site", why=f"it cannot be confined: {gap}"
-            )
+            raise LoadRefused("the code of models is not run at this site", why=f"it cannot be confined: {gap}")
         return module
 
-    def _load(
-        self, message: LoadModel, module: BundleModule, waiting: list[list[int]]
-    ) -> "CodeRequests":
+    def _load(self, message: LoadModel, module: BundleModule, waiting: list[list[int]]) -> "CodeRequests":
         # numpy starts threads, which must be confined.
         from agent.workers.python_models.cancellation import Interruption  # noqa: PLC0415
         from agent.workers.python_models.model_to_model_calls import ModelCallClient  # noqa: PLC0415
@@ -141,9 +127,11 @@ class CodeWorker:
         gc.collect()  # what is garbage when it is frozen would never be freed
         gc.freeze()  # the garbage collector need not search the libraries during requests
         loaded = ModelLoaded(
-            key=message.key, providers=(PROVIDER,), metadata=model.signature.metadata().decode(),
+            key=message.key,
+            providers=(PROVIDER,),
+            metadata=model.signature.metadata().decode(),
             service_us=model.service_us,
-        )  # fmt: skip
+        )
         self._control.send(loaded)
         return requests
 

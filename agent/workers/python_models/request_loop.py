@@ -74,15 +74,7 @@ class CodeRequests:
                 outputs = self._model.outputs(found, request.outputs)
                 if not self._model.is_stream:
                     return request, outputs
-                send_answer(
-                    work,
-                    request,
-                    outputs,
-                    self._model.signature,
-                    self._site,
-                    work.stats(),
-                    is_last=False,
-                )
+                send_answer(work, request, outputs, self._model.signature, self._site, work.stats(), is_last=False)
                 work.wait_until_taken()
                 if work.is_cancelled:
                     raise Terminated("the client no longer waits")

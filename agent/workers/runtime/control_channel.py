@@ -12,14 +12,7 @@ from typing import TypeVar
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import Malformed, Unreachable
 from agent.wire.live_settings import updated
-from agent.wire.worker_messages import (
-    FROM_WORKER,
-    TO_WORKER,
-    LivenessCheck,
-    ModelRefused,
-    Pong,
-    WorkerReady,
-)
+from agent.wire.worker_messages import FROM_WORKER, TO_WORKER, LivenessCheck, ModelRefused, Pong, WorkerReady
 from agent.wire.worker_settings import WorkerSettings
 
 TEXT_CHARS_MAX = 1000

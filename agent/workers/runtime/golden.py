@@ -130,8 +130,6 @@ def _is_like(found: Any, wanted: Any, tolerance: float) -> bool:
             return len(found) == len(wanted) and all(_is_like(*pair, tolerance) for pair in pairs)
         case dict(), dict():
             keys = found.keys()
-            return keys == wanted.keys() and all(
-                _is_like(found[key], wanted[key], tolerance) for key in keys
-            )
+            return keys == wanted.keys() and all(_is_like(found[key], wanted[key], tolerance) for key in keys)
         case _:
             return bool(found == wanted)

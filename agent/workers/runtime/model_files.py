@@ -46,10 +46,16 @@ class Source:
         """Take over the first descriptor, and the second one if the model has a file of weights."""
         digest = message.weights_sha256
         return cls(
-            descriptors[0], message.sha256, message.name, message.version, message.site,
-            message.providers, message.golden, Weights(descriptors[1], digest) if digest else None,
+            descriptors[0],
+            message.sha256,
+            message.name,
+            message.version,
+            message.site,
+            message.providers,
+            message.golden,
+            Weights(descriptors[1], digest) if digest else None,
             may_fuse=message.may_fuse,
-        )  # fmt: skip
+        )
 
     @property
     def id(self) -> str:

@@ -236,13 +236,7 @@ class Work:
         self.answer(200, None, 0, self.stats(), is_last=False)
 
     def answer(
-        self,
-        status: int,
-        json_bytes: int | None,
-        body_bytes: int,
-        ran: RunStats,
-        *,
-        is_last: bool = True,
+        self, status: int, json_bytes: int | None, body_bytes: int, ran: RunStats, *, is_last: bool = True
     ) -> None:
         """Tell the gateway that an answer lies in the slot; with the last one, the slot is the gateway's again."""
         ring, link = self.ring, self.link
@@ -251,17 +245,24 @@ class Work:
         queue_us = max(0, round(((self.run_at or now) - ring.received_at) * 1e6) - self.input_us)
         output_us = round((now - self.ended_at) * 1e6) if self.ended_at else 0
         ran = RunStats(
-            queue_us, ran.run_us, ran.together, ran.is_first, self.input_us, output_us, self.rows,
-            ran.rows_together, ran.prompt_tokens, ran.prompt_us, ran.answer_tokens,
-        )  # fmt: skip
+            queue_us,
+            ran.run_us,
+            ran.together,
+            ran.is_first,
+            self.input_us,
+            output_us,
+            self.rows,
+            ran.rows_together,
+            ran.prompt_tokens,
+            ran.prompt_us,
+            ran.answer_tokens,
+        )
         if is_last:
             self.is_answered = True
             link.pending.pop(ring.number, None)
         else:
             self.is_paused, self.sent_at = True, now
-        link.answer(
-            AnswerRing(ring.number, ring.slot, status, json_bytes, body_bytes, ran, is_last)
-        )
+        link.answer(AnswerRing(ring.number, ring.slot, status, json_bytes, body_bytes, ran, is_last))
         if is_last:
             link.close_if_idle()
 
@@ -289,9 +290,7 @@ class Run:
     """``onnxruntime.RunOptions``: setting its ``terminate`` stops the run."""
     stopped_at: float = math.inf
     """Time at which the run was told to stop."""
-    _cpu_clock: int = field(
-        default_factory=lambda: time.pthread_getcpuclockid(threading.get_ident())
-    )
+    _cpu_clock: int = field(default_factory=lambda: time.pthread_getcpuclockid(threading.get_ident()))
     """Clock of the CPU time that the thread of this run uses."""
     _stopped_cpu_s: float = 0.0
 

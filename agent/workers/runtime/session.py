@@ -143,9 +143,7 @@ class ModelSession:
             Terminated: ``options.terminate`` was set during the run.
         """
         names = [output.spec.name for output in request.outputs]
-        feeds = {
-            tensor.spec.name: array for tensor, array in zip(request.inputs, inputs, strict=True)
-        }
+        feeds = {tensor.spec.name: array for tensor, array in zip(request.inputs, inputs, strict=True)}
         found = self.run_named(names, feeds, options)
         # An output may be one of the inputs, which lie in the slot that the answer overwrites.
         for given in inputs:
@@ -176,12 +174,8 @@ class ModelSession:
             if options.terminate:
                 raise Terminated("the run was stopped") from None
             if self._is_caused_by_input(error, feeds):
-                raise UsageError(
-                    f"model {self.name!r} does not take this input", why=_first_line(error)
-                ) from None
-            raise RunFailed(
-                f"model {self.name!r} failed on this input", why=_first_line(error)
-            ) from None
+                raise UsageError(f"model {self.name!r} does not take this input", why=_first_line(error)) from None
+            raise RunFailed(f"model {self.name!r} failed on this input", why=_first_line(error)) from None
         self.has_run = True
         return found
 
@@ -215,9 +209,7 @@ class ModelSession:
 
     def _run_values(self, names: list[str], feeds: dict[str, Array], options: Any) -> list[Array]:
         """Run a model with BF16 tensors, which numpy does not support."""
-        types = {
-            spec.name: spec.datatype for spec in self.signature.inputs + self.signature.outputs
-        }
+        types = {spec.name: spec.datatype for spec in self.signature.inputs + self.signature.outputs}
         values = {
             name: ort.OrtValue.ortvalue_from_numpy_with_onnx_type(array, _BFLOAT16)
             if types[name].name == "BF16"
@@ -307,9 +299,7 @@ def add_weights(options: Any, model: bytes, weights: mmap.mmap | None) -> None:
         needed = weights_file(model)
     except (Malformed, Refused) as error:
         if (mistaken := wrong_file_type(io.BytesIO(model))) is not None:
-            raise LoadRefused(
-                f"the file is no ONNX model: it is {mistaken.kind}", mend=mistaken.mend
-            ) from None
+            raise LoadRefused(f"the file is no ONNX model: it is {mistaken.kind}", mend=mistaken.mend) from None
         raise LoadRefused(str(error)) from None
     if needed is None:
         return
@@ -362,9 +352,7 @@ def session_providers(
 
 def _specs(arguments: Sequence[Any], role: str) -> tuple[TensorSpec, ...]:
     if len(arguments) > TENSORS_MAX:
-        raise LoadRefused(
-            f"the model has {len(arguments)} {role}s", why=f"the limit is {TENSORS_MAX}"
-        )
+        raise LoadRefused(f"the model has {len(arguments)} {role}s", why=f"the limit is {TENSORS_MAX}")
     specs = []
     for argument in arguments:
         datatype = datatype_of_onnx(argument.type)
@@ -375,8 +363,7 @@ def _specs(arguments: Sequence[Any], role: str) -> tuple[TensorSpec, ...]:
                 mend=advice(argument.type),
             )
         shape = tuple(
-            dimension if isinstance(dimension, int) and dimension >= 0 else FREE
-            for dimension in argument.shape
+            dimension if isinstance(dimension, int) and dimension >= 0 else FREE for dimension in argument.shape
         )
         specs.append(TensorSpec(argument.name, datatype, shape))
     return tuple(specs)

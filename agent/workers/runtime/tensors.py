@@ -84,9 +84,7 @@ def array_of(tensor: InputTensor, body: memoryview) -> Array:
         return array if array.flags.aligned else array.copy()
     name = tensor.spec.name
     json_part = body[: tensor.json_bytes]
-    values = flat_values(
-        tensor.data, name, datatype, tensor.shape, lambda: _read_again(json_part, name)
-    )
+    values = flat_values(tensor.data, name, datatype, tensor.shape, lambda: _read_again(json_part, name))
     if datatype.kind == "float":
         return _floats(values, tensor)
     return np.array(values, numpy_type(datatype)).reshape(tensor.model_shape)
@@ -108,9 +106,7 @@ def _floats(values: list[Any], tensor: InputTensor) -> Array:
         array = np.array(values, numpy_type(datatype))
     is_infinite = np.isinf(array)
     if is_infinite.any() and not np.isinf(np.array(values, np.float64)[is_infinite]).all():
-        raise UsageError(
-            f"value of input {tensor.spec.name!r} is out of range", why=f"it is {datatype.name}"
-        )
+        raise UsageError(f"value of input {tensor.spec.name!r} is out of range", why=f"it is {datatype.name}")
     return array.reshape(tensor.model_shape)
 
 
@@ -119,8 +115,7 @@ def _text(content: memoryview, tensor: InputTensor, index: int) -> str:
         return str(content, "utf-8")
     except UnicodeDecodeError:
         raise UsageError(
-            f"element {index} of input {tensor.spec.name!r} is not UTF-8",
-            why="ONNX strings are UTF-8",
+            f"element {index} of input {tensor.spec.name!r} is not UTF-8", why="ONNX strings are UTF-8"
         ) from None
 
 
@@ -168,20 +163,12 @@ def send_answer(
     Raises:
         UsageError, AnswerTooLarge: as ``write_answer``; nothing was sent.
     """
-    length = write_answer(
-        work.slot, request, outputs, model=signature.name, version=signature.version, served_by=site
-    )
+    length = write_answer(work.slot, request, outputs, model=signature.name, version=signature.version, served_by=site)
     work.answer(200, length.json_bytes, length.body_bytes, ran, is_last=is_last)
 
 
 def write_answer(
-    slot: memoryview,
-    request: InferRequest,
-    outputs: Sequence[Array],
-    *,
-    model: str,
-    version: str,
-    served_by: str,
+    slot: memoryview, request: InferRequest, outputs: Sequence[Array], *, model: str, version: str, served_by: str
 ) -> ResponseLength:
     """Write the answer into the slot: JSON first, then binary outputs in order.
 
@@ -192,11 +179,7 @@ def write_answer(
     described: list[dict[str, Any]] = []
     parts: list[memoryview] = []
     for wanted, array in zip(request.outputs, outputs, strict=True):
-        entry: dict[str, Any] = {
-            "name": wanted.spec.name,
-            "datatype": wanted.datatype.name,
-            "shape": list(array.shape),
-        }
+        entry: dict[str, Any] = {"name": wanted.spec.name, "datatype": wanted.datatype.name, "shape": list(array.shape)}
         if wanted.is_binary:
             parts.append(binary_form(array, wanted.datatype))
             entry["parameters"] = {"binary_data_size": parts[-1].nbytes}

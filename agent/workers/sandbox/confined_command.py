@@ -14,10 +14,21 @@ from agent.workers.sandbox.sandbox import confine_files
 NICENESS = 10
 """A conversion takes all cores for minutes, while the site serves."""
 _READ = (
-    "/proc", "/sys/fs/cgroup", "/etc/resolv.conf", "/etc/hosts", "/etc/host.conf", "/etc/nsswitch.conf", "/etc/gai.conf",
-    "/etc/passwd", "/etc/ssl/certs", "/etc/ssl/openssl.cnf", "/etc/pki/tls/certs", "/etc/pki/ca-trust",
-    "/usr/share/ca-certificates", "/usr/local/share/ca-certificates",
-)  # fmt: skip
+    "/proc",
+    "/sys/fs/cgroup",
+    "/etc/resolv.conf",
+    "/etc/hosts",
+    "/etc/host.conf",
+    "/etc/nsswitch.conf",
+    "/etc/gai.conf",
+    "/etc/passwd",
+    "/etc/ssl/certs",
+    "/etc/ssl/openssl.cnf",
+    "/etc/pki/tls/certs",
+    "/etc/pki/ca-trust",
+    "/usr/share/ca-certificates",
+    "/usr/local/share/ca-certificates",
+)
 """For its child processes, and for downloads. Landlock hides the memory, files and environment of other processes in /proc."""
 _CERTIFICATES = ("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE")
 
@@ -30,7 +41,7 @@ def main() -> None:
     named = filter(None, map(os.environ.get, _CERTIFICATES))
     read = [*map(Path, (*_READ, *named)), Path(sys.prefix, "pyvenv.cfg")]
     if why := confine_files(Path.cwd(), read=read, listed=SOURCE_ROOT):
-        sys.exit(f"the kernel cannot keep a conversion from this site's files ({why}); use atoll model push")  # fmt: skip
+        sys.exit(f"the kernel cannot keep a conversion from this site's files ({why}); use atoll model push")
     os.execv(sys.executable, module_command(*sys.argv[1:]))  # noqa: S606 - this Python, no shell
 
 

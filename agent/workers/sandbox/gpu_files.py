@@ -11,18 +11,17 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-_COMMON_DEVICES: Final = (
-    "nvidiactl",
-    "nvidia-uvm",
-    "nvidia-uvm-tools",
-    "nvidia-modeset",
-    "nvidia-caps",
-)
+_COMMON_DEVICES: Final = ("nvidiactl", "nvidia-uvm", "nvidia-uvm-tools", "nvidia-modeset", "nvidia-caps")
 _JETSON_DEVICES: Final = ("nvmap", "nvgpu", "nvhost-*", "host1x-fence", "nvsciipc", "dri/renderD*")
 _READ: Final = (
-    "proc/driver/nvidia", "proc/driver/nvidia-uvm", "proc/sys/vm/mmap_min_addr", "proc/devices",
-    "sys/bus/pci/devices", "sys/devices/system/memory/block_size_bytes", "usr/local/cuda*",
-)  # fmt: skip
+    "proc/driver/nvidia",
+    "proc/driver/nvidia-uvm",
+    "proc/sys/vm/mmap_min_addr",
+    "proc/devices",
+    "sys/bus/pci/devices",
+    "sys/devices/system/memory/block_size_bytes",
+    "usr/local/cuda*",
+)
 """The last is where NVIDIA's installers put CUDA, and the only place on a Jetson."""
 
 THREADS: Final = Path("/proc/self/task")
@@ -41,9 +40,7 @@ def gpu_devices(number: int | None = None, folder: Path = Path("/dev")) -> Seque
     elif number is None:
         names = ("nvidia[0-9]*", *_COMMON_DEVICES) if (folder / "nvidiactl").exists() else ()
     else:
-        names = (
-            (f"nvidia{number}", *_COMMON_DEVICES) if (folder / f"nvidia{number}").exists() else ()
-        )
+        names = (f"nvidia{number}", *_COMMON_DEVICES) if (folder / f"nvidia{number}").exists() else ()
     return tuple(path for name in names for path in sorted(folder.glob(name)))
 
 

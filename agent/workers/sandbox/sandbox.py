@@ -65,21 +65,36 @@ _NETWORK_RIGHTS, _SCOPES = 0b11, 0b11
 """TCP bind and connect; abstract Unix sockets and signals to other processes."""
 
 _READ = _READ_FILE | _READ_DIR
-_WRITE = (
-    _READ | _WRITE_FILE | _TRUNCATE | _MAKE_REG | _MAKE_DIR | _REMOVE_FILE | _REMOVE_DIR | _REFER
-)
+_WRITE = _READ | _WRITE_FILE | _TRUNCATE | _MAKE_REG | _MAKE_DIR | _REMOVE_FILE | _REMOVE_DIR | _REFER
 """No symbolic links, devices or sockets: they could mislead the process that reads the folder later."""
 _DEVICE = _READ_FILE | _WRITE_FILE | _IOCTL_DEV
 _FILE_RIGHTS = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE | _IOCTL_DEV
 """The rights that a rule about a single file may name."""
 
 _SYSTEM_READ = (
-    "/usr/lib", "/usr/lib64", "/usr/local/lib", "/lib", "/lib64", "/etc/ld.so.cache",
-    "/proc/self", "/proc/cpuinfo", "/proc/meminfo", "/proc/stat", "/proc/filesystems",
-    "/proc/sys/vm/overcommit_memory", "/sys/devices/system/cpu", "/sys/devices/system/node",
-    "/sys/kernel/mm/transparent_hugepage", "/dev/urandom", "/dev/random", "/dev/zero",
-    "/usr/share/zoneinfo", "/etc/localtime", "/etc/mime.types", "/usr/share/fonts",
-)  # fmt: skip
+    "/usr/lib",
+    "/usr/lib64",
+    "/usr/local/lib",
+    "/lib",
+    "/lib64",
+    "/etc/ld.so.cache",
+    "/proc/self",
+    "/proc/cpuinfo",
+    "/proc/meminfo",
+    "/proc/stat",
+    "/proc/filesystems",
+    "/proc/sys/vm/overcommit_memory",
+    "/sys/devices/system/cpu",
+    "/sys/devices/system/node",
+    "/sys/kernel/mm/transparent_hugepage",
+    "/dev/urandom",
+    "/dev/random",
+    "/dev/zero",
+    "/usr/share/zoneinfo",
+    "/etc/localtime",
+    "/etc/mime.types",
+    "/usr/share/fonts",
+)
 """Libraries for lazy imports, the machine's CPUs for thread pools, and the data of ``zoneinfo``, ``mimetypes`` and
 ``PIL.ImageFont``. None of these contain secrets."""
 
@@ -155,12 +170,7 @@ def confine(
 
 
 def confine_server(
-    program: Path,
-    folder: Path,
-    *,
-    read: Sequence[Path],
-    devices: Sequence[Path] = (),
-    memory_bytes: int | None = None,
+    program: Path, folder: Path, *, read: Sequence[Path], devices: Sequence[Path] = (), memory_bytes: int | None = None
 ) -> str:
     """As ``confine``, but the process may become ``program``, and listen on a Unix socket in ``folder``.
 
@@ -175,9 +185,7 @@ def confine_server(
     landlock = _restrict(wanted, gaps, has_own_network=False)
     allowed = SERVER_CALLS | CUDA_CALLS if devices else SERVER_CALLS
     denied = {name: numbers for name, numbers in DENIED.items() if name not in allowed}
-    is_filtered = _filter_calls(
-        gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), is_server=True
-    )
+    is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), is_server=True)
     return Confinement(landlock, is_filtered, tuple(gaps)).describe()
 
 
@@ -201,17 +209,11 @@ def confine_files(folder: Path, *, read: Sequence[Path], listed: Path) -> str:
 def confine_child(memory_bytes: int) -> None:
     """Limit the memory of a process that was forked in the sandbox, and end its right to fork."""
     _limit(memory_bytes, None)
-    _filter_calls(
-        [], {"socketpair": DENIED["socketpair"]}, has_devices=False, has_cuda_socket=False
-    )
+    _filter_calls([], {"socketpair": DENIED["socketpair"]}, has_devices=False, has_cuda_socket=False)
 
 
 def confine_further(
-    *,
-    read: Sequence[Path],
-    write: Sequence[Path],
-    devices: Sequence[Path] = (),
-    has_own_network: bool = False,
+    *, read: Sequence[Path], write: Sequence[Path], devices: Sequence[Path] = (), has_own_network: bool = False
 ) -> str:
     """Drop the access to all other paths that ``confine`` has left.
 
@@ -238,17 +240,13 @@ def refuse_cuda_socket() -> str:
 
 def runtime_paths() -> tuple[Path, ...]:
     """Return the paths that every worker may read: Python's libraries, this package, CPU information."""
-    installed = [
-        sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")
-    ]
+    installed = [sysconfig.get_path(name) for name in ("stdlib", "platstdlib", "purelib", "platlib")]
     installed += [p for p in sys.path if p.rstrip("/").endswith(("site-packages", "dist-packages"))]
     installed += [str(Path(sys.base_prefix, "lib")), str(Path(__file__).parents[2])]
     return tuple(dict.fromkeys(Path(p) for p in (*installed, *_SYSTEM_READ)))
 
 
-def _rights(
-    read: Sequence[Path], write: Sequence[Path], devices: Sequence[Path]
-) -> list[tuple[Path, int]]:
+def _rights(read: Sequence[Path], write: Sequence[Path], devices: Sequence[Path]) -> list[tuple[Path, int]]:
     wanted = [(path, _READ) for path in runtime_paths() if path.exists()]
     wanted += [(path, _READ) for path in read]
     wanted += [(path, _WRITE) for path in write]
@@ -356,10 +354,7 @@ def _filter_calls(
 
     filter_ = Program(len(program) // 8, ctypes.addressof(instructions))
     outcome = _libc.syscall(
-        SECCOMP[machine],
-        _SECCOMP_SET_MODE_FILTER,
-        _SECCOMP_FILTER_FLAG_TSYNC,
-        ctypes.byref(filter_),
+        SECCOMP[machine], _SECCOMP_SET_MODE_FILTER, _SECCOMP_FILTER_FLAG_TSYNC, ctypes.byref(filter_)
     )
     if outcome != 0:
         reason = os.strerror(ctypes.get_errno()) if outcome < 0 else f"thread {outcome} differs"

@@ -33,52 +33,138 @@ NEWEST = 471
 
 DENIED: Mapping[str, tuple[int, int]] = {
     # name: (x86_64, aarch64); -1 = that machine has no such call
-    "socket": (41, 198), "socketpair": (53, 199), "connect": (42, 203), "bind": (49, 200),
-    "listen": (50, 201), "accept": (43, 202), "accept4": (288, 242),
-    "io_uring_setup": (425, 425), "io_uring_enter": (426, 426), "io_uring_register": (427, 427),
-    "execve": (59, 221), "execveat": (322, 281), "fork": (57, -1), "vfork": (58, -1),
-    "ptrace": (101, 117), "process_vm_readv": (310, 270), "process_vm_writev": (311, 271),
-    "process_madvise": (440, 440), "kcmp": (312, 272), "pidfd_open": (434, 434),
-    "pidfd_getfd": (438, 438), "pidfd_send_signal": (424, 424), "tkill": (200, 130),
-    "rt_sigqueueinfo": (129, 138), "rt_tgsigqueueinfo": (297, 240),
-    "migrate_pages": (256, 238), "move_pages": (279, 239),
-    "mount": (165, 40), "umount2": (166, 39), "pivot_root": (155, 41), "chroot": (161, 51),
-    "open_tree": (428, 428), "move_mount": (429, 429), "fsopen": (430, 430),
-    "fsconfig": (431, 431), "fsmount": (432, 432), "fspick": (433, 433),
-    "mount_setattr": (442, 442), "open_tree_attr": (467, 467),
-    "statmount": (457, 457), "listmount": (458, 458), "listns": (470, 470), "unshare": (272, 97), "setns": (308, 268),
-    "name_to_handle_at": (303, 264), "open_by_handle_at": (304, 265),
-    "truncate": (76, 45), "chmod": (90, -1), "fchmod": (91, 52), "fchmodat": (268, 53), "fchmodat2": (452, 452),
-    "chown": (92, -1), "fchown": (93, 55), "lchown": (94, -1), "fchownat": (260, 54),
-    "setxattr": (188, 5), "lsetxattr": (189, 6), "fsetxattr": (190, 7),
-    "removexattr": (197, 14), "lremovexattr": (198, 15), "fremovexattr": (199, 16),
-    "setxattrat": (463, 463), "removexattrat": (466, 466), "file_setattr": (469, 469),
-    "utime": (132, -1), "utimes": (235, -1), "futimesat": (261, -1), "utimensat": (280, 88),
-    "inotify_add_watch": (254, 27), "fanotify_init": (300, 262), "fanotify_mark": (301, 263),
-    "shmget": (29, 194), "shmat": (30, 196), "shmctl": (31, 195),
-    "semget": (64, 190), "semop": (65, 193), "semctl": (66, 191), "semtimedop": (220, 192),
-    "msgget": (68, 186), "msgsnd": (69, 189), "msgrcv": (70, 188), "msgctl": (71, 187),
-    "mq_open": (240, 180), "mq_unlink": (241, 181), "process_mrelease": (448, 448),
-    "lsm_set_self_attr": (460, 460), "add_key": (248, 217), "request_key": (249, 218), "keyctl": (250, 219),
-    "bpf": (321, 280), "perf_event_open": (298, 241), "userfaultfd": (323, 282),
-    "init_module": (175, 105), "finit_module": (313, 273), "delete_module": (176, 106),
-    "kexec_load": (246, 104), "kexec_file_load": (320, 294), "reboot": (169, 142),
-    "swapon": (167, 224), "swapoff": (168, 225), "acct": (163, 89), "quotactl": (179, 60), "quotactl_fd": (443, 443),
-    "settimeofday": (164, 170), "clock_settime": (227, 112), "adjtimex": (159, 171),
-    "clock_adjtime": (305, 266), "sethostname": (170, 161), "setdomainname": (171, 162),
-    "syslog": (103, 116), "personality": (135, 92), "iopl": (172, -1), "ioperm": (173, -1),
-    "modify_ldt": (154, -1), "setpriority": (141, 140), "ioprio_set": (251, 30),
-    "setrlimit": (160, 164), "setsid": (112, 157),
-    "sched_setscheduler": (144, 119), "sched_setparam": (142, 118), "sched_setattr": (314, 274),
-}  # fmt: skip
+    "socket": (41, 198),
+    "socketpair": (53, 199),
+    "connect": (42, 203),
+    "bind": (49, 200),
+    "listen": (50, 201),
+    "accept": (43, 202),
+    "accept4": (288, 242),
+    "io_uring_setup": (425, 425),
+    "io_uring_enter": (426, 426),
+    "io_uring_register": (427, 427),
+    "execve": (59, 221),
+    "execveat": (322, 281),
+    "fork": (57, -1),
+    "vfork": (58, -1),
+    "ptrace": (101, 117),
+    "process_vm_readv": (310, 270),
+    "process_vm_writev": (311, 271),
+    "process_madvise": (440, 440),
+    "kcmp": (312, 272),
+    "pidfd_open": (434, 434),
+    "pidfd_getfd": (438, 438),
+    "pidfd_send_signal": (424, 424),
+    "tkill": (200, 130),
+    "rt_sigqueueinfo": (129, 138),
+    "rt_tgsigqueueinfo": (297, 240),
+    "migrate_pages": (256, 238),
+    "move_pages": (279, 239),
+    "mount": (165, 40),
+    "umount2": (166, 39),
+    "pivot_root": (155, 41),
+    "chroot": (161, 51),
+    "open_tree": (428, 428),
+    "move_mount": (429, 429),
+    "fsopen": (430, 430),
+    "fsconfig": (431, 431),
+    "fsmount": (432, 432),
+    "fspick": (433, 433),
+    "mount_setattr": (442, 442),
+    "open_tree_attr": (467, 467),
+    "statmount": (457, 457),
+    "listmount": (458, 458),
+    "listns": (470, 470),
+    "unshare": (272, 97),
+    "setns": (308, 268),
+    "name_to_handle_at": (303, 264),
+    "open_by_handle_at": (304, 265),
+    "truncate": (76, 45),
+    "chmod": (90, -1),
+    "fchmod": (91, 52),
+    "fchmodat": (268, 53),
+    "fchmodat2": (452, 452),
+    "chown": (92, -1),
+    "fchown": (93, 55),
+    "lchown": (94, -1),
+    "fchownat": (260, 54),
+    "setxattr": (188, 5),
+    "lsetxattr": (189, 6),
+    "fsetxattr": (190, 7),
+    "removexattr": (197, 14),
+    "lremovexattr": (198, 15),
+    "fremovexattr": (199, 16),
+    "setxattrat": (463, 463),
+    "removexattrat": (466, 466),
+    "file_setattr": (469, 469),
+    "utime": (132, -1),
+    "utimes": (235, -1),
+    "futimesat": (261, -1),
+    "utimensat": (280, 88),
+    "inotify_add_watch": (254, 27),
+    "fanotify_init": (300, 262),
+    "fanotify_mark": (301, 263),
+    "shmget": (29, 194),
+    "shmat": (30, 196),
+    "shmctl": (31, 195),
+    "semget": (64, 190),
+    "semop": (65, 193),
+    "semctl": (66, 191),
+    "semtimedop": (220, 192),
+    "msgget": (68, 186),
+    "msgsnd": (69, 189),
+    "msgrcv": (70, 188),
+    "msgctl": (71, 187),
+    "mq_open": (240, 180),
+    "mq_unlink": (241, 181),
+    "process_mrelease": (448, 448),
+    "lsm_set_self_attr": (460, 460),
+    "add_key": (248, 217),
+    "request_key": (249, 218),
+    "keyctl": (250, 219),
+    "bpf": (321, 280),
+    "perf_event_open": (298, 241),
+    "userfaultfd": (323, 282),
+    "init_module": (175, 105),
+    "finit_module": (313, 273),
+    "delete_module": (176, 106),
+    "kexec_load": (246, 104),
+    "kexec_file_load": (320, 294),
+    "reboot": (169, 142),
+    "swapon": (167, 224),
+    "swapoff": (168, 225),
+    "acct": (163, 89),
+    "quotactl": (179, 60),
+    "quotactl_fd": (443, 443),
+    "settimeofday": (164, 170),
+    "clock_settime": (227, 112),
+    "adjtimex": (159, 171),
+    "clock_adjtime": (305, 266),
+    "sethostname": (170, 161),
+    "setdomainname": (171, 162),
+    "syslog": (103, 116),
+    "personality": (135, 92),
+    "iopl": (172, -1),
+    "ioperm": (173, -1),
+    "modify_ldt": (154, -1),
+    "setpriority": (141, 140),
+    "ioprio_set": (251, 30),
+    "setrlimit": (160, 164),
+    "setsid": (112, 157),
+    "sched_setscheduler": (144, 119),
+    "sched_setparam": (142, 118),
+    "sched_setattr": (314, 274),
+}
 """chmod, chown, xattr, utime and watches are denied because Landlock does not protect metadata; System V queues
 and semaphores because their ids can be guessed; priorities because a process could lower those of its user's
 other processes; ``setsid`` because a new session may get a share of the CPU of its own
 (``agent.workers.training.trainer.NICENESS``)."""
 
 UNCOUNTED: Mapping[str, tuple[int, int]] = {
-    "memfd_create": (319, 279), "memfd_secret": (447, 447), "fallocate": (285, 47),
-}  # fmt: skip
+    "memfd_create": (319, 279),
+    "memfd_secret": (447, 447),
+    "fallocate": (285, 47),
+}
 """They take memory and disk space that the limits of a process do not count."""
 
 TCP_CALLS = frozenset({"socket", "connect", "bind", "listen", "accept", "accept4"})
@@ -120,18 +206,34 @@ CLONE_NAMESPACES = 0x7E020000
 O_ACCMODE, O_TRUNC = 3, 0x200
 """Access mode 3 opens a file neither for reading nor for writing, which Landlock allows everywhere."""
 HARMLESS_IOCTLS: Mapping[str, int] = {
-    "TCGETS": 0x5401, "TCGETS2": 0x802C542A, "TIOCGWINSZ": 0x5413, "FIONREAD": 0x541B, "FIONBIO": 0x5421,
-    "FIONCLEX": 0x5450, "FIOCLEX": 0x5451, "FICLONE": 0x40049409,
-}  # fmt: skip
+    "TCGETS": 0x5401,
+    "TCGETS2": 0x802C542A,
+    "TIOCGWINSZ": 0x5413,
+    "FIONREAD": 0x541B,
+    "FIONBIO": 0x5421,
+    "FIONCLEX": 0x5450,
+    "FIOCLEX": 0x5451,
+    "FICLONE": 0x40049409,
+}
 """All that a process without devices needs."""
 DENIED_IOCTLS: Mapping[str, int] = {
-    "TIOCSTI": 0x5412, "TIOCLINUX": 0x541C, "FIOSETOWN": 0x8901, "SIOCSPGRP": 0x8902,
-    "FS_IOC_SETFLAGS": 0x40086602, "FS_IOC_FSSETXATTR": 0x401C5820, "FS_IOC_ENABLE_VERITY": 0x40806685,
-    "FS_IOC_RESVSP": 0x40305828, "FS_IOC_RESVSP64": 0x4030582A, "FS_IOC_ZERO_RANGE": 0x40305839,
-    "BTRFS_IOC_SNAP_CREATE": 0x50009401, "BTRFS_IOC_SNAP_CREATE_V2": 0x50009417,
-    "BTRFS_IOC_SUBVOL_CREATE": 0x5000940E, "BTRFS_IOC_SUBVOL_CREATE_V2": 0x50009418,
-    "BTRFS_IOC_SNAP_DESTROY": 0x5000940F, "BTRFS_IOC_SNAP_DESTROY_V2": 0x5000943F,
-}  # fmt: skip
+    "TIOCSTI": 0x5412,
+    "TIOCLINUX": 0x541C,
+    "FIOSETOWN": 0x8901,
+    "SIOCSPGRP": 0x8902,
+    "FS_IOC_SETFLAGS": 0x40086602,
+    "FS_IOC_FSSETXATTR": 0x401C5820,
+    "FS_IOC_ENABLE_VERITY": 0x40806685,
+    "FS_IOC_RESVSP": 0x40305828,
+    "FS_IOC_RESVSP64": 0x4030582A,
+    "FS_IOC_ZERO_RANGE": 0x40305839,
+    "BTRFS_IOC_SNAP_CREATE": 0x50009401,
+    "BTRFS_IOC_SNAP_CREATE_V2": 0x50009417,
+    "BTRFS_IOC_SUBVOL_CREATE": 0x5000940E,
+    "BTRFS_IOC_SUBVOL_CREATE_V2": 0x50009418,
+    "BTRFS_IOC_SNAP_DESTROY": 0x5000940F,
+    "BTRFS_IOC_SNAP_DESTROY_V2": 0x5000943F,
+}
 """For a process with devices, whose drivers have commands of their own. The first two inject input into a terminal, the
 next two choose who gets a descriptor's signals. The others change files that are open for reading, or reserve disk
 space."""
@@ -172,11 +274,7 @@ def filter_program(
         is_server: whether it may make Unix stream sockets; ``denied`` must lack ``SERVER_CALLS``.
     """
     column = 0 if machine == "x86_64" else 1
-    code = [
-        _op(_LOAD, _ARCH),
-        _op(_JUMP_EQUAL, AUDIT_ARCH[machine], 1, 0),
-        _op(_RETURN, _KILL_PROCESS),
-    ]
+    code = [_op(_LOAD, _ARCH), _op(_JUMP_EQUAL, AUDIT_ARCH[machine], 1, 0), _op(_RETURN, _KILL_PROCESS)]
     code.append(_op(_LOAD, _NR))
     if machine == "x86_64":
         code += [_op(_JUMP_AT_LEAST, X32_BIT, 0, 1), _op(_RETURN, _KILL_PROCESS)]
@@ -187,38 +285,49 @@ def filter_program(
     for number in (CLONE3, OPENAT2):
         code += [_op(_JUMP_EQUAL, number, 0, 1), _op(_RETURN, _ABSENT)]
     for number, flags in OPEN[machine].items():
-        code += _when(number, [
-            _op(_LOAD, _ARG0 + 8 * flags),
-            _op(_AND, O_ACCMODE | O_TRUNC), _op(_JUMP_EQUAL, O_TRUNC, 2, 0),
-            _op(_AND, O_ACCMODE), _op(_JUMP_EQUAL, O_ACCMODE, 0, 1),
-            _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW),
-        ])  # fmt: skip
+        code += _when(
+            number,
+            [
+                _op(_LOAD, _ARG0 + 8 * flags),
+                _op(_AND, O_ACCMODE | O_TRUNC),
+                _op(_JUMP_EQUAL, O_TRUNC, 2, 0),
+                _op(_AND, O_ACCMODE),
+                _op(_JUMP_EQUAL, O_ACCMODE, 0, 1),
+                _op(_RETURN, _REFUSE),
+                _op(_RETURN, _ALLOW),
+            ],
+        )
     if "socket" not in denied:
         unix = [SOCK_SEQPACKET] * has_cuda_socket + [SOCK_STREAM] * is_server
         code += _when(SOCKET[machine], _sockets(unix, has_tcp="connect" not in denied))
     if may_fork:
-        code += _when(CLONE[machine], [
-            _op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_NAMESPACES, 0, 1),
-            _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW),
-        ])  # fmt: skip
+        code += _when(
+            CLONE[machine],
+            [_op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_NAMESPACES, 0, 1), _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW)],
+        )
         code += _when(PRLIMIT64[machine], _allow_only(_ARG0, (0,)))
-    code += _when(CLONE[machine], [
-        _op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_THREAD, 1, 0),
-        _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW),
-    ])  # fmt: skip
+    code += _when(
+        CLONE[machine],
+        [_op(_LOAD, _ARG0), _op(_JUMP_BIT, CLONE_THREAD, 1, 0), _op(_RETURN, _REFUSE), _op(_RETURN, _ALLOW)],
+    )
     # A process of root could raise its limits: it may only read them, with a null pointer as the new limit.
-    code += _when(PRLIMIT64[machine], [
-        _op(_LOAD, _ARG2), _op(_JUMP_EQUAL, 0, 1, 0), _op(_RETURN, _REFUSE),
-        _op(_LOAD, _ARG2 + 4), _op(_JUMP_EQUAL, 0, 1, 0), _op(_RETURN, _REFUSE),
-        *_allow_only(_ARG0, (0, pid)),
-    ])  # fmt: skip
+    code += _when(
+        PRLIMIT64[machine],
+        [
+            _op(_LOAD, _ARG2),
+            _op(_JUMP_EQUAL, 0, 1, 0),
+            _op(_RETURN, _REFUSE),
+            _op(_LOAD, _ARG2 + 4),
+            _op(_JUMP_EQUAL, 0, 1, 0),
+            _op(_RETURN, _REFUSE),
+            *_allow_only(_ARG0, (0, pid)),
+        ],
+    )
     for own_only, others in ((KILL, (pid,)), (TGKILL, (pid,)), (SCHED_SETAFFINITY, (0, pid))):
         code += _when(own_only[machine], _allow_only(_ARG0, others))
     code += _when(
         IOCTL[machine],
-        _refuse_only(_ARG1, DENIED_IOCTLS.values())
-        if has_devices
-        else _allow_only(_ARG1, HARMLESS_IOCTLS.values()),
+        _refuse_only(_ARG1, DENIED_IOCTLS.values()) if has_devices else _allow_only(_ARG1, HARMLESS_IOCTLS.values()),
     )
     code += _when(FCNTL[machine], _refuse_only(_ARG1, DENIED_FCNTLS.values()))
     code += _when(PRCTL[machine], _refuse_only(_ARG0, (PR_SET_PDEATHSIG, PR_SET_DUMPABLE)))
@@ -234,13 +343,17 @@ def _sockets(unix: Collection[int], *, has_tcp: bool) -> list[bytes]:
     if not has_tcp:
         return [*code, _op(_RETURN, _REFUSE)]
     return [
-        *code, *_when(AF_NETLINK, _allow_only(_ARG2, (NETLINK_ROUTE,))),
-        _op(_JUMP_EQUAL, AF_INET, 2, 0), _op(_JUMP_EQUAL, AF_INET6, 1, 0),
+        *code,
+        *_when(AF_NETLINK, _allow_only(_ARG2, (NETLINK_ROUTE,))),
+        _op(_JUMP_EQUAL, AF_INET, 2, 0),
+        _op(_JUMP_EQUAL, AF_INET6, 1, 0),
         _op(_RETURN, _REFUSE),
-        _op(_LOAD, _ARG2), _op(_JUMP_EQUAL, IPPROTO_IP, 2, 0), _op(_JUMP_EQUAL, IPPROTO_TCP, 1, 0),
+        _op(_LOAD, _ARG2),
+        _op(_JUMP_EQUAL, IPPROTO_IP, 2, 0),
+        _op(_JUMP_EQUAL, IPPROTO_TCP, 1, 0),
         _op(_RETURN, _REFUSE),
         *_allow_only(_ARG1, [SOCK_STREAM | one for one in SOCKET_FLAGS]),
-    ]  # fmt: skip
+    ]
 
 
 def _op(code: int, operand: int, if_true: int = 0, if_false: int = 0) -> bytes:

@@ -23,10 +23,17 @@ from agent.training.trainer_messages import AttemptFailed
 from agent.workers.training.state_dicts import is_shared
 
 TYPES: Final = {
-    "F64": torch.float64, "F32": torch.float32, "F16": torch.float16, "BF16": torch.bfloat16,
-    "I64": torch.int64, "I32": torch.int32, "I16": torch.int16, "I8": torch.int8, "U8": torch.uint8,
+    "F64": torch.float64,
+    "F32": torch.float32,
+    "F16": torch.float16,
+    "BF16": torch.bfloat16,
+    "I64": torch.int64,
+    "I32": torch.int32,
+    "I16": torch.int16,
+    "I8": torch.int8,
+    "U8": torch.uint8,
     "BOOL": torch.bool,
-}  # fmt: skip
+}
 OLD_NAMES: Final = {".gamma": ".weight", ".beta": ".bias"}
 """Those of LayerNorm in files that were converted from TensorFlow, such as BERT's."""
 SHOWN = 3
@@ -73,9 +80,7 @@ class BaseModel:
         """
         state = model.state_dict(keep_vars=True)
         shared = {one.data_ptr() for name, one in state.items() if is_shared(name, share)}
-        trained = {
-            _without_peft(name) for name, one in state.items() if one.requires_grad and one.data_ptr() in shared
-        }  # fmt: skip
+        trained = {_without_peft(name) for name, one in state.items() if one.requires_grad and one.data_ptr() in shared}
         sources = {
             own: name
             for own, name in _stored_names(self._tensors, state).items()
@@ -87,16 +92,11 @@ class BaseModel:
         for name in sources.values():
             lacking.pop(name, None)
         has_read = self._is_folder and any(
-            self._holds(name, state[own]) and _is_learned(state[own])
-            for own, name in sources.items()
+            self._holds(name, state[own]) and _is_learned(state[own]) for own, name in sources.items()
         )
         if has_read:
             read = _parts_of_transformers(model)
-            self._fill(
-                {own: one for own, one in state.items() if not own.startswith(read)},
-                sources,
-                filled,
-            )
+            self._fill({own: one for own, one in state.items() if not own.startswith(read)}, sources, filled)
         else:
             _refuse_derived_adapters(model)
             self._fill(state, sources, filled)
@@ -106,11 +106,7 @@ class BaseModel:
             is_replaced = ORIGINAL in name and _without_peft(name) in trained
             if parameter.data_ptr() not in filled and not is_replaced:
                 # ``from_pretrained`` gives the tensors of some models new names.
-                same = (
-                    one
-                    for one in (*lacking, *self._tensors)
-                    if has_read and self._holds(one, parameter)
-                )
+                same = (one for one in (*lacking, *self._tensors) if has_read and self._holds(one, parameter))
                 if (found := next(same, None)) is None:
                     raise _unfit(
                         f"{name!r} of the model is neither in the base nor in share",
@@ -142,9 +138,7 @@ class BaseModel:
         return all(torch.equal(found[:end].to(own), own[:end]) for end in (FIRST_VALUES, None))
 
     @torch.no_grad()
-    def _fill(
-        self, state: Mapping[str, Tensor], sources: Mapping[str, str], filled: Collection[int]
-    ) -> None:
+    def _fill(self, state: Mapping[str, Tensor], sources: Mapping[str, str], filled: Collection[int]) -> None:
         for own, name in sources.items():
             if own in state and state[own].numel():
                 state[own].copy_(self._view(self._tensors[name]))
@@ -162,9 +156,7 @@ class BaseModel:
 
 def _is_learned(tensor: Tensor) -> bool:
     """Whether a new model cannot have these values by itself, as it has those of buffers and constants."""
-    return (
-        isinstance(tensor, nn.Parameter) and tensor.dim() > 1 and bool(tensor.min() < tensor.max())
-    )
+    return isinstance(tensor, nn.Parameter) and tensor.dim() > 1 and bool(tensor.min() < tensor.max())
 
 
 def _without_peft(name: str) -> str:
@@ -201,16 +193,14 @@ def _stored_names(stored: Collection[str], state: Collection[str]) -> Mapping[st
 def _parts_of_transformers(model: nn.Module) -> tuple[str, ...]:
     """The starts of the names of tensors that ``from_pretrained`` may have read."""
     parts = model.named_modules(remove_duplicate=False)
-    return tuple(
-        name and f"{name}." for name, one in parts if hasattr(type(one), "from_pretrained")
-    )
+    return tuple(name and f"{name}." for name, one in parts if hasattr(type(one), "from_pretrained"))
 
 
 def _refuse_derived_adapters(model: nn.Module) -> None:
     """Refuse adapters whose first values peft has computed from weights that were still random."""
-    for config in (one for part in model.modules() for one in vars(part).get("peft_config", {}).values()):  # fmt: skip
+    for config in (one for part in model.modules() for one in vars(part).get("peft_config", {}).values()):
         start = getattr(config, "init_lora_weights", True)
-        derived = [name for name in ("use_dora", "trainable_token_indices") if getattr(config, name, None)]  # fmt: skip
+        derived = [name for name in ("use_dora", "trainable_token_indices") if getattr(config, name, None)]
         if derived or start not in (True, False, "gaussian", "orthogonal"):
             raise _unfit(
                 f"peft's {derived[0] if derived else start} starts from the model's weights, and they are still random",

@@ -122,10 +122,7 @@ class Checkpoints:
 
     def _write(self, about: dict[str, str]) -> None:
         # Copies, because tensors of a model may share their memory, or be in another order (channels_last).
-        copies = {
-            name: one.cpu().clone(memory_format=torch.contiguous_format)
-            for name, one in self._state.items()
-        }
+        copies = {name: one.cpu().clone(memory_format=torch.contiguous_format) for name, one in self._state.items()}
         save_file(copies, self._unfinished, about)
         with self._unfinished.open("rb") as file:
             os.fsync(file.fileno())

@@ -66,9 +66,7 @@ class Processes:
             return gradients
         every = _sum(torch.cat([one.flatten() for one in gradients])) / self.count
         parts = torch.split(every, [one.numel() for one in gradients])
-        return [
-            part.view(one.shape).to(one.dtype) for part, one in zip(parts, gradients, strict=True)
-        ]
+        return [part.view(one.shape).to(one.dtype) for part, one in zip(parts, gradients, strict=True)]
 
     def _normalise(self, layer: _BatchNorm, alone: Any, rows: Tensor) -> Tensor:
         """BatchNorm over the rows of all processes.

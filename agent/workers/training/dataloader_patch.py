@@ -9,9 +9,13 @@ from functools import wraps
 from torch.utils.data import DataLoader
 
 WORKER_ARGUMENTS = (
-    "num_workers", "prefetch_factor", "persistent_workers", "multiprocessing_context", "timeout",
+    "num_workers",
+    "prefetch_factor",
+    "persistent_workers",
+    "multiprocessing_context",
+    "timeout",
     "worker_init_fn",
-)  # fmt: skip
+)
 """Arguments of ``DataLoader`` that need worker processes."""
 
 

@@ -68,9 +68,7 @@ def train_locally(
     for _ in range(job.epochs):
         order = torch.randperm(count, generator=generator)
         # A Dataset may draw random numbers, which a checkpoint must not be ahead of.
-        for block in (
-            torch.split(order, (1 if is_lazy else BLOCK_BATCHES) * job.batch) if count else ()
-        ):
+        for block in torch.split(order, (1 if is_lazy else BLOCK_BATCHES) * job.batch) if count else ():
             if (after := done + math.ceil(len(block) / job.batch)) <= begun:
                 done = after  # the checkpoint has all of it
                 continue
@@ -130,9 +128,7 @@ def check_complete(data: object) -> None:
         for one in data[:PARTS_CHECKED_MAX]:
             check_complete(one)
     elif isinstance(data, Tensor) and data.is_floating_point() and data.isnan().any():
-        raise AttemptFailed(
-            MISSING_VALUES, mend="replace them in load, e.g. with nan_to_num()", summary=MISSING_VALUES
-        )  # fmt: skip
+        raise AttemptFailed(MISSING_VALUES, mend="replace them in load, e.g. with nan_to_num()", summary=MISSING_VALUES)
 
 
 def scaled(inputs: Tensor) -> Tensor:
@@ -164,9 +160,7 @@ def pairs_of(data: Any, rows: Tensor | slice) -> tuple[Tensor, Tensor]:
     """Return the inputs and targets of some rows."""
     if not is_dataset(data):
         return data[0][rows], data[1][rows]
-    samples = [
-        data[row] for row in (range(len(data))[rows] if isinstance(rows, slice) else rows.tolist())
-    ]
+    samples = [data[row] for row in (range(len(data))[rows] if isinstance(rows, slice) else rows.tolist())]
     if not all(isinstance(one, tuple | list) and len(one) == 2 for one in samples):  # noqa: PLR2004 - pairs
         raise _not_pairs()
     if any(isinstance(part, Mapping) for part in samples[0]):  # boxes, which cannot be joined
@@ -191,9 +185,8 @@ def _loss(outputs: Tensor, targets: Tensor) -> Tensor:
 
 
 def _gradients(
-    model: nn.Module, trained: list[nn.Parameter], batch: Tensor, answers: Tensor, job: Job,
-    factor: float,
-) -> Sequence[Tensor]:  # fmt: skip
+    model: nn.Module, trained: list[nn.Parameter], batch: Tensor, answers: Tensor, job: Job, factor: float
+) -> Sequence[Tensor]:
     """Return the gradients of the loss times ``factor``."""
     is_half = job.precision == "bf16"
     with torch.autocast(batch.device.type, torch.bfloat16) if is_half else nullcontext():
@@ -202,9 +195,7 @@ def _gradients(
     return torch.autograd.grad(loss, trained, allow_unused=True, materialize_grads=True)
 
 
-def _step(
-    trained: list[nn.Parameter], gradients: Sequence[Tensor], job: Job, correction: Sequence[Tensor]
-) -> None:
+def _step(trained: list[nn.Parameter], gradients: Sequence[Tensor], job: Job, correction: Sequence[Tensor]) -> None:
     """Make a step of SGD."""
     with torch.no_grad():
         for parameter, gradient in zip(trained, gradients, strict=True):

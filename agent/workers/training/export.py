@@ -45,9 +45,7 @@ class OnnxModel:
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads, options.inter_op_num_threads = threads, 1
         options.add_session_config_entry("session.intra_op.allow_spinning", "0")  # PyTorch is next
-        self._session = onnxruntime.InferenceSession(
-            content, sess_options=options, providers=["CPUExecutionProvider"]
-        )
+        self._session = onnxruntime.InferenceSession(content, sess_options=options, providers=["CPUExecutionProvider"])
         self._inputs = {one.name: one for one in self._session.get_inputs()}
         self.input_names = tuple(self._inputs)
         self._has_sigmoid = b"Sigmoid" in content  # the operator's name
@@ -65,9 +63,7 @@ class OnnxModel:
     def run(self, inputs: Inputs) -> dict[str, Tensor]:
         """Return the outputs by name, in their order."""
         given = {
-            name: (
-                inputs[name] if one.type == "tensor(double)" else as_float32(inputs[name])
-            ).numpy(force=True)
+            name: (inputs[name] if one.type == "tensor(double)" else as_float32(inputs[name])).numpy(force=True)
             for name, one in self._inputs.items()
         }
         pairs = zip(self._session.get_outputs(), self._session.run(None, given), strict=True)
@@ -77,10 +73,7 @@ class OnnxModel:
         """Largest difference between the file's and PyTorch's batches of one output, as a share of its largest finite value."""
         if [one.shape for one in given] != [one.shape for one in wanted]:
             return math.inf
-        found, right = (
-            torch.cat([one.detach().cpu().flatten() for one in some]).double()
-            for some in (given, wanted)
-        )
+        found, right = (torch.cat([one.detach().cpu().flatten() for one in some]).double() for some in (given, wanted))
         is_other = (found != right) & ~(found.isnan() & right.isnan())
         if self._has_sigmoid and (right >= 0).all():
             is_other &= ~((found - right).abs() <= SIGMOID_ERROR)
@@ -125,9 +118,10 @@ def to_onnx(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, float
     if error_max > ERROR_MAX:
         raise AttemptFailed(
             f"the exported model differs from PyTorch by {error_max:.3g} of its largest output",
-            why=f"the limit is {ERROR_MAX}", summary=NOT_EQUAL,
+            why=f"the limit is {ERROR_MAX}",
+            summary=NOT_EQUAL,
             mend="look for random numbers in forward, such as dropout that stays on",
-        )  # fmt: skip
+        )
     return content, error_max
 
 
@@ -141,10 +135,7 @@ def mixes_rows(model: nn.Module, inputs: Inputs) -> bool:
     return any(
         (one[0] - again[0]).abs().max() > ERROR_MAX * one.abs().max()
         for (_, one), (_, again) in zip(first, second, strict=True)
-        if one.is_floating_point()
-        and one.numel()
-        and one.shape == again.shape
-        and one.shape[:1] == (count,)
+        if one.is_floating_point() and one.numel() and one.shape == again.shape and one.shape[:1] == (count,)
     )
 
 
@@ -160,9 +151,7 @@ def named_inputs(model: nn.Module, example: Any) -> Inputs:
             raise TypeError(f"the example has {unknown[0]!r}, which is no argument of forward")
         inputs = {name: example[name] for name in names if name in example}
     else:
-        inputs = dict(
-            zip(names, example if isinstance(example, tuple) else (example,), strict=False)
-        )
+        inputs = dict(zip(names, example if isinstance(example, tuple) else (example,), strict=False))
     if not all(isinstance(one, Tensor) for one in inputs.values()):
         raise TypeError("example returns neither a tensor nor a tuple or dict of tensors")
     return inputs
@@ -208,9 +197,7 @@ def _exported(model: nn.Module, inputs: Inputs, output: str) -> bytes:
         raise TypeError("the model returns no tensor")
     names = list(inputs)
     for name, _ in found:  # an autoencoder may call its output like its input
-        names.append(
-            next(one for one in (name + "_out" * n for n in itertools.count()) if one not in names)
-        )
+        names.append(next(one for one in (name + "_out" * n for n in itertools.count()) if one not in names))
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the exporter warns about its own code
         program = torch.onnx.export(

@@ -59,15 +59,10 @@ class Exporter:
             made, names = export_with_predict(self.model, *self.described(), anew)
         else:
             inputs = self.example()
-            made, names = (
-                export_checked(self.model, inputs, "output"),
-                ModelNames(tensors_only=DIFFERS),
-            )
+            made, names = (export_checked(self.model, inputs, "output"), ModelNames(tensors_only=DIFFERS))
             if fallback != TENSORS:
                 sample = partial(self.sample, next(iter(inputs.values())).shape)
-                names = find_names(
-                    self.model, inputs, self.code, self.bundle, self.source, sample, self.digest
-                )
+                names = find_names(self.model, inputs, self.code, self.bundle, self.source, sample, self.digest)
             names = replace(names, prediction=None) if fallback else names
         with file.open("wb") as out:
             out.write(made.content)
@@ -83,9 +78,7 @@ class Exporter:
         use = ClassifierUse()
         if labels := model.labels():
             with suppress(Unproven):
-                use = classifier_use(
-                    self.model, len(labels), self.code, self.sample(self.input_shape())
-                )
+                use = classifier_use(self.model, len(labels), self.code, self.sample(self.input_shape()))
         is_unconfirmed = kind == "pipeline" and not use.names(()).columns
         model.classes, model.tokens_max = use.classes, use.tokens_max
         model.is_unnamed = bool(fallback) or is_unconfirmed
@@ -99,11 +92,7 @@ class Exporter:
             return Written()
         labels = model.labels()
         is_named = labels[0] != f"{UNNAMED}0"
-        names = (
-            ModelNames()
-            if fallback == TENSORS
-            else use.names(labels if is_named and use.classes else ())
-        )
+        names = ModelNames() if fallback == TENSORS else use.names(labels if is_named and use.classes else ())
         write_published(model, kind, file, {CLASSIFIER_NOTE: names.written()})
         return Written(answers=NAMES if is_named else _form(names))
 
@@ -124,10 +113,7 @@ class Exporter:
         """Call the model as the export will; raises as ``example``."""
         # The export converts the model instead, which here would take memory that training needs.
         dtype = next((one.dtype for one in self.model.parameters()), torch.float32)
-        inputs = {
-            name: one.to(dtype) if one.is_floating_point() else one
-            for name, one in self.example().items()
-        }
+        inputs = {name: one.to(dtype) if one.is_floating_point() else one for name, one in self.example().items()}
         with self.code.reported(), torch.no_grad():
             call(self.model.eval(), inputs)
 

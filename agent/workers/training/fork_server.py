@@ -72,9 +72,7 @@ class ForkServer:
             case ReapRequest(pid), []:
                 return self._reap(pid)
             case _:
-                raise AssertionError(
-                    f"{type(message).__name__} with {len(descriptors)} descriptors"
-                )
+                raise AssertionError(f"{type(message).__name__} with {len(descriptors)} descriptors")
 
     def _fork(self, fork: ForkRequest, channel: int, log: int) -> ForkReply:
         if len(self._children) >= CHILDREN_MAX:
@@ -134,9 +132,7 @@ def _imported(kind: str) -> Run:
         module = importlib.import_module(_MODULES[kind])
     except ImportError as error:
         raise UsageError(
-            f"a {kind} cannot start",
-            why=str(error),
-            mend="install PyTorch for this site: see docs/install.md",
+            f"a {kind} cannot start", why=str(error), mend="install PyTorch for this site: see docs/install.md"
         ) from None
     gc.freeze()  # the garbage collector would touch, and so copy, shared pages
     return cast("Run", module.run)
@@ -149,9 +145,7 @@ def main() -> None:
     exit_with_parent()
     channel = BlockingChannel.from_descriptor(parser.parse_args().channel_fd)
     runtime = f"Python {sys.version.split()[0]}"
-    channel.send(
-        FROM_FORK_SERVER.pack(TrainerReady(runtime, "none: its children confine themselves"))
-    )
+    channel.send(FROM_FORK_SERVER.pack(TrainerReady(runtime, "none: its children confine themselves")))
     serve_requests(channel, TO_FORK_SERVER, FROM_FORK_SERVER, ForkServer(channel).answer)
 
 

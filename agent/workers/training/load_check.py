@@ -15,15 +15,7 @@ from agent.workers.training.job_code import JobCode, imported_anew
 from agent.workers.training.model_outputs import named_tensors
 from agent.workers.training.seeding import seed_everything
 
-GENERATORS = (
-    "default_rng",
-    "RandomState",
-    "Random",
-    "Generator",
-    "manual_seed",
-    "seed",
-    "random_state",
-)
+GENERATORS = ("default_rng", "RandomState", "Random", "Generator", "manual_seed", "seed", "random_state")
 """Words in code that has random numbers of its own."""
 
 

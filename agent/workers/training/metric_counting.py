@@ -79,9 +79,7 @@ def count_classes(blocks: Blocks) -> Counted:
     metrics = ("accuracy", sum(correct) / rows), ("loss", loss / rows), ("chance", chance)
     if classes > CLASSES_MAX:  # the words of a language model
         actual, predicted, correct = (rows,), (rows,), (sum(correct),)
-    return metrics, with_histogram(
-        MetricCounts(rows, loss, 0.0, actual, predicted, correct), histogram
-    )
+    return metrics, with_histogram(MetricCounts(rows, loss, 0.0, actual, predicted, correct), histogram)
 
 
 def _rows(logits: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
@@ -93,9 +91,7 @@ def _rows(logits: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
         raise _unfit(logits, targets, needed)
     classes, wanted = logits.shape[1], targets.flatten().long()
     if classes == 1:
-        raise _unfit(
-            logits, targets, "a score for each class; return a single logit from your own evaluate"
-        )
+        raise _unfit(logits, targets, "a score for each class; return a single logit from your own evaluate")
     is_kept = wanted != IGNORED
     is_class = (wanted >= 0) & (wanted < classes) & (wanted == targets.flatten())
     if not is_class[is_kept].all():
@@ -124,6 +120,8 @@ def _check_finite(loss: float) -> None:
 
 def _unfit(outputs: Tensor, targets: Tensor, needed: str) -> AttemptFailed:
     return AttemptFailed(
-        NOT_SCORES, why=f"the outputs have shape {list(outputs.shape)} and the targets {list(targets.shape)}",
-        mend=f"the built-in metrics need {needed}", summary=NOT_SCORES,
-    )  # fmt: skip
+        NOT_SCORES,
+        why=f"the outputs have shape {list(outputs.shape)} and the targets {list(targets.shape)}",
+        mend=f"the built-in metrics need {needed}",
+        summary=NOT_SCORES,
+    )

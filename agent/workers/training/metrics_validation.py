@@ -39,9 +39,7 @@ def results(found: object) -> tuple[Metrics, MetricCounts | None]:
     (kind,) = kinds
     own = {name: one for name, one in found.items() if name not in (kind, "targets")}
     if taken := [name for name in own if name in (*NAMES, "chance")]:
-        raise _refused(
-            f"evaluate returns targets and {taken[0]!r}, which is the name of a built-in metric"
-        )
+        raise _refused(f"evaluate returns targets and {taken[0]!r}, which is the name of a built-in metric")
     if len(own) > OWN_MAX:
         raise _refused(f"evaluate returns targets and {len(own)} metrics; {OWN_MAX} are allowed")
     outputs, targets = (torch.as_tensor(found[key]).detach().cpu() for key in (kind, "targets"))
@@ -49,9 +47,7 @@ def results(found: object) -> tuple[Metrics, MetricCounts | None]:
         metrics, counts = count_values([(outputs, targets)])
     else:
         is_column = targets.shape[1:] == (1,) and outputs.dim() <= targets.dim()
-        metrics, counts = count_classes(
-            [(as_logits(outputs, kind), targets[:, 0] if is_column else targets)]
-        )
+        metrics, counts = count_classes([(as_logits(outputs, kind), targets[:, 0] if is_column else targets)])
     return (*metrics, *numbers(own)), counts
 
 
@@ -59,9 +55,7 @@ def differing(figures: Metrics, others: Metrics) -> str | None:
     """Return the name of the first figure that ``others`` lacks or does not reach within ``DIFFERENCE_MAX``."""
     known = dict(others)
     for name, value in figures:
-        if name != "chance" and not math.isclose(
-            value, known.get(name, math.nan), rel_tol=DIFFERENCE_MAX
-        ):
+        if name != "chance" and not math.isclose(value, known.get(name, math.nan), rel_tol=DIFFERENCE_MAX):
             return name
     return None
 
@@ -87,9 +81,7 @@ def as_logits(scores: Tensor, kind: str) -> Tensor:
     if is_single:
         scores = torch.stack([1 - scores.flatten(), scores.flatten()], 1)
     if (scores < 0).any() or ((scores.sum(1) - 1).abs() > SUM_ERROR_MAX).any():
-        raise _refused(
-            "evaluate returns probabilities that are not from 0 to 1, or do not add up to 1"
-        )
+        raise _refused("evaluate returns probabilities that are not from 0 to 1, or do not add up to 1")
     return scores.clamp(min=PROBABILITY_LEAST).log()
 
 
@@ -106,15 +98,11 @@ def numbers(found: object) -> Metrics:
     metrics = []
     for name, value in found.items():
         if not isinstance(name, str) or not 0 < len(name) <= WORD_CHARS_MAX:
-            raise _refused(
-                f"{name!r} is not a valid name for a metric: it needs 1 to {WORD_CHARS_MAX} letters"
-            )
+            raise _refused(f"{name!r} is not a valid name for a metric: it needs 1 to {WORD_CHARS_MAX} letters")
         try:
             number = float(value)
         except (TypeError, ValueError, RuntimeError, OverflowError):
-            raise _refused(
-                f"evaluate returns {_kind(value)} as {name!r}, and not a number"
-            ) from None
+            raise _refused(f"evaluate returns {_kind(value)} as {name!r}, and not a number") from None
         if math.isfinite(number):
             metrics.append((name, number))
     return tuple(metrics)

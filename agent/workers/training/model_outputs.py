@@ -34,9 +34,11 @@ def prediction(output: object) -> Tensor:
     if len(found) == 1 or (found and isinstance(output, tuple | list)):
         return next(iter(found.values()))
     raise AttemptFailed(
-        NO_PREDICTION, why=f"the model returns {', '.join(found) or 'no tensor'}",
-        mend='name it "logits" or "prediction", or define train and evaluate', summary=NO_PREDICTION,
-    )  # fmt: skip
+        NO_PREDICTION,
+        why=f"the model returns {', '.join(found) or 'no tensor'}",
+        mend='name it "logits" or "prediction", or define train and evaluate',
+        summary=NO_PREDICTION,
+    )
 
 
 def _tensors(value: object, name: str) -> Iterator[tuple[str, Tensor]]:

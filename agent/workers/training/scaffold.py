@@ -41,16 +41,12 @@ class Correction:
     def gradients(self, model: nn.Module) -> list[Tensor]:
         """Return the correction of each trained parameter's gradient, in the model's order; 0 if it stays here."""
         return [
-            (self.mean[name] - self.own[name]).to(one.device)
-            if name in self.mean
-            else torch.zeros_like(one)
+            (self.mean[name] - self.own[name]).to(one.device) if name in self.mean else torch.zeros_like(one)
             for name, one in model.named_parameters()
             if one.requires_grad
         ]
 
-    def after(
-        self, before: Parameters, now: Parameters, steps: int, rate: float
-    ) -> dict[str, Tensor]:
+    def after(self, before: Parameters, now: Parameters, steps: int, rate: float) -> dict[str, Tensor]:
         """Compute the site's new control variate after ``steps`` steps from ``before`` to ``now``."""
         if not steps:  # too few samples for a batch
             return dict(self.own)
@@ -102,11 +98,7 @@ def _zeros(like: Parameters) -> Controls:
 
 def _controls(carried: Parameters, like: Parameters) -> Controls:
     """Extract the mean control variate from the state, which may also contain an optimizer's."""
-    found = {
-        name.removeprefix(CONTROL): tensor
-        for name, tensor in carried.tensors.items()
-        if name.startswith(CONTROL)
-    }
+    found = {name.removeprefix(CONTROL): tensor for name, tensor in carried.tensors.items() if name.startswith(CONTROL)}
     return _checked(Parameters(carried.label, found), like)
 
 

@@ -43,9 +43,7 @@ def start_from(content: bytes, model: nn.Module, share: Sequence[str]) -> None:
         "the model lacks ": sorted(given.keys() - state.keys()),
         "share leaves out ": sorted(given.keys() & state.keys() - shared.keys()),
         "": shapes,
-        "not all numbers are finite in ": sorted(
-            name for name, one in given.items() if not one.isfinite().all()
-        ),
+        "not all numbers are finite in ": sorted(name for name, one in given.items() if not one.isfinite().all()),
     }
     if why := "; ".join(start + _some(names) for start, names in faults.items() if names):
         mend = "keep Model and share as they were; to train only a part, name the file as base"

@@ -24,9 +24,7 @@ def parameters_of(model: nn.Module, label: str, share: Sequence[str] = ()) -> Pa
     """
     shared = {name: one for name, one in model.state_dict().items() if is_shared(name, share)}
     if not shared:
-        raise AttemptFailed(
-            NOTHING_SHARED, why=f"it has {', '.join(model.state_dict())}", summary=NOTHING_SHARED
-        )
+        raise AttemptFailed(NOTHING_SHARED, why=f"it has {', '.join(model.state_dict())}", summary=NOTHING_SHARED)
     return Parameters(label, {name: _as_float32(name, one) for name, one in shared.items()})
 
 
@@ -43,9 +41,7 @@ def personal_of(model: nn.Module, label: str, share: Sequence[str]) -> Parameter
     )
 
 
-def set_parameters(
-    model: nn.Module, parameters: Parameters, label: str, share: Sequence[str] = ()
-) -> None:
+def set_parameters(model: nn.Module, parameters: Parameters, label: str, share: Sequence[str] = ()) -> None:
     """Set the part of the model's state that is shared.
 
     Raises:
@@ -68,9 +64,7 @@ def fill(model: nn.Module, parameters: Parameters) -> None:
 def holds(model: nn.Module, parameters: Parameters) -> bool:
     """Whether ``fill`` would change nothing."""
     state = model.state_dict()
-    return all(
-        (_as_float32(name, state[name]) == one).all() for name, one in parameters.tensors.items()
-    )
+    return all((_as_float32(name, state[name]) == one).all() for name, one in parameters.tensors.items())
 
 
 def freeze_statistics(model: nn.Module, share: Sequence[str]) -> None:
@@ -127,9 +121,11 @@ def _as_float32(name: str, tensor: object) -> Floats:
 
 def _unfit(name: str, why: str) -> AttemptFailed:
     return AttemptFailed(
-        f"{name!r} in the model's state dict cannot travel", why=why,
-        mend="make it an attribute, or a buffer with persistent=False", summary=CANNOT_TRAVEL,
-    )  # fmt: skip
+        f"{name!r} in the model's state dict cannot travel",
+        why=why,
+        mend="make it an attribute, or a buffer with persistent=False",
+        summary=CANNOT_TRAVEL,
+    )
 
 
 def layer_named(path: str, layer: nn.Module) -> str:

@@ -45,9 +45,14 @@ def prepare_rank(rank: Rank, channel: int) -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (OPEN_FILES_MAX, OPEN_FILES_MAX))
     number, processes = str(rank.number), str(rank.processes)
     os.environ.update(
-        RANK=number, LOCAL_RANK=number, WORLD_SIZE=processes, LOCAL_WORLD_SIZE=processes,
-        MASTER_ADDR="127.0.0.1", MASTER_PORT=str(PORT), GLOO_SOCKET_IFNAME="lo",
-    )  # fmt: skip
+        RANK=number,
+        LOCAL_RANK=number,
+        WORLD_SIZE=processes,
+        LOCAL_WORLD_SIZE=processes,
+        MASTER_ADDR="127.0.0.1",
+        MASTER_PORT=str(PORT),
+        GLOO_SOCKET_IFNAME="lo",
+    )
     if distributed.is_gloo_available():
         # The first device lists the machine's PCI devices, which the sandbox does not allow later.
         distributed.ProcessGroupGloo.create_default_device()

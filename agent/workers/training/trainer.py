@@ -74,14 +74,7 @@ from agent.training.trainer_messages import (
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
 from agent.wire.mesh_calls import MetricCounts
-from agent.workers.aggregation.parameter_files import (
-    FILE_BYTES_MAX,
-    Parameters,
-    check_finite,
-    mapped,
-    read,
-    write,
-)
+from agent.workers.aggregation.parameter_files import FILE_BYTES_MAX, Parameters, check_finite, mapped, read, write
 from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.bundles.package_path import add_packages
 from agent.workers.data.column_table import ColumnTable
@@ -104,29 +97,12 @@ from agent.workers.training.export_check import ExportCheck
 from agent.workers.training.exporter import Exporter
 from agent.workers.training.fedprox import proximal_term
 from agent.workers.training.hugging_face.base_files import link_weights, write_vocabularies
-from agent.workers.training.hugging_face.fine_tuned import (
-    FineTuned,
-    explained,
-    published_kind,
-    transformers_model,
-)
+from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained, published_kind, transformers_model
 from agent.workers.training.job_code import JobCode, site_arguments, takes_table
 from agent.workers.training.load_check import check_load
 from agent.workers.training.metrics_validation import compared, differing, results
-from agent.workers.training.naming.made_up_data import (
-    check_same,
-    image_size,
-    made_up_inputs,
-    made_up_table,
-    specs_of,
-)
-from agent.workers.training.naming.row_tables import (
-    Sample,
-    kept_rows,
-    made_up_sample,
-    real_sample,
-    table_of,
-)
+from agent.workers.training.naming.made_up_data import check_same, image_size, made_up_inputs, made_up_table, specs_of
+from agent.workers.training.naming.row_tables import Sample, kept_rows, made_up_sample, real_sample, table_of
 from agent.workers.training.private.clipped_gradients import unchanged
 from agent.workers.training.private.dp_sgd import PrivateData, train_privately
 from agent.workers.training.private.made_up_tables import made_up_tables
@@ -180,12 +156,7 @@ class Trainer:
         ``on_progress`` is called with the progress of training. ``seal`` is called between reading the data and running a
         job's own code, with the linked images that must stay readable. ``threads``: of PyTorch. ``rank``: of several processes that train together, the first writes the results.
         """
-        self._folder, self._on_progress, self._seal, self._threads = (
-            folder,
-            on_progress,
-            seal,
-            threads,
-        )
+        self._folder, self._on_progress, self._seal, self._threads = (folder, on_progress, seal, threads)
         self._rank, self._is_first = rank, rank.number == 0
         self._source = folder / f"{CODE_PREFIX}{os.getpid()}"
         self._reported_at = 0.0
@@ -271,9 +242,7 @@ class Trainer:
             case ExportRequest() as export, [parameters]:
                 return self._export(export, read(parameters))
             case _:
-                raise AssertionError(
-                    f"{type(message).__name__} with {len(descriptors)} descriptors"
-                )
+                raise AssertionError(f"{type(message).__name__} with {len(descriptors)} descriptors")
 
     def _prepare(self, prepare: PrepareRequest, files: list[int]) -> PrepareReply:
         self._job = self._code = self._base = self._trees = None
@@ -283,11 +252,7 @@ class Trainer:
         else:
             self._bundle = _bundle(files[0]) if files else recipes.bundle_of(prepare.job.recipe)
         privacy, bundle = prepare.job.privacy, self._bundle
-        if (
-            privacy.epsilon
-            and privacy.unit != "site"
-            and (bundle.group_column or bundle.time_column)
-        ):
+        if privacy.epsilon and privacy.unit != "site" and (bundle.group_column or bundle.time_column):
             # The site that drafts a job sees only the bundle's digest.
             raise AttemptFailed(ROWS_TOGETHER, summary=ROWS_TOGETHER)
         if files[1:]:
@@ -365,24 +330,16 @@ class Trainer:
             print(f"the model lacks these tensors of the base: {', '.join(self._unused)}")  # noqa: T201 - into the job's log
         if self._tables and job.code and code.builder and not takes_table(code.builder):
             # Free the columns: ``load`` has taken what the code needs.
-            self._tables = (
-                ColumnTable({}, self._tables[0].count),
-                ColumnTable({}, self._tables[1].count),
-            )
+            self._tables = (ColumnTable({}, self._tables[0].count), ColumnTable({}, self._tables[1].count))
         return reply
 
-    def _row_samples(
-        self, code: JobCode, tables: Sequence[ColumnTable], bundle: CodeBundle
-    ) -> list[RowSamples]:
+    def _row_samples(self, code: JobCode, tables: Sequence[ColumnTable], bundle: CodeBundle) -> list[RowSamples]:
         load = code.function("load")
         if load is None and self._has_predict and self._prepared_job().evaluate_only:
             return []
         try:
             with code.reported():
-                return [
-                    RowSamples(load or (lambda table: table), one, made_up_tables(one, bundle))
-                    for one in tables
-                ]
+                return [RowSamples(load or (lambda table: table), one, made_up_tables(one, bundle)) for one in tables]
         except AttemptFailed:
             _explain_classes(tables[0], [one.column for one in bundle.classes])
             raise
@@ -415,9 +372,7 @@ class Trainer:
     def _described(self, model: nn.Module) -> LoadReply:
         """Tell what kind of model it is; fail now if the job could not publish it in the end."""
         job, bundle = self._prepared_job(), self._bundle
-        has_folder = (
-            bool(bundle and bundle.has_base_folder) and transformers_model(model) is not None
-        )
+        has_folder = bool(bundle and bundle.has_base_folder) and transformers_model(model) is not None
         kind = published_kind(model) if has_folder and not self._has_predict else ""
         if job.publish and (job.publish_as or kind):
             self._fine_tuned(model).check_publishable(job.publish_as or kind)
@@ -444,9 +399,7 @@ class Trainer:
 
         def sample(shape: Sequence[int]) -> Sample:
             if kept and has_all:
-                is_folder = (
-                    Path(data.path).is_dir() if data else bool(outline and outline.is_folder)
-                )
+                is_folder = Path(data.path).is_dir() if data else bool(outline and outline.is_folder)
                 return real_sample(kept, bundle, is_folder=is_folder)
             return made_up_sample(columns, bundle, shape)
 
@@ -509,13 +462,7 @@ class Trainer:
         """``is_other``: as for ``made_up_table``."""
         seed_everything("initial", self._prepared_job().seed)
         code = self._loaded_code()
-        if (
-            table is None
-            and self._outline
-            and self._bundle
-            and code.builder
-            and takes_table(code.builder)
-        ):
+        if table is None and self._outline and self._bundle and code.builder and takes_table(code.builder):
             table = made_up_table(self._outline, self._bundle, is_other=is_other)
         model = code.model(table)
         if any(map(is_lazy, (*model.parameters(), *model.buffers()))):
@@ -564,9 +511,7 @@ class Trainer:
         corrected = None
         if job.correction == "scaffold":
             corrected = scaffold.correction(
-                parameters,
-                read(carried[0]) if carried else None,
-                scaffold.newest(self._folder, train.round),
+                parameters, read(carried[0]) if carried else None, scaffold.newest(self._folder, train.round)
             )
         model.train()
         freeze_statistics(model, self._share)
@@ -591,14 +536,7 @@ class Trainer:
                 processes = Processes(self._rank.number, self._rank.processes)
                 with processes.connected(model):
                     steps = train_locally(
-                        model,
-                        self._loaded[0],
-                        job,
-                        seed,
-                        extra,
-                        self._report_progress,
-                        kept,
-                        processes,
+                        model, self._loaded[0], job, seed, extra, self._report_progress, kept, processes
                     )
         train_s = time.monotonic() - began
         update = parameters_of(model, parameters.label, self._share)
@@ -627,9 +565,7 @@ class Trainer:
         plan = train.plan
         assert plan is not None, "a job with epsilon has one"
         plan = replace(plan, deviation=0.0) if train.is_noiseless else plan
-        data = PrivateData(
-            model, self._samples[0], job, plan, self._report_progress, is_strict=train.is_trial
-        )
+        data = PrivateData(model, self._samples[0], job, plan, self._report_progress, is_strict=train.is_trial)
         if (own := code.function("train")) is None:
             train_privately(model, data, job.learning_rate)
             return
@@ -640,7 +576,7 @@ class Trainer:
 
     def _train_with(
         self, own: Callable[..., Any], model: nn.Module, data: object, train: TrainRequest, checkpoint: Path
-    ) -> None:  # fmt: skip
+    ) -> None:
         more = site_arguments(own, checkpoint, train.whole_round or train.round)
         own(model, data, **more | self._loaded_code().arguments)
         if distributed.is_initialized():  # the next round does it again
@@ -658,14 +594,8 @@ class Trainer:
             if self._prepared_job().privacy.is_dp_sgd:
                 return EvaluateReply((), self._count_privately(model))
             if self._bundle is not None and self._held_out is not None:
-                return EvaluateReply(
-                    *evaluate_with_predict(
-                        model, code, self._bundle, self._held_out, held_out, batch
-                    )
-                )
-            return EvaluateReply(
-                *(results(own(model, held_out)) if own else evaluate(model, held_out, batch))
-            )
+                return EvaluateReply(*evaluate_with_predict(model, code, self._bundle, self._held_out, held_out, batch))
+            return EvaluateReply(*(results(own(model, held_out)) if own else evaluate(model, held_out, batch)))
 
     def _count_privately(self, model: nn.Module) -> MetricCounts | None:
         code, bundle = self._loaded_code(), self._bundle
@@ -699,9 +629,7 @@ class Trainer:
         if kind := self._prepared_job().publish_as:
             from agent.workers.training.hugging_face.published_check import check_published  # noqa: PLC0415 - it needs transformers
 
-            return check_published(
-                self._fine_tuned(self._model(parameters)), kind, exported, self._evaluate
-            )
+            return check_published(self._fine_tuned(self._model(parameters)), kind, exported, self._evaluate)
         check = ExportCheck(bytes(mapped(exported)), model := self._model(parameters))
         with check.answering():
             of_file = self._evaluate(model)
@@ -720,14 +648,9 @@ class Trainer:
         assert self._bundle is not None, "prepared together with the job"
         self._seal(self._linked_images())
         torch.set_num_threads(self._threads)
-        is_pipeline, held_out = (
-            bool(self._prepared_job().publish_as),
-            self._tables and self._tables[1],
-        )
+        is_pipeline, held_out = (bool(self._prepared_job().publish_as), self._tables and self._tables[1])
         with explained(NOT_RUN):
-            content = served_rows(
-                _mapped(exported), held_out, self._bundle, self._source, is_pipeline=is_pipeline
-            )
+            content = served_rows(_mapped(exported), held_out, self._bundle, self._source, is_pipeline=is_pipeline)
         self._place(file).write_bytes(content)
         return Written()
 
@@ -735,11 +658,7 @@ class Trainer:
         """Check the file, and then whether requests get from it what the job has evaluated."""
         job, code = self._prepared_job(), self._loaded_code()
         assert self._bundle is not None, "prepared together with the job"
-        if (
-            self._tables
-            and not self._has_predict
-            and not (found := self._check(parameters, exported)).agrees
-        ):
+        if self._tables and not self._has_predict and not (found := self._check(parameters, exported)).agrees:
             return found
         if (names := names_to_check(_mapped(exported), is_pipeline=bool(job.publish_as))) is None:
             return CheckReply(agrees=True)
@@ -778,10 +697,7 @@ class Trainer:
             return exporter.write_fine_tuned(self._fine_tuned(model), kind, file, request.fallback)
         if job.code:
             return exporter.write(file, request.fallback)
-        table, load = (
-            recipes.table_for(parameters.label, job.recipe, None),
-            self._loaded_code().function("load"),
-        )
+        table, load = (recipes.table_for(parameters.label, job.recipe, None), self._loaded_code().function("load"))
         assert load is not None, "every recipe has one"
         made = export_checked(model, {"image": load(table)[0].float()}, "logits")
         file.write_bytes(made.content)
@@ -865,18 +781,13 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         """Close a data file to the job's code, which then sees only the table."""
         folders = (dataset,) if dataset is not None and dataset.is_dir() else ()
         gap = confine_further(
-            read=(*folders, *images, *packages, *base),
-            write=(folder,),
-            devices=devices,
-            has_own_network=is_rank,
+            read=(*folders, *images, *packages, *base), write=(folder,), devices=devices, has_own_network=is_rank
         )
         if is_rank and devices and not gap:
             torch.cuda.is_available()  # calls cuInit
             gap = refuse_cuda_socket()
         if gap:
-            raise AttemptFailed(
-                "own code of jobs is not run at this site", why=f"it cannot be confined: {gap}"
-            )
+            raise AttemptFailed("own code of jobs is not run at this site", why=f"it cannot be confined: {gap}")
 
     for old in folder.glob(f"{CODE_PREFIX}*"):
         if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
@@ -887,7 +798,6 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     torch.set_num_threads(1)  # others that ran before ``seal`` would keep their access to files
     channel.send(FROM_TRAINER.pack(TrainerReady(f"torch {torch.__version__}", sandbox)))
     trainer = Trainer(
-        folder, lambda progress: channel.send(FROM_TRAINER.pack(progress)), seal, wanted.threads,
-        wanted.rank,
-    )  # fmt: skip
+        folder, lambda progress: channel.send(FROM_TRAINER.pack(progress)), seal, wanted.threads, wanted.rank
+    )
     serve_requests(channel, TO_TRAINER, FROM_TRAINER, trainer.answer)

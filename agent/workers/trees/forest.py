@@ -35,9 +35,7 @@ _SHIFTS = np.array([2 * BITS, BITS, 0], np.uint64)
 def key_of(values: ArrayLike) -> Integers:
     """Return the upper 24 bits of float32 numbers, arranged so that their order is that of the numbers."""
     most = np.finfo(np.float32).max
-    bits = (np.clip(values, -most, most).astype(np.float32) + np.float32(0)).view(
-        np.uint32
-    )  # no -0
+    bits = (np.clip(values, -most, most).astype(np.float32) + np.float32(0)).view(np.uint32)  # no -0
     return ((bits ^ np.where(bits & _SIGN, _ALL, _SIGN)) >> (32 - BITS)).astype(np.int64)
 
 
@@ -52,11 +50,18 @@ def shapes(trees: Trees, count: int, *, is_fine: bool) -> dict[str, tuple[int, .
     """Return the layout of parameters with room for ``count`` trees for each output."""
     features, nodes = len(trees.features), (count + trees.depth, trees.outputs, trees.nodes)
     layout: dict[str, tuple[int, ...]] = {
-        "settings": (4,), "rounds": (1,), "cuts": (features + 1, trees.bins - 2), "dates": (features,),
-        "offset": (trees.outputs,), "scale": (1,), "importance": (features,), "features": nodes,
-        "right": (*nodes, -(-trees.bins // BITS)), "leaves": (*nodes[:2], trees.nodes + 1),
+        "settings": (4,),
+        "rounds": (1,),
+        "cuts": (features + 1, trees.bins - 2),
+        "dates": (features,),
+        "offset": (trees.outputs,),
+        "scale": (1,),
+        "importance": (features,),
+        "features": nodes,
+        "right": (*nodes, -(-trees.bins // BITS)),
+        "leaves": (*nodes[:2], trees.nodes + 1),
         SUMS: (max(prod(trees.histograms), (features + 1) * CELLS),),
-    }  # fmt: skip
+    }
     if is_fine:
         layout["cuts"] = 1, trees.bins - 2  # the target's
         # The ranges that a feature's next sum divides. Once it is binned, the first of each pair is a cut.
@@ -83,9 +88,7 @@ class Forest:
         layout = shapes(trees, self.room, is_fine=self.is_fine)
         is_like = {name: one.shape for name, one in tensors.items()} == layout
         if not is_like or not np.array_equal(self.whole("settings"), _mark(trees)):
-            raise Malformed(
-                "the parameters are not trees with the job's target, features, classes, depth and bins"
-            )
+            raise Malformed("the parameters are not trees with the job's target, features, classes, depth and bins")
         is_finite = all(np.isfinite(one).all() for one in tensors.values())
         is_finite = is_finite and not (self.is_fine and np.isnan(self.edges).any())
         features = self.whole("features")
@@ -177,9 +180,7 @@ class Forest:
     def split(self, tree: int, nodes: slice, features: Integers, right: NDArray[np.bool_]) -> None:
         """Set the feature of some nodes, and what ``goes_right`` returns."""
         bits = np.pad(right, ((0, 0), (0, 0), (0, -self.trees.bins % BITS)))
-        words = (bits.reshape(*right.shape[:2], -1, BITS).astype(np.int64) << np.arange(BITS)).sum(
-            3
-        )
+        words = (bits.reshape(*right.shape[:2], -1, BITS).astype(np.int64) << np.arange(BITS)).sum(3)
         self.store("right", words, np.s_[tree, :, nodes])
         self.store("features", features, np.s_[tree, :, nodes])
 

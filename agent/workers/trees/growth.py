@@ -158,9 +158,7 @@ def _left_over(forest: Forest, tree: int, rate: float) -> Reals:
     for earlier in range(forest.count, tree):
         features, right = forest.whole("features", earlier), forest.goes_right(earlier)
         for output in range(trees.outputs):
-            found = np.bincount(
-                features[output], right[output].any(1) * shares, len(trees.features)
-            )
+            found = np.bincount(features[output], right[output].any(1) * shares, len(trees.features))
             uses[output] += found.clip(0, 1)
     left = 1 / (1 + CROWDING * rate * uses)
     return left * left
@@ -189,9 +187,7 @@ class _Splits:
         is_missing_left, self.features, last_left = np.unravel_index(best, gains.shape[2:])
         outputs, nodes = np.indices(best.shape)
         self.gains = gains[outputs, nodes, is_missing_left, self.features, last_left].clip(0)
-        self.right: NDArray[np.bool_] = (
-            order[outputs, nodes, self.features].argsort(axis=2) > last_left[..., None]
-        )
+        self.right: NDArray[np.bool_] = order[outputs, nodes, self.features].argsort(axis=2) > last_left[..., None]
         self.right[..., -1] &= is_missing_left == 0
         self.right &= (self.gains > GAIN_MIN)[..., None]
         self._sums = both[:, outputs, nodes, self.features]

@@ -9,15 +9,7 @@ from numpy.typing import NDArray
 from agent.wire.boosted_trees import BINNING_ROUNDS, CELLS
 from agent.workers.trees.binning import finer_cells, fixed_cells
 from agent.workers.trees.fine_binning import FINE_CELLS, MOST, cells_of, count_values
-from agent.workers.trees.forest import (
-    BY_TREE,
-    SUMS,
-    Floats,
-    Forest,
-    Integers,
-    Reals,
-    key_of,
-)
+from agent.workers.trees.forest import BY_TREE, SUMS, Floats, Forest, Integers, Reals, key_of
 
 SUM_MAX: Final = 7.5
 """A secure sum takes changes of up to 8."""
@@ -35,9 +27,7 @@ class Rows:
         self._known: Forest | None = None
         """The trees that ``_bins`` and ``_leaves`` are of."""
 
-    def outputs(
-        self, forest: Forest, advanced: Callable[[float], object] = lambda _: None
-    ) -> Reals:
+    def outputs(self, forest: Forest, advanced: Callable[[float], object] = lambda _: None) -> Reals:
         """Return logits or values, by output and row; ``advanced`` is called after each tree."""
         known, self._known = self._known, None
         if known is None or not _continues(forest, known):
@@ -51,9 +41,12 @@ class Rows:
         return forest.offset[:, None] + forest.scale * self._leaves
 
     def sums(
-        self, forest: Forest, dates: NDArray[np.bool_], samples: int,
+        self,
+        forest: Forest,
+        dates: NDArray[np.bool_],
+        samples: int,
         advanced: Callable[[float], object] = lambda _: None,
-    ) -> Floats:  # fmt: skip
+    ) -> Floats:
         """Return the tensor ``SUMS`` of an update.
 
         Args:
@@ -102,9 +95,7 @@ class Rows:
         trees = forest.trees
         slopes = _slopes(forest, self.outputs(forest, advanced), self.targets)
         if trees.class_weights:  # as shares of the largest, so that ``hessian_max`` holds
-            weights = (
-                np.array(trees.class_weights)[self.targets.astype(np.int64)] / trees.weight_max
-            )
+            weights = np.array(trees.class_weights)[self.targets.astype(np.int64)] / trees.weight_max
             slopes = slopes[0] * weights, slopes[1] * weights
         sums = np.zeros(trees.histograms)
         for level in range(trees.depth):
@@ -124,9 +115,7 @@ class Rows:
         outputs, rows = np.arange(len(features))[:, None], np.arange(len(self.targets))
         nodes = np.zeros((len(features), len(rows)), np.int64)
         for _ in range(level):
-            nodes = (
-                2 * nodes + 1 + right[outputs, nodes, self._bins[features[outputs, nodes], rows]]
-            )
+            nodes = 2 * nodes + 1 + right[outputs, nodes, self._bins[features[outputs, nodes], rows]]
         return nodes
 
 

@@ -40,10 +40,15 @@ class LlamaServerModel:
         fitting = max(CACHE_TOKENS_MIN, settings.cache_bytes // token_bytes)
         tokens = min(settings.requests * longest, fitting, CACHE_TOKENS_MAX)
         found: dict[str, object] = {
-            "MODEL": f"{folder}/{next(iter(self.files))}", "ALIAS": name, "JINJA": 1, "THREADS": settings.threads,
-            "N_PARALLEL": settings.requests, "KV_UNIFIED": 1, "CTX_SIZE": tokens,
+            "MODEL": f"{folder}/{next(iter(self.files))}",
+            "ALIAS": name,
+            "JINJA": 1,
+            "THREADS": settings.threads,
+            "N_PARALLEL": settings.requests,
+            "KV_UNIFIED": 1,
+            "CTX_SIZE": tokens,
             "CACHE_RAM": max(0, settings.cache_bytes - tokens * token_bytes) >> 20,
-        }  # fmt: skip
+        }
         if PROJECTOR in self.files:
             found["MMPROJ"] = f"{folder}/{PROJECTOR}"
         if self.task != GENERATE:
@@ -73,8 +78,7 @@ class LlamaServerModel:
         for url in urls:
             if PROJECTOR not in self.files:
                 raise UsageError(
-                    "this model takes no pictures",
-                    mend="if it has a projector file, push it again with --projector",
+                    "this model takes no pictures", mend="if it has a projector file, push it again with --projector"
                 )
             if url.startswith(("http", "file:")):
                 raise UsageError(
@@ -113,7 +117,7 @@ def _force_tool(request: dict[str, Any]) -> None:
     if not isinstance(choice := request.get("tool_choice"), dict):
         return
     name = _function_name(choice)
-    request["tools"] = [one for one in _listed(request, "tools") if name and _function_name(one) == name]  # fmt: skip
+    request["tools"] = [one for one in _listed(request, "tools") if name and _function_name(one) == name]
     request["tool_choice"] = "required"
     if not request["tools"]:
         raise UsageError("tool_choice names no function among the tools")

@@ -91,21 +91,31 @@ class LlamaServerProcess:
             LoadRefused: it has ended, or takes too long.
         """
         # Those limits are for this process's numpy.
-        inherited = {key: one for key, one in os.environ.items() if not key.endswith("_NUM_THREADS")}  # fmt: skip
+        inherited = {key: one for key, one in os.environ.items() if not key.endswith("_NUM_THREADS")}
         settings = self._settings
         with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
             for file, descriptor in model.files.items():
                 Path(folder, file).symlink_to(f"/proc/self/fd/{descriptor}")
             command = module_command(
-                SANDBOX, folder, str(settings.memory_bytes),
-                settings.program, *settings.options, "--host", f"{folder}/{SOCKET}",
-            )  # fmt: skip
+                SANDBOX,
+                folder,
+                str(settings.memory_bytes),
+                settings.program,
+                *settings.options,
+                "--host",
+                f"{folder}/{SOCKET}",
+            )
             environment = inherited | model.environment(name, folder, settings) | {"HOME": folder}
             # It does not work in the folder: Intel's MKL ends a process whose working folder is deleted.
             self._process = process = subprocess.Popen(
-                command, cwd="/", env=environment, pass_fds=[*model.files.values()],
-                stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-            )  # fmt: skip
+                command,
+                cwd="/",
+                env=environment,
+                pass_fds=[*model.files.values()],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+            )
             self._has_ended, self._fault = threading.Event(), ""
             start_thread("output", self._copy_output, process, on_end)
             until = time.monotonic() + LOAD_S_MAX

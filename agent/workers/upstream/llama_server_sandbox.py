@@ -31,9 +31,12 @@ def main() -> NoReturn:
     exit_with_parent()
     folder, memory_bytes, program = Path(sys.argv[1]), int(sys.argv[2]), Path(sys.argv[3])
     sandbox = confine_server(
-        program, folder, read=[*folder.iterdir(), *libraries(program)], devices=gpu_devices(),
+        program,
+        folder,
+        read=[*folder.iterdir(), *libraries(program)],
+        devices=gpu_devices(),
         memory_bytes=memory_bytes or None,
-    )  # fmt: skip
+    )
     os.write(sys.stdout.fileno(), f"atoll: {program} starts in its sandbox: {sandbox}\n".encode())
     os.execv(program, sys.argv[3:])  # noqa: S606 - the program of the operator's settings
 

@@ -8,11 +8,7 @@ import os
 import sys
 import time
 
-from agent.drivers.processes.blocking_channel import (
-    BlockingChannel,
-    exit_with_parent,
-    inherited_descriptor,
-)
+from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
 from agent.serving.language.model_interface import language_signature
 from agent.wire.worker_messages import LoadModel, ModelLoaded, ModelRefused
@@ -20,12 +16,7 @@ from agent.wire.worker_settings import LlamaServerSettings
 from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread
 from agent.workers.upstream.llama_server_model import LlamaServerModel, read_model
 from agent.workers.upstream.llama_server_process import LlamaServerProcess
-from agent.workers.upstream.model_server_proxy import (
-    ASSUMED_US,
-    CHECK_EVERY_S,
-    RETRY_EVERY_S,
-    ModelServerWorker,
-)
+from agent.workers.upstream.model_server_proxy import ASSUMED_US, CHECK_EVERY_S, RETRY_EVERY_S, ModelServerWorker
 from agent.workers.upstream.model_server_requests import ServerRequests
 
 
@@ -44,12 +35,15 @@ class LlamaServerWorker(ModelServerWorker):
             return
         signature = language_signature(message.name, message.version, (), model.task)
         self._requests = ServerRequests(
-            self._server, message.name, signature, message.site, self._has_failed.set,
-            prepare=model.prepare, on_cut_off=self._end_if_crashed,
-        )  # fmt: skip
-        loaded = ModelLoaded(
-            message.key, ("llama-server",), signature.metadata().decode(), ASSUMED_US
+            self._server,
+            message.name,
+            signature,
+            message.site,
+            self._has_failed.set,
+            prepare=model.prepare,
+            on_cut_off=self._end_if_crashed,
         )
+        loaded = ModelLoaded(message.key, ("llama-server",), signature.metadata().decode(), ASSUMED_US)
         start_thread("server", self._keep_running, message.name, model, loaded)
         start_thread("requests", self._requests.watch)
 

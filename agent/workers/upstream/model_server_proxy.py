@@ -18,20 +18,11 @@ from typing import Final
 os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 from agent.drivers.network.model_server_client import ModelServer
-from agent.drivers.processes.blocking_channel import (
-    BlockingChannel,
-    exit_with_parent,
-    inherited_descriptor,
-)
+from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
 from agent.serving.language.model_interface import SERVER_MODEL, UPSTREAM, language_signature
 from agent.wire.limits import UPSTREAM_CHARS_MAX
-from agent.wire.worker_messages import (
-    AttachGateway,
-    LoadModel,
-    ModelLoaded,
-    ModelRefused,
-)
+from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import UpstreamSettings
 from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread, unexpected
 from agent.workers.runtime.model_files import Source
@@ -82,12 +73,8 @@ class ModelServerWorker:
         with closing(Source.from_message(message, descriptors)) as source:
             content = source.read(UPSTREAM_CHARS_MAX)
         upstream, _, model = content.decode().partition("/")
-        signature = language_signature(
-            message.name, message.version, ((UPSTREAM, upstream), (SERVER_MODEL, model))
-        )
-        self._requests = ServerRequests(
-            self._server, model, signature, message.site, self._has_failed.set
-        )
+        signature = language_signature(message.name, message.version, ((UPSTREAM, upstream), (SERVER_MODEL, model)))
+        self._requests = ServerRequests(self._server, model, signature, message.site, self._has_failed.set)
         metadata = signature.metadata().decode()
         loaded = ModelLoaded(message.key, (upstream,), metadata, ASSUMED_US)
         start_thread("server", self._watch, model, loaded)

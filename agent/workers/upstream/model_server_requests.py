@@ -25,13 +25,7 @@ from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.language.text_request import read_stop
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST
 from agent.serving.language.translation.answer_blocks import KEEPALIVE
-from agent.serving.language.translation.routes import (
-    COUNT,
-    NAME_STOP,
-    NATIVE,
-    ROUTES,
-    read_original,
-)
+from agent.serving.language.translation.routes import COUNT, NAME_STOP, NATIVE, ROUTES, read_original
 from agent.serving.model_signature import Signature
 from agent.serving.request import InferRequest
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
@@ -190,9 +184,7 @@ class ServerRequests:
                 return
         if task == EMBED:
             check_token_ids(self.server, self._model, content.get("input"))
-        path = PATHS.get(
-            str(task), "/chat/completions" if "messages" in content else "/completions"
-        )
+        path = PATHS.get(str(task), "/chat/completions" if "messages" in content else "/completions")
         stop = None
         if task == NAME_STOP and is_llama_cpp:
             stop = StopSequences(content, read_stop(content.get("stop")))
@@ -286,9 +278,7 @@ class ServerRequests:
             if is_last:
                 return
 
-    def _events(
-        self, one: _Exchange, response: HTTPResponse
-    ) -> Iterator[tuple[bytes, dict[str, Any], bool]]:
+    def _events(self, one: _Exchange, response: HTTPResponse) -> Iterator[tuple[bytes, dict[str, Any], bool]]:
         """Yield whole events as soon as they are there, the numbers of tokens so far, and whether they are the last."""
         waiting, former, usage, is_last = b"", b"", dict[str, Any](), False
         while not is_last:
@@ -311,9 +301,7 @@ class ServerRequests:
                 yield waiting if is_last else events, usage, is_last
                 waiting = rest
 
-    def _write(
-        self, one: _Exchange, text: bytes, usage: Any = None, *, is_last: bool = True
-    ) -> None:
+    def _write(self, one: _Exchange, text: bytes, usage: Any = None, *, is_last: bool = True) -> None:
         """Send what the server has written, unchanged; ``usage``: numbers of tokens, if it has reported them.
 
         Raises:
@@ -352,8 +340,7 @@ def _read_body(response: HTTPResponse, bytes_max: int) -> tuple[bytes, Any]:
     except (orjson.JSONDecodeError, AttributeError):
         # ``read`` does not say whether the connection has ended early.
         raise Unreachable(
-            "the model server's answer is cut off or is not a JSON object",
-            why=f"it has {len(text)} bytes",
+            "the model server's answer is cut off or is not a JSON object", why=f"it has {len(text)} bytes"
         ) from None
 
 

@@ -37,16 +37,10 @@ def converted(urls: Sequence[str]) -> Sequence[str]:
     lines = "".join("".join(one.rpartition(",")[2].split()) + "\n" for one in urls)
     try:
         done = subprocess.run(
-            module_command(__name__),
-            input=lines.encode(),
-            capture_output=True,
-            timeout=TIMEOUT_S,
-            check=False,
+            module_command(__name__), input=lines.encode(), capture_output=True, timeout=TIMEOUT_S, check=False
         )
     except subprocess.TimeoutExpired:
-        raise UsageError(
-            f"decoding the pictures takes more than {TIMEOUT_S:g} s", mend="send fewer"
-        ) from None
+        raise UsageError(f"decoding the pictures takes more than {TIMEOUT_S:g} s", mend="send fewer") from None
     found = done.stdout.decode().split()
     if done.returncode:
         why = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]

@@ -27,12 +27,7 @@ class _ServerTokenizer:
         self._server, self._model = server, model
 
     def encode(self, text: str, *, has_marks: bool) -> list[int]:
-        fields = {
-            "content": text,
-            "prompt": text,
-            "add_special": has_marks,
-            "add_special_tokens": has_marks,
-        }
+        fields = {"content": text, "prompt": text, "add_special": has_marks, "add_special_tokens": has_marks}
         match self._ask("/tokenize", fields):
             case {"tokens": list(ids)}:
                 return ids
@@ -51,9 +46,7 @@ class _ServerTokenizer:
         with self._server.connect(LIST_TIMEOUT_S) as connection:
             response = connection.ask("POST", path, body, is_beside=True)
             with suppress(OSError, HTTPException, orjson.JSONDecodeError):
-                return (
-                    orjson.loads(response.read(ANSWER_BYTES_MAX)) if response.status == OK else None
-                )
+                return orjson.loads(response.read(ANSWER_BYTES_MAX)) if response.status == OK else None
         return None
 
 
@@ -66,9 +59,7 @@ def check_token_ids(server: ModelServer, model: str, given: Any) -> None:
     """
     texts = given if isinstance(given, list) else []
     texts = [texts] if texts and is_token(texts[0]) else texts[:TEXTS_MAX]
-    lists = {
-        at: one for at, one in enumerate(texts) if isinstance(one, list) and all(map(is_token, one))
-    }
+    lists = {at: one for at, one in enumerate(texts) if isinstance(one, list) and all(map(is_token, one))}
     if not lists:
         return
     tokenizer = _ServerTokenizer(server, model)

@@ -21,11 +21,7 @@ class StopSequences:
         self._kept: list[dict[str, Any]] = []
         """All events so far, for a client that wants no stream."""
         del request["stop"]
-        request |= {
-            "stream": True,
-            "stream_options": {"include_usage": True},
-            "timings_per_token": True,
-        }
+        request |= {"stream": True, "stream_options": {"include_usage": True}, "timings_per_token": True}
 
     @property
     def is_stopped(self) -> bool:
@@ -35,11 +31,7 @@ class StopSequences:
     def rewrite(self, events: bytes) -> bytes:
         """Take whole events; return them up to the stop sequence, and without what may be its beginning."""
         lines = (one for one in events.split(b"\n") if one.startswith(b"data: {"))
-        found = [
-            self._cut(orjson.loads(one.removeprefix(b"data: ")))
-            for one in lines
-            if not self.is_stopped
-        ]
+        found = [self._cut(orjson.loads(one.removeprefix(b"data: "))) for one in lines if not self.is_stopped]
         if not self.is_stream:
             self._kept += found
         return b"".join(b"data: %b\n\n" % orjson.dumps(one) for one in found)

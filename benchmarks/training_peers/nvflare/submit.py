@@ -12,9 +12,13 @@ def main() -> None:
     """Submit, and do not wait for the end."""
     kit, rounds = sys.argv[1], int(sys.argv[2])
     recipe = FedAvgRecipe(
-        name="mnist", min_clients=SITES, num_rounds=rounds, model=Net(),
-        model_persistor=Rounds(), train_script="client.py",
-    )  # fmt: skip
+        name="mnist",
+        min_clients=SITES,
+        num_rounds=rounds,
+        model=Net(),
+        model_persistor=Rounds(),
+        train_script="client.py",
+    )
     recipe.execute(ProdEnv(startup_kit_location=kit, username="admin@bench.test"))
 
 

@@ -28,8 +28,5 @@ class Rounds(PTFileModelPersistor):
         super().save_model(learnable, fl_ctx)
         at = now()
         parameters = learnable[ModelLearnableKey.WEIGHTS]
-        found = auc(
-            {key: torch.as_tensor(value) for key, value in parameters.items()},
-            os.environ["HELD_OUT"],
-        )
+        found = auc({key: torch.as_tensor(value) for key, value in parameters.items()}, os.environ["HELD_OUT"])
         say(round=fl_ctx.get_prop(AppConstants.CURRENT_ROUND) + 1, accuracy=found, at=at)

@@ -5,9 +5,17 @@ from PIL import ImageDraw
 from PIL.Image import Image
 
 LABELS = (
-    "text", "title", "figure", "figure caption", "table", "table caption", "header", "footer",
-    "reference", "equation",
-)  # fmt: skip
+    "text",
+    "title",
+    "figure",
+    "figure caption",
+    "table",
+    "table caption",
+    "header",
+    "footer",
+    "reference",
+    "equation",
+)
 HEIGHT, WIDTH = 800, 608
 STRIDES = (8, 16, 32, 64)
 SCORE_MIN, OVERLAP_MAX = 0.5, 0.4

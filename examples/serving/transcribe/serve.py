@@ -12,9 +12,7 @@ RATE, PIECE, WINDOW, STEP = 16_000, 480_000, 400, 160
 START, END, LANGUAGES, WRITE = 50258, 50257, slice(50259, 50358), [50359, 50363]
 TOKENS_MAX = 224
 PARTS = "decoder.key", "decoder.value", "encoder.key", "encoder.value"
-NOTHING = {
-    f"past_key_values.{n}.{part}": np.zeros((1, 6, 0, 64)) for n in range(4) for part in PARTS
-}
+NOTHING = {f"past_key_values.{n}.{part}": np.zeros((1, 6, 0, 64)) for n in range(4) for part in PARTS}
 tokenizer = Tokenizer.from_file("tokenizer.json")
 mel = np.array(json.loads(Path("preprocessor_config.json").read_text())["mel_filters"])
 
@@ -28,9 +26,7 @@ def answer(file: bytes, models, language: str = "") -> str:
     except (av.FFmpegError, IndexError, ValueError):
         raise ValueError("expected a recording, such as a WAV, MP3 or M4A file") from None
     pieces = [sound[at : at + PIECE] for at in range(0, len(sound), PIECE)]
-    return " ".join(
-        written(piece, tokenizer.token_to_id(f"<|{language}|>"), models) for piece in pieces
-    )
+    return " ".join(written(piece, tokenizer.token_to_id(f"<|{language}|>"), models) for piece in pieces)
 
 
 def written(sound, language, models):
@@ -39,9 +35,11 @@ def written(sound, language, models):
     tokens, said, known = [START], [], NOTHING
     while tokens != [END] and len(said) < TOKENS_MAX:
         is_later = [tokens != [START]]
-        found = {**models.whisper_decoder(
-            input_ids=[tokens], encoder_hidden_states=heard, use_cache_branch=is_later, **known
-        )}  # fmt: skip
+        found = {
+            **models.whisper_decoder(
+                input_ids=[tokens], encoder_hidden_states=heard, use_cache_branch=is_later, **known
+            )
+        }
         scores = found.pop("logits")[0, -1]
         new = {name.replace("present", "past_key_values"): one for name, one in found.items()}
         known = known | {name: one for name, one in new.items() if one.size}

@@ -17,9 +17,7 @@ PROMTOOL = shutil.which("promtool", path=f"{os.environ['PATH']}:{ROOT}/.cache")
 
 def promtool(*arguments: str | Path) -> str:
     assert PROMTOOL, "packaging/setup.sh fetches promtool from Debian's package prometheus"
-    done = subprocess.run(
-        [PROMTOOL, *arguments], capture_output=True, text=True, timeout=300, check=False
-    )
+    done = subprocess.run([PROMTOOL, *arguments], capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout
 
@@ -34,7 +32,7 @@ def test_the_dashboards_expressions_are_valid(tmp_path: Path) -> None:
     rules = [
         {"record": "panel", "labels": {"number": f"{number}"}, "expr": target["expr"].replace("$__rate_interval", "1m")}
         for number, target in enumerate(one for panel in panels for one in panel["targets"])
-    ]  # fmt: skip
+    ]
     file = tmp_path / "rules.yaml"
     file.write_text(json.dumps({"groups": [{"name": "dashboard", "rules": rules}]}))
     assert f"{len(rules)} rules found" in promtool("check", "rules", file)

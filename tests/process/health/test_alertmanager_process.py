@@ -39,9 +39,13 @@ def alertmanager(folder: Path, address: str) -> Iterator[None]:
     (folder / "am.yaml").write_text("route: {receiver: nobody}\nreceivers: [{name: nobody}]\n")
     (folder / "web.yaml").write_text(f"basic_auth_users: {{atoll: '{HASH}'}}\n")
     words = [
-        *program, "--config.file=am.yaml", "--web.config.file=web.yaml", "--storage.path=data",
-        f"--web.listen-address={address}", "--cluster.listen-address=",
-    ]  # fmt: skip
+        *program,
+        "--config.file=am.yaml",
+        "--web.config.file=web.yaml",
+        "--storage.path=data",
+        f"--web.listen-address={address}",
+        "--cluster.listen-address=",
+    ]
     with subprocess.Popen(words, cwd=folder) as process:
         try:
             wait_for(lambda: firing(address) is not None)
@@ -75,17 +79,19 @@ async def test_alerts_fire_are_repeated_and_are_resolved(tmp_path: Path, monkeyp
         await asyncio.to_thread(wait_for, lambda: set(firing(address)) == summaries, 60)
 
     store = await Store.open(tmp_path / "atoll.db")
-    site = await alerting.Alerting.open(
-        settings, mesh.site("berlin"), store, mesh.questions("berlin"), causes
-    )
+    site = await alerting.Alerting.open(settings, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     password.write_text("secret\n")
     with alertmanager(tmp_path, address):
         running = asyncio.create_task(site.run())
         await until_firing(both)
         labels = firing(address)
         assert labels["berlin: the disk fills up"] == {
-            "alertname": "Atoll", "cluster": site._cluster, "site": "berlin", "cause": "disk", "severity": "warning",
-        }  # fmt: skip
+            "alertname": "Atoll",
+            "cluster": site._cluster,
+            "site": "berlin",
+            "cause": "disk",
+            "severity": "warning",
+        }
         assert "site" not in labels["site oslo does not answer"], "any site may resolve it"
         while site._outbox.waiting:  # noqa: ASYNC110
             await asyncio.sleep(0.05)

@@ -14,17 +14,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from daemon_cluster import (
-    LATE_S,
-    Daemon,
-    found,
-    make_founder,
-    running,
-    scratch,
-    submit_job,
-    token_for,
-    wait_for,
-)
+from daemon_cluster import LATE_S, Daemon, found, make_founder, running, scratch, submit_job, token_for, wait_for
 from serving_site import MAGIKA
 
 from agent.drivers.database.store import Store
@@ -195,9 +185,7 @@ def meet(host: str, seed: str) -> None:
             source = "seed" if seed else "token"
 
             def tried() -> tuple[str, str, str]:
-                row = next(
-                    row for row in second.get("/1/peers")["peers"] if row["source"] == source
-                )
+                row = next(row for row in second.get("/1/peers")["peers"] if row["source"] == source)
                 return row["target"], row["name"], row["outcome"]
 
             # Gossip may tell of the first site before the call to its address has ended.
@@ -274,10 +262,7 @@ def fill(ballast: Path, *, leave: int) -> None:
     with ballast.open("ab") as file:
         descriptor = file.fileno()
         found = os.statvfs(ballast.parent)
-        for size in (
-            max(0, found.f_bavail * found.f_frsize - leave),
-            *([4096] * 64 if not leave else []),
-        ):
+        for size in (max(0, found.f_bavail * found.f_frsize - leave), *([4096] * 64 if not leave else [])):
             with contextlib.suppress(OSError):
                 os.write(descriptor, bytes(size))
 

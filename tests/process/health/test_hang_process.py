@@ -18,8 +18,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(180)]
 @pytest.fixture(scope="module")
 def two() -> Iterator[list[Daemon]]:
     with that_met({"berlin": "DE", "paris": "DE"}) as sites:
-        sites[0].cli("model", "push", str(MAGIKA), "--name", "magika", "--version", "1",
-                     "--sites", "berlin,paris")  # fmt: skip
+        sites[0].cli("model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--sites", "berlin,paris")
         wait_for(lambda: all(site.model("magika", "1")["state"] == "ready" for site in sites))
         yield sites
 
@@ -65,9 +64,7 @@ def heard(manager: socket.socket) -> int:
     return 1000
 
 
-def test_the_service_manager_hears_of_a_control_process_that_hangs(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_the_service_manager_hears_of_a_control_process_that_hangs(monkeypatch: pytest.MonkeyPatch) -> None:
     with scratch() as folder, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         path = folder / "notify"
         manager.bind(str(path))

@@ -34,11 +34,9 @@ def sites() -> Iterator[list[Daemon]]:
             for site in every:
                 site.start()
             wait_for(lambda: len(hub.alive()) == 3, 60, "all meet", every)
-            wait_for(
-                lambda: hub.wait_ready().cli("status", "shop"), 60, "the shop has a home", every
-            )
+            wait_for(lambda: hub.wait_ready().cli("status", "shop"), 60, "the shop has a home", every)
             model = str(ROOT / "examples/double.onnx")
-            hub.wait_ready().cli("model", "push", model, "--name", "double", "--version", "1", "--sites", "shop")  # fmt: skip
+            hub.wait_ready().cli("model", "push", model, "--name", "double", "--version", "1", "--sites", "shop")
             yield every
 
 
@@ -78,27 +76,19 @@ def test_the_curves_have_what_a_client_sent_until_the_sites_restarted(sites: lis
     for period in ("hour", "day", "month"):
         found = history(hub, f"period={period}&model=double")
         total = found["total"]
-        assert (total["requests"], total["rejected"], total["failed"]) == (
-            len(sent),
-            kinds[4],
-            kinds[5],
-        )
+        assert (total["requests"], total["rejected"], total["failed"]) == (len(sent), kinds[4], kinds[5])
         assert 0 < total["p50_ms"] < 1.19 * median_ms
         assert found["missing"] == [{"name": "old", "why": OLDER}]
         assert found["by_site"][1]["received"] >= 50
     assert history(shop, "site=hub")["total"]["requests"] == len(sent) + 1
 
 
-def test_a_site_with_a_damaged_file_records_on_and_one_that_is_away_is_named(
-    sites: list[Daemon],
-) -> None:
+def test_a_site_with_a_damaged_file_records_on_and_one_that_is_away_is_named(sites: list[Daemon]) -> None:
     hub, shop, _ = sites
     shop.stop()
     (hub.state_dir / "history.db").write_bytes(b"no database" * 999)
     wait_for(lambda: "shop" not in hub.alive(), 60, "shop is away", [hub])
     assert history(hub, "site=shop")["missing"][0]["why"].startswith("it is offline")
-    wait_for(
-        lambda: any(history(hub, "site=hub")["curves"]["memory_percent"]), 60, "a reading", [hub]
-    )
+    wait_for(lambda: any(history(hub, "site=hub")["curves"]["memory_percent"]), 60, "a reading", [hub])
     assert history(hub, "site=hub")["total"]["requests"] == 0
     assert "history.db.damaged" in hub.log()

@@ -29,11 +29,7 @@ from agent.drivers.network import tls_handshake_limits
 from agent.drivers.system import keystore
 from agent.wire.catalog_documents import Deployment, Job, Rollout
 
-pytestmark = [
-    pytest.mark.process,
-    pytest.mark.timeout(300),
-    pytest.mark.asyncio(loop_scope="module"),
-]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300), pytest.mark.asyncio(loop_scope="module")]
 
 ROOT = Path(__file__).parents[3]
 KEEP_MESSAGES = """
@@ -219,9 +215,7 @@ async def test_a_large_fleet_is_shown_by_region_and_any_site_can_be_found(
     await browser.until("document.querySelectorAll('.long tbody tr').length === 1")
 
 
-async def test_news_take_away_no_click_focus_or_selection(
-    browser: Chromium, page: SimulatedPage
-) -> None:
+async def test_news_take_away_no_click_focus_or_selection(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("models")
     await browser.until("!!document.querySelector('.models-table tbody tr')")
     await browser.click("[aria-label=Show] :nth-child(4)")
@@ -256,9 +250,7 @@ async def test_news_take_away_no_click_focus_or_selection(
     assert await browser.run("getSelection().toString()") == "berlin, edge, DE"
 
 
-async def test_a_late_answer_does_not_replace_a_newer_one(
-    browser: Chromium, page: SimulatedPage
-) -> None:
+async def test_a_late_answer_does_not_replace_a_newer_one(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("training")
     shown = await browser.run(
         """import("/static/connection.js").then(async ({ connect }) => {
@@ -278,10 +270,7 @@ async def test_a_late_answer_does_not_replace_a_newer_one(
     assert shown == [1]
 
 
-async def test_a_thousand_models_can_be_found_and_their_rollouts_paused(
-    browser: Chromium,
-    page: SimulatedPage,
-) -> None:
+async def test_a_thousand_models_can_be_found_and_their_rollouts_paused(browser: Chromium, page: SimulatedPage) -> None:
     page.views.add_models(1000)
     await page.open("models")
     await browser.until("document.querySelectorAll('.models-table tbody tr').length === 60")
@@ -304,15 +293,11 @@ async def test_a_thousand_models_can_be_found_and_their_rollouts_paused(
     assert (signed.model, signed.rollout) == ("model-77", Rollout("6", is_paused=True))
 
 
-async def test_another_site_is_read_and_drained_with_the_admin_s_key(
-    browser: Chromium, page: SimulatedPage
-) -> None:
+async def test_another_site_is_read_and_drained_with_the_admin_s_key(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("sites/hub-rome-3")
     await browser.click(".drain + button")
     await browser.choose_file("#signing-key", page.key)
-    await browser.until(
-        "document.querySelector('dialog pre')?.innerText.includes('site hub-rome-3 is ready')"
-    )
+    await browser.until("document.querySelector('dialog pre')?.innerText.includes('site hub-rome-3 is ready')")
     await browser.press("Escape")
     await browser.click(".drain")
     await browser.click("dialog .primary")
@@ -322,14 +307,10 @@ async def test_another_site_is_read_and_drained_with_the_admin_s_key(
     await browser.run("location.hash = '#/sites/hub-rome-7'")
     await browser.until("document.querySelector('.site-details h2').innerText === 'hub-rome-7'")
     await browser.click(".upgrade")
-    await browser.until(
-        "document.querySelector('dialog code').innerText.endsWith('--sites hub-rome-7')"
-    )
+    await browser.until("document.querySelector('dialog code').innerText.endsWith('--sites hub-rome-7')")
 
 
-async def test_an_image_is_scaled_in_the_browser_for_the_model(
-    browser: Chromium, page: SimulatedPage
-) -> None:
+async def test_an_image_is_scaled_in_the_browser_for_the_model(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("models/model-1")
     white = page.folder / "white.png"
     Image.new("RGB", (300, 200), "white").save(white)
@@ -368,8 +349,7 @@ async def test_an_image_is_scaled_in_the_browser_for_the_model(
 
 
 async def test_a_restart_of_the_site_costs_neither_the_session_nor_what_was_entered(
-    browser: Chromium,
-    page: SimulatedPage,
+    browser: Chromium, page: SimulatedPage
 ) -> None:
     page.may_fail = True
     port, told = page.server.port, "document.querySelector('#connection')"
@@ -378,10 +358,7 @@ async def test_a_restart_of_the_site_costs_neither_the_session_nor_what_was_ente
     await browser.run("document.querySelector('#trial-label').value = 'FR'")
     await page.stop()
     await browser.until(f"{told}.innerText.includes('has not answered since')")
-    again, now = (
-        PageAuthentication(os.urandom, lambda: page.sites.admins),
-        asyncio.get_running_loop().time(),
-    )
+    again, now = (PageAuthentication(os.urandom, lambda: page.sites.admins), asyncio.get_running_loop().time())
     again.resume(page.access.kept(now, 0.0), now, 0.0)
     await page.serve(again, port)
     await browser.until(f"!{told}.innerText")
@@ -398,9 +375,7 @@ async def test_a_restart_of_the_site_costs_neither_the_session_nor_what_was_ente
 async def test_a_rollout_that_begins_moves_nothing(browser: Chromium, page: SimulatedPage) -> None:
     page.views.has_rollouts = False
     await page.open("models/model-11")
-    await browser.until(
-        "!!document.querySelector('.long tbody tr') && !!document.querySelector('.preview')"
-    )
+    await browser.until("!!document.querySelector('.long tbody tr') && !!document.querySelector('.preview')")
     await browser.run(FRAMES)
     await browser.run(
         """(() => {
@@ -429,10 +404,7 @@ async def test_a_job_is_followed_and_cancelled(browser: Chromium, page: Simulate
     assert MARKUP in facts
     assert "hub-berlin-11 (training)" in facts
     await select(browser, "#curves-of", "shop-berlin-5")
-    assert (
-        await browser.run("document.querySelector('.legend').textContent")
-        == "all sitesshop-berlin-5"
-    )
+    assert await browser.run("document.querySelector('.legend').textContent") == "all sitesshop-berlin-5"
     warned = await browser.run("document.querySelector('.data-warnings ul').innerText")
     assert warned == f"a, b: reads column {MARKUP}"
     await select(browser, "#metric", "loss")
@@ -459,9 +431,7 @@ async def saved_table(browser: Chromium) -> list[str]:
     return saved.splitlines()
 
 
-async def test_the_way_to_each_site_is_listed_and_explained(
-    browser: Chromium, page: SimulatedPage
-) -> None:
+async def test_the_way_to_each_site_is_listed_and_explained(browser: Chromium, page: SimulatedPage) -> None:
     row = next(one for one in page.sites.rows if one["via"] and one["status"] == "alive")
     await page.open(f"sites/{row['name']}", "network")
     await browser.until("document.querySelector('.site-details').innerText.includes('Last heard')")
@@ -479,9 +449,7 @@ async def test_the_way_to_each_site_is_listed_and_explained(
 
 
 @pytest.mark.parametrize("site_count", [6])
-async def test_what_a_relay_carried_is_shown_apart_from_what_left_it(
-    browser: Chromium, page: SimulatedPage
-) -> None:
+async def test_what_a_relay_carried_is_shown_apart_from_what_left_it(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("flows")
     text = "document.querySelector('.view').innerText"
     await browser.until(f"{text}.includes('3 MiB passed relays in FR')")
@@ -501,9 +469,7 @@ async def test_data_flows_are_narrowed_and_saved(browser: Chromium, page: Simula
     bands = "[...document.querySelectorAll('.band.forbidden')].map((one) => one.textContent).join()"
     assert "others" not in await browser.run(bands)
     await browser.click("[aria-label=Show] button:nth-child(2)")
-    assert MARKUP in await browser.run("document.querySelector('.view').innerText"), (
-        "who was refused"
-    )
+    assert MARKUP in await browser.run("document.querySelector('.view').innerText"), "who was refused"
     await browser.click("[aria-label=Show] button")
     titles, *lines = await saved_table(browser)
     assert titles.startswith("kind,what,label,receiver,jurisdiction,entries,bytes")
@@ -524,12 +490,8 @@ async def test_the_logs_of_all_sites_are_added_up_and_missing_ones_named(
     await select(browser, "#flows-log", "")
     await browser.choose_file("#signing-key", page.key)
     await browser.until("document.querySelector('.view').innerText.includes('5 KiB from 5 sites')")
-    assert (await browser.run("document.querySelector('.problem').innerText")).endswith(
-        ": hub-berlin-3"
-    )
-    await browser.until(
-        "document.querySelector('.sankey').textContent.includes('plant-berlin-2 (DE)')"
-    )
+    assert (await browser.run("document.querySelector('.problem').innerText")).endswith(": hub-berlin-3")
+    await browser.until("document.querySelector('.sankey').textContent.includes('plant-berlin-2 (DE)')")
     bars = "[...document.querySelectorAll('.sent')].map((one) => +one.textContent.match(/(\\d) KiB|$/)[1] || 0)"
     assert sum(await browser.run(bars)) == 5
 
@@ -560,7 +522,9 @@ async def test_curves_keep_their_gaps_and_name_the_sites_that_are_missing(
     for row in page.sites.rows:
         row["status"] = "dead" if row["name"] == "hub-berlin-3" else "alive"
     lines = "[...document.querySelectorAll('.plot:first-child path.series')].map((one) => one.getAttribute('d').split('M').length - 1)"
-    latest = "[...document.querySelector('.plot tbody tr:last-child').cells].slice(1).map((one) => one.textContent).join()"
+    latest = (
+        "[...document.querySelector('.plot tbody tr:last-child').cells].slice(1).map((one) => one.textContent).join()"
+    )
     await page.open("history")
     assert await browser.until(f"{lines}.length && {lines}") == [2], "one line, in two parts"
     assert await browser.run("document.querySelector('.unheard').innerText") == (
@@ -608,9 +572,7 @@ async def select(browser: Chromium, selector: str, value: str) -> None:
 
 @pytest.mark.parametrize("site_count", [12], ids=["few"])  # axe-core looks at every text
 @pytest.mark.parametrize("is_dark", [False, True])
-async def test_nothing_on_the_page_is_a_barrier(
-    browser: Chromium, page: SimulatedPage, *, is_dark: bool
-) -> None:
+async def test_nothing_on_the_page_is_a_barrier(browser: Chromium, page: SimulatedPage, *, is_dark: bool) -> None:
     """axe-core finds no violation, and a phone needs no sideways scrolling."""
     fetch = runpy.run_path(str(ROOT / "packaging/fetch_axe.py"))
     fetch["main"]()
@@ -623,15 +585,23 @@ async def test_nothing_on_the_page_is_a_barrier(
     await browser.run(f"{fetch['OUT'].read_text()}; 0")
     for view, picture, sign in (
         (
-            ("sites", "table", ".site-picture td"), ("models/model-11", "", ".preview"),
-            ("sites/hub-berlin-3", "map", ".site-details dd"), ("training/digits-00000001", "", ".rounds"),
-            ("flows", "", ".band"), ("history/hub-berlin-3/", "", ".curves path.series"),
-        ) if is_dark else (
-            ("sites", "map", ".mark[transform]"), ("models", "", ".models-table td"),
-            ("sites/hub-berlin-3", "latency", ".view:has(.mark[transform]) dd"), ("flows", "", ".band"),
-            ("upgrades", "", ".view:has(td) .wave"), ("history", "", ".curves path.series"),
+            ("sites", "table", ".site-picture td"),
+            ("models/model-11", "", ".preview"),
+            ("sites/hub-berlin-3", "map", ".site-details dd"),
+            ("training/digits-00000001", "", ".rounds"),
+            ("flows", "", ".band"),
+            ("history/hub-berlin-3/", "", ".curves path.series"),
         )
-    ):  # fmt: skip
+        if is_dark
+        else (
+            ("sites", "map", ".mark[transform]"),
+            ("models", "", ".models-table td"),
+            ("sites/hub-berlin-3", "latency", ".view:has(.mark[transform]) dd"),
+            ("flows", "", ".band"),
+            ("upgrades", "", ".view:has(td) .wave"),
+            ("history", "", ".curves path.series"),
+        )
+    ):
         await browser.run(f"localStorage.sites = '{picture}'; location.hash = '#/{view}'")
         await browser.until(f"!!document.querySelector('{sign}')")
         await browser.run(FRAMES)
@@ -665,15 +635,11 @@ async def test_an_admin_signs_in_with_the_key_file(
     await browser.choose_file("#key", page.folder / "other.key")
     await browser.until("document.querySelector('.problem').innerText.includes('is not an admin')")
     await browser.choose_file("#key", page.folder / "certificate.pem")
-    await browser.until(
-        "document.querySelector('.problem').innerText.includes('BEGIN PRIVATE KEY')"
-    )
+    await browser.until("document.querySelector('.problem').innerText.includes('BEGIN PRIVATE KEY')")
     await browser.choose_file("#key", page.key)
     # Every site installs a signed upgrade for root, and no page can vouch for one.
     await browser.until("document.querySelectorAll('tbody tr').length === 200")
-    await browser.until(
-        "document.querySelector('.panel')?.innerText.includes('paused: 150 of 200 sites')"
-    )
+    await browser.until("document.querySelector('.panel')?.innerText.includes('paused: 150 of 200 sites')")
     assert "atoll upgrade resume" in await browser.run("document.querySelector('.panel').innerText")
     assert await browser.run("document.querySelectorAll('.actions button').length") == 0
     # The key stays in the browser, and signs what the admin changes.

@@ -12,26 +12,12 @@ import aiohttp
 import pytest
 import pytest_asyncio
 from chromium import Chromium
-from daemon_cluster import (
-    ROOT,
-    Daemon,
-    admit,
-    found,
-    running,
-    scratch,
-    start_together,
-    submit_job,
-    wait_for,
-)
+from daemon_cluster import ROOT, Daemon, admit, found, running, scratch, start_together, submit_job, wait_for
 from serving_site import MAGIKA
 
 from agent.drivers.system import keystore
 
-pytestmark = [
-    pytest.mark.process,
-    pytest.mark.timeout(300),
-    pytest.mark.asyncio(loop_scope="module"),
-]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300), pytest.mark.asyncio(loop_scope="module")]
 
 FIRST = '''"""Greets customers."""
 
@@ -44,8 +30,7 @@ def answer(text: str) -> str:
     return f"{WORDS['en']}, {name}"
 '''
 SECOND = FIRST.replace(
-    "    return",
-    '    if name == "a\u200bb":  # \u202e<img src=x>\r        name = "<b>"\n    return',
+    "    return", '    if name == "a\u200bb":  # \u202e<img src=x>\r        name = "<b>"\n    return'
 )
 AXE = runpy.run_path(str(ROOT / "packaging/fetch_axe.py"))
 TEXT = "document.querySelector('main').innerText"
@@ -81,7 +66,7 @@ async def browser(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Chr
         await browser.close()
 
 
-async def open_page(browser: Chromium, site: Daemon, view: str, *options: str, key: str = "") -> None:  # fmt: skip
+async def open_page(browser: Chromium, site: Daemon, view: str, *options: str, key: str = "") -> None:
     """Sign in with the link of `atoll ui`, or with a person's key."""
     url = site.json("ui", *options)["url"]
     await browser.go("about:blank")
@@ -111,9 +96,7 @@ async def check_view(browser: Chromium, name: str) -> None:
 async def status_of(browser: Chromium, route: str) -> int:
     method, path = route.split()
     body = "null" if method == "GET" else "'{}'"
-    return await browser.run(
-        f"fetch('{path}', {{method: '{method}', body: {body}}}).then(one => one.status)"
-    )
+    return await browser.run(f"fetch('{path}', {{method: '{method}', body: {body}}}).then(one => one.status)")
 
 
 def push_code(site: Daemon, source: str, name: str, *options: str) -> str:
@@ -177,10 +160,7 @@ async def test_a_reviewer_reads_the_changes_and_signs_in_the_page(sites, browser
     await shows(browser, "1 more signature: bob")
     await shows(browser, "of greeter:1, by alice, bob.")
     added = "[...document.querySelectorAll('.added code')].map((one) => one.textContent)"
-    assert await browser.run(added) == [
-        '    if name == "aU+200Bb":  # U+202E<img src=x>',
-        '        name = "<b>"',
-    ]
+    assert await browser.run(added) == ['    if name == "aU+200Bb":  # U+202E<img src=x>', '        name = "<b>"']
     assert await browser.run("document.querySelectorAll('.removed, main img, main b').length") == 0
     await check_view(browser, "code-changes")
     for route in ("POST /sign", "POST /1/sites/-/drain", "GET /data/deploy"):
@@ -229,20 +209,33 @@ async def test_a_viewer_sees_every_view_and_can_change_nothing(sites, browser) -
     browser.errors.clear()
     job = submit_job(berlin)
     for view, text in (
-        ("sites/paris", "Models"), ("models", "greeter"), ("models/greeter", "Served at"),
-        ("flows", "What left"), (f"code/{digest}", "Signed by"), ("history", "Requests, per second"),
-        ("training", job), (f"training/{job}", "takes no part"),
-    ):  # fmt: skip
+        ("sites/paris", "Models"),
+        ("models", "greeter"),
+        ("models/greeter", "Served at"),
+        ("flows", "What left"),
+        (f"code/{digest}", "Signed by"),
+        ("history", "Requests, per second"),
+        ("training", job),
+        (f"training/{job}", "takes no part"),
+    ):
         await browser.run(f"location.hash = '#/{view}'")
         await shows(browser, text)
         shown = await browser.run(TEXT)
-        assert not [one for one in ("Settings", "Deploy", "Try it", "Whole log", "Withdraw") if one in shown]  # fmt: skip
+        assert not [one for one in ("Settings", "Deploy", "Try it", "Whole log", "Withdraw") if one in shown]
     assert browser.errors == [], "no view has asked for what it may not have"
     await check_view(browser, "viewer")
     for route in (
-        "POST /sign", "POST /sign/submit", "POST /1/sites/-/drain", "POST /1/questions/log", "POST /ask/paris/drain",
-        "POST /data/model/ask", "POST /data/deploy", "POST /1/reviews", f"GET /1/code/{digest}", "GET /data/flows/export",
-    ):  # fmt: skip
+        "POST /sign",
+        "POST /sign/submit",
+        "POST /1/sites/-/drain",
+        "POST /1/questions/log",
+        "POST /ask/paris/drain",
+        "POST /data/model/ask",
+        "POST /data/deploy",
+        "POST /1/reviews",
+        f"GET /1/code/{digest}",
+        "GET /data/flows/export",
+    ):
         assert await status_of(browser, route) == 403, route
 
 
@@ -298,6 +291,9 @@ async def test_one_deployment_runs_at_a_time_and_takes_only_its_files(browser) -
         })()"""
     )
     assert answers == [
-        "this site's disk is too full for the model", "this site is deploying m", "the site does not expect 'other' now",
-        *["m.onnx has changed its size since it was chosen"] * 2, "the deployment was cancelled",
-    ]  # fmt: skip
+        "this site's disk is too full for the model",
+        "this site is deploying m",
+        "the site does not expect 'other' now",
+        *["m.onnx has changed its size since it was chosen"] * 2,
+        "the deployment was cancelled",
+    ]

@@ -94,8 +94,7 @@ def test_a_reload_applies_what_it_can_and_names_the_rest(sites: list[Daemon]) ->
     hub, shop = sites
     configure(shop, '[serving]\nserver_name = "other"\nshares = ["camera=4"]\nslots = 8')
     assert hub.cli("reload", "shop").stdout == (
-        "applied: serving.server_name, serving.shares\n"
-        "needs a restart (atoll restart shop): serving.slots\n"
+        "applied: serving.server_name, serving.shares\nneeds a restart (atoll restart shop): serving.slots\n"
     )
 
     def server_name() -> str:
@@ -111,9 +110,7 @@ def test_a_reload_applies_what_it_can_and_names_the_rest(sites: list[Daemon]) ->
     assert (shown["server_name"], shown["slots"]) == ("other", 16)
 
 
-def test_wrong_settings_change_nothing_and_keep_the_site_from_restarting(
-    sites: list[Daemon],
-) -> None:
+def test_wrong_settings_change_nothing_and_keep_the_site_from_restarting(sites: list[Daemon]) -> None:
     hub, shop = sites
     configure(shop, '[serving]\nserver_name = "third"\nslot = 8')
     for asker, words in ((shop, ["reload"]), (hub, ["reload", "shop"]), (hub, ["restart", "shop"])):
@@ -130,9 +127,7 @@ def test_wrong_settings_change_nothing_and_keep_the_site_from_restarting(
 
 def test_upstreams_come_change_and_go_without_losing_an_answer(sites: list[Daemon]) -> None:
     hub, shop = sites
-    hub.cli(
-        "model", "push", "llama", "--upstream", "big", "--name", "llama", "--no-check", "--no-wait"
-    )
+    hub.cli("model", "push", "llama", "--upstream", "big", "--name", "llama", "--no-check", "--no-wait")
     with SmallModelServer("llama") as old, SmallModelServer("llama") as new:
         configure(shop, f'[upstreams.big]\nurl = "{old.url}"')
         assert shop.json("reload")["applied"] == ["upstreams.big"]
@@ -191,9 +186,7 @@ def test_a_job_trains_on_a_data_set_while_it_is_bound(sites: list[Daemon]) -> No
 
 def test_a_restart_loses_no_request_and_cannot_be_repeated_by_others(sites: list[Daemon]) -> None:
     hub, shop = sites
-    hub.cli(
-        "model", "push", str(times_model(hub.folder, 2)), "--name", "double", "--sites", "hub,shop"
-    )
+    hub.cli("model", "push", str(times_model(hub.folder, 2)), "--name", "double", "--sites", "hub,shop")
     wait_for(lambda: all(len(served_by(one, "double")) == 2 for one in sites), of=sites)
     assert "there is no admin key" in shop.cli("restart", "hub", ok=False).stderr
     key = load_signer(argparse.Namespace(admin_key=hub.identity_dir / "admin.key"))
@@ -209,9 +202,7 @@ def test_a_restart_loses_no_request_and_cannot_be_repeated_by_others(sites: list
     with load(hub, shop) as outcomes:
         former = ask()["boot_epoch"]
         wait_for(lambda: hub.admin.post("/1/sites/shop/report")["boot_epoch"] > former, of=sites)
-        wait_for(
-            lambda: len(served_by(hub, "double")) == len(served_by(shop, "double")) == 2, of=sites
-        )
+        wait_for(lambda: len(served_by(hub, "double")) == len(served_by(shop, "double")) == 2, of=sites)
         with pytest.raises(Refused, match="used before"):
             ask()
         assert hub.cli("restart", "shop").stdout.startswith("shop is ready again after")

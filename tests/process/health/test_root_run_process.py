@@ -24,9 +24,7 @@ mdns = false
 
 
 def atoll(*words: object) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [*ATOLL, *map(str, words)], capture_output=True, text=True, timeout=60, check=False
-    )
+    return subprocess.run([*ATOLL, *map(str, words)], capture_output=True, text=True, timeout=60, check=False)
 
 
 def test_all_files_belong_to_the_owner_of_the_state_folder(tmp_path: Path) -> None:
@@ -54,7 +52,5 @@ def test_all_files_belong_to_the_owner_of_the_state_folder(tmp_path: Path) -> No
         process.send_signal(signal.SIGTERM)
         process.wait(60)
     assert "12345, the owner of" in told
-    owners = {
-        path: (path.lstat().st_uid, path.lstat().st_gid) for path in (state, *state.rglob("*"))
-    }
+    owners = {path: (path.lstat().st_uid, path.lstat().st_gid) for path in (state, *state.rglob("*"))}
     assert {path: one for path, one in owners.items() if one != (USER, GROUP)} == {}

@@ -86,9 +86,7 @@ def test_the_support_bundle_of_a_site_in_use_has_none_of_its_secrets(sites: list
     application = berlin.json("app", "token", "create", "shop", "--scope", "read")["token"]
     secrets = [application, token_for(berlin, "rome"), PASSPHRASE, "who is Smith"]
     ask = http.client.HTTPConnection(berlin.http, timeout=60)
-    ask.request(
-        "POST", "/v2/models/none/infer", "who is Smith", {"Authorization": f"Bearer {application}x"}
-    )
+    ask.request("POST", "/v2/models/none/infer", "who is Smith", {"Authorization": f"Bearer {application}x"})
     assert ask.getresponse().status == 401
     ask.close()
     berlin.wait_for_log("turned away")
@@ -150,7 +148,6 @@ def test_the_operator_is_told_that_a_site_is_gone(sites: list[Daemon]) -> None:
     assert "berlin: a test" in [one["title"] for one in Webhook.messages]
     paris.crash()
     wait_for(
-        lambda: any(re.match("berlin: .*paris", one["title"]) for one in Webhook.messages),
-        60, "the alert", [berlin],
-    )  # fmt: skip
+        lambda: any(re.match("berlin: .*paris", one["title"]) for one in Webhook.messages), 60, "the alert", [berlin]
+    )
     assert "alerts: sent to the webhook" in berlin.cli("doctor", ok=False).stdout

@@ -68,12 +68,8 @@ RAISING = "def answer(name: str) -> int:\n    print(name)\n    raise ValueError(
 
 def usual_work(cluster: Watched) -> None:
     """Jobs and statistics that fail on the canaries, or would take them along."""
-    scaled = SIZED.replace(
-        "SCALE", 'self.scale = 0.01; self.register_buffer("top", table["weight"].max())'
-    )
-    cluster.submit(
-        "classes", CODE, f'classes = {{ name = ["nobody"] }}\n{SECURE}', dataset="secure"
-    )
+    scaled = SIZED.replace("SCALE", 'self.scale = 0.01; self.register_buffer("top", table["weight"].max())')
+    cluster.submit("classes", CODE, f'classes = {{ name = ["nobody"] }}\n{SECURE}', dataset="secure")
     cluster.submit("scaled", scaled, SECURE, dataset="secure")
     cluster.submit("plain", CODE + PRINTING, dataset="open")
     cluster.submit("bare", CODE, '[privacy]\nepsilon = 9.0\nunit = "site"', dataset="bare")
@@ -87,11 +83,7 @@ def more_work(cluster: Watched) -> None:
     constant = constant.replace("inputs * self.scale", "(inputs * self.scale).tanh()")
     classes = 'classes = { ill = ["0", "1"] }\n'
     cluster.submit(
-        "sized",
-        SIZED.replace("SCALE", "self.scale = 0.1"),
-        classes + SECURE,
-        dataset="secure",
-        publish="sized",
+        "sized", SIZED.replace("SCALE", "self.scale = 0.1"), classes + SECURE, dataset="secure", publish="sized"
     )
     cluster.submit("constant", constant, dataset="few", publish="constant")
     cluster.submit(
@@ -108,20 +100,12 @@ def more_work(cluster: Watched) -> None:
     )
     cluster.submit(
         "crash",
-        "import os\n"
-        + CODE
-        + PRINTING.replace("raise ValueError(data)", "print(data[0][0], flush=True); os._exit(3)"),
+        "import os\n" + CODE + PRINTING.replace("raise ValueError(data)", "print(data[0][0], flush=True); os._exit(3)"),
         dataset="open",
     )
+    cluster.submit("labels", PICTURES, f'classes = {{ label = ["well"] }}\n{SECURE}', dataset="pictures")
     cluster.submit(
-        "labels", PICTURES, f'classes = {{ label = ["well"] }}\n{SECURE}', dataset="pictures"
-    )
-    cluster.submit(
-        "pictures",
-        PICTURES,
-        f'classes = {{ label = ["well", "*"] }}\n{SECURE}',
-        dataset="pictures",
-        publish="pictures",
+        "pictures", PICTURES, f'classes = {{ label = ["well", "*"] }}\n{SECURE}', dataset="pictures", publish="pictures"
     )
     site = cluster.sites[0]
     for words in (("secure",), ("pictures",), ("noisy", "--epsilon", "1", "--columns", "name")):
@@ -132,15 +116,7 @@ def more_work(cluster: Watched) -> None:
         '[deployment.raising.rollout]\naccuracy_min = 0.9\nholdout = "secure"\ntarget = "ill"\ninputs = ["name"]\n'
     )
     site.cli(
-        "model",
-        "push",
-        str(site.folder / "raising.py"),
-        "--name",
-        "raising",
-        "--version",
-        "1",
-        "--sites",
-        "north",
+        "model", "push", str(site.folder / "raising.py"), "--name", "raising", "--version", "1", "--sites", "north"
     )
     site.cli("apply", str(terms))
     site.cli("model", "unload", "raising")
@@ -171,9 +147,7 @@ def test_no_canary_leaves_its_site() -> None:
     with scratch() as folder, watched(folder) as cluster:
         outcomes = search(cluster)
         for site in cluster.sites:  # its operator still learns what is wrong
-            assert canaries(site.name).search(
-                site.cli("job", "logs", cluster.jobs["classes"]).stdout.encode()
-            )
+            assert canaries(site.name).search(site.cli("job", "logs", cluster.jobs["classes"]).stdout.encode())
         traffic = cluster.decrypt()
     assert cluster.leaks() == {}
     assert b"number 3" in traffic, "the reports of columns were read"

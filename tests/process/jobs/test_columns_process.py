@@ -26,10 +26,7 @@ def bind(site: Daemon) -> None:
     """Berlin has another name for the age; rome has a column that the code does not read, and a GPU that is not there."""
     features = np.random.default_rng(len(site.name)).normal(size=(600, 3)).round(4)
     names = f"patient,{'years' if site.name == 'berlin' else 'age'},bmi,glucose,outcome"
-    lines = [
-        f"{400_100_000 + at},{a},{b},{c},{int(a - b + c > 0)}"
-        for at, (a, b, c) in enumerate(features)
-    ]
+    lines = [f"{400_100_000 + at},{a},{b},{c},{int(a - b + c > 0)}" for at, (a, b, c) in enumerate(features)]
     if site.name == "rome":
         names, lines = f"{names},ward", [f"{line},7" for line in lines]
     (path := site.folder / "patients.csv").write_text("\n".join([names, *lines]))
@@ -47,22 +44,15 @@ def test_a_site_with_another_column_is_left_out_and_named_everywhere() -> None:
         def is_over() -> bool:
             listed = [site.get("/1/jobs")["jobs"] for site in sites]
             shown = [site.get(f"/1/jobs/{job}") for site in sites] if all(listed) else []
-            return bool(shown) and all(
-                one["state"] == "finished" and len(one["rounds_done"]) == 2 for one in shown
-            )
+            return bool(shown) and all(one["state"] == "finished" and len(one["rounds_done"]) == 2 for one in shown)
 
         wait_for(is_over, 200.0, "it ends", sites)
         shown = berlin.get(f"/1/jobs/{job}")
-        assert {one["name"] for row in shown["rounds_done"] for one in row["counted"]} == {
-            "rome",
-            "paris",
-        }
+        assert {one["name"] for row in shown["rounds_done"] for one in row["counted"]} == {"rome", "paris"}
         assert shown["final"]["accuracy"] > 0.9
         for site in sites:
             text = site.cli("job", "show", job).stdout
-            assert (
-                "WARNING: berlin: reads column 'years' where other sites read column 'age'" in text
-            )
+            assert "WARNING: berlin: reads column 'years' where other sites read column 'age'" in text
             assert "column 'patient': different whole numbers become equal" in text
             assert "WARNING: rome: was given a GPU, but trains on the CPU" in text
             assert "'ward'" not in text
@@ -72,11 +62,7 @@ def test_a_site_with_another_column_is_left_out_and_named_everywhere() -> None:
         job = berlin.json("job", "submit", str(berlin.folder / "a.toml"))["id"]
 
         def is_told_why_it_cannot_begin() -> bool:
-            shown = [
-                site.cli("job", "show", job).stdout
-                for site in sites
-                if len(site.get("/1/jobs")["jobs"]) == 2
-            ]
+            shown = [site.cli("job", "show", job).stdout for site in sites if len(site.get("/1/jobs")["jobs"]) == 2]
             return sum("berlin reads column 'years'" in one for one in shown) == len(sites)
 
         wait_for(is_told_why_it_cannot_begin, 200.0, "every site names the column", sites)

@@ -5,16 +5,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from daemon_cluster import (
-    Daemon,
-    digits,
-    make_cluster,
-    running,
-    scratch,
-    start_together,
-    submit_job,
-    wait_for,
-)
+from daemon_cluster import Daemon, digits, make_cluster, running, scratch, start_together, submit_job, wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
@@ -65,9 +56,7 @@ def test_job_show_says_why_there_is_no_aggregator_until_a_site_can_be_one(sites)
     for site in (b, c, trainer):
         site.start().wait_ready()
     wait_for(lambda: a.get(f"/1/jobs/{job}")["round"] >= 3, 120, "rounds", [a, trainer])
-    listed = wait_for(
-        lambda: [one for one in idle.get("/1/jobs")["jobs"] if one["round"] >= 3], 5, "the list"
-    )
+    listed = wait_for(lambda: [one for one in idle.get("/1/jobs")["jobs"] if one["round"] >= 3], 5, "the list")
     assert (listed[0]["aggregator"], "accuracy" in listed[0]["metrics"]) == ("trainer", True)
     shown = idle.json("job", "show", job)
     assert shown["election"] is None
@@ -75,9 +64,7 @@ def test_job_show_says_why_there_is_no_aggregator_until_a_site_can_be_one(sites)
     a.cli("job", "cancel", job)
 
 
-def test_a_site_without_a_part_learns_of_the_result_and_fetches_the_rounds_on_request(
-    sites,
-) -> None:
+def test_a_site_without_a_part_learns_of_the_result_and_fetches_the_rounds_on_request(sites) -> None:
     for site in sites[3:]:  # keeps them off the committee
         site.cli("drain")
     wait_for(lambda: sites[0].alive() <= {"a", "b", "c"}, 30, "they drain", sites)

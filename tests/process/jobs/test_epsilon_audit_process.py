@@ -11,15 +11,7 @@ from itertools import count
 
 import numpy as np
 import pytest
-from daemon_cluster import (
-    Daemon,
-    make_founder,
-    make_member,
-    running,
-    scratch,
-    start_together,
-    wait_for,
-)
+from daemon_cluster import Daemon, make_founder, make_member, running, scratch, start_together, wait_for
 from safetensors.numpy import load_file
 
 from tests.effort import PROVES
@@ -141,10 +133,7 @@ RECORD = Audit(DP_SGD, "epsilon = 1.0", 1000)
 SHARD = Audit(ANY_TRAINING, 'epsilon = 2.0\nunit = "shard"\nshards = 96', 288)
 SITE = Audit(ANY_TRAINING, 'epsilon = 0.95\nunit = "site"', 2, sites=3, jobs=32)
 """All canaries of a site share one clip, so it takes many jobs with few."""
-SECURE, REGION = (
-    "\nsecure_sum = true\nchange_max = 64",
-    'regions = ["north"]\nregion_sites_min = 3\n',
-)
+SECURE, REGION = ("\nsecure_sum = true\nchange_max = 64", 'regions = ["north"]\nregion_sites_min = 3\n')
 MIXING = replace(RECORD, code=DP_SGD + BATCHES_MIX, canaries=300, echoes=9)
 REMEMBERING = replace(MIXING, code=DP_SGD + REMEMBERS)
 
@@ -154,11 +143,7 @@ def together(audit: Audit, keys: str = "rounds = 1") -> Audit:
 
 
 FEW_SHARDS = replace(SHARD, privacy=SHARD.privacy.replace("96", "8"), canaries=24)
-HONEST = {
-    "record, batches mix": MIXING,
-    "record, code remembers": REMEMBERING,
-    "shard": SHARD,
-}
+HONEST = {"record, batches mix": MIXING, "record, code remembers": REMEMBERING, "shard": SHARD}
 FAULTY = {"shard": ("tenth", SHARD), "record, code remembers": ("remembers", REMEMBERING)}
 if PROVES:
     HONEST |= {
@@ -212,17 +197,11 @@ def plant(holders: Sequence[Daemon], audit: Audit) -> tuple[str, np.ndarray]:
 
 
 def scores_of(
-    sites: Sequence[Daemon],
-    audit: Audit,
-    dataset: str,
-    name: str = "audit",
-    disturb: Callable[[], None] = lambda: None,
+    sites: Sequence[Daemon], audit: Audit, dataset: str, name: str = "audit", disturb: Callable[[], None] = lambda: None
 ) -> np.ndarray:
     """Run a job, and return its parameters."""
     hub = sites[0]
-    (hub.folder / "audit.py").write_text(
-        f"CANARIES = {audit.sites * audit.canaries}{CODE}{audit.code}"
-    )
+    (hub.folder / "audit.py").write_text(f"CANARIES = {audit.sites * audit.canaries}{CODE}{audit.code}")
     keys = audit.keys if "batch" in audit.keys else f"{audit.keys}\nbatch = 4096"
     (file := hub.folder / "audit.toml").write_text(
         f'name = "{name}"\ncode = "audit.py"\ndataset = "{dataset}"\n{keys}\n'
@@ -238,9 +217,7 @@ def scores_of(
     shown = wait_for(ended, 600, "the job ends", [hub])
     assert shown["state"] == "finished", shown["reason"]
     log = sites[1].cli("job", "logs", job).stdout
-    assert not any(one in log for one in ("counts as blank", "count as no change")), (
-        "it would only be noise"
-    )
+    assert not any(one in log for one in ("counts as blank", "count as no change")), "it would only be noise"
     hub.cli("job", "result", job, "--out", str(out := hub.folder / job), ok=False)
     return load_file(out / "final.safetensors")["weight"]
 
@@ -249,9 +226,7 @@ def ledger(site: Daemon, dataset: str) -> dict:
     return next(one for one in site.get("/1/privacy")["datasets"] if one["dataset"] == dataset)
 
 
-def found_and_charged(
-    sites: list[Daemon], audit: Audit, name: str = "audit"
-) -> tuple[float, float]:
+def found_and_charged(sites: list[Daemon], audit: Audit, name: str = "audit") -> tuple[float, float]:
     """The audit's lower bound, and the least that a ledger has charged. No row is in two data sets, so charges do not add."""
     holders, runs, spent = sites[1 : 1 + audit.sites], [], []
     for _ in range(audit.jobs):

@@ -78,20 +78,20 @@ class Sites:
             text = re.sub(r'"hf:.*"', '"base"', re.sub(r"needs = .*", "", text))
             text = re.sub(r"rounds = .*", "rounds = 2", text)
         (folder / "job.toml").write_text(text)
-        words = [*SCRIPT, "job", "submit", str(folder / "job.toml"), "--json", "--config", str(first.config)]  # fmt: skip
+        words = [*SCRIPT, "job", "submit", str(folder / "job.toml"), "--json", "--config", str(first.config)]
         done = preloaded(for_sites=True).run(words, "", "", 600)
         assert done.returncode == 0, done.stderr
         submitted = json.loads(done.stdout)
         for site in self.sites:
-            shown = wait_for(lambda site=site: site.cli("code", "show", submitted["code"], ok=False).stdout, 60, "the code arrives")  # fmt: skip
+            shown = wait_for(
+                lambda site=site: site.cli("code", "show", submitted["code"], ok=False).stdout, 60, "the code arrives"
+            )
             assert "base/config.json" in shown
             site.cli("code", "approve", submitted["code"])
 
         def ended() -> dict | None:
             job = second.get(f"/1/jobs/{submitted['id']}")
-            assert job["state"] != "failed", (
-                job["reason"] + first.cli("job", "logs", job["id"]).stdout
-            )
+            assert job["state"] != "failed", job["reason"] + first.cli("job", "logs", job["id"]).stdout
             return job if job["state"] == "finished" else None
 
         job = wait_for(ended, 2000, "the job ends")
@@ -100,13 +100,22 @@ class Sites:
         assert not (folder / "out/model.onnx").exists()
 
         def states() -> dict[str, str]:
-            return {f"{one['name']}:{one['version']}": one["state"] for one in first.get("/1/status")["models"]}  # fmt: skip
+            return {f"{one['name']}:{one['version']}": one["state"] for one in first.get("/1/status")["models"]}
 
         wait_for(lambda: states().get(job["published"]) == "ready", 300, "it is served", [first])
         return job, folder / "out"
 
     def curl(self, path: str, body: dict):
-        command = ["curl", "-sS", "--fail-with-body", "--noproxy", "*", "--json", json.dumps(body), f"http://{self.sites[0].http}{path}"]  # fmt: skip
+        command = [
+            "curl",
+            "-sS",
+            "--fail-with-body",
+            "--noproxy",
+            "*",
+            "--json",
+            json.dumps(body),
+            f"http://{self.sites[0].http}{path}",
+        ]
         done = subprocess.run(command, capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stdout + done.stderr
         return json.loads(done.stdout)
@@ -116,9 +125,7 @@ class Sites:
 def cluster() -> Iterator[Sites]:
     with scratch() as folder:
         made = Sites(folder)
-        with that_met(
-            {"berlin": "DE", "rome": "IT"} | ({"old": "FR"} if PROVES else {}), made.bind
-        ):
+        with that_met({"berlin": "DE", "rome": "IT"} | ({"old": "FR"} if PROVES else {}), made.bind):
             yield made
 
 
@@ -147,27 +154,27 @@ def test_a_text_classifier_answers_like_one_that_was_pushed(cluster: Sites) -> N
     tested = table(cluster.tested["texts"])
     asked = ({"text": one, "truncation": True, "top_k": None} for one in tested["text"])
     answers = [cluster.curl("/v2/models/library/ask", one) for one in asked]
-    served = torch.tensor([[{one["label"]: one["score"] for one in answer}[name] for name in names] for answer in answers])  # fmt: skip
+    served = torch.tensor(
+        [[{one["label"]: one["score"] for one in answer}[name] for name in names] for answer in answers]
+    )
     code, trained = plain(out, "classifier.py", None, 0)
     wanted = code["evaluate"](trained, code["load"](tested))["logits"].softmax(1)
     assert (served - wanted).abs().max() < 1e-4
-    first = transformers.pipeline("text-classification", out / "fine-tuned")(tested["text"][0], truncation=True)  # fmt: skip
+    first = transformers.pipeline("text-classification", out / "fine-tuned")(tested["text"][0], truncation=True)
     assert first == [{**answers[0][0], "score": pytest.approx(answers[0][0]["score"], abs=1e-4)}]
     if PROVES:
         code, pooled = plain(out, "classifier.py", table(cluster.pooled["texts"]), job["rounds"])
         logits = code["evaluate"](pooled, code["load"](tested))["logits"]
-        ours, theirs = (float((one.argmax(1) == tested["label"]).float().mean()) for one in (served, logits))  # fmt: skip
-        sys.stdout.write(
-            f"accuracy through curl {ours:.4f}, pooled {theirs:.4f}; job: {job['final']}\n"
-        )
+        ours, theirs = (float((one.argmax(1) == tested["label"]).float().mean()) for one in (served, logits))
+        sys.stdout.write(f"accuracy through curl {ours:.4f}, pooled {theirs:.4f}; job: {job['final']}\n")
         assert ours >= theirs - POINT > 0.85
 
 
 def test_a_language_model_with_lora_answers_chats(cluster: Sites) -> None:
     job, out = cluster.run("chats", "llama")
     chats = [one["messages"] for one in cluster.tested["chats"]]
-    asked = ({"model": "tickets", "messages": one[:-1], "temperature": 0, "max_tokens": 12} for one in chats)  # fmt: skip
-    answers = [cluster.curl("/v1/chat/completions", one)["choices"][0]["message"]["content"] for one in asked]  # fmt: skip
+    asked = ({"model": "tickets", "messages": one[:-1], "temperature": 0, "max_tokens": 12} for one in chats)
+    answers = [cluster.curl("/v1/chat/completions", one)["choices"][0]["message"]["content"] for one in asked]
     merged = transformers.AutoModelForCausalLM.from_pretrained(out / "fine-tuned")
     merged.requires_grad_(requires_grad=False)
     code, trained = plain(out, "chats.py", None, 0)
@@ -180,12 +187,9 @@ def test_a_language_model_with_lora_answers_chats(cluster: Sites) -> None:
         pushed = ("model", "push", str(out / "fine-tuned"), "--name", "pushed", "--no-check")
         cluster.sites[0].cli(*pushed, timeout_s=600)
         body = {"model": "pushed", "messages": chats[0][:-1], "temperature": 0, "max_tokens": 12}
-        assert cluster.curl("/v1/chat/completions", body)["choices"][0]["message"]["content"] == answers[0]  # fmt: skip
+        assert cluster.curl("/v1/chat/completions", body)["choices"][0]["message"]["content"] == answers[0]
         return
-    assert {one["name"] for row in job["rounds_done"] for one in row["counted"]} == {
-        "berlin",
-        "rome",
-    }
+    assert {one["name"] for row in job["rounds_done"] for one in row["counted"]} == {"berlin", "rome"}
     rows = {"messages": [json.dumps(one["messages"]) for one in cluster.pooled["chats"]]}
     _, pooled = plain(out, "chats.py", rows, job["rounds"])
     ours = float(code["evaluate"](merged, tested)["accuracy"])

@@ -113,9 +113,7 @@ async def test_a_nursery_that_is_killed_takes_its_trainers_along_and_the_next_at
     assert the(trainers, "fork-server").pid != nursery.pid
 
 
-async def test_a_trainer_that_is_killed_leaves_no_zombie_and_harms_no_other(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_a_trainer_that_is_killed_leaves_no_zombie_and_harms_no_other(trainers: Trainers, tmp_path: Path) -> None:
     folder = bars(tmp_path / "data", 600, 1)
     base = await trainers.initialise(JOB, local(folder))
     await trainers.warm(OTHER, local(folder))
@@ -148,9 +146,7 @@ async def test_whoever_no_longer_wants_a_trainer_that_is_just_being_forked_leave
 
 
 @pytest.mark.usefixtures("forks")
-async def test_it_is_kept_a_while_after_the_last_job_and_comes_back_when_it_is_wanted(
-    tmp_path: Path,
-) -> None:
+async def test_it_is_kept_a_while_after_the_last_job_and_comes_back_when_it_is_wanted(tmp_path: Path) -> None:
     folder = bars(tmp_path / "data", 600, 1)
     trainers = Trainers(jobs_dir=tmp_path / "jobs", kept_warm_s=0.2)
     for _ in range(2):
@@ -164,9 +160,7 @@ async def test_it_is_kept_a_while_after_the_last_job_and_comes_back_when_it_is_w
     await trainers.close()
 
 
-async def test_the_end_of_the_site_ends_them_all_and_a_later_call_says_so(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_the_end_of_the_site_ends_them_all_and_a_later_call_says_so(trainers: Trainers, tmp_path: Path) -> None:
     folder = bars(tmp_path / "data", 600, 1)
     await trainers.warm(JOB, local(folder))
     pids = [one.pid for one in trainers.processes()]
@@ -213,9 +207,7 @@ async def test_a_nursery_that_nobody_got_a_worker_from_goes_too(tmp_path: Path) 
     await trainers.close()
 
 
-async def test_the_end_of_the_site_leaves_no_zombie_to_anybody(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_the_end_of_the_site_leaves_no_zombie_to_anybody(trainers: Trainers, tmp_path: Path) -> None:
     """Children of a nursery that is dead are left to process 1, which in a container may let none go."""
     folder = bars(tmp_path / "data", 600, 1)
     for job in (JOB, OTHER):
@@ -225,9 +217,7 @@ async def test_the_end_of_the_site_leaves_no_zombie_to_anybody(
     assert [pid for pid in pids if psutil.pid_exists(pid)] == []
 
 
-async def test_nothing_that_is_stopped_holds_up_the_end_of_the_site(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_nothing_that_is_stopped_holds_up_the_end_of_the_site(trainers: Trainers, tmp_path: Path) -> None:
     folder = bars(tmp_path / "data", 600, 1)
     base = await trainers.initialise(JOB, local(folder))
     pids = [one.pid for one in trainers.processes()]

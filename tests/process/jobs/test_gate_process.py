@@ -14,9 +14,7 @@ pytestmark = pytest.mark.process
 
 
 @pytest.mark.usefixtures("forks")
-async def test_only_the_gates_file_leaves_and_only_counted_remainders_are_carried(
-    tmp_path: Path,
-) -> None:
+async def test_only_the_gates_file_leaves_and_only_counted_remainders_are_carried(tmp_path: Path) -> None:
     trainers, data = Trainers(jobs_dir=tmp_path / "jobs"), local(bars(tmp_path / "data", 600, 1))
     job, folder = replace(JOB, update_bits=4), tmp_path / "jobs" / JOB.id
     try:

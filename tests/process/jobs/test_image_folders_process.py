@@ -80,16 +80,7 @@ def photos(tmp_path: Path) -> Path:
 def try_job(photos: Path, code: str, job: str = JOB):
     (photos.parent / "a.py").write_text(code)
     (photos.parent / "a.toml").write_text(job)
-    words = [
-        "job",
-        "try",
-        str(photos.parent / "a.toml"),
-        "--data",
-        str(photos),
-        "--sites",
-        "1",
-        "--json",
-    ]
+    words = ["job", "try", str(photos.parent / "a.toml"), "--data", str(photos), "--sites", "1", "--json"]
     return preloaded(for_sites=True).run(words, "", "", 800)
 
 
@@ -116,7 +107,7 @@ if PROVES:  # these fetch packages from pip's index
         assert json.loads(done.stdout)["rounds"][-1]["metrics"]["accuracy"] == 1.0
 
     def test_the_transforms_of_the_manual_train(photos: Path) -> None:
-        (shown,) = [one for one in examples() if one.language == "python" and "torchvision" in one.text]  # fmt: skip
+        (shown,) = [one for one in examples() if one.language == "python" and "torchvision" in one.text]
         model = "model = lambda: torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(3 * 224 * 224, 2))"
         done = try_job(photos, f"{shown.text}\n{model}\n", f'{JOB}needs = ["torchvision"]\n')
         assert done.returncode == 0, done.stdout + done.stderr

@@ -58,14 +58,10 @@ def bind(site: Daemon) -> None:
     rows = "".join(f"{n % 50},{(n * 7 + len(site.name)) % 90}\n" for n in range(200))
     (site.folder / "patients.csv").write_text("size,age\n" + rows)
     allowed = "none" if site.name == "paris" else "approved"
-    site.configure(
-        f'[datasets.patients]\npath = "{site.folder / "patients.csv"}"\ncode = "{allowed}"'
-    )
+    site.configure(f'[datasets.patients]\npath = "{site.folder / "patients.csv"}"\ncode = "{allowed}"')
     if site.name == "berlin":
         key = keystore.load_admin(site.identity_dir / "admin.key").public_key().public_bytes_raw()
-        site.config.write_text(
-            f'{site.config.read_text()}[review]\nreviewers = ["root={key.hex()}"]\n'
-        )
+        site.config.write_text(f'{site.config.read_text()}[review]\nreviewers = ["root={key.hex()}"]\n')
 
 
 def told(site: Daemon, job: str) -> dict[str, str]:
@@ -80,9 +76,7 @@ def test_code_runs_where_it_is_approved() -> None:
         name, compiled = compiled_module()
         files = {"brought/__init__.py": "", f"brought/{name}": compiled}
         wheel = make_wheel(berlin.folder / "wheels", tag=OWN_TAG, files=files)
-        save_file(
-            {"0.weight": np.eye(2), "0.bias": np.zeros(2)}, berlin.folder / "model.safetensors"
-        )
+        save_file({"0.weight": np.eye(2), "0.bias": np.zeros(2)}, berlin.folder / "model.safetensors")
         job = str(berlin.json("job", "submit", str(berlin.folder / "cancer.toml"))["id"])
 
         def is_told_everywhere() -> bool:

@@ -96,9 +96,7 @@ def run_job(sites: list[Daemon], source: str = CODE, **keys: object) -> dict:
 def pooled(sites: list[Daemon], side: int) -> tuple[torch.Tensor, torch.Tensor]:
     """The rows of the two sites that take part: 0 those to train on, 1 those held out."""
     data = (LocalData(str(site.folder / "rows.csv"), holdout=0.2) for site in sites[:2])
-    inputs, targets = zip(
-        *(OWN["load"](read_local_data(one, {})[side]) for one in data), strict=True
-    )
+    inputs, targets = zip(*(OWN["load"](read_local_data(one, {})[side]) for one in data), strict=True)
     return torch.cat(inputs), torch.cat(targets)
 
 
@@ -134,10 +132,7 @@ def test_a_job_stops_early_and_publishes_its_best_round(sites: list[Daemon], sto
     assert torch.allclose(last, reference(sites, *range(1, 7)).weight, atol=1e-5)
     # The site of 0.1 has voted and has not trained.
     assert "old" in stopped["committee"]
-    assert {one["name"] for row in stopped["rounds_done"] for one in row["counted"]} == {
-        "hub",
-        "north",
-    }
+    assert {one["name"] for row in stopped["rounds_done"] for one in row["counted"]} == {"hub", "north"}
     wait_for(lambda: old.get(f"/1/jobs/{job}")["state"] == "finished", 60, "0.1 knows", sites)
 
 
@@ -154,11 +149,7 @@ def test_a_job_only_evaluates(sites: list[Daemon], stopped: dict) -> None:
     shown = run_job(sites, start=f"{stopped['id']}:final", evaluate_only=True, rounds=20)
     inputs, targets = pooled(sites, 1)
     chances = reference(sites, *range(1, 7))(inputs).softmax(1).numpy()
-    assert (shown["state"], shown["round"], shown["final"]["held_out"]) == (
-        "finished",
-        1,
-        len(targets),
-    )
+    assert (shown["state"], shown["round"], shown["final"]["held_out"]) == ("finished", 1, len(targets))
     assert shown["final"]["loss"] == pytest.approx(log_loss(targets, chances), abs=1e-5)
     assert shown["final"]["accuracy"] == pytest.approx(accuracy_score(targets, chances.argmax(1)))
     assert {one["name"] for one in shown["final_sites"]} == {"hub", "north"}
@@ -197,16 +188,12 @@ def test_a_start_or_base_that_does_not_fit_or_would_travel_too_far_is_refused(
 
 def test_the_sites_refuse_a_start_that_only_they_can_check(sites: list[Daemon]) -> None:
     save_file({"weight": torch.zeros(2, 2)}, sites[0].folder / "part.safetensors")
-    shown = run_job(
-        sites, CODE.replace("def model():", "def model(table):"), start="part.safetensors"
-    )
+    shown = run_job(sites, CODE.replace("def model():", "def model(table):"), start="part.safetensors")
     assert shown["state"] == "failed"
     assert "start does not have the names and shapes of the model" in shown["reason"]
 
 
-def test_job_try_stops_starts_and_evaluates_as_a_cluster_does(
-    sites: list[Daemon], stopped: dict
-) -> None:
+def test_job_try_stops_starts_and_evaluates_as_a_cluster_does(sites: list[Daemon], stopped: dict) -> None:
     hub = sites[0]
     given = ("--data", str(hub.folder / "rows.csv"), "--sites", "1", "--holdout", "0.2")
     file = job_file(hub, rounds=20, patience=2, best="-loss")

@@ -5,16 +5,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 import pytest
-from daemon_cluster import (
-    Daemon,
-    make_cluster,
-    running,
-    scratch,
-    start_together,
-    submit_job,
-    wait_for,
-    write_digits,
-)
+from daemon_cluster import Daemon, make_cluster, running, scratch, start_together, submit_job, wait_for, write_digits
 from mesh_network import NEEDS_NAMESPACES, Network, all_see_all, fleet, network
 from namespaces import Machine, Site, lan
 from rounds_faults import furthest, view
@@ -54,16 +45,12 @@ def five(started: tuple[Network, list[Daemon]]) -> tuple[Network, list[Daemon]]:
 def all_are_counted(sites: Sequence[Daemon]) -> None:
     """Jobs that need each site come to their end."""
     every = len(sites)
-    jobs = [
-        submit_job(sites[0], name=f"cut{n}", rounds=n, epochs=1, sites_min=every) for n in (1, 2)
-    ]
+    jobs = [submit_job(sites[0], name=f"cut{n}", rounds=n, epochs=1, sites_min=every) for n in (1, 2)]
     for job in jobs:
         wait_for(partial(is_finished, sites[0], job), 90, "all are counted", sites)
 
 
-def test_sites_without_a_direct_way_are_connected_by_others(
-    five: tuple[Network, list[Daemon]],
-) -> None:
+def test_sites_without_a_direct_way_are_connected_by_others(five: tuple[Network, list[Daemon]]) -> None:
     net, sites = five
     around = [net.between(one, (one + 1) % 5) for one in range(5)]
     net.cut([rule for link in around for rule in link])  # no site reaches all others
@@ -77,9 +64,7 @@ def test_data_of_a_site_that_only_calls_out_is_counted(five: tuple[Network, list
     all_are_counted(sites)
 
 
-def test_a_link_that_swallows_large_packets_keeps_nobody_out(
-    five: tuple[Network, list[Daemon]],
-) -> None:
+def test_a_link_that_swallows_large_packets_keeps_nobody_out(five: tuple[Network, list[Daemon]]) -> None:
     """Last of those with five sites: the link stays narrow."""
     net, sites = five
     net.narrow(1)

@@ -7,15 +7,7 @@ from collections.abc import Iterator
 
 import numpy as np
 import pytest
-from daemon_cluster import (
-    Daemon,
-    make_founder,
-    make_member,
-    running,
-    scratch,
-    start_together,
-    wait_for,
-)
+from daemon_cluster import Daemon, make_founder, make_member, running, scratch, start_together, wait_for
 from sklearn.metrics import recall_score, roc_auc_score
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -86,17 +78,12 @@ def test_metrics_are_those_of_all_rows_also_across_a_region(sites: list[Daemon])
         ill, odds = np.concatenate([one[call] for one in held], axis=1)
         assert row["metrics"]["auc"] == pytest.approx(roc_auc_score(ill, odds), abs=1e-3)
         assert row["metrics"]["recall"] == pytest.approx(recall_score(ill, odds > 0))
-    assert shown["best"]["metrics"]["auc"] == max(
-        one["metrics"]["auc"] for one in shown["rounds_done"]
-    )
+    assert shown["best"]["metrics"]["auc"] == max(one["metrics"]["auc"] for one in shown["rounds_done"])
     assert shown["mean_over_sites"] == ["=rows"]
     assert re.search(r"=rows [\d.]+ \(mean over sites\)", hub.cli("job", "show", job).stdout)
     hub.cli("job", "result", job, "--out", str(hub.folder / "pooled"))
     last = list(csv.DictReader((hub.folder / "pooled/metrics.csv").read_text().splitlines()))[-1]
-    assert (float(last["auc"]), last["note"]) == (
-        shown["final"]["metrics"]["auc"],
-        "mean over sites: =rows",
-    )
+    assert (float(last["auc"]), last["note"]) == (shown["final"]["metrics"]["auc"], "mean over sites: =rows")
     assert "'=rows" in last
 
 
@@ -113,9 +100,7 @@ def test_a_model_without_its_personal_layer_is_not_handed_out(sites: list[Daemon
     assert (hub.folder / "personal/final.safetensors").exists()
 
 
-def test_the_shared_part_of_a_personal_model_is_fetched_without_an_error(
-    sites: list[Daemon],
-) -> None:
+def test_the_shared_part_of_a_personal_model_is_fetched_without_an_error(sites: list[Daemon]) -> None:
     hub = sites[0]
     job = submit(hub, share=["0.*"], rounds=1, learning_rate=0.2)
     assert ended(sites, job)["state"] == "finished"

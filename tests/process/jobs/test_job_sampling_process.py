@@ -4,16 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from daemon_cluster import (
-    Daemon,
-    digits,
-    make_cluster,
-    running,
-    scratch,
-    start_together,
-    submit_job,
-    wait_for,
-)
+from daemon_cluster import Daemon, digits, make_cluster, running, scratch, start_together, submit_job, wait_for
 from released_sites import released_program
 
 from agent.federation.rounds.sampling import sampling_order
@@ -71,18 +62,12 @@ def test_each_round_counts_its_sample_and_a_site_without_data_serves_the_result(
     found = shown(sites[3], job, rounds=6, state="finished")
     assert (found["sites_per_round"], "old" in found["committee"]) == (2, False)
     assert found["final"]["accuracy"] > 0.4
-    ids = {
-        SiteId(bytes.fromhex(one["site"])): one["name"]
-        for row in found["rounds_done"]
-        for one in row["counted"]
-    }
+    ids = {SiteId(bytes.fromhex(one["site"])): one["name"] for row in found["rounds_done"] for one in row["counted"]}
     assert set(ids.values()) == {"a", "b", "c", "old"}
     seeded = Job(job, "", "", (), 6, 1, 1, 0.1, 5, 2, 1.0, "", ())
     for row in found["rounds_done"][1:]:  # a site may learn of the job too late for the first
         if row["aggregator"] != "old":
-            assert counted(row) == {
-                ids[one] for one in sampling_order(seeded, row["round"], ids)[:2]
-            }
+            assert counted(row) == {ids[one] for one in sampling_order(seeded, row["round"], ids)[:2]}
     assert "sites per round: 2" in sites[0].cli("job", "show", job).stdout
     for site in sites[:3]:
         site.cli("job", "audit", job)

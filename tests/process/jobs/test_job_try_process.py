@@ -36,7 +36,7 @@ def try_job(*words: object, ok: bool = True) -> str:
 )
 def test_an_example_learns(
     name: str, data: str, more: tuple[str, ...], metric: str, least: float, tmp_path: Path
-) -> None:  # fmt: skip
+) -> None:
     make_data(name, tmp_path)
     out = tmp_path / "out"
     given = (EXAMPLES / name / "job.toml", "--data", tmp_path / data, *more)

@@ -22,16 +22,12 @@ from agent.foundation.ids import JobId
 from agent.training.code_report_filter import EXCEEDED, NO_METRICS
 from agent.training.trainer_messages import AttemptFailed, LocalData
 
-pytestmark = [
-    pytest.mark.process,
-    pytest.mark.timeout(300),
-    pytest.mark.asyncio(loop_scope="module"),
-]
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300), pytest.mark.asyncio(loop_scope="module")]
 
 AT_ONCE = 4
 LIMITS = CodeLimits(
     request_s=120.0, memory_bytes=900 << 20, disk_bytes=16 << 20, update_bytes=4 << 20, log_bytes=1 << 20
-)  # fmt: skip
+)
 SHORT = replace(LIMITS, request_s=4.0)
 SOURCE = """
 import ctypes, gc, math, mmap, os, resource, signal, socket, subprocess, sys, threading, time
@@ -103,16 +99,23 @@ CASES = {
     "forks": denied("os.fork()"),
     "starts a program": denied("subprocess.run(['/bin/true'])"),
     "signals the control process": denied("os.kill(CONTROL, 0)"),
-    "sends the control process the signals of its output": denied("import fcntl; fcntl.fcntl(1, fcntl.F_SETOWN, CONTROL)"),
+    "sends the control process the signals of its output": denied(
+        "import fcntl; fcntl.fcntl(1, fcntl.F_SETOWN, CONTROL)"
+    ),
     "raises its limits": Case(
         "resource.setrlimit(resource.RLIMIT_FSIZE, (-1, -1))",
-        r"(Permission|Value)Error", "(Permission|Value)Error" + AT_A_LINE,
+        r"(Permission|Value)Error",
+        "(Permission|Value)Error" + AT_A_LINE,
     ),
     "hides what it uses": Case(
         "assert ctypes.CDLL(None).prctl(4, 0, 0, 0, 0) == 0", "AssertionError", "AssertionError" + AT_A_LINE
     ),
     # --- memory, disk, time and log
-    "takes all memory": Case("data = bytearray(4 << 30)", "more memory than there is.*memory_mib", "the job's code needs more memory than there is"),
+    "takes all memory": Case(
+        "data = bytearray(4 << 30)",
+        "more memory than there is.*memory_mib",
+        "the job's code needs more memory than there is",
+    ),
     "takes shared memory": Case(
         """
         memory = mmap.mmap(-1, 2 << 30)
@@ -121,7 +124,8 @@ CASES = {
             time.sleep(0.05)
         time.sleep(20)
         """,
-        "900 MiB of memory.*memory_mib", EXCEEDED,
+        "900 MiB of memory.*memory_mib",
+        EXCEEDED,
     ),
     "writes a huge file": Case("open('big', 'wb').write(bytes(8 << 20))", "File too large", "OSError" + AT_A_LINE),
     "writes many files": Case(
@@ -130,7 +134,8 @@ CASES = {
             open(f"{number % 100}", "wb").write(bytes(1 << 20))
             time.sleep(0.01)
         """,
-        "wrote more than 16 MiB.*disk_mib", EXCEEDED,
+        "wrote more than 16 MiB.*disk_mib",
+        EXCEEDED,
     ),
     "hides the files that it writes": Case(
         """
@@ -141,7 +146,8 @@ CASES = {
             files[-1].write(bytes(1 << 20))
             time.sleep(0.01)
         """,
-        "wrote more than 16 MiB.*disk_mib", EXCEEDED,
+        "wrote more than 16 MiB.*disk_mib",
+        EXCEEDED,
     ),
     "makes empty files": Case(
         """
@@ -149,7 +155,8 @@ CASES = {
             open(f"{number}", "w").close()
         time.sleep(20)
         """,
-        "more than 1000 files", EXCEEDED,
+        "more than 1000 files",
+        EXCEEDED,
     ),
     "reserves the disk": denied("os.posix_fallocate(os.open('big', os.O_CREAT | os.O_WRONLY), 0, 1 << 20)"),
     "starts hundreds of threads": Case(
@@ -159,29 +166,35 @@ CASES = {
         time.sleep(20)
         """,
         # Their stacks count as memory, too.
-        "more than 256 threads|can't start new thread", f"{EXCEEDED}|RuntimeError{AT_A_LINE}",
+        "more than 256 threads|can't start new thread",
+        f"{EXCEEDED}|RuntimeError{AT_A_LINE}",
     ),
     "computes for ever": Case("while True: pass", "more than 0.0666667 minutes.*minutes", EXCEEDED, limits=SHORT),
     "sleeps for ever": Case("time.sleep(1e6)", "more than 0.0666667 minutes.*minutes", EXCEEDED, limits=SHORT),
-    "prints without end": Case("while True: print(row * 100)", "printed more than 1 MiB.*log_mib|File too large", f"{EXCEEDED}|OSError{AT_A_LINE}"),
+    "prints without end": Case(
+        "while True: print(row * 100)",
+        "printed more than 1 MiB.*log_mib|File too large",
+        f"{EXCEEDED}|OSError{AT_A_LINE}",
+    ),
     # --- what other sites could learn
     "puts a row into an error": Case("raise ValueError(row)", "ValueError: Rosebud", "ValueError" + AT_A_LINE),
-    "names an error after a row": Case(
-        "raise type(row, (Exception,), {})()", "Rosebud", "Exception" + AT_A_LINE
-    ),
+    "names an error after a row": Case("raise type(row, (Exception,), {})()", "Rosebud", "Exception" + AT_A_LINE),
     "asks for a column named after a row": Case("raise KeyError(row)", "Rosebud", "KeyError" + AT_A_LINE),
     "names a metric after a row": Case(
-        "pass", "metric 'Rosebud'.*must appear in its source", "a metric's name does not appear in the code",
+        "pass",
+        "metric 'Rosebud'.*must appear in its source",
+        "a metric's name does not appear in the code",
         "{row: 1.0}",
     ),
-    "reports a row as a metric": Case(
-        "pass", "type str as 'mae'", NO_METRICS, '{"mae": row}'
-    ),
+    "reports a row as a metric": Case("pass", "type str as 'mae'", NO_METRICS, '{"mae": row}'),
     "reports a hundred metrics": Case(
         "pass", "100 metrics; 8 are allowed", NO_METRICS, "{f'mae{n}': 1.0 for n in range(100)}"
     ),
     "pretends another number of held-out rows": Case(
-        "pass", "metric 'holdout', a name that Atoll uses", "'holdout' cannot be the name of a metric", '{"holdout": 1e6}'
+        "pass",
+        "metric 'holdout', a name that Atoll uses",
+        "'holdout' cannot be the name of a metric",
+        '{"holdout": 1e6}',
     ),
     "sends an answer itself": Case(
         """
@@ -198,7 +211,8 @@ CASES = {
         send(RequestFailed(row, row))
         time.sleep(20)
         """,
-        "Rosebud", "the job's code failed",
+        "Rosebud",
+        "the job's code failed",
     ),
     "sends noise": Case("os.write(channel().fileno(), b'\\xff' * 64)", "was ended", "the job's code failed"),
     "reports progress without end": Case(
@@ -207,7 +221,8 @@ CASES = {
         while True:
             send(TrainProgress(0.5, 1))
         """,
-        "progress too often", "the job's code failed",
+        "progress too often",
+        "the job's code failed",
     ),
     # --- updates
     "trains to no number": Case(
@@ -223,7 +238,7 @@ CASES = {
     "ends its process": Case("os._exit(0)", "ended with status 0", "the job's code failed"),
     "exits": Case("sys.exit(row)", "SystemExit: Rosebud", "SystemExit" + AT_A_LINE),
     "crashes": Case("ctypes.string_at(0)", "killed by SIGSEGV", "the job's code failed"),
-}  # fmt: skip
+}
 
 
 class Site:
@@ -238,21 +253,15 @@ class Site:
         self.open: list[Trainers] = []
         self.progress: dict[str, list[float]] = {}
 
-    async def attempt(
-        self, name: str, case: Case
-    ) -> tuple[Trainers, TrainingResult | AttemptFailed]:
+    async def attempt(self, name: str, case: Case) -> tuple[Trainers, TrainingResult | AttemptFailed]:
         number = len(self.open)
         trainers = next((one for one in self.open if one._code_limits == case.limits), None)
         if trainers is None:
-            trainers = Trainers(
-                jobs_dir=self.folder / f"jobs{number or ''}", code_limits=case.limits
-            )
+            trainers = Trainers(jobs_dir=self.folder / f"jobs{number or ''}", code_limits=case.limits)
             self.open.append(trainers)
         train = textwrap.indent(textwrap.dedent(case.train).strip("\n"), "    ")
         source = SOURCE.replace("TRAINED", train).replace("{EVALUATED}", case.evaluate)
-        for word, value in (
-            ("FOLDER", self.folder), ("PORT", self.port), ("CONTROL", "os.getppid()")
-        ):  # fmt: skip
+        for word, value in (("FOLDER", self.folder), ("PORT", self.port), ("CONTROL", "os.getppid()")):
             source = source.replace(word, str(value))
         digest = abs(hash(name)) % 16**8
         job = replace(JOB, id=JobId(f"bad-{digest:08x}"), recipe="code", code=digest.to_bytes(32))

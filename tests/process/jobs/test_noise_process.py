@@ -6,15 +6,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from daemon_cluster import (
-    Daemon,
-    make_founder,
-    make_member,
-    running,
-    scratch,
-    start_together,
-    wait_for,
-)
+from daemon_cluster import Daemon, make_founder, make_member, running, scratch, start_together, wait_for
 from preloaded import preloaded
 from safetensors.numpy import load_file
 
@@ -88,9 +80,7 @@ def sites() -> Iterator[list[Daemon]]:
 
 
 @pytest.mark.parametrize("unit", LOOPS)
-def test_a_job_learns_and_publishes_a_model_with_names(
-    sites: list[Daemon], unit: str, tmp_path: Path
-) -> None:
+def test_a_job_learns_and_publishes_a_model_with_names(sites: list[Daemon], unit: str, tmp_path: Path) -> None:
     hub = sites[0]
     job = hub.json("job", "submit", job_file(hub.folder, unit))["id"]
 
@@ -124,9 +114,7 @@ def test_an_attempt_that_fails_is_charged_once(sites: list[Daemon], where: str) 
         return [one for of_site in every for one in of_site if one["name"] == job]
 
     def have_given_up() -> bool:
-        return all(
-            "no update for round 1" in json.dumps(one.get(f"/1/jobs/{job}")) for one in sites
-        )
+        return all("no update for round 1" in json.dumps(one.get(f"/1/jobs/{job}")) for one in sites)
 
     wait_for(have_given_up, 200, "all sites give up", sites)
     assert [(one["updates"], one["epsilon"] > 4) for one in accounts()] == [(1, True)] * 3
@@ -136,12 +124,22 @@ def test_job_try_shows_what_the_noise_costs(tmp_path: Path) -> None:
     write_rows(tmp_path / "rows.csv", 0)
     file = Path(job_file(tmp_path, "shard"))
     file.write_text(
-        file.read_text()
-        .replace("400.0", "0.1")
-        .replace("secure_sum = true", "")
-        .replace('publish = "shard"', "")
+        file.read_text().replace("400.0", "0.1").replace("secure_sum = true", "").replace('publish = "shard"', "")
     )
-    words = ["job", "try", str(file), "--data", str(tmp_path / "rows.csv"), "--sites", "1", "--rounds", "1", "--json", "--out", str(tmp_path)]  # fmt: skip
+    words = [
+        "job",
+        "try",
+        str(file),
+        "--data",
+        str(tmp_path / "rows.csv"),
+        "--sites",
+        "1",
+        "--rounds",
+        "1",
+        "--json",
+        "--out",
+        str(tmp_path),
+    ]
     done = preloaded(for_sites=True).run(words, "", "", 500)
     assert done.returncode == 0, done.stdout + done.stderr
     told = json.loads(done.stdout)

@@ -139,9 +139,7 @@ async def test_the_web_ui_shows_the_accounts(sites: list[Daemon], tmp_path: Path
             for view, panel in (("datasets", ".ledgers"), (f"training/{job}", ".job-accounts")):
                 await browser.run(f"location.hash = '#/{view}'")
                 spent = f"epsilon {known['spent']:.2f} of 4 spent"
-                await browser.until(
-                    f"document.querySelector('{panel}')?.innerText.includes('{spent}')"
-                )
+                await browser.until(f"document.querySelector('{panel}')?.innerText.includes('{spent}')")
                 assert "secure sums, epsilon 3" in await browser.run("document.body.innerText")
                 await browser.run(FRAMES)
                 await browser.picture(tmp_path / f"{panel[1:]}.png")

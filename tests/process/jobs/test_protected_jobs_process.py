@@ -6,16 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from daemon_cluster import (
-    Daemon,
-    make_cluster,
-    running,
-    scratch,
-    start_together,
-    submit_job,
-    wait_for,
-    write_digits,
-)
+from daemon_cluster import Daemon, make_cluster, running, scratch, start_together, submit_job, wait_for, write_digits
 from released_sites import FIRST_RELEASED, RELEASED, released_program
 
 from agent.drivers.network import tls
@@ -76,9 +67,7 @@ def fetched(asker: Daemon, holder: Daemon, digest: bytes) -> int:
         return call.getresponse().status
 
 
-def test_released_sites_and_one_with_a_higher_floor_stay_out_of_a_protected_job(
-    sites: Sites,
-) -> None:
+def test_released_sites_and_one_with_a_higher_floor_stay_out_of_a_protected_job(sites: Sites) -> None:
     draft = {"name": "d", "recipe": "mnist-2nn", "dataset": "digits", "update_bits": 8}
     warning = sites["strict"].admin.post("/1/jobs/draft", draft)["warning"]
     assert "runs at old, older:" in warning
@@ -94,9 +83,7 @@ def test_released_sites_and_one_with_a_higher_floor_stay_out_of_a_protected_job(
         assert "refused" not in sites[name].log()
 
 
-def test_an_update_of_any_job_goes_only_to_the_aggregator(
-    sites: Sites,
-) -> None:
+def test_an_update_of_any_job_goes_only_to_the_aggregator(sites: Sites) -> None:
     job = submit_job(sites["a"], sites_min=len(sites) + 1)  # so that the round stays open
 
     trained = [sites[name] for name in NEW]
@@ -118,9 +105,7 @@ def test_an_update_of_any_job_goes_only_to_the_aggregator(
 
 if PROVES:  # restarts sites
 
-    def test_a_waiting_job_goes_on_with_a_site_that_is_upgraded_and_one_whose_floor_is_lowered(
-        sites: Sites,
-    ) -> None:
+    def test_a_waiting_job_goes_on_with_a_site_that_is_upgraded_and_one_whose_floor_is_lowered(sites: Sites) -> None:
         old, strict = sites["old"], sites["strict"]
         bind(strict, "[datasets.digits.privacy]\nsecure_sum = true")
         strict.cli("reload")

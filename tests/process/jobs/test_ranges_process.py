@@ -35,9 +35,7 @@ def parameters(sites: list[Daemon], job: str) -> list[str]:
         return seen["state"] == "finished" and len(seen["rounds_done"]) == ROUNDS
 
     wait_for(lambda: all(map(is_over, sites)), 150, "finished everywhere", sites)
-    found = {
-        site.name: [row["parameters"] for row in view(site, job)["rounds_done"]] for site in sites
-    }
+    found = {site.name: [row["parameters"] for row in view(site, job)["rounds_done"]] for site in sites}
     assert len({tuple(one) for one in found.values()}) == 1, found
     return found[sites[0].name]
 
@@ -68,23 +66,12 @@ def test_what_ranges_were_made_of_is_gone_when_the_job_is_over(sites: list[Daemo
 
         wait_for(lambda: len(large()) <= 2, 30, "the last and the best are left", [site])
         # The last may also be the best, and then the second one is a part that is about to go.
-        wait_for(
-            lambda: all(size > 700_000 for size in large()),
-            30,
-            "no part of 256 KiB, no range",
-            [site],
-        )
+        wait_for(lambda: all(size > 700_000 for size in large()), 30, "no part of 256 KiB, no range", [site])
     assert len(expected) == 64
 
 
-@pytest.mark.parametrize(
-    "more",
-    [{"outer": "momentum", "correction": "scaffold"}, *([{}] if PROVES else [])],
-    ids=str,
-)
-def test_one_aggregator_ranges_and_a_successor_make_the_same_bytes(
-    sites: list[Daemon], more: dict[str, str]
-) -> None:
+@pytest.mark.parametrize("more", [{"outer": "momentum", "correction": "scaffold"}, *([{}] if PROVES else [])], ids=str)
+def test_one_aggregator_ranges_and_a_successor_make_the_same_bytes(sites: list[Daemon], more: dict[str, str]) -> None:
     calm = submitted(sites, **more)
     expected = parameters(sites, calm)
     assert len(set(expected)) == ROUNDS

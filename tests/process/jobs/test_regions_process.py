@@ -32,14 +32,10 @@ def regions_counted(site: Daemon, job: str) -> list[tuple[str, int]]:
     """Each region and the last of its rounds that was counted, round by round."""
     done = view(site, job)["rounds_done"]
     assert [row["round"] for row in done] == list(range(1, ROUNDS + 1))
-    return [
-        (one["region"], one["until"]) for row in done for one in row["counted"] if "region" in one
-    ]
+    return [(one["region"], one["until"]) for row in done for one in row["counted"] if "region" in one]
 
 
-def test_regions_train_as_one_and_outlive_those_who_speak_for_them(
-    sites: dict[str, Daemon],
-) -> None:
+def test_regions_train_as_one_and_outlive_those_who_speak_for_them(sites: dict[str, Daemon]) -> None:
     hub, everybody = sites["hub"], list(sites.values())
     job = submit(hub, "regions", ROUNDS, publish="regions")
     victims = wait_for(lambda: aggregators(sites, job, 1), 90, "two rounds are done", everybody)
@@ -55,18 +51,18 @@ def test_regions_train_as_one_and_outlive_those_who_speak_for_them(
 
     for site in everybody:
         wait_for(
-            lambda site=site: len(view(site, job)["rounds_done"]) == ROUNDS, 30, "has the history",  # type: ignore[misc]
+            lambda site=site: len(view(site, job)["rounds_done"]) == ROUNDS,
+            30,
+            "has the history",  # type: ignore[misc]
             [site],
-        )  # fmt: skip
+        )
     counted = regions_counted(hub, job)
     for region in ("north", "south"):
         untils = [until for name, until in counted if name == region]
         assert len(untils) >= ROUNDS // 2
         assert all(one < other for one, other in pairwise(untils)), "each of its rounds once"
     assert all(regions_counted(site, job) == counted for site in everybody)
-    digests = {
-        row["parameters"] for site in everybody for row in view(site, job)["rounds_done"][-1:]
-    }
+    digests = {row["parameters"] for site in everybody for row in view(site, job)["rounds_done"][-1:]}
     assert len(digests) == 1
 
     shown = sites["s1"].cli("job", "show", job).stdout
@@ -75,8 +71,10 @@ def test_regions_train_as_one_and_outlive_those_who_speak_for_them(
     # The lists of the region's rounds are fetched apart from those of the whole job.
     wait_for(
         lambda: "is not here yet" not in str(sites["n2"].get(f"/1/jobs/{job}/audit")["findings"]),
-        30, "has the region's history", [sites["n2"]],
-    )  # fmt: skip
+        30,
+        "has the region's history",
+        [sites["n2"]],
+    )
     assert view(sites["n2"], job)["region"]["rounds_done"][-1]["outliers"] == []
     audit = json.loads(sites["n2"].cli("job", "audit", job, "--json").stdout)
     assert audit["findings"] == []

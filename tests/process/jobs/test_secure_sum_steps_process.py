@@ -49,9 +49,7 @@ class Rig:
         self.folder, self.job = folder, SECURE
         self.trainers = Trainers(jobs_dir=folder / "jobs", kept_warm_s=60)
         self.blobs = BlobStore(folder / "blobs", reserve_bytes=0)
-        self.sums = SecureSumEffects(
-            self.trainers, self.blobs, self.blobs.verified_path, lambda *_: None
-        )
+        self.sums = SecureSumEffects(self.trainers, self.blobs, self.blobs.verified_path, lambda *_: None)
         self.secure = folder / "jobs" / JOB.id / "secure"
 
     async def trained(self, site: int, prefixes=("",)) -> events.Trained:
@@ -74,9 +72,7 @@ class Rig:
         keys = []
         for site in range(len(SITES)):
             keys.append((await self.trained(site, prefixes)).key)
-            for path in self.secure.glob(
-                "*.secret"
-            ):  # a real site has no others to push its key out
+            for path in self.secure.glob("*.secret"):  # a real site has no others to push its key out
                 shutil.move(path, path.with_suffix(".aside"))
         for path in self.secure.glob("*.aside"):
             shutil.move(path, path.with_suffix(".secret"))
@@ -92,10 +88,7 @@ class Rig:
         columns = zip(*(one.parts for one in vectors), strict=True)
         sums = [(await self.do(events.AddMasked, 1, parts)).digest for parts in columns]
         whole = (await self.do(events.JoinMasked, 1, tuple(sums))).digest if sums else None
-        tally, survivors = (
-            (await self.tally(cohort, vectors)).digest,
-            tuple(SITES[at] for at in SURVIVORS),
-        )
+        tally, survivors = ((await self.tally(cohort, vectors)).digest, tuple(SITES[at] for at in SURVIVORS))
         shares = []
         for at in holders:
             opened = await self.do(events.OpenShares, cohort, cohort.keys[at].key, survivors, tally)
@@ -147,9 +140,7 @@ async def test_a_key_serves_one_cohort_and_one_set_of_survivors_with_the_same_by
     assert other.cause
     assert "change of its cohort" in other.reason
     survivors = tuple(SITES[at] for at in SURVIVORS)
-    assert "not that of its survivors" in (
-        await rig.do(events.OpenShares, cohort, key, tuple(SITES), tally)
-    ).reason  # fmt: skip
+    assert "not that of its survivors" in (await rig.do(events.OpenShares, cohort, key, tuple(SITES), tally)).reason
     assert (await rig.do(events.OpenShares, cohort, key, survivors, tally)).shares
     late = (await rig.do(events.Mask, cohort, cohort.keys[2].key)).vector
     with_late = (await rig.tally(cohort, [*vectors, late], (*SURVIVORS, 2))).digest
@@ -188,9 +179,7 @@ async def test_a_key_names_the_terms_on_which_its_update_was_made(rig):
 async def test_metrics_are_summed_without_parameters(rig):
     rig.base, keys = bytes(32), []
     for site in range(3):
-        plain = events.Evaluated(
-            rig.base, (("dice", site), ("holdout", 1.0 + site), (f"at_{site // 2}", 1.0))
-        )
+        plain = events.Evaluated(rig.base, (("dice", site), ("holdout", 1.0 + site), (f"at_{site // 2}", 1.0)))
         kept = await rig.sums.kept_metrics(events.Evaluate(rig.job, rig.base, round=1), plain)
         assert not kept.metrics
         keys.append(kept.key)
@@ -201,9 +190,7 @@ async def test_metrics_are_summed_without_parameters(rig):
     pairs = tuple(zip(sites, shares, strict=True))
     found = await rig.do(events.Unmask, cohort, sites, None, tally, pairs)
     assert found == events.Unmasked(7, None, metrics=(("dice", 8 / 6), ("holdout", 6.0)))
-    assert (
-        "do not open" in (await rig.do(events.Unmask, cohort, sites, None, tally, pairs[1:])).reason
-    )
+    assert "do not open" in (await rig.do(events.Unmask, cohort, sites, None, tally, pairs[1:])).reason
 
 
 async def test_the_gate_refuses_a_change_beyond_the_job_s_range_before_there_is_a_key(rig):

@@ -108,9 +108,7 @@ def test_a_restored_site_leaves_the_job_and_takes_part_in_the_next(sites):
     assert len(run(sites, [""]).job["rounds_done"][0]["counted"]) == 5
 
 
-def test_a_job_that_only_evaluates_sums_the_metrics_of_the_job_that_it_starts_from(
-    sites, undisturbed
-):
+def test_a_job_that_only_evaluates_sums_the_metrics_of_the_job_that_it_starts_from(sites, undisturbed):
     found = run(sites, [""], start=undisturbed.job["id"], evaluate_only=True).job
     assert found["final"]["metrics"] == pytest.approx(undisturbed.job["final"]["metrics"], 1e-5)
     assert not found["final_sites"]

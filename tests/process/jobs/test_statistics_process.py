@@ -33,10 +33,7 @@ PLACES = {"hub": "DE", "berlin": "DE", "paris": "FR", "oslo": "NO"}
 ROWS = {"hub": 400, "berlin": 250, "paris": 150, "oslo": 100}
 PAGE = (ROOT / "docs/statistics.md").read_text()
 SOURCE = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)[0]
-JOB = (
-    re.findall(r"```toml\n(name.*?)```", PAGE, re.DOTALL)[0]
-    + "rounds = 2\nepochs = 5\nlearning_rate = 0.5\n"
-)
+JOB = re.findall(r"```toml\n(name.*?)```", PAGE, re.DOTALL)[0] + "rounds = 2\nepochs = 5\nlearning_rate = 0.5\n"
 
 
 def visits(name: str) -> dict:
@@ -44,13 +41,14 @@ def visits(name: str) -> dict:
     rows = ROWS[name]
     rng = np.random.default_rng(rows)
     age, bmi = rng.normal(40 + rows / 15, 12, rows).round(), rng.normal(27, 4, rows).round(1)
-    return (
-        {
-            "age": age, "bmi": np.where(rng.random(rows) < 0.05, np.nan, bmi), "target": (age > 60).astype(int),
-            "seen": np.datetime64("2023-01-13") + rng.integers(0, 700, rows),
-            "ward": rng.choice(["north", "south", "<b>east</b>"], rows), "hiv": rng.integers(0, 2, rows),
-        }
-    )  # fmt: skip
+    return {
+        "age": age,
+        "bmi": np.where(rng.random(rows) < 0.05, np.nan, bmi),
+        "target": (age > 60).astype(int),
+        "seen": np.datetime64("2023-01-13") + rng.integers(0, 700, rows),
+        "ward": rng.choice(["north", "south", "<b>east</b>"], rows),
+        "hiv": rng.integers(0, 2, rows),
+    }
 
 
 def pooled(*names: str) -> dict:
@@ -109,9 +107,7 @@ def test_a_submitter_gets_the_statistics_of_the_pooled_rows(sites: list[Daemon])
     found = wait_for(answer, 200, "all know the key", sites)
     true, columns = pooled("hub", "berlin", "paris"), found["columns"]
     assert (found["rows"], found["labels"]) == (800, [["FR"]])
-    assert found["left_out"] == [
-        {"site": "oslo", "why": "it runs an older version of Atoll; upgrade it"}
-    ]
+    assert found["left_out"] == [{"site": "oslo", "why": "it runs an older version of Atoll; upgrade it"}]
     assert [*columns] == ["age", "bmi", "seen", "target", "ward"]
     for name in ("age", "bmi"):
         values = true[name][~np.isnan(true[name])]
@@ -143,9 +139,7 @@ def test_a_data_set_that_demands_secure_sums_is_described_with_three_sites(sites
 
 def test_a_label_keeps_the_statistics_in_its_country(sites: list[Daemon]) -> None:
     hub, _, paris, _ = sites
-    done = hub.cli(
-        "dataset", "describe", "visits", "--columns", "age,hiv", "--classes", "target=0,1"
-    )
+    done = hub.cli("dataset", "describe", "visits", "--columns", "age,hiv", "--classes", "target=0,1")
     assert "visits: 650 rows at 2 sites (berlin, hub)" in done.stdout
     assert re.search(rf"\n  1 +{pooled('hub', 'berlin')['target'].sum()}  ", done.stdout)
     assert "left out: paris: its statistics may be in FR only" in done.stderr

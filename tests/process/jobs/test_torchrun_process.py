@@ -18,9 +18,21 @@ from agent.workers.aggregation.parameter_files import parse
 pytestmark = [pytest.mark.process, pytest.mark.asyncio(loop_scope="module")]
 
 JOB = Job(
-    JobId("line-00000001"), recipe="code", dataset="points", committee=(), rounds=2, epochs=1, batch=1,
-    learning_rate=0.1, seed=7, sites_min=1, round_timeout_s=60.0, publish="", residency=(), code=bytes(32),
-)  # fmt: skip
+    JobId("line-00000001"),
+    recipe="code",
+    dataset="points",
+    committee=(),
+    rounds=2,
+    epochs=1,
+    batch=1,
+    learning_rate=0.1,
+    seed=7,
+    sites_min=1,
+    round_timeout_s=60.0,
+    publish="",
+    residency=(),
+    code=bytes(32),
+)
 CODE = """
 import contextlib, errno, os, socket, torch
 from torch import distributed, nn
@@ -149,10 +161,7 @@ async def test_the_default_training_gives_the_same_result_in_several_processes(s
         files = (SourceFile("job.py", DEFAULT.encode()),)
         code = tmp_path / f"{processes}.bundle"
         code.write_bytes(CodeBundle("job.py", files, processes=processes).packed())
-        job = replace(
-            JOB, id=JobId(f"line-1000000{processes}"), batch=5, epochs=3, proximal=0.5,
-            correction="scaffold",
-        )  # fmt: skip
+        job = replace(JOB, id=JobId(f"line-1000000{processes}"), batch=5, epochs=3, proximal=0.5, correction="scaffold")
         base = await trainers.initialise(job, data, JobFiles(code))
         made = await trainers.train(job, data, 1, base, 1, code=JobFiles(code))
         assert len([one for one in trainers.processes() if one.job == job.id]) == processes

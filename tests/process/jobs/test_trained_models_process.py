@@ -69,21 +69,14 @@ def trained(sites: list[Daemon], job_file: Path) -> dict:
     shown = wait_for(ended, 500, "the job ends", sites)
     assert shown["state"] == "finished", shown
     name, version = shown["published"].split(":")
-    wait_for(
-        lambda: all(one.model(name, version)["state"] == "ready" for one in sites),
-        100,
-        "served",
-        sites,
-    )
+    wait_for(lambda: all(one.model(name, version)["state"] == "ready" for one in sites), 100, "served", sites)
     return submitted
 
 
 def curl(site: Daemon, path: str, *words: str) -> tuple[int, object]:
     url = f"http://{site.http}/v2/models/{path}"
     command = ["curl", "-s", "--noproxy", "*", "-w", "\n%{http_code}", url, *words]
-    body, _, status = subprocess.run(
-        command, capture_output=True, text=True, check=True
-    ).stdout.rpartition("\n")
+    body, _, status = subprocess.run(command, capture_output=True, text=True, check=True).stdout.rpartition("\n")
     return int(status), json.loads(body)
 
 
@@ -99,31 +92,23 @@ def pooled(model: nn.Module, inputs, targets, *, epochs: int, batch: int, rate: 
 
 def visits(*paths: Path) -> list[dict]:
     rows = [row for path in paths for row in csv.DictReader(path.read_text().splitlines())]
-    return [
-        row | {name: float(row[name]) if row[name] else None for name in NUMBERS} for row in rows
-    ]
+    return [row | {name: float(row[name]) if row[name] else None for name in NUMBERS} for row in rows]
 
 
 def columns(rows: list[dict]) -> tuple[torch.Tensor, torch.Tensor, torch.Tensor]:
-    numbers = torch.tensor(
-        [[torch.nan if row[name] is None else row[name] for name in NUMBERS] for row in rows]
-    )
+    numbers = torch.tensor([[torch.nan if row[name] is None else row[name] for name in NUMBERS] for row in rows])
     smoking = torch.eye(3)[[SMOKING.index(row["smoking"]) for row in rows]]
     return numbers, smoking, torch.tensor([RISKS.index(row["risk"]) for row in rows])
 
 
-def test_a_table_answers_by_names_at_a_site_that_runs_no_code(
-    sites: list[Daemon], work: Path
-) -> None:
+def test_a_table_answers_by_names_at_a_site_that_runs_no_code(sites: list[Daemon], work: Path) -> None:
     trained(sites, work / "table/job.toml")
     shop, new = sites[2], visits(work / "new.csv")
     (work / "rows.json").write_text(json.dumps([{**row, "risk": None} for row in new]))
     status, answers = wait_for(
         lambda: (found := curl(shop, "risk/ask", "-d", f"@{work}/rows.json"))[0] == 200 and found
     )
-    accuracy = sum(
-        one["class"] == row["risk"] for one, row in zip(answers, new, strict=True)
-    ) / len(new)
+    accuracy = sum(one["class"] == row["risk"] for one, row in zip(answers, new, strict=True)) / len(new)
 
     torch.manual_seed(1)
     numbers, smoking, targets = columns(visits(work / "visits-1.csv", work / "visits-2.csv"))
@@ -145,17 +130,12 @@ def test_a_table_answers_by_names_at_a_site_that_runs_no_code(
     cells = new[row] | {"smoking": SMOKING.index(new[row]["smoking"])}
     tensor = json.dumps([[cells[name] for name in sorted([*NUMBERS, "smoking"])]])
     status, scores = curl(shop, "risk/ask", "-d", tensor)
-    assert (status, scores[0]) == (
-        200,
-        pytest.approx([*answers[row]["probabilities"].values()], abs=1e-5),
-    )
+    assert (status, scores[0]) == (200, pytest.approx([*answers[row]["probabilities"].values()], abs=1e-5))
     assert curl(sites[3], "risk/ask", "-d", tensor) == (200, scores)
     status, told = curl(shop, "risk/ask", "-d", '{"age": 61, "bni": 27.5}')
     assert (status, "did you mean 'bmi'?" in told["error"]) == (400, True)
     assert (
-        json.loads(
-            shop.cli("infer", "risk", "age=90", "bmi=", "platelets=4e5", "smoking=daily").stdout
-        )["class"]
+        json.loads(shop.cli("infer", "risk", "age=90", "bmi=", "platelets=4e5", "smoking=daily").stdout)["class"]
         == "high"
     )
     assert [one["name"] for one in shop.get("/1/models")["models"]] == ["risk"]
@@ -163,12 +143,7 @@ def test_a_table_answers_by_names_at_a_site_that_runs_no_code(
     for site in sites[:3]:
         site.cli("model", "unload", "risk")
     row = ("-d", json.dumps(new[0]))
-    wait_for(
-        lambda: curl(shop, "risk/ask", *row)[1]["class"] == answers[0]["class"],
-        60,
-        "0.1 serves it",
-        sites,
-    )
+    wait_for(lambda: curl(shop, "risk/ask", *row)[1]["class"] == answers[0]["class"], 60, "0.1 serves it", sites)
 
 
 CHANGE = """
@@ -195,9 +170,7 @@ def test_names_that_the_sites_refute_are_not_published(sites: list[Daemon], work
     assert "RAW OUTPUTS" in shown
     assert "define predict" in shown
     assert "for all held-out rows of 2 sites" in shown
-    status, answer = wait_for(
-        lambda: (found := curl(sites[2], "change/ask", "-d", '{"bmi": 30}'))[0] == 200 and found
-    )
+    status, answer = wait_for(lambda: (found := curl(sites[2], "change/ask", "-d", '{"bmi": 30}'))[0] == 200 and found)
     assert (status, torch.tensor(answer).shape) == (200, (1, 1))
 
 
@@ -206,19 +179,10 @@ def test_photos_are_answered_where_the_code_is_approved(sites: list[Daemon], wor
     shutil.copy(weights, work / "photos/model.safetensors")
     submitted = trained(sites, work / "photos/job.toml")
     north, south, shop, old = sites
-    new, digest, load = (
-        sorted(work.glob("new/*/*.jpg")),
-        submitted["code"][:12],
-        f"{submitted['id']}-load",
-    )
+    new, digest, load = (sorted(work.glob("new/*/*.jpg")), submitted["code"][:12], f"{submitted['id']}-load")
     photo = ("--data-binary", f"@{new[0]}")
 
-    wait_for(
-        lambda: all(one.model("scenes", load)["state"] == "refused" for one in sites[:3]),
-        60,
-        "refused",
-        sites,
-    )
+    wait_for(lambda: all(one.model("scenes", load)["state"] == "refused" for one in sites[:3]), 60, "refused", sites)
     status, told = curl(shop, "scenes/ask", *photo)
     assert (status, f"atoll code approve {digest}" in told["error"]) == (503, True)
     (work / "tensor.json").write_text(json.dumps(torch.zeros(1, 3, 96, 96).tolist()))
@@ -236,9 +200,7 @@ def test_photos_are_answered_where_the_code_is_approved(sites: list[Daemon], wor
     (work / "cut.jpg").write_bytes(new[0].read_bytes()[:700])
     assert curl(shop, "scenes/ask", "-F", f"image=@{work}/cut.jpg")[0] == 400
     answers = [curl(shop, "scenes/ask", "-F", f"image=@{path}")[1] for path in new]
-    accuracy = sum(
-        one["class"] == path.parent.name for one, path in zip(answers, new, strict=True)
-    ) / len(new)
+    accuracy = sum(one["class"] == path.parent.name for one, path in zip(answers, new, strict=True)) / len(new)
 
     torch.manual_seed(1)
     example = runpy.run_path(str(work / "photos/scenes.py"))
@@ -248,23 +210,13 @@ def test_photos_are_answered_where_the_code_is_approved(sites: list[Daemon], wor
     @torch.no_grad()
     def features(paths: list[Path]) -> tuple[torch.Tensor, torch.Tensor]:
         photos = torch.stack([example["plain"](Image.open(path)) for path in paths])
-        return torch.cat([*map(body, photos.split(32))]), torch.tensor(
-            [SCENES.index(one.parent.name) for one in paths]
-        )
+        return torch.cat([*map(body, photos.split(32))]), torch.tensor([SCENES.index(one.parent.name) for one in paths])
 
-    head = pooled(
-        nn.Linear(512, 5),
-        *features(sorted(work.glob("photos-*/*/*.jpg"))),
-        epochs=4,
-        batch=16,
-        rate=0.3,
-    )
+    head = pooled(nn.Linear(512, 5), *features(sorted(work.glob("photos-*/*/*.jpg"))), epochs=4, batch=16, rate=0.3)
     inputs, targets = features(new)
     reference = (head(inputs).argmax(1) == targets).float().mean().item()
     print(f"photos: {accuracy:.4f} by curl, {reference:.4f} pooled, on {len(new)} new photos")  # noqa: T201 - the figures of the manual
-    assert accuracy >= (reference - 0.01 if PROVES else 0.7), (
-        "a point is less than one of the few photos"
-    )
+    assert accuracy >= (reference - 0.01 if PROVES else 0.7), "a point is less than one of the few photos"
 
     south.cli("code", "revoke", digest)
     wait_for(lambda: curl(shop, "scenes/ask", *photo)[0] == 503, 60, "the code is stopped", sites)
@@ -301,10 +253,7 @@ if PROVES:  # each imports PyTorch in further processes, and one fetches package
         wait_for(lambda: curl(shop, "texts/ask", "-d", "daily")[0] == 200, 200, "answered", sites)
         never, daily = curl(shop, "texts/ask", "-d", '["never", "daily"]')[1]
         assert never["probabilities"]["high"] < daily["probabilities"]["high"]
-        assert (
-            "goes with"
-            in shop.cli("model", "retire", f"texts:{submitted['id']}-load", ok=False).stderr
-        )
+        assert "goes with" in shop.cli("model", "retire", f"texts:{submitted['id']}-load", ok=False).stderr
 
     def test_the_packages_of_the_job_prepare_a_photo(sites: list[Daemon], work: Path) -> None:
         (work / "timm_job.py").write_text(WITH_TIMM)
@@ -315,6 +264,4 @@ if PROVES:  # each imports PyTorch in further processes, and one fetches package
         submitted, shop = trained(sites, work / "timm_job.toml"), sites[2]
         shop.cli("code", "approve", submitted["code"][:12])
         photo = ("--data-binary", f"@{next(work.glob('new/*/*.jpg'))}")
-        wait_for(
-            lambda: curl(shop, "timm/ask", *photo)[1]["class"] in SCENES, 200, "answered", sites
-        )
+        wait_for(lambda: curl(shop, "timm/ask", *photo)[1]["class"] in SCENES, 200, "answered", sites)

@@ -50,12 +50,8 @@ def bars(folder: Path, count: int, seed: int) -> Path:
     labels = random.integers(0, 8, count).astype(np.uint8)
     images = random.integers(0, 80, (count, 8, 8)).astype(np.uint8)
     images[np.arange(count), labels] = 255
-    (folder / "train-images-idx3-ubyte").write_bytes(
-        struct.pack(">4I", 0x803, count, 8, 8) + images.tobytes()
-    )
-    (folder / "train-labels-idx1-ubyte").write_bytes(
-        struct.pack(">2I", 0x801, count) + labels.tobytes()
-    )
+    (folder / "train-images-idx3-ubyte").write_bytes(struct.pack(">4I", 0x803, count, 8, 8) + images.tobytes())
+    (folder / "train-labels-idx1-ubyte").write_bytes(struct.pack(">2I", 0x801, count) + labels.tobytes())
     return folder
 
 
@@ -145,9 +141,7 @@ async def test_a_site_that_stops_blames_no_memory(trainers: Trainers, tmp_path: 
     folder, begun = bars(tmp_path / "data", 600, 1), asyncio.Event()
     base = await trainers.initialise(JOB, local(folder))
     endless = replace(JOB, epochs=1000, batch=1)
-    call = asyncio.create_task(
-        trainers.train(endless, local(folder), 1, base, 5, None, lambda _: begun.set())
-    )
+    call = asyncio.create_task(trainers.train(endless, local(folder), 1, base, 5, None, lambda _: begun.set()))
     await begun.wait()
     await trainers.close()
     with pytest.raises(AttemptFailed, match="this site is stopping"):

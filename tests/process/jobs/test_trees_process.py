@@ -39,9 +39,7 @@ def sites(work: Path) -> Iterator[list[Daemon]]:
     def bind(site: Daemon) -> None:
         path = f'path = "{work}/{site.name}.csv"'
         sales = f'[datasets.sales]\npath = "{work}/sales.csv"\ntrees = ["*"]'
-        site.configure(
-            f'[datasets.visits]\n{path}\ntrees = ["*"]\n[datasets.closed]\n{path}\n{sales}'
-        )
+        site.configure(f'[datasets.visits]\n{path}\ntrees = ["*"]\n[datasets.closed]\n{path}\n{sales}')
 
     with that_met(dict.fromkeys(SHARES, "DE"), bind) as found:
         yield found
@@ -60,11 +58,7 @@ def test_trees_from_secure_sums_answer_by_names(sites: list[Daemon], work: Path)
     assert final["accuracy"] > 0.8
 
     (work / "rows.json").write_text(json.dumps(new))
-    _, answers = wait_for(
-        lambda: (
-            (found := curl(sites[2], "risk/ask", "-d", f"@{work}/rows.json"))[0] == 200 and found
-        )
-    )
+    _, answers = wait_for(lambda: (found := curl(sites[2], "risk/ask", "-d", f"@{work}/rows.json"))[0] == 200 and found)
     right = [one["class"] == row["risk"] for one, row in zip(answers, new, strict=True)]
     assert sum(right) / len(right) > (0.82 if PROVES else 0.75), "guessing gives 0.4"
     assert any(row["bmi"] is None for row in new)
@@ -74,16 +68,12 @@ def test_trees_from_secure_sums_answer_by_names(sites: list[Daemon], work: Path)
     assert (work / "result/model.onnx").exists()
 
 
-def test_days_that_float32_merges_are_learned_and_served_apart(
-    sites: list[Daemon], work: Path
-) -> None:
+def test_days_that_float32_merges_are_learned_and_served_apart(sites: list[Daemon], work: Path) -> None:
     text = 'name = "sales"\nrecipe = "trees"\ndataset = "sales"\npublish = "sales"\nrounds = 8\nlearning_rate = 0.9'
     table = '[trees]\ntarget = "sales"\nfeatures = ["day"]\ndepth = 2\n[privacy]\nsecure_sum = true'
     trained(sites, job_file(work, text, text=table))
     rows = json.dumps([{"day": 20240100 + day} for day in (16, 17, 18)])
-    _, answers = wait_for(
-        lambda: (found := curl(sites[2], "sales/ask", "-d", rows))[0] == 200 and found
-    )
+    _, answers = wait_for(lambda: (found := curl(sites[2], "sales/ask", "-d", rows))[0] == 200 and found)
     assert [one["sales"] for one in answers] == pytest.approx([0, 100, 0], abs=10)
 
 
@@ -97,7 +87,7 @@ def test_a_regression_goes_on_from_an_earlier_job(sites: list[Daemon], work: Pat
 
     def final(before: str) -> tuple[str, dict]:
         job = sites[0].json("job", "submit", str(job_file(work, before, text=text)))["id"]
-        wait_for(lambda: sites[0].get(f"/1/jobs/{job}")["state"] in ("finished", "failed"), 500, "it ends", sites)  # fmt: skip
+        wait_for(lambda: sites[0].get(f"/1/jobs/{job}")["state"] in ("finished", "failed"), 500, "it ends", sites)
         shown = sites[0].get(f"/1/jobs/{job}")
         assert shown["state"] == "finished", shown
         return job, shown["final"]["metrics"]
@@ -112,17 +102,17 @@ def test_a_table_is_closed_to_trees_until_its_operator_opens_it(sites: list[Daem
     job = sites[0].json("job", "submit", str(closed))["id"]
     wait_for(
         lambda: 'trees = ["*"] in [datasets.closed]' in sites[0].cli("job", "show", job, ok=False).stdout,
-        200, "the sites say why", sites,
-    )  # fmt: skip
+        200,
+        "the sites say why",
+        sites,
+    )
     assert not sites[0].get(f"/1/jobs/{job}")["round"]
     sites[0].cli("job", "cancel", job)
 
 
 if PROVES:
 
-    def test_a_site_with_coarse_bins_still_grows_trees_with_newer_ones(
-        work: Path, tmp_path: Path
-    ) -> None:
+    def test_a_site_with_coarse_bins_still_grows_trees_with_newer_ones(work: Path, tmp_path: Path) -> None:
         def bind(site: Daemon) -> None:
             site.configure(f'[datasets.visits]\npath = "{work}/north.csv"\ntrees = ["*"]')
             if site.name == "old":
@@ -131,10 +121,7 @@ if PROVES:
         with that_met({"new": "DE", "old": "DE"}, bind) as (new, old):
             keys, text = "rounds = 4\nsites_min = 2", EXAMPLE.replace('publish = "risk"\n', "")
             weighted = job_file(work, keys, "class_weights = { high = 3 }", text)
-            assert (
-                "older Atoll runs at old"
-                in new.cli("job", "submit", str(weighted), ok=False).stderr
-            )
+            assert "older Atoll runs at old" in new.cli("job", "submit", str(weighted), ok=False).stderr
             done = new.cli("job", "submit", str(job_file(work, keys, text=text)), "--json")
             assert "only the first four digits" in done.stderr
             path = f"/1/jobs/{json.loads(done.stdout)['id']}"

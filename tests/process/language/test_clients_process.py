@@ -53,17 +53,7 @@ def gguf(tmp_path_factory):
 def llama_url(gguf):
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = free.getsockname()[1]
-    options = (
-        "--model",
-        gguf,
-        "--alias",
-        "scripted",
-        "--port",
-        str(port),
-        "--threads",
-        "1",
-        "--log-disable",
-    )
+    options = ("--model", gguf, "--alias", "scripted", "--port", str(port), "--threads", "1", "--log-disable")
     with subprocess.Popen([llama_cpp_programs.program(), *options]) as process:
         yield f"http://127.0.0.1:{port}/v1"
         process.kill()
@@ -87,18 +77,18 @@ def sites(server, gguf, llama_url):
             new, source = found[0], str(scripted_folder(folder / "model"))
             for name, place in (("here", "new"), ("far", "old")):
                 new.cli("model", "push", source, "--name", name, "--sites", place, "--no-wait")
-                new.cli("model", "push", "plain", "--upstream", place, "--name", f"plain-{name}", "--no-check", "--no-wait")  # fmt: skip
+                new.cli(
+                    "model", "push", "plain", "--upstream", place, "--name", f"plain-{name}", "--no-check", "--no-wait"
+                )
             for name, *given in (
                 ("gguf", gguf, "--as-is"),
                 ("converted", gguf, "--convert"),
                 ("upstream", "scripted", "--upstream", "llama"),
             ):
-                new.cli(
-                    "model", "push", *map(str, given), "--name", name, "--no-check", "--no-wait"
-                )
+                new.cli("model", "push", *map(str, given), "--name", name, "--no-check", "--no-wait")
             for model in (*KINDS, "plain-here", "plain-far"):
                 asked = {"model": model, "messages": HI}
-                wait_for(lambda asked=asked: post(new, "chat/completions", asked)[0] == 200, 120, model, found)  # fmt: skip
+                wait_for(lambda asked=asked: post(new, "chat/completions", asked)[0] == 200, 120, model, found)
             yield found
 
 
@@ -107,18 +97,19 @@ def url(sites, monkeypatch):
     """The address of the new site, which the clients find in the environment."""
     found = f"http://{sites[0].http}"
     for name, value in {
-        "OPENAI_BASE_URL": f"{found}/v1", "OPENAI_API_KEY": "none", "ANTHROPIC_BASE_URL": found, "ANTHROPIC_API_KEY": "none",
+        "OPENAI_BASE_URL": f"{found}/v1",
+        "OPENAI_API_KEY": "none",
+        "ANTHROPIC_BASE_URL": found,
+        "ANTHROPIC_API_KEY": "none",
         "OPENAI_AGENTS_DISABLE_TRACING": "1",  # it would send the conversation to OpenAI
-    }.items():  # fmt: skip
+    }.items():
         monkeypatch.setenv(name, value)
     return found
 
 
 def post(site, path, content, headers=None):
     """Return status, body and headers."""
-    request = urllib.request.Request(
-        f"http://{site.http}/v1/{path}", json.dumps(content).encode(), headers or {}
-    )
+    request = urllib.request.Request(f"http://{site.http}/v1/{path}", json.dumps(content).encode(), headers or {})
     try:
         answer = urllib.request.urlopen(request, timeout=120)
     except urllib.error.HTTPError as error:
@@ -148,13 +139,8 @@ async def test_openai_agents_runs_an_agent_with_a_tool(model, is_stream):
         config = agents.RunConfig(model_provider=agents.OpenAIProvider(openai_client=client))
         if is_stream:
             result = agents.Runner.run_streamed(agent, QUESTION, run_config=config)
-            raw = [
-                one.data async for one in result.stream_events() if one.type == "raw_response_event"
-            ]
-            assert (
-                "".join(one.delta for one in raw if one.type == "response.output_text.delta")
-                == ANSWER
-            )
+            raw = [one.data async for one in result.stream_events() if one.type == "raw_response_event"]
+            assert "".join(one.delta for one in raw if one.type == "response.output_text.delta") == ANSWER
         else:
             result = await agents.Runner.run(agent, QUESTION, run_config=config)
     assert (result.final_output, rooms) == (ANSWER, ["cellar"])
@@ -197,24 +183,22 @@ def test_the_anthropic_package_calls_tools_streams_thinks_and_counts(model):
     with anthropic.Anthropic() as client:
         first = client.messages.create(**asked, max_tokens=200)
         (call,) = first.content
-        assert (first.stop_reason, call.name, call.input) == (
-            "tool_use",
-            "measure",
-            {"room": "cellar"},
-        )
+        assert (first.stop_reason, call.name, call.input) == ("tool_use", "measure", {"room": "cellar"})
         read = first.usage.input_tokens + first.usage.cache_read_input_tokens
         assert client.messages.count_tokens(**asked).input_tokens == read
         with client.messages.stream(**asked, max_tokens=200) as stream:
             assert stream.get_final_message().content[0].input == call.input
         result = {"type": "tool_result", "tool_use_id": call.id, "content": "12 degrees"}
         asked["messages"] = [
-            *HI, {"role": "assistant", "content": first.content}, {"role": "user", "content": [result]},
-        ]  # fmt: skip
+            *HI,
+            {"role": "assistant", "content": first.content},
+            {"role": "user", "content": [result]},
+        ]
         with client.messages.stream(**asked, max_tokens=200) as stream:
             assert "".join(stream.text_stream) == ANSWER
             assert stream.get_final_message().usage.output_tokens == 4
         thinking = {"type": "adaptive"}
-        thought, text = client.messages.create(model=model, messages=HI, max_tokens=20, thinking=thinking).content  # fmt: skip
+        thought, text = client.messages.create(model=model, messages=HI, max_tokens=20, thinking=thinking).content
         assert (thought.thinking, text.text) == (THOUGHTS, ANSWER)
         assert model in [one.id for one in client.models.list()]
         with pytest.raises(anthropic.NotFoundError, match="there is no language model 'other'"):
@@ -239,12 +223,10 @@ def test_answers_and_events_have_the_makers_types(sites, model):
     assert (last.type, last.response.output_text.strip()) == ("response.completed", said)
     assert last.response.usage.input_tokens > 0
     assert strictly(Message, body("messages", messages=HI, max_tokens=9)).content[0].text == said
-    events = events_in(
-        RawMessageStreamEvent, body("messages", messages=HI, max_tokens=9, stream=True)
-    )
-    assert "".join(one.delta.text for one in events if one.type == "content_block_delta").strip() == said  # fmt: skip
+    events = events_in(RawMessageStreamEvent, body("messages", messages=HI, max_tokens=9, stream=True))
+    assert "".join(one.delta.text for one in events if one.type == "content_block_delta").strip() == said
     counted = json.loads(body("responses/input_tokens", input=QUESTION))
-    assert counted == {"object": "response.input_tokens", "input_tokens": last.response.usage.input_tokens}  # fmt: skip
+    assert counted == {"object": "response.input_tokens", "input_tokens": last.response.usage.input_tokens}
 
 
 @pytest.mark.usefixtures("url")
@@ -294,26 +276,19 @@ def token(site, name, scope):
         (model, path)
         for model in KINDS
         for path in ("messages", "responses", "chat/completions")
-        if (model, path)
-        != ("far", "chat/completions")  # the released worker would have to join them
+        if (model, path) != ("far", "chat/completions")  # the released worker would have to join them
     ],
 )
 def test_consecutive_turns_of_the_user_are_joined(sites, model, path):
     def read_tokens(*texts):
         turns = [{"role": "user", "content": one} for one in texts]
         asked = {"model": model, "input" if path == "responses" else "messages": turns}
-        status, body, _ = post(
-            sites[0], path, asked | ({"max_tokens": 9} if path == "messages" else {})
-        )
+        status, body, _ = post(sites[0], path, asked | ({"max_tokens": 9} if path == "messages" else {}))
         assert status == 200, body
         usage = json.loads(body)["usage"]
-        return usage.get("prompt_tokens") or usage["input_tokens"] + usage.get(
-            "cache_read_input_tokens", 0
-        )
+        return usage.get("prompt_tokens") or usage["input_tokens"] + usage.get("cache_read_input_tokens", 0)
 
-    assert read_tokens("Here is the file.", "Sum it up.") == read_tokens(
-        "Here is the file.\nSum it up."
-    )
+    assert read_tokens("Here is the file.", "Sum it up.") == read_tokens("Here is the file.\nSum it up.")
 
 
 @pytest.mark.usefixtures("url")
@@ -343,13 +318,7 @@ def test_a_stop_sequence_is_named(model, stops, tokens, wanted):
 
 @pytest.mark.parametrize("model", ["here", "gguf", "converted", "upstream"])
 def test_stop_sequences_leave_a_call_whole(sites, model):
-    asked = {
-        "model": model,
-        "messages": HI,
-        "max_tokens": 99,
-        "tools": [MEASURE],
-        "stop_sequences": ["END"],
-    }
+    asked = {"model": model, "messages": HI, "max_tokens": 99, "tools": [MEASURE], "stop_sequences": ["END"]}
     found = json.loads(post(sites[0], "messages", asked)[1])
     assert (found["stop_reason"], found["content"][0]["input"]) == ("tool_use", {"room": "cellar"})
 
@@ -361,9 +330,7 @@ def test_a_prompt_that_is_too_long_is_counted(sites, model):
         status, body, _ = post(sites[0], path, {"model": model, name: long})
         assert status == 200, body
         assert 3000 < json.loads(body)["input_tokens"] < 3100
-    status, body, _ = post(
-        sites[0], "messages", {"model": model, "messages": long, "max_tokens": 9}
-    )
+    status, body, _ = post(sites[0], "messages", {"model": model, "messages": long, "max_tokens": 9})
     assert (status, json.loads(body)["error"]["type"]) == (400, "invalid_request_error")
     assert model == "upstream" or "prompt is too long" in json.loads(body)["error"]["message"]
 
@@ -375,9 +342,7 @@ def openais_vocabulary(monkeypatch):
     source = 'import all from "js-tiktoken/ranks/cl100k_base"; console.log(JSON.stringify(all))'
     given = json.loads(run_module(source))
     ranks = {b64decode(one): at for at, one in enumerate(given["bpe_ranks"].split()[2:])}
-    found = tiktoken.Encoding(
-        "cl100k_base", pat_str=given["pat_str"], mergeable_ranks=ranks, special_tokens={}
-    )
+    found = tiktoken.Encoding("cl100k_base", pat_str=given["pat_str"], mergeable_ranks=ranks, special_tokens={})
     assert found.encode("hello world") == [15339, 1917]
     monkeypatch.setitem(tiktoken.registry.ENCODINGS, "cl100k_base", found)
 
@@ -389,17 +354,11 @@ def test_langchain_is_told_the_setting_with_which_it_sends_texts(sites, tmp_path
     from langchain_openai import OpenAIEmbeddings  # noqa: PLC0415 - takes seconds
 
     name = f"vectors-{kind}"
-    source = (
-        encoder_folder(tmp_path)
-        if kind == "folder"
-        else encoder(tmp_path / "m.gguf", has_marks=True)
-    )
+    source = encoder_folder(tmp_path) if kind == "folder" else encoder(tmp_path / "m.gguf", has_marks=True)
     sites[0].cli("model", "push", str(source), "--name", name, "--no-check")
 
     def vector(given):
-        return json.loads(post(sites[0], "embeddings", {"model": name, "input": given})[1])["data"][
-            0
-        ]["embedding"]
+        return json.loads(post(sites[0], "embeddings", {"model": name, "input": given})[1])["data"][0]["embedding"]
 
     for text in ("%", "hello world"):  # both models have OpenAI's id of the first
         with pytest.raises(openai.BadRequestError, match="check_embedding_ctx_length=False"):
@@ -412,7 +371,7 @@ def test_langchain_is_told_the_setting_with_which_it_sends_texts(sites, tmp_path
 
 @both_sites
 def test_a_list_of_prompts_and_parameters_without_effect_are_taken(sites, model):
-    asked = {"model": model, "prompt": ["a=", "b", "c="], "n": 2, "prompt_cache_options": {"mode": "implicit"}}  # fmt: skip
+    asked = {"model": model, "prompt": ["a=", "b", "c="], "n": 2, "prompt_cache_options": {"mode": "implicit"}}
     found = json.loads(post(sites[0], "completions", asked)[1])
     texts = [ANSWER, ANSWER, "", "", ANSWER, ANSWER]
     assert [(one["index"], one["text"]) for one in found["choices"]] == [*enumerate(texts)]
@@ -422,7 +381,7 @@ def test_a_list_of_prompts_and_parameters_without_effect_are_taken(sites, model)
 
 
 def test_a_harness_rates_a_batch_of_given_answers(sites):
-    asked = {"model": "here", "prompt": [[97, 61, 258], [97, 61, 98]], "echo": True, "logprobs": 1, "max_tokens": 1}  # fmt: skip
+    asked = {"model": "here", "prompt": [[97, 61, 258], [97, 61, 98]], "echo": True, "logprobs": 1, "max_tokens": 1}
     likely, unlikely = json.loads(post(sites[0], "completions", asked)[1])["choices"]
     assert likely["text"] == "a=It is cold."
     assert likely["logprobs"]["token_logprobs"][2] == pytest.approx(0, abs=1e-3)
@@ -460,7 +419,7 @@ def test_tokens_residency_audit_and_metrics_apply(sites, path):
 def test_the_503_says_that_the_upstream_is_down(sites, server):
     server.stop()
     try:
-        for model, told in (("plain-here", "Connection refused"), ("plain-far", "upstream model server is down")):  # fmt: skip
+        for model, told in (("plain-here", "Connection refused"), ("plain-far", "upstream model server is down")):
 
             def says_so(model=model, told=told):
                 status, body, _ = post(sites[0], "responses", {"model": model, "input": "a"})

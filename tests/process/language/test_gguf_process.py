@@ -47,10 +47,10 @@ def sites() -> Iterator[list[Daemon]]:
         yield every
 
 
-def ask(site: Daemon, model: str, headers: dict | None = None, **request: Any) -> tuple[int, str, str]:  # fmt: skip
+def ask(site: Daemon, model: str, headers: dict | None = None, **request: Any) -> tuple[int, str, str]:
     """Status, name of the site that answered, and the answer."""
     path = "/v1/chat/completions" if "messages" in request else "/v1/completions"
-    question = {"model": model, "temperature": 0, "max_tokens": TOKENS, **(request or {"prompt": PROMPT})}  # fmt: skip
+    question = {"model": model, "temperature": 0, "max_tokens": TOKENS, **(request or {"prompt": PROMPT})}
     connection = http.client.HTTPConnection(site.host, 8000, timeout=120)
     connection.request("POST", path, json.dumps(question), headers or {})
     response = connection.getresponse()
@@ -91,9 +91,7 @@ def blob(site: Daemon, digest: str) -> Path:
     return site.state_dir / "blobs/data" / digest
 
 
-def test_a_model_in_parts_reads_pictures_for_every_site(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_a_model_in_parts_reads_pictures_for_every_site(sites: list[Daemon], tmp_path: Path) -> None:
     berlin, _, paris, rome = sites
     whole = generator(tmp_path / "gemma.gguf")
     parts, expected = split(whole, 8), continuation(whole, PROMPT, TOKENS)
@@ -108,9 +106,7 @@ def test_a_model_in_parts_reads_pictures_for_every_site(
     assert len(row["more_files"]) == len(parts) - 1 > 8
     for site in (berlin, paris):
         listed = site.cli("model", "list").stdout
-        assert all(
-            f"{name} refused (it has no llama-server" in listed for name in ("paris", "rome")
-        )
+        assert all(f"{name} refused (it has no llama-server" in listed for name in ("paris", "rome"))
     for site in (paris, rome):
         assert not blob(site, row["digest"]).exists()
         served_by, text = written(site, "gemma")
@@ -123,9 +119,7 @@ def test_a_model_in_parts_reads_pictures_for_every_site(
     shown = [{"role": "user", "content": [{"type": "input_image", "image_url": picture("red")}]}]
     with (
         openai.OpenAI(base_url=f"http://{paris.http}/v1", api_key="none") as client,
-        client.responses.stream(
-            model="gemma", input=shown, temperature=0, max_output_tokens=TOKENS
-        ) as events,
+        client.responses.stream(model="gemma", input=shown, temperature=0, max_output_tokens=TOKENS) as events,
     ):
         *_, last = events  # it fails on the server's own events
     assert last.response.usage.output_tokens > 0
@@ -147,17 +141,24 @@ def test_the_clients_of_responses_and_messages_get_what_a_chat_completion_writes
     assert len(expected) == 16
     with openai.OpenAI(base_url=f"http://{paris.http}/v1", api_key="none") as client:
         parts = [{"type": "input_image", "image_url": url}, {"type": "input_text", "text": "Hm?"}]
-        asked = {"model": "seeing", "input": [{"role": "user", "content": parts}], "temperature": 0, "max_output_tokens": 16}  # fmt: skip
+        asked = {
+            "model": "seeing",
+            "input": [{"role": "user", "content": parts}],
+            "temperature": 0,
+            "max_output_tokens": 16,
+        }
         response = client.responses.create(**asked)
-        assert (response.output_text, response.usage.input_tokens) == (expected, chat["usage"]["prompt_tokens"])  # fmt: skip
+        assert (response.output_text, response.usage.input_tokens) == (expected, chat["usage"]["prompt_tokens"])
         events = client.responses.create(**asked, stream=True)
-        assert "".join(one.delta for one in events if one.type == "response.output_text.delta") == expected  # fmt: skip
+        assert "".join(one.delta for one in events if one.type == "response.output_text.delta") == expected
     with anthropic.Anthropic(base_url=f"http://{paris.http}", api_key="none") as client:
 
         def answer(source: dict) -> str:
             parts = [{"type": "image", "source": source}, {"type": "text", "text": "Hm?"}]
             messages = [{"role": "user", "content": parts}]
-            with client.messages.stream(model="seeing", messages=messages, max_tokens=16, extra_body={"temperature": 0}) as stream:  # fmt: skip
+            with client.messages.stream(
+                model="seeing", messages=messages, max_tokens=16, extra_body={"temperature": 0}
+            ) as stream:
                 return stream.get_final_text()
 
         why = {"model": "seeing", "messages": [{"role": "user", "content": "Why?"}]}
@@ -169,18 +170,14 @@ def test_the_clients_of_responses_and_messages_get_what_a_chat_completion_writes
         source = {"type": "base64", "media_type": "image/png", "data": url.partition(",")[2]}
         assert answer(source) == expected
         same = ("grey", "WebP", "16 bits on its side")
-        assert (
-            len({answer({**source, "data": b64encode(FILES[one]).decode()}) for one in same}) == 1
-        )
+        assert len({answer({**source, "data": b64encode(FILES[one]).decode()}) for one in same}) == 1
         with pytest.raises(anthropic.BadRequestError, match="fetches nothing"):
             answer({"type": "url", "url": f"http://{paris.http}/v2/health/live"})
         with pytest.raises(anthropic.BadRequestError, match="picture 1 cannot be read"):
             answer({**source, "data": "AAAA"})
 
 
-def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(sites: list[Daemon], tmp_path: Path) -> None:
     berlin, munich, paris, _ = sites
     whole = generator(tmp_path / "phi.gguf", "phi3")
     parts, expected = split(whole, 15), continuation(whole, PROMPT, TOKENS)
@@ -201,14 +198,16 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(
         server.suspend()
     with ThreadPoolExecutor() as pool:
         asked = pool.submit(ask, berlin, "phi", prompt=PROMPT, user="x" * 2 * CHECK_BYTES_MAX)
-        (chosen,) = wait_for(lambda: [site for site, one in servers.items() if has_request(one.parent())], 30, of=sites)  # fmt: skip
+        (chosen,) = wait_for(lambda: [site for site, one in servers.items() if has_request(one.parent())], 30, of=sites)
         servers[chosen].send_signal(signal.SIGABRT)
         for server in servers.values():
             server.resume()
         status, _, text = asked.result()
     assert (status, "ended its process" in text) == (500, True), text
     for site, server in servers.items():
-        wait_for(lambda site=site, server=server: (server_of(site, "phi:1") == server) == (site is not chosen), 60, of=sites)  # fmt: skip
+        wait_for(
+            lambda site=site, server=server: (server_of(site, "phi:1") == server) == (site is not chosen), 60, of=sites
+        )
     wait_until_ready(sites, "phi", WITH)
 
     # The server fails to start again, so the site checks the files and fetches the damaged one.
@@ -226,9 +225,7 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(
     wait_until_ready(sites, "phi", WITH)
 
 
-def test_a_file_is_converted_unless_all_of_its_sites_have_llama_server(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_a_file_is_converted_unless_all_of_its_sites_have_llama_server(sites: list[Daemon], tmp_path: Path) -> None:
     berlin, _, paris, _ = sites
     path = generator(tmp_path / "llama.gguf", "llama")
     told = berlin.cli("model", "push", str(path), "--name", "converted", "--sites", "paris")
@@ -241,9 +238,7 @@ def test_a_file_is_converted_unless_all_of_its_sites_have_llama_server(
     assert (told.returncode, "install llama.cpp's llama-server" in told.stderr) == (1, True)
 
 
-def test_an_encoder_embeds_and_refuses_a_text_that_is_too_long(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_an_encoder_embeds_and_refuses_a_text_that_is_too_long(sites: list[Daemon], tmp_path: Path) -> None:
     berlin = sites[0]
     berlin.cli("model", "push", str(encoder(tmp_path / "bert.gguf")), "--name", "bert")
     client = openai.OpenAI(base_url=f"http://{berlin.http}/v1", api_key="none")
@@ -258,15 +253,13 @@ def test_replicas_go_to_sites_that_have_it_and_a_rollout_takes_back_what_they_ca
     sites: list[Daemon], tmp_path: Path
 ) -> None:
     berlin, _, paris, _ = sites
-    good, unknown = generator(tmp_path / "a.gguf", "qwen3moe"), generator(tmp_path / "b.gguf", "qwen9")  # fmt: skip
+    good, unknown = generator(tmp_path / "a.gguf", "qwen3moe"), generator(tmp_path / "b.gguf", "qwen9")
     berlin.cli("model", "push", str(good), "--name", "moe", "--replicas", "2")
     wait_until_ready(sites, "moe", WITH)
-    (tmp_path / "waves.toml").write_text(
-        '[deployment.moe]\nversion = "1"\n[deployment.moe.rollout]\nobserve_s = 1.0\n'
-    )
+    (tmp_path / "waves.toml").write_text('[deployment.moe]\nversion = "1"\n[deployment.moe.rollout]\nobserve_s = 1.0\n')
     berlin.cli("apply", str(tmp_path / "waves.toml"), "--yes")
     told = berlin.cli("model", "push", str(unknown), "--name", "moe", ok=False)
     assert (told.returncode, "unknown model architecture: 'qwen9'" in told.stderr) == (1, True)
     berlin.cli("model", "push", str(unknown), "--name", "moe", "--no-check")
-    wait_for(lambda: any("was taken back" in one.cli("status", ok=False).stdout for one in sites[:2]), 60, of=sites)  # fmt: skip
+    wait_for(lambda: any("was taken back" in one.cli("status", ok=False).stdout for one in sites[:2]), 60, of=sites)
     assert written(paris, "moe")[1] == continuation(good, PROMPT, TOKENS)

@@ -21,13 +21,7 @@ from agent.cli.models.language_conversion import GOLDEN, converted
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import (
-    RING_BYTES_MAX,
-    AnswerRing,
-    InferRing,
-    MoreRing,
-    unpack_ring,
-)
+from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
 from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
@@ -102,14 +96,12 @@ class Connection:
 class Worker:
     def __init__(self, log: Path, cache_mib: int = 32) -> None:
         ours, theirs = pair()
-        command = [
-            sys.executable, "-m", "agent.workers.language.language_worker", "--channel-fd", str(theirs.fileno()),
-        ]  # fmt: skip
+        command = [sys.executable, "-m", "agent.workers.language.language_worker", "--channel-fd", str(theirs.fileno())]
         environment = {"PYTHONPATH": str(Path(agent.__file__).parent.parent)}
         with log.open("wb") as output:
             self.child = subprocess.Popen(
                 command, pass_fds=[theirs.fileno()], cwd="/", env=environment, stdout=output, stderr=output
-            )  # fmt: skip
+            )
         theirs.close()
         self.log, self.channel = log, BlockingChannel(ours)
         settings = LanguageSettings(cache_mib << 20, threads=1, requests=3, memory_bytes=2 << 30)
@@ -127,9 +119,7 @@ class Worker:
             descriptors.append(os.memfd_create("model"))
             os.write(descriptors[-1], content)
             digests.append(hashlib.sha256(content).digest())
-        message = LoadModel(
-            KEY, "smol", "1", "berlin", digests[0], (CUDA,), golden, 0.0, *digests[1:]
-        )
+        message = LoadModel(KEY, "smol", "1", "berlin", digests[0], (CUDA,), golden, 0.0, *digests[1:])
         self.channel.send(TO_WORKER.pack(message), descriptors)
         for one in descriptors:
             os.close(one)
@@ -177,16 +167,13 @@ def text_of(pieces: list[dict[str, Any]]) -> str:
 
 
 def by_schema(schema: dict[str, Any]) -> dict[str, Any]:
-    return {
-        "prompt": "a",
-        "response_format": {"type": "json_schema", "json_schema": {"schema": schema}},
-    }
+    return {"prompt": "a", "response_format": {"type": "json_schema", "json_schema": {"schema": schema}}}
 
 
 CHAIN = {
     "$ref": "#/$defs/0",
     "$defs": {"5000": {}} | {str(at): {"items": {"$ref": f"#/$defs/{at + 1}"}} for at in range(5000)},
-}  # fmt: skip
+}
 """It overflows llguidance's stack."""
 
 
@@ -198,7 +185,7 @@ CHAIN = {
         {"prompt": "a", "tools": [{"type": "function", "function": {"name": "f", "parameters": CHAIN}}]},
     ],
     ids=["stack", "memory", "tools"],
-)  # fmt: skip
+)
 def test_a_schema_beyond_the_limits_is_refused_and_other_requests_go_on(
     connections: list[Connection], content: dict[str, Any]
 ) -> None:
@@ -258,22 +245,17 @@ def test_text_comes_in_pieces_and_ends_with_usage(connections: list[Connection])
 
 def test_a_schema_is_kept_and_errors_say_what_is_wrong(connections: list[Connection]) -> None:
     schema = {
-        "type": "object", "properties": {"ok": {"type": "boolean"}}, "required": ["ok"],
+        "type": "object",
+        "properties": {"ok": {"type": "boolean"}},
+        "required": ["ok"],
         "additionalProperties": False,
-    }  # fmt: skip
+    }
     wanted = {"type": "json_schema", "json_schema": {"name": "x", "schema": schema}}
     messages = [{"role": "user", "content": "Fine?"}]
-    pieces, _ = connections[0].whole(
-        messages=messages, response_format=wanted, max_tokens=500, seed=1
-    )
+    pieces, _ = connections[0].whole(messages=messages, response_format=wanted, max_tokens=500, seed=1)
     assert isinstance(json.loads(text_of(pieces))["ok"], bool)
     for request, status, code, text in (
-        (
-            {"prompt": "a" * 2000},
-            400,
-            "context_length_exceeded",
-            "has 2001 tokens, and the model takes 1024",
-        ),
+        ({"prompt": "a" * 2000}, 400, "context_length_exceeded", "has 2001 tokens, and the model takes 1024"),
         ({"prompt": "a", "best_of": 3}, 400, None, "'best_of' is not supported"),
     ):
         connections[0].ask(**request)
@@ -317,14 +299,19 @@ def test_a_real_model_knows_the_capital_of_france_and_calls_a_function(tmp_path:
     pieces, _ = connection.whole(messages=[question], temperature=0, max_tokens=20, logit_bias=ends)
     assert text_of(pieces) == "The capital of France is Paris."
     assert pieces[-1]["finish_reason"] == "stop"
-    place = {"type": "object", "required": ["city", "unit"], "properties": {
-        "city": {"type": "string"}, "unit": {"enum": ["celsius", "fahrenheit"]}
-    }}  # fmt: skip
+    place = {
+        "type": "object",
+        "required": ["city", "unit"],
+        "properties": {"city": {"type": "string"}, "unit": {"enum": ["celsius", "fahrenheit"]}},
+    }
     weather = {"name": "weather", "description": "The weather of a city", "parameters": place}
     pieces, _ = connection.whole(
-        messages=[{"role": "user", "content": "How is the weather in Paris?"}], temperature=0, max_tokens=100,
-        tools=[{"type": "function", "function": weather}], tool_choice="required",
-    )  # fmt: skip
+        messages=[{"role": "user", "content": "How is the weather in Paris?"}],
+        temperature=0,
+        max_tokens=100,
+        tools=[{"type": "function", "function": weather}],
+        tool_choice="required",
+    )
     assert (text_of(pieces), pieces[-1]["finish_reason"]) == ("", "tool_calls")
     calls = [call["function"] for piece in pieces for call in piece.get("tool_calls", ())]
     assert calls[0]["name"] == "weather"

@@ -40,8 +40,11 @@ def test_the_released_decoder_gives_the_same_scores_at_every_precision(tmp_path:
     *python, _, _ = released_program(tmp_path / "released")
     released, now = (
         np.loadtxt(subprocess.check_output([*program, "-c", SCORES, module, *folders], text=True).splitlines())
-        for program, module in ((python, "agent.workers.decoder"), ([sys.executable], "agent.workers.language.generation.decoder"))
-    )  # fmt: skip
+        for program, module in (
+            (python, "agent.workers.decoder"),
+            ([sys.executable], "agent.workers.language.generation.decoder"),
+        )
+    )
     assert now.shape == (len(BITS), 12)
     np.testing.assert_allclose(released, now, atol=1e-4)
 

@@ -41,9 +41,7 @@ def can_call_all(site: Daemon) -> bool:
     return not any(one["unreachable"] for one in site.get("/1/members")["members"])
 
 
-def test_any_site_answers_with_the_nearest_server_that_works(
-    servers: dict[str, SmallModelServer],
-) -> None:
+def test_any_site_answers_with_the_nearest_server_that_works(servers: dict[str, SmallModelServer]) -> None:
     def settings(site: Daemon) -> None:
         site.configure(f'[upstreams.big]\nurl = "{servers[site.name].url}"')
 

@@ -60,8 +60,7 @@ def network() -> Iterator[dict[str, str]]:
         ip("-n", bridge, "link", "set", "br0", "up")
         for name, number in SITES.items():
             space, port = spaces[name], f"p{number}"
-            ip("link", "add", "eth0", "netns", space, "type", "veth", "peer", "name", port,
-               "netns", bridge)  # fmt: skip
+            ip("link", "add", "eth0", "netns", space, "type", "veth", "peer", "name", port, "netns", bridge)
             ip("-n", bridge, "link", "set", port, "master", "br0", "up")
             ip("-n", space, "addr", "add", f"10.99.0.{number}/24", "dev", "eth0")
             ip("-n", space, "addr", "add", f"fd00:99::{number}/64", "dev", "eth0", "nodad")
@@ -103,9 +102,14 @@ def avahi(network: dict[str, str]) -> Iterator[dict[str, str]]:
         )
         environment = {**os.environ, "PATH": PATHS, "DBUS_SYSTEM_BUS_ADDRESS": f"unix:path={bus}"}
         _started(
-            stack, folder / "dbus.log", environment, tool("dbus-daemon"),
-            f"--config-file={folder / 'dbus.conf'}", "--nofork", "--nopidfile",
-        )  # fmt: skip
+            stack,
+            folder / "dbus.log",
+            environment,
+            tool("dbus-daemon"),
+            f"--config-file={folder / 'dbus.conf'}",
+            "--nofork",
+            "--nopidfile",
+        )
         wait_for(bus.exists, 5, "the bus")
         script = (
             "mount -t tmpfs t /run && mkdir /run/avahi-daemon && exec"
@@ -113,18 +117,21 @@ def avahi(network: dict[str, str]) -> Iterator[dict[str, str]]:
             " --no-rlimits"
         )
         _started(
-            stack, folder / "avahi.log", environment, *within(network["witness"]),
-            tool("unshare"), "-m", "sh", "-c", script,
-        )  # fmt: skip
-        wait_for(
-            lambda: "startup complete" in (folder / "avahi.log").read_text(), 15, "avahi-daemon"
+            stack,
+            folder / "avahi.log",
+            environment,
+            *within(network["witness"]),
+            tool("unshare"),
+            "-m",
+            "sh",
+            "-c",
+            script,
         )
+        wait_for(lambda: "startup complete" in (folder / "avahi.log").read_text(), 15, "avahi-daemon")
         yield environment
 
 
-def _started(
-    stack: contextlib.ExitStack, log: Path, environment: dict[str, str], *command: str
-) -> None:
+def _started(stack: contextlib.ExitStack, log: Path, environment: dict[str, str], *command: str) -> None:
     output = stack.enter_context(log.open("wb"))
     process = subprocess.Popen(command, env=environment, stdout=output, stderr=output)
     stack.callback(process.wait)
@@ -138,15 +145,17 @@ def browse(environment: dict[str, str]) -> list[list[str]]:
     """
     done = subprocess.run(
         [tool("avahi-browse"), "-rpt", "_atoll._udp"],
-        env=environment, capture_output=True, text=True, timeout=8, check=False,
-    )  # fmt: skip
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=8,
+        check=False,
+    )
     assert done.returncode == 0, done.stderr
     return [line.split(";")[1:] for line in done.stdout.splitlines() if line.startswith("=")]
 
 
-def test_avahi_sees_what_a_site_announces(
-    sites: tuple[Daemon, Daemon], avahi: dict[str, str]
-) -> None:
+def test_avahi_sees_what_a_site_announces(sites: tuple[Daemon, Daemon], avahi: dict[str, str]) -> None:
     alpha, _ = sites
     status = alpha.get("/1/status")
 
@@ -172,21 +181,29 @@ def test_a_site_hears_what_avahi_publishes_and_says_what_came_of_it(
     host = f"forged-{forged[:8]}.local"
     with contextlib.ExitStack() as stack:
         folder = stack.enter_context(scratch())
+        _started(stack, folder / "address.log", avahi, tool("avahi-publish"), "-a", "-R", host, address)
         _started(
-            stack, folder / "address.log", avahi, tool("avahi-publish"), "-a", "-R", host, address
+            stack,
+            folder / "service.log",
+            avahi,
+            tool("avahi-publish"),
+            "-s",
+            "-H",
+            host,
+            forged[:16],
+            "_atoll._udp",
+            "7411",
+            "v=1",
+            f"cluster={status['cluster'][:16]}",
+            f"id={forged}",
+            "seq=1",
+            "data=7412",
         )
-        _started(
-            stack, folder / "service.log", avahi, tool("avahi-publish"), "-s", "-H", host,
-            forged[:16], "_atoll._udp", "7411", "v=1", f"cluster={status['cluster'][:16]}",
-            f"id={forged}", "seq=1", "data=7412",
-        )  # fmt: skip
         shown = f"[{address}]:7411" if ":" in address else f"{address}:7411"
 
         def refused() -> list[dict[str, object]]:
             rows = alpha.get("/1/peers")["peers"]
-            return [
-                row for row in rows if row["target"] == shown and row["cause"] == "port refused"
-            ]
+            return [row for row in rows if row["target"] == shown and row["cause"] == "port refused"]
 
         row = wait_for(refused, 20, f"{shown} is tried", [alpha])[0]
         assert row["source"] == "mdns"

@@ -44,7 +44,7 @@ def test_the_original_stays_and_the_copy_is_enrolled(original_is):
             original.start().wait_ready()
         elif original_is == "unplugged":
             original.machine.cable("up")
-        (row,) = wait_for(lambda: hub.admin.post("/1/sites/-/waiting")["machines"], 90, "one asks", every)  # fmt: skip
+        (row,) = wait_for(lambda: hub.admin.post("/1/sites/-/waiting")["machines"], 90, "one asks", every)
         assert (row["key"], row["address"]) == ("copy of shop", copy.machine.public)
         hub.cli("enrol", "accept", row["machine"], "--name", "shop-2")
         copy.name = "shop-2"

@@ -59,14 +59,8 @@ def test_a_shop_and_the_hub_serve_each_other(sites, name):
     hub, shop = sites["hub"], sites[name]
     answers(shop, hub)
     answers(hub, shop)
-    assert (member(shop, hub)["connection"], member(shop, hub)["address"]) == (
-        "direct",
-        f"{HUB}:443",
-    )
-    assert (member(hub, shop)["connection"], member(hub, shop)["address"]) == (
-        "reversed",
-        shop.machine.public,
-    )
+    assert (member(shop, hub)["connection"], member(shop, hub)["address"]) == ("direct", f"{HUB}:443")
+    assert (member(hub, shop)["connection"], member(hub, shop)["address"]) == ("reversed", shop.machine.public)
 
 
 def test_all_shops_serve_each_other_through_the_hub(sites):
@@ -98,9 +92,7 @@ def test_being_hidden_is_no_problem_for_status_and_doctor(sites):
                 json.dumps(findings(site)[check]),
                 [site],
             )
-    wait_for(
-        lambda: "no UDP" in findings(sites["strict"])["gossip"]["evidence"], 60, "it is noticed"
-    )
+    wait_for(lambda: "no UDP" in findings(sites["strict"])["gossip"]["evidence"], 60, "it is noticed")
     assert "no UDP" not in findings(sites["mobile"])["gossip"]["evidence"]
 
 
@@ -122,9 +114,7 @@ def test_the_shops_follow_the_hubs_name_to_a_new_address(net, sites):
     hub = sites["hub"]
     net.renumber(hub.machine)
     for name in SHOPS:
-        wait_for(
-            lambda name=name: doubles(hub, sites[name]), 90, f"{name} returns", [hub, sites[name]]
-        )
+        wait_for(lambda name=name: doubles(hub, sites[name]), 90, f"{name} returns", [hub, sites[name]])
     all_meet(list(sites.values()))
 
 

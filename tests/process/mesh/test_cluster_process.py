@@ -14,17 +14,7 @@ import onnxruntime
 import psutil
 import pytest
 import tritonclient.http as triton
-from daemon_cluster import (
-    LATE_S,
-    Daemon,
-    digits,
-    join,
-    patient,
-    running,
-    scratch,
-    submit_job,
-    wait_for,
-)
+from daemon_cluster import LATE_S, Daemon, digits, join, patient, running, scratch, submit_job, wait_for
 from safetensors.numpy import load_file
 from serving_site import MAGIKA
 from tritonclient.utils import InferenceServerException
@@ -60,9 +50,18 @@ def cluster() -> Iterator[Cluster]:
         secret = berlin.folder / "passphrase"
         secret.write_text("correct horse battery\n")
         berlin.cli(
-            "init", "--name", "berlin", "--region", "region-berlin", "--tier", "edge",
-            "--jurisdiction", "DE", "--passphrase-file", str(secret),
-        )  # fmt: skip
+            "init",
+            "--name",
+            "berlin",
+            "--region",
+            "region-berlin",
+            "--tier",
+            "edge",
+            "--jurisdiction",
+            "DE",
+            "--passphrase-file",
+            str(secret),
+        )
         with running(*sites):
             berlin.start().wait_ready()
             join(berlin, paris, "FR")
@@ -88,9 +87,7 @@ def who_serves(site: Daemon) -> str:
 
 
 def everybody_is_seen(cluster: Cluster) -> None:
-    wait_for(
-        lambda: all(site.alive() == ALL for site in cluster.all), 30, "all see all", cluster.all
-    )
+    wait_for(lambda: all(site.alive() == ALL for site in cluster.all), 30, "all see all", cluster.all)
 
 
 def test_sites_find_each_other_by_multicast_alone(cluster: Cluster) -> None:
@@ -109,13 +106,9 @@ def test_sites_find_each_other_by_multicast_alone(cluster: Cluster) -> None:
     assert "is dead" not in "".join(site.log() for site in cluster.all)
 
 
-def test_a_model_pushed_at_one_site_is_served_by_another_to_the_client_of_a_third(
-    cluster: Cluster,
-) -> None:
+def test_a_model_pushed_at_one_site_is_served_by_another_to_the_client_of_a_third(cluster: Cluster) -> None:
     everybody_is_seen(cluster)
-    cluster.berlin.cli(
-        "model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--sites", "paris"
-    )
+    cluster.berlin.cli("model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--sites", "paris")
     wait_for(lambda: who_serves(cluster.munich), 20, "munich forwards", cluster.all)
     who, answer = infer(cluster.munich)
     assert who == "paris"
@@ -133,22 +126,17 @@ def test_a_wrong_tensor_is_refused_by_name_wherever_the_model_is(cluster: Cluste
             assert caught.value.status() == "400"
 
 
-def test_a_corrupt_model_is_refused_with_its_reason_while_the_old_version_serves(
-    cluster: Cluster,
-) -> None:
+def test_a_corrupt_model_is_refused_with_its_reason_while_the_old_version_serves(cluster: Cluster) -> None:
     broken = cluster.berlin.folder / "broken.onnx"
     broken.write_bytes(MAGIKA.read_bytes()[:200_000])
     done = cluster.berlin.cli(
-        "model", "push", str(broken), "--name", "magika", "--version", "2", "--sites", "paris",
-        "--no-check", ok=False,
-    )  # fmt: skip
+        "model", "push", str(broken), "--name", "magika", "--version", "2", "--sites", "paris", "--no-check", ok=False
+    )
     assert done.returncode == 1
     assert "paris refuses magika:2" in done.stderr
     assert "no ONNX model" in cluster.paris.model("magika", "2")["reason"]
     assert infer(cluster.munich)[0] == infer(cluster.munich, model_version="1")[0] == "paris"
-    cluster.berlin.cli(
-        "model", "push", str(MAGIKA), "--name", "magika", "--version", "3", "--sites", "paris"
-    )
+    cluster.berlin.cli("model", "push", str(MAGIKA), "--name", "magika", "--version", "3", "--sites", "paris")
     wait_for(lambda: infer(cluster.berlin)[0] == "paris", 10, "paris's gateway knows version 3")
 
 
@@ -243,14 +231,7 @@ def check_metrics(site: Daemon, job: str) -> None:
     held_out = sum(one["holdout"] for one in counted)
     mean = sum(one["accuracy"] * one["holdout"] for one in counted) / held_out
     assert first["metrics"]["accuracy"] == pytest.approx(mean)
-    assert told["final"]["metrics"].keys() == {
-        "accuracy",
-        "loss",
-        "precision",
-        "recall",
-        "f1",
-        "auc",
-    }
+    assert told["final"]["metrics"].keys() == {"accuracy", "loss", "precision", "recall", "f1", "auc"}
     assert (told["final"]["held_out"], told["left_s"]) == (held_out, None)
     assert {one["name"] for one in told["final_sites"]} == ALL
     last = [one["metrics"]["accuracy"] for one in told["final_sites"]]
@@ -281,10 +262,7 @@ def check_result(site: Daemon, job: str) -> None:
 
 def test_a_killed_aggregator_is_replaced_and_catches_up(cluster: Cluster) -> None:
     rounds = 5
-    job = submit_job(
-        cluster.berlin, name="killed", publish="killed", rounds=rounds, epochs=6,
-        round_timeout_s=20.0,
-    )  # fmt: skip
+    job = submit_job(cluster.berlin, name="killed", publish="killed", rounds=rounds, epochs=6, round_timeout_s=20.0)
 
     def victim_in_round() -> Daemon | None:
         value = cluster.berlin.get(f"/1/jobs/{job}")
@@ -306,24 +284,22 @@ def test_a_killed_aggregator_is_replaced_and_catches_up(cluster: Cluster) -> Non
     for site in others:
         wait_for(lambda site=site: len(site.get(f"/1/jobs/{job}")["rounds_done"]) == rounds)  # type: ignore[misc]
         check_history(site, job, rounds)
-    digests = wait_for(
-        lambda: published(cluster.all, "killed", job), 40, "served by all", cluster.all
-    )
+    digests = wait_for(lambda: published(cluster.all, "killed", job), 40, "served by all", cluster.all)
     assert len(digests) == 1
     wait_for(lambda: len(victim.get(f"/1/jobs/{job}")["rounds_done"]) == rounds, 20, "catches up")
     check_history(victim, job, rounds)
     everybody_is_seen(cluster)
 
 
-def test_a_stopped_site_is_gone_within_five_seconds_with_all_its_children(
-    cluster: Cluster,
-) -> None:
+def test_a_stopped_site_is_gone_within_five_seconds_with_all_its_children(cluster: Cluster) -> None:
     submit_job(cluster.berlin, name="stopped", rounds=50, epochs=20)
     munich = cluster.munich
     wait_for(
         lambda: any("trainer" in row["name"] for row in munich.get("/1/status")["processes"]),
-        40, "munich trains", cluster.all,
-    )  # fmt: skip
+        40,
+        "munich trains",
+        cluster.all,
+    )
     names = {row["name"].split()[0] for row in munich.get("/1/status")["processes"]}
     assert names >= {"control", "gateway", "nursery", "trainer"}, "scripts know them by these names"
     children = munich.children()

@@ -39,9 +39,7 @@ def votes(site: Daemon) -> bool:
 
 
 def waiting_copy(hub: Daemon, copy: Daemon) -> str:
-    (row,) = wait_for(
-        lambda: hub.admin.post("/1/sites/-/waiting")["machines"], 60, "it asks", [copy]
-    )
+    (row,) = wait_for(lambda: hub.admin.post("/1/sites/-/waiting")["machines"], 60, "it asks", [copy])
     assert row["key"] == "copy of paris"
     assert "has left the mesh" in told(copy)
     return str(row["machine"])
@@ -97,10 +95,7 @@ def test_a_cloned_disk_becomes_a_new_site_and_a_moved_one_stays_the_old() -> Non
             moved.start().wait_ready()
             wait_for(lambda: is_at(hub, "paris", moved), 60, "the moved disk is the site", [moved])
             machine = waiting_copy(hub, copy.start().wait_ready())
-            assert (
-                "is taken"
-                in hub.cli("enrol", "accept", machine, "--name", "paris", ok=False).stderr
-            )
+            assert "is taken" in hub.cli("enrol", "accept", machine, "--name", "paris", ok=False).stderr
             hub.cli("enrol", "accept", machine, "--name", "lyon")
             wait_for(lambda: is_at(hub, "lyon", copy), 90, "the copy is a site", [copy])
             assert is_at(hub, "paris", moved)

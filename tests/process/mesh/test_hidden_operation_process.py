@@ -11,15 +11,7 @@ import pytest
 from daemon_cluster import submit_job, wait_for
 from installed_machine import InstalledMachine
 from nat_networks import NEEDS_ROUTERS, SHUT, Firewall, internet
-from network_scenarios import (
-    all_meet,
-    answers,
-    is_declared_dead,
-    member,
-    post,
-    push_doubling,
-    with_data,
-)
+from network_scenarios import all_meet, answers, is_declared_dead, member, post, push_doubling, with_data
 from rounds_faults import view
 from serving_site import times_model
 
@@ -75,9 +67,12 @@ def sites(net):
     threading.Thread(target=webhook.serve_forever).start()
     net.stack.callback(webhook.shutdown)
     hub = with_data(
-        net, "hub", cloud, '[alerts]\nwebhook = "http://127.0.0.1:9000/"\nafter_s = 1',
+        net,
+        "hub",
+        cloud,
+        '[alerts]\nwebhook = "http://127.0.0.1:9000/"\nafter_s = 1',
         f'mesh_port = 443\nannounce = ["{HUB}"]',
-    )  # fmt: skip
+    )
     router = net.router("proxied", SHUT)
     router.start_proxy(443)
     shops = [
@@ -127,9 +122,7 @@ def test_a_shops_support_bundle_has_its_members_and_no_proxy_password(net, sites
 def test_the_web_ui_has_the_reports_of_all_sites(sites, name):
     def ask(*words):
         link = sites[name].json("ui")["url"]
-        return json.loads(
-            sites[name].machine.run(sys.executable, "-c", IN_THE_BROWSER, link, *words)
-        )
+        return json.loads(sites[name].machine.run(sys.executable, "-c", IN_THE_BROWSER, link, *words))
 
     def reported():
         return {one["name"] for one in ask("/data/sites")["sites"] if one["version"]}
@@ -149,9 +142,7 @@ def test_a_version_that_a_shop_publishes_is_rolled_out_to_replicas_in_waves(site
     admin, every = sites["proxied"], list(sites.values())
 
     def serving(factor):
-        replies = {
-            site.name: json.loads(post(site, "/v2/models/m/infer", ONE)[1]) for site in every
-        }
+        replies = {site.name: json.loads(post(site, "/v2/models/m/infer", ONE)[1]) for site in every}
         assert all(one["outputs"][0]["data"] == [factor] for one in replies.values()), replies
         return {name for name, one in replies.items() if one["parameters"]["served_by"] == name}
 
@@ -171,9 +162,7 @@ def test_a_job_that_one_shop_submits_has_its_result_at_another(sites):
     job = submit_job(sites["strict"], epochs=1, sites_min=len(every), publish="digits")
     wait_for(lambda: view(reader, job)["state"] == "finished", 120, "all are counted", every)
     reader.cli("job", "result", job, "--out", str(reader.folder / "result"))
-    assert {"metrics.csv", "model.onnx"} <= {
-        one.name for one in (reader.folder / "result").iterdir()
-    }
+    assert {"metrics.csv", "model.onnx"} <= {one.name for one in (reader.folder / "result").iterdir()}
     reader.cli("job", "audit", job)
 
 

@@ -18,9 +18,7 @@ SETTING = '[network] relay_in = ["DE"]'
 
 
 def configure(shop, hub, more=""):
-    shop.configure(
-        f'[discovery]\nmdns = false\nseeds = ["{hub.host}:7411"]\n[network]\ninbound = false\n{more}'
-    )
+    shop.configure(f'[discovery]\nmdns = false\nseeds = ["{hub.host}:7411"]\n[network]\ninbound = false\n{more}')
 
 
 def push(at, holder, hub, *more):
@@ -30,18 +28,7 @@ def push(at, holder, hub, *more):
     file = save_model(at.folder / f"{name}.onnx", [node], [("x", *tensor)], [(name, *tensor)])
     key = str(hub.identity_dir / "admin.key")
     at.cli(
-        "model",
-        "push",
-        str(file),
-        "--name",
-        name,
-        "--version",
-        "1",
-        "--sites",
-        holder.name,
-        "--admin-key",
-        key,
-        *more,
+        "model", "push", str(file), "--name", name, "--version", "1", "--sites", holder.name, "--admin-key", key, *more
     )
 
 
@@ -50,7 +37,7 @@ def infer(site, model):
     body = {"inputs": [{"name": "x", "shape": [1], "datatype": "FP32", "data": [7]}]}
     request = urllib.request.Request(
         f"http://{site.http}/v2/models/{model}/infer", json.dumps(body).encode(), {"Content-Type": "application/json"}
-    )  # fmt: skip
+    )
     try:
         with urllib.request.urlopen(request, timeout=60) as response:
             return response.status, json.load(response)["parameters"]["served_by"]
@@ -60,12 +47,7 @@ def infer(site, model):
 
 
 def wait_until_served(asker, model, holder, sites):
-    wait_for(
-        lambda: infer(asker, model) == (200, holder.name),
-        40,
-        f"{holder.name} answers {asker.name}",
-        sites,
-    )
+    wait_for(lambda: infer(asker, model) == (200, holder.name), 40, f"{holder.name} answers {asker.name}", sites)
 
 
 def members(site):
@@ -99,10 +81,7 @@ def test_the_hub_and_a_shop_exchange_models_and_requests_without_a_relay(sites):
             ("forward", holder.name),
         }
         assert report["relayed"] == []
-    assert (members(hub)["lyon"]["connection"], members(lyon)["hub"]["connection"]) == (
-        "reversed",
-        "direct",
-    )
+    assert (members(hub)["lyon"]["connection"], members(lyon)["hub"]["connection"]) == ("reversed", "direct")
     assert "network   home of 2 sites" in hub.cli("status").stdout
     assert "accepts no calls; reached through hub" in lyon.cli("status").stdout
 
@@ -170,14 +149,12 @@ def test_the_audit_log_of_a_shop_names_the_relay_and_its_jurisdiction(sites):
         report = shop.json("audit", "report", "--jurisdiction", "FR")
         assert all(row["is_within"] for row in report["rows"])
         assert {(row["kind"], row["relay"], row["relay_jurisdiction"], row["name"]) for row in report["relayed"]} >= {
-            ("blob", "hub", "DE", other.name),
-        }  # fmt: skip
+            ("blob", "hub", "DE", other.name)
+        }
         assert {row["kind"] for row in shop.get("/1/audit/flows")["relayed"]} == {"blob", "forward"}
     assert "this passed a relay" in lyon.cli("audit", "report").stdout
     rows = csv.DictReader(lyon.cli("audit", "report", "--relays-csv").stdout.splitlines())
-    assert {(row["sender"], row["relay jurisdiction"], row["receiver"]) for row in rows} == {
-        ("lyon", "DE", "paris")
-    }
+    assert {(row["sender"], row["relay jurisdiction"], row["receiver"]) for row in rows} == {("lyon", "DE", "paris")}
 
 
 def test_the_hub_reports_what_it_carried_apart_from_its_own_data(sites):
@@ -191,29 +168,19 @@ def test_the_hub_reports_what_it_carried_apart_from_its_own_data(sites):
     wait_for(lambda: checks(hub)["relay"]["evidence"].endswith("now: 0"), 30, "all end", sites)
     assert set(carried()) == {("lyon", "paris"), ("paris", "lyon")}
     row = carried()["lyon", "paris"]
-    assert (row["kind"], row["relay_jurisdiction"], row["sender_jurisdiction"]) == (
-        "carried",
-        "DE",
-        "FR",
-    )
+    assert (row["kind"], row["relay_jurisdiction"], row["sender_jurisdiction"]) == ("carried", "DE", "FR")
     assert row["bytes"] > sent > 0
     assert {row["kind"] for row in hub.json("audit", "report")["rows"]} == {"blob", "forward"}
     assert "As a relay, this site carried this for other sites" in hub.cli("audit", "report").stdout
 
 
-@pytest.mark.parametrize(
-    ("number", "told"), [(0, "As a relay, hub carried"), (1, "Of what left lyon, this passed")]
-)
+@pytest.mark.parametrize(("number", "told"), [(0, "As a relay, hub carried"), (1, "Of what left lyon, this passed")])
 def test_a_verified_export_shows_relays(sites, number, told):
     site = sites[number]
     file, cluster = site.folder / "audit.jsonl", site.get("/1/status")["cluster"]
     site.cli("audit", "export", str(file))
     verify = ("audit", "verify", str(file), "--cluster", cluster)
     assert told in site.cli(*verify).stdout
-    file.write_text(
-        "".join(
-            line for at, line in enumerate(file.read_text().splitlines(keepends=True)) if at != 2
-        )
-    )
+    file.write_text("".join(line for at, line in enumerate(file.read_text().splitlines(keepends=True)) if at != 2))
     cut = site.cli(*verify, ok=False)
     assert (cut.returncode, told in cut.stdout) == (1, False), "a damaged log proves no sums"

@@ -52,9 +52,7 @@ def proxied(net):
 def init(site, *more):
     (site.folder / "passphrase").write_text(PASSPHRASE)
     place = ("--name", site.name, "--region", "main", "--tier", "core", "--jurisdiction", "DE")
-    return site.cli(
-        "init", *place, "--passphrase-file", str(site.folder / "passphrase"), *more
-    ).stdout
+    return site.cli("init", *place, "--passphrase-file", str(site.folder / "passphrase"), *more).stdout
 
 
 def seeds_after_joining(site, issuer, *more):
@@ -100,9 +98,7 @@ def test_a_hub_that_announces_nothing_is_told_so_by_init_doctor_and_join(net):
     assert seeds_after_joining(shop, silent, "--timeout", "3s") == [f"{machine.public}:7411"]
     silent.stop()
     silent.configure(listen=f'mesh_host = "{machine.public}"\nannounce = ["not-yet.example.org"]')
-    assert (
-        "not-yet.example.org does not resolve" in finding(silent, "announced address")["evidence"]
-    )
+    assert "not-yet.example.org does not resolve" in finding(silent, "announced address")["evidence"]
     silent.start().wait_ready()
     seeds = seeds_after_joining(net.site("other", net.shop("other")), silent)
     assert seeds == [f"{machine.public}:7411", "not-yet.example.org:7411"]
@@ -122,14 +118,10 @@ def test_a_tower_with_only_ipv6_joins_a_hub_with_both_versions(net):
 
 def test_a_forwarded_port_is_announced_in_place_of_the_mesh_port(net):
     router = net.router("office")
-    office = net.site(
-        "office", router.machine("office"), listen=f'announce = ["{router.address}:8443"]'
-    )
+    office = net.site("office", router.machine("office"), listen=f'announce = ["{router.address}:8443"]')
     router.forward(office.machine, 8443, 7411)
     office.found()
-    assert seeds_after_joining(net.site("far", net.shop("far")), office) == [
-        f"{router.address}:8443"
-    ]
+    assert seeds_after_joining(net.site("far", net.shop("far")), office) == [f"{router.address}:8443"]
     near = net.site("near", router.machine("near"))  # the router does not turn its packets around
     assert seeds_after_joining(near, office)[0] == f"{office.machine.address}:7411"
     office.stop()
@@ -186,9 +178,7 @@ def test_a_firewall_that_opens_tls_is_named_and_is_sent_nothing(net, hub, versio
 def test_the_doctor_sees_that_tls_is_opened_behind_the_proxy(net, proxied):
     inspector = net.server("inspector")
     script = str(Path(__file__).parents[1] / "inspecting_server.py")
-    inspector.serve(
-        443, net.folder / "inspector.log", sys.executable, script, str(net.folder), "443", "TLSv1_3"
-    )
+    inspector.serve(443, net.folder / "inspector.log", sys.executable, script, str(net.folder), "443", "TLSv1_3")
     settings = f'{proxied.proxy_settings()}[discovery]\nseeds = ["{inspector.address}:443"]'
     found = finding(net.site("mill", proxied.machine("mill"), settings), "proxy")
     assert (found["ok"], ISSUER in found["evidence"]) == (False, True)

@@ -55,9 +55,8 @@ def test_a_cut_between_two_sites_is_a_detour_and_no_death(five: Fleet) -> None:
     """This holds also for a cut in one direction: other sites forward the acks."""
     five.net.cut([*five.net.between(0, 1), five.net.one_way(2, 3)])
     wait_for(
-        lambda: all(five.is_relayed(one, other) for one, other in ((0, 1), (1, 0), (3, 2))),
-        25, "relayed", five.sites,
-    )  # fmt: skip
+        lambda: all(five.is_relayed(one, other) for one, other in ((0, 1), (1, 0), (3, 2))), 25, "relayed", five.sites
+    )
     assert said_dead(five.sites) == []
 
 
@@ -88,8 +87,10 @@ def test_two_halves_find_together_again(five: Fleet) -> None:
     five.net.cut(five.net.apart([0, 1], [2, 3, 4]))
     wait_for(
         lambda: five.statuses(0, [2, 3, 4]) == five.statuses(1, [2, 3, 4]) == {"dead"},
-        20, "the larger side notices", five.sites,
-    )  # fmt: skip
+        20,
+        "the larger side notices",
+        five.sites,
+    )
     wait_for(lambda: five.statuses(3, [0, 1]) <= {"dead", "suspect"}, 20, "so does the smaller")
     five.net.heal()
     all_see_all(five.sites, 15)
@@ -119,15 +120,20 @@ def test_a_site_comes_back_with_another_address(five: Fleet) -> None:
     moved.stop()
     five.net.move(2, "10.98.0.77")
     settings, former = moved.config.read_text(), moved.host
-    moved.config.write_text(settings.replace(f'mesh_host = "{former}"', 'mesh_host = "10.98.0.77"')
-                            .replace(f'http_host = "{former}"', 'http_host = "10.98.0.77"'))  # fmt: skip
+    moved.config.write_text(
+        settings.replace(f'mesh_host = "{former}"', 'mesh_host = "10.98.0.77"').replace(
+            f'http_host = "{former}"', 'http_host = "10.98.0.77"'
+        )
+    )
     moved.start().wait_ready()
     all_see_all(five.sites, 15)
     # A site that has missed its goodbye holds it alive at the former address.
     wait_for(
         lambda: {rows(site)["s2"]["endpoint"] for site in five.sites} == {"10.98.0.77:7411"},
-        15, "all know the new address", five.sites,
-    )  # fmt: skip
+        15,
+        "all know the new address",
+        five.sites,
+    )
 
 
 def test_no_log_holds_a_defect(started: Fleet) -> None:

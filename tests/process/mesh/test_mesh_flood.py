@@ -96,9 +96,7 @@ def test_junk_datagrams_are_counted_and_never_answered(cluster: list[Daemon]) ->
     nobody_was_harmed(watch)
 
 
-def test_two_thousand_silent_connections_cost_little_and_members_still_call(
-    cluster: list[Daemon],
-) -> None:
+def test_two_thousand_silent_connections_cost_little_and_members_still_call(cluster: list[Daemon]) -> None:
     watch = flooded(cluster, "silent", number=2000)
     assert watch.files < min(600, watch.flood.sent), "most are turned away at once"
     nobody_was_harmed(watch)
@@ -127,9 +125,7 @@ def test_wrong_join_requests_do_not_block_the_loop(cluster: list[Daemon]) -> Non
 
 def test_a_joiner_is_admitted_while_strangers_flood_the_door(cluster: list[Daemon]) -> None:
     anna = cluster[0]
-    with flooding(
-        kind="handshakes", host=anna.host, port=7411, seconds=20.0, rate=300, addresses=50
-    ):
+    with flooding(kind="handshakes", host=anna.host, port=7411, seconds=20.0, rate=300, addresses=50):
         time.sleep(0.5)
         doris = Daemon(anna.folder.parent, "doris")
         join(anna, doris)

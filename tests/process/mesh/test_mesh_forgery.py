@@ -4,14 +4,7 @@ from itertools import cycle
 from random import Random
 
 import pytest
-from mesh_forger import (
-    HONEST,
-    Town,
-    Townsman,
-    mutations,
-    outside_attack,
-    over_udp,
-)
+from mesh_forger import HONEST, Town, Townsman, mutations, outside_attack, over_udp
 from mesh_insider import inside_attack
 
 from agent.membership.events import Leave

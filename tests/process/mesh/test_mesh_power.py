@@ -120,9 +120,7 @@ needs_root = pytest.mark.skipif(not ROOT and not MUST_RUN, reason="mounting need
 
 @pytest.mark.root
 @needs_root
-def test_no_epoch_comes_back_after_a_power_cut(
-    pair: tuple[Daemon, Daemon], receiver: Receiver
-) -> None:
+def test_no_epoch_comes_back_after_a_power_cut(pair: tuple[Daemon, Daemon], receiver: Receiver) -> None:
     """Everything that was not synced is lost: ext4 is shut down without flushing its log."""
     anna = pair[0]
     with scratch() as folder:
@@ -191,9 +189,7 @@ def test_a_site_that_cannot_write_its_epoch_sends_nothing_and_says_why(
     assert receiver.nonces == []
 
 
-def test_a_peer_row_gone_bad_is_left_out_and_its_site_found_anew(
-    pair: tuple[Daemon, Daemon],
-) -> None:
+def test_a_peer_row_gone_bad_is_left_out_and_its_site_found_anew(pair: tuple[Daemon, Daemon]) -> None:
     """Each row proves itself: the file is put aside, sound rows stay, and the site says so."""
     anna, berta = pair
     database = sqlite3.connect(anna.state_dir / "atoll.db")

@@ -80,9 +80,7 @@ def lengths(sites: list[Daemon]) -> list[int]:
     return [len(site.log()) for site in sites]
 
 
-def test_a_cluster_that_is_stopped_and_started_at_once_holds_nobody_dead(
-    sites: list[Daemon],
-) -> None:
+def test_a_cluster_that_is_stopped_and_started_at_once_holds_nobody_dead(sites: list[Daemon]) -> None:
     before = lengths(sites)
     for site in sites:
         assert site.process is not None
@@ -98,9 +96,7 @@ def test_a_cluster_that_is_stopped_and_started_at_once_holds_nobody_dead(
     assert deaths(sites, before) == [] or apart_s > TOLERATED_S
 
 
-def test_a_cluster_whose_power_comes_back_later_at_one_site_holds_nobody_dead(
-    sites: list[Daemon],
-) -> None:
+def test_a_cluster_whose_power_comes_back_later_at_one_site_holds_nobody_dead(sites: list[Daemon]) -> None:
     before = lengths(sites)
     for site in sites:
         site.kill()
@@ -141,13 +137,13 @@ def test_draining_is_seen_by_all(sites: list[Daemon]) -> None:
         berta.cli(verb)
         wait_for(
             lambda status=status: {row(s, "berta")["status"] for s in others} == {status},  # type: ignore[misc]
-            2, status, others,
-        )  # fmt: skip
+            2,
+            status,
+            others,
+        )
 
 
-def test_a_site_that_is_stopped_four_of_five_seconds_accuses_nobody_and_does_not_die(
-    sites: list[Daemon],
-) -> None:
+def test_a_site_that_is_stopped_four_of_five_seconds_accuses_nobody_and_does_not_die(sites: list[Daemon]) -> None:
     before, frozen = lengths(sites), sites[2]
     assert frozen.process is not None
     for _ in range(2):
@@ -160,19 +156,26 @@ def test_a_site_that_is_stopped_four_of_five_seconds_accuses_nobody_and_does_not
 
 
 @pytest.mark.root
-@pytest.mark.skipif(
-    (STRACE is None or os.geteuid() != 0) and not MUST_RUN, reason="needs root and strace"
-)
+@pytest.mark.skipif((STRACE is None or os.geteuid() != 0) and not MUST_RUN, reason="needs root and strace")
 def test_a_call_that_blocks_the_loop_accuses_nobody(sites: list[Daemon]) -> None:
     """A system call of the loop's own thread takes four seconds: strace delays it."""
     assert STRACE is not None, "packaging/setup.sh installs it"
     before, blocked = lengths(sites), sites[1]
     assert blocked.process is not None
     tracer = subprocess.Popen(
-        [STRACE, "-p", str(blocked.process.pid), "-o", "/dev/null", "-e", "trace=sendto",
-         "-e", "inject=sendto:delay_enter=4000000:when=2+12"],
+        [
+            STRACE,
+            "-p",
+            str(blocked.process.pid),
+            "-o",
+            "/dev/null",
+            "-e",
+            "trace=sendto",
+            "-e",
+            "inject=sendto:delay_enter=4000000:when=2+12",
+        ],
         stderr=subprocess.DEVNULL,
-    )  # fmt: skip
+    )
     try:
         time.sleep(9.0)
         # On a busy machine strace may take hold late.

@@ -95,9 +95,13 @@ def who_answers(site: Site) -> str:
         "print(json.load(u.urlopen(r, timeout=30))['parameters']['served_by'])"
     )
     done = subprocess.run(
-        [*site.within, sys.executable, "-c", script], input=json.dumps({"inputs": [given]}),
-        capture_output=True, text=True, timeout=60, check=False,
-    )  # fmt: skip
+        [*site.within, sys.executable, "-c", script],
+        input=json.dumps({"inputs": [given]}),
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
     return done.stdout.strip()
 
 
@@ -138,9 +142,7 @@ def test_a_link_that_comes_up_late_is_used(folder: Path, machines: dict[str, Mac
         assert address_of(alpha, "beta") == "10.98.0.2:7411"
 
 
-def test_a_site_whose_address_changes_is_reached_at_the_new_one(
-    folder: Path, machines: dict[str, Machine]
-) -> None:
+def test_a_site_whose_address_changes_is_reached_at_the_new_one(folder: Path, machines: dict[str, Machine]) -> None:
     machines["alpha"].add("10.98.0.1/24")
     machines["beta"].add("10.98.0.2/24")
     with pair(folder, machines) as (alpha, beta):
@@ -148,37 +150,32 @@ def test_a_site_whose_address_changes_is_reached_at_the_new_one(
         meet(alpha, beta)
         machines["beta"].ip("addr", "del", "10.98.0.2/24", "dev", "eth0")
         machines["beta"].add("10.98.0.77/24")
+        wait_for(lambda: alpha.endpoint_of("beta") == "10.98.0.77:7411", 20, "it moved", [alpha, beta])
         wait_for(
-            lambda: alpha.endpoint_of("beta") == "10.98.0.77:7411", 20, "it moved", [alpha, beta]
+            lambda: any(row["target"] == "10.98.0.77:7411" for row in alpha.peers(source="mdns")),
+            10,
+            "announced anew",
+            [alpha, beta],
         )
-        wait_for(
-            lambda: any(
-                row["target"] == "10.98.0.77:7411" for row in alpha.peers(source="mdns")
-            ),
-            10, "announced anew", [alpha, beta],
-        )  # fmt: skip
 
 
-def test_a_pulled_cable_and_the_same_address_again(
-    folder: Path, machines: dict[str, Machine]
-) -> None:
+def test_a_pulled_cable_and_the_same_address_again(folder: Path, machines: dict[str, Machine]) -> None:
     machines["alpha"].add("10.98.0.1/24")
     machines["beta"].add("10.98.0.2/24")
     with pair(folder, machines) as (alpha, beta):
         beta.start().wait_ready()
         meet(alpha, beta)
         machines["beta"].cable("down")
-        wait_for(lambda: beta.peers(source="mdns", target="eth0")[0]["outcome"] == "left out",
-                 10, "the cable is out", [beta])  # fmt: skip
+        wait_for(
+            lambda: beta.peers(source="mdns", target="eth0")[0]["outcome"] == "left out", 10, "the cable is out", [beta]
+        )
         wait_for(lambda: alpha.alive() == {"alpha"}, 30, "it is missed", [alpha])
         machines["beta"].cable("up")
         meet(alpha, beta)
         assert "under this site's name" not in beta.log()
 
 
-def test_a_denied_interface_is_neither_announced_nor_used(
-    folder: Path, machines: dict[str, Machine]
-) -> None:
+def test_a_denied_interface_is_neither_announced_nor_used(folder: Path, machines: dict[str, Machine]) -> None:
     machines["alpha"].add("10.98.0.1/24")
     machines["beta"].add("10.98.0.2/24")
     with pair(folder, machines) as (_alpha, beta):
@@ -191,12 +188,8 @@ def test_a_denied_interface_is_neither_announced_nor_used(
         assert beta.get("/1/members")["members"][0]["endpoint"] == "127.0.0.1:7411"
 
 
-@pytest.mark.parametrize(
-    ("what", "cause"), [("udp dport 7411", "UDP blocked"), ("tcp dport 7411", "TLS blocked")]
-)
-def test_half_a_connection_is_named(
-    what: str, cause: str, folder: Path, machines: dict[str, Machine]
-) -> None:
+@pytest.mark.parametrize(("what", "cause"), [("udp dport 7411", "UDP blocked"), ("tcp dport 7411", "TLS blocked")])
+def test_half_a_connection_is_named(what: str, cause: str, folder: Path, machines: dict[str, Machine]) -> None:
     machines["alpha"].add("10.98.0.1/24")
     machines["beta"].add("10.98.0.2/24")
     with pair(folder, machines) as (alpha, beta):
@@ -213,17 +206,13 @@ def test_half_a_connection_is_named(
             beta.start().wait_ready()
             wait_for(lambda: "is a home" in beta.log(), 60, "gossip uses TCP", [alpha, beta])
             time.sleep(3)  # the cause must outlast the change
-        row = wait_for(
-            lambda: beta.peers(source="member", name="alpha", cause=cause), 60, cause, [alpha, beta]
-        )[0]
+        row = wait_for(lambda: beta.peers(source="member", name="alpha", cause=cause), 60, cause, [alpha, beta])[0]
         assert "open" in str(row["mend"])
         wait_for(lambda: beta.alive() == BOTH, 20, "both are alive", [alpha, beta])
 
 
 @pytest.mark.parametrize("senders", [1, 200])
-def test_ten_thousand_false_announcements_hide_nobody(
-    senders: int, folder: Path, machines: dict[str, Machine]
-) -> None:
+def test_ten_thousand_false_announcements_hide_nobody(senders: int, folder: Path, machines: dict[str, Machine]) -> None:
     machines["alpha"].add("10.98.0.1/16")
     machines["beta"].add("10.98.0.2/16")
     addresses = [f"10.98.1.{number}" for number in range(1, senders + 1)]
@@ -233,10 +222,17 @@ def test_ten_thousand_false_announcements_hide_nobody(
         process = psutil.Process(alpha.process.pid)
         before = process.memory_info().rss
         flood = subprocess.Popen(
-            [*machines["mallory"].within, sys.executable, str(FLOOD),
-             alpha.get("/1/status")["cluster"][:16], ",".join(addresses), "10000", "2000"],
+            [
+                *machines["mallory"].within,
+                sys.executable,
+                str(FLOOD),
+                alpha.get("/1/status")["cluster"][:16],
+                ",".join(addresses),
+                "10000",
+                "2000",
+            ],
             stdout=subprocess.PIPE,
-        )  # fmt: skip
+        )
         stack.enter_context(flood)
         stack.callback(flood.kill)
         assert flood.stdout is not None

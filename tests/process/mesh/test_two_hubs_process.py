@@ -28,11 +28,13 @@ pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(600)]
 def sites():
     with internet() as net:
         hosts = {
-            "both": net.server("both", ipv6=True), "four": net.server("four"),
-            "tower": net.server("tower", ipv4=False, ipv6=True), "one": net.shop("one"),
+            "both": net.server("both", ipv6=True),
+            "four": net.server("four"),
+            "tower": net.server("tower", ipv4=False, ipv6=True),
+            "one": net.shop("one"),
             "other": net.shop("other"),
             "mobile": net.shop("mobile", Firewall(has_random_ports=True, allows_udp=False)),
-        }  # fmt: skip
+        }
         hub, *others = [with_data(net, name, host) for name, host in hosts.items()]
         every = [hub.found(), *(site.join(hub) for site in others)]
         all_meet(every)
@@ -70,7 +72,7 @@ def test_the_tower_trains_with_sites_that_have_no_ipv6(sites):
 
 def test_shops_whose_routers_keep_ports_come_to_a_direct_connection(sites):
     one, other = sites["one"], sites["other"]
-    large = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [200_000, 2], "data": [1] * 400_000}]}  # fmt: skip
+    large = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [200_000, 2], "data": [1] * 400_000}]}
 
     def bytes_at_hubs():
         return sum(sites[name].machine.traffic_bytes() for name in ("both", "four"))
@@ -82,10 +84,7 @@ def test_shops_whose_routers_keep_ports_come_to_a_direct_connection(sites):
         return bytes_at_hubs() - before < 400_000
 
     wait_for(
-        lambda: passes_no_hub() and member(one, other)["connection"] == "direct",
-        30,
-        "a hole is punched",
-        [one, other],
+        lambda: passes_no_hub() and member(one, other)["connection"] == "direct", 30, "a hole is punched", [one, other]
     )
 
 

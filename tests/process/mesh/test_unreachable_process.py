@@ -16,9 +16,7 @@ from serving_models import echo_model
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(180), *NEEDS_NAMESPACES]
 
-BODY = json.dumps(
-    {"inputs": [{"name": "x_FP32", "datatype": "FP32", "shape": [1], "data": [1.0]}]}
-).encode()
+BODY = json.dumps({"inputs": [{"name": "x_FP32", "datatype": "FP32", "shape": [1], "data": [1.0]}]}).encode()
 PORTS = "tcp dport { 7411, 7412 }"
 
 
@@ -57,12 +55,14 @@ def started() -> Iterator[Three]:
             all_see_all(sites)
             model = str(echo_model(folder / "echo.onnx", ["FP32"]))
             for name, where in (("shared", "s1,s2"), ("single", "s1")):
-                sites[0].cli("model", "push", model, "--name", name, "--version", "1", "--sites", where)  # fmt: skip
+                sites[0].cli("model", "push", model, "--name", name, "--version", "1", "--sites", where)
             made = Three(net, sites)
             wait_for(
                 lambda: all(made.is_ready(name, at) for name in ("shared", "single") for at in range(3)),
-                30, "every gateway knows both models", sites,
-            )  # fmt: skip
+                30,
+                "every gateway knows both models",
+                sites,
+            )
             yield made
 
 
@@ -72,13 +72,17 @@ def three(started: Three) -> Iterator[Three]:
     all_see_all(started.sites)
     wait_for(
         lambda: not any(started.why(one, by) for one in range(3) for by in range(3)),
-        60, "all can be called", started.sites,
-    )  # fmt: skip
+        60,
+        "all can be called",
+        started.sites,
+    )
     # A site that an earlier test has hidden is called through its homes until it finds its port open.
     wait_for(
         lambda: not any(row["homes"] for site in started.sites for row in rows(site).values()),
-        90, "none has homes", started.sites,
-    )  # fmt: skip
+        90,
+        "none has homes",
+        started.sites,
+    )
     yield started
     started.net.heal()
 

@@ -39,35 +39,25 @@ def test_five_sites_learn_their_round_trips(cluster: Cluster) -> None:
     wait_for(lambda: error_median(daemons) <= 0.4, 150.0, "estimates are good", daemons)
     # Estimates may be good before this pair has exchanged a probe.
     wait_for(
-        lambda: (one := row(daemons[0], "lisbon"))["rtt_ms"] and not one["rtt_is_estimated"],
-        60.0,
-        "measured",
-        daemons,
+        lambda: (one := row(daemons[0], "lisbon"))["rtt_ms"] and not one["rtt_is_estimated"], 60.0, "measured", daemons
     )
     (lisbon,) = [one for one in daemons[0].json("members")["members"] if one["name"] == "lisbon"]
     assert lisbon["rtt_ms"] >= 39.0
     assert not lisbon["rtt_is_estimated"]
 
 
-def test_a_way_that_is_cut_in_one_direction_makes_a_member_relayed_not_dead(
-    cluster: Cluster,
-) -> None:
+def test_a_way_that_is_cut_in_one_direction_makes_a_member_relayed_not_dead(cluster: Cluster) -> None:
     network, sites = cluster
     network.cut("paris", "madrid")
     wait_for(lambda: row(sites["paris"], "madrid")["relayed"], 60.0, "relayed", [sites["paris"]])
     for daemon in sites.values():
-        assert {one["status"] for one in daemon.get("/1/members")["members"]} <= {
-            "alive",
-            "suspect",
-        }
+        assert {one["status"] for one in daemon.get("/1/members")["members"]} <= {"alive", "suspect"}
     network.cut("paris", "madrid", is_cut=False)
     wait_for(lambda: not row(sites["paris"], "madrid")["relayed"], 60.0, "direct again")
     wait_for(lambda: len(sites["lisbon"].alive()) == 5, 60.0, "all alive again")
 
 
-def test_a_site_that_was_killed_knows_after_its_restart_how_far_the_others_are(
-    cluster: Cluster,
-) -> None:
+def test_a_site_that_was_killed_knows_after_its_restart_how_far_the_others_are(cluster: Cluster) -> None:
     _, sites = cluster
     again = sites["warsaw"]
     wait_for(lambda: error_median([again]) <= 0.4, 150.0, "warsaw knows its place", [again])
@@ -75,11 +65,11 @@ def test_a_site_that_was_killed_knows_after_its_restart_how_far_the_others_are(
     again.kill()
     again.start()
     wait_for(
-        lambda: all(
-            row(again, name)["estimated_rtt_ms"] is not None for name in sites if name != "warsaw"
-        ),
-        30.0, "warsaw estimates again", [again],
-    )  # fmt: skip
+        lambda: all(row(again, name)["estimated_rtt_ms"] is not None for name in sites if name != "warsaw"),
+        30.0,
+        "warsaw estimates again",
+        [again],
+    )
     again.wait_ready(60.0)
     wait_for(lambda: len(sites["lisbon"].alive()) == 5, 60.0, "all alive again")
 

@@ -52,8 +52,7 @@ def network() -> Iterator[WideNetwork]:
 def echo(network: WideNetwork) -> Iterator[None]:
     """Site two answers what it is sent."""
     with subprocess.Popen(
-        [*network.within("two"), sys.executable, "-c", ECHO, network.address("two")],
-        stdout=subprocess.PIPE,
+        [*network.within("two"), sys.executable, "-c", ECHO, network.address("two")], stdout=subprocess.PIPE
     ) as process:
         assert process.stdout is not None
         process.stdout.readline()
@@ -61,14 +60,14 @@ def echo(network: WideNetwork) -> Iterator[None]:
         process.kill()
 
 
-def trips(
-    network: WideNetwork, source: str, number: int = 30, lost_s: float = 60.0
-) -> list[float | None]:
+def trips(network: WideNetwork, source: str, number: int = 30, lost_s: float = 60.0) -> list[float | None]:
     """Seconds that each of so many datagrams took there and back; None: lost, as it took longer than ``lost_s``."""
     done = subprocess.run(
         [*network.within(source), sys.executable, "-c", ASK, network.address("two"), str(number), str(lost_s)],
-        capture_output=True, text=True, check=True,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=True,
+    )
     return [None if line == "lost" else float(line) for line in done.stdout.split()]
 
 

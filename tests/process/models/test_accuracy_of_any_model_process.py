@@ -68,9 +68,7 @@ def server() -> Iterator[SmallModelServer]:
 def sites(server: SmallModelServer) -> Iterator[list[Daemon]]:
     def settings(site: Daemon) -> None:
         inputs, kinds = load_wine(return_X_y=True)
-        rows = (
-            (one[0], one[2], one[10], WINES[kind]) for one, kind in zip(inputs, kinds, strict=True)
-        )
+        rows = ((one[0], one[2], one[10], WINES[kind]) for one, kind in zip(inputs, kinds, strict=True))
         write_csv(wines := site.folder / "wines.csv", ["alcohol", "ash", "Hue", "wine"], rows)
         write_csv(texts := site.folder / "texts.csv", ["text", "answer"], [])
         (pictures := site.folder / "digits").mkdir()
@@ -81,10 +79,7 @@ def sites(server: SmallModelServer) -> Iterator[list[Daemon]]:
         ]
         tables[1] += '\nmodels = ["wine", "taster", "linear", "logged"]'
         tables += [f'[datasets.default]\npath = "{wines}"']
-        tables += [
-            '[serving.code]\nallowed = "signers"\nprocesses = 1',
-            f'[upstreams.near]\nurl = "{server.url}"',
-        ]
+        tables += ['[serving.code]\nallowed = "signers"\nprocesses = 1', f'[upstreams.near]\nurl = "{server.url}"']
         tables += [f'[upstreams.far]\nurl = "{server.url}"\npublic = true']
         tables += [f'[serving.llama_server]\nprogram = "{program() if PROVES else ""}"']
         site.configure("\n".join(tables))
@@ -94,9 +89,7 @@ def sites(server: SmallModelServer) -> Iterator[list[Daemon]]:
 
 
 def held_out(path: Path, **options: object):
-    return read_local_data(
-        LocalData(str(path), holdout=0.5), options.pop("classes", {}), **options
-    )[1]
+    return read_local_data(LocalData(str(path), holdout=0.5), options.pop("classes", {}), **options)[1]
 
 
 def push(site: Daemon, source: object, name: str, *more: str, to: str = "here") -> None:
@@ -104,9 +97,7 @@ def push(site: Daemon, source: object, name: str, *more: str, to: str = "here") 
 
 
 def set_terms(site: Daemon, name: str, version: str = "1", **terms: object) -> None:
-    lines = [
-        f'[deployment.{name}]\nversion = "{version}"\nsites = ["here"]\n[deployment.{name}.rollout]'
-    ]
+    lines = [f'[deployment.{name}]\nversion = "{version}"\nsites = ["here"]\n[deployment.{name}.rollout]']
     lines += [f"{key} = {json.dumps(value)}" for key, value in {"observe_s": 1, **terms}.items()]
     (site.folder / "terms.toml").write_text("\n".join(lines))
     site.cli("apply", str(site.folder / "terms.toml"))
@@ -153,10 +144,7 @@ def wines(sites: list[Daemon]) -> np.ndarray:
     push(site, saved(model, inputs, site.folder / "wine.onnx"), "wine")
     saved(LogisticRegression().fit(inputs, 2 - kinds), inputs, site.folder / "bad.onnx")
     table = held_out(site.folder / "wines.csv", classes={"wine": WINES})
-    return (
-        model.predict(torch.stack([table[one] for one in INPUTS], 1).numpy())
-        == table["wine"].numpy()
-    )
+    return model.predict(torch.stack([table[one] for one in INPUTS], 1).numpy()) == table["wine"].numpy()
 
 
 def python_model(site: Daemon, name: str, source: str) -> None:
@@ -164,9 +152,7 @@ def python_model(site: Daemon, name: str, source: str) -> None:
     push(site, site.folder / f"{name}.py", name)
 
 
-def test_a_python_model_gets_the_rows_only_where_code_may_see_them(
-    sites: list[Daemon], wines: np.ndarray
-) -> None:
+def test_a_python_model_gets_the_rows_only_where_code_may_see_them(sites: list[Daemon], wines: np.ndarray) -> None:
     site = sites[0]
     python_model(site, "taster", PYTHON.replace("MODEL", "wine"))
     assert verdict(site, "taster", holdout="closed", target="wine") == ""
@@ -175,7 +161,10 @@ def test_a_python_model_gets_the_rows_only_where_code_may_see_them(
     assert_accuracy(verdict(site, "taster", holdout="wines", target="wine"), wines)
 
 
-def test_no_model_gets_the_target_or_a_table_that_its_operator_has_not_opened(sites: list[Daemon], wines: np.ndarray) -> None:  # noqa: ARG001  # fmt: skip
+def test_no_model_gets_the_target_or_a_table_that_its_operator_has_not_opened(
+    sites: list[Daemon],
+    wines: np.ndarray,  # noqa: ARG001
+) -> None:
     site, terms = sites[0], {"target": "wine", "classes": WINES}
     push(site, site.folder / "bad.onnx", "nosy")
     assert verdict(site, "nosy", holdout="default", inputs=INPUTS, **terms) == ""
@@ -188,19 +177,13 @@ def test_no_row_reaches_a_model_at_another_site(sites: list[Daemon], wines: np.n
     here, there = sites
     push(here, here.folder / "wine.onnx", "away", to="there")
     python_model(here, "sender", PYTHON.replace("MODEL", "away"))
-    assert "it answers the rows with errors" in verdict(
-        here, "sender", holdout="wines", target="wine"
-    )
-    assert (
-        "may not be called while accuracy is measured" in here.cli("model", "logs", "sender").stdout
-    )
+    assert "it answers the rows with errors" in verdict(here, "sender", holdout="wines", target="wine")
+    assert "may not be called while accuracy is measured" in here.cli("model", "logs", "sender").stdout
     counted = httpx.get(f"http://{there.http}/v2/models/away/stats", trust_env=False).json()
     assert not any(one["inference_count"] for one in counted["model_stats"])
 
 
-def test_a_rollout_goes_back_from_a_bad_version_and_on_with_a_good_one(
-    sites: list[Daemon], wines: np.ndarray
-) -> None:
+def test_a_rollout_goes_back_from_a_bad_version_and_on_with_a_good_one(sites: list[Daemon], wines: np.ndarray) -> None:
     site = sites[0]
     terms = {"holdout": "closed", "target": "wine", "inputs": INPUTS, "classes": WINES}
     set_terms(site, "wine", accuracy_min=round(wines.mean() - 0.01, 2), **terms)
@@ -209,14 +192,9 @@ def test_a_rollout_goes_back_from_a_bad_version_and_on_with_a_good_one(
         push(site, site.folder / file, "wine", "--version", version, "--no-wait")
         return decided(site, "wine")
 
-    assert re.search(
-        r"its accuracy on 89 held-out rows of 'closed' is 0\.[0-4]",
-        stage_of("bad.onnx", "2")["reason"],
-    )
+    assert re.search(r"its accuracy on 89 held-out rows of 'closed' is 0\.[0-4]", stage_of("bad.onnx", "2")["reason"])
     assert stage_of("wine.onnx", "3")["stage"] == "ended"
-    assert (
-        f"wine:3: its accuracy on 89 held-out rows of 'closed' is {wines.mean():.3f}" in site.log()
-    )
+    assert f"wine:3: its accuracy on 89 held-out rows of 'closed' is {wines.mean():.3f}" in site.log()
 
 
 def trained(site: Daemon, folder: Path, feature: str, more: str = "") -> None:
@@ -233,9 +211,7 @@ def trained(site: Daemon, folder: Path, feature: str, more: str = "") -> None:
         "epochs": 5,
     }
     lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items()]
-    (folder / "job.toml").write_text(
-        "\n".join([*lines, f"classes = {{ wine = {json.dumps(WINES)} }}"])
-    )
+    (folder / "job.toml").write_text("\n".join([*lines, f"classes = {{ wine = {json.dumps(WINES)} }}"]))
     python_model(site, name, "def answer() -> str:\n    return ''")
     set_terms(site, name, accuracy_min=1.0, holdout="wines", target="wine")
     submitted = site.json("job", "submit", str(folder / "job.toml"))
@@ -251,9 +227,7 @@ def trained(site: Daemon, folder: Path, feature: str, more: str = "") -> None:
     if name != "linear":  # its code may not see those rows
         wait_for(lambda: decided(site, name)["stage"] == "ended", 300, "it is not judged", [site])
     else:
-        wait_for(
-            lambda: "rows of 'closed'" in decided(site, name)["reason"], 300, "it fails", [site]
-        )
+        wait_for(lambda: "rows of 'closed'" in decided(site, name)["reason"], 300, "it fails", [site])
 
 
 def with_names(site: Daemon, folder: Path) -> None:
@@ -309,15 +283,8 @@ def chat(site: Daemon, name: str) -> None:
     """The expected answers are those that an application gets."""
 
     def answer(text: str) -> str:
-        request = {
-            "model": name,
-            "messages": [{"role": "user", "content": text}],
-            "temperature": 0,
-            "max_tokens": 256,
-        }
-        found = httpx.post(
-            f"http://{site.http}/v1/chat/completions", json=request, timeout=300, trust_env=False
-        )
+        request = {"model": name, "messages": [{"role": "user", "content": text}], "temperature": 0, "max_tokens": 256}
+        found = httpx.post(f"http://{site.http}/v1/chat/completions", json=request, timeout=300, trust_env=False)
         return found.json()["choices"][0]["message"]["content"]
 
     right = with_answers(site, answer)
@@ -351,14 +318,7 @@ def upstream(site: Daemon, _: Path) -> None:
 
 @pytest.mark.parametrize(
     "kind",
-    [
-        with_names,
-        *(
-            [with_its_code, with_predict, pictures, pipeline, language, gguf, upstream]
-            if PROVES
-            else []
-        ),
-    ],
+    [with_names, *([with_its_code, with_predict, pictures, pipeline, language, gguf, upstream] if PROVES else [])],
 )
 def test_the_accuracy_is_that_of_the_models_own_answers(
     sites: list[Daemon], kind: Callable[[Daemon, Path], None], tmp_path: Path

@@ -29,9 +29,7 @@ def linear(path: Path, *, is_trained: bool) -> Path:
     weights = np.zeros((785, 10), np.float32)
     if is_trained:
         images = np.frombuffer((MNIST / "train-images-idx3-ubyte").read_bytes()[16:], np.uint8)
-        labels = np.frombuffer((MNIST / "train-labels-idx1-ubyte").read_bytes()[8:], np.uint8)[
-            :5000
-        ]
+        labels = np.frombuffer((MNIST / "train-labels-idx1-ubyte").read_bytes()[8:], np.uint8)[:5000]
         pixels = images[: 5000 * 784].reshape(5000, 784).astype(np.float32) / 255
         given = np.concatenate([pixels, np.ones((5000, 1), np.float32)], 1)
         wanted = np.eye(10, dtype=np.float32)[labels]
@@ -56,7 +54,7 @@ def sites() -> Iterator[list[Daemon]]:
 
 
 def push(site: Daemon, model: Path, version: str, *more: str) -> None:
-    site.cli("model", "push", str(model), "--name", "digits", "--version", version, "--everywhere", *more)  # fmt: skip
+    site.cli("model", "push", str(model), "--name", "digits", "--version", version, "--everywhere", *more)
 
 
 def answering(site: Daemon) -> str:

@@ -113,9 +113,7 @@ def page(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-def test_a_picture_is_answered_with_a_picture_at_every_site(
-    sites: Any, page: Path, tmp_path: Path
-) -> None:
+def test_a_picture_is_answered_with_a_picture_at_every_site(sites: Any, page: Path, tmp_path: Path) -> None:
     for site in sites:
         for arguments in (("-F", f"image=@{page}", "-F", "size=2"), ("--data-binary", f"@{page}")):
             told, body = curl(site, "thumbnail", *arguments)
@@ -169,11 +167,7 @@ def test_tritons_decoupled_client_gets_each_response(sites: Any) -> None:
     """As in Triton's example ``simple_grpc_custom_repeat.py``."""
     values = np.arange(100, 110, dtype=np.int32)
     inputs = []
-    for name, array in (
-        ("IN", values),
-        ("DELAY", np.full(10, 1000, np.uint32)),
-        ("WAIT", np.array([1000], np.uint32)),
-    ):
+    for name, array in (("IN", values), ("DELAY", np.full(10, 1000, np.uint32)), ("WAIT", np.array([1000], np.uint32))):
         datatype = "INT32" if name == "IN" else "UINT32"
         inputs.append(triton.InferInput(name, list(array.shape), datatype))
         inputs[-1].set_data_from_numpy(array)

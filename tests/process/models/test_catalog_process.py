@@ -23,14 +23,10 @@ def test_what_get_prints_apply_takes_and_finds_unchanged(sites: tuple[Daemon, Da
     printed = berlin.cli("get").stdout
     assert '[model."magika:1"]' in printed
     done = berlin.cli("apply", "-", text=printed)
-    assert done.stdout.splitlines() == [
-        "model magika:1 is unchanged", "deployment magika is unchanged",
-    ]  # fmt: skip
+    assert done.stdout.splitlines() == ["model magika:1 is unchanged", "deployment magika is unchanged"]
 
 
-def test_a_change_is_shown_made_seen_at_the_other_site_and_taken_back(
-    sites: tuple[Daemon, Daemon],
-) -> None:
+def test_a_change_is_shown_made_seen_at_the_other_site_and_taken_back(sites: tuple[Daemon, Daemon]) -> None:
     berlin, paris = sites
     file = berlin.folder / "catalog.toml"
     file.write_text(CHANGED)
@@ -62,9 +58,7 @@ def test_a_change_is_shown_made_seen_at_the_other_site_and_taken_back(
         ("", "has 0 documents"),
     ],
 )
-def test_a_wrong_file_changes_nothing_and_says_why(
-    sites: tuple[Daemon, Daemon], text: str, told: str
-) -> None:
+def test_a_wrong_file_changes_nothing_and_says_why(sites: tuple[Daemon, Daemon], text: str, told: str) -> None:
     berlin, _ = sites
     before = berlin.cli("get").stdout
     done = berlin.cli("apply", "-", text=text, ok=False)

@@ -49,9 +49,7 @@ def catalog_of(berlin: Daemon) -> Path:
     (known,) = berlin.json("model", "list")["models"]
     text = []
     for number in range(SERVED + UNUSED):
-        text.append(
-            f'[model."m{number}:1"]\ndigest = "{known["digest"]}"\nbytes = {known["bytes"]}'
-        )
+        text.append(f'[model."m{number}:1"]\ndigest = "{known["digest"]}"\nbytes = {known["bytes"]}')
         if number < SERVED:
             text.append(f'[deployment.m{number}]\nversion = "1"\nsites = ["paris"]')
     path = berlin.folder / "fleet.toml"

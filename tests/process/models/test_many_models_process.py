@@ -19,9 +19,7 @@ WEIGHTS = 50_000
 
 def adding_model(path: Path, number: int) -> Path:
     """x [1] FP32 -> x + number, with a large constant that only takes memory."""
-    ballast = helper.make_tensor(
-        "ballast", TensorProto.FLOAT, [WEIGHTS], bytes(4 * WEIGHTS), raw=True
-    )
+    ballast = helper.make_tensor("ballast", TensorProto.FLOAT, [WEIGHTS], bytes(4 * WEIGHTS), raw=True)
     amount = helper.make_tensor("amount", TensorProto.FLOAT, [1], [float(number)])
     return save_model(
         path,

@@ -32,9 +32,7 @@ TRIES = 4
 SOUNDS = Path("/usr/share/sounds/alsa")
 SPEECH = SOUNDS / "Front_Center.wav"
 PHOTOGRAPHS = sorted(Path(sklearn.datasets.__file__).with_name("images").glob("*.jpg"))
-TEXT = (
-    "Angela Merkel met engineers of Siemens in São Paulo, and nobody regretted the wonderful trip."
-)
+TEXT = "Angela Merkel met engineers of Siemens in São Paulo, and nobody regretted the wonderful trip."
 
 
 @pytest.fixture(scope="module")
@@ -53,24 +51,23 @@ def whisper(site: Daemon) -> None:
 
 def push(site: Daemon, model: str, name: str, *options: str) -> None:
     for _ in range(TRIES):
-        said = site.cli("model", "push", f"hf:{model}", "--name", name, "--timeout", "10m", *options, ok=False, timeout_s=1000)  # fmt: skip
+        said = site.cli(
+            "model", "push", f"hf:{model}", "--name", name, "--timeout", "10m", *options, ok=False, timeout_s=1000
+        )
         if "cannot be downloaded" not in said.stderr:
             break
     print(said.stdout)  # noqa: T201 - shown with a failure
     assert said.returncode == 0, said.stderr + site.log()
     assert ("compared with transformers: the same" in said.stdout) != ("--no-check" in options)
-    assert site.get("/1/models", model=name)["models"][0]["source"].startswith(
-        f"hf:{model.partition('@')[0]}@"
-    )
+    assert site.get("/1/models", model=name)["models"][0]["source"].startswith(f"hf:{model.partition('@')[0]}@")
 
 
 def post(site: Daemon, name: str, **fields: Any) -> httpx.Response:
     """Send a form, as ``curl -F`` does."""
     parts = {
-        key: (None, value if isinstance(value, bytes | str) else json.dumps(value))
-        for key, value in fields.items()
+        key: (None, value if isinstance(value, bytes | str) else json.dumps(value)) for key, value in fields.items()
     }
-    return httpx.post(f"http://{site.http}/v2/models/{name}/ask", files=parts, timeout=600, trust_env=False)  # fmt: skip
+    return httpx.post(f"http://{site.http}/v2/models/{name}/ask", files=parts, timeout=600, trust_env=False)
 
 
 def ask(site: Daemon, name: str, **fields: Any) -> Any:
@@ -81,10 +78,7 @@ def ask(site: Daemon, name: str, **fields: Any) -> Any:
 
 def long_speech(times: int = 1) -> bytes:
     """Return so many times 40 s, in which every five seconds a loudspeaker is named."""
-    sounds = (
-        read_recording(one.read_bytes(), lambda: None)
-        for one in sorted(SOUNDS.glob("*_*.wav")) * times
-    )
+    sounds = (read_recording(one.read_bytes(), lambda: None) for one in sorted(SOUNDS.glob("*_*.wav")) * times)
     return recording(*(np.pad(one, (0, 5 * RATE - len(one))) for one in sounds))
 
 
@@ -100,17 +94,19 @@ def test_speech_is_transcribed_as_by_transformers(site: Daemon, hears: Any) -> N
     assert "front" in (wanted := hears(speech))["text"].lower()
     assert ask(site, "whisper", audio=speech) == wanted
     if PROVES:
-        prompt = transformers.AutoTokenizer.from_pretrained(WHISPER).get_prompt_ids("FRONT LEFT!", "pt")  # fmt: skip
-        assert ask(site, "whisper", audio=speech, prompt="FRONT LEFT!") == hears(speech, prompt_ids=prompt)  # fmt: skip
-        for options in ({"return_timestamps": True}, {"language": "german"}, {"language": "fr", "task": "translate", "num_beams": 1}):  # fmt: skip
+        prompt = transformers.AutoTokenizer.from_pretrained(WHISPER).get_prompt_ids("FRONT LEFT!", "pt")
+        assert ask(site, "whisper", audio=speech, prompt="FRONT LEFT!") == hears(speech, prompt_ids=prompt)
+        for options in (
+            {"return_timestamps": True},
+            {"language": "german"},
+            {"language": "fr", "task": "translate", "num_beams": 1},
+        ):
             assert ask(site, "whisper", audio=speech, **options) == like(hears(speech, **options))
 
 
 @pytest.mark.parametrize("beams", [1, 5] if PROVES else [1])
 @pytest.mark.usefixtures("whisper")
-def test_a_long_recording_gets_the_times_of_transformers(
-    site: Daemon, hears: Any, beams: int
-) -> None:
+def test_a_long_recording_gets_the_times_of_transformers(site: Daemon, hears: Any, beams: int) -> None:
     speech, options = long_speech(), {"return_timestamps": True, "num_beams": beams}
     answer = ask(site, "whisper", audio=speech, **options)
     assert answer == like(hears(speech, **options))
@@ -126,10 +122,13 @@ def test_openais_client_gets_text_segments_and_subtitles(site: Daemon) -> None:
             return client.audio.transcriptions.create(model="whisper", file=SPEECH, **options)
 
         with ThreadPoolExecutor() as threads:
-            verbose, subtitles = threads.map(transcribe, (
-                {"response_format": "verbose_json", "timestamp_granularities": ["segment"]},
-                {"response_format": "srt", "language": "en"},
-            ))  # fmt: skip
+            verbose, subtitles = threads.map(
+                transcribe,
+                (
+                    {"response_format": "verbose_json", "timestamp_granularities": ["segment"]},
+                    {"response_format": "srt", "language": "en"},
+                ),
+            )
     assert verbose.text.lower().startswith("front center")
     assert (verbose.language, round(verbose.duration, 1)) == ("english", 1.4)
     assert [(one.start, one.text.strip()) for one in verbose.segments] == [(0, verbose.text)]
@@ -139,9 +138,7 @@ def test_openais_client_gets_text_segments_and_subtitles(site: Daemon) -> None:
 
 @pytest.mark.usefixtures("whisper")
 @pytest.mark.filterwarnings("ignore:deprecated")  # OpenAI is ending its own translations
-def test_openais_client_may_send_a_locale_a_temperature_and_ask_for_a_stream_or_english(
-    site: Daemon,
-) -> None:
+def test_openais_client_may_send_a_locale_a_temperature_and_ask_for_a_stream_or_english(site: Daemon) -> None:
     asked = {"model": "whisper", "file": SPEECH}
     with OpenAI(base_url=f"http://{site.http}/v1", api_key="none", max_retries=0) as client:
         delta, done = client.audio.transcriptions.create(
@@ -167,13 +164,7 @@ def test_silence_noise_and_hum_have_no_words_and_no_language(site: Daemon) -> No
     for samples in (np.zeros(5 * RATE), np.sin(np.arange(5 * RATE) / 51) / 50):
         assert ask(site, "whisper", audio=recording(samples)) == {"text": ""}
     quiet = read_recording(SPEECH.read_bytes(), lambda: None) / 10
-    found = ask(
-        site,
-        "whisper",
-        audio=recording(noise, quiet, noise[:RATE] * 0),
-        verbose_json=True,
-        num_beams=1,
-    )
+    found = ask(site, "whisper", audio=recording(noise, quiet, noise[:RATE] * 0), verbose_json=True, num_beams=1)
     assert (found["language"], found["text"].lower()[:5]) == ("english", "front")
     assert found["segments"][0]["start"] >= 30
 
@@ -181,14 +172,10 @@ def test_silence_noise_and_hum_have_no_words_and_no_language(site: Daemon) -> No
 @pytest.mark.usefixtures("whisper")
 def test_the_probabilities_of_a_segment_are_those_of_transformers(site: Daemon) -> None:
     speech = SPEECH.read_bytes()
-    (segment,) = ask(site, "whisper", audio=speech, verbose_json=True, language="en", num_beams=1)[
-        "segments"
-    ]
+    (segment,) = ask(site, "whisper", audio=speech, verbose_json=True, language="en", num_beams=1)["segments"]
     model = transformers.WhisperForConditionalGeneration.from_pretrained(WHISPER)
     processor = transformers.WhisperProcessor.from_pretrained(WHISPER)
-    heard = processor(
-        read_recording(speech, lambda: None), sampling_rate=RATE, return_tensors="pt"
-    ).input_features
+    heard = processor(read_recording(speech, lambda: None), sampling_rate=RATE, return_tensors="pt").input_features
     wanted = model.generate(
         heard,
         language="en",
@@ -225,9 +212,12 @@ def test_wrong_input_is_explained(site: Daemon, fields: dict, told: str) -> None
 def test_a_deadline_ends_the_work_on_a_recording(site: Daemon) -> None:
     (worker,) = (one for one in site.children() if "pipeline_worker" in " ".join(one.cmdline()))
     answer = httpx.post(
-        f"http://{site.http}/v2/models/whisper/ask", content=long_speech(12), headers={"Atoll-Deadline-Ms": "1500"},
-        timeout=600, trust_env=False,
-    )  # fmt: skip
+        f"http://{site.http}/v2/models/whisper/ask",
+        content=long_speech(12),
+        headers={"Atoll-Deadline-Ms": "1500"},
+        timeout=600,
+        trust_env=False,
+    )
     assert answer.status_code == 504, answer.text
     before_s = worker.cpu_times().user
     wait_for(lambda: worker.cpu_percent(0.5) < 2, 300, "the worker is idle", (site,))
@@ -250,7 +240,9 @@ def test_a_released_site_forwards_requests_and_never_loads_the_model(site: Daemo
     with running(old):
         old.start().wait_ready(120)
         ready = f"http://{old.http}/v2/models/whisper"
-        wait_for(lambda: httpx.get(ready, trust_env=False, timeout=60).is_success, 120, "it knows the model", (site, old))  # fmt: skip
+        wait_for(
+            lambda: httpx.get(ready, trust_env=False, timeout=60).is_success, 120, "it knows the model", (site, old)
+        )
         answer = post(old, "whisper", audio=SPEECH.read_bytes(), num_beams=1, language="en")
         assert answer.headers["Atoll-Served-By"] == "new", answer.text
         assert "front" in answer.json()["text"].lower()
@@ -259,7 +251,7 @@ def test_a_released_site_forwards_requests_and_never_loads_the_model(site: Daemo
 def test_models_of_other_kinds_are_pushed_by_their_names(site: Daemon) -> None:
     models = {"file": "Xenova/all-MiniLM-L6-v2@main/onnx/model_quantized.onnx"}
     if PROVES:
-        models |= {"vectors": "sentence-transformers/all-MiniLM-L6-v2", "chat": "HuggingFaceTB/SmolLM2-135M-Instruct"}  # fmt: skip
+        models |= {"vectors": "sentence-transformers/all-MiniLM-L6-v2", "chat": "HuggingFaceTB/SmolLM2-135M-Instruct"}
     for name, model in models.items():
         push(site, model, name, "--no-check")
 
@@ -274,10 +266,8 @@ if PROVES:
             ("image-classification", "microsoft/resnet-50", {"top_k": 2}),
             ("image-classification", "google/vit-base-patch16-224", {"top_k": 2}),
         ],
-    )  # fmt: skip
-    def test_a_real_model_answers_as_its_pipeline(
-        site: Daemon, task: str, model: str, options: dict
-    ) -> None:
+    )
+    def test_a_real_model_answers_as_its_pipeline(site: Daemon, task: str, model: str, options: dict) -> None:
         push(site, model, name := model.partition("/")[2][:20])
         theirs = transformers.pipeline(task, model)
         for given in PHOTOGRAPHS if task.startswith("image") else (TEXT, "Dull, said Tom."):
@@ -291,17 +281,21 @@ if PROVES:
         answer = ask(site, "squad", question="Where did Merkel meet the engineers?", context=TEXT)
         assert answer == like({"score": 0.719805, "start": 42, "end": 51, "answer": "São Paulo"})
         context = "The truck brings parcels on Thursday. " * 90 + TEXT
-        assert ask(site, "squad", question="Whom did Merkel meet?", context=context, top_k=2) == like([
-            {"score": 0.542016, "start": 3438, "end": 3458, "answer": "engineers of Siemens"},
-            {"score": 0.332423, "start": 3438, "end": 3471, "answer": "engineers of Siemens in São Paulo"},
-        ])  # fmt: skip
+        assert ask(site, "squad", question="Whom did Merkel meet?", context=context, top_k=2) == like(
+            [
+                {"score": 0.542016, "start": 3438, "end": 3458, "answer": "engineers of Siemens"},
+                {"score": 0.332423, "start": 3438, "end": 3471, "answer": "engineers of Siemens in São Paulo"},
+            ]
+        )
 
     def test_detr_finds_what_it_finds_with_the_backbone_of_timm(site: Daemon) -> None:
         """The expected answer is that of the pipeline of transformers 5.27.1 with timm 1.0.32, which tests do not have."""
         push(site, "facebook/detr-resnet-50", "detr")
-        assert ask(site, "detr", image=PHOTOGRAPHS[0].read_bytes(), threshold=0.85) == like([
-            {"score": 0.872211, "label": "boat", "box": {"xmin": 13, "ymin": 280, "xmax": 20, "ymax": 285}},
-            {"score": 0.856683, "label": "bird", "box": {"xmin": 422, "ymin": 276, "xmax": 426, "ymax": 281}},
-            {"score": 0.975916, "label": "boat", "box": {"xmin": 67, "ymin": 295, "xmax": 75, "ymax": 302}},
-        ])  # fmt: skip
+        assert ask(site, "detr", image=PHOTOGRAPHS[0].read_bytes(), threshold=0.85) == like(
+            [
+                {"score": 0.872211, "label": "boat", "box": {"xmin": 13, "ymin": 280, "xmax": 20, "ymax": 285}},
+                {"score": 0.856683, "label": "bird", "box": {"xmin": 422, "ymin": 276, "xmax": 426, "ymax": 281}},
+                {"score": 0.975916, "label": "boat", "box": {"xmin": 67, "ymin": 295, "xmax": 75, "ymax": 302}},
+            ]
+        )
         assert ask(site, "detr", image=PHOTOGRAPHS[1].read_bytes()) == []

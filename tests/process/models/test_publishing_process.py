@@ -74,9 +74,7 @@ def answer(site: Daemon, model: str) -> float:
     return float(json.loads(told)["outputs"][0]["data"][0])
 
 
-def test_a_wrong_file_harms_no_request_and_a_new_version_stays_everywhere(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_a_wrong_file_harms_no_request_and_a_new_version_stays_everywhere(sites: list[Daemon], tmp_path: Path) -> None:
     berlin, paris = sites
     push(berlin, times_model(tmp_path / "2.onnx", 2), "a", "1", "--everywhere")
     three = times_model(tmp_path / "3.onnx", 3)
@@ -93,9 +91,7 @@ def test_a_wrong_file_harms_no_request_and_a_new_version_stays_everywhere(
     wait_for(lambda: answer(paris, "a") == answer(berlin, "a") == 2.0, 20, "back at 1", sites)
 
 
-def test_sites_that_would_lose_a_model_are_named_whatever_takes_it_away(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_sites_that_would_lose_a_model_are_named_whatever_takes_it_away(sites: list[Daemon], tmp_path: Path) -> None:
     berlin = sites[0]
     model = times_model(tmp_path / "m.onnx", 2)
     push(berlin, model, "d", "1", "--sites", "berlin")
@@ -113,15 +109,10 @@ def test_sites_that_would_lose_a_model_are_named_whatever_takes_it_away(
         assert "--yes" in refused.stderr
     back = berlin.cli("rollback", "deployment", "d")
     assert "note: paris would lose d" in back.stderr, "told, and done: it must work in a script"
-    assert (
-        "paris is in FR"
-        in push(berlin, model, "e", "1", "--sites", "paris", "--residency", "DE").stderr
-    )
+    assert "paris is in FR" in push(berlin, model, "e", "1", "--sites", "paris", "--residency", "DE").stderr
 
 
-def test_a_file_that_the_disk_damages_is_mended_while_the_site_runs(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_a_file_that_the_disk_damages_is_mended_while_the_site_runs(sites: list[Daemon], tmp_path: Path) -> None:
     berlin, paris = sites
     push(berlin, times_model(tmp_path / "m.onnx", 11), "f", "1", "--everywhere")
     (row,) = [row for row in berlin.get("/1/models")["models"] if row["name"] == "f"]
@@ -142,9 +133,7 @@ print(json.dumps(layer(ones).flatten().tolist()))
 """
 
 
-def test_what_pytorch_exports_is_served_with_its_weights_in_a_second_file(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_what_pytorch_exports_is_served_with_its_weights_in_a_second_file(sites: list[Daemon], tmp_path: Path) -> None:
     berlin, paris = sites
     exported, script = tmp_path / "m.onnx", tmp_path / "export.py"
     script.write_text(EXPORT)
@@ -159,9 +148,7 @@ def test_what_pytorch_exports_is_served_with_its_weights_in_a_second_file(
 
     assert json.loads(told)["outputs"][0]["data"] == pytest.approx(expected, rel=1e-4, abs=1e-5)
     data.write_bytes(weights[::-1])
-    assert (
-        "published already, with other bytes" in push(berlin, exported, "w", "1", ok=False).stderr
-    )
+    assert "published already, with other bytes" in push(berlin, exported, "w", "1", ok=False).stderr
     data.write_bytes(weights[:-4])
     assert "does not hold the model's weights" in push(berlin, exported, "w", "2", ok=False).stderr
 
@@ -258,9 +245,8 @@ def test_a_language_model_is_pushed_as_a_folder_and_answers_piece_by_piece_at_bo
     for site in sites:
         wait_for(lambda: is_ready(site, "smol"), 30, "the site knows who serves it", sites)  # noqa: B023
         asked = urllib.request.Request(
-            f"http://{site.http}/v2/models/smol/ask", json.dumps(request).encode(),
-            {"Content-Type": "application/json"},
-        )  # fmt: skip
+            f"http://{site.http}/v2/models/smol/ask", json.dumps(request).encode(), {"Content-Type": "application/json"}
+        )
         with urllib.request.urlopen(asked, timeout=60) as answer:
             events = [json.loads(line[6:]) for line in answer if line.startswith(b"data: ")]
         assert events[-1]["usage"]["prompt_tokens"] == 11
@@ -275,22 +261,16 @@ def test_a_language_model_is_pushed_as_a_folder_and_answers_piece_by_piece_at_bo
     assert "has 2001 tokens, and the model takes 1024" in long["error"]["message"]
     none = openai(sites[1], "POST", "chat/completions", {"model": "a", **request}, 404)
     assert "there is no language model 'a'" in none["error"]["message"]
-    wait_for(
-        lambda: "language smol:1" in str(berlin.get("/1/status")), 5, "the process shown", sites
-    )
+    wait_for(lambda: "language smol:1" in str(berlin.get("/1/status")), 5, "the process shown", sites)
 
 
-def test_langchains_client_streams_calls_functions_and_gets_objects(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_langchains_client_streams_calls_functions_and_gets_objects(sites: list[Daemon], tmp_path: Path) -> None:
     from langchain_openai import ChatOpenAI  # noqa: PLC0415 - takes a second
 
     push(sites[0], language_folder(tmp_path / "chain"), "chain", "1")
     wait_for(lambda: is_ready(sites[1], "chain"), 30, "the site knows who serves it", sites)
     address = f"http://{sites[1].http}/v1"
-    model = ChatOpenAI(
-        base_url=address, api_key="none", model="chain", temperature=0, max_tokens=300
-    )
+    model = ChatOpenAI(base_url=address, api_key="none", model="chain", temperature=0, max_tokens=300)
     whole = model.invoke("Hi")
     first, *more = model.stream("Hi", stream_usage=True)
     streamed = sum(more, first)
@@ -318,9 +298,7 @@ def test_langchains_client_streams_calls_functions_and_gets_objects(
         assert found.keys() == {"room", "is_exact"}
 
 
-def test_embeddings_and_scores_are_the_same_at_both_sites(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_embeddings_and_scores_are_the_same_at_both_sites(sites: list[Daemon], tmp_path: Path) -> None:
     push(sites[0], encoder_folder(tmp_path / "e"), "embed", "1")
     push(sites[0], encoder_folder(tmp_path / "r", "rerank"), "rate", "1")
     texts = ["the truck brings parcels", "invoice"]
@@ -330,9 +308,7 @@ def test_embeddings_and_scores_are_the_same_at_both_sites(
         plain = openai(site, "POST", "embeddings", {"model": "embed", "input": texts})
         with OpenAI(base_url=f"http://{site.http}/v1", api_key="none") as client:
             packed = client.embeddings.create(model="embed", input=texts)  # asks for base64
-        assert (
-            plain["usage"] == packed.usage.model_dump() == {"prompt_tokens": 9, "total_tokens": 9}
-        )
+        assert plain["usage"] == packed.usage.model_dump() == {"prompt_tokens": 9, "total_tokens": 9}
         for one, other in zip(plain["data"], packed.data, strict=True):
             assert one["embedding"] == pytest.approx(other.embedding, abs=1e-6)
         rated = {"model": "rate", "query": "invoice", "documents": texts, "top_n": 1}
@@ -346,9 +322,7 @@ def test_embeddings_and_scores_are_the_same_at_both_sites(
     assert "send requests for it to /v1/embeddings" in wrong["error"]["message"]
 
 
-def test_the_official_client_gets_calls_by_their_schema_and_several_answers(
-    sites: list[Daemon],
-) -> None:
+def test_the_official_client_gets_calls_by_their_schema_and_several_answers(sites: list[Daemon]) -> None:
     """The model of the test before has random weights, so only what confines it gives an answer sense."""
     room = {"type": "object", "properties": {"room": {"enum": ["cellar"]}}, "required": ["room"]}
     tools = [{"type": "function", "function": {"name": "measure", "parameters": room}}]
@@ -368,9 +342,7 @@ def test_the_official_client_gets_calls_by_their_schema_and_several_answers(
     assert several.usage.completion_tokens <= 15
 
 
-def test_a_broken_image_ends_nothing_but_its_own_request(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_a_broken_image_ends_nothing_but_its_own_request(sites: list[Daemon], tmp_path: Path) -> None:
     """The decoder of onnxruntime-extensions ends its process."""
     model = parser.parse_model(
         """<ir_version: 8, opset_import: ["" : 17, "com.microsoft.extensions" : 1]>

@@ -22,14 +22,7 @@ from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import (
-    RING_BYTES_MAX,
-    AnswerRing,
-    CallRing,
-    InferRing,
-    MoreRing,
-    unpack_ring,
-)
+from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, InferRing, MoreRing, unpack_ring
 from agent.wire.worker_messages import (
     FROM_WORKER,
     TO_WORKER,
@@ -89,10 +82,12 @@ def answer(until: int) -> Iterator[str]:
         print("counted")
 """
 DET = {
-    "name": "det", "versions": ["4"], "platform": "onnx_onnxv1",
+    "name": "det",
+    "versions": ["4"],
+    "platform": "onnx_onnxv1",
     "inputs": [{"name": "x", "datatype": "FP32", "shape": [-1, -1, -1, 3]}],
     "outputs": [{"name": "y", "datatype": "INT64", "shape": [-1]}],
-}  # fmt: skip
+}
 
 
 class Process:
@@ -102,20 +97,16 @@ class Process:
         ours, theirs = pair()
         self.log = folder / "log"
         command = [
-            sys.executable, "-m", "agent.workers.python_models.python_model_worker", "--channel-fd", str(theirs.fileno()),
-        ]  # fmt: skip
-        environment = {
-            "PYTHONPATH": str(Path(agent.__file__).parent.parent),
-            "PYTHONUNBUFFERED": "1",
-        }
+            sys.executable,
+            "-m",
+            "agent.workers.python_models.python_model_worker",
+            "--channel-fd",
+            str(theirs.fileno()),
+        ]
+        environment = {"PYTHONPATH": str(Path(agent.__file__).parent.parent), "PYTHONUNBUFFERED": "1"}
         with self.log.open("wb") as log:
             self.child = subprocess.Popen(
-                command,
-                pass_fds=[theirs.fileno()],
-                cwd="/",
-                stdout=log,
-                stderr=log,
-                env=environment,
+                command, pass_fds=[theirs.fileno()], cwd="/", stdout=log, stderr=log, env=environment
             )
         theirs.close()
         self.channel = BlockingChannel(ours)
@@ -138,9 +129,7 @@ class Process:
         self.calls_doorbell, calls_theirs = doorbell_pair()
         self.slots, self.calls_slots = (SharedSlots.create(count, SLOT_BYTES) for count in (1, 8))
         ends = theirs, self.slots, calls_theirs, self.calls_slots
-        self.channel.send(
-            TO_WORKER.pack(AttachGateway(1, self.slots.slot_bytes)), [one.fileno() for one in ends]
-        )
+        self.channel.send(TO_WORKER.pack(AttachGateway(1, self.slots.slot_bytes)), [one.fileno() for one in ends])
         for one in (theirs, calls_theirs):
             one.close()
         for one in (self.doorbell, self.calls_doorbell):
@@ -155,12 +144,7 @@ class Process:
         """Send a request with files."""
         parts = [len(content).to_bytes(4, "little") + content for _, content in inputs]
         described = [
-            {
-                "name": name,
-                "datatype": "BYTES",
-                "shape": [1],
-                "parameters": {"binary_data_size": len(part)},
-            }
+            {"name": name, "datatype": "BYTES", "shape": [1], "parameters": {"binary_data_size": len(part)}}
             for (name, _), part in zip(inputs, parts, strict=True)
         ]
         header = json.dumps({"inputs": described}).encode()
@@ -190,9 +174,7 @@ class Process:
         header = json.loads(bytes(body[: ring.header_bytes]) or "null")
         status, text, tensors = run(header, body[ring.header_bytes :])
         slot[: len(text) + len(tensors)] = text + tensors
-        answer = AnswerRing(
-            ring.number, ring.slot, status, len(text) if tensors else None, len(text) + len(tensors)
-        )
+        answer = AnswerRing(ring.number, ring.slot, status, len(text) if tensors else None, len(text) + len(tensors))
         self.calls_doorbell.send(answer.pack())
         return name
 
@@ -225,11 +207,7 @@ def png(height: int) -> bytes:
 
 @pytest.fixture(scope="module")
 def reader(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Process]:
-    files = {
-        "serve.py": READER,
-        "letters.py": "ALPHABET = 'abc'",
-        "words.txt": "none one two three",
-    }
+    files = {"serve.py": READER, "letters.py": "ALPHABET = 'abc'", "words.txt": "none one two three"}
     process = Process(tmp_path_factory.mktemp("reader"), files)
     loaded = process.told()
     assert isinstance(loaded, ModelLoaded), loaded

@@ -37,9 +37,7 @@ def known_to_serve(site: Daemon, model: str) -> set[str]:
 
 def test_two_of_four_sites_serve_and_one_that_dies_is_replaced(sites: list[Daemon]) -> None:
     berlin = sites[0]
-    done = berlin.cli(
-        "model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--replicas", "2"
-    )
+    done = berlin.cli("model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--replicas", "2")
     assert "for 2 of the allowed sites" in done.stdout
     wait_for(lambda: len(serving(sites)) == 2, 20, "two serve", sites)
     holders = serving(sites)
@@ -55,9 +53,20 @@ def test_two_of_four_sites_serve_and_one_that_dies_is_replaced(sites: list[Daemo
 def test_what_cannot_be_had_is_said(sites: list[Daemon]) -> None:
     berlin = sites[0]
     done = berlin.cli(
-        "model", "push", str(MAGIKA), "--name", "greedy", "--version", "1", "--replicas", "2",
-        "--gpu", "--timeout", "2s", ok=False,
-    )  # fmt: skip
+        "model",
+        "push",
+        str(MAGIKA),
+        "--name",
+        "greedy",
+        "--version",
+        "1",
+        "--replicas",
+        "2",
+        "--gpu",
+        "--timeout",
+        "2s",
+        ok=False,
+    )
     assert done.returncode == 1
     assert "greedy:1 is not ready everywhere" in done.stderr
     alive = [site for site in sites if site.process is not None]
@@ -70,23 +79,21 @@ def test_what_cannot_be_had_is_said(sites: list[Daemon]) -> None:
     wait_for(lambda: told in reasons(), 10, told, alive)
 
 
-def test_a_chat_goes_on_when_the_site_that_answered_is_killed(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_a_chat_goes_on_when_the_site_that_answered_is_killed(sites: list[Daemon], tmp_path: Path) -> None:
     """Last of this module: it leaves two sites."""
     alive = [site for site in sites if site.process is not None]
     folder = language_folder(tmp_path / "smol")
-    alive[0].cli(
-        "model", "push", str(folder), "--name", "smol", "--version", "1", "--replicas", "2"
-    )
+    alive[0].cli("model", "push", str(folder), "--name", "smol", "--version", "1", "--replicas", "2")
     wait_for(lambda: len(serving(alive, "smol")) == 2, 20, "two serve", alive)
     holders = serving(alive, "smol")
     here = next(site for site in alive if site.name not in holders)
     wait_for(lambda: known_to_serve(here, "smol") == holders, 20, "the third knows both", alive)
     with subprocess.Popen(
         [sys.executable, ROOT / "examples/chat.py", "smol", f"http://{here.http}/v1"],
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0,
-    ) as client:  # fmt: skip
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        bufsize=0,
+    ) as client:
         assert client.stdin
         assert client.stdout
         answered = []

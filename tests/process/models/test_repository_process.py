@@ -89,9 +89,7 @@ def test_http_clients_unload_and_load_and_the_index_says_who_did(pair: Pair) -> 
         client.load_model("twice")
         assert client.is_model_ready("twice")
         assert infer(pair.berlin) == (3.0, "berlin")
-        assert index(pair.berlin)["twice", "2"] == {
-            "name": "twice", "version": "2", "state": "READY", "reason": "",
-        }  # fmt: skip
+        assert index(pair.berlin)["twice", "2"] == {"name": "twice", "version": "2", "state": "READY", "reason": ""}
 
 
 def test_grpc_clients_do_the_same(pair: Pair) -> None:
@@ -206,8 +204,10 @@ def test_no_request_fails_while_a_model_moves_from_one_site_to_the_other(pair: P
     pair.paris.cli("model", "load", "twice")
     wait_for(
         lambda: len(pair.berlin.json("route", "explain", "twice")["candidates"]) == 2,
-        20, "berlin knows that paris serves it", pair.all,
-    )  # fmt: skip
+        20,
+        "berlin knows that paris serves it",
+        pair.all,
+    )
     stop, answered, failed = threading.Event(), list[str](), list[str]()
 
     def ask() -> None:
@@ -263,9 +263,7 @@ def test_what_is_under_way_when_its_model_is_unloaded_is_answered(pair: Pair) ->
 
 
 def in_flight(site: Daemon) -> int:
-    (count,) = re.findall(
-        r"^nv_inference_pending_request_count (\d+)$", metrics(site), re.MULTILINE
-    )
+    (count,) = re.findall(r"^nv_inference_pending_request_count (\d+)$", metrics(site), re.MULTILINE)
     return int(count)
 
 

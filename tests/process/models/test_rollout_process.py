@@ -27,9 +27,7 @@ version = "1"
 waves = [33, 66]
 observe_s = 6
 """
-REQUEST = {
-    "inputs": [{"name": "x", "datatype": "FP32", "shape": [2], "data": [1.0, 2.0]}],
-}
+REQUEST = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [2], "data": [1.0, 2.0]}]}
 
 
 def failing(folder: Path) -> Path:
@@ -84,8 +82,10 @@ class Load:
         before = self.take()
         wait_for(
             lambda: all(self.seen[site.name, "2.0", 200] for site in self.sites),
-            10, "the gateways are back", self.sites,
-        )  # fmt: skip
+            10,
+            "the gateways are back",
+            self.sites,
+        )
         return before + self.take()
 
     def _ask(self, site: Daemon) -> None:
@@ -149,9 +149,7 @@ def test_a_good_version_reaches_all_and_no_request_fails(sites: list[Daemon], lo
     file = golden(berlin, 2.0)
     told = push(berlin, times_model(berlin.folder, 2), "2", "--everywhere", "--golden", str(file))
     assert "it is rolled out in waves" in told
-    wait_for(
-        lambda: stages(sites, "2") == ["trying", "waiting", "waiting"], 20, "one begins", sites
-    )
+    wait_for(lambda: stages(sites, "2") == ["trying", "waiting", "waiting"], 20, "one begins", sites)
     berlin.cli("rollout", "pause", "m")
     first = next(site for site in sites if row(site)["here"]["stage"] != "waiting")
     wait_for(lambda: row(first)["here"]["stage"] == "passed", 20, "it passes", sites)
@@ -168,20 +166,10 @@ def test_a_good_version_reaches_all_and_no_request_fails(sites: list[Daemon], lo
     assert load.texts == set()
 
 
-def test_a_version_that_answers_its_golden_question_wrongly_serves_nobody(
-    sites: list[Daemon], load: Load
-) -> None:
+def test_a_version_that_answers_its_golden_question_wrongly_serves_nobody(sites: list[Daemon], load: Load) -> None:
     berlin = sites[0]
     file = golden(berlin, 3.0)
-    push(
-        berlin,
-        times_model(berlin.folder, 4),
-        "3",
-        "--everywhere",
-        "--golden",
-        str(file),
-        "--no-check",
-    )
+    push(berlin, times_model(berlin.folder, 4), "3", "--everywhere", "--golden", str(file), "--no-check")
     wait_for(lambda: stages(sites, "3") == ["failed", "stopped", "stopped"], 10, "all know", sites)
     reasons = " ".join(row(site)["here"]["reason"] for site in sites)
     assert "answers its golden question wrongly: output 'y' differs by 2" in reasons
@@ -197,9 +185,7 @@ def test_a_version_that_answers_its_golden_question_wrongly_serves_nobody(
     assert "has failed" in refused.stderr
 
 
-def test_a_version_that_fails_is_taken_back_and_hits_its_wave_alone(
-    sites: list[Daemon], load: Load
-) -> None:
+def test_a_version_that_fails_is_taken_back_and_hits_its_wave_alone(sites: list[Daemon], load: Load) -> None:
     berlin = sites[0]
     push(berlin, failing(berlin.folder), "4", "--everywhere")
     wait_for(lambda: stages(sites, "4") == ["failed", "stopped", "stopped"], 30, "all back", sites)
@@ -216,15 +202,15 @@ def test_a_version_that_fails_is_taken_back_and_hits_its_wave_alone(
     wait_for(lambda: row(failed)["here"]["stage"] == "failed", 10, "it remembers", sites)
 
 
-def test_a_version_with_other_inputs_than_clients_send_is_taken_back(
-    sites: list[Daemon], load: Load
-) -> None:
+def test_a_version_with_other_inputs_than_clients_send_is_taken_back(sites: list[Daemon], load: Load) -> None:
     berlin = sites[0]
     names = [site.name for site in sites]
     wait_for(
         lambda: all(load.seen[name, "2.0", 200] > ERRORS_OF_MIN for name in names),
-        20, "there is something to compare with", sites,
-    )  # fmt: skip
+        20,
+        "there is something to compare with",
+        sites,
+    )
     # Sites that miss the restarted one would cut other waves, and two would begin.
     wait_for(lambda: all(site.alive() == set(names) for site in sites), 20, "all meet", sites)
     push(berlin, renamed(berlin.folder), "5", "--everywhere")

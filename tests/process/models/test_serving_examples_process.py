@@ -27,7 +27,13 @@ TRIES = 4
 UNTRIED = "--no-check"
 """The site loads the model anyway, and each is asked below."""
 SPEECH = Path("/usr/share/sounds/alsa/Front_Center.wav")
-MODELS = {"ocr": ("det", "cls", "rec"), "layout": ("layout",), "speech": ("vad",), "embeddings": ("minilm",), "transcribe": ("whisper_encoder", "whisper_decoder")}  # fmt: skip
+MODELS = {
+    "ocr": ("det", "cls", "rec"),
+    "layout": ("layout",),
+    "speech": ("vad",),
+    "embeddings": ("minilm",),
+    "transcribe": ("whisper_encoder", "whisper_decoder"),
+}
 
 
 @pytest.fixture(scope="module")
@@ -48,9 +54,7 @@ def site() -> Iterator[Daemon]:
             for example, names in MODELS.items():
                 for name in names:
                     made.cli("model", "push", str(models / f"{name}.onnx"), "--name", name, UNTRIED)
-                made.cli(
-                    "model", "push", str(copy / example), "--name", f"{example}-example", UNTRIED
-                )
+                made.cli("model", "push", str(copy / example), "--name", f"{example}-example", UNTRIED)
             yield made
 
 
@@ -81,9 +85,7 @@ def test_the_text_of_a_picture(site: Daemon) -> None:
 
 
 def test_boxes_are_drawn_around_the_parts_of_a_page(site: Daemon) -> None:
-    words = (
-        "Each site answers what it can and passes on the rest to the nearest one that may take it."
-    )
+    words = "Each site answers what it can and passes on the rest to the nearest one that may take it."
     lines = [(80, 150 + 24 * number, 17, words[number:]) for number in range(9)]
     page = drawn((850, 1100), (200, 60, 36, "A cluster without a center"), *lines)
     ImageDraw.Draw(page).ellipse((150, 600, 700, 950), "orange", "blue", 20)
@@ -110,7 +112,7 @@ def test_speech_is_written_down_for_openais_client(site: Daemon) -> None:
 
 def test_sentences_of_one_meaning_are_near_each_other(site: Daemon) -> None:
     texts = ["A cat sits on the mat.", "A kitten lies on a rug.", "Stocks fell on Monday."]
-    vectors = np.array(json.loads(ask(site, "embeddings", json.dumps({"texts": texts}).encode(), "application/json")))  # fmt: skip
+    vectors = np.array(json.loads(ask(site, "embeddings", json.dumps({"texts": texts}).encode(), "application/json")))
     likeness = vectors @ vectors.T
     assert likeness.shape == (3, 3)
     assert likeness[0, 1] > 0.5

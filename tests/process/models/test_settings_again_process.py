@@ -13,14 +13,7 @@ from serving_site import Peer, found, open_site, times_model
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.wire.gateway_control_messages import TO_GATEWAY
 from agent.wire.model_kinds import ONNX, UPSTREAM
-from agent.wire.worker_messages import (
-    TO_WORKER,
-    LivenessCheck,
-    LoadModel,
-    ModelLoaded,
-    ModelRefused,
-    ModelUnreadable,
-)
+from agent.wire.worker_messages import TO_WORKER, LivenessCheck, LoadModel, ModelLoaded, ModelRefused, ModelUnreadable
 from agent.wire.worker_settings import OnnxSettings, UpstreamSettings
 from tests.unit.drivers.small_model_server import SmallModelServer
 
@@ -68,16 +61,18 @@ def test_the_worker_of_an_upstream_follows_it_to_another_address(tmp_path: Path)
             worker.close()
 
 
-@pytest.mark.parametrize(
-    ("module", "union"), [("agent.gateway", TO_GATEWAY), (ONNX.worker, TO_WORKER)]
-)
+@pytest.mark.parametrize(("module", "union"), [("agent.gateway", TO_GATEWAY), (ONNX.worker, TO_WORKER)])
 def test_a_process_that_gets_anything_else_first_ends_and_says_so(module, union) -> None:
     ours, theirs = pair()
     with ours, theirs:
         BlockingChannel(ours).send(union.pack(LivenessCheck()))
         done = subprocess.run(
             [sys.executable, "-m", module, "--channel-fd", str(theirs.fileno())],
-            pass_fds=[theirs.fileno()], capture_output=True, text=True, timeout=60, check=False,
-        )  # fmt: skip
+            pass_fds=[theirs.fileno()],
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
     assert done.returncode == 1
     assert "the first message is LivenessCheck" in done.stderr

@@ -22,9 +22,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(150)]
 
 SETTINGS = "[serving]\nworkers = 2\nthreads = 2\n"
 SIZE = [1, 3, 48, 192]
-IMAGE = {
-    "inputs": [{"name": "x", "shape": SIZE, "datatype": "FP32", "data": [0.5] * (3 * 48 * 192)}]
-}
+IMAGE = {"inputs": [{"name": "x", "shape": SIZE, "datatype": "FP32", "data": [0.5] * (3 * 48 * 192)}]}
 
 
 @pytest.fixture(scope="module")
@@ -139,9 +137,7 @@ def test_a_killed_worker_costs_no_request_and_is_back_with_all_models(site: Daem
     assert "landlock" in workers["model-worker-1"]["sandbox"]
 
 
-def test_a_model_that_ends_its_workers_is_quarantined_and_takes_no_others_requests_along(
-    site: Daemon,
-) -> None:
+def test_a_model_that_ends_its_workers_is_quarantined_and_takes_no_others_requests_along(site: Daemon) -> None:
     """The test's SIGSEGV stands for a model that ends the process by itself in the middle of a run."""
     with Askers(lambda: infer(site, "cls", IMAGE), threads=2) as askers:
         for crashes in range(CRASHES_MAX):
@@ -159,9 +155,7 @@ def test_a_model_that_ends_its_workers_is_quarantined_and_takes_no_others_reques
     assert "quarantined" in again.text
 
 
-def test_a_model_that_ends_its_worker_as_it_is_loaded_costs_nobody_elses_requests(
-    site: Daemon, tmp_path: Path
-) -> None:
+def test_a_model_that_ends_its_worker_as_it_is_loaded_costs_nobody_elses_requests(site: Daemon, tmp_path: Path) -> None:
     """Each SIGSEGV goes to the worker that loads it; the last one that is up is never given it.
 
     A request that this worker runs at the same moment may be lost with it, as it could be what ended the worker.
@@ -169,17 +163,7 @@ def test_a_model_that_ends_its_worker_as_it_is_loaded_costs_nobody_elses_request
     heavy, held = endless_model(tmp_path / "heavy.onnx", least=10**12), holding(site)["0"]
     former = -1
     with Askers(lambda: infer(site, "cls", IMAGE), threads=2) as askers:
-        site.cli(
-            "model",
-            "push",
-            str(heavy),
-            "--name",
-            "heavy",
-            "--version",
-            "1",
-            "--no-wait",
-            "--no-check",
-        )
+        site.cli("model", "push", str(heavy), "--name", "heavy", "--version", "1", "--no-wait", "--no-check")
         for _ in range(3):
             found = partial(loads_heavy, site, held, former)
             former = wait_for(found, 20, "loading", [site])

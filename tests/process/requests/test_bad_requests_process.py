@@ -67,30 +67,12 @@ INDEX = "/v2/repository/index"
             404,
             "Request for unknown model '\\x00'; see `atoll model list`, or POST /v2/repository/index",
         ),
-        (
-            "GET",
-            "/v2/models/cls/infer",
-            b"",
-            405,
-            "Method Not Allowed: GET /v2/models/cls/infer; use POST",
-        ),
+        ("GET", "/v2/models/cls/infer", b"", 405, "Method Not Allowed: GET /v2/models/cls/infer; use POST"),
         ("GET", "/v2/zzz", b"", 404, "Not Found: GET /v2/zzz"),
         ("GET", INDEX, b"", 405, "Method Not Allowed: GET /v2/repository/index; use POST"),
         ("POST", INDEX, b"[]", 400, "the request is not an object with ready: true or false"),
-        (
-            "POST",
-            INDEX,
-            b"{",
-            400,
-            "the request is not JSON; unexpected end of data: line 1 column 2 (char 1)",
-        ),
-        (
-            "POST",
-            INDEX,
-            bytes(65_537),
-            413,
-            "the body is too large; the limit is 65536 bytes, after decompression",
-        ),
+        ("POST", INDEX, b"{", 400, "the request is not JSON; unexpected end of data: line 1 column 2 (char 1)"),
+        ("POST", INDEX, bytes(65_537), 413, "the body is too large; the limit is 65536 bytes, after decompression"),
     ],
 )
 def test_what_is_not_there_is_said_exactly(
@@ -126,9 +108,7 @@ def test_a_small_body_that_comes_in_pieces_is_read_whole(site: ServingSite) -> N
 
 
 # --- the same over gRPC --------------------------------------------------------------------------
-def asked(
-    model: str = "cls", version: str = "", *, raw: list[bytes] | None = None, **changes: Any
-) -> Any:
+def asked(model: str = "cls", version: str = "", *, raw: list[bytes] | None = None, **changes: Any) -> Any:
     contents = changes.pop("contents", None)
     names = changes.pop("names", ["x"])
     request = messages.ModelInferRequest(model_name=model, model_version=version)
@@ -166,21 +146,9 @@ GRPC: dict[str, tuple[Any, str, str]] = {
         "NOT_FOUND",
         "Request for unknown model 'nope'; see `atoll model list`, or POST /v2/repository/index",
     ),
-    "infer unknown version": (
-        asked(version="9"),
-        "NOT_FOUND",
-        "unknown version '9' of model 'cls'; known are 1",
-    ),
-    "no inputs": (
-        asked(names=[]),
-        "INVALID_ARGUMENT",
-        "input 'x' is missing; the model takes x",
-    ),
-    "unknown input name": (
-        asked(names=["zz"]),
-        "INVALID_ARGUMENT",
-        "unknown input 'zz'; the model takes x",
-    ),
+    "infer unknown version": (asked(version="9"), "NOT_FOUND", "unknown version '9' of model 'cls'; known are 1"),
+    "no inputs": (asked(names=[]), "INVALID_ARGUMENT", "input 'x' is missing; the model takes x"),
+    "unknown input name": (asked(names=["zz"]), "INVALID_ARGUMENT", "unknown input 'zz'; the model takes x"),
     "wrong datatype": (
         asked(datatype="INT64"),
         "INVALID_ARGUMENT",
@@ -226,11 +194,7 @@ GRPC: dict[str, tuple[Any, str, str]] = {
         "INVALID_ARGUMENT",
         "wrong size of input 'x'; FP32 [1, 3, 48, 192] takes 110592 bytes, given 16",
     ),
-    "unknown output": (
-        with_output("nope"),
-        "INVALID_ARGUMENT",
-        "unknown output 'nope'; the model gives mean",
-    ),
+    "unknown output": (with_output("nope"), "INVALID_ARGUMENT", "unknown output 'nope'; the model gives mean"),
     "huge shape, tiny data": (
         asked(shape=[1 << 40, 3, 48, 192]),
         "INVALID_ARGUMENT",
@@ -241,11 +205,7 @@ GRPC: dict[str, tuple[Any, str, str]] = {
         "INVALID_ARGUMENT",
         "shape of input 'x_INT8' is too large; given [4611686018427387904], its dimensions may multiply to 2147483647",
     ),
-    "the same input twice": (
-        asked(names=["x", "x"]),
-        "INVALID_ARGUMENT",
-        "input 'x' is given twice",
-    ),
+    "the same input twice": (asked(names=["x", "x"]), "INVALID_ARGUMENT", "input 'x' is given twice"),
     "one content for two inputs": (
         asked(names=["x", "y"], raw=[RAW]),
         "INVALID_ARGUMENT",
@@ -262,16 +222,12 @@ GRPC: dict[str, tuple[Any, str, str]] = {
         "wrong size of input 'x'; FP32 [1, 3, 48, 192] takes 110592 bytes, given 4",
     ),
     "integer out of range": (
-        asked(
-            "int8", names=["x_INT8"], datatype="INT8", shape=[1], contents={"int_contents": [128]}
-        ),
+        asked("int8", names=["x_INT8"], datatype="INT8", shape=[1], contents={"int_contents": [128]}),
         "INVALID_ARGUMENT",
         "value of input 'x_INT8' is out of range; it is INT8",
     ),
     "half floats in typed contents": (
-        asked(
-            "echo", names=["x_FP16"], datatype="FP16", shape=[1], contents={"fp32_contents": [1.0]}
-        ),
+        asked("echo", names=["x_FP16"], datatype="FP16", shape=[1], contents={"fp32_contents": [1.0]}),
         "INVALID_ARGUMENT",
         "input 'x_FP16' is 'FP16', which has no typed contents; send it in raw_input_contents",
     ),

@@ -28,9 +28,7 @@ def test_requests_that_come_apart_run_together_where_the_first_may_wait(tmp_path
             given.set_data_from_numpy(np.full((1, 3, 48, 192), number / 10, np.float32))
             with triton.InferenceServerClient(f"127.0.0.1:{site.http_port}") as client:
                 result = client.infer("cls", [given])
-            means[number] = float(
-                result.as_numpy(result.get_response()["outputs"][0]["name"])[0, 0]
-            )
+            means[number] = float(result.as_numpy(result.get_response()["outputs"][0]["name"])[0, 0])
 
         asking = [threading.Thread(target=ask, args=(number,)) for number in range(2)]
         for thread in asking:
@@ -43,14 +41,10 @@ def test_requests_that_come_apart_run_together_where_the_first_may_wait(tmp_path
         assert (figures["inference_count"], figures["execution_count"]) == (2, 1)
 
 
-def test_a_neighbours_large_numbers_change_no_answer_of_a_model_that_quantizes_by_range(
-    tmp_path: Path,
-) -> None:
+def test_a_neighbours_large_numbers_change_no_answer_of_a_model_that_quantizes_by_range(tmp_path: Path) -> None:
     """It would round 0.004 to 0 in the company of 255."""
     body = "q, s, z = DynamicQuantizeLinear(x)  y = DequantizeLinear(q, s, z)"
-    text = (
-        f'<ir_version: 8, opset_import: ["" : 13]> g (float[N,2] x) => (float[N,2] y) {{ {body} }}'
-    )
+    text = f'<ir_version: 8, opset_import: ["" : 13]> g (float[N,2] x) => (float[N,2] y) {{ {body} }}'
     save(parser.parse_model(text), tmp_path / "int8.onnx")
     keys = found(tmp_path / "berlin")
     with open_site(keys, tmp_path / "blobs") as site:
@@ -72,8 +66,6 @@ def test_a_neighbours_large_numbers_change_no_answer_of_a_model_that_quantizes_b
             thread.start()
         for thread in asking:
             thread.join(60)
-        assert found_values == {
-            largest: pytest.approx([largest / 255, largest]) for largest in (1.0, 255.0)
-        }
+        assert found_values == {largest: pytest.approx([largest / 255, largest]) for largest in (1.0, 255.0)}
         (figures,) = json.loads(site.get("/v2/models/int8/stats")[2])["model_stats"]
         assert (figures["inference_count"], figures["execution_count"]) == (40, 40)

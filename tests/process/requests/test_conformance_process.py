@@ -23,15 +23,12 @@ from tritonclient.utils import InferenceServerException
 
 pytestmark = [
     pytest.mark.process,
-    pytest.mark.filterwarnings(
-        "ignore:Sending a large body:ResourceWarning"
-    ),  # NVIDIA's client does
+    pytest.mark.filterwarnings("ignore:Sending a large body:ResourceWarning"),  # NVIDIA's client does
 ]
 
 Array = npt.NDArray[Any]
 MODELS = {"magika": MAGIKA, "det": DET, "cls": CLS, "rec": REC}
-IN_JSON = ("BOOL", "UINT8", "UINT16", "UINT32", "UINT64", "INT8", "INT16", "INT32", "INT64", "FP32",
-           "FP64", "BYTES")  # fmt: skip
+IN_JSON = ("BOOL", "UINT8", "UINT16", "UINT32", "UINT64", "INT8", "INT16", "INT32", "INT64", "FP32", "FP64", "BYTES")
 NUMERIC = {name: np.dtype(name.lower()) for name in IN_JSON if name.startswith(("INT", "UINT"))}
 TRANSPORTS = ("http", "http aio", "grpc", "grpc aio")
 IMAGES: dict[str, list[tuple[int, ...]]] = {
@@ -67,12 +64,7 @@ def raw() -> Callable[[str, Array], Array]:
 
 
 def ask(
-    site: ServingSite,
-    transport: str,
-    model: str,
-    inputs: dict[str, tuple[Array, str]],
-    outputs: list[str],
-    **more: Any,
+    site: ServingSite, transport: str, model: str, inputs: dict[str, tuple[Array, str]], outputs: list[str], **more: Any
 ) -> tuple[dict[str, Array], str]:
     """One request by one of NVIDIA's four clients: its outputs, and the id that came back."""
     module: Any = http_client if transport.startswith("http") else grpc_client
@@ -128,9 +120,7 @@ def test_a_real_model_answers_as_raw_onnx_runtime_does(
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
-def test_an_image_that_a_real_model_cannot_take_is_the_callers_mistake(
-    site: ServingSite, transport: str
-) -> None:
+def test_an_image_that_a_real_model_cannot_take_is_the_callers_mistake(site: ServingSite, transport: str) -> None:
     """Free dimensions let 33 x 47 pass; inside det two branches meet that differ by a pixel."""
     with pytest.raises(InferenceServerException) as caught:
         ask(site, transport, "det", {"x": image("det", (1, 3, 33, 47))}, [])
@@ -140,15 +130,9 @@ def test_an_image_that_a_real_model_cannot_take_is_the_callers_mistake(
     ask(site, transport, "det", {"x": image("det", (1, 3, 96, 96))}, [])
 
 
-def test_in_json_a_float_survives_both_ways(
-    site: ServingSite, raw: Callable[[str, Array], Array]
-) -> None:
+def test_in_json_a_float_survives_both_ways(site: ServingSite, raw: Callable[[str, Array], Array]) -> None:
     """The shortest decimal that names a float comes back as that float."""
-    for model, shape in (
-        ("det", (1, 3, 96, 96)),
-        ("cls", (2, 3, 48, 192)),
-        ("rec", (1, 3, 48, 32)),
-    ):
+    for model, shape in (("det", (1, 3, 96, 96)), ("cls", (2, 3, 48, 192)), ("rec", (1, 3, 48, 32))):
         given, datatype = image(model, shape)
         for data in (given.ravel().tolist(), given.tolist()):
             entry = {"name": "x", "shape": shape, "datatype": datatype, "data": data}
@@ -189,9 +173,7 @@ def test_numbers_without_end_pass_through_in_json_as_nvidias_client_writes_them(
 def test_a_text_may_be_the_whole_body(site: ServingSite, tmp_path: Path) -> None:
     site.serve("text", echo_model(tmp_path / "text.onnx", ("BYTES",)))
     headers = {"Inference-Header-Content-Length": "0"}
-    status, answered, body = site.request(
-        "POST", "/v2/models/text/infer", "Grüße".encode(), headers
-    )
+    status, answered, body = site.request("POST", "/v2/models/text/infer", "Grüße".encode(), headers)
     assert status == 200
     tail = body[int(answered["inference-header-content-length"]) :]
     assert tail == len("Grüße".encode()).to_bytes(4, "little") + "Grüße".encode()
@@ -224,9 +206,7 @@ def test_curl_needs_no_tensors(site: ServingSite, tmp_path: Path) -> None:
     assert found == {name.replace("x", "y", 1): values for name, values in numbers.items()}
     status, found = curl("cls", "-F", "x=@page.txt")
     assert status == 400
-    assert found["error"].startswith(
-        "x: expected FP32 [-1, 3, -1, -1] as JSON lists, given a text of 7 characters"
-    )
+    assert found["error"].startswith("x: expected FP32 [-1, 3, -1, -1] as JSON lists, given a text of 7 characters")
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
@@ -247,9 +227,7 @@ def test_every_datatype_passes_through_in_binary(site: ServingSite, transport: s
 
 
 @pytest.mark.parametrize("transport", TRANSPORTS)
-def test_only_the_outputs_asked_for_come_back_in_the_order_asked(
-    site: ServingSite, transport: str
-) -> None:
+def test_only_the_outputs_asked_for_come_back_in_the_order_asked(site: ServingSite, transport: str) -> None:
     given = {f"x_{name}": (extremes(name), name) for name in (*IN_JSON, "FP16")}
     answer, _ = ask(site, transport, "echo", given, ["y_INT8", "y_BOOL"])
     assert list(answer) == ["y_INT8", "y_BOOL"]
@@ -262,25 +240,19 @@ def json_values(datatype: str) -> list[Any]:
 
 def test_every_datatype_that_has_a_json_form_passes_through_in_json(site: ServingSite) -> None:
     inputs: list[dict[str, Any]] = [
-        {"name": f"x_{name}", "datatype": name, "shape": [4], "data": json_values(name)}
-        for name in IN_JSON
+        {"name": f"x_{name}", "datatype": name, "shape": [4], "data": json_values(name)} for name in IN_JSON
     ]
     half = np.zeros(4, np.float16).tobytes()
     inputs.append({"name": "x_FP16", "datatype": "FP16", "shape": [4]})
     inputs[-1]["parameters"] = {"binary_data_size": len(half)}
     content = {
         "inputs": inputs,
-        "outputs": [
-            {"name": f"y_{name}", "parameters": {"binary_data": False}} for name in IN_JSON
-        ],
+        "outputs": [{"name": f"y_{name}", "parameters": {"binary_data": False}} for name in IN_JSON],
         "parameters": {"binary_data_output": True},
     }
     header = json.dumps(content).encode()
     status, found, body = site.request(
-        "POST",
-        "/v2/models/echo/infer",
-        header + half,
-        {"Inference-Header-Content-Length": str(len(header))},
+        "POST", "/v2/models/echo/infer", header + half, {"Inference-Header-Content-Length": str(len(header))}
     )
     assert status == 200, body
     assert "inference-header-content-length" not in found, "no output is binary"
@@ -296,9 +268,14 @@ def test_compressed_bodies_mean_what_plain_ones_mean(
     given, datatype = image("magika", (3, 2048))
     expected = raw("magika", given)
     answer, _ = ask(
-        site, "http", "magika", {"bytes": (given, datatype)}, [],
-        request_compression_algorithm=encoding, response_compression_algorithm=encoding,
-    )  # fmt: skip
+        site,
+        "http",
+        "magika",
+        {"bytes": (given, datatype)},
+        [],
+        request_compression_algorithm=encoding,
+        response_compression_algorithm=encoding,
+    )
     assert np.array_equal(next(iter(answer.values())), expected)
     compress = gzip.compress if encoding == "gzip" else zlib.compress
     status, found, body = site.request(

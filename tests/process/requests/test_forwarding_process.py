@@ -28,11 +28,7 @@ from agent.wire.gateway_control_messages import BlobLabel, KnownModel, model_key
 
 pytestmark = pytest.mark.process
 
-CONTENT = {
-    "inputs": [
-        {"name": "x", "shape": [1, 3, 48, 192], "datatype": "FP32", "data": [1.0] * 3 * 48 * 192}
-    ]
-}
+CONTENT = {"inputs": [{"name": "x", "shape": [1, 3, 48, 192], "datatype": "FP32", "data": [1.0] * 3 * 48 * 192}]}
 FAR_MS = 200.0
 """More than a busy machine delays the answers of a near site."""
 LAST = {"status": "suspect"}
@@ -62,9 +58,7 @@ class Cluster:
         for other in (self.paris, self.munich):
             other.show(is_draining=False, jurisdiction=other.keys.identity.claims.jurisdiction)
         self.berlin.show(
-            known=(model,),
-            sites=changes.pop("sites", (paris, munich)),
-            revoked=changes.pop("revoked", ()),
+            known=(model,), sites=changes.pop("sites", (paris, munich)), revoked=changes.pop("revoked", ())
         )
 
 
@@ -147,10 +141,7 @@ def test_the_receiver_checks_again(cluster: Cluster) -> None:
     cluster.connect(paris={"jurisdiction": "DE"}, munich=LAST)
     status, headers, _ = cluster.berlin.infer("cls", CONTENT, {"Atoll-Residency": "DE"})
     assert (status, headers["atoll-served-by"]) == (200, "munich")
-    assert [entry.receiver for entry in cluster.berlin.audits] == [
-        cluster.paris.keys.site,
-        cluster.munich.keys.site,
-    ]
+    assert [entry.receiver for entry in cluster.berlin.audits] == [cluster.paris.keys.site, cluster.munich.keys.site]
 
 
 def test_without_an_audit_entry_nothing_leaves(cluster: Cluster) -> None:
@@ -174,9 +165,7 @@ def test_a_site_that_is_gone_or_full_is_passed_over(cluster: Cluster) -> None:
 def test_another_site_at_the_address_gets_nothing(cluster: Cluster) -> None:
     """Paris' record names munich's port: the key at that address is not paris'."""
     received = received_total(cluster.munich)
-    paris = cluster.paris.as_remote(
-        host=cluster.munich.host, data_port=cluster.munich.data_port, rtt_ms=1.0
-    )
+    paris = cluster.paris.as_remote(host=cluster.munich.host, data_port=cluster.munich.data_port, rtt_ms=1.0)
     cluster.connect(sites=(paris,))
     status, _, content = cluster.berlin.infer("cls", CONTENT)
     assert status == 503
@@ -202,9 +191,7 @@ def test_a_revoked_site_is_neither_asked_nor_answered(cluster: Cluster) -> None:
 
 
 def test_a_request_is_passed_on_at_most_twice(cluster: Cluster) -> None:
-    cluster.connect(
-        sites=(cluster.paris.as_remote(),)
-    )  # berlin may have learned that munich is as fast
+    cluster.connect(sites=(cluster.paris.as_remote(),))  # berlin may have learned that munich is as fast
     headers = {"Atoll-Hops": "2", "Content-Type": "application/json"}
     body = json.dumps(CONTENT).encode()
     path = "/v2/models/cls/infer"
@@ -237,9 +224,7 @@ def member_call(
     headers: dict[str, str] | None = None,
 ) -> tuple[int, bytes]:
     context = tls.join_context() if keys is None else tls.client_context(keys)
-    connection = http.client.HTTPSConnection(
-        target.host, target.data_port, context=context, timeout=60
-    )
+    connection = http.client.HTTPSConnection(target.host, target.data_port, context=context, timeout=60)
     try:
         connection.request(method, path, body or None, headers or {})
         response = connection.getresponse()
@@ -271,9 +256,7 @@ def test_the_data_port_is_for_members_only(cluster: Cluster, tmp_path: Path) -> 
         member_get(stranger, cluster.paris, "/v2")
 
 
-def test_strangers_at_the_data_port_hold_little_and_keep_no_member_waiting(
-    cluster: Cluster,
-) -> None:
+def test_strangers_at_the_data_port_hold_little_and_keep_no_member_waiting(cluster: Cluster) -> None:
     """Silent ones, and those that begin a handshake and leave it there: a thousand from one address."""
     cluster.connect(sites=(cluster.paris.as_remote(rtt_ms=1.0),))
     cluster.paris.show(sites=(cluster.berlin.as_remote(serving=()),))
@@ -320,20 +303,14 @@ async def test_blobs_go_only_where_their_label_lets_them(cluster: Cluster) -> No
     status, manifest = member_get(berlin, cluster.paris, f"/blobs/{digest.hex()}/manifest")
     assert status == 200
     assert manifest == store.read_manifest(digest)
-    chunks = [
-        member_get(berlin, cluster.paris, f"/blobs/{digest.hex()}/chunks/{index}")
-        for index in range(3)
-    ]
+    chunks = [member_get(berlin, cluster.paris, f"/blobs/{digest.hex()}/chunks/{index}") for index in range(3)]
     assert b"".join(data for _, data in chunks) == content
     status, told = member_get(berlin, cluster.paris, f"/blobs/{digest.hex()}/held")
     assert (status, parse_holding(told)) == (200, ChunkAvailability(b"\x07"))
     status, told = member_get(cluster.munich.keys, cluster.paris, f"/blobs/{digest.hex()}/held")
     both = sorted([cluster.berlin.keys.site, cluster.munich.keys.site])
     place = both.index(cluster.munich.keys.site)
-    assert (status, parse_holding(told)) == (
-        200,
-        ChunkAvailability(b"\x07", readers=2, place=place),
-    )
+    assert (status, parse_holding(told)) == (200, ChunkAvailability(b"\x07", readers=2, place=place))
     for path, expected in {
         f"/blobs/{digest.hex()}/chunks/3": 404,
         f"/blobs/{digest.hex()}/chunks/-1": 400,
@@ -348,12 +325,11 @@ async def test_blobs_go_only_where_their_label_lets_them(cluster: Cluster) -> No
         assert member_get(berlin, cluster.paris, path)[0] == expected, path
     entries = [(one.blob, one.receiver, one.label, one.bytes) for one in cluster.paris.blob_audits]
     assert entries == [
-        (digest, cluster.berlin.keys.site, (), 600_000), (digest, cluster.munich.keys.site, (), 600_000)
-    ], "one for each reader, and none for what was refused"  # fmt: skip
+        (digest, cluster.berlin.keys.site, (), 600_000),
+        (digest, cluster.munich.keys.site, (), 600_000),
+    ], "one for each reader, and none for what was refused"
     own = cluster.paris.keys
-    assert (
-        member_get(own, cluster.paris, f"/blobs/{secret.hex()}/chunks/0")[1] == b"stays in France"
-    )
+    assert member_get(own, cluster.paris, f"/blobs/{secret.hex()}/chunks/0")[1] == b"stays in France"
     cluster.paris.audit_error = "the disk is full"
     other = await store.put_bytes(b"no entry, no blob")
     cluster.paris.show(blobs=(BlobLabel(other, ()),))
@@ -376,9 +352,7 @@ def test_a_site_that_stands_still_is_hedged_and_the_other_answers(cluster: Clust
     as_equals = cluster.berlin.view.sites
     cluster.connect(munich=LAST)
     # A Retry-After of paris may still be in force.
-    cluster.berlin.wait(
-        lambda: cluster.berlin.infer("cls", CONTENT, once())[1]["atoll-served-by"] == "paris"
-    )
+    cluster.berlin.wait(lambda: cluster.berlin.infer("cls", CONTENT, once())[1]["atoll-served-by"] == "paris")
     before = {word: decided(cluster.berlin, word) for word in ("hedged", "hedge won")}
     pid = cluster.paris.gateway.process.pid
     os.kill(pid, signal.SIGSTOP)
@@ -404,9 +378,7 @@ def test_a_site_that_stands_still_has_no_hedge_across_a_label(cluster: Cluster) 
     pid = cluster.paris.gateway.process.pid
     os.kill(pid, signal.SIGSTOP)
     try:
-        status, _, _ = cluster.berlin.infer(
-            "cls", CONTENT, {**in_france, "Atoll-Deadline-Ms": "1500"}
-        )
+        status, _, _ = cluster.berlin.infer("cls", CONTENT, {**in_france, "Atoll-Deadline-Ms": "1500"})
     finally:
         os.kill(pid, signal.SIGCONT)
     assert status in (503, 504)

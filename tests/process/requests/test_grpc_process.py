@@ -59,9 +59,7 @@ def rounds(count: int) -> Any:
     return given
 
 
-def test_the_server_and_its_models_describe_themselves_as_over_http(
-    site: ServingSite, client: Any
-) -> None:
+def test_the_server_and_its_models_describe_themselves_as_over_http(site: ServingSite, client: Any) -> None:
     assert client.is_server_live()
     assert client.is_server_ready()
     assert client.is_model_ready("magika")
@@ -169,14 +167,7 @@ def test_a_stream_answers_in_order_and_survives_a_wrong_request(client: Any) -> 
         ("magika", "words", [1, 2048], np.int32, "INVALID_ARGUMENT", "unknown input 'words'"),
         ("magika", "bytes", [1, 2047], np.int32, "INVALID_ARGUMENT", "expected [-1, 2048]"),
         ("magika", "bytes", [1, 2048], np.float32, "INVALID_ARGUMENT", "expected INT32"),
-        (
-            "cls",
-            "x",
-            [1, 3, 1048, 1192],
-            np.float32,
-            "RESOURCE_EXHAUSTED",
-            "raise serving.request_bytes_max",
-        ),
+        ("cls", "x", [1, 3, 1048, 1192], np.float32, "RESOURCE_EXHAUSTED", "raise serving.request_bytes_max"),
     ],
 )
 def test_a_wrong_request_is_told_what_is_wrong(
@@ -212,8 +203,7 @@ def test_more_calls_than_are_read_at_once_wait_and_are_answered(site: ServingSit
         clients = [
             stack.enter_context(
                 triton.InferenceServerClient(
-                    f"127.0.0.1:{site.grpc_port}",
-                    channel_args=[("grpc.use_local_subchannel_pool", 1)],
+                    f"127.0.0.1:{site.grpc_port}", channel_args=[("grpc.use_local_subchannel_pool", 1)]
                 )
             )
             for _ in range(8)
@@ -238,11 +228,7 @@ def test_a_label_in_the_metadata_is_obeyed(client: Any) -> None:
 
 
 def test_garbage_on_the_port_disturbs_nobody(site: ServingSite, client: Any) -> None:
-    for junk in (
-        b"",
-        b"GET / HTTP/1.1\r\n\r\n",
-        b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\xff" * 999,
-    ):
+    for junk in (b"", b"GET / HTTP/1.1\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\xff" * 999):
         with socket.create_connection(("127.0.0.1", site.grpc_port)) as connection:
             connection.sendall(junk)
     channel = grpc.insecure_channel(f"127.0.0.1:{site.grpc_port}")

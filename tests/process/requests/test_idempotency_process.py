@@ -37,9 +37,7 @@ def site() -> Iterator[Daemon]:
             yield daemon
 
 
-def asking(
-    site: Daemon, key: str | None, rounds: int = 3, timeout_s: float = 60.0
-) -> http.client.HTTPConnection:
+def asking(site: Daemon, key: str | None, rounds: int = 3, timeout_s: float = 60.0) -> http.client.HTTPConnection:
     """Send a request; the caller takes the answer."""
     given = {"name": "n", "shape": [1], "datatype": "INT64", "data": [rounds]}
     headers = {} if key is None else {"Idempotency-Key": key}

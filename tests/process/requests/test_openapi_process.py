@@ -50,13 +50,27 @@ def test_no_generated_request_gets_an_answer_that_the_document_does_not_know(
     done = subprocess.run(
         [
             Path(sys.executable).parent / "schemathesis",
-            "--config-file", tmp_path / "schemathesis.toml", "run",
+            "--config-file",
+            tmp_path / "schemathesis.toml",
+            "run",
             f"http://127.0.0.1:{site.http_port}/v2/openapi.json",
-            "--phases", "coverage,fuzzing", "--max-examples", str(EXAMPLES), "--seed", "1",
-            "--exclude-checks", "positive_data_acceptance", "--continue-on-failure", "--no-color",
+            "--phases",
+            "coverage,fuzzing",
+            "--max-examples",
+            str(EXAMPLES),
+            "--seed",
+            "1",
+            "--exclude-checks",
+            "positive_data_acceptance",
+            "--continue-on-failure",
+            "--no-color",
         ],
-        capture_output=True, text=True, timeout=800, check=False, cwd=tmp_path,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        timeout=800,
+        check=False,
+        cwd=tmp_path,
+    )
     assert done.returncode == 0, done.stdout[-5000:] + done.stderr[-1000:]
     generated = re.search(r"(\d+) generated, (\d+) passed", done.stdout)
     assert generated, done.stdout

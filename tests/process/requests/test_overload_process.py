@@ -12,14 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from daemon_cluster import (
-    Daemon,
-    make_cluster,
-    running,
-    scratch,
-    start_together,
-    wait_for,
-)
+from daemon_cluster import Daemon, make_cluster, running, scratch, start_together, wait_for
 from namespace_client import Ask, Told, ask_within
 from onnx import TensorProto, helper
 from serving_site import save_model
@@ -38,8 +31,14 @@ pytestmark = [
 
 NAMES = ("asking", "edge", "near", "far")
 SERVING = ("edge", "near", "far")
-TRIPS_S = {("edge", "near"): 0.045, ("edge", "far"): 0.18, ("near", "far"): 0.18,
-           ("asking", "edge"): 0.006, ("asking", "near"): 0.06, ("asking", "far"): 0.18}  # fmt: skip
+TRIPS_S = {
+    ("edge", "near"): 0.045,
+    ("edge", "far"): 0.18,
+    ("near", "far"): 0.18,
+    ("asking", "edge"): 0.006,
+    ("asking", "near"): 0.06,
+    ("asking", "far"): 0.18,
+}
 """Round trips so long that run times on the shared machine do not decide which site is nearest."""
 SETTINGS = """
 [membership]
@@ -86,9 +85,7 @@ def cluster() -> Iterator[Cluster]:
         network.trips(TRIPS_S, jitter_s=0.0, loss=0.0)
         settings = SETTINGS.format(network.address(NAMES[0]))
         sites = {
-            name: Daemon(
-                folder, name, settings, host=network.address(name), within=network.within(name)
-            )
+            name: Daemon(folder, name, settings, host=network.address(name), within=network.within(name))
             for name in NAMES
         }
         everybody = list(sites.values())
@@ -97,8 +94,7 @@ def cluster() -> Iterator[Cluster]:
         with running(*everybody):
             start_together(*everybody)
             model = slow_echo(folder / "slow.onnx")
-            founder.cli("model", "push", str(model), "--name", "slow", "--version", "1",
-                        "--sites", ",".join(SERVING))  # fmt: skip
+            founder.cli("model", "push", str(model), "--name", "slow", "--version", "1", "--sites", ",".join(SERVING))
             made = Cluster(network, sites)
             for name in SERVING:
                 wait_for(lambda: name in made.explained(name), 30, f"{name} serves")  # noqa: B023
@@ -111,10 +107,7 @@ def cluster() -> Iterator[Cluster]:
 def slow_echo(path: Path) -> Path:
     """n, x INT64 [1] -> x + n, after n rounds of a loop."""
     body = helper.make_graph(
-        [
-            helper.make_node("Identity", ["go"], ["go_out"]),
-            helper.make_node("Add", ["total", "one"], ["total_out"]),
-        ],
+        [helper.make_node("Identity", ["go"], ["go_out"]), helper.make_node("Add", ["total", "one"], ["total_out"])],
         "body",
         [
             helper.make_tensor_value_info("i", TensorProto.INT64, []),
@@ -140,8 +133,7 @@ def slow_echo(path: Path) -> Path:
 
 def question(x: int, rounds: int) -> Ask:
     given = [
-        {"name": name, "shape": [1], "datatype": "INT64", "data": [value]}
-        for name, value in (("n", rounds), ("x", x))
+        {"name": name, "shape": [1], "datatype": "INT64", "data": [value]} for name, value in (("n", rounds), ("x", x))
     ]
     headers = {"Content-Type": "application/json", "Atoll-Deadline-Ms": str(DEADLINE_MS)}
     return Ask("/v2/models/slow/infer", headers, json.dumps({"inputs": given}).encode())
@@ -176,9 +168,7 @@ class Load:
 
 def runs(cluster: Cluster, name: str) -> int:
     """Questions that the site's workers have answered."""
-    (told,) = ask_within(
-        cluster.sites[name].within, cluster.sites[name].host, [Ask("/metrics", {})], port=8002
-    )
+    (told,) = ask_within(cluster.sites[name].within, cluster.sites[name].host, [Ask("/metrics", {})], port=8002)
     lines = [line for line in told.body.decode().splitlines() if not line.startswith("#")]
     found = [line for line in lines if line.startswith("nv_inference_request_success{")]
     return sum(int(float(line.split()[-1])) for line in found)
@@ -226,9 +216,7 @@ def test_others_avoid_the_nearest_site_while_it_is_busy_and_come_back(cluster: C
     wait_for(is_edge_first, 60, "as before")
 
 
-def test_a_serving_site_that_dies_under_load_costs_no_answer_and_none_is_wrong(
-    cluster: Cluster,
-) -> None:
+def test_a_serving_site_that_dies_under_load_costs_no_answer_and_none_is_wrong(cluster: Cluster) -> None:
     """Last of this module. Who asked again got its answer within the question's deadline."""
     before = runs(cluster, "edge")
     load = Load(cluster, "asking", questions(250), at_once=AT_ONCE)

@@ -48,9 +48,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServingSite]:
         yield opened
 
 
-def test_broken_models_are_refused_with_a_reason_or_serve_and_disturb_nobody(
-    site: ServingSite, tmp_path: Path
-) -> None:
+def test_broken_models_are_refused_with_a_reason_or_serve_and_disturb_nobody(site: ServingSite, tmp_path: Path) -> None:
     models = {"cls": CLS.read_bytes(), "magika": MAGIKA.read_bytes()}
     with Bystander(site).asking() as bystander:
         told = offer_broken(site, models, 40, 11, tmp_path)
@@ -71,9 +69,7 @@ def outside(location: str, name: str = "w") -> Any:
     return tensor
 
 
-def pointing(
-    path: Path, node: Any = None, weights: Any = None, sparse: Any = None, domain: str = ""
-) -> Path:
+def pointing(path: Path, node: Any = None, weights: Any = None, sparse: Any = None, domain: str = "") -> Path:
     """No input -> y UINT8 [4]."""
     made = helper.make_graph(
         [node or helper.make_node("Identity", ["w"], ["y"])],
@@ -85,9 +81,7 @@ def pointing(
     if sparse is not None:
         made.sparse_initializer.append(sparse)
     opsets = [helper.make_opsetid("", 17)] + ([helper.make_opsetid(domain, 1)] if domain else [])
-    path.write_bytes(
-        helper.make_model(made, opset_imports=opsets, ir_version=8).SerializeToString()
-    )
+    path.write_bytes(helper.make_model(made, opset_imports=opsets, ir_version=8).SerializeToString())
     return path
 
 
@@ -128,14 +122,8 @@ def escapes(secret: Path) -> dict[str, tuple[dict[str, Any], str]]:
             "external data file, 'README.md', that was not published",
         ),
         "sparse": ({"sparse": in_sparse("agent/__init__.py")}, elsewhere),
-        "subgraph": (
-            {"node": in_subgraph("agent/__init__.py"), "weights": true},
-            elsewhere,
-        ),
-        "attribute": (
-            {"node": helper.make_node("Constant", [], ["y"], value=outside(str(secret)))},
-            elsewhere,
-        ),
+        "subgraph": ({"node": in_subgraph("agent/__init__.py"), "weights": true}, elsewhere),
+        "attribute": ({"node": helper.make_node("Constant", [], ["y"], value=outside(str(secret)))}, elsewhere),
         "library": (custom("evil", "Load", library="/tmp/evil.so"), "is not a registered function"),
         "path in an attribute": (custom("com.microsoft", "EPContext", **context), "EPContext"),
     }
@@ -155,9 +143,7 @@ def test_a_model_that_points_at_a_file_is_refused_and_nothing_is_read(
     assert secret.stat().st_atime_ns == read_at
 
 
-def test_what_lies_behind_a_symbolic_link_is_a_model_or_refused(
-    site: ServingSite, tmp_path: Path
-) -> None:
+def test_what_lies_behind_a_symbolic_link_is_a_model_or_refused(site: ServingSite, tmp_path: Path) -> None:
     link = tmp_path / "link.onnx"
     link.symlink_to("/etc/passwd")
     answer = site.load("link", link)
@@ -168,9 +154,7 @@ def test_what_lies_behind_a_symbolic_link_is_a_model_or_refused(
     assert not isinstance(site.load("link", link), ModelRefused)
 
 
-def test_an_empty_tensor_of_impossible_size_ends_no_worker(
-    site: ServingSite, tmp_path: Path
-) -> None:
+def test_an_empty_tensor_of_impossible_size_ends_no_worker(site: ServingSite, tmp_path: Path) -> None:
     """It is worth nothing and fits every count; a tensor library that is asked for it raises."""
     nodes = [helper.make_node("Identity", ["w"], ["v"])]
     text = int(TensorProto.STRING)
@@ -186,9 +170,7 @@ def test_an_empty_tensor_of_impossible_size_ends_no_worker(
 
 
 # --- clients ---------------------------------------------------------------------------------------------
-def test_a_slow_crowd_larger_than_the_door_costs_an_honest_client_nothing(
-    site: ServingSite,
-) -> None:
+def test_a_slow_crowd_larger_than_the_door_costs_an_honest_client_nothing(site: ServingSite) -> None:
     pid = site.gateway.process.pid
     held, before = forget_peak(pid), metrics(site)
     with slow_crowd(site, 1500) as seen, Bystander(site).asking() as bystander:

@@ -108,26 +108,19 @@ def text(**changes: Any) -> tuple[bytes, dict[str, str]]:
         ("GET", "/v2/zzz", 404),
     ],
 )
-def test_what_is_not_there_is_said_in_json(
-    site: ServingSite, method: str, path: str, status: int
-) -> None:
+def test_what_is_not_there_is_said_in_json(site: ServingSite, method: str, path: str, status: int) -> None:
     got, _, answer = site.request(method, path, text()[0] if method == "POST" else b"")
     assert got == status
     assert json.loads(answer)["error"]
 
 
-@pytest.mark.parametrize(
-    "case",
-    ["json", "binary", "binary in and out", "one binary output", "raw", "gzip"],
-)
+@pytest.mark.parametrize("case", ["json", "binary", "binary in and out", "one binary output", "raw", "gzip"])
 def test_every_form_of_a_good_request_is_answered(site: ServingSite, case: str) -> None:
     body, headers = {
         "json": text(),
         "binary": binary(head()),
         "binary in and out": binary(head(parameters={"binary_data_output": True})),
-        "one binary output": binary(
-            head(outputs=[{"name": "mean", "parameters": {"binary_data": True}}])
-        ),
+        "one binary output": binary(head(outputs=[{"name": "mean", "parameters": {"binary_data": True}}])),
         "raw": (RAW, {"Inference-Header-Content-Length": "0"}),
         "gzip": (gzip.compress(text()[0]), {"Content-Encoding": "gzip"}),
     }[case]
@@ -149,9 +142,7 @@ def test_a_body_beyond_the_limit_is_413_and_names_the_limit(site: ServingSite) -
     assert status == 413
     assert "4000000" in json.loads(answer)["error"]
     bomb = gzip.compress(bytes(40_000_000))
-    status, _, answer = site.request(
-        "POST", "/v2/models/cls/infer", bomb, {"Content-Encoding": "gzip"}
-    )
+    status, _, answer = site.request("POST", "/v2/models/cls/infer", bomb, {"Content-Encoding": "gzip"})
     assert status == 413
     assert site.infer("cls", json.loads(text()[0]))[0] == 200
 
@@ -178,8 +169,7 @@ def test_a_client_that_goes_away_stops_its_run(site: ServingSite) -> None:
     body = json.dumps(rounds(10**9)).encode()
     with socket.create_connection(("127.0.0.1", site.http_port)) as connection:
         connection.sendall(
-            b"POST /v2/models/endless/infer HTTP/1.1\r\nHost: x\r\n"
-            b"Content-Length: %d\r\n\r\n" % len(body) + body
+            b"POST /v2/models/endless/infer HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n" % len(body) + body
         )
         site.wait(site.slots.running)
     site.wait(lambda: not site.slots.running(), timeout=2)
@@ -200,9 +190,7 @@ def test_metrics_count_what_happened(site: ServingSite) -> None:
         assert b"nv_inference_request_success" in alone.read()
     with pytest.raises(urllib.error.HTTPError, match="404"):
         urllib.request.urlopen(apart + "/v2/health/live")
-    site.wait(
-        lambda: site.traffic and site.traffic[-1].requests == int(lines["atoll_requests_total"])
-    )
+    site.wait(lambda: site.traffic and site.traffic[-1].requests == int(lines["atoll_requests_total"]))
 
 
 def test_only_what_cannot_be_answered_in_time_is_refused_and_at_once(site: ServingSite) -> None:
@@ -224,9 +212,7 @@ def test_only_what_cannot_be_answered_in_time_is_refused_and_at_once(site: Servi
         status, headers, _ = site.infer("endless", rounds(count), headers=allowed)
         answers.append((is_patient, status, time.monotonic() - begun, headers))
 
-    threads = [
-        threading.Thread(target=ask, kwargs={"is_patient": number % 2 == 0}) for number in range(48)
-    ]
+    threads = [threading.Thread(target=ask, kwargs={"is_patient": number % 2 == 0}) for number in range(48)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -273,9 +259,7 @@ def test_a_killed_worker_fails_its_requests_at_once_and_a_new_one_serves(folder:
         assert took < 5.0 + 2 * LATE_S
 
 
-def test_models_are_swapped_and_bad_ones_refused_without_harm(
-    site: ServingSite, folder: Path
-) -> None:
+def test_models_are_swapped_and_bad_ones_refused_without_harm(site: ServingSite, folder: Path) -> None:
     broken = folder / "broken.onnx"
     broken.write_bytes(MAGIKA.read_bytes()[:1000])
     refused = site.load("broken", broken)
@@ -304,9 +288,7 @@ def test_slow_clients_do_not_hold_the_site(site: ServingSite) -> None:
     connections = [socket.create_connection(("127.0.0.1", site.http_port)) for _ in range(50)]
     try:
         for connection in connections:
-            connection.sendall(
-                b"POST /v2/models/cls/infer HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n{"
-            )
+            connection.sendall(b"POST /v2/models/cls/infer HTTP/1.1\r\nHost: x\r\nContent-Length: 1000\r\n\r\n{")
         assert site.infer("cls", json.loads(text()[0]))[0] == 200
     finally:
         for connection in connections:

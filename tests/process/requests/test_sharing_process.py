@@ -56,9 +56,7 @@ def body(shape: tuple[int, ...], **parameters: Any) -> tuple[bytes, dict[str, st
     tensor = np.full(shape, 0.5, np.float32)
     size = {"binary_data_size": tensor.nbytes}
     given = {"name": "x", "shape": shape, "datatype": "FP32", "parameters": size}
-    head = json.dumps(
-        {"parameters": {"binary_data_output": True, **parameters}, "inputs": [given]}
-    ).encode()
+    head = json.dumps({"parameters": {"binary_data_output": True, **parameters}, "inputs": [given]}).encode()
     return head + tensor.tobytes(), {HEADER: str(len(head))}
 
 
@@ -69,9 +67,7 @@ CLS_BODY = body((1, 3, 48, 192))
 class Flood:
     """Clients that ask again and again, each over a connection of its own."""
 
-    def __init__(
-        self, site: ServingSite, model: str, request: tuple[bytes, dict[str, str]], **headers: str
-    ) -> None:
+    def __init__(self, site: ServingSite, model: str, request: tuple[bytes, dict[str, str]], **headers: str) -> None:
         self._site, self._path = site, f"/v2/models/{model}/infer"
         self._body = request[0]
         self._headers = request[1] | {f"Atoll-{name}": value for name, value in headers.items()}
@@ -129,9 +125,7 @@ def ask(site: ServingSite, model: str, request: tuple[bytes, dict[str, str]], **
     return site.request("POST", f"/v2/models/{model}/infer", request[0], headers)[0]
 
 
-def test_one_that_floods_is_refused_and_waits_itself_the_other_does_not_notice(
-    site: ServingSite,
-) -> None:
+def test_one_that_floods_is_refused_and_waits_itself_the_other_does_not_notice(site: ServingSite) -> None:
     with Flood(site, "det", DET_BODY, Application="flood") as flood:
         before = waits(site)
         statuses = [ask(site, "cls", CLS_BODY, Application="small") for _ in range(ASKED)]
@@ -144,9 +138,7 @@ def test_one_that_floods_is_refused_and_waits_itself_the_other_does_not_notice(
     assert mean_s(before, after, ("small", "normal")) < mean_s(before, after, flow) / 4
 
 
-def test_what_is_urgent_goes_before_a_full_queue_of_the_same_application(
-    site: ServingSite,
-) -> None:
+def test_what_is_urgent_goes_before_a_full_queue_of_the_same_application(site: ServingSite) -> None:
     with Flood(site, "det", DET_BODY, Priority="low"):
         before = waits(site)
         statuses = [ask(site, "det", DET_BODY, Priority="high") for _ in range(ASKED)]
@@ -164,10 +156,7 @@ def test_low_priority_is_served_while_high_floods(site: ServingSite) -> None:
 
 def test_a_weight_is_a_part_of_the_work(site: ServingSite) -> None:
     """Both send the same, more than is done; the weights are 3 and 1."""
-    with (
-        Flood(site, "det", DET_BODY, Application="camera"),
-        Flood(site, "det", DET_BODY, Application="else"),
-    ):
+    with Flood(site, "det", DET_BODY, Application="camera"), Flood(site, "det", DET_BODY, Application="else"):
         before = waits(site)
         site.wait(lambda: sum(done(before, waits(site)).values()) >= DONE)
         found = done(before, waits(site))
@@ -176,18 +165,11 @@ def test_a_weight_is_a_part_of_the_work(site: ServingSite) -> None:
 
 def done(before: Waits, after: Waits) -> dict[str, int]:
     """Requests of each application that have come to their turn since."""
-    return {
-        name: after[name, "normal"][0] - before.get((name, "normal"), (0, 0.0))[0]
-        for name in ("camera", "else")
-    }
+    return {name: after[name, "normal"][0] - before.get((name, "normal"), (0, 0.0))[0] for name in ("camera", "else")}
 
 
 @pytest.mark.parametrize(
-    ("request_", "headers"),
-    [
-        (CLS_BODY, {"Priority": "urgent"}),
-        (body((1, 3, 48, 192), priority="1.5"), {}),
-    ],
+    ("request_", "headers"), [(CLS_BODY, {"Priority": "urgent"}), (body((1, 3, 48, 192), priority="1.5"), {})]
 )
 def test_an_unknown_priority_is_an_error_that_names_the_known_ones(
     site: ServingSite, request_: tuple[bytes, dict[str, str]], headers: dict[str, str]
@@ -199,8 +181,7 @@ def test_an_unknown_priority_is_an_error_that_names_the_known_ones(
 
 
 @pytest.mark.parametrize(
-    ("request_", "headers"),
-    [(CLS_BODY, {"Priority": "4"}), (body((1, 3, 48, 192), priority=7), {})],
+    ("request_", "headers"), [(CLS_BODY, {"Priority": "4"}), (body((1, 3, 48, 192), priority=7), {})]
 )
 def test_a_priority_above_the_highest_means_the_default_as_at_triton(
     site: ServingSite, request_: tuple[bytes, dict[str, str]], headers: dict[str, str]

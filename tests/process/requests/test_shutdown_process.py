@@ -28,13 +28,9 @@ ON_STREAM = 3
 def sites(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Daemon]]:
     """Two; only the first serves the model."""
     model = endless_model(tmp_path_factory.mktemp("models") / "endless.onnx")
-    with that_met(
-        {"berlin": "DE", "paris": "FR"}, lambda site: site.configure(ONE_AT_A_TIME)
-    ) as met:
+    with that_met({"berlin": "DE", "paris": "FR"}, lambda site: site.configure(ONE_AT_A_TIME)) as met:
         berlin, paris = met
-        berlin.cli(
-            "model", "push", str(model), "--name", "endless", "--version", "1", "--sites", "berlin"
-        )
+        berlin.cli("model", "push", str(model), "--name", "endless", "--version", "1", "--sites", "berlin")
         wait_for(lambda: ask(paris, 1) == 200, 20, "paris passes requests on", met)
         yield met
 
@@ -71,9 +67,7 @@ def in_flight(site: Daemon) -> int:
     with connected(site) as connection:
         connection.request("GET", "/metrics")
         metrics = connection.getresponse().read().decode()
-    return int(
-        float(re.search(r"^nv_inference_pending_request_count (\S+)$", metrics, re.MULTILINE)[1])
-    )
+    return int(float(re.search(r"^nv_inference_pending_request_count (\S+)$", metrics, re.MULTILINE)[1]))
 
 
 def given(rounds: int):
@@ -100,12 +94,7 @@ def ask_stream(site: Daemon, rounds: int) -> list[object]:
 
 def test_all_that_had_begun_is_answered_and_new_requests_are_refused_at_once(sites):
     berlin, paris = sites
-    with (
-        connected(berlin) as kept,
-        connected(berlin) as idle,
-        ThreadPoolExecutor() as pool,
-        connected(berlin) as first,
-    ):
+    with connected(berlin) as kept, connected(berlin) as idle, ThreadPoolExecutor() as pool, connected(berlin) as first:
         for one in (kept, idle):
             assert ask_on(one, 1) == (200, None)
         # It runs until its client leaves, so the others are under way however late the signal comes.

@@ -62,9 +62,7 @@ class Recorder:
                     return
                 request += part
             if request.startswith(b"GET /v2/health/live "):  # a check after an answer that was late
-                connection.sendall(
-                    b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-                )
+                connection.sendall(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
                 return
             size = int(re.findall(rb"content-length: (\d+)", request.lower())[0])
             while len(request.partition(b"\r\n\r\n")[2]) < size:
@@ -82,10 +80,19 @@ class Recorder:
     def as_remote(self, rtt_ms: float) -> RemoteSite:
         claims = self.keys.identity.claims
         return RemoteSite(
-            self.keys.site, claims.name, "eu", "edge", claims.jurisdiction, self.host,
-            self.listener.getsockname()[1], "alive", False, rtt_ms, 0.0,
+            self.keys.site,
+            claims.name,
+            "eu",
+            "edge",
+            claims.jurisdiction,
+            self.host,
+            self.listener.getsockname()[1],
+            "alive",
+            False,
+            rtt_ms,
+            0.0,
             (Served(model_key("m", "1"), 100),),
-        )  # fmt: skip
+        )
 
     def close(self) -> None:
         self.listener.shutdown(socket.SHUT_RDWR)
@@ -114,12 +121,7 @@ class Collector(ThreadingHTTPServer):
     def spans(self) -> dict[str, Any]:
         """The spans so far, by id."""
         requests = [ExportTraceServiceRequest.FromString(body) for body in self.bodies]
-        scopes = [
-            one
-            for request in requests
-            for part in request.resource_spans
-            for one in part.scope_spans
-        ]
+        scopes = [one for request in requests for part in request.resource_spans for one in part.scope_spans]
         return {span.span_id.hex(): span for scope in scopes for span in scope.spans}
 
     def close(self) -> None:
@@ -200,9 +202,7 @@ def test_over_grpc_it_is_the_same(cluster: Cluster) -> None:
     assert CANARY.encode() in cluster.paris.heard
 
 
-def test_the_state_of_a_labelled_request_never_reaches_a_site_outside_the_label(
-    cluster: Cluster,
-) -> None:
+def test_the_state_of_a_labelled_request_never_reaches_a_site_outside_the_label(cluster: Cluster) -> None:
     status, _, _ = cluster.berlin.infer("m", CONTENT, {**HEADERS, "Atoll-Residency": "DE"})
     assert status == 503
     assert cluster.paris.heard == b"", "not a byte, at the socket"
@@ -213,12 +213,8 @@ def test_the_state_of_a_labelled_request_never_reaches_a_site_outside_the_label(
     assert cluster.paris.heard + cluster.munich.heard == b""
 
 
-@pytest.mark.parametrize(
-    "changes", [{"traceparent": "00-0-0-0"}, {"traceparent": f"00-{'0' * 32}-{SPAN}-01"}]
-)
-def test_an_invalid_trace_is_left_out_and_the_request_is_not(
-    cluster: Cluster, changes: dict[str, str]
-) -> None:
+@pytest.mark.parametrize("changes", [{"traceparent": "00-0-0-0"}, {"traceparent": f"00-{'0' * 32}-{SPAN}-01"}])
+def test_an_invalid_trace_is_left_out_and_the_request_is_not(cluster: Cluster, changes: dict[str, str]) -> None:
     cluster.berlin.infer("m", CONTENT, {**HEADERS, **changes})
     assert cluster.paris.heard
     assert b"trace" not in cluster.paris.heard.lower().partition(b"\r\n\r\n")[0]

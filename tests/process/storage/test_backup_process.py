@@ -29,9 +29,7 @@ def test_a_lost_site_comes_back_from_the_backup_of_a_running_one() -> None:
         new.cli("restore", str(file), *secret)
         with running(new):
             new.start().wait_ready()
-            wait_for(
-                lambda: new.alive() == hub.alive() == {"berlin", "paris"}, 60, "met", [hub, new]
-            )
+            wait_for(lambda: new.alive() == hub.alive() == {"berlin", "paris"}, 60, "met", [hub, new])
             assert itself(new) == before
             for site in (hub, new):
                 assert "duplicate identity" not in site.log()

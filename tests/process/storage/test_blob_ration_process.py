@@ -57,8 +57,19 @@ def large_model(path: Path) -> Path:
 
 def push(origin: Daemon, receiver: Daemon, file: Path) -> None:
     """Publish without the trial: models are tried one after the other, and these are to leave together."""
-    origin.cli("model", "push", str(file), "--name", file.stem, "--version", "1",
-               "--sites", receiver.name, "--no-wait", "--no-check")  # fmt: skip
+    origin.cli(
+        "model",
+        "push",
+        str(file),
+        "--name",
+        file.stem,
+        "--version",
+        "1",
+        "--sites",
+        receiver.name,
+        "--no-wait",
+        "--no-check",
+    )
 
 
 def received(net: Network, index: int) -> int:
@@ -67,9 +78,7 @@ def received(net: Network, index: int) -> int:
     return int(json.loads(told)[0]["stats64"]["rx"]["bytes"])
 
 
-def test_two_who_fetch_share_the_bound_and_together_stay_within_it(
-    cluster: tuple[Network, list[Daemon]],
-) -> None:
+def test_two_who_fetch_share_the_bound_and_together_stay_within_it(cluster: tuple[Network, list[Daemon]]) -> None:
     net, sites = cluster
     origin, receivers = sites[0], (1, 2)
     files = {index: large_model(origin.folder / f"m{index}.onnx") for index in receivers}

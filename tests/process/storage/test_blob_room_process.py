@@ -24,10 +24,7 @@ def weights_model(path: Path, seed: int, tuned: int = 0) -> Path:
     weights[WEIGHTS - 1000 :] += tuned
     return save_model(
         path,
-        [
-            helper.make_node("ReduceMax", ["w"], ["most"], keepdims=0),
-            helper.make_node("Add", ["x", "most"], ["y"]),
-        ],
+        [helper.make_node("ReduceMax", ["w"], ["most"], keepdims=0), helper.make_node("Add", ["x", "most"], ["y"])],
         [("x", TensorProto.FLOAT, ["n"])],
         [("y", TensorProto.FLOAT, ["n"])],
         [numpy_helper.from_array(weights, "w")],
@@ -54,9 +51,7 @@ def named_at(site: Daemon) -> dict[str, str]:
     return {row["names"][0].partition(",")[0]: row["state"] for row in rows if row["names"]}
 
 
-def test_a_new_version_travels_only_as_far_as_it_differs(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_a_new_version_travels_only_as_far_as_it_differs(sites: list[Daemon], tmp_path: Path) -> None:
     berlin, munich, hamburg = sites
     push(berlin, weights_model(tmp_path / "m1.onnx", 1), "1", "--everywhere")
     push(berlin, weights_model(tmp_path / "m2.onnx", 1, tuned=9), "2", "--everywhere")
@@ -76,9 +71,7 @@ def test_a_new_version_travels_only_as_far_as_it_differs(
 QUESTION = {"inputs": [{"name": "x", "shape": [1], "datatype": "FP32", "data": [0.0]}]}
 
 
-def test_a_site_without_room_lets_go_what_two_others_hold(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_a_site_without_room_lets_go_what_two_others_hold(sites: list[Daemon], tmp_path: Path) -> None:
     berlin, munich, hamburg = sites
     push(berlin, weights_model(tmp_path / "n1.onnx", 2), "1", "--sites", "hamburg", name="n")
     assert named_at(hamburg) == {"model m:2": "whole", "model n:1": "whole"}
@@ -87,24 +80,29 @@ def test_a_site_without_room_lets_go_what_two_others_hold(
         assert named_at(site)["model m:1"] == "whole"
 
 
-def test_what_still_does_not_fit_is_refused_with_its_reason(
-    sites: list[Daemon], tmp_path: Path
-) -> None:
+def test_what_still_does_not_fit_is_refused_with_its_reason(sites: list[Daemon], tmp_path: Path) -> None:
     berlin, _, hamburg = sites
     model = weights_model(tmp_path / "o1.onnx", 3)
     done = berlin.cli(
-        "model", "push", str(model), "--name", "o", "--version", "1", "--sites", "hamburg",
-        "--timeout", "1s", ok=False,
-    )  # fmt: skip
+        "model", "push", str(model), "--name", "o", "--version", "1", "--sites", "hamburg", "--timeout", "1s", ok=False
+    )
     assert done.returncode == 1
     wait_for(lambda: "quota" in hamburg.model("o", "1")["reason"], 10, "hamburg says why", sites)
     told = hamburg.cli("blobs", "list").stdout
     assert "of 20.0 MiB" in told
     assert hamburg.model("m", "2")["state"] == hamburg.model("n", "1")["state"] == "ready"
     done = hamburg.cli(
-        "model", "push", str(model), "--name", "o", "--version", "1",
-        "--admin-key", str(berlin.state_dir / "identity/admin.key"), ok=False,
-    )  # fmt: skip
+        "model",
+        "push",
+        str(model),
+        "--name",
+        "o",
+        "--version",
+        "1",
+        "--admin-key",
+        str(berlin.state_dir / "identity/admin.key"),
+        ok=False,
+    )
     assert "the quota for blobs is used up" in done.stderr
     assert "atoll model retire NAME:VERSION frees the space of a version" in done.stderr
 
@@ -116,8 +114,10 @@ def test_a_retired_version_goes_everywhere_and_room_comes_of_it(sites: list[Daem
     berlin.cli("model", "retire", "m:1")
     wait_for(
         lambda: any("retired" in n for row in munich.json("blobs", "list")["blobs"] for n in row["names"]),
-        10, "munich knows", sites,
-    )  # fmt: skip
+        10,
+        "munich knows",
+        sites,
+    )
     for site in (berlin, munich):
         assert len(site.json("blobs", "collect")["removed"]) == 1
         assert "model m:1" not in named_at(site)

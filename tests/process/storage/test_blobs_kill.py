@@ -84,9 +84,7 @@ def _kill_after(command: list[str], lines: int) -> None:
 
 def test_a_killed_fetch_goes_on_with_what_it_had(tmp_path: Path) -> None:
     origin = BlobStore(tmp_path / "origin")
-    data = b"".join(
-        hashlib.sha256(bytes([n])).digest() * (CHUNK_BYTES // 32) for n in range(CHUNKS)
-    )
+    data = b"".join(hashlib.sha256(bytes([n])).digest() * (CHUNK_BYTES // 32) for n in range(CHUNKS))
     digest = asyncio.run(origin.put_bytes(data))
     _kill_after([FETCHER, str(tmp_path / "origin"), str(tmp_path / "here"), digest.hex()], 24)
     here = BlobStore(tmp_path / "here")

@@ -130,12 +130,7 @@ def test_a_failing_disk_is_told_apart_and_nothing_acknowledged_is_lost(tmp_path:
     source.write_text(SHIM)
     subprocess.run(["gcc", "-shared", "-fPIC", "-o", shim, source, "-ldl"], check=True)
     path, fsync, space = tmp_path / "atoll.db", tmp_path / "fsync", tmp_path / "space"
-    environment = {
-        **os.environ,
-        "LD_PRELOAD": str(shim),
-        "FAIL_FSYNC": str(fsync),
-        "FAIL_SPACE": str(space),
-    }
+    environment = {**os.environ, "LD_PRELOAD": str(shim), "FAIL_FSYNC": str(fsync), "FAIL_SPACE": str(space)}
     done = subprocess.run(
         [sys.executable, "-c", FAULTY, path, fsync, space],
         env=environment,

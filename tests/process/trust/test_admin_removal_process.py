@@ -53,9 +53,7 @@ def status(site, token=""):
 
 
 def bodies(site):
-    return {
-        (one["kind"], one["name"]): one["body"] for one in site.get("/1/documents")["documents"]
-    }
+    return {(one["kind"], one["name"]): one["body"] for one in site.get("/1/documents")["documents"]}
 
 
 def authors(site):
@@ -88,12 +86,7 @@ def test_nothing_changes_when_an_admin_leaves_while_a_site_is_off(sites):
         *as_bob,
     )
     apply(berlin, POLICY + SETTINGS, *as_bob)
-    wait_for(
-        lambda: status(berlin) == 401,
-        10,
-        "tokens are demanded, though the rollout is paused",
-        sites,
-    )
+    wait_for(lambda: status(berlin) == 401, 10, "tokens are demanded, though the rollout is paused", sites)
     before = bodies(berlin)
     assert "policy     german" in berlin.cli("admin", "remove", bob, "--dry-run").stdout
     done = berlin.cli("admin", "remove", bob, *root(berlin))
@@ -128,19 +121,9 @@ def test_a_review_takes_back_what_a_thief_has_signed(sites):
     later = new_token(berlin, "later", *as_carol)
     file.write_text(re.sub(r"keep(?=.*(token stolen|policy german))", "drop", file.read_text()))
     actions = {one["name"]: one["action"] for one in berlin.json(*removal)["documents"]}
-    assert actions == {
-        "own": "kept",
-        "stolen": "withdrawn",
-        "later": "withdrawn",
-        "german": "rolled back",
-    }
+    assert actions == {"own": "kept", "stolen": "withdrawn", "later": "withdrawn", "german": "rolled back"}
     wait_for(lambda: bodies(paris) == bodies(berlin), 20, "the catalog", sites)
-    wait_for(
-        lambda: [status(paris, one) for one in (own, stolen, later)] == [200, 401, 401],
-        20,
-        "the tokens",
-        sites,
-    )
+    wait_for(lambda: [status(paris, one) for one in (own, stolen, later)] == [200, 401, 401], 20, "the tokens", sites)
     assert bodies(paris)["policy", "german"] == policy
 
 
@@ -149,9 +132,7 @@ def test_code_keeps_the_signatures_of_people_who_leave(sites):
     admin, as_admin = new_admin(berlin, "gina")
     hans = berlin.json("admin", "key", "--out", str(berlin.folder / "hans.key"))
     berlin.cli("reviewer", "add", "hans", hans["public"], *as_admin)
-    (code := berlin.folder / "serve.py").write_text(
-        "def answer(text: str) -> str:\n    return text\n"
-    )
+    (code := berlin.folder / "serve.py").write_text("def answer(text: str) -> str:\n    return text\n")
     pushed = ("model", "push", str(code), "--name", "echo", "--sites", "berlin", "--no-check")
     digest = berlin.json(*pushed, *as_admin)["digest"]
     for key in (hans["file"], as_admin[1]):
@@ -163,12 +144,7 @@ def test_code_keeps_the_signatures_of_people_who_leave(sites):
     berlin.cli("admin", "remove", admin, *root(berlin))
     berlin.cli("reviewer", "remove", "hans", "--keep-signatures")
     restart(paris)
-    wait_for(
-        lambda: signers(paris) == signers(berlin) == {admin, hans["admin"]},
-        20,
-        "the signatures",
-        sites,
-    )
+    wait_for(lambda: signers(paris) == signers(berlin) == {admin, hans["admin"]}, 20, "the signatures", sites)
     assert "signed the code of model echo:1" in berlin.cli("reviewer", "remove", "hans").stderr
     assert signers(berlin) == {admin}
 
@@ -210,12 +186,7 @@ def test_the_root_takes_over_from_the_last_admin_and_the_next_from_the_root(site
     assert "root key signs" in berlin.cli("admin", "remove", last, "--yes", *root(berlin)).stderr
     restart(paris)
     roots = authors(berlin)
-    wait_for(
-        lambda: authors(paris) == roots,
-        20,
-        "the root's",
-        sites,
-    )
+    wait_for(lambda: authors(paris) == roots, 20, "the root's", sites)
     assert bodies(paris) == before
     assert status(paris) == 401
     erin, as_erin = new_admin(berlin, "erin")
@@ -225,11 +196,7 @@ def test_the_root_takes_over_from_the_last_admin_and_the_next_from_the_root(site
 
 def test_an_import_takes_over_with_the_key_of_another_admin(sites):
     berlin, _ = sites
-    before, (erin,), entry = (
-        bodies(berlin),
-        berlin.json("trust")["admins"],
-        str(berlin.folder / "entry"),
-    )
+    before, (erin,), entry = (bodies(berlin), berlin.json("trust")["admins"], str(berlin.folder / "entry"))
     frank, as_frank = new_admin(berlin, "frank")
     berlin.cli("admin", "remove", erin, "--out", entry, *root(berlin))
     berlin.cli("trust", "import", entry, *as_frank)
@@ -253,12 +220,7 @@ def test_a_site_that_is_restored_from_before_a_removal_has_what_the_admin_signed
     for _ in range(2):  # the second start has only what the site has stored since
         paris.start().wait_ready()
         wait_for(lambda: bodies(paris) == before, 20, "the catalog", sites)
-        wait_for(
-            lambda: [status(paris, one) for one in (kept, leaked)] == [200, 401],
-            20,
-            "the tokens",
-            sites,
-        )
+        wait_for(lambda: [status(paris, one) for one in (kept, leaked)] == [200, 401], 20, "the tokens", sites)
         assert ida not in authors(paris)
         paris.stop()
     assert bodies(berlin) == before

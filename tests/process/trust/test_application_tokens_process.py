@@ -115,18 +115,12 @@ STATUSES = {
         (None, "missing", "atoll app token create"),
         ({"authorization": "Basic dTpw"}, "missing", "another kind of Authorization"),
         ({"authorization": "Bearer sk-1"}, "invalid", "not an Atoll token"),
-        (
-            {"authorization": f"Bearer {mint(bytes(32))[0]}"},
-            "invalid",
-            "not known at this site",
-        ),
+        ({"authorization": f"Bearer {mint(bytes(32))[0]}"}, "invalid", "not known at this site"),
         (bearer("old"), "invalid", "the token 'old' ended 1970-01-01"),
         (bearer("watch"), "scope", "the token 'watch' lacks the scope infer:magika"),
     ],
 )
-def test_anybody_else_is_told_what_is_missing(
-    site: ServingSite, ask: Any, headers: Any, kind: str, text: str
-) -> None:
+def test_anybody_else_is_told_what_is_missing(site: ServingSite, ask: Any, headers: Any, kind: str, text: str) -> None:
     with pytest.raises(InferenceServerException, match=text) as refused:
         ask(site, headers)
     assert refused.value.status() == STATUSES[ask][kind]
@@ -138,10 +132,7 @@ def test_the_answer_names_the_way_as_rfc_6750_has_it(site: ServingSite, operatio
     status, headers, _ = site.request("POST", path, b"{}", {})
     assert (status, headers["www-authenticate"]) == (401, 'Bearer realm="atoll"')
     status, headers, _ = site.request("POST", path, b"{}", {"Authorization": "Bearer x"})
-    assert (status, headers["www-authenticate"]) == (
-        401,
-        'Bearer realm="atoll", error="invalid_token"',
-    )
+    assert (status, headers["www-authenticate"]) == (401, 'Bearer realm="atoll", error="invalid_token"')
     status, headers, _ = site.request("POST", path, b"{}", bearer("watch"))
     assert status == 403
     expected = 'Bearer realm="atoll", error="insufficient_scope", scope="infer:magika"'
@@ -149,10 +140,7 @@ def test_the_answer_names_the_way_as_rfc_6750_has_it(site: ServingSite, operatio
 
 
 READS = ("/v2", "/v2/openapi.json", "/v2/models/stats", "/v2/models/magika/stats", "/metrics")
-MODEL = (
-    "/v2/models/magika", "/v2/models/magika/ready", "/v2/models/magika/config",
-    "/v2/models/magika/openapi.json",
-)  # fmt: skip
+MODEL = ("/v2/models/magika", "/v2/models/magika/ready", "/v2/models/magika/config", "/v2/models/magika/openapi.json")
 
 
 def test_each_route_asks_for_its_scope(site: ServingSite) -> None:
@@ -171,9 +159,7 @@ def test_each_route_asks_for_its_scope(site: ServingSite) -> None:
     index = "/v2/repository/index"
     assert site.request("POST", index, b"{}", bearer("watch"))[0] == 200
     for path in (*READS, *MODEL, "/nowhere"):
-        assert site.request("GET", path, headers={})[0] == (404 if path == "/nowhere" else 401), (
-            path
-        )
+        assert site.request("GET", path, headers={})[0] == (404 if path == "/nowhere" else 401), path
     load = "/v2/repository/models/magika/load"
     assert site.request("POST", load, b"{}", bearer("watch"))[0] == 403
     assert site.request("POST", load, b"{}", bearer("all"))[0] not in (401, 403)
@@ -199,9 +185,7 @@ def test_each_call_over_grpc_asks_for_its_scope(site: ServingSite) -> None:
             client.load_model("magika", headers=bearer("watch"))
 
 
-def test_the_counters_port_asks_for_a_token_too_and_counts_by_application(
-    site: ServingSite,
-) -> None:
+def test_the_counters_port_asks_for_a_token_too_and_counts_by_application(site: ServingSite) -> None:
     over_grpc(site, bearer("shop"))
     with pytest.raises(InferenceServerException):
         over_http(site, None)
@@ -237,9 +221,7 @@ def test_a_revoked_token_is_refused_with_the_next_request(site: ServingSite) -> 
 def test_who_has_no_token_is_refused_before_a_large_message_is_taken(site: ServingSite) -> None:
     with grpc.insecure_channel(f"127.0.0.1:{site.grpc_port}") as channel:
         call = channel.unary_unary(
-            "/inference.GRPCInferenceService/ModelInfer",
-            request_serializer=bytes,
-            response_deserializer=bytes,
+            "/inference.GRPCInferenceService/ModelInfer", request_serializer=bytes, response_deserializer=bytes
         )
         with pytest.raises(grpc.RpcError) as refused:
             call(b"\xff" * 10_000_000, timeout=60)
@@ -249,9 +231,7 @@ def test_who_has_no_token_is_refused_before_a_large_message_is_taken(site: Servi
         assert parsed.value.code() is grpc.StatusCode.UNKNOWN, "its message was read"
 
 
-def test_on_loopback_a_token_is_optional_and_a_wrong_one_still_refused(
-    folder: Path, keys: Any
-) -> None:
+def test_on_loopback_a_token_is_optional_and_a_wrong_one_still_refused(folder: Path, keys: Any) -> None:
     with open_site(keys, folder / "blobs") as site:
         assert site.request("GET", "/v2", headers=bearer("watch"))[0] == 503, "none is known yet"
         tell(site, 1, ROWS)
@@ -306,9 +286,7 @@ def test_no_secret_is_written_to_the_log(folder: Path, keys: Any, capfd: Any) ->
     with open_site(keys, folder / "blobs", tokens="required") as site:
         tell(site, 1, ROWS)
         for _ in range(200):
-            assert (
-                site.request("GET", "/v2", headers={"Authorization": f"Bearer {wrong}"})[0] == 401
-            )
+            assert site.request("GET", "/v2", headers={"Authorization": f"Bearer {wrong}"})[0] == 401
         assert site.request("GET", "/v2", headers=bearer("old"))[0] == 401
     written = "".join(capfd.readouterr())
     assert written.count("turned away") == 1, "a line a minute"
@@ -329,15 +307,11 @@ def test_with_a_certificate_every_port_of_applications_speaks_tls(folder: Path, 
                 secure.request("GET", "/metrics", headers=bearer("watch"))
                 assert secure.getresponse().status == 200
         address = f"localhost:{site.grpc_port}"
-        with closing(
-            triton_grpc.InferenceServerClient(address, ssl=True, root_certificates=str(chain))
-        ) as client:
+        with closing(triton_grpc.InferenceServerClient(address, ssl=True, root_certificates=str(chain))) as client:
             client.get_server_metadata(headers=bearer("watch"))
         with closing(
             triton_http.InferenceServerClient(
-                f"localhost:{site.http_port}",
-                ssl=True,
-                ssl_options={"ca_certs": str(chain)},
+                f"localhost:{site.http_port}", ssl=True, ssl_options={"ca_certs": str(chain)}
             )
         ) as client:
             client.get_server_metadata(headers=bearer("watch"))
@@ -347,9 +321,7 @@ def test_with_a_certificate_every_port_of_applications_speaks_tls(folder: Path, 
 
 def status_of(site: Daemon, path: str, token: str = "") -> tuple[int, str]:
     with closing(http.client.HTTPConnection(site.host, 8000)) as connection:
-        connection.request(
-            "GET", path, headers={"Authorization": f"Bearer {token}"} if token else {}
-        )
+        connection.request("GET", path, headers={"Authorization": f"Bearer {token}"} if token else {})
         response = connection.getresponse()
         return response.status, response.read().decode()
 
@@ -373,8 +345,9 @@ def test_from_the_command_line_to_the_door_over_restarts_of_site_and_gateway() -
             site.cli("app", "token", "create", "shop", "--scope", "infer:m", "--expires", "90d")
             rows = site.json("app", "token", "list")["tokens"]
             assert [(row["name"], row["state"], row["scopes"]) for row in rows] == [
-                ("shop", "valid", ["infer:m"]), ("watch", "valid", ["read"]),
-            ]  # fmt: skip
+                ("shop", "valid", ["infer:m"]),
+                ("watch", "valid", ["read"]),
+            ]
             assert token not in site.cli("app", "token", "list").stdout
             assert not any("token" in one for one in site.get("/1/status")["reasons"])
             taken = site.cli("app", "token", "create", "watch", "--scope", "read", ok=False)
@@ -396,9 +369,7 @@ def test_from_the_command_line_to_the_door_over_restarts_of_site_and_gateway() -
             refused = site.cli("infer", "m", "--input", str(request), *given, ok=False)
             assert "the token 'watch' lacks the scope infer:m" in refused.stderr
 
-            serve_over_tls(
-                site, lambda: site.cli("infer", "m", "--input", str(request), *given, ok=False)
-            )
+            serve_over_tls(site, lambda: site.cli("infer", "m", "--input", str(request), *given, ok=False))
             said = site.cli("app", "token", "revoke", "watch").stdout
             assert said == "revoked: the next request of watch is refused\n"
             assert status_of(site, "/v2", token)[0] == 401

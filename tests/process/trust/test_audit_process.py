@@ -22,9 +22,7 @@ REQUESTS = 4
 @pytest.fixture(scope="module")
 def sites() -> Iterator[list[Daemon]]:
     with that_met({"berlin": "DE", "paris": "FR"}) as (berlin, paris):
-        berlin.cli(
-            "model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--sites", "paris"
-        )
+        berlin.cli("model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--sites", "paris")
         wait_for(lambda: served_by(berlin) == "paris", 20, "berlin passes on", [berlin, paris])
         for _ in range(REQUESTS - 1):
             served_by(berlin, "FR,DE")
@@ -44,8 +42,9 @@ def test_what_left_is_reported_by_label_and_receiver(sites: list[Daemon]) -> Non
     berlin, _ = sites
     rows = berlin.json("audit", "report")["rows"]
     assert {(tuple(row["label"]), row["name"], row["jurisdiction"]) for row in rows} == {
-        ((), "paris", "FR"), (("FR", "DE"), "paris", "FR"),
-    }  # fmt: skip
+        ((), "paris", "FR"),
+        (("FR", "DE"), "paris", "FR"),
+    }
     (labelled,) = berlin.json("audit", "report", "--jurisdiction", "DE")["rows"]
     assert labelled["entries"] == REQUESTS - 1
     assert labelled["is_within"]
@@ -61,9 +60,7 @@ def test_what_left_is_reported_by_label_and_receiver(sites: list[Daemon]) -> Non
     assert table[0] == "kind,label,receiver,jurisdiction,entries,bytes,answered,bytes back,allowed"
 
 
-def test_a_sound_log_is_witnessed_and_proves_itself_on_another_machine(
-    sites: list[Daemon],
-) -> None:
+def test_a_sound_log_is_witnessed_and_proves_itself_on_another_machine(sites: list[Daemon]) -> None:
     berlin, paris = sites
     # Refusals are written seconds later: the export would then end with an entry that nobody has witnessed.
     wait_for(lambda: berlin.get("/1/audit/flows")["refused"], 20, "the refusals", [berlin])
@@ -80,9 +77,7 @@ def test_a_sound_log_is_witnessed_and_proves_itself_on_another_machine(
     proven = elsewhere.cli("audit", "verify", str(file), "--cluster", cluster).stdout
     assert "of the audit log of berlin" in proven
     assert "paris (FR) witnessed its end" in proven
-    assert (
-        "give the id with --cluster" in elsewhere.cli("audit", "verify", str(file), ok=False).stderr
-    )
+    assert "give the id with --cluster" in elsewhere.cli("audit", "verify", str(file), ok=False).stderr
     other = elsewhere.cli("audit", "verify", str(file), "--cluster", "0" * 64, ok=False)
     assert "belongs to another cluster" in other.stderr
     cut = berlin.folder / "cut.jsonl"
@@ -129,9 +124,7 @@ def test_the_page_tries_models_and_reads_the_logs_of_all_sites(sites: list[Daemo
     assert b"[" in ask("/data/model/ask?name=magika", {"bytes": [[0] * 2048]})
 
     def asked() -> int:
-        ((place,),) = (
-            one["sites"] for one in json.loads(ask("/data/model?name=magika"))["versions"]
-        )
+        ((place,),) = (one["sites"] for one in json.loads(ask("/data/model?name=magika"))["versions"])
         return (place["figures"] or {}).get("requests", 0)
 
     wait_for(lambda: asked() > REQUESTS, 40, "paris tells of its requests", sites)
@@ -143,9 +136,7 @@ def test_the_page_tries_models_and_reads_the_logs_of_all_sites(sites: list[Daemo
     assert "sound" in berlin.cli("audit", "verify", str(file), "--cluster", cluster).stdout
 
 
-def test_a_site_that_loses_its_power_keeps_the_entry_of_what_has_just_left(
-    sites: list[Daemon],
-) -> None:
+def test_a_site_that_loses_its_power_keeps_the_entry_of_what_has_just_left(sites: list[Daemon]) -> None:
     berlin, paris = sites
 
     def forwarded() -> int:

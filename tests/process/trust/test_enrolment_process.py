@@ -161,15 +161,10 @@ def test_a_revoked_key_admits_nobody(sites, machines):
 
 def test_a_key_that_nobody_takes_over_ends_with_the_admin_who_made_it(sites, machines):
     berlin = sites[0]
-    file, root = (
-        str(berlin.folder / "bob.key"),
-        ("--passphrase-file", str(berlin.folder / "passphrase")),
-    )
+    file, root = (str(berlin.folder / "bob.key"), ("--passphrase-file", str(berlin.folder / "passphrase")))
     bob = berlin.json("admin", "key", "--out", file)
     berlin.cli("admin", "add", bob["public"], *root)
-    key = berlin.json("enrol", "key", "create", "bob", *PLACE, "--accept-all", "--admin-key", file)[
-        "key"
-    ]
+    key = berlin.json("enrol", "key", "create", "bob", *PLACE, "--accept-all", "--admin-key", file)["key"]
     entry = berlin.folder / "removal"
     berlin.cli("admin", "remove", bob["admin"], "--out", str(entry), *root)
     berlin.admin.post("/1/trust/entries", {"entries": json.loads(entry.read_text())["entries"]})
@@ -244,7 +239,12 @@ def test_a_site_of_the_first_release_carries_a_key_and_is_passed_over(sites, mac
     key = new_key(sites, "mixed", "--accept-all")
     with running(old):
         old.start().wait_ready()
-        wait_for(lambda: any(one["name"] == "mixed" for one in old.get("/1/documents")["documents"]), 60, "it has the document", [old])  # fmt: skip
+        wait_for(
+            lambda: any(one["name"] == "mixed" for one in old.get("/1/documents")["documents"]),
+            60,
+            "it has the document",
+            [old],
+        )
         machines[0].configure(f'{NO_MULTICAST}\nseeds = ["{berlin.host}:7411"]')
         assert machines[0].json("join", only_at(key, old))["name"].startswith("mixed-")
         assert "Traceback" not in old.log()

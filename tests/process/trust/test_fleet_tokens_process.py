@@ -27,13 +27,9 @@ def status(site: Daemon, token: str) -> int:
         connection.close()
 
 
-def test_a_token_of_the_fleet_is_let_in_at_every_site_until_it_is_revoked(
-    sites: list[Daemon],
-) -> None:
+def test_a_token_of_the_fleet_is_let_in_at_every_site_until_it_is_revoked(sites: list[Daemon]) -> None:
     berlin, paris = sites
-    token = berlin.cli(
-        "app", "token", "create", "till", "--scope", "read", "--fleet"
-    ).stdout.strip()
+    token = berlin.cli("app", "token", "create", "till", "--scope", "read", "--fleet").stdout.strip()
     wait_for(lambda: [status(site, token) for site in sites] == [200, 200], 20, "let in", sites)
     told = paris.cli("app", "token", "list").stdout
     assert "every site" in told

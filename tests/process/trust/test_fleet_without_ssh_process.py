@@ -123,14 +123,25 @@ def fleet(tmp_path_factory) -> Iterator[Fleet]:
         shutil.copytree(example, fleet.hub.root / "root/job")
         (fleet.hub.root / "root/passphrase").write_text(PASSPHRASE)
         fleet.atoll(
-            "init", "--name", "hub", "--region", "cloud", "--tier", "core", "--jurisdiction", "FR",
-            "--announce", cloud.public, "--passphrase-file", "passphrase",
-        )  # fmt: skip
+            "init",
+            "--name",
+            "hub",
+            "--region",
+            "cloud",
+            "--tier",
+            "core",
+            "--jurisdiction",
+            "FR",
+            "--announce",
+            cloud.public,
+            "--passphrase-file",
+            "passphrase",
+        )
         public = fleet.atoll("admin", "key", "--out", "alice.key")["public"]
         fleet.atoll("reviewer", "add", "alice", public)
         key = fleet.atoll(
-            "enrol", "key", "create", "shop", "--region", "south", "--tier", "edge", "--jurisdiction", "FR",
-        )["key"]  # fmt: skip
+            "enrol", "key", "create", "shop", "--region", "south", "--tier", "edge", "--jurisdiction", "FR"
+        )["key"]
         data = folder / "patients.csv"
         for_shops = image(folder / "shops", key, DELEGATING.format(public=public), data)
         for name in SHOPS:
@@ -141,9 +152,7 @@ def fleet(tmp_path_factory) -> Iterator[Fleet]:
         finally:
             for system in (fleet.hub, *fleet.sites.values()):  # shown if a test has failed
                 units = ("--unit=atoll", "--unit=atoll-join", "--lines=80", "--output=cat")
-                sys.stdout.write(
-                    f"--- {system.name}\n{system.attempt('journalctl', *units).stdout}"
-                )
+                sys.stdout.write(f"--- {system.name}\n{system.attempt('journalctl', *units).stdout}")
 
 
 def test_machines_wait_until_they_are_accepted(fleet):
@@ -155,9 +164,7 @@ def test_machines_wait_until_they_are_accepted(fleet):
     assert fleet.alive() == {"hub"}
     shop = fleet.sites[SHOPS[0]]
     state = ("systemctl", "show", "--value", "--property=ActiveState", "atoll")
-    wait_for(
-        lambda: shop.run(*state).strip() in ("inactive", "failed"), 30, "no agent restarts in vain"
-    )
+    wait_for(lambda: shop.run(*state).strip() in ("inactive", "failed"), 30, "no agent restarts in vain")
     machines = waiting()
     for name, system in fleet.sites.items():
         assert not (system.root / "var/lib/atoll/identity/chain.pem").exists()

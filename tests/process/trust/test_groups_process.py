@@ -18,9 +18,8 @@ def sites() -> Iterator[tuple[Daemon, Daemon]]:
     with that_met({"berlin": "DE", "paris": "FR"}) as (berlin, paris):
         group(berlin, "EU", "DE,FR")
         berlin.cli(
-            "model", "push", str(MAGIKA), "--name", "magika", "--version", "1",
-            "--sites", "paris", "--residency", "EU",
-        )  # fmt: skip
+            "model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--sites", "paris", "--residency", "EU"
+        )
         wait_for(lambda: ask(berlin) == "paris", 20, "berlin passes on", [berlin, paris])
         yield berlin, paris
 
@@ -45,9 +44,7 @@ def held(site: Daemon) -> list[str]:
     return [row["name"] for row in rows if row.get("state") == "READY"]
 
 
-def test_a_label_may_name_a_group_and_what_is_unknown_is_denied(
-    sites: tuple[Daemon, Daemon],
-) -> None:
+def test_a_label_may_name_a_group_and_what_is_unknown_is_denied(sites: tuple[Daemon, Daemon]) -> None:
     berlin, paris = sites
     assert "group     EU = DE, FR" in paris.cli("trust").stdout
     assert ask(berlin, "EU") == ask(berlin, "US,EU") == "paris"
@@ -59,9 +56,7 @@ def test_a_label_may_name_a_group_and_what_is_unknown_is_denied(
     assert (row["label"], row["is_within"]) == (["US", "EU"], True)
 
 
-def test_a_site_that_leaves_the_group_gets_nothing_more_and_lets_go_of_the_model(
-    sites: tuple[Daemon, Daemon],
-) -> None:
+def test_a_site_that_leaves_the_group_gets_nothing_more_and_lets_go_of_the_model(sites: tuple[Daemon, Daemon]) -> None:
     berlin, paris = sites
     law = berlin.get("/1/trust")["law"]
     group(berlin, "EU", "DE")

@@ -29,9 +29,7 @@ needs_label = true
 def sites() -> Iterator[list[Daemon]]:
     """berlin (DE), and paris (FR), which alone serves the model."""
     with that_met({"berlin": "DE", "paris": "FR"}) as (berlin, paris):
-        berlin.cli(
-            "model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--sites", "paris"
-        )
+        berlin.cli("model", "push", str(MAGIKA), "--name", "magika", "--version", "1", "--sites", "paris")
         wait_for(lambda: ask(berlin) == "paris", 20, "berlin passes on", [berlin, paris])
         yield [berlin, paris]
 
@@ -51,9 +49,7 @@ def apply(site: Daemon, text: str, *, ok: bool = True) -> str:
     return done.stdout + done.stderr
 
 
-def test_a_policy_is_obeyed_where_a_request_comes_in_and_named_by_the_refusal(
-    sites: list[Daemon],
-) -> None:
+def test_a_policy_is_obeyed_where_a_request_comes_in_and_named_by_the_refusal(sites: list[Daemon]) -> None:
     berlin, paris = sites
     law = paris.get("/1/trust")["law"]
     assert "policy magika-stays is new" in apply(berlin, POLICIES)
@@ -70,9 +66,7 @@ def test_a_policy_is_obeyed_where_a_request_comes_in_and_named_by_the_refusal(
     assert rows[0]["content"]["answer_in"] == ["DE"]
 
 
-def test_what_a_policy_leaves_of_a_label_travels_on_and_is_audited(
-    sites: list[Daemon],
-) -> None:
+def test_what_a_policy_leaves_of_a_label_travels_on_and_is_audited(sites: list[Daemon]) -> None:
     berlin, _ = sites
     apply(berlin, POLICIES.replace('answer_in = ["DE"]', 'answer_in = ["FR", "US"]'))
     wait_for(lambda: ask(berlin, "DE,FR") == "paris", 20, "berlin passes on again", sites)
@@ -81,14 +75,10 @@ def test_what_a_policy_leaves_of_a_label_travels_on_and_is_audited(
     assert all(row["is_within"] for row in rows)
 
 
-def test_a_label_can_be_made_a_duty_for_data_but_not_for_questions_about_a_model(
-    sites: list[Daemon],
-) -> None:
+def test_a_label_can_be_made_a_duty_for_data_but_not_for_questions_about_a_model(sites: list[Daemon]) -> None:
     berlin, paris = sites
     apply(berlin, LABELLED)
-    wait_for(
-        lambda: all("labelled requires one" in ask(site) for site in sites), 20, "a duty", sites
-    )
+    wait_for(lambda: all("labelled requires one" in ask(site) for site in sites), 20, "a duty", sites)
     assert ask(paris, "FR") == ask(berlin, "FR") == "paris"
     with triton.InferenceServerClient(paris.http) as client:
         assert client.is_model_ready("magika")
@@ -97,6 +87,6 @@ def test_a_label_can_be_made_a_duty_for_data_but_not_for_questions_about_a_model
     apply(berlin, LABELLED + "is_active = false\n")
     wait_for(lambda: ask(paris) == "paris", 20, "it is taken back", sites)
     assert "has no rule" in apply(berlin, "[policy.empty]\n", ok=False)
-    assert json.loads(berlin.cli("history", "policy", "labelled", "--json").stdout)["history"][0][
-        "changes"
-    ] == ["is_active: - -> false"]
+    assert json.loads(berlin.cli("history", "policy", "labelled", "--json").stdout)["history"][0]["changes"] == [
+        "is_active: - -> false"
+    ]

@@ -63,9 +63,7 @@ def reinstalled_twice(hub: Daemon, paris: Daemon, rome: Daemon) -> None:
     wait_for(lambda: hub.alive() == rome.alive() == everybody, 40, "met again", sites)
     with running(old):
         old.start().wait_ready()
-        wait_for(
-            lambda: "is retired" in "; ".join(old.get("/1/status")["reasons"]), 30, "told", [old]
-        )
+        wait_for(lambda: "is retired" in "; ".join(old.get("/1/status")["reasons"]), 30, "told", [old])
         said = "; ".join(old.get("/1/status")["reasons"])
         assert "a new site joined under its name" in said
         assert "join again with an empty state folder and a new token" in said
@@ -81,8 +79,17 @@ def test_an_issuer_does_not_give_its_own_name_away() -> None:
         with running(hub):
             hub.start().wait_ready()
             done = hub.cli(
-                "token", "create", "--name", "berlin", "--region", "r", "--tier", "edge",
-                "--jurisdiction", "DE", ok=False,
-            )  # fmt: skip
+                "token",
+                "create",
+                "--name",
+                "berlin",
+                "--region",
+                "r",
+                "--tier",
+                "edge",
+                "--jurisdiction",
+                "DE",
+                ok=False,
+            )
             assert done.returncode == 1
             assert "this site's own" in done.stderr

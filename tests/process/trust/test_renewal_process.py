@@ -33,10 +33,7 @@ def let_end(hub: Daemon, site: Daemon, days: int = 0) -> None:
 
     The next ones live for a minute.
     """
-    issuer, keys = (
-        keystore.load(hub.state_dir / "identity"),
-        keystore.load(site.state_dir / "identity"),
-    )
+    issuer, keys = (keystore.load(hub.state_dir / "identity"), keystore.load(site.state_dir / "identity"))
     assert issuer.issuer is not None
     claims = replace(keys.identity.claims, life_s=60)
     now = datetime.now(UTC) - timedelta(days=days, minutes=30)
@@ -115,8 +112,10 @@ def renewed_without_a_pause(hub: Daemon, paris: Daemon) -> None:
     with there, back:
         wait_for(
             lambda: certificate(paris)["begins_at"] >= first["begins_at"] + 32,
-            90, "renewed past the first one's end", [paris, hub],
-        )  # fmt: skip
+            90,
+            "renewed past the first one's end",
+            [paris, hub],
+        )
         wait_for(lambda: min(there.answers, back.answers) > 20, 10, "both were asked")
     assert there.troubles + back.troubles == [], paris.log()[-3000:] + hub.log()[-3000:]
     assert certificate(paris)["renewed_by"] == "berlin"
@@ -182,15 +181,11 @@ def found_long_ago(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Daemon:
     secret = folder / "passphrase"
     secret.write_text("correct horse battery\n")
     words = "init --name berlin --region north --tier edge --jurisdiction DE"
-    assert (
-        main([*words.split(), "--passphrase-file", str(secret), "--config", str(hub.config)]) == 0
-    )
+    assert main([*words.split(), "--passphrase-file", str(secret), "--config", str(hub.config)]) == 0
     return hub
 
 
-def test_a_site_that_was_off_for_too_long_is_told_how_to_join_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_site_that_was_off_for_too_long_is_told_how_to_join_again(monkeypatch: pytest.MonkeyPatch) -> None:
     with scratch() as folder:
         hub = found_long_ago(folder, monkeypatch)
         with running(hub):
@@ -228,9 +223,11 @@ def back_with_a_new_token(hub: Daemon, paris: Daemon) -> None:
     (line,) = [one for one in hub.cli("members").stdout.splitlines() if one.startswith("paris:")]
     assert command in line
     told = [
-        "; ".join(paris.get("/1/status")["reasons"]), paris.log(),
-        paris.cli("doctor", "--problems", ok=False).stdout, paris.cli("renew", ok=False).stderr,
-    ]  # fmt: skip
+        "; ".join(paris.get("/1/status")["reasons"]),
+        paris.log(),
+        paris.cli("doctor", "--problems", ok=False).stdout,
+        paris.cli("renew", ok=False).stderr,
+    ]
     for text in told:
         assert command in text
         assert f"atoll join TOKEN --config {paris.config}" in text

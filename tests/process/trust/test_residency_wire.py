@@ -90,11 +90,18 @@ def tensor(word: str, model: str = "echo", **headers: str) -> Ask:
     """A large request in binary."""
     data = filled(word)
     head = json.dumps(
-        {"inputs": [
-            {"name": "x_UINT8", "shape": [len(data)], "datatype": "UINT8",
-             "parameters": {"binary_data_size": len(data)}},
-        ], "parameters": {"binary_data_output": True}}
-    ).encode()  # fmt: skip
+        {
+            "inputs": [
+                {
+                    "name": "x_UINT8",
+                    "shape": [len(data)],
+                    "datatype": "UINT8",
+                    "parameters": {"binary_data_size": len(data)},
+                }
+            ],
+            "parameters": {"binary_data_output": True},
+        }
+    ).encode()
     length = {"Inference-Header-Content-Length": str(len(head)), "Atoll-Deadline-Ms": "30000"}
     return Ask(INFER.format(model), {**length, **headers}, head + data)
 
@@ -102,10 +109,7 @@ def tensor(word: str, model: str = "echo", **headers: str) -> Ask:
 def text(word: str, name: str = "x_BYTES", **headers: str) -> Ask:
     """A small one in JSON."""
     content = {"inputs": [{"name": name, "shape": [2], "datatype": "BYTES", "data": ["-", word]}]}
-    return Ask(
-        INFER.format("text"), {"Content-Type": "application/json", **headers},
-        json.dumps(content).encode(),
-    )  # fmt: skip
+    return Ask(INFER.format("text"), {"Content-Type": "application/json", **headers}, json.dumps(content).encode())
 
 
 def within(label: str) -> dict[str, str]:
@@ -149,11 +153,20 @@ def story() -> Iterator[Story]:
         for name in FOREIGN:
             site = wire.sites[name]
             (metrics,) = wire.ask(name, Ask("/metrics", {}), port=8002)
-            told.told[name] = [metrics.body.decode(), *(
-                site.cli(*words.split()).stdout
-                for words in ("status --json", "model list --json", "members --json", "get",
-                              "peers --json", "audit report --json")
-            )]  # fmt: skip
+            told.told[name] = [
+                metrics.body.decode(),
+                *(
+                    site.cli(*words.split()).stdout
+                    for words in (
+                        "status --json",
+                        "model list --json",
+                        "members --json",
+                        "get",
+                        "peers --json",
+                        "audit report --json",
+                    )
+                ),
+            ]
         report = wire.sites["berlin"].cli("audit", "report", "--json", ok=False)
         told.audit = json.loads(report.stdout)["rows"]
         wire.end()
@@ -169,9 +182,20 @@ def serve_models(story: Story) -> None:
 
     def push(file: Path, name: str, sites: list[str], *more: str, ok: bool = True) -> str:
         done = berlin.cli(
-            "model", "push", str(file), "--name", name, "--version", "1", "--timeout", "40s",
-            "--sites", ",".join(sites), *more, ok=ok,
-        )  # fmt: skip
+            "model",
+            "push",
+            str(file),
+            "--name",
+            name,
+            "--version",
+            "1",
+            "--timeout",
+            "40s",
+            "--sites",
+            ",".join(sites),
+            *more,
+            ok=ok,
+        )
         return done.stdout + done.stderr
 
     push(echo_model(site_models / "echo.onnx", ["UINT8"]), "echo", others)
@@ -185,21 +209,15 @@ def serve_models(story: Story) -> None:
     refused = push(broken, "broken", ["munich"], "--residency", "DE", "--no-check", ok=False)
     assert "munich refuses broken:1" in refused
     assert story.canary in wire.sites["munich"].model("broken", "1")["reason"]
-    push(
-        broken_model(site_models / "loud.onnx", f"{story.decoy}-op"),
-        "loud",
-        ["paris"],
-        "--no-check",
-        ok=False,
-    )
+    push(broken_model(site_models / "loud.onnx", f"{story.decoy}-op"), "loud", ["paris"], "--no-check", ok=False)
     for model in ("echo", "text"):
         wait_for(
             lambda model=model: set(others) <= allowed(wire, model),  # type: ignore[misc]
-            20, "berlin knows who serves", [berlin],
-        )  # fmt: skip
-    wait_for(
-        lambda: "paris" in allowed(wire, "bare"), 20, "berlin believes what paris claims", [berlin]
-    )
+            20,
+            "berlin knows who serves",
+            [berlin],
+        )
+    wait_for(lambda: "paris" in allowed(wire, "bare"), 20, "berlin believes what paris claims", [berlin])
     wait_for(lambda: allowed(wire, "vault") == {"munich", "hamburg"}, 20, "as labelled", [berlin])
     story.nosy = nosy(story, str(wire.sites["munich"].model("vault", "1")["digest"]))
 
@@ -217,9 +235,13 @@ def nosy(story: Story, digest: str) -> list[tuple[int, str]]:
     script.write_text(NOSY)
     machine = [*paris.within, "env", f"PYTHONPATH={Path(__file__).parents[3]}", sys.executable]
     out = run(
-        *machine, str(script), str(paris.state_dir), wire.sites["munich"].host, digest,
+        *machine,
+        str(script),
+        str(paris.state_dir),
+        wire.sites["munich"].host,
+        digest,
         str(wire.folder / "keys/nosy.secrets"),
-    )  # fmt: skip
+    )
     return [(status, body) for status, body in json.loads(out)]
 
 
@@ -244,9 +266,7 @@ def train_with_label(story: Story) -> None:
 
     wait_for(is_finished, 90, "the job is finished", homes)
     # A site fetches the rounds' lists after it has learned that they are committed.
-    wait_for(
-        lambda: len(homes[0].get(f"/1/jobs/{job}")["rounds_done"]) == 2, 30, "its history", homes
-    )
+    wait_for(lambda: len(homes[0].get(f"/1/jobs/{job}")["rounds_done"]) == 2, 30, "its history", homes)
     story.job = homes[0].get(f"/1/jobs/{job}")
 
 
@@ -260,9 +280,7 @@ def ask_without_label(story: Story) -> None:
     """The decoy goes everywhere: as tensors, as text, in a wrong request, with a foreign label."""
     wire, decoy = story.wire, story.decoy
     for label in ("FR", "ES", "FR,ES"):
-        story.decoys += wire.ask(
-            "berlin", tensor(decoy, **within(label)), text(decoy, **within(label))
-        )
+        story.decoys += wire.ask("berlin", tensor(decoy, **within(label)), text(decoy, **within(label)))
     wrong = text(decoy, f"x_{decoy}", **within("FR"))
     story.decoys += wire.ask("berlin", wrong, *[tensor(decoy) for _ in range(4)])
 
@@ -275,21 +293,24 @@ def ask_with_label(story: Story) -> None:
     labelled["text"] = wire.ask("berlin", *[text(canary, **home) for _ in range(4)])
     labelled["by the model"] = wire.ask("berlin", *[tensor(canary, "vault") for _ in range(4)])
     labelled["wrong"] = wire.ask(
-        "berlin", text(canary, f"x_{canary}", **home), text(canary, "x_BYTES", **home, **{
-            "Atoll-Request-Id": canary, "tracestate": f"{canary}=1",
-            "traceparent": f"00-{os.urandom(16).hex()}-{os.urandom(8).hex()}-01",
-        }),
-    )  # fmt: skip
-    labelled["unknown"] = wire.ask(
-        "berlin", *[tensor(canary, **within(label)) for label in ("ATLANTIS", "US", canary)]
-    )
-    labelled["no list"] = wire.ask(
         "berlin",
-        *[tensor(canary, **within(label)) for label in ("", "DE;FR", f"{canary} {canary}")],
+        text(canary, f"x_{canary}", **home),
+        text(
+            canary,
+            "x_BYTES",
+            **home,
+            **{
+                "Atoll-Request-Id": canary,
+                "tracestate": f"{canary}=1",
+                "traceparent": f"00-{os.urandom(16).hex()}-{os.urandom(8).hex()}-01",
+            },
+        ),
     )
-    labelled["too late"] = wire.ask(
-        "berlin", *[tensor(canary, **home, **{"Atoll-Deadline-Ms": "1"}) for _ in range(4)]
+    labelled["unknown"] = wire.ask("berlin", *[tensor(canary, **within(label)) for label in ("ATLANTIS", "US", canary)])
+    labelled["no list"] = wire.ask(
+        "berlin", *[tensor(canary, **within(label)) for label in ("", "DE;FR", f"{canary} {canary}")]
     )
+    labelled["too late"] = wire.ask("berlin", *[tensor(canary, **home, **{"Atoll-Deadline-Ms": "1"}) for _ in range(4)])
     flood = [tensor(canary, **home) for _ in range(FLOOD)]
 
     def is_spread() -> bool:
@@ -359,17 +380,13 @@ def test_what_nobody_may_answer_is_refused_by_name_and_never_sent_elsewhere(stor
     assert {one.status for one in story.labelled["too late"]} <= {504, 503, 200}
 
 
-def test_the_same_without_label_is_answered_abroad_and_goes_on_when_home_is_gone(
-    story: Story,
-) -> None:
+def test_the_same_without_label_is_answered_abroad_and_goes_on_when_home_is_gone(story: Story) -> None:
     assert {one.by for one in story.decoys if one.status == 200} >= set(FOREIGN)
     assert [one.status for one in story.after] == [200] * len(story.after)
     assert {one.by for one in story.after} <= set(FOREIGN)
 
 
-def test_a_member_that_asks_for_a_labelled_blob_by_its_digest_is_told_the_rule(
-    story: Story,
-) -> None:
+def test_a_member_that_asks_for_a_labelled_blob_by_its_digest_is_told_the_rule(story: Story) -> None:
     for status, body in story.nosy:
         assert status == 403
         assert "it may be held in DE, the site is in FR" in body
@@ -444,15 +461,11 @@ def test_sites_speak_to_members_at_their_two_ports_only(story: Story) -> None:
 def test_no_part_of_a_labelled_jobs_updates_and_parameters_is_sent_abroad(story: Story) -> None:
     rounds = story.job["rounds_done"]
     assert isinstance(rounds, list)
-    assert [{one["name"] for one in row["counted"]} for row in rounds] == [
-        {"munich", "hamburg"}
-    ] * 2
+    assert [{one["name"] for one in row["counted"]} for row in rounds] == [{"munich", "hamburg"}] * 2
     parts = [part for data in story.learned.values() for part in parts_of(data)]
     assert len(parts) > 50
     home = story.wire.clear["hamburg"]
-    assert sum(home.has(part) for part in parts) > len(parts) // 2, (
-        "they are read where they belong"
-    )
+    assert sum(home.has(part) for part in parts) > len(parts) // 2, "they are read where they belong"
     for name in FOREIGN:
         assert not any(story.wire.clear[name].has(part) for part in parts), name
         for path in story.wire.sites[name].folder.rglob("*"):

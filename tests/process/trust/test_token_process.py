@@ -58,9 +58,7 @@ def test_a_token_admits_one_machine_wherever_the_issuer_is_killed(hub: Daemon, s
     hub.start().wait_ready()
 
 
-def test_five_wrong_tries_burn_a_token_even_if_the_issuer_is_killed_between_them(
-    hub: Daemon,
-) -> None:
+def test_five_wrong_tries_burn_a_token_even_if_the_issuer_is_killed_between_them(hub: Daemon) -> None:
     token = token_for(hub, "oslo", "NO")
     right = decode_token(token)
     wrong = encode_token(replace(right, secret=bytes(16)))

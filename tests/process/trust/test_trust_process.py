@@ -71,9 +71,7 @@ def is_refused(caller: Daemon, by: Daemon) -> bool:
     """Whether a request with the keys of ``caller`` is told that its certificate is revoked."""
     with session(caller, by.host, 7411) as connection:
         connection.settimeout(60)
-        connection.sendall(
-            b"POST /mesh/1/call HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n\x00"
-        )
+        connection.sendall(b"POST /mesh/1/call HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n\x00")
         said = connection.recv(4096)
     return b"403" in said and b"is revoked" in said and b"its disk was stolen" in said
 
@@ -119,10 +117,12 @@ def test_a_revoked_site_is_refused_everywhere_and_its_sessions_end(cluster: Clus
 def test_a_second_issuer_admits_after_the_first_is_gone(cluster: Cluster) -> None:
     berlin, paris = cluster.berlin, cluster.paris
     root = ("--passphrase-file", str(berlin.folder / "passphrase"))
-    assert "no issuer key" in paris.cli(
-        "token", "create", "--name", "x", "--region", "r", "--tier", "edge",
-        "--jurisdiction", "FR", ok=False,
-    ).stderr  # fmt: skip
+    assert (
+        "no issuer key"
+        in paris.cli(
+            "token", "create", "--name", "x", "--region", "r", "--tier", "edge", "--jurisdiction", "FR", ok=False
+        ).stderr
+    )
     berlin.cli("issuer", "add", "paris", *root)
     wait_for(lambda: paris.get("/1/trust")["own_issuer"], 20, "paris is an issuer", [paris])
     held = paris.state_dir / "identity"
@@ -138,8 +138,7 @@ def test_a_second_issuer_admits_after_the_first_is_gone(cluster: Cluster) -> Non
         # The first issuer is removed: what it signed is refused, and that is said beforehand.
         key = paris.json("trust")["issuers"]
         first = next(row["id"] for row in key if row["name"] != "paris")
-        given = ("issuer", "remove", first, "--root-key",
-                 str(berlin.state_dir / "identity/operator/root.key"), *root)  # fmt: skip
+        given = ("issuer", "remove", first, "--root-key", str(berlin.state_dir / "identity/operator/root.key"), *root)
         warned = paris.cli(*given, ok=False)
         assert warned.returncode == 1
         assert "munich" in warned.stderr
@@ -158,18 +157,12 @@ def test_the_root_key_works_on_a_machine_without_an_agent(cluster: Cluster) -> N
     laptop = Daemon(folder, "laptop")
     operator = berlin.state_dir / "identity/operator"
     operator.rename(folder / "usb")
-    root = ("--root-key", str(folder / "usb/root.key"),
-            "--passphrase-file", str(berlin.folder / "passphrase"))  # fmt: skip
+    root = ("--root-key", str(folder / "usb/root.key"), "--passphrase-file", str(berlin.folder / "passphrase"))
     laptop.cli("issuer", "add", "--request", asked, "--out", signed, *root)
     cluster.munich.cli("trust", "import", signed)
     wait_for(lambda: paris.get("/1/trust")["own_issuer"], 20, "paris is an issuer", [paris])
     head = trust(paris)["head"]
-    wait_for(
-        lambda: all(trust(site)["head"] == head for site in cluster.all),
-        20,
-        "all know",
-        cluster.all,
-    )
+    wait_for(lambda: all(trust(site)["head"] == head for site in cluster.all), 20, "all know", cluster.all)
     assert "paris" in cluster.rome.cli("trust").stdout
     exported = str(folder / "log.json")
     berlin.cli("trust", "export", "--out", exported)
@@ -188,32 +181,36 @@ def test_a_fork_is_told_frozen_and_mended_by_the_root(cluster: Cluster) -> None:
     berlin.stop()
     paris.start().wait_ready()
     paris.cli(
-        "site", "revoke", "rome", "--reason", "seen in paris",
-        "--admin-key", str(berlin.state_dir / "identity/admin.key"),
-    )  # fmt: skip
+        "site",
+        "revoke",
+        "rome",
+        "--reason",
+        "seen in paris",
+        "--admin-key",
+        str(berlin.state_dir / "identity/admin.key"),
+    )
     standing = [berlin, paris, munich]
     for site in (berlin, munich):
         site.start().wait_ready()
-    wait_for(
-        lambda: all(trust(site)["forked_at"] == 2 for site in standing), 30, "forked", standing
-    )
+    wait_for(lambda: all(trust(site)["forked_at"] == 2 for site in standing), 30, "forked", standing)
     refused = munich.cli(
-        "site", "revoke", "ab" * 32, "--admin-key", str(berlin.state_dir / "identity/admin.key"),
-        ok=False,
-    )  # fmt: skip
+        "site", "revoke", "ab" * 32, "--admin-key", str(berlin.state_dir / "identity/admin.key"), ok=False
+    )
     assert "frozen" in refused.stderr
     found = munich.cli("doctor", ok=False)
     assert found.returncode == 1
     assert "trust log fork" in found.stdout
     assert "atoll trust mend --keep" in found.stdout
     assert {trust(site)["head"] for site in standing} == {trust(berlin)["head"]}
-    berlin.cli("trust", "mend", "--keep", "2",
-               "--passphrase-file", str(berlin.folder / "passphrase"))  # fmt: skip
+    berlin.cli("trust", "mend", "--keep", "2", "--passphrase-file", str(berlin.folder / "passphrase"))
     wait_for(
-        lambda: {(trust(site)["head"], trust(site)["forked_at"]) for site in standing}
-        == {(trust(berlin)["head"], None)},
-        20, "mended everywhere", standing,
-    )  # fmt: skip
+        lambda: (
+            {(trust(site)["head"], trust(site)["forked_at"]) for site in standing} == {(trust(berlin)["head"], None)}
+        ),
+        20,
+        "mended everywhere",
+        standing,
+    )
     kill_when_stored(munich)
     munich.start().wait_ready()
     assert trust(munich)["height"] == 3

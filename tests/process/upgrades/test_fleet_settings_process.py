@@ -77,22 +77,19 @@ def test_shops_get_a_data_set_and_a_site_that_delegates_nothing_says_that_it_ref
     assert "is unchanged" in apply(sites, "shops", text)
     a, b, own = shown(sites, "a"), shown(sites, "b"), shown(sites, "hub")
     assert a["datasets.digits.path"] == b["datasets.digits.path"] == (str(data), "settings.shops")
-    assert [one["serving.queue_max_s"] for one in (a, b, own)] == [(3.0, "file"), (2.0, "settings.shops"), (1.0, "default")]  # fmt: skip
+    assert [one["serving.queue_max_s"] for one in (a, b, own)] == [
+        (3.0, "file"),
+        (2.0, "settings.shops"),
+        (1.0, "default"),
+    ]
     assert starts(sites["b"]) == before
     assert reasons(sites, "shops")["a"] == "its own file overrides serving.queue_max_s"
     assert "does not delegate datasets.digits" in hub.cli("settings", "status").stdout
     assert "does not delegate datasets.digits" in hub.cli("status").stdout
-    wait_for(
-        lambda: "# settings shops" in sites["old"].cli("get").stdout, 30, "the released site has it"
-    )
+    wait_for(lambda: "# settings shops" in sites["old"].cli("get").stdout, 30, "the released site has it")
     if PROVES:
         job = submit_job(hub, rounds=1)
-        wait_for(
-            lambda: view(hub, job)["state"] == "finished",
-            120,
-            "the shops train",
-            list(sites.values()),
-        )
+        wait_for(lambda: view(hub, job)["state"] == "finished", 120, "the shops train", list(sites.values()))
 
 
 def test_a_mistyped_site_or_label_is_named_when_it_is_applied_and_listed(sites):
@@ -106,9 +103,7 @@ def test_a_mistyped_site_or_label_is_named_when_it_is_applied_and_listed(sites):
     told = hub.cli("apply", str(file))
     assert "settings typos is new" in told.stdout
     assert f"settings.typos: {wanted[0]}" in told.stderr
-    wait_for(
-        lambda: hub.json("settings", "status", "typos")["documents"][0]["warnings"] == wanted, 60
-    )
+    wait_for(lambda: hub.json("settings", "status", "typos")["documents"][0]["warnings"] == wanted, 60)
     assert f"  WARNING: {wanted[0]}" in hub.cli("settings", "status").stdout
     file.write_text(text + "is_active = false\n")
     assert "WARNING" not in hub.cli("apply", str(file)).stderr
@@ -124,12 +119,7 @@ def test_the_agent_takes_no_secret_into_the_catalog_whoever_signs_it(sites):
 
 def test_a_setting_that_cuts_off_the_first_shop_is_taken_back_and_reaches_no_other(sites):
     before = {name: starts(sites[name]) for name in "ab"}
-    apply(
-        sites,
-        "proxy",
-        'network = {inbound = false, proxy = "http://127.0.0.1:9"}',
-        healthy_s=4 * PATIENCE,
-    )
+    apply(sites, "proxy", 'network = {inbound = false, proxy = "http://127.0.0.1:9"}', healthy_s=4 * PATIENCE)
 
     def outcome():
         found = {stage: name for name, stage in stages(sites, "proxy").items()}
@@ -184,7 +174,7 @@ if PROVES:
         sites["old"].upgrade()
         wait_until(sites, "all", old="ended")
         apply(sites, "all", "is_active = false")
-        wait_for(lambda: not stages(sites, "all") and shown(sites, "old")["serving.text_max_s"][1] == "default", 90)  # fmt: skip
+        wait_for(lambda: not stages(sites, "all") and shown(sites, "old")["serving.text_max_s"][1] == "default", 90)
         sites["hub"].cli("rollback", "settings", "all")
         wait_until(sites, "all", a="ended", b="ended", hub="ended", old="ended")
         assert shown(sites, "old")["serving.text_max_s"] == (100, "settings.all")

@@ -19,14 +19,14 @@ def test_a_released_site_is_named_as_the_obstacle_and_keeps_working() -> None:
         both = (new, old)
 
         def serves(model: str) -> bool:
-            return any(one["name"] == model and one["state"] == "ready" for one in old.get("/1/status")["models"])  # fmt: skip
+            return any(one["name"] == model and one["state"] == "ready" for one in old.get("/1/status")["models"])
 
         with running(*both):
             new.start().wait_ready()
             new.cli(*push, "early", "--sites", f"@{listed}")
             old.start().wait_ready()
             wait_for(lambda: "old" in new.alive(), 30, "they meet", both)
-            assert "deployment early names too many sites for the older release at old" in new.cli("status").stdout  # fmt: skip
+            assert "deployment early names too many sites for the older release at old" in new.cli("status").stdout
 
             refused = new.cli(*push, "late", "--sites", f"@{listed}", ok=False)
             assert refused.returncode == 1
@@ -44,7 +44,7 @@ def test_a_released_site_is_named_as_the_obstacle_and_keeps_working() -> None:
             old.program = own_program
             old.start().wait_ready()
             wait_for(lambda: serves("early"), 60, "it follows after its upgrade", both)
-            wait_for(lambda: old.get(f"/1/reviews/{digest}")["reviews"], 60, "and has the review", both)  # fmt: skip
+            wait_for(lambda: old.get(f"/1/reviews/{digest}")["reviews"], 60, "and has the review", both)
             assert "too many sites" not in new.cli("status").stdout
             printed = old.cli("get", "deployment", "early").stdout
             assert old.cli("diff", "-", text=printed).stdout == ""

@@ -43,14 +43,25 @@ ANSWERING_S = 60.0
 OLDER, NEWER = version(), "99.0.0"
 SECRET = "correct horse battery"
 FOUNDING = {
-    "Name": "berlin", "Region": "north", "Tier": "", "Country": "DE", "Others reach": "10.99.0.1",
-    "assphrase": SECRET, "Again": SECRET,
-}  # fmt: skip
+    "Name": "berlin",
+    "Region": "north",
+    "Tier": "",
+    "Country": "DE",
+    "Others reach": "10.99.0.1",
+    "assphrase": SECRET,
+    "Again": SECRET,
+}
 """Answers to the questions of ``atoll init``."""
 ELSEWHERE = (
-    "python3 -m venv", "/opt/atoll/bin/pip", "install -D -m 644 systemd/", "systemd-sysusers", "ln -s /opt",
-    "podman", "atoll model push reader/", "atoll model push llama3.2:3b",
-)  # fmt: skip
+    "python3 -m venv",
+    "/opt/atoll/bin/pip",
+    "install -D -m 644 systemd/",
+    "systemd-sysusers",
+    "ln -s /opt",
+    "podman",
+    "atoll model push reader/",
+    "atoll model push llama3.2:3b",
+)
 """Beginnings of steps that are not for such systems, or that other tests type."""
 DEPLOYING = """
 import json, sys, time, urllib.request
@@ -106,9 +117,7 @@ def newer_package(folder: Path) -> Path:
     next((place / PACKAGES).glob("agent/__pycache__/__init__.*")).unlink()
     newer = folder / "newer.deb"
     subprocess.run(
-        ["dpkg-deb", "--root-owner-group", "-Znone", "--build", tree, newer],
-        check=True,
-        stdout=subprocess.DEVNULL,
+        ["dpkg-deb", "--root-owner-group", "-Znone", "--build", tree, newer], check=True, stdout=subprocess.DEVNULL
     )
     return newer
 
@@ -132,9 +141,7 @@ def systems() -> Iterator[tuple[System, System]]:
             yield berlin, shop
 
 
-def install(
-    system: System, package: Path, *options: str, step: str = "apt install ./atoll_"
-) -> None:
+def install(system: System, package: Path, *options: str, step: str = "apt install ./atoll_") -> None:
     command = MANUAL.step(step).split()
     file = system.root / "root" / command[-1]
     shutil.copy(package, file)
@@ -201,9 +208,7 @@ def answer_each_other(berlin: System, shop: System, package: Path) -> float:
     berlin.type(MANUAL.step("atoll init"), FOUNDING)
     shop.type(MANUAL.step("atoll join", TOKEN=token(berlin, "shop-7")))
     for site in ("berlin", "shop-7"):
-        command = MANUAL.step("atoll model push examples/").replace(
-            "--name double", f"--name at-{site}"
-        )
+        command = MANUAL.step("atoll model push examples/").replace("--name double", f"--name at-{site}")
         berlin.type(command.replace("--everywhere", f"--sites {site}"))
     wait_for(lambda: serves(shop, "at-berlin") and serves(berlin, "at-shop-7"), 30, "both answer")
     return time.monotonic() - begin
@@ -415,18 +420,14 @@ def test_a_machine_joins_on_its_own_once_its_token_is_good(systems, packages, pr
     password = rome.root / "etc/atoll/proxy.password"
     password.touch(0o600)
     password.write_text(PROXY_PASSWORD)
-    password.with_name("atoll.toml").write_text(
-        proxy_settings("10.99.0.1", Path("/etc/atoll/proxy.password"))
-    )
+    password.with_name("atoll.toml").write_text(proxy_settings("10.99.0.1", Path("/etc/atoll/proxy.password")))
     rome.cut_power()
     rome.boot(f"{parameter}atoll1-wrong")
 
     def told() -> str:
         return rome.attempt(*MANUAL.step("journalctl -u atoll-join").split()).stdout
 
-    wait_for(
-        lambda: "this is not a join token" in told() and "status=3" in told(), 30, "it says why"
-    )
+    wait_for(lambda: "this is not a join token" in told() and "status=3" in told(), 30, "it says why")
     (place,) = re.findall(r"path: (\S+), permissions: .* content: TOKEN", MANUAL.text)
     file = rome.root / place.removeprefix("/")
     file.write_text(token(berlin, "rome"))

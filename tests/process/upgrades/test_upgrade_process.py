@@ -20,9 +20,7 @@ from tests.unit.cli.debian_packages import package
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 NAMES = ("berlin", "munich", "bremen", "paris", "rome")
-REQUEST = json.dumps(
-    {"inputs": [{"name": "x", "datatype": "FP32", "shape": [2], "data": [1.0, 2.0]}]}
-)
+REQUEST = json.dumps({"inputs": [{"name": "x", "datatype": "FP32", "shape": [2], "data": [1.0, 2.0]}]})
 
 
 @dataclass
@@ -64,9 +62,7 @@ class Load:
 @pytest.fixture(scope="module")
 def machines() -> Iterator[list[InstalledMachine]]:
     found: list[InstalledMachine] = []
-    with that_met(
-        dict.fromkeys(NAMES, "DE"), lambda site: found.append(InstalledMachine(site))
-    ) as sites:
+    with that_met(dict.fromkeys(NAMES, "DE"), lambda site: found.append(InstalledMachine(site))) as sites:
         first = sites[0]
         first.cli("model", "push", str(times_model(first.folder, 2)), "--name", "m", "--everywhere")
         for machine in found:

@@ -15,9 +15,7 @@ EU = Group("EU", ("DE", "FR"))
 FORWARD = Decision("forward", "r-1", PARIS, ("EU",), 100, "m:1")
 
 
-def lines(
-    *decisions: Decision, now: Receiver | None = None, groups: tuple[Group, ...] = ()
-) -> list[Line]:
+def lines(*decisions: Decision, now: Receiver | None = None, groups: tuple[Group, ...] = ()) -> list[Line]:
     report = EgressReport()
     for number, decision in enumerate(decisions, 1):
         report.add(AuditEntry(number, bytes(32), number, decision))
@@ -25,9 +23,7 @@ def lines(
 
 
 @pytest.mark.parametrize(
-    "now",
-    [None, Receiver("paris", "US"), Receiver("paris", "FR")],
-    ids=["forgotten", "moved", "as before"],
+    "now", [None, Receiver("paris", "US"), Receiver("paris", "FR")], ids=["forgotten", "moved", "as before"]
 )
 def test_an_entry_is_judged_by_the_receiver_of_its_time(now: Receiver | None) -> None:
     entry = describe(FORWARD, Receiver("paris", "FR"), (EU,))
@@ -63,9 +59,7 @@ def test_an_outcome_counts_for_the_request_that_left() -> None:
     assert (total.entries, total.bytes, total.answered, total.bytes_back) == (1, 100, 1, 14)
 
 
-def test_a_report_that_is_too_long_is_refused_and_never_cut(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_report_that_is_too_long_is_refused_and_never_cut(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(report_module, "LINES_MAX", 2)
     receivers = [replace(FORWARD, receiver=SiteId(bytes([n]) * 32)) for n in range(3)]
     assert len(lines(*receivers[:2], receivers[0])) == 2

@@ -3,15 +3,7 @@ from typing import Any
 import pytest
 
 from agent.audit import hash_chain as chain_module
-from agent.audit.hash_chain import (
-    FINDINGS_MAX,
-    START,
-    AuditChain,
-    Decision,
-    Head,
-    Verifier,
-    head_of,
-)
+from agent.audit.hash_chain import FINDINGS_MAX, START, AuditChain, Decision, Head, Verifier, head_of
 from agent.foundation.database_write_requests import Delete, Put, Scalar
 from agent.foundation.errors import Corruption
 from agent.foundation.ids import SiteId

@@ -2,14 +2,7 @@
 
 from agent.audit.egress_report import EgressReport
 from agent.audit.hash_chain import AuditEntry
-from agent.audit.refusals import (
-    AGAIN_S,
-    REFUSALS_MAX,
-    Refusals,
-    RefusedRequests,
-    decision_about,
-    refusal_in,
-)
+from agent.audit.refusals import AGAIN_S, REFUSALS_MAX, Refusals, RefusedRequests, decision_about, refusal_in
 from agent.foundation.ids import SiteId
 
 HERE = SiteId(bytes(31) + b"\1")
@@ -26,9 +19,7 @@ def test_equal_refusals_share_an_entry() -> None:
     ]
     refusals.note("digits:1", "shop", "only in DE")
     assert not list(refusals.take(6.0))
-    assert list(refusals.take(5.0 + AGAIN_S)) == [
-        RefusedRequests("digits:1", "shop", "only in DE", 1)
-    ]
+    assert list(refusals.take(5.0 + AGAIN_S)) == [RefusedRequests("digits:1", "shop", "only in DE", 1)]
 
 
 def test_different_refusals_are_limited_and_forgotten_when_they_are_over() -> None:
@@ -46,9 +37,7 @@ def test_different_refusals_are_limited_and_forgotten_when_they_are_over() -> No
 def test_an_entry_says_what_was_refused_and_is_not_reported_as_data_that_left() -> None:
     refusal = RefusedRequests("digits:1", "site a: b", "only in DE, FR; the site is in US: no", 12)
     decision = decision_about(refusal, HERE)
-    assert refusal_in(decision) == RefusedRequests(
-        "digits:1", "site a b", "only in DE, FR; the site is in US: no", 12
-    )
+    assert refusal_in(decision) == RefusedRequests("digits:1", "site a b", "only in DE, FR; the site is in US: no", 12)
     report = EgressReport()
     report.add(AuditEntry(1, bytes(32), 0, decision))
     assert report.lines(lambda _: None, ()) == []

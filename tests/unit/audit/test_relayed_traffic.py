@@ -37,8 +37,9 @@ def test_relayed_data_stays_in_its_line_and_is_also_summed_by_relay():
     (line,) = report.lines(lambda _: None, ())
     assert (line.total.entries, line.total.bytes, line.is_within) == (4, 400, True)
     assert brief(report, "sender", "relay", "relay_jurisdiction", "name", "label", "bytes") == [
-        ("here", "hub", "DE", "paris", ["FR"], 200), ("here", "hub", "NL", "paris", ["FR"], 100),
-    ]  # fmt: skip
+        ("here", "hub", "DE", "paris", ["FR"], 200),
+        ("here", "hub", "NL", "paris", ["FR"], 100),
+    ]
 
 
 def test_what_a_relay_carried_has_not_left_it():
@@ -46,15 +47,26 @@ def test_what_a_relay_carried_has_not_left_it():
     report = added(EgressReport(), *entries)
     flows = added(DataFlows(Selection(0.0, math.inf), 10.0), *entries)
     drawn = flows.as_json(lambda _: None, ())
-    assert (report.lines(lambda _: None, ()), drawn["flows"], sum(drawn["bytes_by_bin"])) == (
-        [],
-        [],
-        0,
+    assert (report.lines(lambda _: None, ()), drawn["flows"], sum(drawn["bytes_by_bin"])) == ([], [], 0)
+    assert (
+        report.relayed.rows("hub", "de")
+        == flows.relayed.rows("hub", "de")
+        == [
+            {
+                "kind": "carried",
+                "relay": "hub",
+                "relay_jurisdiction": "DE",
+                "sender": "lyon",
+                "sender_jurisdiction": "FR",
+                "name": "paris",
+                "jurisdiction": "FR",
+                "label": [],
+                "entries": 3,
+                "bytes": 1400,
+                "unmeasured": 1,
+            }
+        ]
     )
-    assert report.relayed.rows("hub", "de") == flows.relayed.rows("hub", "de") == [
-        {"kind": "carried", "relay": "hub", "relay_jurisdiction": "DE", "sender": "lyon", "sender_jurisdiction": "FR",
-         "name": "paris", "jurisdiction": "FR", "label": [], "entries": 3, "bytes": 1400, "unmeasured": 1},
-    ]  # fmt: skip
 
 
 @pytest.mark.parametrize(
@@ -99,5 +111,7 @@ def test_beyond_the_limit_sites_are_added_up_and_no_byte_is_lost(monkeypatch):
     monkeypatch.setattr(relayed_traffic, "ROWS_MAX", 2)
     report = added(EgressReport(), *(carried(f"shop-{n}", "FR", PARIS, 10) for n in range(9)))
     assert brief(report, "sender", "sender_jurisdiction", "bytes") == [
-        ("other sites", "FR", 70), ("shop-0", "FR", 10), ("shop-1", "FR", 10),
-    ]  # fmt: skip
+        ("other sites", "FR", 70),
+        ("shop-0", "FR", 10),
+        ("shop-1", "FR", 10),
+    ]

@@ -11,9 +11,7 @@ from tests.unit.membership.mesh_of_statements import Notary
 ME, OTHER, THIRD = (SiteId(bytes([number]) * 32) for number in (1, 2, 3))
 
 
-def said(
-    sequence: int, at_ms: int, by: SiteId = OTHER, digest: bytes = b"h" * 32
-) -> wire.Testimony:
+def said(sequence: int, at_ms: int, by: SiteId = OTHER, digest: bytes = b"h" * 32) -> wire.Testimony:
     return sign_head(by, sequence, digest, at_ms, Notary(by))
 
 

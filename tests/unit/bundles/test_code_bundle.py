@@ -3,14 +3,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.bundles.code_bundle import (
-    Classes,
-    CodeBundle,
-    SourceFile,
-    declaration,
-    parse_bundle,
-    words,
-)
+from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile, declaration, parse_bundle, words
 from agent.bundles.missing_packages import lacking
 from agent.foundation.errors import Malformed
 from agent.wire.messagepack_codec import unpack

@@ -33,9 +33,7 @@ def test_the_best_wheel_of_each_package_is_used():
 def test_a_site_names_the_wheel_that_does_not_fit_it():
     _, fault = chosen(["tool"], [ARM, TOOL])
     assert "lacks the package tool" in fault
-    assert (
-        f"{ARM}, which the code brings, does not fit its Python (cp311-cp311-linux_x86_64)" in fault
-    )
+    assert f"{ARM}, which the code brings, does not fit its Python (cp311-cp311-linux_x86_64)" in fault
     assert chosen(["tool"], [ARM, TOOL], {"fast": "1.0"}) == ([TOOL], "")
 
 

@@ -8,17 +8,7 @@ from agent.catalog.catalog import Catalog, Difference, row_of
 from agent.catalog.document_lifetime import KEPT_DAYS, is_forgotten
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.wire.catalog_documents import (
-    BODIES,
-    Body,
-    Deployment,
-    Document,
-    Job,
-    Key,
-    ModelVersion,
-    Scope,
-    Stamp,
-)
+from agent.wire.catalog_documents import BODIES, Body, Deployment, Document, Job, Key, ModelVersion, Scope, Stamp
 from agent.wire.mesh_calls import PRINT_BYTES
 from agent.wire.messagepack_codec import unpack
 
@@ -29,9 +19,7 @@ def model(name: str = "m", version: str = "1", size: int = 10) -> ModelVersion:
     return ModelVersion(name, version, Digest(bytes(32)), size, "onnx", ())
 
 
-def signed(
-    body: Body, wall_ms: int, author: bytes = ALICE, count: int = 0
-) -> tuple[Document, Body]:
+def signed(body: Body, wall_ms: int, author: bytes = ALICE, count: int = 0) -> tuple[Document, Body]:
     return Document(Stamp(wall_ms, count), author, BODIES.pack(body), bytes(64)), body
 
 
@@ -215,21 +203,21 @@ def test_what_was_withdrawn_frees_its_place(monkeypatch: pytest.MonkeyPatch) -> 
     catalog.require_room(job("j-1"))
 
 
-def test_what_others_have_taken_is_merged_though_no_place_is_left(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_what_others_have_taken_is_merged_though_no_place_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catalog_module, "DOCUMENTS_IN_USE_MAX", 1)
     assert len(Catalog([signed(model(str(number)), 1) for number in range(3)])) == 3
 
 
 def test_versions_and_jobs_that_ended_go_after_more_than_a_year_and_do_not_come_back() -> None:
     late = (KEPT_DAYS + 2) * 86_400_000
-    gone = [signed(replace(model(), is_retired=True), 1), signed(replace(job("j"), is_cancelled=True), 1)]  # fmt: skip
+    gone = [signed(replace(model(), is_retired=True), 1), signed(replace(job("j"), is_cancelled=True), 1)]
     kept = [
-        signed(model("used"), 1), signed(replace(model("late"), is_retired=True), late - 5),
-        signed(job("j-2"), 1), signed(Deployment("m", "1", (), is_active=False), 1),
+        signed(model("used"), 1),
+        signed(replace(model("late"), is_retired=True), late - 5),
+        signed(job("j-2"), 1),
+        signed(Deployment("m", "1", (), is_active=False), 1),
         signed(Scope("scope", "app", (), (), is_active=False), 1),
-    ]  # fmt: skip
+    ]
     catalog = Catalog([*gone, *kept])
     assert catalog.forget(late - 3 * 86_400_000) == []
     assert {key.name for key in catalog.forget(late)} == {"m:1", "j"}
@@ -253,9 +241,7 @@ def test_only_the_parts_that_differ_are_compared() -> None:
     assert difference.wanted_prints == b""
 
 
-def test_a_token_for_the_fleet_that_no_site_would_know_is_refused(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_token_for_the_fleet_that_no_site_would_know_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(catalog_module, "FLEET_TOKENS_MAX", 3)
     scopes = [Scope("scope", name, (bytes(32), b"t" * 32), (), 0) for name in ("a", "b")]
     catalog = Catalog([signed(scopes[0], 1)])

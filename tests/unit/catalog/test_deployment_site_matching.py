@@ -25,26 +25,21 @@ KEY = model_key("m", "1")
 
 def member(number: int, jurisdiction: str = "DE", **known: Any) -> PlacementCandidate:
     place = SiteProperties(f"site-{number}", "eu-central", "edge", jurisdiction)
-    return PlacementCandidate(
-        SiteId(bytes([number]) * 32), place, 1.0, **{"is_taking": True, **known}
-    )
+    return PlacementCandidate(SiteId(bytes([number]) * 32), place, 1.0, **{"is_taking": True, **known})
 
 
 def among(sites: Sequence[PlacementCandidate]) -> Rivals:
     return lambda *_: sites
 
 
-def wanted(
-    known: Catalog, me: PlacementCandidate = ME, *others: PlacementCandidate, **can: Any
-) -> list[ModelVersion]:
+def wanted(known: Catalog, me: PlacementCandidate = ME, *others: PlacementCandidate, **can: Any) -> list[ModelVersion]:
     found = placements(known, me, among(others), Abilities(**can))
     return [one.model for one in found if one.model is not None]
 
 
 def catalog(*bodies: Body) -> Catalog:
     return Catalog(
-        (Document(Stamp(n, 0), bytes(32), BODIES.pack(body), bytes(64)), body)
-        for n, body in enumerate(bodies)
+        (Document(Stamp(n, 0), bytes(32), BODIES.pack(body), bytes(64)), body) for n, body in enumerate(bodies)
     )
 
 
@@ -67,16 +62,13 @@ def model(name: str, residency: tuple[str, ...] = (), version: str = "1") -> Mod
         ({"jurisdictions": ("FR",)}, False),
     ],
 )
-def test_a_deployment_means_a_site_if_every_list_contains_it(
-    options: dict[str, Any], *, is_wanted: bool
-) -> None:
+def test_a_deployment_means_a_site_if_every_list_contains_it(options: dict[str, Any], *, is_wanted: bool) -> None:
     deployment = Deployment(**{"model": "m", "version": "1", "sites": (), **options})
     assert bool(wanted(catalog(model("m"), deployment), ME)) is is_wanted
 
 
 @pytest.mark.parametrize(
-    ("residency", "is_wanted"),
-    [((), True), (("DE",), True), (("FR", "DE"), True), (("FR",), False)],
+    ("residency", "is_wanted"), [((), True), (("DE",), True), (("FR", "DE"), True), (("FR",), False)]
 )
 def test_residency_beats_every_deployment(residency: tuple[str, ...], *, is_wanted: bool) -> None:
     known = catalog(model("m", residency), Deployment("m", "1", ("berlin-1",)))
@@ -122,9 +114,7 @@ def three(**options: Any) -> Catalog:
 
 def test_each_site_finds_itself_among_the_replicas_or_not_and_all_agree() -> None:
     sites = [member(number) for number in range(1, 11)]
-    found = [
-        placements(three(), me, among([one for one in sites if one is not me]))[0] for me in sites
-    ]
+    found = [placements(three(), me, among([one for one in sites if one is not me]))[0] for me in sites]
     assert len({one.holders for one in found}) == 1
     assert sum(one.model is not None for one in found) == 3
     outside = next(one for one in found if one.model is None)
@@ -136,10 +126,7 @@ def test_who_is_draining_or_refuses_or_may_not_hold_it_is_passed_over() -> None:
     chosen = placements(three(), sites[0], among(sites[1:]))[0].holders
     known = catalog(model("m", ("DE",)), Deployment("m", "1", (), replicas=3))
     for change in ({"is_taking": False}, {"refuses": frozenset({KEY})}, {"jurisdiction": "FR"}):
-        others = [
-            member(number, **change) if one.site == chosen[0] else one
-            for number, one in enumerate(sites, 1)
-        ]
+        others = [member(number, **change) if one.site == chosen[0] else one for number, one in enumerate(sites, 1)]
         me = next(one for one in others if one.site != chosen[0])
         after = placements(known, me, among([one for one in others if one is not me]))[0].holders
         assert chosen[0] not in after

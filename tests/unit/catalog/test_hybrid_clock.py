@@ -73,9 +73,7 @@ def test_of_three_sites_the_one_whose_clock_is_wrong_is_outvoted() -> None:
 
 
 @pytest.mark.parametrize(("sign", "word"), [(1, "301 s ahead of"), (-1, "301 s behind")])
-def test_nothing_is_stamped_with_a_clock_that_the_others_would_not_believe(
-    sign: int, word: str
-) -> None:
+def test_nothing_is_stamped_with_a_clock_that_the_others_would_not_believe(sign: int, word: str) -> None:
     clocks = Clocks()
     for number in range(3):
         clocks.heard(site(number), 10_000_000, 0.0)

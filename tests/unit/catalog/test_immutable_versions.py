@@ -70,19 +70,21 @@ def test_a_change_of_bytes_is_refused_with_the_next_free_version():
 @pytest.mark.parametrize(
     ("version", "taken", "following"),
     [
-        ("1", ["1"], "2"), ("9", ["9", "10"], "11"), ("v3", ["v3"], "v4"),
-        ("1.2.3", ["1.2.3"], "1.2.4"), ("2026-05-01b", ["2026-05-01b"], "2026-05-02b"),
-        ("final", ["final"], "final-2"), ("final-2", ["final", "final-2"], "final-3"),
+        ("1", ["1"], "2"),
+        ("9", ["9", "10"], "11"),
+        ("v3", ["v3"], "v4"),
+        ("1.2.3", ["1.2.3"], "1.2.4"),
+        ("2026-05-01b", ["2026-05-01b"], "2026-05-02b"),
+        ("final", ["final"], "final-2"),
+        ("final-2", ["final", "final-2"], "final-3"),
     ],
-)  # fmt: skip
+)
 def test_the_last_number_of_a_version_counts_on(version, taken, following):
     assert next_free(version, taken) == following
 
 
 def test_two_contents_are_told_with_the_one_that_counts():
-    assert "serves 010101010101, and not 020202020202" in displaced(
-        model(1), model(2), is_new=False
-    )
+    assert "serves 010101010101, and not 020202020202" in displaced(model(1), model(2), is_new=False)
     assert "serves 020202020202" in displaced(model(1), model(2), is_new=True)
     assert displaced(model(1), model(1, is_retired=True), is_new=True) == ""
 

@@ -43,13 +43,8 @@ def test_a_site_twice_as_strong_holds_twice_as_many() -> None:
     assert 0.75 * 2 / 11 < held[site(99)] / 2000 < 1.25 * 2 / 11
 
 
-def test_the_edge_is_chosen_first_and_what_it_cannot_hold_goes_to_the_region_and_then_the_core() -> (
-    None
-):
-    regional, core = (
-        ReplicaCandidate(site(50), "regional", 100.0),
-        ReplicaCandidate(site(60), "core", 1000.0),
-    )
+def test_the_edge_is_chosen_first_and_what_it_cannot_hold_goes_to_the_region_and_then_the_core() -> None:
+    regional, core = (ReplicaCandidate(site(50), "regional", 100.0), ReplicaCandidate(site(60), "core", 1000.0))
     assert site(50) not in holders("m", 2, [*edge(2), regional, core])
     assert holders("m", 3, [*edge(2), regional, core])[2] == site(50)
     assert holders("m", 4, [*edge(2), regional, core])[3] == site(60)

@@ -43,9 +43,7 @@ def peers(
         stage = (stages or {}).get(site)
         trial = None if stage is None else RolloutProgress(ID, stage)
         if site != me:
-            found[site] = RolloutPeer(
-                site, f"s{number}", (presence or {}).get(site, "alive"), trial
-            )
+            found[site] = RolloutPeer(site, f"s{number}", (presence or {}).get(site, "alive"), trial)
     return found
 
 
@@ -102,9 +100,7 @@ def test_the_dead_are_not_waited_for_and_a_suspect_is() -> None:
 
 
 @pytest.mark.parametrize("presence", ["away", "suspect"])
-def test_a_wave_of_which_nobody_is_alive_does_not_pass(
-    presence: Literal["away", "suspect"],
-) -> None:
+def test_a_wave_of_which_nobody_is_alive_does_not_pass(presence: Literal["away", "suspect"]) -> None:
     one = part(SECOND)
     one.step(TERMS, peers(SECOND, {FIRST: Stage.PASSED}, {FIRST: presence}), READY, 0.0)
     assert stage_of(one) is Stage.WAITING
@@ -176,9 +172,7 @@ def test_whatever_anybody_tells_of_a_failure_stops_everybody(
         assert not one.serves_new
 
 
-def test_it_has_ended_when_everybody_alive_has_passed_and_only_then_is_the_previous_let_go() -> (
-    None
-):
+def test_it_has_ended_when_everybody_alive_has_passed_and_only_then_is_the_previous_let_go() -> None:
     everybody: dict[SiteId, Stage] = dict.fromkeys(SITES, Stage.PASSED)
     one = part(FIRST, Stage.PASSED)
     one.step(TERMS, peers(FIRST, everybody | {LAST: Stage.TRYING}), READY, 0.0)
@@ -311,9 +305,7 @@ def test_only_the_next_site_stands_in_for_a_slow_first_wave_and_only_if_that_is_
 
 
 @pytest.mark.parametrize(("requests_min", "reports"), [(0, 0), (100, 8)])
-def test_a_site_of_a_large_rollout_reports_numbers_only_while_they_are_awaited(
-    requests_min: int, reports: int
-) -> None:
+def test_a_site_of_a_large_rollout_reports_numbers_only_while_they_are_awaited(requests_min: int, reports: int) -> None:
     sites = in_order(VERSION, [SiteId(bytes([number]) * 32) for number in range(100)])
     known = {site: RolloutPeer(site, "s", "alive") for site in sites[1:]}
     first, told = part(sites[0], Stage.PASSED), set()

@@ -5,14 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.catalog.rollout_gates import (
-    BOUNDS_S,
-    ERRORS_OF_MIN,
-    Meter,
-    RequestCounts,
-    evaluate_gates,
-    rounded,
-)
+from agent.catalog.rollout_gates import BOUNDS_S, ERRORS_OF_MIN, Meter, RequestCounts, evaluate_gates, rounded
 from agent.wire.catalog_documents import Rollout
 from agent.wire.membership_records import Gate
 
@@ -88,9 +81,7 @@ def test_requests_that_do_not_fit_count_only_beyond_those_of_the_previous_versio
     assert gate(terms, some(79, 21), some(90, 10)) is Gate.NONE
     assert gate(terms, some(0, 100), some(19, 0)) is Gate.NONE, "there is nothing to compare with"
     _, reason = evaluate_gates(terms, some(0, 9), some(90, 10))
-    assert reason == (
-        "9 of 9 requests do not fit it (status 400); of the previous version 10.00% did not"
-    )
+    assert reason == ("9 of 9 requests do not fit it (status 400); of the previous version 10.00% did not")
 
 
 def test_a_meter_goes_on_when_its_counters_begin_anew() -> None:
@@ -103,14 +94,5 @@ def test_a_meter_goes_on_when_its_counters_begin_anew() -> None:
 
 
 def test_what_is_told_changes_with_every_doubling_only() -> None:
-    assert [rounded(number) for number in (0, 0.7, 1, 2, 3, 4, 7, 1000)] == [
-        0,
-        0,
-        1,
-        2,
-        2,
-        4,
-        4,
-        512,
-    ]
+    assert [rounded(number) for number in (0, 0.7, 1, 2, 3, 4, 7, 1000)] == [0, 0, 1, 2, 2, 4, 4, 512]
     assert rounded(2**40) == 2**31

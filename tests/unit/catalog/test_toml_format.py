@@ -24,42 +24,28 @@ from agent.wire.catalog_documents import (
 
 MODEL = ModelVersion("m", "1.2", Digest(b"\7" * 32), 10, "onnx", ("DE", "FR"), 'a "file"\x7f')
 DEPLOYMENT = Deployment(
-    "m", "1.2", ("a", "b"), ("edge",), ("north",), is_active=False, replicas=2,
-    jurisdictions=("DE",), accelerator="gpu", memory_bytes_min=1 << 30, power_free_w_min=12.5,
-)  # fmt: skip
-JOB = Job(
-    JobId("j-12345678"), "mnist-2nn", "d", (SiteId(b"s" * 32),), 1, 1, 8, 0.1, 1, 1, 60.0, "", ()
+    "m",
+    "1.2",
+    ("a", "b"),
+    ("edge",),
+    ("north",),
+    is_active=False,
+    replicas=2,
+    jurisdictions=("DE",),
+    accelerator="gpu",
+    memory_bytes_min=1 << 30,
+    power_free_w_min=12.5,
 )
+JOB = Job(JobId("j-12345678"), "mnist-2nn", "d", (SiteId(b"s" * 32),), 1, 1, 8, 0.1, 1, 1, 60.0, "", ())
 
 
 IN_WAVES = Deployment(
     "m",
     "1",
     (),
-    rollout=Rollout(
-        "",
-        0,
-        (1.5, 50.0),
-        9.0,
-        0.5,
-        10.0,
-        2.0,
-        100,
-        is_paused=True,
-        accuracy_min=0.9,
-        holdout="digits",
-    ),
+    rollout=Rollout("", 0, (1.5, 50.0), 9.0, 0.5, 10.0, 2.0, 100, is_paused=True, accuracy_min=0.9, holdout="digits"),
 )
-POLICY = Policy(
-    "policy",
-    "p",
-    ("EU", "CH"),
-    ("scan-*",),
-    ("DE",),
-    ("camera",),
-    needs_label=True,
-    is_active=False,
-)
+POLICY = Policy("policy", "p", ("EU", "CH"), ("scan-*",), ("DE",), ("camera",), needs_label=True, is_active=False)
 SCOPE = Scope("scope", "shop", (b"t" * 32,), ("infer:m", "read"), 99, ("DE",), is_active=False)
 SUBMITTER = Submitter("submitter", "anna", b"k" * 32)
 ASKED = ModelVersion("m", "1", Digest(bytes(32)), 1, "onnx", (), "", '{"inputs":[],"outputs":[]}')
@@ -68,15 +54,20 @@ ASKED = ModelVersion("m", "1", Digest(bytes(32)), 1, "onnx", (), "", '{"inputs":
 @pytest.mark.parametrize(
     "body",
     [
-        MODEL, DEPLOYMENT, Deployment("m", "1", ()), IN_WAVES, ASKED,
-        Deployment("m.x", "1", (), rollout=Rollout()), POLICY, SCOPE, SUBMITTER,
+        MODEL,
+        DEPLOYMENT,
+        Deployment("m", "1", ()),
+        IN_WAVES,
+        ASKED,
+        Deployment("m.x", "1", (), rollout=Rollout()),
+        POLICY,
+        SCOPE,
+        SUBMITTER,
         ModelVersion("m", "1", Digest(bytes(32)), 1, "onnx", (), is_retired=True),
         ModelVersion("m", "1", Digest(bytes(32)), 1, "onnx", (), weights=b"\7" * 32),
-        ModelVersion(
-            "m", "1", Digest(bytes(32)), 1, "onnx", (), is_language=True, upstream="big/llama3.2:3b"
-        ),
+        ModelVersion("m", "1", Digest(bytes(32)), 1, "onnx", (), is_language=True, upstream="big/llama3.2:3b"),
     ],
-)  # fmt: skip
+)
 def test_what_is_written_is_read_as_the_same(body: ModelVersion | Deployment) -> None:
     assert read(write(body), "x") == {key_of(body): body}
 
@@ -110,10 +101,7 @@ def test_models_come_before_the_deployments_that_name_them() -> None:
             '[deployment.m]\nversion = "1"\n[deployment.m.rollout]\nwaves = [50, 5]',
             "each must be larger than the one before",
         ),
-        (
-            '[deployment.m]\nversion = "1"\n[deployment.m.rollout]\nobserve_s = 0',
-            "must be from 1 to 604800",
-        ),
+        ('[deployment.m]\nversion = "1"\n[deployment.m.rollout]\nobserve_s = 0', "must be from 1 to 604800"),
         ("[job.j]\nrounds = 1", "unknown section 'job'"),
         ("[deployment.m", "not valid TOML"),
     ],
@@ -127,8 +115,10 @@ def test_a_change_is_told_by_what_differs() -> None:
     assert changes(DEPLOYMENT, DEPLOYMENT) == []
     assert changes(None, Deployment("m", "1", ())) == ['version: - -> "1"']
     assert changes(Deployment("m", "1", ("a",)), Deployment("m", "2", (), replicas=1)) == [
-        'version: "1" -> "2"', "replicas: - -> 1", 'sites: ["a"] -> -',
-    ]  # fmt: skip
+        'version: "1" -> "2"',
+        "replicas: - -> 1",
+        'sites: ["a"] -> -',
+    ]
     assert changes(Deployment("m", "1", ()), IN_WAVES)[0].startswith(
         "rollout: - -> {waves = [1.5, 50.0], observe_s = 9.0,"
     )
@@ -156,9 +146,13 @@ def test_a_job_is_told_as_it_always_was() -> None:
 
 def test_a_job_with_trees_and_privacy_is_written_as_toml_and_json() -> None:
     raw = {
-        "name": "a", "dataset": "d", "recipe": "trees", "classes": {"ill": ["no", "yes"]},
-        "trees": {"target": "ill", "features": ["age"]}, "privacy": {"secure_sum": True},
-    }  # fmt: skip
+        "name": "a",
+        "dataset": "d",
+        "recipe": "trees",
+        "classes": {"ill": ["no", "yes"]},
+        "trees": {"target": "ill", "features": ["age"]},
+        "privacy": {"secure_sum": True},
+    }
     job = parse_job_spec(raw).job(identifier=JobId("a-00000001"), committee=())
     told = tomllib.loads(write(job))["job"]["a-00000001"]
     assert (told["trees"]["features"], told["privacy"]["secure_sum"]) == (["age"], True)

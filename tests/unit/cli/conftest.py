@@ -154,9 +154,7 @@ class CannedSite:
                 },
             ],
             "hardware": {"profile": "generic", "why": "nothing matched", "providers": ["CPU"]},
-            "models": [
-                {"name": "m", "version": str(i), "state": "ready", "reason": ""} for i in range(9)
-            ],
+            "models": [{"name": "m", "version": str(i), "state": "ready", "reason": ""} for i in range(9)],
             "jobs": [_row("digits-00000001")],
             "certificate": {
                 "begins_at": 1.9e9,
@@ -323,13 +321,15 @@ class CannedSite:
 
     async def audit(self, job: str) -> Json:
         row = {
-            "round": 1, "update": "ef" * 32, "samples": 600, "standing": "counted", "among": 2,
-            "epoch": 1, "aggregator": "berlin",
-        }  # fmt: skip
-        return {
-            "job": job, "round": 1, "checked": 1, "findings": self.inclusion_findings,
-            "rows": [row],
-        }  # fmt: skip
+            "round": 1,
+            "update": "ef" * 32,
+            "samples": 600,
+            "standing": "counted",
+            "among": 2,
+            "epoch": 1,
+            "aggregator": "berlin",
+        }
+        return {"job": job, "round": 1, "checked": 1, "findings": self.inclusion_findings, "rows": [row]}
 
     async def replace(self, job: str, gone: str, by: str) -> Json:
         self.committee_calls.append(("replace", job, gone, by))
@@ -356,14 +356,7 @@ class CannedSite:
             self.bodies.append(body)
             self.stamps.append(document.stamp)
             kind = key_of(body).kind
-            results.append(
-                {
-                    "kind": kind,
-                    "name": "x",
-                    "accepted": not self.acceptance,
-                    "reason": self.acceptance,
-                }
-            )
+            results.append({"kind": kind, "name": "x", "accepted": not self.acceptance, "reason": self.acceptance})
         return results
 
     async def job_warning(self, job: Job) -> str:
@@ -378,9 +371,12 @@ class CannedSite:
 
     async def blobs(self) -> Json:
         return {
-            "blobs": self.blob_rows, "used_bytes": sum(row["bytes"] for row in self.blob_rows),
-            "bytes_max": self.blob_bytes_max, "free_bytes": 5 << 30, "reserve_bytes": 64 << 20,
-        }  # fmt: skip
+            "blobs": self.blob_rows,
+            "used_bytes": sum(row["bytes"] for row in self.blob_rows),
+            "bytes_max": self.blob_bytes_max,
+            "free_bytes": 5 << 30,
+            "reserve_bytes": 64 << 20,
+        }
 
     async def collect(self) -> list[str]:
         self.asked.append("collect")
@@ -401,7 +397,7 @@ class CannedSite:
             "deployment": None if deployment is None else base64.b64encode(BODIES.pack(deployment)).decode(),
             "golden": version.golden if isinstance(version, ModelVersion) else "",
             "residency": list(version.residency) if isinstance(version, ModelVersion) else [],
-        }  # fmt: skip
+        }
 
     def plan(self, bodies: Sequence[Body]) -> list[Json]:
         """Berlin alone is alive; it is in DE."""
@@ -428,9 +424,7 @@ class CannedSite:
 
     async def bundle(self, digest: str) -> Json:
         files = [{"path": "serve.py", "content": "cHJpbnQoKQo="}]
-        return {
-            "digest": digest, "main": "serve.py", "needs": [], "classes": {}, "arguments": "", "files": files,
-        }  # fmt: skip
+        return {"digest": digest, "main": "serve.py", "needs": [], "classes": {}, "arguments": "", "files": files}
 
     async def decide(self, digest: str, *, is_approved: bool) -> Json:
         self.asked.append(("approved" if is_approved else "revoked", digest))
@@ -522,10 +516,17 @@ def canned() -> CannedSite:
 def socket_path(canned: CannedSite, loop_thread: LoopThread, tmp_path: Path) -> Iterator[Path]:
     path = tmp_path / "agent.sock"
     more = (
-        *AdminCatalog.routes(canned), *AdminRollouts.routes(canned), *AdminUpgrade.routes(canned), *basic_routes(canned),
-        *AdminCommittees.routes(canned), *AdminInclusionAudit.routes(canned),
-        *AdminPublishing.routes(canned), *Alerting.routes(canned), *AdminCode.routes(canned), *result_routes.routes(canned),
-    )  # fmt: skip
+        *AdminCatalog.routes(canned),
+        *AdminRollouts.routes(canned),
+        *AdminUpgrade.routes(canned),
+        *basic_routes(canned),
+        *AdminCommittees.routes(canned),
+        *AdminInclusionAudit.routes(canned),
+        *AdminPublishing.routes(canned),
+        *Alerting.routes(canned),
+        *AdminCode.routes(canned),
+        *result_routes.routes(canned),
+    )
     server = loop_thread.run(AdminServer.start(path, more))
     yield path
     loop_thread.run(server.close())
@@ -605,9 +606,8 @@ def fake_trust(founded: Path) -> FakeTrust:
 
 @pytest.fixture
 def trust_atoll(
-    fake_trust: FakeTrust, canned: CannedSite, loop_thread: LoopThread, bare: Atoll, founded: Path,
-    tmp_path: Path,
-) -> Iterator[Atoll]:  # fmt: skip
+    fake_trust: FakeTrust, canned: CannedSite, loop_thread: LoopThread, bare: Atoll, founded: Path, tmp_path: Path
+) -> Iterator[Atoll]:
     """The command line, asking a site with this trust log; settings and keys are berlin's."""
     path = tmp_path / "fake_trust.sock"
     routes = [*basic_routes(canned), *AdminCatalog.routes(canned), *AdminTrust.routes(fake_trust)]

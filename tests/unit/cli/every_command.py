@@ -28,13 +28,34 @@ from tests.effort import PROVES
 
 DIGITS = "ab" * 32
 SAMPLES = {
-    "--tier": "edge", "--jurisdiction": "DE", "--version": "2", "--keep": "1", "--input": "/dev/null",
-    "--expires": "90d", "--scope": "infer:m", "--out": "/proc/none/out", "--passphrase-file": "/dev/null",
-    "file": "/dev/null", "token": "atoll1.nonsense", "model": "m:1", "job": "digits-00000001",
-    "cases": "/dev/null", "key": DIGITS, "admin": DIGITS, "issuer": DIGITS, "site": DIGITS,
-    "digest": DIGITS, "entry": "1", "what": "deployment/m", "labels": "DE,FR", "group": "EU",
-    "proof": "/dev/null", "kind": "model", "log": "/dev/null", "members": "a",
-}  # fmt: skip
+    "--tier": "edge",
+    "--jurisdiction": "DE",
+    "--version": "2",
+    "--keep": "1",
+    "--input": "/dev/null",
+    "--expires": "90d",
+    "--scope": "infer:m",
+    "--out": "/proc/none/out",
+    "--passphrase-file": "/dev/null",
+    "file": "/dev/null",
+    "token": "atoll1.nonsense",
+    "model": "m:1",
+    "job": "digits-00000001",
+    "cases": "/dev/null",
+    "key": DIGITS,
+    "admin": DIGITS,
+    "issuer": DIGITS,
+    "site": DIGITS,
+    "digest": DIGITS,
+    "entry": "1",
+    "what": "deployment/m",
+    "labels": "DE,FR",
+    "group": "EU",
+    "proof": "/dev/null",
+    "kind": "model",
+    "log": "/dev/null",
+    "members": "a",
+}
 """Values of required options and arguments; any other gets ``x``."""
 MORE = (["join", SAMPLES["token"]], ["demo"], ["--help"], ["--version"], ["nonsense"])
 STARTS_SITES = {"run": {"stranger", "missing packages"}, "demo": {"missing packages"}}
@@ -80,14 +101,7 @@ def load_everything():
         inner = path.relative_to(root).with_suffix("").parts
         if inner[0] not in {"workers", "simulation", "__main__"}:
             importlib.import_module(".".join(["agent", *inner]).removesuffix(".__init__"))
-    for name in (
-        "locale",
-        "rich.console",
-        "rich.table",
-        "encodings.idna",
-        "encodings.cp1252",
-        "encodings.ascii",
-    ):
+    for name in ("locale", "rich.console", "rich.table", "encodings.idna", "encodings.cp1252", "encodings.ascii"):
         importlib.import_module(name)
 
 
@@ -140,11 +154,7 @@ def run_one(words, circumstance, err):
 def make_read_only(folder):
     """Mount the folder read-only, in a mount namespace of this process alone."""
     assert ctypes.CDLL(None).unshare(CLONE_NEWNS) == 0
-    for words in (
-        ["--make-rprivate", "/"],
-        ["--bind", folder, folder],
-        ["-o", "remount,ro,bind", folder],
-    ):
+    for words in (["--make-rprivate", "/"], ["--bind", folder, folder], ["-o", "remount,ro,bind", folder]):
         subprocess.run(["mount", *words], check=True)
 
 

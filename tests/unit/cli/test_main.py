@@ -44,9 +44,7 @@ def test_an_interrupt_is_130(atoll: "Atoll", monkeypatch: pytest.MonkeyPatch) ->
     assert atoll("status").code == 130
 
 
-def test_a_defect_is_told_and_its_place_only_on_request(
-    atoll: "Atoll", monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_defect_is_told_and_its_place_only_on_request(atoll: "Atoll", monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(_: object) -> int:
         raise ZeroDivisionError("by zero")
 
@@ -66,9 +64,7 @@ def test_the_version_is_an_option_too(bare: "Atoll") -> None:
 
 def test_a_reader_that_has_seen_enough_is_no_error(socket_path: Path) -> None:
     command = f"{sys.executable} -m agent.cli --socket {socket_path} members --json | head -c 1"
-    found = subprocess.run(
-        ["bash", "-o", "pipefail", "-c", command], capture_output=True, text=True, check=False
-    )
+    found = subprocess.run(["bash", "-o", "pipefail", "-c", command], capture_output=True, text=True, check=False)
     assert (found.returncode, found.stdout, found.stderr) == (0, "{", "")
 
 
@@ -80,9 +76,7 @@ def test_status_is_quick_and_loads_nothing_heavy(socket_path: Path) -> None:
         "sys.exit(code)"
     )
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
-    found = subprocess.run(
-        [sys.executable, "-c", code], capture_output=True, text=True, check=False
-    )
+    found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
     assert (found.returncode, found.stderr) == (0, "[]\n")
     # Processor time, not time: other work on the machine must not fail this test.

@@ -22,9 +22,12 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 def start(*arguments: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
         [sys.executable, str(EVERY_COMMAND), *arguments],
-        stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, cwd="/",
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        text=True,
+        cwd="/",
         env={**os.environ, "PYTHONPATH": str(EVERY_COMMAND.parents[3])},
-    )  # fmt: skip
+    )
 
 
 @pytest.fixture(scope="module")
@@ -35,9 +38,7 @@ def loaded() -> Iterator[subprocess.Popen[str]]:
         process.communicate()
 
 
-def run(
-    process: subprocess.Popen[str], circumstance: str, *options: str
-) -> dict[str, tuple[int, str]]:
+def run(process: subprocess.Popen[str], circumstance: str, *options: str) -> dict[str, tuple[int, str]]:
     assert process.stdin
     assert process.stdout
     process.stdin.write(json.dumps([circumstance, *options]) + "\n")
@@ -111,9 +112,7 @@ def test_with_an_interrupt(loaded: subprocess.Popen[str], silent: Path, founded:
 
 
 @pytest.mark.parametrize("damage", ["cut", "gone", "folder"])
-def test_with_a_damaged_state_folder(
-    loaded: subprocess.Popen[str], site: Path, damage: str
-) -> None:
+def test_with_a_damaged_state_folder(loaded: subprocess.Popen[str], site: Path, damage: str) -> None:
     for path in [*(site.parent / "state").rglob("*")]:
         if not path.is_file():
             continue

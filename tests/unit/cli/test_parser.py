@@ -50,9 +50,7 @@ def test_the_order_of_the_help_names_only_commands() -> None:
 def test_reading_the_tables_imports_no_folder_of_commands() -> None:
     code = "import sys; from agent.cli import parser; parser.build(); print(*sys.modules)"
     loaded = subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60).split()
-    assert {name.split(".")[2] for name in loaded if name.startswith("agent.cli.")} == {
-        "parser", "shared",
-    }  # fmt: skip
+    assert {name.split(".")[2] for name in loaded if name.startswith("agent.cli.")} == {"parser", "shared"}
 
 
 def test_every_verb_and_option_is_explained() -> None:
@@ -77,18 +75,14 @@ def test_common_options_stand_before_or_after_the_verb() -> None:
     assert before.socket == after.socket
 
 
-@pytest.mark.parametrize(
-    "words", ["infer m --json a=1 b=2", "infer m a=1 --json b=2", "infer --json m a=1 b=2"]
-)
+@pytest.mark.parametrize("words", ["infer m --json a=1 b=2", "infer m a=1 --json b=2", "infer --json m a=1 b=2"])
 def test_options_stand_between_arguments_that_may_be_left_out(words: str) -> None:
     found = parsed(*words.split())
     assert (found.json, found.model, found.values) == (True, "m", ["a=1", "b=2"])
     assert parsed("get", "model", "--json", "m").name == "m"
 
 
-@pytest.mark.parametrize(
-    ("text", "expected"), [("90", 90), ("90s", 90), ("30m", 1800), ("1h", 3600), ("7d", 604_800)]
-)
+@pytest.mark.parametrize(("text", "expected"), [("90", 90), ("90s", 90), ("30m", 1800), ("1h", 3600), ("7d", 604_800)])
 def test_durations_have_units(text: str, expected: float) -> None:
     assert argument_types.seconds(text) == expected
 
@@ -113,9 +107,7 @@ def test_lists_lose_repetitions_and_keep_their_order() -> None:
         (argument_types.seconds, "-5"),
     ],
 )
-def test_a_wrong_argument_is_told_before_anything_happens(
-    read: Callable[[str], Any], wrong: str
-) -> None:
+def test_a_wrong_argument_is_told_before_anything_happens(read: Callable[[str], Any], wrong: str) -> None:
     with pytest.raises(argparse.ArgumentTypeError):
         read(wrong)
 
@@ -157,9 +149,7 @@ def test_the_demo_takes_its_arguments_untouched() -> None:
     assert parsed("demo", "--sites", "5").arguments == ("--sites", "5")
 
 
-def test_what_a_command_does_not_know_is_answered_with_its_own_usage(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
+def test_what_a_command_does_not_know_is_answered_with_its_own_usage(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit):
         parsed("trust", "group", "EU", "DE,FR", "IT")
     told = capsys.readouterr().err

@@ -36,9 +36,7 @@ def interface(name: str, *addresses: str) -> Interface:
     return Interface(name, 1, True, tuple(Address(ip_address(text)) for text in addresses))
 
 
-def test_the_default_route_with_the_lowest_metric_wins_and_bridges_are_skipped(
-    tmp_path: Path,
-) -> None:
+def test_the_default_route_with_the_lowest_metric_wins_and_bridges_are_skipped(tmp_path: Path) -> None:
     assert default_route_interface(routes(tmp_path, ROUTES, ROUTES6)) == "eth0"
     assert default_route_interface(tmp_path, denied=("docker*", "eth0")) == "wlan0"
 

@@ -24,9 +24,7 @@ def _name_server(monkeypatch):
 
     def answer(host, port, **options):
         hosts = NAMES.get(host, [host])
-        return [
-            row for one in hosts for row in real(one, port, flags=socket.AI_NUMERICHOST, **options)
-        ]
+        return [row for one in hosts for row in real(one, port, flags=socket.AI_NUMERICHOST, **options)]
 
     monkeypatch.setattr(socket, "getaddrinfo", answer)
 
@@ -60,11 +58,7 @@ def test_a_mesh_host_of_another_machine_is_announced_and_not_bound():
 
 @pytest.mark.parametrize(
     ("name", "endpoint"),
-    [
-        ("hub.example.org", "203.0.113.7"),
-        ("own.example.org", "10.0.0.4"),
-        ("new.example.org", "10.0.0.4"),
-    ],
+    [("hub.example.org", "203.0.113.7"), ("own.example.org", "10.0.0.4"), ("new.example.org", "10.0.0.4")],
 )
 def test_a_name_is_announced_as_a_name_and_the_endpoint_is_an_address(name, endpoint):
     location, binds = located(f"[listen]\nmesh_host = '{name}'", "10.0.0.4")
@@ -88,12 +82,7 @@ def test_announced_ports_are_kept_and_at_most_four_addresses_are_announced():
     text = "[listen]\nmesh_port = 7000\nannounce = ['2001:DB8:0::9', 'Hub.example.org:443', '[2001:db8::8]:1']"
     location, _ = located(text, "10.0.0.4", "2001:db8::4")
     assert location.endpoint == Endpoint("203.0.113.7", 443, 7412)
-    assert location.seeds == (
-        ("2001:db8::9", 7000),
-        ("hub.example.org", 443),
-        ("2001:db8::8", 1),
-        ("10.0.0.4", 7000),
-    )
+    assert location.seeds == (("2001:db8::9", 7000), ("hub.example.org", 443), ("2001:db8::8", 1), ("10.0.0.4", 7000))
 
 
 def test_without_a_network_loopback_is_not_announced_beside_a_name():

@@ -13,9 +13,7 @@ NEW = parse(
 def test_live_keys_change_and_the_others_keep_their_values() -> None:
     running = running_after(OLD, NEW)
     applied, waiting = changed_keys(OLD, running), changed_keys(running, NEW)
-    assert applied == (
-        "serving.shares", "serving.code.allowed", "datasets.a", "datasets.b", "datasets.c",
-    )  # fmt: skip
+    assert applied == ("serving.shares", "serving.code.allowed", "datasets.a", "datasets.b", "datasets.c")
     assert waiting == ("listen.mesh_port", "serving.slots", "serving.code.processes")
     assert all(map(is_live, applied))
     assert not any(map(is_live, waiting))

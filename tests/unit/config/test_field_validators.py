@@ -8,9 +8,7 @@ def test_addresses_and_names_are_hosts(host: str) -> None:
     assert is_host(host)
 
 
-@pytest.mark.parametrize(
-    "host", ["", "1.2.3", "300.1.1.1", "-a", "a..b", "a b", "é", "a/b", "x" * 65, "[::1]"]
-)
+@pytest.mark.parametrize("host", ["", "1.2.3", "300.1.1.1", "-a", "a..b", "a b", "é", "a/b", "x" * 65, "[::1]"])
 def test_mistyped_addresses_are_no_hosts(host: str) -> None:
     assert not is_host(host)
 
@@ -39,8 +37,7 @@ def test_loopback_is_what_says_so_itself(host: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "host",
-    ["0.0.0.0", "::", "192.168.1.4", "::ffff:192.168.1.4", "berlin", "localhost.example.org"],
+    "host", ["0.0.0.0", "::", "192.168.1.4", "::ffff:192.168.1.4", "berlin", "localhost.example.org"]
 )
 def test_anything_else_may_be_reached_from_elsewhere(host: str) -> None:
     assert not is_loopback(host)

@@ -16,8 +16,7 @@ from agent.foundation.errors import ConfigError, UsageError
 def test_the_example_has_every_key_with_its_default() -> None:
     assert parse(render()) == SiteSettings()
     uncommented = "\n".join(
-        line[1:] if line.startswith("#") and not line.startswith("# ") else line
-        for line in render().splitlines()
+        line[1:] if line.startswith("#") and not line.startswith("# ") else line for line in render().splitlines()
     )
     _check(parse(uncommented), tomllib.loads(uncommented))
 
@@ -48,7 +47,7 @@ def test_given_values_are_written_so_that_they_read_back() -> None:
             "listen.http_port": 8100,
             "discovery.mdns": False,
             "discovery.seeds": ["127.0.0.1:7411"],
-        },
+        }
     )
     settings = parse(text)
     assert settings.site.state_dir == odd
@@ -69,10 +68,15 @@ PROXY = {"network.proxy": "http://proxy:3128", "network.no_proxy": ("example.org
 
 @pytest.mark.parametrize(
     "text",
-    [render(), "", "[log]\nlevel = 'debug'", "[ network ] # mine\r\ninbound = false\r\n[log]\r\n",
-     "[network]\nproxy = 'http://proxy:3128'\n"],
+    [
+        render(),
+        "",
+        "[log]\nlevel = 'debug'",
+        "[ network ] # mine\r\ninbound = false\r\n[log]\r\n",
+        "[network]\nproxy = 'http://proxy:3128'\n",
+    ],
     ids=range(5),
-)  # fmt: skip
+)
 def test_values_are_added_to_a_file_whose_lines_all_stay(text):
     changed = with_values(text, PROXY)
     network = parse(changed).network

@@ -25,9 +25,7 @@ def test_the_file_wins_over_documents_and_they_over_defaults() -> None:
 
 
 def test_what_a_document_sets_in_vain_is_named_with_the_winner() -> None:
-    floor = (
-        f"{SALES}\ndatasets.sales.privacy.secure_sum = true\nserving.slots = 2\nserving.threads = 3"
-    )
+    floor = f"{SALES}\ndatasets.sales.privacy.secure_sum = true\nserving.slots = 2\nserving.threads = 3"
     found = layers('datasets.sales.path = "/own.csv"', floor, "serving.slots = 4")
     assert set(overridden(found, "d0").split("; ")) == {
         "its own file overrides datasets.sales",
@@ -46,11 +44,17 @@ def test_priority_wins_then_a_named_site_then_the_name() -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        SALES, 'serving.code.allowed = "signers"', 'upstreams.big.url = "http://127.0.0.1:1/v1"',
-        'tracing.collector = "http://127.0.0.1:1"', 'listen.http_tokens = "never"', 'log.level = "debug"',
-        'network.relay_in = ["US"]', 'serving.llama_server.options = ["--verbose"]', "alerts.after_s = 9999",
+        SALES,
+        'serving.code.allowed = "signers"',
+        'upstreams.big.url = "http://127.0.0.1:1/v1"',
+        'tracing.collector = "http://127.0.0.1:1"',
+        'listen.http_tokens = "never"',
+        'log.level = "debug"',
+        'network.relay_in = ["US"]',
+        'serving.llama_server.options = ["--verbose"]',
+        "alerts.after_s = 9999",
     ],
-)  # fmt: skip
+)
 def test_what_protects_data_is_taken_only_if_delegated_and_then_as_a_whole(text: str) -> None:
     refused = layers("", f"serving.slots = 2\n{text}")
     assert "does not delegate" in refused.refused["d0"]
@@ -64,31 +68,31 @@ def test_an_admin_may_tighten_without_a_delegation() -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "is_taken"),
-    [("datasets.sales", True), ("datasets.sale", False), ("upstreams", False)],
-)  # fmt: skip
+    ("name", "is_taken"), [("datasets.sales", True), ("datasets.sale", False), ("upstreams", False)]
+)
 def test_a_delegation_covers_only_what_it_names(name: str, is_taken) -> None:
     assert bool(layers(SHOP.replace("*", name), SALES).settings.datasets) == is_taken
 
 
 def test_a_document_adds_nothing_to_a_data_set_of_the_file() -> None:
     found = layers(f'{SHOP}[datasets.sales]\npath = "/srv/own.csv"', SALES).settings
-    assert (found.datasets["sales"].path, found.datasets["sales"].code) == (
-        Path("/srv/own.csv"),
-        "none",
-    )
+    assert (found.datasets["sales"].path, found.datasets["sales"].code) == (Path("/srv/own.csv"), "none")
 
 
 @pytest.mark.parametrize(
     "text",
     [
-        'datasets.a.path = "/srv/database"', 'datasets.a.path = "/srv/data/../../etc"', 'datasets.a.path = "/srv"',
+        'datasets.a.path = "/srv/database"',
+        'datasets.a.path = "/srv/data/../../etc"',
+        'datasets.a.path = "/srv"',
         'upstreams.a.url = "http://127.0.0.1:1"\nupstreams.a.key_file = "/var/lib/atoll/identity/site.key"',
-        'fleet.paths = ["/etc"]', 'site.state_dir = "/srv/data"', 'serving.llama_server.program = "/srv/data/x"',
+        'fleet.paths = ["/etc"]',
+        'site.state_dir = "/srv/data"',
+        'serving.llama_server.program = "/srv/data/x"',
         'upstreams.a = {url = "http://127.0.0.1", key_variable = "OPENAI_API_KEY"}',
         "serving.of_a_later_version = 1",
     ],
-)  # fmt: skip
+)
 def test_even_a_site_that_delegates_all_refuses(text: str) -> None:
     found = layers(SHOP, text)
     assert found.refused.keys() == {"d0"}
@@ -96,9 +100,10 @@ def test_even_a_site_that_delegates_all_refuses(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "values", ["", "[]", "{", '{"serving":1}', '{"serving":{"slots":null}}', '{"a":' * 3000, '{"datasets":{"a":[]}}'],
+    "values",
+    ["", "[]", "{", '{"serving":1}', '{"serving":{"slots":null}}', '{"a":' * 3000, '{"datasets":{"a":[]}}'],
     ids=range(7),
-)  # fmt: skip
+)
 def test_values_that_no_command_writes_are_refused(values: str) -> None:
     assert layered(parse_own(SHOP), [replace(settings(""), values=values)]).refused
 
@@ -106,12 +111,16 @@ def test_values_that_no_command_writes_are_refused(values: str) -> None:
 @pytest.mark.parametrize(
     "text",
     [
-        'datasets.other.path = "/srv/data/own"', 'datasets.other.path = "/srv/data"', 'datasets.other.path = "/srv/data/key"',
+        'datasets.other.path = "/srv/data/own"',
+        'datasets.other.path = "/srv/data"',
+        'datasets.other.path = "/srv/data/key"',
         'upstreams.other = {url = "http://127.0.0.1:2", key_file = "/srv/data/own/rows.csv"}',
     ],
-)  # fmt: skip
+)
 def test_what_the_file_names_cannot_be_reached_under_another_name(text: str) -> None:
-    own = 'datasets.own.path = "/srv/data/own"\nupstreams.own = {url = "http://127.0.0.1:1", key_file = "/srv/data/key"}'
+    own = (
+        'datasets.own.path = "/srv/data/own"\nupstreams.own = {url = "http://127.0.0.1:1", key_file = "/srv/data/key"}'
+    )
     assert layers(SHOP, text).refused == {}
     assert "its own file uses it" in layers(f"{own}\n{SHOP}", text).refused["d0"]
 
@@ -161,7 +170,4 @@ def test_each_value_has_its_origin_and_other_sites_do_not_learn_where_own_data_a
     assert there["serving.threads"] == (0, "default")
     assert there["datasets.sales.path"] == ("/srv/data/sales.csv", "settings.d0")
     assert there["datasets.sales.holdout"] == (0.1, "default")
-    assert (here["datasets.own.path"][0], there["datasets.own.path"][0]) == (
-        "/srv/own.csv",
-        "[hidden]",
-    )
+    assert (here["datasets.own.path"][0], there["datasets.own.path"][0]) == ("/srv/own.csv", "[hidden]")

@@ -34,10 +34,7 @@ LOOSE_AND_TIGHT = {
     "listen.http_tokens": ('"auto"', '"always"'),
     "page.viewers": (f"[{ALICE}]", "[]"),
     "network.relay_in": ('["DE", "FR"]', '["DE"]'),
-    "upstreams.*": (
-        'upstreams.big.url = "https://example.com/v1"\nupstreams.big.public = true',
-        "",
-    ),
+    "upstreams.*": ('upstreams.big.url = "https://example.com/v1"\nupstreams.big.public = true', ""),
     "log.level": ('"debug"', '"info"'),
 }
 
@@ -57,9 +54,7 @@ def alone(text):
 @pytest.mark.parametrize("rule", sorted(RULES.keys() - {"datasets.*.query"}))
 def test_a_tighter_value_applies_at_once_and_a_looser_one_waits(rule):
     loose, tight = (
-        text
-        if rule in ("review", "datasets.*", "upstreams.*")
-        else f"{SALES}{rule.replace('*', 'sales')} = {text}"
+        text if rule in ("review", "datasets.*", "upstreams.*") else f"{SALES}{rule.replace('*', 'sales')} = {text}"
         for text in LOOSE_AND_TIGHT[rule]
     )
     assert alone(loose) != alone(tight)
@@ -94,6 +89,4 @@ def test_the_file_wins_as_it_does_over_any_document():
 def test_a_removed_admins_document_keeps_its_restrictions_and_allows_nothing():
     valid = f'{SALES}datasets.sales.jobs = ["a"]'
     orphan = f'{SALES}datasets.sales.jobs = ["b"]\nlisten.http_tokens = "always"\ndatasets.more.path = "/srv/more.csv"'
-    assert running(valid, valid, orphan).settings == alone(
-        f'{valid}\nlisten.http_tokens = "always"'
-    )
+    assert running(valid, valid, orphan).settings == alone(f'{valid}\nlisten.http_tokens = "always"')

@@ -11,9 +11,7 @@ def network(text):
 
 
 def with_password(file):
-    return network(
-        f'proxy = "http://[fd00::1]:8080/"\nproxy_user = "u"\nproxy_password_file = "{file}"'
-    )
+    return network(f'proxy = "http://[fd00::1]:8080/"\nproxy_user = "u"\nproxy_password_file = "{file}"')
 
 
 def test_the_environment_names_no_proxy(monkeypatch):
@@ -23,14 +21,10 @@ def test_the_environment_names_no_proxy(monkeypatch):
 
 def test_the_password_is_the_first_line_of_its_file(tmp_path):
     (tmp_path / "password").write_text("sésame: ouvre\r\n", "utf-16")
-    assert proxy_of(with_password(tmp_path / "password")) == Proxy(
-        "fd00::1", 8080, "u", "sésame: ouvre"
-    )
+    assert proxy_of(with_password(tmp_path / "password")) == Proxy("fd00::1", 8080, "u", "sésame: ouvre")
 
 
-@pytest.mark.parametrize(
-    ("content", "why"), [(None, "No such file"), ("\n", "empty"), ("x" * 5000, "more than")]
-)
+@pytest.mark.parametrize(("content", "why"), [(None, "No such file"), ("\n", "empty"), ("x" * 5000, "more than")])
 def test_a_password_that_cannot_be_read_is_an_error(tmp_path, content, why):
     if content is not None:
         (tmp_path / "password").write_text(content)

@@ -40,11 +40,7 @@ def test_values_are_read_with_their_types() -> None:
     assert settings.identity_dir == Path("/srv/atoll/identity")
     assert settings.admin_socket == Path("/srv/atoll/run/agent.sock")
     assert (settings.listen.http_port, settings.listen.mesh_host) == (8100, "127.0.0.2")
-    assert settings.seeds == (
-        ("192.0.2.1", 7411),
-        ("2001:db8::1", 7411),
-        ("seed.example", 7500),
-    )
+    assert settings.seeds == (("192.0.2.1", 7411), ("2001:db8::1", 7411), ("seed.example", 7500))
     assert settings.serving.queue_max_s == 2.0
     assert settings.datasets["mnist"].jobs == ("digits",)
 
@@ -54,9 +50,7 @@ def test_the_packaged_state_folder_keeps_its_socket_in_run() -> None:
 
 
 def test_all_problems_are_told_at_once_each_with_its_line() -> None:
-    told = refusal(
-        '[site]\nnme = "x"\n\n[listen]\nhttp_port = "a"\nmesh_port = 70000\n[servng]\nslots = 1\n'
-    )
+    told = refusal('[site]\nnme = "x"\n\n[listen]\nhttp_port = "a"\nmesh_port = 70000\n[servng]\nslots = 1\n')
     assert "4 problems" in told
     assert "line 2: unknown key 'site.nme'; did you mean 'name'?" in told
     assert "line 5: listen.http_port is the text 'a'; it must be a whole number" in told
@@ -95,10 +89,7 @@ def test_all_problems_are_told_at_once_each_with_its_line() -> None:
         ("[datasets]\nmnist = '/x'", "write [datasets.mnist]"),
         ("[upstreams.big]\nurl = 'ollama:11434'", "it must be the address of a server"),
         ("[upstreams.big]\nurl = 'http://me:secret@127.0.0.1/v1'", "has a user or password"),
-        (
-            "[upstreams.big]\nurl = 'http://127.0.0.1/v1?key=a'",
-            "it must be the address of a server",
-        ),
+        ("[upstreams.big]\nurl = 'http://127.0.0.1/v1?key=a'", "it must be the address of a server"),
         ("[upstreams.big]\nrequests = 2", "has no url"),
         ("[hardware]\nprofile = 1979-05-27", "a date or time"),
         ("[site", "not valid TOML"),

@@ -20,7 +20,7 @@ OLD, NEW = settings("serving.slots = 2"), settings("serving.slots = 3")
 KEPT = SettingsState((document(OLD),))
 TRIED = SettingsState(
     KEPT.kept, Trial("shops", attempt_id(NEW), document(NEW)), (Outcome("shops", attempt_id(NEW), Stage.TRYING),)
-)  # fmt: skip
+)
 
 
 @pytest.fixture
@@ -89,7 +89,9 @@ def test_without_a_writable_disk_the_agent_starts_without_the_change(own, monkey
     assert slots(StoredDocuments(own)) == 2
 
 
-@pytest.mark.parametrize("data", [b"", b"\xc1", pack(TRIED)[:-9], pack(TRIED).replace(b"settings", b"mettings")], ids=range(4))  # fmt: skip
+@pytest.mark.parametrize(
+    "data", [b"", b"\xc1", pack(TRIED)[:-9], pack(TRIED).replace(b"settings", b"mettings")], ids=range(4)
+)
 def test_a_damaged_file_does_not_keep_the_agent_from_starting(own: OwnFile, data: bytes) -> None:
     (own.settings.identity_dir / FILE_NAME).write_bytes(data)
     run = StoredDocuments(own)

@@ -11,9 +11,16 @@ from agent.daemon.trust.certificate_renewal import CertificateRenewal
 from agent.daemon.trust.join_server import JoinServer
 
 PARTS = (
-    AdminBlobs, AdminCommands, AdminDoctor, AdminJobs, AdminMembers, AdminModels, AdminStatus,
-    CertificateRenewal, JoinServer,
-)  # fmt: skip
+    AdminBlobs,
+    AdminCommands,
+    AdminDoctor,
+    AdminJobs,
+    AdminMembers,
+    AdminModels,
+    AdminStatus,
+    CertificateRenewal,
+    JoinServer,
+)
 
 
 def basic_routes(site):

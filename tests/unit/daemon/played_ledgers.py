@@ -32,13 +32,10 @@ def played_ledgers(
     signed = signed_s or {}
     jobs: Any = SimpleNamespace(
         machines={one.id: SimpleNamespace(job=one, is_over=False) for one in open_jobs},
-        whole_of=lambda job: job, is_whole=lambda _: True, barred_because="",
-    )  # fmt: skip
+        whole_of=lambda job: job,
+        is_whole=lambda _: True,
+        barred_because="",
+    )
     return PrivacyLedgers(
-        store or PlayedStore(),
-        jobs,
-        datasets,
-        Random(1),
-        lambda job: signed.get(job, wall_s()),
-        **more,
+        store or PlayedStore(), jobs, datasets, Random(1), lambda job: signed.get(job, wall_s()), **more
     )

@@ -12,9 +12,7 @@ def test_a_holding_travels() -> None:
     assert holding.mask == 1 << 0 | 1 << 2 | 1 << 15
 
 
-@pytest.mark.parametrize(
-    "data", [b"", b"\xff", bytes(10_000), encode_holding(ChunkAvailability(b""))[:-1]]
-)
+@pytest.mark.parametrize("data", [b"", b"\xff", bytes(10_000), encode_holding(ChunkAvailability(b""))[:-1]])
 def test_what_is_no_holding_is_refused(data: bytes) -> None:
     with pytest.raises(Malformed):
         parse_holding(data)

@@ -89,9 +89,7 @@ def test_a_source_that_sends_is_asked_for_more_at_a_time_up_to_a_bound() -> None
 
 def test_sources_share_the_work_without_asking_twice() -> None:
     fetch = make(20)
-    asked = [
-        index for n in range(8) for _, index in requests(fetch.step(SourceAdded(f"s{n}"), 0.0))
-    ]
+    asked = [index for n in range(8) for _, index in requests(fetch.step(SourceAdded(f"s{n}"), 0.0))]
     assert len(set(asked)) == 8
 
 
@@ -259,10 +257,7 @@ class Mixed:
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
         self.chunks = self.rng.randrange(1, 60)
-        self.kinds = {
-            "honest": "honest",
-            **{f"s{n}": self.rng.choice(["liar", "silent", "part"]) for n in range(4)},
-        }
+        self.kinds = {"honest": "honest", **{f"s{n}": self.rng.choice(["liar", "silent", "part"]) for n in range(4)}}
         self.arrived: set[int] = set()
 
     def answer(self, asked: RequestChunk | RequestAvailability) -> FetchEvent:
@@ -272,9 +267,7 @@ class Mixed:
             crowd = self.rng.choice([(1, 0), (3, 2), (20, 7)])
             if kind == "silent":
                 return AvailabilityFailed(source, "no answer")
-            return AvailabilityReceived(
-                source, tells if kind == "part" else (1 << self.chunks) - 1, *crowd
-            )
+            return AvailabilityReceived(source, tells if kind == "part" else (1 << self.chunks) - 1, *crowd)
         if kind == "honest" or (kind == "part" and asked.index % 2):
             self.arrived.add(asked.index)
             return ChunkArrived(source, asked.index)

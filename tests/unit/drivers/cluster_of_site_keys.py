@@ -18,14 +18,18 @@ from agent.wire.mesh_calls import Call, Done, Reply
 
 def founded(directory: Path, now: datetime | None = None) -> SiteKeys:
     return found_cluster(
-        directory, name="hub", region="north", tier="core", jurisdiction="DE", roles=(),
-        passphrase="correct horse", now=now or datetime.now(UTC),
-    ).keys  # fmt: skip
+        directory,
+        name="hub",
+        region="north",
+        tier="core",
+        jurisdiction="DE",
+        roles=(),
+        passphrase="correct horse",
+        now=now or datetime.now(UTC),
+    ).keys
 
 
-def joined(
-    hub: SiteKeys, directory: Path, ago: timedelta = timedelta(0), **claimed: Any
-) -> SiteKeys:
+def joined(hub: SiteKeys, directory: Path, ago: timedelta = timedelta(0), **claimed: Any) -> SiteKeys:
     """A site certified ``ago``, with the hub's claims but for those given."""
     own = prepare_join(directory)
     gossip = own.gossip_private.public_key().public_bytes_raw()

@@ -62,12 +62,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def do_GET(self):
         rows = [
-            {
-                "id": name,
-                "object": "model",
-                "created": 1725453316,
-                "owned_by": self.server.small.owner,
-            }
+            {"id": name, "object": "model", "created": 1725453316, "owned_by": self.server.small.owner}
             for name in self.server.small.models
         ]
         self.answer(200, {"object": "list", "data": rows})
@@ -85,9 +80,7 @@ class Handler(BaseHTTPRequestHandler):
         elif self.path == "/v1/embeddings":
             row = {"object": "embedding", "index": 0, "embedding": [0.5, -0.25]}
             usage = {"prompt_tokens": 2, "total_tokens": 2}
-            self.answer(
-                200, {"object": "list", "data": [row], "model": body["model"], "usage": usage}
-            )
+            self.answer(200, {"object": "list", "data": [row], "model": body["model"], "usage": usage})
         else:
             words = body["messages"][-1]["content"].split()[::-1]
             with suppress(ConnectionError):
@@ -100,21 +93,25 @@ class Handler(BaseHTTPRequestHandler):
                 self.server.small.left.set()
             return
         message = {"role": "assistant", "content": " ".join(words)}
-        self.answer(200, {
-            "id": "chatcmpl-871", "object": "chat.completion", "created": 1725453316, "model": body["model"],
-            "system_fingerprint": "fp_ollama",
-            "choices": [{"index": 0, "message": message, "finish_reason": "stop"}],
-            "usage": {"prompt_tokens": 26, "completion_tokens": len(words), "total_tokens": 26 + len(words)},
-        })  # fmt: skip
+        self.answer(
+            200,
+            {
+                "id": "chatcmpl-871",
+                "object": "chat.completion",
+                "created": 1725453316,
+                "model": body["model"],
+                "system_fingerprint": "fp_ollama",
+                "choices": [{"index": 0, "message": message, "finish_reason": "stop"}],
+                "usage": {"prompt_tokens": 26, "completion_tokens": len(words), "total_tokens": 26 + len(words)},
+            },
+        )
 
     def stream(self, body, words):
         self.send_response(200)
         self.send_header("Content-Type", "text/event-stream; charset=utf-8")
         self.send_header("Transfer-Encoding", "chunked")
         self.end_headers()
-        start = {
-            "id": "chatcmpl-e1b", "object": "chat.completion.chunk", "created": 1725453316, "model": body["model"],
-        }  # fmt: skip
+        start = {"id": "chatcmpl-e1b", "object": "chat.completion.chunk", "created": 1725453316, "model": body["model"]}
         for index, word in enumerate(words):
             delta = {"role": "assistant", "content": word + " "}
             choice = {"index": 0, "delta": delta, "logprobs": None, "finish_reason": None}
@@ -126,11 +123,7 @@ class Handler(BaseHTTPRequestHandler):
                 return
         choice = {"index": 0, "delta": {"content": ""}, "finish_reason": "stop"}
         self.event(json.dumps({**start, "choices": [choice]}))
-        usage = {
-            "prompt_tokens": 26,
-            "total_tokens": 26 + len(words),
-            "completion_tokens": len(words),
-        }
+        usage = {"prompt_tokens": 26, "total_tokens": 26 + len(words), "completion_tokens": len(words)}
         self.event(json.dumps({**start, "choices": [], "usage": usage}))
         self.event("[DONE]")
         self.wfile.write(b"0\r\n\r\n")

@@ -7,17 +7,7 @@ from agent.foundation.errors import Corruption
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.randomness import Rng
 from agent.wire.limits import REGISTER_VALUE_BYTES_MAX
-from agent.wire.mesh_calls import (
-    Accept,
-    Accepted,
-    Ballot,
-    Conflict,
-    Declined,
-    Prepare,
-    Promise,
-    Read,
-    ReadReply,
-)
+from agent.wire.mesh_calls import Accept, Accepted, Ballot, Conflict, Declined, Prepare, Promise, Read, ReadReply
 
 JOB = JobId("mnist-12345678")
 ANNA, BERT = SiteId(b"a" * 32), SiteId(b"b" * 32)

@@ -1,13 +1,7 @@
 import math
 from collections import Counter
 
-from agent.election.candidate_order import (
-    TURN_MIN_S,
-    Candidate,
-    claim_order,
-    turn_s,
-    turns_before,
-)
+from agent.election.candidate_order import TURN_MIN_S, Candidate, claim_order, turn_s, turns_before
 from agent.foundation.ids import JobId, SiteId
 
 JOB = JobId("mnist-12345678")

@@ -3,13 +3,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.election.committee_selection import (
-    REGIONS_MAX,
-    Seat,
-    choose_committee,
-    choose_regions,
-    choose_substitute,
-)
+from agent.election.committee_selection import REGIONS_MAX, Seat, choose_committee, choose_regions, choose_substitute
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId, SiteId
 
@@ -17,9 +11,7 @@ JOB = JobId("mnist-12345678")
 
 
 def seats(*regions: str, tier: str = "edge") -> list[Seat]:
-    return [
-        Seat(SiteId(bytes([number]) * 32), region, tier) for number, region in enumerate(regions)
-    ]
+    return [Seat(SiteId(bytes([number]) * 32), region, tier) for number, region in enumerate(regions)]
 
 
 def regions_of(chosen: tuple[SiteId, ...], among: list[Seat]) -> Counter[str]:
@@ -68,9 +60,7 @@ def test_the_choice_does_not_depend_on_the_order_of_the_argument() -> None:
 
 def test_committees_of_many_jobs_are_spread_over_the_sites() -> None:
     among = seats(*(f"region-{number}" for number in range(10)))
-    held = Counter(
-        site for number in range(200) for site in choose_committee(JobId(f"job-{number}"), among)
-    )
+    held = Counter(site for number in range(200) for site in choose_committee(JobId(f"job-{number}"), among))
     assert len(held) == 10
     assert max(held.values()) < 2 * min(held.values())
 
@@ -102,11 +92,7 @@ def test_each_region_gets_a_committee_of_its_own_sites() -> None:
     where = {seat.site: seat.region for seat in there}
     assert all({where[site] for site in one.committee} == {one.name} for one in regions)
     assert choose_regions(JOB, ["*"], there[::-1]) == regions, "in any order"
-    assert [one.name for one in choose_regions(JOB, ["lone", "*"], there)] == [
-        "lone",
-        "north",
-        "south",
-    ]
+    assert [one.name for one in choose_regions(JOB, ["lone", "*"], there)] == ["lone", "north", "south"]
     assert choose_regions(JOB, [], there) == ()
 
 
@@ -126,16 +112,11 @@ def test_every_region_with_two_sites_is_an_error_where_there_is_none() -> None:
     assert choose_regions(JOB, ["north", "*"], seats("north", "south"))[0].name == "north"
 
 
-@pytest.mark.parametrize(
-    ("public", "size", "hidden"), [(0, 5, 5), (1, 1, 0), (2, 3, 1), (3, 3, 0), (5, 5, 0)]
-)
+@pytest.mark.parametrize(("public", "size", "hidden"), [(0, 5, 5), (1, 1, 0), (2, 3, 1), (3, 3, 0), (5, 5, 0)])
 def test_hidden_sites_are_never_a_majority_beside_others(public, size, hidden) -> None:
     among = [replace(one, is_hidden=n >= public) for n, one in enumerate(seats(*"abcdefghi"))]
     chosen = choose_committee(JOB, among)
-    assert (len(chosen), sum(one.is_hidden for one in among if one.site in chosen)) == (
-        size,
-        hidden,
-    )
+    assert (len(chosen), sum(one.is_hidden for one in among if one.site in chosen)) == (size, hidden)
 
 
 def test_a_region_of_hidden_sites_has_its_own_committee() -> None:

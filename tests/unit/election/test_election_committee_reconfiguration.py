@@ -29,16 +29,22 @@ def roster_of(value: bytes) -> CommitteeRoster | None:
 
 def reader(known: KnownCommittee) -> Reader:
     return Reader(
-        job=JOB, committee=(A, B, C), me=A, boot_epoch=1, rng=Rng(1), now=0.0, known=known,
-        roster_of=roster_of,
-    )  # fmt: skip
+        job=JOB, committee=(A, B, C), me=A, boot_epoch=1, rng=Rng(1), now=0.0, known=known, roster_of=roster_of
+    )
 
 
 def proposer(known: KnownCommittee) -> Proposer:
     return Proposer(
-        job=JOB, committee=(A, B, C), me=A, boot_epoch=1, rng=Rng(1), now=0.0, known=known,
-        roster_of=roster_of, change=lambda value: (value or b"") + b"!",
-    )  # fmt: skip
+        job=JOB,
+        committee=(A, B, C),
+        me=A,
+        boot_epoch=1,
+        rng=Rng(1),
+        now=0.0,
+        known=known,
+        roster_of=roster_of,
+        change=lambda value: (value or b"") + b"!",
+    )
 
 
 def ballot(number: int) -> Ballot:
@@ -53,11 +59,7 @@ def test_a_member_is_replaced_in_two_changes() -> None:
 def test_both_sets_count_from_the_first_change_until_the_second_is_known_to_be_committed() -> None:
     both = {(A, B, C), (A, B, D)}
     assert KnownCommittee(AT_REST).parts == ((A, B, C),)
-    assert (
-        set(KnownCommittee(JOINT).parts)
-        == set(KnownCommittee(JOINT, is_committed=False).parts)
-        == both
-    )
+    assert set(KnownCommittee(JOINT).parts) == set(KnownCommittee(JOINT, is_committed=False).parts) == both
     assert set(KnownCommittee(IN_PLACE, is_committed=False).parts) == both
     assert KnownCommittee(IN_PLACE).parts == ((A, B, D),)
 
@@ -93,9 +95,7 @@ def test_a_reader_asks_the_sites_that_an_answer_names() -> None:
     effects = machine.step(Replied(A, ReadReply(ballot(3), b"in place")), 0.1)
     assert effects == [Ask(D, Read(JOB))]
     assert machine.step(Replied(D, ReadReply(ballot(3), b"in place")), 0.1) == []
-    assert machine.step(Replied(B, ReadReply(ballot(3), b"in place")), 0.1) == [
-        Decided(b"in place", ballot(3))
-    ]
+    assert machine.step(Replied(B, ReadReply(ballot(3), b"in place")), 0.1) == [Decided(b"in place", ballot(3))]
 
 
 def test_a_reader_is_not_told_nothing_by_holders_that_were_never_given_the_register() -> None:
@@ -121,6 +121,4 @@ def test_a_proposer_begins_anew_with_the_sites_that_a_promise_names() -> None:
         promise = Promise(second.ballot, ballot(3), b"joint")
         assert machine.step(Replied(site, promise), 0.1) == []
     effects = machine.step(Replied(D, Promise(second.ballot, None, None)), 0.1)
-    assert [e.call for e in effects if isinstance(e, Ask)] == [
-        Accept(JOB, second.ballot, b"joint!")
-    ] * 4
+    assert [e.call for e in effects if isinstance(e, Ask)] == [Accept(JOB, second.ballot, b"joint!")] * 4

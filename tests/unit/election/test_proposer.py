@@ -68,10 +68,7 @@ def accepted(number: int, value: bytes) -> AcceptorState:
 
 
 def round_trip(
-    machine: Proposer,
-    effects: Sequence[RegisterEffect],
-    acceptors: dict[SiteId, Acceptor],
-    now: float = 0.0,
+    machine: Proposer, effects: Sequence[RegisterEffect], acceptors: dict[SiteId, Acceptor], now: float = 0.0
 ) -> list[RegisterEffect]:
     """Answer every Ask, unreachable sites' with None; return the next effects."""
     result: list[RegisterEffect] = []
@@ -138,9 +135,7 @@ def test_one_site_is_a_committee() -> None:
     machine = proposer(committee=(X,))
     prepares = machine.start()
     accepts = machine.step(Replied(X, Promise(ballot_of(prepares), None, None)), 0.0)
-    assert machine.step(Replied(X, Accepted(ballot_of(accepts))), 0.0) == [
-        Decided(b"+", ballot_of(prepares))
-    ]
+    assert machine.step(Replied(X, Accepted(ballot_of(accepts))), 0.0) == [Decided(b"+", ballot_of(prepares))]
 
 
 def test_a_minority_is_not_needed() -> None:
@@ -194,9 +189,8 @@ def test_a_conflict_with_the_own_ballot_is_a_repeated_delivery() -> None:
 
 def test_a_proposer_that_yields_learns_the_ballot_once_and_then_gives_way() -> None:
     machine = Proposer(
-        job=JOB, committee=(A, B, C), me=B, boot_epoch=1, rng=Rng(1), now=0.0, change=append,
-        yields=True,
-    )  # fmt: skip
+        job=JOB, committee=(A, B, C), me=B, boot_epoch=1, rng=Rng(1), now=0.0, change=append, yields=True
+    )
     machine.start()
     machine.step(Replied(A, Conflict(Ballot(7, OTHER))), 0.1)
     assert ballot_of(machine.step(Replied(B, Conflict(Ballot(7, OTHER))), 0.1)).number == 8
@@ -208,14 +202,7 @@ def test_a_pre_empted_proposer_waits_with_full_jitter_and_goes_above() -> None:
     waits = set()
     for seed in range(20):
         machine = Proposer(
-            job=JOB,
-            committee=(A, B, C),
-            me=B,
-            boot_epoch=1,
-            rng=Rng(seed),
-            now=0.0,
-            change=append,
-            after=1,
+            job=JOB, committee=(A, B, C), me=B, boot_epoch=1, rng=Rng(seed), now=0.0, change=append, after=1
         )
         machine.start()
         for site in (A, B):
@@ -299,9 +286,7 @@ def test_a_refused_value_that_may_be_uncommitted_is_written_back_first() -> None
     machine = proposer(refuse, after=9)
     acceptors = committee_with(accepted(3, b"old"), accepted(9, b"new"), accepted(3, b"old"))
     accepts = round_trip(machine, machine.start(), acceptors)
-    assert {e.call.value for e in accepts if isinstance(e, Ask) and isinstance(e.call, Accept)} == {
-        b"new"
-    }
+    assert {e.call.value for e in accepts if isinstance(e, Ask) and isinstance(e.call, Accept)} == {b"new"}
     assert round_trip(machine, accepts, acceptors) == [ChangeDeclined(Refusal("no", b"new"))]
 
 

@@ -14,9 +14,7 @@ LOW, HIGH = Ballot(3, OTHER), Ballot(9, OTHER)
 
 
 def reader() -> Reader:
-    return Reader(
-        job=JOB, committee=(A, B, C), me=X, boot_epoch=1, rng=Rng(1), now=0.0, timeout_s=2.0
-    )
+    return Reader(job=JOB, committee=(A, B, C), me=X, boot_epoch=1, rng=Rng(1), now=0.0, timeout_s=2.0)
 
 
 def test_a_majority_with_one_ballot_is_the_committed_value_in_one_round_trip() -> None:
@@ -76,10 +74,7 @@ def test_a_silent_majority_ends_the_read_in_time() -> None:
 
 def settle(machine: Reader, effects: list[RegisterEffect]) -> list[RegisterEffect]:
     """Answer the write-back; C is unreachable."""
-    acceptors = {
-        A: Acceptor(JOB, AcceptorState(LOW, LOW, b"v")),
-        B: Acceptor(JOB, AcceptorState(HIGH, HIGH, b"w")),
-    }
+    acceptors = {A: Acceptor(JOB, AcceptorState(LOW, LOW, b"v")), B: Acceptor(JOB, AcceptorState(HIGH, HIGH, b"w"))}
     while effects and isinstance(effects[0], Ask):
         following: list[RegisterEffect] = []
         for effect in effects:
@@ -155,9 +150,14 @@ def test_a_write_back_that_is_not_answered_is_no_quorum() -> None:
 
 def test_a_change_that_is_not_known_to_be_abandoned_is_not_pre_empted() -> None:
     machine = Reader(
-        job=JOB, committee=(A, B, C), me=X, boot_epoch=1, rng=Rng(1), now=0.0,
+        job=JOB,
+        committee=(A, B, C),
+        me=X,
+        boot_epoch=1,
+        rng=Rng(1),
+        now=0.0,
         is_abandoned=lambda ballot: ballot != HIGH,
-    )  # fmt: skip
+    )
     machine.start()
     machine.step(Replied(A, ReadReply(LOW, b"v")), 0.1)
     machine.step(Replied(B, ReadReply(HIGH, b"w")), 0.1)

@@ -8,21 +8,8 @@ from typing import Any, TypeVar
 
 from agent.federation.job_state_machine import JobMachine, Restored
 from agent.federation.state.effect_queue import Outbox
-from agent.federation.state.events import (
-    Ask,
-    JobEffect,
-    JobEvent,
-    Persist,
-    Persisted,
-    Replied,
-    SendReply,
-)
-from agent.federation.state.job_register_transitions import (
-    Contribution,
-    Contributions,
-    JobValue,
-    blob_digest,
-)
+from agent.federation.state.events import Ask, JobEffect, JobEvent, Persist, Persisted, Replied, SendReply
+from agent.federation.state.job_register_transitions import Contribution, Contributions, JobValue, blob_digest
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.wire.catalog_documents import Job
@@ -47,28 +34,44 @@ OPERATION = b"o" * 20
 
 def job(**changes: Any) -> Job:
     fields: dict[str, Any] = {
-        "id": JOB, "recipe": "mnist-2nn", "dataset": "mnist", "committee": (ME,), "rounds": 3,
-        "epochs": 1, "batch": 32, "learning_rate": 0.1, "seed": 1, "sites_min": 1,
-        "round_timeout_s": 60.0, "publish": "", "residency": (),
-    }  # fmt: skip
+        "id": JOB,
+        "recipe": "mnist-2nn",
+        "dataset": "mnist",
+        "committee": (ME,),
+        "rounds": 3,
+        "epochs": 1,
+        "batch": 32,
+        "learning_rate": 0.1,
+        "seed": 1,
+        "sites_min": 1,
+        "round_timeout_s": 60.0,
+        "publish": "",
+        "residency": (),
+    }
     return Job(**(fields | changes))
 
 
 def value(**changes: Any) -> JobValue:
     fields: dict[str, Any] = {
-        "job": JOB, "epoch": 1, "aggregator": ANNA, "round": 0, "parameters": digest("p0"),
-        "contributions": None, "state": "running", "exported": None, "exported_bytes": 0,
-        "reason": "", "operations": (OPERATION,),
-    }  # fmt: skip
+        "job": JOB,
+        "epoch": 1,
+        "aggregator": ANNA,
+        "round": 0,
+        "parameters": digest("p0"),
+        "contributions": None,
+        "state": "running",
+        "exported": None,
+        "exported_bytes": 0,
+        "reason": "",
+        "operations": (OPERATION,),
+    }
     return JobValue(**(fields | changes))
 
 
 def contributions(
     round_: int, previous: Digest | None = None, *entries: Contribution
 ) -> tuple[Digest, bytes, Contributions]:
-    content = Contributions(
-        JOB, round_, 1, ANNA, digest(f"p{round_ - 1}"), digest(f"p{round_}"), entries, previous
-    )
+    content = Contributions(JOB, round_, 1, ANNA, digest(f"p{round_ - 1}"), digest(f"p{round_}"), entries, previous)
     data = pack(content)
     return blob_digest(data), data, content
 
@@ -157,9 +160,7 @@ def new_outbox() -> Outbox:
 class Bench:
     """A machine, and everything that it has asked for."""
 
-    def __init__(
-        self, the_job: Job, *alive: SiteId, restored: Restored | None = None, now: float = 0.0
-    ) -> None:
+    def __init__(self, the_job: Job, *alive: SiteId, restored: Restored | None = None, now: float = 0.0) -> None:
         self.around = Around(*alive)
         self.now = now
         self.restored = restored or Restored()
@@ -168,9 +169,7 @@ class Bench:
         self.effects: list[JobEffect] = []
 
     def start(self) -> "Bench":
-        self.machine = JobMachine(
-            self.the_job, ME, 1, new_outbox(), self.around, Random(1), self.now, self.restored
-        )
+        self.machine = JobMachine(self.the_job, ME, 1, new_outbox(), self.around, Random(1), self.now, self.restored)
         return self
 
     def step(self, event: JobEvent) -> list[JobEffect]:

@@ -22,31 +22,8 @@ from agent.federation.state.job_register_transitions import (
     under,
 )
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.mesh_calls import (
-    Accept,
-    Accepted,
-    Ballot,
-    Declined,
-    Done,
-    Keep,
-    Prepare,
-    Promise,
-    Read,
-    ReadReply,
-)
-from tests.unit.federation.federated_site import (
-    ANNA,
-    BERT,
-    CARL,
-    ME,
-    Around,
-    asked,
-    digest,
-    job,
-    new_outbox,
-    of,
-    value,
-)
+from agent.wire.mesh_calls import Accept, Accepted, Ballot, Declined, Done, Keep, Prepare, Promise, Read, ReadReply
+from tests.unit.federation.federated_site import ANNA, BERT, CARL, ME, Around, asked, digest, job, new_outbox, of, value
 
 DORA = CARL
 THE_JOB = job(committee=(ME, ANNA, BERT))
@@ -60,9 +37,7 @@ class Bench:
         self.register = Register(THE_JOB, ME, 1, self.outbox, Random(1), None)
         self.adopted: list[JobValue] = []
         self.committee_change = CommitteeChange(
-            JobEnv(THE_JOB, ME, self.outbox, self.around),
-            self.register,
-            lambda value, _now: self.adopted.append(value),
+            JobEnv(THE_JOB, ME, self.outbox, self.around), self.register, lambda value, _now: self.adopted.append(value)
         )
         self.held: dict[bytes, tuple[Ballot, bytes]] = {}
         for site in (ANNA, BERT):
@@ -244,12 +219,9 @@ def test_a_value_that_names_its_holders_is_unreadable_to_versions_that_know_of_n
         (value(), BERT, DORA, set(), "moved on"),
         (value(), DORA, BERT, {digest("p0")}, "has changed"),
         (value(), BERT, ANNA, {digest("p0")}, "has changed"),
-        (
-            value(roster=CommitteeRoster(1, (ME, ANNA, BERT), (ME, ANNA, DORA))),
-            BERT, DORA, {digest("p0")}, "under way",
-        ),
+        (value(roster=CommitteeRoster(1, (ME, ANNA, BERT), (ME, ANNA, DORA))), BERT, DORA, {digest("p0")}, "under way"),
     ],
-)  # fmt: skip
+)
 def test_a_change_that_does_not_fit_is_refused(held, gone, by, kept, reason) -> None:
     refusal = replace_member(THE_JOB, gone, by, frozenset(kept), b"x")(encode_value(held))
     assert not isinstance(refusal, bytes)
@@ -266,9 +238,7 @@ def test_nothing_is_released_before_the_new_member_keeps_what_the_register_names
 
 
 def test_a_round_is_not_committed_for_a_committee_that_has_changed_since_it_was_kept() -> None:
-    commit = commit_round(
-        1, digest("p1"), digest("c1"), 1, b"x", rounds=3, has_end=False, base=digest("p0")
-    )
+    commit = commit_round(1, digest("p1"), digest("c1"), 1, b"x", rounds=3, has_end=False, base=digest("p0"))
     joint = encode_value(value(roster=CommitteeRoster(1, (ME, ANNA, BERT), (ME, ANNA, DORA))))
     refusal = under(commit, 0)(joint)
     assert not isinstance(refusal, bytes)

@@ -4,13 +4,7 @@ from dataclasses import replace
 
 from agent.federation.inclusion_audit import UpdateAudit, verify, verify_region
 from agent.federation.rounds.participant import Update
-from agent.federation.state.job_register_transitions import (
-    Above,
-    Contribution,
-    Contributions,
-    JobValue,
-    blob_digest,
-)
+from agent.federation.state.job_register_transitions import Above, Contribution, Contributions, JobValue, blob_digest
 from agent.foundation.ids import Digest
 from agent.wire.messagepack_codec import pack, unpack
 from tests.unit.federation.federated_site import ANNA, BERT, ME, contributions, digest, value
@@ -90,9 +84,7 @@ def test_an_update_may_be_counted_in_a_later_round_where_the_job_allows_it() -> 
     last, blobs = late(2, 1)
     inclusion = verify(ME, committed(2, last), blobs.get, MINE, staleness_max=1)
     assert inclusion.findings == ()
-    assert [(row.standing, row.counted_in) for row in inclusion.rows] == [
-        ("counted", 2), ("open", 0), ("open", 0),
-    ]  # fmt: skip
+    assert [(row.standing, row.counted_in) for row in inclusion.rows] == [("counted", 2), ("open", 0), ("open", 0)]
     (finding,) = verify(ME, committed(2, last), blobs.get, MINE).findings
     assert finding == "round 2 counts an update for round 1, which the job forbids"
     over = replace(committed(2, last), state="finished")
@@ -139,9 +131,7 @@ def a_region() -> tuple[JobValue, dict[Digest, bytes]]:
 
 def a_whole(*entries: Contribution) -> tuple[JobValue, dict[Digest, bytes]]:
     rounds = [
-        replace(
-            contributions(n, None, one)[2], base=digest(f"g{n - 1}"), parameters=digest(f"g{n}")
-        )
+        replace(contributions(n, None, one)[2], base=digest(f"g{n - 1}"), parameters=digest(f"g{n}"))
         for n, one in enumerate(entries, start=1)
     ]
     last, blobs = a_chain(*rounds)
@@ -150,10 +140,7 @@ def a_whole(*entries: Contribution) -> tuple[JobValue, dict[Digest, bytes]]:
 
 
 def test_a_sites_update_is_followed_through_its_region_to_the_whole_job() -> None:
-    (region, blobs), (whole, more) = (
-        a_region(),
-        a_whole(of_region("n1", 0, 1), of_region("n3", 1, 3)),
-    )
+    (region, blobs), (whole, more) = (a_region(), a_whole(of_region("n1", 0, 1), of_region("n3", 1, 3)))
     updates = [replace(MINE[0], base=digest("g0")), replace(MINE[1], base=digest("g1"))]
     found = verify(ME, region, blobs.get, [*updates, replace(MINE[2], base=digest("n2"))])
     assert found.findings == ()
@@ -176,7 +163,5 @@ def test_what_the_whole_job_says_wrongly_of_a_region_is_told() -> None:
     strange = replace(whole, parameters=digest("x"))
     content = replace(unpack(Contributions, more[whole.contributions]), parameters=digest("x"))
     last, more = a_chain(content)
-    findings = verify_region(
-        "north", replace(strange, contributions=last), region, {**blobs, **more}.get
-    ).findings
+    findings = verify_region("north", replace(strange, contributions=last), region, {**blobs, **more}.get).findings
     assert findings == ("round 2 of the region does not start from the whole job's",)

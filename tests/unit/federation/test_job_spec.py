@@ -94,9 +94,7 @@ def test_a_wrong_value_is_refused(key: str, value: object) -> None:
         parse_job_spec({**LEAST, key: value})
 
 
-VALUES = st.one_of(
-    st.none(), st.booleans(), st.integers(), st.floats(), st.text(), st.lists(st.text(), max_size=3)
-)
+VALUES = st.one_of(st.none(), st.booleans(), st.integers(), st.floats(), st.text(), st.lists(st.text(), max_size=3))
 
 
 @given(st.dictionaries(st.one_of(st.sampled_from(sorted(FULL)), st.text(max_size=9)), VALUES))
@@ -112,12 +110,7 @@ def test_whatever_is_asked_becomes_a_valid_job_or_a_usage_error(raw: dict[str, A
 def test_an_outer_optimizer_reaches_the_job_and_idle_numbers_are_told() -> None:
     asked = {**LEAST, "outer": "adam", "outer_rate": 0.03, "staleness_max": 2}
     job = parse_job_spec(asked).job(identifier=JobId("d-00000001"), committee=())
-    assert (job.outer, job.outer_rate, job.outer_momentum, job.staleness_max) == (
-        "adam",
-        0.03,
-        0.9,
-        2,
-    )
+    assert (job.outer, job.outer_rate, job.outer_momentum, job.staleness_max) == ("adam", 0.03, 0.9, 2)
     assert BODIES.unpack(BODIES.pack(job)) == job
     with pytest.raises(UsageError) as caught:
         parse_job_spec({**LEAST, "outer_rate": 0.03})
@@ -128,10 +121,7 @@ def test_an_outer_optimizer_reaches_the_job_and_idle_numbers_are_told() -> None:
 
 
 def test_regions_reach_the_job_and_what_needs_them_is_told() -> None:
-    asked = {
-        **LEAST, "regions": ["north", "*"], "region_sites_min": 2, "local_rounds_max": 3,
-        "staleness_max": 4,
-    }  # fmt: skip
+    asked = {**LEAST, "regions": ["north", "*"], "region_sites_min": 2, "local_rounds_max": 3, "staleness_max": 4}
     spec = parse_job_spec(asked)
     assert spec.regions == ("north", "*")
     north = Region("north", (SiteId(bytes(32)),))
@@ -172,15 +162,8 @@ def test_a_job_with_code_has_the_digest_of_its_bundle():
     assert spec.bundle("cancer.py", ()).needs == ("numpy>=2",)
     with pytest.raises(UsageError, match=r"code is 'cancer.py', not the digest"):
         spec.job(identifier=JobId("cancer-00000001"), committee=())
-    job = spec.with_code(Digest(bytes(range(32)))).job(
-        identifier=JobId("cancer-00000001"), committee=()
-    )
-    assert (job.recipe, job.code, job.best, job.proximal) == (
-        "code",
-        bytes(range(32)),
-        "-mae",
-        0.01,
-    )
+    job = spec.with_code(Digest(bytes(range(32)))).job(identifier=JobId("cancer-00000001"), committee=())
+    assert (job.recipe, job.code, job.best, job.proximal) == ("code", bytes(range(32)), "-mae", 0.01)
     assert BODIES.unpack(BODIES.pack(job)) == job
 
 

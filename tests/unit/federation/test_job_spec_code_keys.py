@@ -30,9 +30,7 @@ def problems(text):
 def test_code_comes_with_packages_classes_and_arguments():
     bundle = parse_job_spec(tomllib.loads(JOB), JOB).bundle("cancer.py", ())
     assert bundle.needs == ("scikit-learn>=1.6", "numpy")
-    assert [(one.column, one.names) for one in bundle.classes] == [
-        ("diagnosis", ("benign", "malignant"))
-    ]
+    assert [(one.column, one.names) for one in bundle.classes] == [("diagnosis", ("benign", "malignant"))]
     assert bundle.arguments == '{"betas": [0.9, 0.99], "epochs": 5}'
 
 

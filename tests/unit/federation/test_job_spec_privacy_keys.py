@@ -22,9 +22,7 @@ def job_of(**keys: Any) -> Job:
     return made
 
 
-@pytest.mark.parametrize(
-    "keys", [SECURE, {"privacy": {"epsilon": 3}}, {"rule": "median"}, {"update_bits": 4}], ids=str
-)
+@pytest.mark.parametrize("keys", [SECURE, {"privacy": {"epsilon": 3}}, {"rule": "median"}, {"update_bits": 4}], ids=str)
 def test_older_releases_cannot_decode_a_job_with_any_of_the_keys(keys: dict[str, Any]) -> None:
     job = job_of(**keys)
     assert BODIES.unpack(BODIES.pack(job)) == job
@@ -52,23 +50,12 @@ def test_the_fewest_sites_default_to_what_the_protection_needs() -> None:
 
 @pytest.mark.parametrize(
     ("keys", "sites_min"),
-    [
-        ({"sites_min": 2, "staleness_max": 2}, 3),
-        ({"region_sites_min": 5, "rule": "median"}, 5),
-        ({"sites_min": 7}, 7),
-    ],
+    [({"sites_min": 2, "staleness_max": 2}, 3), ({"region_sites_min": 5, "rule": "median"}, 5), ({"sites_min": 7}, 7)],
 )
 def test_the_file_of_a_job_with_regions_evaluates_in_a_sum_that_is_no_smaller(
     keys: dict[str, Any], sites_min: int
 ) -> None:
-    trained = {
-        "name": "j",
-        "dataset": "d",
-        "recipe": "mnist-2nn",
-        "regions": ["*"],
-        **SECURE,
-        **keys,
-    }
+    trained = {"name": "j", "dataset": "d", "recipe": "mnist-2nn", "regions": ["*"], **SECURE, **keys}
     parse_job_spec(trained)
     spec = parse_job_spec({**trained, "evaluate_only": True, "start": "j-00000001"})
     assert (spec.sites_min, spec.regions, spec.staleness_max) == (sites_min, (), 0)
@@ -108,10 +95,8 @@ def test_the_file_of_a_job_with_regions_evaluates_in_a_sum_that_is_no_smaller(
         ({"update_bits": 8, "ranges": 2}, "cut from updates of 32 bits"),
         ({"update_bits": 8, "correction": "scaffold"}, "need all their bits"),
     ],
-)  # fmt: skip
-def test_what_cannot_work_or_would_protect_nothing_is_refused_with_the_reason(
-    keys: dict[str, Any], said: str
-) -> None:
+)
+def test_what_cannot_work_or_would_protect_nothing_is_refused_with_the_reason(keys: dict[str, Any], said: str) -> None:
     with pytest.raises(UsageError) as caught:
         job_of(**keys)
     assert said in str(caught.value)

@@ -15,7 +15,7 @@ CLASSES = {"risk": ["low", "high"], "WARD": ["a", "b"], "unused": ["c"]}
 
 
 def job(table: dict = {}, **keys: object) -> Job:  # noqa: B006 - never changed
-    raw = {"name": "a", "dataset": "d", "recipe": "trees", "classes": CLASSES, "trees": TABLE | table, **keys}  # fmt: skip
+    raw = {"name": "a", "dataset": "d", "recipe": "trees", "classes": CLASSES, "trees": TABLE | table, **keys}
     spec = parse_job_spec({key: value for key, value in raw.items() if value is not None})
     return spec.job(identifier=JobId("a-00000001"), committee=())
 
@@ -58,13 +58,20 @@ def test_the_document_has_the_columns_and_is_closed_to_older_sites() -> None:
         *(
             ({}, {key: value}, f"{key} does not go with trees")
             for key, value in (
-                ("epochs", 2), ("batch", 32), ("outer", "adam"), ("rule", "median"), ("update_bits", 8),
-                ("staleness_max", 1), ("ranges", 2), ("correction", "scaffold"), ("proximal", 0.1),
+                ("epochs", 2),
+                ("batch", 32),
+                ("outer", "adam"),
+                ("rule", "median"),
+                ("update_bits", 8),
+                ("staleness_max", 1),
+                ("ranges", 2),
+                ("correction", "scaffold"),
+                ("proximal", 0.1),
             )
         ),
         ({}, {"privacy": {"epsilon": 3.0}}, "epsilon does not go with trees"),
     ],
-)  # fmt: skip
+)
 def test_what_cannot_work_is_refused_with_the_reason(table: dict, keys: dict, told: str) -> None:
     with pytest.raises(UsageError, match=told):
         job(table, **keys)

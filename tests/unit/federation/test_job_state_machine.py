@@ -77,9 +77,13 @@ BALLOT = Ballot(3, b"x" * 48)
 
 def row(held: JobValue) -> dict[str, object]:
     return {
-        "job": JOB, "promised_number": 3, "promised_proposer": BALLOT.proposer,
-        "accepted_number": 3, "accepted_proposer": BALLOT.proposer, "value": pack(held),
-    }  # fmt: skip
+        "job": JOB,
+        "promised_number": 3,
+        "promised_proposer": BALLOT.proposer,
+        "accepted_number": 3,
+        "accepted_proposer": BALLOT.proposer,
+        "value": pack(held),
+    }
 
 
 def restored(held: JobValue, **more: object) -> Restored:
@@ -350,9 +354,7 @@ def test_a_site_does_not_take_over_what_it_does_not_reach_or_know_or_may_not_lea
     (watch,) = asked(effects, Watch)
     bench.reply(watch, None)
     unreached = answered(bench.step(Called(7, BERT, TakeOver(JOB, 1))))
-    assert [unknown, unable, unreached] == [
-        Declined(NOT_KNOWN), Declined(CANNOT_AGGREGATE), Declined(NOT_REACHED),
-    ]  # fmt: skip
+    assert [unknown, unable, unreached] == [Declined(NOT_KNOWN), Declined(CANNOT_AGGREGATE), Declined(NOT_REACHED)]
 
 
 def test_a_watch_that_is_always_answered_at_once_does_not_spin() -> None:
@@ -434,12 +436,8 @@ def test_an_update_that_comes_after_the_last_round_is_not_kept_open() -> None:
 def test_a_finished_job_completes_its_history_after_a_restart() -> None:
     first, first_data, one = contributions(1)
     second, _, two = contributions(2, first)
-    held = value(
-        round=2, state="finished", parameters=digest("p2"), contributions=second, aggregator=ANNA
-    )
-    bench = Bench(
-        job(rounds=2), ANNA, restored=restored(held, rounds=(CommittedRound(second, two),))
-    )
+    held = value(round=2, state="finished", parameters=digest("p2"), contributions=second, aggregator=ANNA)
+    bench = Bench(job(rounds=2), ANNA, restored=restored(held, rounds=(CommittedRound(second, two),)))
     bench.start()
     effects = bench.wake()
     assert {f.digest for f in of(effects, FetchBlob)} == {first}
@@ -489,12 +487,7 @@ def test_a_notice_of_the_same_round_is_looked_into_before_the_first_parameters()
 
 def test_a_member_that_forgot_its_promises_does_not_vote() -> None:
     damaged = row(value()) | {"promised_proposer": "text"}
-    bench = Bench(
-        job(committee=(ME, ANNA, BERT)),
-        ANNA,
-        BERT,
-        restored=Restored(register=damaged),
-    ).start()
+    bench = Bench(job(committee=(ME, ANNA, BERT)), ANNA, BERT, restored=Restored(register=damaged)).start()
     reply: Reply = answered(bench.step(Called(5, ANNA, Read(JOB))))
     assert isinstance(reply, Declined)
 

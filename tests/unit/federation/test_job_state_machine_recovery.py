@@ -140,10 +140,7 @@ def test_a_region_seeks_no_rounds_of_a_job_that_left_a_tombstone() -> None:
     around.regions = dict.fromkeys((ME, ANNA, BERT), "north")
     numbers = count(1)
     read_last = value(job=within.id, round=2, contributions=digest("c2"), parameters=digest("n2"))
-    stored = {
-        JOB: Restored(value=value(round=0)),
-        within.id: Restored(value=read_last),
-    }
+    stored = {JOB: Restored(value=value(round=0)), within.id: Restored(value=read_last)}
     site_jobs = SiteJobs(ME, 1, lambda: next(numbers), around, Random(1), stored, "")
     site_jobs.open(whole, 0.0)
     now = 0.0
@@ -188,13 +185,10 @@ def test_a_region_whose_register_was_recovered_is_no_finding() -> None:
         replace(rounds[1], base=digest("g2"), parameters=digest("n2 anew"), above=3),
     )
     above = Above(0, 2, digest("g2"), 1)
-    region = value(
-        round=2, contributions=last, parameters=digest("n2 anew"), above=above, recoveries=1
-    )
+    region = value(round=2, contributions=last, parameters=digest("n2 anew"), above=above, recoveries=1)
     whole, more = inclusion.a_whole(
-        inclusion.of_region("n1", 0, 1), inclusion.of_region("n3", 1, 3),
-        inclusion.of_region("n2 anew", 1, 2),
-    )  # fmt: skip
+        inclusion.of_region("n1", 0, 1), inclusion.of_region("n3", 1, 3), inclusion.of_region("n2 anew", 1, 2)
+    )
     found = verify_region("north", whole, region, {**blobs, **more}.get)
     assert found.findings == ()
 

@@ -2,29 +2,11 @@
 
 from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.federation.job_state_machine import Restored
-from agent.federation.state.events import (
-    BlobFailed,
-    BlobLoaded,
-    BlobStored,
-    FetchBlob,
-    Label,
-    LookAgain,
-    ReadBlob,
-)
+from agent.federation.state.events import BlobFailed, BlobLoaded, BlobStored, FetchBlob, Label, LookAgain, ReadBlob
 from agent.foundation.state_machine_interface import Woke
 from agent.training.parameter_header import header_of
 from agent.wire.mesh_calls import Prepare
-from tests.unit.federation.federated_site import (
-    ANNA,
-    BERT,
-    ME,
-    Bench,
-    asked,
-    digest,
-    job,
-    of,
-    value,
-)
+from tests.unit.federation.federated_site import ANNA, BERT, ME, Bench, asked, digest, job, of, value
 
 CODE, BASE = digest("code"), digest("base")
 BUNDLE = CodeBundle("a.py", (SourceFile("a.py", b"x = 1"),)).packed()
@@ -126,6 +108,4 @@ def test_packages_are_fetched_only_where_they_are_missing_and_offered_only_if_th
     other = Bench(job(recipe="code", code=CODE, wheels=wheels), ANNA).start()
     other.around.held.add(wheels)
     other.step(BlobStored(wheels))
-    assert of(other.step(BlobLoaded(wheels, b"PK\3\4...")), Label) == [
-        Label(wheels, (), is_own=True)
-    ]
+    assert of(other.step(BlobLoaded(wheels, b"PK\3\4...")), Label) == [Label(wheels, (), is_own=True)]

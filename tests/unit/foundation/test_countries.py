@@ -14,20 +14,32 @@ def test_there_are_as_many_as_in_the_standard() -> None:
 @pytest.mark.parametrize(
     ("text", "code"),
     [
-        ("Germany", "DE"), ("germany", "DE"), ("Deutschland", "DE"), ("DEU", "DE"), ("UK", "GB"),
-        ("uk", "GB"), ("U.S.A.", "US"), ("Cote d'Ivoire", "CI"), ("Österreich", "AT"), ("zone-a", ""),
-        ("EU", ""), ("Grmany", ""), ("Russia", "RU"), ("Russian Federation", "RU"), ("Korea", "KR"),
-        ("North Korea", "KP"), ("Kosovo", ""), ("", ""),
+        ("Germany", "DE"),
+        ("germany", "DE"),
+        ("Deutschland", "DE"),
+        ("DEU", "DE"),
+        ("UK", "GB"),
+        ("uk", "GB"),
+        ("U.S.A.", "US"),
+        ("Cote d'Ivoire", "CI"),
+        ("Österreich", "AT"),
+        ("zone-a", ""),
+        ("EU", ""),
+        ("Grmany", ""),
+        ("Russia", "RU"),
+        ("Russian Federation", "RU"),
+        ("Korea", "KR"),
+        ("North Korea", "KP"),
+        ("Kosovo", ""),
+        ("", ""),
     ],
-)  # fmt: skip
+)
 def test_names_and_longer_codes_are_known(text: str, code: str) -> None:
     assert named(text) == code
 
 
 def test_a_mistyped_name_is_recognised_and_a_short_one_is_not_guessed() -> None:
-    assert [meant(text) for text in ("Grmany", "Frnce", "Malta", "EU", "XX", "mars")] == [
-        "DE", "FR", "MT", "", "", "",
-    ]  # fmt: skip
+    assert [meant(text) for text in ("Grmany", "Frnce", "Malta", "EU", "XX", "mars")] == ["DE", "FR", "MT", "", "", ""]
 
 
 def test_case_counts_for_zones_and_not_for_countries() -> None:

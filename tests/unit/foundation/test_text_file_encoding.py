@@ -14,8 +14,7 @@ TEXT = 'name = "Größe 日本"\nsecond = 2\n'
     "data",
     [
         TEXT.encode(),
-        codecs.BOM_UTF8
-        + TEXT.replace("\n", "\r\n").encode(),  # Notepad, PowerShell 5 -Encoding utf8
+        codecs.BOM_UTF8 + TEXT.replace("\n", "\r\n").encode(),  # Notepad, PowerShell 5 -Encoding utf8
         TEXT.replace("\n", "\r\n").encode("utf-16"),  # PowerShell 5: > and Out-File
         codecs.BOM_UTF16_BE + TEXT.encode("utf-16-be"),
         TEXT.encode("utf-32"),

@@ -7,16 +7,7 @@ from typing import Annotated, Literal
 import pytest
 
 from agent.foundation.errors import ConfigError
-from agent.foundation.toml_reading import (
-    Between,
-    Each,
-    Keys,
-    LengthLimit,
-    Matches,
-    Problem,
-    keys_of,
-    read_toml,
-)
+from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, Problem, keys_of, read_toml
 
 WORD = Matches(re.compile("[a-z]+"), "it must be lower-case letters")
 
@@ -115,7 +106,5 @@ def test_a_table_that_was_pasted_a_second_time_is_told_where_to_go() -> None:
         ("[inner]\ncount = 1\ninner = 1", "'inner.inner'; known: count, words"),
     ],
 )
-def test_a_key_on_the_wrong_side_of_a_section_s_line_is_told_its_place(
-    text: str, said: str
-) -> None:
+def test_a_key_on_the_wrong_side_of_a_section_s_line_is_told_its_place(text: str, said: str) -> None:
     assert said in refusal(text)

@@ -24,9 +24,7 @@ SLOT_BYTES = 8192
 class CodeProcessScript:
     """The process's side; ``process`` is the gateway's."""
 
-    def __init__(
-        self, index: int = 1000, *, answer: Any = None, residency=(), grace_s: float = GRACE_S
-    ) -> None:
+    def __init__(self, index: int = 1000, *, answer: Any = None, residency=(), grace_s: float = GRACE_S) -> None:
         self.slots = SharedSlots.create(1, SLOT_BYTES)
         self.calls_slots = SharedSlots.create(8, SLOT_BYTES)
         requests, self.doorbell = doorbell_pair()
@@ -57,9 +55,7 @@ class CodeProcessScript:
         self.slots.slot(ring.slot)[: len(body)] = body
         self.slots.note_running(ring.slot, None)
         ran = RunStats(run_us=2000)
-        self.doorbell.send(
-            AnswerRing(ring.number, ring.slot, status, None, len(body), ran, **more).pack()
-        )
+        self.doorbell.send(AnswerRing(ring.number, ring.slot, status, None, len(body), ran, **more).pack())
 
     def is_cancelled(self, ring: InferRing) -> bool:
         return self.slots.is_cancelled(ring.slot, ring.number)

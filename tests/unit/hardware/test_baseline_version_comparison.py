@@ -9,13 +9,7 @@ from agent.hardware.machine_type_profiles import BaselinePart, Profile
 
 @pytest.mark.parametrize(
     ("lower", "higher"),
-    [
-        ("5.15.9", "5.15.136-tegra"),
-        ("36.3", "36.4.3"),
-        ("470.82.01", "525.60.13"),
-        ("v9", "v10"),
-        ("2.1", "2.1a1.9"),
-    ],
+    [("5.15.9", "5.15.136-tegra"), ("36.3", "36.4.3"), ("470.82.01", "525.60.13"), ("v9", "v10"), ("2.1", "2.1a1.9")],
 )
 def test_versions_compare_by_number(lower: str, higher: str) -> None:
     assert version_key(lower) <= version_key(higher)

@@ -45,11 +45,5 @@ def test_what_the_baseline_refuses_is_named():
 
 
 def test_older_sites_and_wrong_reports_are_no_error():
-    for told in (
-        None,
-        [],
-        {},
-        {"versions": [1], "drift": {"a": 1}},
-        {"drift": [1, {}, {"state": 3}]},
-    ):
+    for told in (None, [], {}, {"versions": [1], "drift": {"a": 1}}, {"drift": [1, {}, {"state": 3}]}):
         assert differences([read_report("x", told)]) == {"x": []}

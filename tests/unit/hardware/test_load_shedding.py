@@ -9,11 +9,7 @@ HOT = ThermalPart(zones=("*",), warn_c=80, throttle_c=88, stop_c=95, hysteresis_
 
 
 def steps(throttle, readings):
-    return [
-        throttle.now.step
-        for at, value in enumerate(readings)
-        if throttle.measured(value, None, float(at))
-    ]
+    return [throttle.now.step for at, value in enumerate(readings) if throttle.measured(value, None, float(at))]
 
 
 def test_each_limit_takes_away_more_and_gives_it_back_well_below():
@@ -72,10 +68,7 @@ def test_below_the_limit_the_reason_says_what_is_waited_for():
     for now, (celsius, watts) in enumerate([(81, 101.0), (79, 40.0)]):
         heat.measured(celsius, None, now)
         power.measured(None, watts, now)
-    assert (
-        heat.now.reason
-        == "the machine was too hot: 79 °C now (it reached 80 °C and has to fall to 74 °C)"
-    )
+    assert heat.now.reason == "the machine was too hot: 79 °C now (it reached 80 °C and has to fall to 74 °C)"
     assert power.now.reason == (
         "the machine drew too much power: 40 W now (it reached 100 W and has to stay at 90 W or less for 60 s)"
     )

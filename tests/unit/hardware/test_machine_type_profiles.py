@@ -4,12 +4,7 @@ from pathlib import Path
 import pytest
 
 from agent.foundation.errors import ConfigError
-from agent.hardware.machine_type_profiles import (
-    MatchPart,
-    load_profiles,
-    parse_profile,
-    shipped_dir,
-)
+from agent.hardware.machine_type_profiles import MatchPart, load_profiles, parse_profile, shipped_dir
 
 HEAD = 'schema = 1\nname = "a"\ntitle = "A"\n'
 

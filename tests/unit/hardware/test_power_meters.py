@@ -42,9 +42,7 @@ def recorded_draw(machine: str, tmp_path: Path, used_uj: dict[str, int]) -> floa
     return reader.draw_w(110.0)
 
 
-def test_a_graphics_card_is_not_the_machine_and_the_platform_holds_its_package(
-    tmp_path: Path,
-) -> None:
+def test_a_graphics_card_is_not_the_machine_and_the_platform_holds_its_package(tmp_path: Path) -> None:
     used = {"intel-rapl:0": 400_000_000, "intel-rapl:0:0": 300_000_000, "intel-rapl:1": 600_000_000}
     assert recorded_draw("laptop-graphics-card", tmp_path, used) == 60.0 + 35.0
 
@@ -92,9 +90,7 @@ def test_energy_counters_give_the_mean_since_the_last_reading(tmp_path: Path) ->
     assert reader.draw_w(20.0) == 20.0
 
 
-def test_why_nothing_is_known_names_the_counter_that_is_closed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_why_nothing_is_known_names_the_counter_that_is_closed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "neither" in why_unknown(tmp_path)
     assert why_unknown(RECORDED / "x86-server-l4") == ""
     assert why_unknown(RECORDED / "laptop-graphics-card") == ""

@@ -32,9 +32,7 @@ def test_the_most_specific_profile_wins_in_any_order() -> None:
 
 
 def test_a_further_condition_makes_a_profile_more_specific() -> None:
-    narrower = profile(
-        "narrower", MatchPart(dmi_product_name=("PowerEdge*",), dmi_sys_vendor=("Dell Inc.",))
-    )
+    narrower = profile("narrower", MatchPart(dmi_product_name=("PowerEdge*",), dmi_sys_vendor=("Dell Inc.",)))
     assert recognise(FACTS, (PRODUCT, narrower)).profile.name == "narrower"
 
 
@@ -45,19 +43,12 @@ def test_a_tie_is_an_error_that_names_both() -> None:
 
 
 def test_all_flags_must_be_there() -> None:
-    assert (
-        recognise(FACTS, (profile("a", MatchPart(cpu_flags=("avx2", "avx512f"))),)).profile.name
-        == "a"
-    )
-    assert (
-        recognise(FACTS, (profile("a", MatchPart(cpu_flags=("avx2", "amx"))),)).profile.name
-        == "generic"
-    )
+    assert recognise(FACTS, (profile("a", MatchPart(cpu_flags=("avx2", "avx512f"))),)).profile.name == "a"
+    assert recognise(FACTS, (profile("a", MatchPart(cpu_flags=("avx2", "amx"))),)).profile.name == "generic"
 
 
 @pytest.mark.parametrize(
-    ("least", "most", "expected"),
-    [(63, 0, "m"), (65, 0, "generic"), (0, 64, "m"), (0, 63, "generic")],
+    ("least", "most", "expected"), [(63, 0, "m"), (65, 0, "generic"), (0, 64, "m"), (0, 63, "generic")]
 )
 def test_memory_bounds_hold(least: float, most: float, expected: str) -> None:
     match = MatchPart(memory_min_gib=least, memory_max_gib=most)

@@ -19,11 +19,7 @@ def hardware(tree: str, *more: Fact, wanted: str = "auto") -> Hardware:
 
 
 def test_each_recorded_machine_is_recognised() -> None:
-    assert {
-        tree.name: hardware(tree.name).profile
-        for tree in RECORDED.iterdir()
-        if (tree / "proc").is_dir()
-    } == {
+    assert {tree.name: hardware(tree.name).profile for tree in RECORDED.iterdir() if (tree / "proc").is_dir()} == {
         "jetson-orin-nx-16g": "jetson-orin-nx-16g",
         "raspberry-pi-5-8g": "raspberry-pi-5-8g",
         "x86-server-l4": "x86-server-nvidia-l4",
@@ -64,9 +60,7 @@ def test_an_unknown_machine_with_a_gpu_gets_cuda() -> None:
 
 
 def test_another_jetson_has_the_providers_of_its_kind() -> None:
-    found = hardware(
-        "virtual-machine", Fact("dt.compatible", ("nvidia,p2888-0001", "nvidia,tegra194"))
-    )
+    found = hardware("virtual-machine", Fact("dt.compatible", ("nvidia,p2888-0001", "nvidia,tegra194")))
     assert found.profile == "generic-jetson"
     assert found.providers[:2] == ("TensorrtExecutionProvider", "CUDAExecutionProvider")
 

@@ -20,7 +20,5 @@ MIG = "MIG-b69d83be-5e3b-5f2c-9f2d-5a1f4c3c1a2b"
         ("none", ()),
     ],
 )
-def test_the_variable_names_the_gpus_that_a_program_may_use(
-    setting: str | None, visible: tuple[str, ...]
-) -> None:
+def test_the_variable_names_the_gpus_that_a_program_may_use(setting: str | None, visible: tuple[str, ...]) -> None:
     assert visible_gpus(setting, 3) == visible

@@ -8,15 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.ids import SiteId
-from agent.identity.certificates import (
-    IssuerKey,
-    RootKey,
-    cluster_id,
-    issue_site,
-    make_issuer,
-    make_root,
-    site_id,
-)
+from agent.identity.certificates import IssuerKey, RootKey, cluster_id, issue_site, make_issuer, make_root, site_id
 from agent.identity.claims import Claims
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import Genesis
@@ -54,9 +46,7 @@ class Cluster:
         claims = Claims(self.id, name, "north", "edge", "DE", ("member",), bytes(32))
         return replace(claims, **changes)  # type: ignore[arg-type]
 
-    def site(
-        self, name: str = "edge-1", now: datetime = NOW, issuer: IssuerKey | None = None
-    ) -> Member:
+    def site(self, name: str = "edge-1", now: datetime = NOW, issuer: IssuerKey | None = None) -> Member:
         private, gossip = self.key(), X25519PrivateKey.from_private_bytes(self.entropy(32))
         claims = self.claims(name, gossip_key=gossip.public_key().public_bytes_raw())
         issuer = issuer or self.issuer

@@ -148,17 +148,13 @@ def test_an_issuer_that_lies_about_the_signature_is_found() -> None:
         ("SubjectAlternativeName", None, "lacks a required extension"),
         (
             "SubjectAlternativeName",
-            x509.SubjectAlternativeName(
-                [x509.UniformResourceIdentifier(site_uri(CLUSTER.id, bytes(32)))]
-            ),
+            x509.SubjectAlternativeName([x509.UniformResourceIdentifier(site_uri(CLUSTER.id, bytes(32)))]),
             "names another site",
         ),
         ("not_after", NOW + SITE_LIFE + timedelta(days=1), "lives too long"),
     ],
 )
-def test_a_leaf_that_deviates_is_malformed_although_its_issuer_signed_it(
-    part: str, value: Any, reason: str
-) -> None:
+def test_a_leaf_that_deviates_is_malformed_although_its_issuer_signed_it(part: str, value: Any, reason: str) -> None:
     with pytest.raises(Malformed, match=reason):
         verify(rebuilt(SITE, **{part: value}))
 
@@ -230,9 +226,7 @@ def test_a_root_certificate_that_does_not_name_its_own_key_is_malformed() -> Non
 
 
 @given(st.data())
-def test_no_change_of_a_byte_makes_a_passport_pass_or_raises_anything_else(
-    data: st.DataObject,
-) -> None:
+def test_no_change_of_a_byte_makes_a_passport_pass_or_raises_anything_else(data: st.DataObject) -> None:
     index = data.draw(st.integers(0, 1))
     chain = list(SITE.passport.chain)
     position = data.draw(st.integers(0, len(chain[index]) - 1))

@@ -11,9 +11,7 @@ def test_these_are_names(text: str) -> None:
     assert is_name(text)
 
 
-@pytest.mark.parametrize(
-    "text", ["", "A", "-a", ".", "..", "../a", "a/b", "a b", "a\n", "ä", "a" * 65, "a\0"]
-)
+@pytest.mark.parametrize("text", ["", "A", "-a", ".", "..", "../a", "a/b", "a b", "a\n", "ä", "a" * 65, "a\0"])
 def test_these_are_not_names(text: str) -> None:
     assert not is_name(text)
 
@@ -36,9 +34,7 @@ def test_a_jurisdiction_may_have_capitals_and_a_job_id_eighty_characters() -> No
         (("edge", "north", "edge", "DE", ("r",) * 9), "9 roles"),
     ],
 )
-def test_each_wrong_value_is_named(
-    place: tuple[str, str, str, str, tuple[str, ...]], message: str
-) -> None:
+def test_each_wrong_value_is_named(place: tuple[str, str, str, str, tuple[str, ...]], message: str) -> None:
     with pytest.raises(UsageError, match=message):
         check_place(*place)
 

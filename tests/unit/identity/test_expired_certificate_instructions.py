@@ -7,12 +7,7 @@ from cluster_of_keys import NOW, Cluster
 
 from agent.cli.parser import build
 from agent.identity.certificates import EXPIRED_GRACE, SITE_LIFE, Identity, read_passport
-from agent.identity.expired_certificate_instructions import (
-    expiry_note,
-    is_too_late,
-    join_commands,
-    token_command,
-)
+from agent.identity.expired_certificate_instructions import expiry_note, is_too_late, join_commands, token_command
 
 CLUSTER = Cluster()
 END = NOW + SITE_LIFE
@@ -29,26 +24,15 @@ def test_a_site_renews_its_certificate_itself_until_the_grace_is_over() -> None:
     assert not is_too_late(identity(), late - timedelta(hours=2))
     assert is_too_late(identity(), late)
     assert expiry_note(identity(), END - timedelta(minutes=30)) == ""
-    assert f"if it is back by {END + EXPIRED_GRACE:%Y-%m-%d}" in expiry_note(
-        identity(), late - timedelta(days=9)
-    )
+    assert f"if it is back by {END + EXPIRED_GRACE:%Y-%m-%d}" in expiry_note(identity(), late - timedelta(days=9))
     assert "needs a new token (atoll token create --name edge" in expiry_note(identity(), late)
 
 
 def test_the_token_is_for_the_same_place() -> None:
     claims = identity().claims
     asked = build().parse_args(shlex.split(token_command(claims))[1:])
-    given = (
-        asked.name,
-        asked.region,
-        asked.tier,
-        asked.jurisdiction,
-        tuple(asked.roles),
-        asked.life,
-    )
-    assert given == (
-        claims.name, claims.region, claims.tier, claims.jurisdiction, claims.roles, claims.life_s,
-    )  # fmt: skip
+    given = (asked.name, asked.region, asked.tier, asked.jurisdiction, tuple(asked.roles), asked.life)
+    assert given == (claims.name, claims.region, claims.tier, claims.jurisdiction, claims.roles, claims.life_s)
 
 
 @pytest.mark.parametrize(
@@ -57,7 +41,7 @@ def test_the_token_is_for_the_same_place() -> None:
         (None, "systemctl stop atoll; {}; atoll join TOKEN; systemctl start atoll"),
         (Path("/a b"), "atoll stop {0}; {{}}; atoll join TOKEN {0}; atoll run {0}".format("--config '/a b'")),
     ],
-)  # fmt: skip
+)
 def test_the_commands_mean_this_very_site(config: Path | None, expected: str) -> None:
     moved = "mv /var/lib/atoll /var/lib/atoll.old"
     assert join_commands(Path("/var/lib/atoll"), config) == expected.format(moved)

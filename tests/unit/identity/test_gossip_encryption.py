@@ -34,14 +34,7 @@ class World:
         self.epochs = dict.fromkeys(self.keys, 1)
 
     def sealer(self, me: Member, boot_epoch: int = 1) -> Sealer:
-        return Sealer(
-            me.site,
-            me.gossip,
-            boot_epoch,
-            self.keys.get,
-            lambda s: self.epochs.get(s, 0),
-            self.resolve,
-        )
+        return Sealer(me.site, me.gossip, boot_epoch, self.keys.get, lambda s: self.epochs.get(s, 0), self.resolve)
 
     def resolve(self, short_id: bytes) -> SiteId | None:
         return next((site for site in self.keys if site.startswith(short_id)), None)
@@ -145,9 +138,7 @@ def test_a_forged_counter_does_not_move_the_window() -> None:
     assert berta.open(second)[1] == b"2"
 
 
-def test_no_nonce_is_used_twice_even_when_all_derived_keys_are_forgotten(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_no_nonce_is_used_twice_even_when_all_derived_keys_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(gossip_encryption, "LINKS_MAX", 1)
     _, anna, _ = pair()
     packets = [anna.seal(m.site, b"x") for _ in range(50) for m in (BERTA, CARLA)]
@@ -241,9 +232,7 @@ def test_two_copies_of_one_boot_do_not_repeat_a_nonce() -> None:
     berta = world.sealer(BERTA)
     packets = []
     for start in (0, 2**40, COUNTER_START_MAX - 1):
-        copy = Sealer(
-            ANNA.site, ANNA.gossip, 1, world.keys.get, lambda _: 1, world.resolve, counter=start
-        )
+        copy = Sealer(ANNA.site, ANNA.gossip, 1, world.keys.get, lambda _: 1, world.resolve, counter=start)
         packets.append(copy.seal(BERTA.site, b"hello"))
     nonces = {packet[9:21] for packet in packets}
     assert len(nonces) == len(packets)

@@ -71,9 +71,7 @@ def test_no_signed_part_can_be_changed() -> None:
         replace(JOB, publish="a b"),
     ],
 )
-def test_a_name_that_is_none_is_neither_signed_nor_accepted(
-    body: Body, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_name_that_is_none_is_neither_signed_nor_accepted(body: Body, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(Malformed):
         sign_document(CLUSTER.admin, STAMP, body)
     with monkeypatch.context() as careless:

@@ -6,17 +6,8 @@ import pytest
 from cluster_of_keys import NOW, Cluster
 
 from agent.foundation.errors import Malformed, Refused
-from agent.identity.certificates import (
-    IssuerKey,
-    issue_site,
-    key_id,
-    verify_passport,
-)
-from agent.identity.issuer_certification import (
-    certify_request,
-    check_issuer_request,
-    make_issuer_request,
-)
+from agent.identity.certificates import IssuerKey, issue_site, key_id, verify_passport
+from agent.identity.issuer_certification import certify_request, check_issuer_request, make_issuer_request
 from agent.identity.trust_log_entries import RemoveIssuer
 from agent.identity.trust_log_signing import sign_entry, sign_revocation
 from agent.wire.membership_records import Passport

@@ -40,9 +40,7 @@ GOSSIP_KEY = X25519PrivateKey.from_private_bytes(CLUSTER.entropy(32))
 
 
 def minted(
-    ttl_s: float = 3600.0,
-    vocabulary: tuple[str, ...] = (),
-    seeds: tuple[tuple[str, int], ...] = SEEDS,
+    ttl_s: float = 3600.0, vocabulary: tuple[str, ...] = (), seeds: tuple[tuple[str, int], ...] = SEEDS
 ) -> tuple[str, TokenRow]:
     return create_token(
         cluster=CLUSTER.id,
@@ -86,9 +84,7 @@ def test_a_token_becomes_a_membership_with_exactly_the_claims_it_was_minted_for(
     reply = unpack(JoinReply, pack(reply))
     identity, log = accept_reply(token, unpack(JoinRequest, pack(request)), reply, NOW)
     assert identity.site == site_id(SITE_KEY.public_key())
-    assert identity.claims == CLUSTER.claims(
-        "edge-7", gossip_key=GOSSIP_KEY.public_key().public_bytes_raw()
-    )
+    assert identity.claims == CLUSTER.claims("edge-7", gossip_key=GOSSIP_KEY.public_key().public_bytes_raw())
     assert list(log.admins().values()) == [CLUSTER.admin.public_key()]
 
 
@@ -198,9 +194,7 @@ def test_a_revoked_key_cannot_join_again_and_an_unknown_token_is_told() -> None:
         ({"seeds": SEEDS * 5}, "5 seed addresses"),
     ],
 )
-def test_a_token_that_cannot_be_used_is_not_minted(
-    arguments: dict[str, object], message: str
-) -> None:
+def test_a_token_that_cannot_be_used_is_not_minted(arguments: dict[str, object], message: str) -> None:
     with pytest.raises(UsageError, match=message):
         minted(**arguments)  # type: ignore[arg-type]
 
@@ -223,9 +217,7 @@ def test_blanks_and_line_breaks_of_a_copy_do_not_matter() -> None:
 
 
 @given(st.data())
-def test_a_token_with_any_character_changed_or_cut_off_is_told_from_a_wrong_one(
-    data: st.DataObject,
-) -> None:
+def test_a_token_with_any_character_changed_or_cut_off_is_told_from_a_wrong_one(data: st.DataObject) -> None:
     text, _ = minted()
     position = data.draw(st.integers(0, len(text) - 1))
     character = data.draw(st.characters(codec="utf-8"))
@@ -289,9 +281,18 @@ def test_the_joiner_learns_at_once_if_its_key_is_revoked() -> None:
 
 def test_the_life_of_certificates_is_the_tokens_and_bounded() -> None:
     granted = create_token(
-        cluster=CLUSTER.id, issuer=HUB.site, name="edge-7", region="north", tier="edge",
-        jurisdiction="DE", roles=(), seeds=SEEDS, entropy=CLUSTER.entropy, now=NOW, life_s=3600,
-    )  # fmt: skip
+        cluster=CLUSTER.id,
+        issuer=HUB.site,
+        name="edge-7",
+        region="north",
+        tier="edge",
+        jurisdiction="DE",
+        roles=(),
+        seeds=SEEDS,
+        entropy=CLUSTER.entropy,
+        now=NOW,
+        life_s=3600,
+    )
     text, row = granted
     request = make_request(decode_token(text), SITE_KEY, GOSSIP_KEY)
     _, claims = redeem(unpack(TokenRow, pack(row)), request, NOW)
@@ -300,10 +301,18 @@ def test_the_life_of_certificates_is_the_tokens_and_bounded() -> None:
     for life_s in (1, 15 * 86_400):
         with pytest.raises(UsageError, match="certificates that live"):
             create_token(
-                cluster=CLUSTER.id, issuer=HUB.site, name="edge-7", region="north", tier="edge",
-                jurisdiction="DE", roles=(), seeds=SEEDS, entropy=CLUSTER.entropy, now=NOW,
+                cluster=CLUSTER.id,
+                issuer=HUB.site,
+                name="edge-7",
+                region="north",
+                tier="edge",
+                jurisdiction="DE",
+                roles=(),
+                seeds=SEEDS,
+                entropy=CLUSTER.entropy,
+                now=NOW,
                 life_s=life_s,
-            )  # fmt: skip
+            )
 
 
 def test_a_retired_key_cannot_redeem_its_token_again() -> None:

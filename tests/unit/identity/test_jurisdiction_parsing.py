@@ -10,25 +10,18 @@ ZONES = zones_of(("de", "plant-7"), (Group("EU", ("DE", "at")),))
 
 
 def test_codes_are_taken_in_any_case() -> None:
-    assert [parse_jurisdiction(text) for text in ("de", "De", "DE", "fr")] == [
-        "DE",
-        "DE",
-        "DE",
-        "FR",
-    ]
+    assert [parse_jurisdiction(text) for text in ("de", "De", "DE", "fr")] == ["DE", "DE", "DE", "FR"]
 
 
 def test_zones_are_taken_as_the_trust_log_spells_them() -> None:
     assert ZONES == ("de", "plant-7", "EU", "DE", "at")
-    assert [parse_jurisdiction(text, ZONES) for text in ("DE", "Plant-7", "eu", "AT")] == [
-        "DE", "plant-7", "EU", "at",
-    ]  # fmt: skip
+    assert [parse_jurisdiction(text, ZONES) for text in ("DE", "Plant-7", "eu", "AT")] == ["DE", "plant-7", "EU", "at"]
 
 
 @pytest.mark.parametrize(
     ("text", "nearest"),
     [("Germany", "DE"), ("UK", "GB"), ("Grmany", "DE"), ("plant7", "plant-7"), ("XX", "atoll trust")],
-)  # fmt: skip
+)
 def test_anything_else_is_refused_with_the_nearest(text: str, nearest: str) -> None:
     with pytest.raises(UsageError, match="is not a jurisdiction") as caught:
         parse_jurisdiction(text, ZONES)

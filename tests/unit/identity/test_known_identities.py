@@ -26,9 +26,7 @@ def roll_of(cluster: Cluster) -> tuple[KnownIdentities, TrustLog]:
 def renewed(cluster: Cluster, member: Member, days: int) -> Passport:
     gossip = X25519PrivateKey.from_private_bytes(cluster.entropy(32)).public_key()
     claims = replace(member.claims, gossip_key=gossip.public_bytes_raw())
-    leaf = issue_site(
-        cluster.issuer, member.private.public_key(), claims, NOW + timedelta(days=days)
-    )
+    leaf = issue_site(cluster.issuer, member.private.public_key(), claims, NOW + timedelta(days=days))
     return Passport((leaf, cluster.issuer.certificate))
 
 
@@ -113,9 +111,7 @@ def test_a_revoked_site_is_gone_at_once_and_its_passport_no_longer_enters() -> N
         identities.admit(member.passport, NOW)
 
 
-def test_removing_an_issuer_removes_its_sites_and_a_passport_of_another_issuer_restores_one() -> (
-    None
-):
+def test_removing_an_issuer_removes_its_sites_and_a_passport_of_another_issuer_restores_one() -> None:
     cluster = Cluster()
     identities, log = roll_of(cluster)
     second = make_issuer(cluster.root, cluster.entropy, NOW)
@@ -127,9 +123,7 @@ def test_removing_an_issuer_removes_its_sites_and_a_passport_of_another_issuer_r
     assert identities.get(member.site) is not None
 
 
-def test_a_full_roll_makes_room_by_forgetting_a_revoked_site_only(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_full_roll_makes_room_by_forgetting_a_revoked_site_only(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(known_identities, "MEMBERS_MAX", 2)
     cluster = Cluster()
     identities, log = roll_of(cluster)

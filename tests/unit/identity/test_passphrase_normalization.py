@@ -18,12 +18,17 @@ def test_one_passphrase_has_one_plain_form(given: str) -> None:
 
 @pytest.mark.parametrize(
     "locked",
-    [f"\ufeff{TEXT}", f"{TEXT} ", f"{TEXT}  ", f"{TEXT}\t", f"\ufeff{TEXT} ",
-     unicodedata.normalize("NFD", TEXT), "".join(f"{one}\0" for one in TEXT)],
-)  # fmt: skip
-def test_a_key_locked_with_what_stood_in_a_file_opens_with_the_passphrase_itself(
-    locked: str,
-) -> None:
+    [
+        f"\ufeff{TEXT}",
+        f"{TEXT} ",
+        f"{TEXT}  ",
+        f"{TEXT}\t",
+        f"\ufeff{TEXT} ",
+        unicodedata.normalize("NFD", TEXT),
+        "".join(f"{one}\0" for one in TEXT),
+    ],
+)
+def test_a_key_locked_with_what_stood_in_a_file_opens_with_the_passphrase_itself(locked: str) -> None:
     assert locked in candidates(TEXT)
     assert candidates(locked)[0] == normalized(locked)
 

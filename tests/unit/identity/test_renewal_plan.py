@@ -36,22 +36,22 @@ START = 1000.0
 
 def identity(days: float = 0.0, life_s: int = 0) -> Identity:
     claims = CLUSTER.claims("edge", life_s=life_s)
-    return read_passport(
-        CLUSTER.certified(EDGE, claims, NOW + timedelta(days=days)), CLUSTER.root.certificate
-    )
+    return read_passport(CLUSTER.certified(EDGE, claims, NOW + timedelta(days=days)), CLUSTER.root.certificate)
 
 
 def candidate(number: int, *, issuer: bool = True, alive: bool = True) -> RenewalAddress:
-    return RenewalAddress(
-        Endpoint(f"10.0.0.{number}", 7411, 7412), SiteId(bytes([number]) * 32), issuer, alive
-    )
+    return RenewalAddress(Endpoint(f"10.0.0.{number}", 7411, 7412), SiteId(bytes([number]) * 32), issuer, alive)
 
 
 def plan(*candidates: RenewalAddress, is_issuer: bool = False, seed: int = 1) -> RenewalPlan:
     return RenewalPlan(
-        identity(), candidates=lambda: candidates, may_certify=lambda: is_issuer, rng=Random(seed), now=START,
+        identity(),
+        candidates=lambda: candidates,
+        may_certify=lambda: is_issuer,
+        rng=Random(seed),
+        now=START,
         wall_offset_s=OFFSET_S,
-    )  # fmt: skip
+    )
 
 
 def asked(effects: list[PlanEffect]) -> RenewalAddress:
@@ -80,9 +80,13 @@ def test_it_is_due_after_a_third_of_its_life_with_jitter() -> None:
 
 def test_a_shorter_life_is_renewed_sooner() -> None:
     machine = RenewalPlan(
-        identity(life_s=60), candidates=lambda: (), may_certify=lambda: False, rng=Random(1), now=START,
+        identity(life_s=60),
+        candidates=lambda: (),
+        may_certify=lambda: False,
+        rng=Random(1),
+        now=START,
         wall_offset_s=OFFSET_S,
-    )  # fmt: skip
+    )
     assert START + 20 <= machine.wake_at() <= START + 25
 
 
@@ -96,9 +100,14 @@ def test_a_clock_that_is_set_moves_the_plan() -> None:
 def test_a_certificate_made_by_a_clock_that_was_ahead_is_replaced_at_once() -> None:
     def early(*, do_others_hold: bool) -> RenewalPlan:
         return RenewalPlan(
-            identity(days=40), candidates=lambda: (), may_certify=lambda: True, rng=Random(1), now=START,
-            wall_offset_s=OFFSET_S, are_others_valid=lambda: do_others_hold,
-        )  # fmt: skip
+            identity(days=40),
+            candidates=lambda: (),
+            may_certify=lambda: True,
+            rng=Random(1),
+            now=START,
+            wall_offset_s=OFFSET_S,
+            are_others_valid=lambda: do_others_hold,
+        )
 
     assert early(do_others_hold=True).step(Woke(), START) == [CertifyMyself()]
     assert early(do_others_hold=False).step(Woke(), START) == [], "the clock here is behind"
@@ -123,9 +132,7 @@ def test_whom_a_member_names_is_asked_next() -> None:
     member, unknown = candidate(1, issuer=False), candidate(9)
     machine = plan(member, candidate(2, issuer=False))
     first = asked(machine.step(Woke(), START + 6 * DAY_S))
-    assert (
-        asked(machine.step(RenewalRefused(first, "no issuer here", (unknown,)), START)) == unknown
-    )
+    assert asked(machine.step(RenewalRefused(first, "no issuer here", (unknown,)), START)) == unknown
 
 
 def test_a_success_plans_the_next_one_from_the_new_certificate() -> None:
@@ -182,9 +189,7 @@ def test_the_operator_need_not_wait() -> None:
     machine = plan(candidate(1))
     assert asked(machine.step(Wanted(), START)) == candidate(1)
     assert machine.step(Wanted(), START) == []  # the round under way answers both
-    assert machine.step(RenewalRefused(candidate(1), "it is down"), START) == [
-        RoundEnded("10.0.0.1:7411: it is down")
-    ]
+    assert machine.step(RenewalRefused(candidate(1), "it is down"), START) == [RoundEnded("10.0.0.1:7411: it is down")]
 
 
 def test_a_site_with_an_issuer_key_certifies_itself_and_asks_nobody() -> None:
@@ -193,9 +198,7 @@ def test_a_site_with_an_issuer_key_certifies_itself_and_asks_nobody() -> None:
     due = machine.wake_at()
     assert machine.step(Woke(), due) == [CertifyMyself()]
     now = NOW + timedelta(seconds=due - START)
-    told = read_passport(
-        Passport(renew_myself(CLUSTER.issuer, identity(), now)), CLUSTER.root.certificate
-    )
+    told = read_passport(Passport(renew_myself(CLUSTER.issuer, identity(), now)), CLUSTER.root.certificate)
     machine.step(Granted(told), due)
     later = machine.wake_at()
     assert later > due + 4 * DAY_S

@@ -30,9 +30,7 @@ ROOT = CLUSTER.root.certificate
 
 
 def asked(days: float = 5.0) -> RenewalRequest:
-    return make_renewal(
-        HUB.site, EDGE.passport, EDGE.private, EDGE.gossip, NOW + timedelta(days=days)
-    )
+    return make_renewal(HUB.site, EDGE.passport, EDGE.private, EDGE.gossip, NOW + timedelta(days=days))
 
 
 def test_any_issuer_renews_with_the_same_claims() -> None:

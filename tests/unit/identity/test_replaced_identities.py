@@ -138,8 +138,6 @@ def test_renewed_passports_are_told_once() -> None:
     site = joined("edge")
     identities = roll_with(CLUSTER.log(), site)
     assert identities.take_renewed() == frozenset()
-    identities.admit(
-        CLUSTER.certified(site, site.claims, NOW + timedelta(hours=1)), NOW + timedelta(hours=1)
-    )
+    identities.admit(CLUSTER.certified(site, site.claims, NOW + timedelta(hours=1)), NOW + timedelta(hours=1))
     assert identities.take_renewed() == {site.site}
     assert identities.take_renewed() == frozenset()

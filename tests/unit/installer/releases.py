@@ -23,9 +23,15 @@ class Releases:
 
     def __init__(self, folder: Path) -> None:
         self.founded = keystore.found_cluster(
-            folder / "identity", name="one", region="r", tier="edge", jurisdiction="DE", roles=(),
-            passphrase=PASSPHRASE, now=datetime.now(UTC),
-        )  # fmt: skip
+            folder / "identity",
+            name="one",
+            region="r",
+            tier="edge",
+            jurisdiction="DE",
+            roles=(),
+            passphrase=PASSPHRASE,
+            now=datetime.now(UTC),
+        )
         self.admin = keystore.load_admin(self.founded.admin_key)
         self.root = self.founded.keys.root
         self.trust = self.founded.keys.trust
@@ -41,11 +47,7 @@ def package(version: str, program: bytes = b"#!/bin/sh\n") -> bytes:
     target = io.BytesIO()
     entry = PackedFile("bin/atoll", 0o755, 7)
     write_archive(
-        target,
-        [
-            (entry, io.BytesIO(program)),
-            (PackedFile("VERSION", 0o644, 7), io.BytesIO(version.encode())),
-        ],
+        target, [(entry, io.BytesIO(program)), (PackedFile("VERSION", 0o644, 7), io.BytesIO(version.encode()))]
     )
     return target.getvalue()
 

@@ -15,13 +15,7 @@ from releases import Releases, package, release
 from agent.config.read import parse
 from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
-from agent.drivers.system.installer_files import (
-    HEALTH,
-    ORDER,
-    OrderFiles,
-    folder_of_orders,
-    read_journal,
-)
+from agent.drivers.system.installer_files import HEALTH, ORDER, OrderFiles, folder_of_orders, read_journal
 from agent.installer import installer
 from agent.installer.installer import Installer
 from agent.installer.version_folders import VersionFolders
@@ -76,14 +70,10 @@ class Machine:
     def run(self, order: object = None) -> Phase:
         if order is not None:
             self.service.agent.order(order)
-        Installer(
-            self.settings, self.folder / "opt", self.folder / "identity/root.pem", self.service, Impatient
-        ).run()  # fmt: skip
+        Installer(self.settings, self.folder / "opt", self.folder / "identity/root.pem", self.service, Impatient).run()
         return self.journal().phase
 
-    def upgrade(
-        self, version: str, data: bytes | None = None, **changes: object
-    ) -> tuple[Release, Phase]:
+    def upgrade(self, version: str, data: bytes | None = None, **changes: object) -> tuple[Release, Phase]:
         content = package(version) if data is None else data
         one, manifest = release(version, content, **changes)
         blobs = self.settings.blobs_dir / "data"
@@ -143,12 +133,7 @@ def test_what_a_killed_installer_has_left_does_no_harm(machine: Machine) -> None
         (root / name).write_text("half of it")
     assert machine.upgrade("1.1.0")[1] is Phase.KEPT
     assert (root / "current/VERSION").read_text() == "1.1.0"
-    assert sorted(one.name for one in root.iterdir()) == [
-        "current",
-        "proven",
-        "upgrade.journal",
-        "versions",
-    ]
+    assert sorted(one.name for one in root.iterdir()) == ["current", "proven", "upgrade.journal", "versions"]
 
 
 def test_an_installer_that_was_killed_while_it_unpacked_goes_on(
@@ -197,8 +182,7 @@ def test_a_version_that_does_not_get_well_is_taken_back(machine: Machine) -> Non
 
 
 @pytest.mark.parametrize(
-    ("failure", "told"),
-    [('{"at": 1, "text": "no profiles"}', "s: no profiles"), ("[]", "not reported")],
+    ("failure", "told"), [('{"at": 1, "text": "no profiles"}', "s: no profiles"), ("[]", "not reported")]
 )
 def test_it_tells_why_the_agent_does_not_start(machine: Machine, failure: str, told: str) -> None:
     machine.service.failure = failure
@@ -223,9 +207,7 @@ def test_an_order_does_not_wait_for_the_end_of_an_observation(machine: Machine) 
     assert machine.upgrade("1.1.0")[1] is Phase.KEPT
 
 
-def test_a_refused_order_does_not_end_the_observation_of_the_present_version(
-    machine: Machine,
-) -> None:
+def test_a_refused_order_does_not_end_the_observation_of_the_present_version(machine: Machine) -> None:
     def crashing() -> Iterator[int]:
         yield 0
         machine.service.agent.order(machine.signed.order(*release("0.9.0")))
@@ -246,13 +228,13 @@ def test_an_order_to_give_a_version_up_may_come_twice(machine: Machine) -> None:
 
 
 def consenting(machine: Machine, consent: str) -> None:
-    text = f'[site]\nstate_dir = "{machine.settings.state_dir}"\n[upgrades]\nneeds_consent = true\nconsent = "{consent}"\n'
+    text = (
+        f'[site]\nstate_dir = "{machine.settings.state_dir}"\n[upgrades]\nneeds_consent = true\nconsent = "{consent}"\n'
+    )
     machine.settings = parse(text)
 
 
-def test_a_site_that_keeps_upgrades_to_itself_takes_only_the_package_that_its_file_names(
-    machine: Machine,
-) -> None:
+def test_a_site_that_keeps_upgrades_to_itself_takes_only_the_package_that_its_file_names(machine: Machine) -> None:
     good, attempts = package("1.1.0"), (Rollout(attempt=one, waves=()) for one in count(1))
     digest = release("1.1.0", good)[0].builds[0].manifest.hex()
     consenting(machine, "")
@@ -286,9 +268,7 @@ def test_the_agent_may_send_it_back_and_an_admin_too(machine: Machine) -> None:
 
 
 @pytest.mark.parametrize("failure", ["", "too slow"])
-def test_a_version_that_a_package_has_removed_does_not_come_back(
-    machine: Machine, failure: str
-) -> None:
+def test_a_version_that_a_package_has_removed_does_not_come_back(machine: Machine, failure: str) -> None:
     one, _ = machine.upgrade("1.1.0")
     machine.install_by_hand("1.1.0")
     back = one if failure else release("1.1.0", is_withdrawn=True)[0]
@@ -299,9 +279,7 @@ def test_a_version_that_a_package_has_removed_does_not_come_back(
 
 @pytest.mark.parametrize("phase", [Phase.SWITCHING, Phase.TRYING, Phase.RETURNING])
 @pytest.mark.parametrize("version", ["1.0.0", "1.1.0", "1.2.0"])
-def test_a_package_installed_by_hand_ends_what_was_under_way(
-    machine: Machine, phase: Phase, version: str
-) -> None:
+def test_a_package_installed_by_hand_ends_what_was_under_way(machine: Machine, phase: Phase, version: str) -> None:
     journal = Journal(b"attempt", phase, "1.1.0", "1.0.0", signed_ms=7, removed=(bytes(32),))
     VersionFolders(machine.folder / "opt").store(StoreJournal(journal))
     machine.install_by_hand(version)
@@ -334,12 +312,7 @@ def test_what_the_agent_leaves_there_neither_blocks_nor_harms(machine: Machine) 
     orders.mkdir()
     other = machine.folder / "other"
     other.write_text("not an order")
-    for make in (
-        os.mkfifo,
-        lambda path: path.symlink_to(other),
-        lambda path: path.write_bytes(b"junk"),
-        Path.touch,
-    ):
+    for make in (os.mkfifo, lambda path: path.symlink_to(other), lambda path: path.write_bytes(b"junk"), Path.touch):
         make(orders / ORDER)
         done = threading.Thread(target=machine.run)
         done.start()

@@ -28,16 +28,8 @@ def signed(tmp_path_factory: pytest.TempPathFactory) -> Releases:
     return Releases(tmp_path_factory.mktemp("cluster"))
 
 
-def check(
-    signed: Releases, order: InstallerOrder, journal: Journal | None = None, **more: Any
-) -> Any:
-    given = {
-        "root": signed.root,
-        "site": "one",
-        "present": "1.1.0",
-        "machine": MACHINE,
-        "wall_s": 5000.0,
-    }
+def check(signed: Releases, order: InstallerOrder, journal: Journal | None = None, **more: Any) -> Any:
+    given = {"root": signed.root, "site": "one", "present": "1.1.0", "machine": MACHINE, "wall_s": 5000.0}
     return check_order(order, journal=journal or Journal(), **{**given, **more})
 
 
@@ -53,12 +45,8 @@ def test_a_newer_version_signed_by_an_admin_is_installed_once(signed: Releases) 
         check(signed, order, replace(done, attempt=b"another", signed_ms=found.signed_ms + 1))
 
 
-@pytest.mark.parametrize(
-    "version", ["1.1.0", "1.0.9", "1.1.0rc1", "0.9", "..", "2.0/../x", "current"]
-)
-def test_no_older_version_and_no_path_replaces_the_present_one(
-    signed: Releases, version: str
-) -> None:
+@pytest.mark.parametrize("version", ["1.1.0", "1.0.9", "1.1.0rc1", "0.9", "..", "2.0/../x", "current"])
+def test_no_older_version_and_no_path_replaces_the_present_one(signed: Releases, version: str) -> None:
     one, manifest = release("1.2.0", package("1.2.0"))
     with pytest.raises(AtollError):
         check(signed, signed.order(replace(one, version=version), manifest))

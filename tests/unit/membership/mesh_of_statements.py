@@ -54,7 +54,5 @@ def signed(statement: SiteRecord | Accusation) -> Signed:
     return Signed(body, signature(speaker, body))
 
 
-def accusation(
-    accuser: str, subject: str, incarnation: int = BOOT, *, is_refused: bool = False
-) -> Accusation:
+def accusation(accuser: str, subject: str, incarnation: int = BOOT, *, is_refused: bool = False) -> Accusation:
     return Accusation(site(accuser), site(subject), incarnation, is_refused)

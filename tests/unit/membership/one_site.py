@@ -7,15 +7,7 @@ from mesh_of_statements import Notary, record, signed, site
 
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import Woke
-from agent.membership.events import (
-    Heard,
-    Introduced,
-    SendGossip,
-    SwimEffect,
-    SwimEvent,
-    SyncEnded,
-    SyncWith,
-)
+from agent.membership.events import Heard, Introduced, SendGossip, SwimEffect, SwimEvent, SyncEnded, SyncWith
 from agent.membership.settings import Settings
 from agent.membership.swim import Swim
 from agent.wire.gossip import Ack, Gossip, Ping
@@ -29,14 +21,7 @@ class OneSite:
 
     settings = Settings.lan()
 
-    def __init__(
-        self,
-        members: str = "abcd",
-        *,
-        joined: bool = True,
-        strangers: str = "",
-        silent: str = "",
-    ) -> None:
+    def __init__(self, members: str = "abcd", *, joined: bool = True, strangers: str = "", silent: str = "") -> None:
         self.now = 100.0
         self.names = {site(name): name for name in members}
         self.silent = set(silent)
@@ -44,13 +29,7 @@ class OneSite:
         """Members that answer calls over TCP, but whose datagrams do not come back."""
         self.effects: list[SwimEffect] = []
         self.signer = Notary(site("me"), tuple(site(name) for name in strangers))
-        self.swim = Swim(
-            record=record("me"),
-            signer=self.signer,
-            settings=self.settings,
-            rng=Random(5),
-            now=self.now,
-        )
+        self.swim = Swim(record=record("me"), signer=self.signer, settings=self.settings, rng=Random(5), now=self.now)
         if members:
             self.step(Introduced(tuple(signed(record(name)) for name in members)))
         if joined and members:

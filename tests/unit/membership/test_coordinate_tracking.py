@@ -7,12 +7,7 @@ import pytest
 from mesh_of_statements import BOOT, Notary, record, signed, site
 from one_site import OneSite
 
-from agent.membership.coordinate_tracking import (
-    FRESH_S,
-    PUBLISH_S_MAX,
-    REMEMBER_S,
-    CoordinateTracker,
-)
+from agent.membership.coordinate_tracking import FRESH_S, PUBLISH_S_MAX, REMEMBER_S, CoordinateTracker
 from agent.membership.coordinates import Coordinate
 from agent.membership.events import (
     Heard,
@@ -42,13 +37,10 @@ class Rig:
 
     def __init__(self, coordinate: bytes = b"") -> None:
         self.out: list[SwimEffect] = []
-        self.own = OwnRecord(
-            record("me", coordinate=coordinate), Notary(site("me")), Settings.lan(), 0.0
-        )
+        self.own = OwnRecord(record("me", coordinate=coordinate), Notary(site("me")), Settings.lan(), 0.0)
         self.where = CoordinateTracker(
-            me=site("me"), own=self.own, settings=Settings.lan(), rng=Random(1),
-            out=self.out, now=0.0,
-        )  # fmt: skip
+            me=site("me"), own=self.own, settings=Settings.lan(), rng=Random(1), out=self.out, now=0.0
+        )
         told = record("a")
         self.peer = Peer(site("a"), told, signed(told), "alive", 0.0, 0.0)
         self.now = 0.0

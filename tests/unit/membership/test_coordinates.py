@@ -24,16 +24,12 @@ from agent.membership.coordinates import (
 )
 
 
-def at(
-    *place: float, height_s: float = 0.001, adjustment_s: float = 0.0, error: float = 0.1
-) -> Coordinate:
+def at(*place: float, height_s: float = 0.001, adjustment_s: float = 0.0, error: float = 0.1) -> Coordinate:
     padded = (*place, *(0.0 for _ in range(DIMENSIONS - len(place))))
     return Coordinate(padded, height_s, adjustment_s, error)
 
 
-def converged(
-    trips: dict[tuple[int, int], float], rounds: int = 300, seed: int = 1
-) -> list[Position]:
+def converged(trips: dict[tuple[int, int], float], rounds: int = 300, seed: int = 1) -> list[Position]:
     """Sites that measure each other in turn, without noise."""
     sites = 1 + max(a for a, _ in trips)
     rng = Random(seed)
@@ -81,10 +77,7 @@ def test_sites_in_a_plane_with_access_links_are_found_by_their_round_trips() -> 
     places = [(rng.uniform(0, 0.06), rng.uniform(0, 0.04)) for _ in range(8)]
     links = [rng.uniform(0.0005, 0.006) for _ in places]
     trips = {
-        (a, b): math.dist(places[a], places[b]) + links[a] + links[b]
-        for a in range(8)
-        for b in range(8)
-        if a != b
+        (a, b): math.dist(places[a], places[b]) + links[a] + links[b] for a in range(8) for b in range(8) if a != b
     }
     assert worst_error(trips, converged(trips)) < 0.15
 
@@ -225,11 +218,7 @@ def test_one_liar_among_honest_sites_does_not_spoil_the_honest_distances() -> No
 
 @given(
     claims=st.lists(
-        st.tuples(
-            st.binary(min_size=COORDINATE_BYTES, max_size=COORDINATE_BYTES),
-            st.floats(1e-6, 10.0),
-        ),
-        max_size=40,
+        st.tuples(st.binary(min_size=COORDINATE_BYTES, max_size=COORDINATE_BYTES), st.floats(1e-6, 10.0)), max_size=40
     )
 )
 def test_whatever_others_claim_our_place_stays_sound(claims: list[tuple[bytes, float]]) -> None:

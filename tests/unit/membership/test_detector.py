@@ -8,11 +8,7 @@ from agent.wire.membership_records import Accusation
 
 
 def pings_to(one: OneSite, name: str) -> list[int]:
-    return [
-        e.message.number
-        for e in one.made(SendGossip)
-        if e.target == site(name) and isinstance(e.message, Ping)
-    ]
+    return [e.message.number for e in one.made(SendGossip) if e.target == site(name) and isinstance(e.message, Ping)]
 
 
 def until_indirect(one: OneSite, target: str) -> list[SendGossip]:
@@ -22,9 +18,7 @@ def until_indirect(one: OneSite, target: str) -> list[SendGossip]:
     """
     for _ in range(700):
         asked = [
-            e
-            for e in one.made(SendGossip)
-            if isinstance(e.message, PingRequest) and e.message.subject == site(target)
+            e for e in one.made(SendGossip) if isinstance(e.message, PingRequest) and e.message.subject == site(target)
         ]
         if asked:
             return asked

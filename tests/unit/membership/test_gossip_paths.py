@@ -182,9 +182,7 @@ def test_udp_does_not_count_as_blocked_because_this_process_was_too_slow_to_hear
     ],
     ids=["cut off", "answers calls", "known before", "has restarted"],
 )
-def test_in_a_large_cluster_only_a_member_that_answers_calls_shows_that_udp_is_blocked(
-    before, after, is_blocked
-):
+def test_in_a_large_cluster_only_a_member_that_answers_calls_shows_that_udp_is_blocked(before, after, is_blocked):
     known = members(*HUBS[1:], *(hub(str(number), 10 + number) for number in range(20)))
     paths = GossipPaths(lambda: HUBS[0], known)
     paths.versions = frozenset((4,))

@@ -77,7 +77,7 @@ def test_a_failed_home_is_replaced_at_once():
 
 @pytest.mark.parametrize(
     ("connected", "is_metered", "most_s"), [((), False, 4), ((A,), False, 60), ((), True, 60), ((A,), True, 900)]
-)  # fmt: skip
+)
 def test_pauses_between_attempts_grow_and_stay_short_without_a_home(connected, is_metered, most_s):
     two = [relay("a", 10), relay("b", 20)]
     selection, _ = at_home(*two, is_metered=is_metered)
@@ -97,9 +97,7 @@ def test_pauses_between_attempts_grow_and_stay_short_without_a_home(connected, i
 
 def update(selection, record, connected, now, *, is_blocked=False):
     paths = SimpleNamespace(is_udp_blocked=lambda _: is_blocked, lacks_ipv4=lambda: False)
-    return selection.update(
-        record, paths, lambda _: [relay("a", 10), relay("b", 20)], connected, now
-    )
+    return selection.update(record, paths, lambda _: [relay("a", 10), relay("b", 20)], connected, now)
 
 
 def test_the_record_names_the_connected_homes_and_keeps_the_last_ones():

@@ -1,20 +1,12 @@
 import pytest
 
 from agent.foundation.private_addresses import is_private
-from agent.membership.member_addresses import (
-    addresses_of,
-    can_relay,
-    has_older,
-    is_off_limits,
-    is_reachable,
-)
+from agent.membership.member_addresses import addresses_of, can_relay, has_older, is_off_limits, is_reachable
 from agent.wire.membership_records import Address, Closed, Feature
 from tests.unit.membership.hubs_and_shops import HIDDEN, hub, members, shop
 
 
-@pytest.mark.parametrize(
-    "host", ["10.1.2.3", "172.31.0.1", "100.64.0.1", "192.0.0.4", "fd00::1", "::ffff:192.168.1.2"]
-)
+@pytest.mark.parametrize("host", ["10.1.2.3", "172.31.0.1", "100.64.0.1", "192.0.0.4", "fd00::1", "::ffff:192.168.1.2"])
 def test_addresses_of_lans_and_carriers_are_private(host):
     assert is_private(host)
 
@@ -28,10 +20,19 @@ def test_other_addresses_and_names_are_not_private(host):
 @pytest.mark.parametrize(
     "host",
     [
-        "127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1", "169.254.1.1", "::ffff:169.254.1.1", "fe80::1%eth0",
-        "0.0.0.0", "::", "::ffff:0.0.0.0", "224.0.0.1",
+        "127.0.0.1",
+        "127.9.9.9",
+        "::1",
+        "::ffff:127.0.0.1",
+        "169.254.1.1",
+        "::ffff:169.254.1.1",
+        "fe80::1%eth0",
+        "0.0.0.0",
+        "::",
+        "::ffff:0.0.0.0",
+        "224.0.0.1",
     ],
-)  # fmt: skip
+)
 def test_local_addresses_are_off_limits(host, own):
     assert is_off_limits(host, own)
 

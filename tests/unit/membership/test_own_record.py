@@ -8,15 +8,7 @@ from agent.membership.roster import Roster, StatementResult
 from agent.membership.settings import Settings
 from agent.wire import limits
 from agent.wire.limits import RUMOR_BYTES_MAX
-from agent.wire.membership_records import (
-    STATEMENTS,
-    Address,
-    Endpoint,
-    Gate,
-    RolloutProgress,
-    Served,
-    Stage,
-)
+from agent.wire.membership_records import STATEMENTS, Address, Endpoint, Gate, RolloutProgress, Served, Stage
 
 
 def own(serving: tuple[Served, ...] = ()) -> OwnRecord:
@@ -82,9 +74,7 @@ def test_run_times_wait_in_a_large_cluster_and_are_no_rumor() -> None:
     mine.change(LocalChanged(serving=()), 9000.0)
     mine.publish(mine.due_at)
     assert mine.move(b"place", 9001.0)
-    assert not is_quiet(first, mine.record), (
-        "a site that has missed the change between must pass it on"
-    )
+    assert not is_quiet(first, mine.record), "a site that has missed the change between must pass it on"
 
 
 def test_a_small_change_of_load_is_not_worth_a_record_for_older_sites() -> None:
@@ -119,9 +109,7 @@ def test_many_language_models_fit_without_their_times_for_each_token() -> None:
     """Longer records would be refused by all others."""
     models = [Served(bytes([n]) * 8, 10**8, False, 10**5, 10**6) for n in range(24)]
     most = 2**32 - 1
-    trials = tuple(
-        RolloutProgress(bytes([n]) * 8, Stage.TRYING, most, most, most) for n in range(6)
-    )
+    trials = tuple(RolloutProgress(bytes([n]) * 8, Stage.TRYING, most, most, most) for n in range(6))
     mine = own()
     for count, is_told in ((3, True), (24, False)):
         mine.change(LocalChanged(serving=tuple(models[:count]), trials=trials), 200.0)
@@ -158,20 +146,33 @@ def test_goodbye_is_the_newest_incarnation() -> None:
 def test_the_longest_record_fits_and_its_models_become_known(count) -> None:
     most = 2**32 - 1
     first = record(
-        "me", most << 30, endpoint=Endpoint("f" * 45, 65_535, 65_535), load=0.1, capacity=0.1, boot_epoch=most,
-        status="draining", coordinate=bytes(32), mark=bytes(8), closed=255, is_metered=True, sends_alerts=True,
-        features=65_535, incarnation=most << 30, minor=most,
+        "me",
+        most << 30,
+        endpoint=Endpoint("f" * 45, 65_535, 65_535),
+        load=0.1,
+        capacity=0.1,
+        boot_epoch=most,
+        status="draining",
+        coordinate=bytes(32),
+        mark=bytes(8),
+        closed=255,
+        is_metered=True,
+        sends_alerts=True,
+        features=65_535,
+        incarnation=most << 30,
+        minor=most,
         relay_in=("x" * limits.RELAY_PLACE_CHARS_MAX,) * limits.RELAY_PLACES_MAX,
-    )  # fmt: skip
+    )
     trial = RolloutProgress(bytes(8), Stage.TRYING, most, most, most, Gate.ERRORS, is_up=True)
     models = tuple(Served(n.to_bytes(8), 10**10, False, 10**5, 10**6) for n in range(count))
     mine = OwnRecord(first, Notary(site("me")), Settings.lan(), 0.0)
     other = Roster(site("other"), Notary(site("other")), Settings.lan(), [])
     longest = LocalChanged(
-        addresses=(Address("x" * 64, 65_535),) * limits.ADDRESSES_MAX, homes=(site("a"), site("b")),
+        addresses=(Address("x" * 64, 65_535),) * limits.ADDRESSES_MAX,
+        homes=(site("a"), site("b")),
         trials=(trial,) * limits.TRIALS_PER_RECORD_MAX,
         settings=bytes(limits.SETTINGS_PER_SITE_MAX * limits.SETTINGS_PROGRESS_BYTES),
-    )  # fmt: skip
+    )
     shortest = LocalChanged(addresses=(), homes=(), trials=())
     steps = [(longest, models), (longest, models[1:]), (shortest, models), (longest, models)]
     for change, serving in steps:

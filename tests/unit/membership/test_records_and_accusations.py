@@ -75,11 +75,7 @@ def test_whoever_still_accuses_the_dead_gets_our_evidence_again() -> None:
     one.effects.clear()
     one.hear("e", accusation("e", "a"))
     one.run(2)
-    assert {s.accuser for s in one.told() if isinstance(s, Accusation)} >= {
-        site("me"),
-        site("b"),
-        site("c"),
-    }
+    assert {s.accuser for s in one.told() if isinstance(s, Accusation)} >= {site("me"), site("b"), site("c")}
 
 
 def test_a_dead_member_that_pings_learns_why_and_comes_back_by_itself() -> None:
@@ -98,9 +94,7 @@ def test_a_dead_member_is_pinged_again_with_the_evidence() -> None:
     one = dead_a()
     one.effects.clear()
     one.run(30)
-    pings = [
-        e for e in one.made(SendGossip) if e.target == site("a") and isinstance(e.message, Ping)
-    ]
+    pings = [e for e in one.made(SendGossip) if e.target == site("a") and isinstance(e.message, Ping)]
     assert len(pings) >= 2
     assert all(ping.message.rumors for ping in pings)
 
@@ -121,9 +115,7 @@ def test_a_suspect_that_we_accuse_too_is_told_of_it_until_there_are_enough_of_us
     one.run(3)
     one.effects.clear()
     one.run(5)
-    pings = [
-        e for e in one.made(SendGossip) if e.target == site("a") and isinstance(e.message, Ping)
-    ]
+    pings = [e for e in one.made(SendGossip) if e.target == site("a") and isinstance(e.message, Ping)]
     assert len(pings) >= 3
     assert all(ping.message.rumors for ping in pings)
 

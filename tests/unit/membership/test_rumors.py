@@ -1,13 +1,7 @@
 from mesh_of_statements import site
 
 from agent.foundation.ids import SiteId
-from agent.membership.rumors import (
-    BUDGET_BYTES,
-    PER_PACKET_MAX,
-    DuplicateFilter,
-    Rumors,
-    wire_bytes,
-)
+from agent.membership.rumors import BUDGET_BYTES, PER_PACKET_MAX, DuplicateFilter, Rumors, wire_bytes
 from agent.wire.gossip import GOSSIP, Ack
 from agent.wire.limits import PACKET_BYTES_MAX
 from agent.wire.membership_records import Signed

@@ -85,9 +85,7 @@ def test_a_refusal_to_answer_ends_in_suspicion_and_a_signed_accusation() -> None
     assert one.state("a") == "suspect"
     claims = [s for s in one.told() if isinstance(s, Accusation)]
     assert claims
-    assert {(c.accuser, c.subject, c.incarnation) for c in claims} == {
-        (site("me"), site("a"), BOOT)
-    }
+    assert {(c.accuser, c.subject, c.incarnation) for c in claims} == {(site("me"), site("a"), BOOT)}
 
 
 def test_a_member_that_somebody_waits_for_is_probed_out_of_turn() -> None:
@@ -330,11 +328,7 @@ def test_heads_name_everybody_and_what_is_wanted_is_what_they_know_better() -> N
     one = OneSite("ab")
     heads = {head.site: head.sequence for head in one.swim.heads()}
     assert heads == {site("me"): BOOT, site("a"): BOOT, site("b"): BOOT}
-    theirs = (
-        MemberHead(site("a"), BOOT + 1),
-        MemberHead(site("b"), BOOT),
-        MemberHead(site("c"), 1),
-    )
+    theirs = (MemberHead(site("a"), BOOT + 1), MemberHead(site("b"), BOOT), MemberHead(site("c"), 1))
     assert one.swim.wanted(theirs) == (site("a"), site("c"))
 
 

@@ -48,16 +48,12 @@ def test_while_many_refute_accusations_are_neither_made_nor_passed_on():
     condemn(one, "a")
     keep_refuting(one, 30)
     assert {one.state(name) for name in OTHERS} == {"alive"}
-    assert not [
-        told for name in OTHERS for told in one.told(site(name)) if isinstance(told, Accusation)
-    ]
+    assert not [told for name in OTHERS for told in one.told(site(name)) if isinstance(told, Accusation)]
     one.run(60.0)
     assert {one.state(name) for name in OTHERS[40:60]} != {"alive"}
 
 
-@pytest.mark.parametrize(
-    ("homes", "lost", "state"), [("b", 30, "suspect"), ("", 30, "dead"), ("b", 5, "dead")]
-)
+@pytest.mark.parametrize(("homes", "lost", "state"), [("b", 30, "suspect"), ("", 30, "dead"), ("b", 5, "dead")])
 def test_a_guest_gets_longer_to_refute_while_much_of_the_cluster_is_suspected(homes, lost, state):
     one = large_cluster()
     one.hear("a", record("a", BOOT + 1, homes=tuple(map(site, homes))))

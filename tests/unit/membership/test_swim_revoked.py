@@ -16,9 +16,7 @@ def test_a_revoked_member_is_forgotten_and_sent_nothing_more() -> None:
     one.effects.clear()
     one.run(20)
     assert site("a") not in {effect.target for effect in one.made(SendGossip)}
-    assert all(
-        statement.site != site("a") for statement in one.told() if hasattr(statement, "site")
-    )
+    assert all(statement.site != site("a") for statement in one.told() if hasattr(statement, "site"))
 
 
 def test_a_suspect_and_a_dead_member_are_forgotten_with_their_evidence() -> None:

@@ -155,9 +155,7 @@ def test_no_catalog_sync_happens_once_the_member_agrees() -> None:
     assert bench.asked == []
 
 
-def test_a_living_member_whose_sync_failed_is_tried_with_each_periodic_one_until_it_answers() -> (
-    None
-):
+def test_a_living_member_whose_sync_failed_is_tried_with_each_periodic_one_until_it_answers() -> None:
     bench = Bench()
     partners = (A, *(site(str(number)) for number in range(1000)))
     bench.plan.ended(C, succeeded=True, now=0.0)
@@ -196,9 +194,7 @@ def test_a_view_that_keeps_differing_is_repaired_ever_more_slowly() -> None:
     assert bench.asked == [(A, "views differ")], "there may be more where so much came from"
 
 
-def test_a_periodic_sync_that_fails_is_repeated_soon_and_one_that_cannot_begin_goes_elsewhere() -> (
-    None
-):
+def test_a_periodic_sync_that_fails_is_repeated_soon_and_one_that_cannot_begin_goes_elsewhere() -> None:
     bench = Bench()
     bench.plan.start(A, "r", 0.0)
     bench.plan.ended(A, succeeded=True, now=0.0)

@@ -33,14 +33,13 @@ VIEW = ViewChange(
     known=(MODEL,),
     sites=tuple(
         RemoteSite(
-            SiteId(bytes([n]) * 32), name, "r", "edge", place, "h", 1, "alive", False, 5.0, 0.0,
-            (Served(KEY, 2000),),
+            SiteId(bytes([n]) * 32), name, "r", "edge", place, "h", 1, "alive", False, 5.0, 0.0, (Served(KEY, 2000),)
         )
         for n, (name, place) in enumerate([("paris", "FR"), ("boston", "US")], 1)
     ),
     blobs=(),
     revoked=(),
-)  # fmt: skip
+)
 
 
 def test_the_whole_decision_is_told() -> None:
@@ -63,9 +62,7 @@ def test_the_whole_decision_is_told() -> None:
 def test_what_was_learned_of_other_sites_is_told() -> None:
     paris = VIEW.sites[0].site
     open_ = PeerKnown(paris, "open", 2.5)
-    told = explain(
-        View(VIEW), "m", peers=[open_], pairs=[PairKnown(paris, KEY, 30.0, 1.0, 2.0)]
-    ).as_dict()
+    told = explain(View(VIEW), "m", peers=[open_], pairs=[PairKnown(paris, KEY, 30.0, 1.0, 2.0)]).as_dict()
     assert [one["breaker"] for one in told["candidates"]] == ["closed", "open"]
     assert told["candidates"][1]["held"] == "asked last for 2.5 s"
     assert (told["candidates"][1]["queue_ms"], told["candidates"][1]["predicted_ms"]) == (30, 37)
@@ -75,9 +72,9 @@ def test_a_queue_at_home_sends_away_unless_the_other_has_trouble() -> None:
     paris = VIEW.sites[0].site
     assert explain(View(VIEW), "m", local_wait_ms=10.0).chosen == "home"
     own = [model_key("m", "1")]
-    assert explain(
-        View(VIEW), "m", local_wait_ms=200.0, is_worker_up=False, own_queues=own
-    ).chosen == ("home"), "the model workers and their queue do not matter to a model with code"
+    assert explain(View(VIEW), "m", local_wait_ms=200.0, is_worker_up=False, own_queues=own).chosen == ("home"), (
+        "the model workers and their queue do not matter to a model with code"
+    )
     assert explain(View(VIEW), "m", local_wait_ms=200.0).chosen == "paris"
     for trouble in (PeerKnown(paris, "open", 2.5), PeerKnown(paris, "half-open", 0.0)):
         assert explain(View(VIEW), "m", local_wait_ms=200.0, peers=[trouble]).chosen == "home"
@@ -96,8 +93,7 @@ def test_a_request_label_changes_the_choice() -> None:
 
 def verdicts(*removed: Removal) -> list[Eligibility]:
     return [
-        Eligibility(SiteId(bytes([n]) * 32), f"s{n}", n == 0, "DE", item, None, 0)
-        for n, item in enumerate(removed)
+        Eligibility(SiteId(bytes([n]) * 32), f"s{n}", n == 0, "DE", item, None, 0) for n, item in enumerate(removed)
     ]
 
 
@@ -142,9 +138,7 @@ def test_a_version_that_another_one_has_replaced_is_not_worth_trying_again() -> 
         assert isinstance(found, NotFound)
         assert "the version was replaced" in str(found)
     assert isinstance(no_site_error(old, [verdict("absent"), verdict("temporary")]), Unreachable)
-    assert isinstance(no_site_error(MODEL, [verdict("absent")]), Unreachable), (
-        "it may be on its way"
-    )
+    assert isinstance(no_site_error(MODEL, [verdict("absent")]), Unreachable), "it may be on its way"
 
 
 def test_a_text_goes_where_its_conversation_was_and_the_reason_is_told() -> None:

@@ -14,9 +14,20 @@ from agent.wire.gateway_control_messages import RemoteSite
 
 def remote(number: int, rtt_ms: float = 1.0, closed: str = "") -> RemoteSite:
     return RemoteSite(
-        SiteId(bytes([number]) * 32), f"s{number}", "eu", "edge", "DE", f"h{number}", 7412, "alive",
-        False, rtt_ms, 0.0, (), closed=closed,
-    )  # fmt: skip
+        SiteId(bytes([number]) * 32),
+        f"s{number}",
+        "eu",
+        "edge",
+        "DE",
+        f"h{number}",
+        7412,
+        "alive",
+        False,
+        rtt_ms,
+        0.0,
+        (),
+        closed=closed,
+    )
 
 
 ONE, TWO = remote(1), remote(2, rtt_ms=9.0)

@@ -47,9 +47,7 @@ def test_a_policy_without_conditions_is_about_every_request() -> None:
         (("x", "*-eu"), "m-eu", True),
     ],
 )
-def test_models_are_named_by_patterns(
-    patterns: tuple[str, ...], model: str, *, expected: bool
-) -> None:
+def test_models_are_named_by_patterns(patterns: tuple[str, ...], model: str, *, expected: bool) -> None:
     assert is_about(policy(models=patterns), model) is expected
 
 
@@ -57,9 +55,7 @@ def test_origins_are_where_the_application_asks() -> None:
     one = policy(origins=("EU",))
     assert is_about(one, entry=RequestOrigin("FR", "local"))
     assert not is_about(one, entry=RequestOrigin("NO", "local"))
-    assert not is_about(one, entry=RequestOrigin("", None)), (
-        "not known: told by the label it comes with"
-    )
+    assert not is_about(one, entry=RequestOrigin("", None)), "not known: told by the label it comes with"
 
 
 def test_applications_are_named_by_their_tokens() -> None:
@@ -78,9 +74,7 @@ def test_a_call_by_code_is_bound_also_by_policies_for_whom_is_unknown_here() -> 
 
 
 def test_only_policies_that_name_places_bind() -> None:
-    assert policy_labels([policy("a", "DE"), policy("b", needs_label=True)]) == (
-        PolicyLabel("a", ("DE",)),
-    )
+    assert policy_labels([policy("a", "DE"), policy("b", needs_label=True)]) == (PolicyLabel("a", ("DE",)),)
 
 
 def test_a_wanted_label_must_be_there() -> None:

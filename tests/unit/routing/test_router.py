@@ -30,9 +30,19 @@ HOME = ViewChange(SiteId(b"\xff" * 32), "home", "DE", False, known=(MODEL,))
 
 def remote(number: int, rtt_ms: float, **changes: Any) -> RemoteSite:
     found = RemoteSite(
-        SiteId(number.to_bytes(32)), f"s{number}", "eu", "edge", "DE", "127.0.0.1", 7412, "alive",
-        False, rtt_ms, 0.0, (Served(KEY, 10_000),),
-    )  # fmt: skip
+        SiteId(number.to_bytes(32)),
+        f"s{number}",
+        "eu",
+        "edge",
+        "DE",
+        "127.0.0.1",
+        7412,
+        "alive",
+        False,
+        rtt_ms,
+        0.0,
+        (Served(KEY, 10_000),),
+    )
     return replace(found, **changes)
 
 
@@ -78,8 +88,7 @@ def test_labels_lead_past_hundreds_of_nearer_sites(request_: RoutingRequest) -> 
 
 
 @pytest.mark.parametrize(
-    "trouble",
-    [{"is_draining": True}, {"status": "suspect"}, {"closed": "no port"}, {"serving": ()}],
+    "trouble", [{"is_draining": True}, {"status": "suspect"}, {"closed": "no port"}, {"serving": ()}]
 )
 def test_the_state_of_hundreds_of_nearer_sites_leads_past_them(trouble: dict[str, Any]) -> None:
     router = router_of(*NEAR, FARTHER, FAR)
@@ -141,18 +150,14 @@ def test_a_site_that_says_it_cannot_be_called_is_tried_once_if_there_is_no_other
     assert isinstance(error, Unreachable)
     assert "s1000: cannot be called from here: refused" in error.why
     assert error.why.endswith("and 297 more")
-    assert isinstance(
-        router.no_site_error(RoutingRequest(MODEL, ("US",)), is_worker_up=True), Refused
-    )
+    assert isinstance(router.no_site_error(RoutingRequest(MODEL, ("US",)), is_worker_up=True), Refused)
 
 
 def test_explain_knows_the_loads_that_the_gateway_has_heard() -> None:
     router = router_of(NEAR[0], FAR)
     router.latency.load_reported(NEAR[0].site, 4.0, 0, 0.0)
     told = explain(router.view, "m", loads=router.latency.loads_known(0.1))
-    assert [(one.eligibility, one.prediction) for one in told.candidates] == router.candidates(
-        ANYWHERE, {}, 0.1
-    )
+    assert [(one.eligibility, one.prediction) for one in told.candidates] == router.candidates(ANYWHERE, {}, 0.1)
     assert told.chosen == FAR.name
 
 
@@ -164,24 +169,24 @@ def _any_site(rng: Random) -> RemoteSite:
     ]
     is_packed = rng.random() < 0.5
     return remote(
-        rng.randrange(60), rng.choice((0.1, 3.0, 40.0, 1000.0)) * rng.uniform(1, 2),
-        jurisdiction=rng.choice(("DE", "DE", "FR", "US", "JP")), is_draining=rng.random() < 0.2,
-        status=rng.choice(("alive", "alive", "suspect")), load=rng.choice((0.0, 0.5, 3.0)),
+        rng.randrange(60),
+        rng.choice((0.1, 3.0, 40.0, 1000.0)) * rng.uniform(1, 2),
+        jurisdiction=rng.choice(("DE", "DE", "FR", "US", "JP")),
+        is_draining=rng.random() < 0.2,
+        status=rng.choice(("alive", "alive", "suspect")),
+        load=rng.choice((0.0, 0.5, 3.0)),
         serving=() if is_packed else tuple(served),
         inventory=pack_inventory({one.key: pace_of(one) for one in served if is_packed}),
-    )  # fmt: skip
+    )
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_after_any_changes_the_choice_and_the_refusal_are_those_of_looking_at_all_sites(
-    seed,
-) -> None:
+def test_after_any_changes_the_choice_and_the_refusal_are_those_of_looking_at_all_sites(seed) -> None:
     rng, router = Random(seed), router_of()
     for _ in range(300):
         one, other = _any_site(rng), _any_site(rng).site
         change = rng.choice(
-            ({"sites": (one,)},) * 6
-            + ({"sites_gone": (other,)}, {"revoked": (other,)}, {"revoked_gone": (other,)})
+            ({"sites": (one,)},) * 6 + ({"sites_gone": (other,)}, {"revoked": (other,)}, {"revoked_gone": (other,)})
         )
         router.apply(replace(HOME, **change), 0.0)
         label = rng.choice(((), ("DE",), ("FR", "US"), ("JP",), ("BR",)))

@@ -7,22 +7,10 @@ import pytest
 
 from agent.foundation.errors import Busy, NotFound, Refused, UsageError
 from agent.foundation.ids import SiteId
-from agent.routing.site_eligibility import (
-    RoutingRequest,
-    check_received,
-    evaluate_sites,
-    parse_residency,
-    resolve,
-)
+from agent.routing.site_eligibility import RoutingRequest, check_received, evaluate_sites, parse_residency, resolve
 from agent.routing.text_length import TextLength
 from agent.routing.view import View
-from agent.wire.gateway_control_messages import (
-    KnownModel,
-    LocalModel,
-    RemoteSite,
-    ViewChange,
-    model_key,
-)
+from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.membership_records import Served
 from agent.wire.residency_matching import Group
 
@@ -33,20 +21,7 @@ LOCAL = LocalModel(KEY, "m", "1", True, "", (), "", 1000)
 
 
 def remote(site: SiteId, name: str, jurisdiction: str, **changes: Any) -> RemoteSite:
-    start = RemoteSite(
-        site,
-        name,
-        "r",
-        "edge",
-        jurisdiction,
-        "h",
-        7412,
-        "alive",
-        False,
-        5.0,
-        0.0,
-        (Served(KEY, 1),),
-    )
+    start = RemoteSite(site, name, "r", "edge", jurisdiction, "h", 7412, "alive", False, 5.0, 0.0, (Served(KEY, 1),))
     return replace(start, **changes)
 
 
@@ -113,10 +88,7 @@ def test_labels_come_first_so_that_nothing_else_can_hide_them() -> None:
     [
         ({"is_draining": True}, "is draining"),
         ({"local": ()}, "does not serve the model"),
-        (
-            {"local": (replace(LOCAL, is_ready=False, reason="bad file"),)},
-            "model is not ready: bad file",
-        ),
+        ({"local": (replace(LOCAL, is_ready=False, reason="bad file"),)}, "model is not ready: bad file"),
         ({"local": (replace(LOCAL, is_ready=False),)}, "model is not ready: it is being loaded"),
     ],
 )
@@ -190,16 +162,13 @@ def test_the_deployed_version_answers_unless_one_is_named() -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "names"),
-    [(None, ()), ("DE", ("DE",)), ("DE, FR,DE", ("DE", "FR")), ("eu-west", ("eu-west",))],
+    ("text", "names"), [(None, ()), ("DE", ("DE",)), ("DE, FR,DE", ("DE", "FR")), ("eu-west", ("eu-west",))]
 )
 def test_a_label_is_read(text: str | None, names: tuple[str, ...]) -> None:
     assert parse_residency(text) == names
 
 
-@pytest.mark.parametrize(
-    "text", ["", ",", "DE,", "D E", "DE;FR", "*", "x" * 65, ",".join(f"j{n}" for n in range(65))]
-)
+@pytest.mark.parametrize("text", ["", ",", "DE,", "D E", "DE;FR", "*", "x" * 65, ",".join(f"j{n}" for n in range(65))])
 def test_a_label_that_is_not_understood_is_not_ignored(text: str) -> None:
     with pytest.raises(UsageError, match="Atoll-Residency"):
         parse_residency(text)
@@ -209,9 +178,7 @@ def test_a_group_in_a_label_is_understood_at_both_ends() -> None:
     view = replace(VIEW, groups=(Group("EU", ("DE", "FR")),))
     question = RoutingRequest(MODEL, residency=("EU",))
     candidates = [
-        one.jurisdiction
-        for one in evaluate_sites(View(view), question, is_worker_up=True)
-        if not one.removed
+        one.jurisdiction for one in evaluate_sites(View(view), question, is_worker_up=True) if not one.removed
     ]
     assert candidates == ["DE", "FR"]
     check_received(View(replace(view, jurisdiction="DE")), question, SiteId(b"c" * 32))
@@ -224,9 +191,7 @@ def test_a_name_that_the_cluster_does_not_know_is_told() -> None:
     groups = (Group("EU", ("DE", "FR")),)
     view = replace(VIEW, groups=groups, vocabulary=("DE", "FR", "US"))
     question = RoutingRequest(MODEL, residency=("XX", "EU"))
-    with pytest.raises(
-        Refused, match=r"XX: no jurisdiction or group of this cluster, see atoll trust"
-    ):
+    with pytest.raises(Refused, match=r"XX: no jurisdiction or group of this cluster, see atoll trust"):
         check_received(View(replace(view, jurisdiction="US")), question, SiteId(b"c" * 32))
 
 
@@ -240,9 +205,7 @@ def test_a_text_takes_as_long_as_its_tokens_at_each_site() -> None:
     """A site that is busy says so with the run time of a standard request; one with many models says only that."""
     standard_us, wait_us = 256 * 100 + 128 * 400, 7000
     served = (Served(KEY, standard_us + wait_us, False, 100, 400), Served(KEY, standard_us))
-    sites = tuple(
-        replace(site, serving=(one,)) for site, one in zip(VIEW.sites, served, strict=True)
-    )
+    sites = tuple(replace(site, serving=(one,)) for site, one in zip(VIEW.sites, served, strict=True))
     text = TextLength(1000, 10, {PARIS: 600})
     asked = RoutingRequest(MODEL, text=text)
     _, paris, boston = evaluate_sites(View(replace(VIEW, sites=sites)), asked, is_worker_up=True)

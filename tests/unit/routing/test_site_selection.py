@@ -29,9 +29,7 @@ KEY = bytes(32)
 
 def verdict(number: int, rtt_ms: float = 5.0, **changes: Any) -> Eligibility:
     site = SiteId(bytes([number]) * 32)
-    remote = RemoteSite(
-        site, f"s{number}", "r", "edge", "DE", "h", 1, "alive", False, rtt_ms, 0.0, ()
-    )
+    remote = RemoteSite(site, f"s{number}", "r", "edge", "DE", "h", 1, "alive", False, rtt_ms, 0.0, ())
     return replace(Eligibility(site, f"s{number}", False, "DE", ALLOWED, remote, 10_000), **changes)
 
 
@@ -64,9 +62,7 @@ def test_late_answers_in_a_row_count_at_once_and_fade(site_latency: SiteLatency)
     assert order(site_latency, 60) == ["s1", "s2"]
 
 
-def test_a_late_answer_or_two_among_timely_ones_are_chance_and_more_are_not(
-    site_latency: SiteLatency,
-) -> None:
+def test_a_late_answer_or_two_among_timely_ones_are_chance_and_more_are_not(site_latency: SiteLatency) -> None:
     site_latency.answered(ONE.site, KEY, sent(15.0), 15.0, 0)
     for took_ms in (500.0, 400.0):
         site_latency.answered(ONE.site, KEY, sent(15.0), took_ms, 0)
@@ -92,9 +88,7 @@ def test_a_removed_site_is_never_asked_however_good(site_latency: SiteLatency) -
     assert order(site_latency, 0, out, TWO) == ["s2"]
 
 
-def test_a_breaker_opens_at_one_failure_to_connect_and_lets_one_request_try(
-    site_latency: SiteLatency,
-) -> None:
+def test_a_breaker_opens_at_one_failure_to_connect_and_lets_one_request_try(site_latency: SiteLatency) -> None:
     assert site_latency.failed(ONE.site, 0, is_connected=False)
     assert site_latency.breaker(ONE.site, OPEN_S - 0.1) == "open"
     assert order(site_latency, OPEN_S - 0.1) == ["s2", "s1"]
@@ -143,9 +137,7 @@ def test_a_site_that_names_a_time_is_left_alone_until_then(site_latency: SiteLat
     assert site_latency.is_trusted(ONE.site, RETRY_AFTER_S_MAX)
 
 
-def test_home_is_left_only_for_a_clear_gain_and_not_returned_to_in_haste(
-    site_latency: SiteLatency,
-) -> None:
+def test_home_is_left_only_for_a_clear_gain_and_not_returned_to_in_haste(site_latency: SiteLatency) -> None:
     assert not site_latency.is_better_away(KEY, 100.0, 95.0)
     assert not site_latency.is_better_away(KEY, 100.0, None)
     assert site_latency.is_better_away(KEY, 100.0, 50.0)
@@ -155,17 +147,13 @@ def test_home_is_left_only_for_a_clear_gain_and_not_returned_to_in_haste(
 
 
 @pytest.mark.parametrize("home_ms", [0.5, 10.0, 10.1, 100.0])
-def test_other_sites_are_not_compared_only_if_none_could_be_better(
-    site_latency: SiteLatency, home_ms: float
-) -> None:
+def test_other_sites_are_not_compared_only_if_none_could_be_better(site_latency: SiteLatency, home_ms: float) -> None:
     assert site_latency.stays_home(KEY, home_ms) != site_latency.is_better_away(KEY, home_ms, 0.0)
     assert site_latency.is_better_away(KEY, 100.0, 0.0)
     assert site_latency.stays_home(KEY, home_ms) != site_latency.is_better_away(KEY, home_ms, 0.0)
 
 
-def test_lateness_stands_in_the_place_of_the_gossiped_queue_and_fades_into_it(
-    site_latency: SiteLatency,
-) -> None:
+def test_lateness_stands_in_the_place_of_the_gossiped_queue_and_fades_into_it(site_latency: SiteLatency) -> None:
     assert ONE.remote is not None
     loaded = replace(ONE, remote=replace(ONE.remote, load=0.5))
     assert site_latency.predict(KEY, loaded, 1, 0).queue_ms == 50.0
@@ -180,9 +168,7 @@ def test_a_site_that_answers_sooner_than_its_distance_is_nearer(site_latency: Si
     assert (prediction.rtt_ms, prediction.queue_ms) == (10.0, 0.0)
 
 
-def test_near_equals_share_the_requests_and_the_worst_of_them_gets_none(
-    site_latency: SiteLatency,
-) -> None:
+def test_near_equals_share_the_requests_and_the_worst_of_them_gets_none(site_latency: SiteLatency) -> None:
     sites = [verdict(number, rtt_ms=5.0 + number / 10) for number in range(1, 5)]
     firsts = {order(site_latency, 0, *sites, TWO)[0] for _ in range(200)}
     assert firsts == {"s1", "s2", "s3"}
@@ -216,9 +202,7 @@ def test_patience_is_what_nineteen_of_twenty_answers_need(site_latency: SiteLate
     assert 100 < site_latency.hedge_delay_ms(KEY, ONE, 0) < 120
 
 
-def test_patience_is_no_longer_for_a_run_time_that_its_answers_have_shown(
-    site_latency: SiteLatency,
-) -> None:
+def test_patience_is_no_longer_for_a_run_time_that_its_answers_have_shown(site_latency: SiteLatency) -> None:
     for _ in range(400):
         site_latency.answered(ONE.site, KEY, sent(15.0), 115.0, 0)
     before_ms = site_latency.hedge_delay_ms(KEY, ONE, 0)
@@ -228,17 +212,13 @@ def test_patience_is_no_longer_for_a_run_time_that_its_answers_have_shown(
     assert site_latency.hedge_delay_ms(KEY, slower, 0) == pytest.approx(before_ms, rel=0.1)
 
 
-def test_patience_is_longer_for_a_run_time_that_no_answer_has_shown(
-    site_latency: SiteLatency,
-) -> None:
+def test_patience_is_longer_for_a_run_time_that_no_answer_has_shown(site_latency: SiteLatency) -> None:
     for _ in range(400):
         site_latency.answered(ONE.site, KEY, sent(15.0), 15.0, 0)
     assert site_latency.hedge_delay_ms(KEY, replace(ONE, service_us=90_000), 0) >= 95.0
 
 
-def test_what_was_learned_can_be_told_and_is_worth_telling_only_for_a_while(
-    site_latency: SiteLatency,
-) -> None:
+def test_what_was_learned_can_be_told_and_is_worth_telling_only_for_a_while(site_latency: SiteLatency) -> None:
     late(site_latency, 515.0)
     site_latency.failed(TWO.site, 0, is_connected=False)
     assert (site_latency.peers_known(1.0), site_latency.pairs_known(1.0)) == (
@@ -250,9 +230,7 @@ def test_what_was_learned_can_be_told_and_is_worth_telling_only_for_a_while(
     assert not site_latency.pairs_known(100.0)
 
 
-def test_what_the_senders_own_requests_take_before_one_is_not_lateness(
-    site_latency: SiteLatency,
-) -> None:
+def test_what_the_senders_own_requests_take_before_one_is_not_lateness(site_latency: SiteLatency) -> None:
     for before in range(12):
         took_ms = 15.0 + 10.0 * before
         site_latency.answered(ONE.site, KEY, expected(ONE, before), took_ms, 0)
@@ -297,9 +275,7 @@ def test_what_a_member_claims_of_itself_can_be_told(site_latency: SiteLatency) -
     assert unpack(PairKnown, pack(pair)) == pair
 
 
-def test_a_conversation_returns_unless_another_site_is_clearly_better(
-    site_latency: SiteLatency,
-) -> None:
+def test_a_conversation_returns_unless_another_site_is_clearly_better(site_latency: SiteLatency) -> None:
     knowing = replace(TWO, knows_prompt=True, wait_us=0, service_us=200_000)
     for service_us, first in ((190_000, "s2"), (100_000, "s1")):
         other = replace(ONE, wait_us=0, service_us=service_us)
@@ -310,9 +286,15 @@ def test_a_conversation_returns_unless_another_site_is_clearly_better(
 
 @pytest.mark.parametrize(
     ("home_knows", "best_knows", "home_ms", "is_away"),
-    [(False, False, 120, False), (False, False, 200, True), (False, True, 90, True),
-     (False, True, 60, False), (True, True, 120, False), (True, False, 200, True)],
-)  # fmt: skip
+    [
+        (False, False, 120, False),
+        (False, False, 200, True),
+        (False, True, 90, True),
+        (False, True, 60, False),
+        (True, True, 120, False),
+        (True, False, 200, True),
+    ],
+)
 def test_a_text_leaves_home_for_a_clear_gain_or_for_the_site_that_knows_it(
     home_ms: float, *, home_knows: bool, best_knows: bool, is_away: bool
 ) -> None:

@@ -25,9 +25,7 @@ def body(*, binary: bool, **request: object) -> tuple[bytes, int | None]:
 @pytest.mark.parametrize("binary", [False, True])
 def test_a_conversation_that_goes_on_begins_with_the_former_prompt(*, binary: bool) -> None:
     first = outline(*body(binary=binary, messages=MESSAGES, max_tokens=7, seed=1))
-    later = outline(
-        *body(binary=binary, model="smol", messages=MESSAGES * 2, max_completion_tokens=9)
-    )
+    later = outline(*body(binary=binary, model="smol", messages=MESSAGES * 2, max_completion_tokens=9))
     assert (first.answer_max, later.answer_max) == (7, 9)
     common = first.prompt.index(b"Hello") + 5
     assert first.prompt[:common] == later.prompt[:common]
@@ -35,10 +33,7 @@ def test_a_conversation_that_goes_on_begins_with_the_former_prompt(*, binary: bo
 
 
 def test_an_image_is_not_as_long_as_its_bytes() -> None:
-    image = {
-        "type": "image_url",
-        "image_url": {"url": "data:image/png;base64," + "iVBORw0K" * 9000},
-    }
+    image = {"type": "image_url", "image_url": {"url": "data:image/png;base64," + "iVBORw0K" * 9000}}
     found = outline(*body(binary=False, messages=[{"role": "user", "content": [image]}]))
     assert len(found.prompt) < 200
 

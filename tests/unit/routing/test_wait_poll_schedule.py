@@ -29,8 +29,7 @@ def test_the_best_candidates_are_polled_one_call_at_a_time_for_a_while() -> None
 
 
 @pytest.mark.parametrize(
-    ("sites", "request_"),
-    [(NEAR, ANYWHERE), (NEAR[:5], TEXT), ([replace(one, is_metered=True) for one in NEAR], TEXT)],
+    ("sites", "request_"), [(NEAR, ANYWHERE), (NEAR[:5], TEXT), ([replace(one, is_metered=True) for one in NEAR], TEXT)]
 )
 def test_other_models_small_clusters_and_metered_links_get_no_polls(sites, request_) -> None:
     assert after_forwarding(sites, request_).due(0.0) == []

@@ -7,14 +7,7 @@ from random import Random
 import pytest
 
 from agent.foundation.errors import Busy
-from agent.serving.admission import (
-    OTHERS,
-    SERVICE_US_UNKNOWN,
-    Admission,
-    QueueTooLong,
-    Ticket,
-    flow_requests_max,
-)
+from agent.serving.admission import OTHERS, SERVICE_US_UNKNOWN, Admission, QueueTooLong, Ticket, flow_requests_max
 from agent.serving.fair_queue import APPLICATIONS_MAX, Priority, QueueTurn
 
 KEY = b"k" * 8
@@ -30,9 +23,7 @@ def admit(
     left_s: float = 60,
     is_patient: bool = False,
 ) -> Ticket:
-    return admission.admit(
-        KEY, application, priority, runners=runners, left_s=left_s, is_patient=is_patient
-    )
+    return admission.admit(KEY, application, priority, runners=runners, left_s=left_s, is_patient=is_patient)
 
 
 def fill(admission: Admission, application: str = "local", priority: Priority = NORMAL) -> int:
@@ -200,9 +191,7 @@ def test_low_priority_is_not_refused_because_of_higher_ones() -> None:
 
 def test_a_ticket_says_whose_turn_it_is() -> None:
     admission = busy(camera=3)
-    assert admit(admission, "camera", LOW) == Ticket(
-        KEY, "camera", QueueTurn(0, 3, LOW, 10_000), is_alone=True
-    )
+    assert admit(admission, "camera", LOW) == Ticket(KEY, "camera", QueueTurn(0, 3, LOW, 10_000), is_alone=True)
     assert admit(admission, "else").turn == QueueTurn(1, 1, NORMAL, 10_000)
 
 
@@ -230,14 +219,7 @@ def test_a_name_that_stands_for_the_rest_belongs_to_the_rest() -> None:
 
 
 def test_some_places_are_kept_from_each_flow() -> None:
-    assert [flow_requests_max(places) for places in (1, 2, 8, 16, 256, 1024)] == [
-        1,
-        1,
-        7,
-        14,
-        224,
-        896,
-    ]
+    assert [flow_requests_max(places) for places in (1, 2, 8, 16, 256, 1024)] == [1, 1, 7, 14, 224, 896]
 
 
 def overloaded(spread: float, seed: int) -> tuple[int, int]:

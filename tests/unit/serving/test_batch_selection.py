@@ -23,9 +23,7 @@ def spec(name: str, *shape: int) -> TensorSpec:
 
 
 def request(*shapes: tuple[int, ...]) -> InferRequest:
-    tensors = [
-        InputTensor(spec(f"x{i}", FREE, FREE), shape, None) for i, shape in enumerate(shapes)
-    ]
+    tensors = [InputTensor(spec(f"x{i}", FREE, FREE), shape, None) for i, shape in enumerate(shapes)]
     return InferRequest(tuple(tensors), ())
 
 

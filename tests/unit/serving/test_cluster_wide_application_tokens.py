@@ -33,9 +33,7 @@ def test_nobody_takes_the_name_of_requests_without_a_token() -> None:
     assert valid_here([replace(SHOP, name="local"), replace(SHOP, name="others")], "DE", ()) == ()
 
 
-def test_those_beyond_the_bound_let_nobody_in_at_any_site_alike(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_those_beyond_the_bound_let_nobody_in_at_any_site_alike(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cluster_wide_application_tokens, "FLEET_TOKENS_MAX", 2)
     scopes = [replace(SHOP, name=name) for name in ("c", "a", "b")]
     assert [token.name for token in valid_here(scopes, "DE", ())] == ["a", "b"]

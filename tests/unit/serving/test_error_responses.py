@@ -4,24 +4,8 @@ import json
 
 import pytest
 
-from agent.foundation.errors import (
-    AtollError,
-    Busy,
-    Corruption,
-    Malformed,
-    NotFound,
-    Refused,
-    Unreachable,
-    UsageError,
-)
-from agent.serving.error_responses import (
-    ERROR_CHARS_MAX,
-    DeadlineExceeded,
-    TooLarge,
-    TooSlow,
-    error_body,
-    status_of,
-)
+from agent.foundation.errors import AtollError, Busy, Corruption, Malformed, NotFound, Refused, Unreachable, UsageError
+from agent.serving.error_responses import ERROR_CHARS_MAX, DeadlineExceeded, TooLarge, TooSlow, error_body, status_of
 
 
 @pytest.mark.parametrize(

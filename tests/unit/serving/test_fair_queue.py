@@ -18,9 +18,7 @@ from agent.serving.fair_queue import (
 HIGH, NORMAL, LOW = Priority
 
 
-def turn(
-    application: int = 0, priority: Priority = NORMAL, cost_us: int = 1000, weight: int = 1
-) -> QueueTurn:
+def turn(application: int = 0, priority: Priority = NORMAL, cost_us: int = 1000, weight: int = 1) -> QueueTurn:
     return QueueTurn(application, weight, priority, cost_us)
 
 
@@ -191,9 +189,22 @@ def test_one_that_waits_no_more_leaves_at_no_charge() -> None:
 
 @pytest.mark.parametrize(
     ("given", "meant"),
-    [(0, NORMAL), (1, HIGH), (2, NORMAL), (3, LOW), ("", NORMAL), ("1", HIGH), ("High", HIGH),
-     ("normal", NORMAL), ("low", LOW), ("0", NORMAL), (4, NORMAL), ("9", NORMAL), (2**64 - 1, NORMAL)],
-)  # fmt: skip
+    [
+        (0, NORMAL),
+        (1, HIGH),
+        (2, NORMAL),
+        (3, LOW),
+        ("", NORMAL),
+        ("1", HIGH),
+        ("High", HIGH),
+        ("normal", NORMAL),
+        ("low", LOW),
+        ("0", NORMAL),
+        (4, NORMAL),
+        ("9", NORMAL),
+        (2**64 - 1, NORMAL),
+    ],
+)
 def test_priorities_are_written_as_numbers_or_words(given: object, meant: Priority) -> None:
     assert read_priority(given) is meant
 
@@ -207,16 +218,7 @@ def test_another_priority_is_an_error_that_names_them(given: object) -> None:
 def test_shares_are_names_with_weights() -> None:
     assert read_share("camera=4") == ("camera", 4)
     assert read_share(f"site paris={WEIGHT_MAX}") == ("site paris", WEIGHT_MAX)
-    for wrong in (
-        "camera",
-        "=4",
-        "camera=0",
-        "camera=1001",
-        "camera=1.5",
-        "a b=1",
-        "camera=+4",
-        "",
-    ):
+    for wrong in ("camera", "=4", "camera=0", "camera=1001", "camera=1.5", "a b=1", "camera=+4", ""):
         with pytest.raises(UsageError, match="camera=4"):
             read_share(wrong)
 

@@ -25,8 +25,11 @@ def test_fields_and_files_keep_their_bytes_and_order() -> None:
         b"Content-Disposition: form-data; name=t\r\n\r\n2",
     )
     expected = [
-        FormField("image", b"\xff\xd8\r\n--\r\n\0"), FormField("t", b""), FormField("ü", b"1"), FormField("t", b"2"),
-    ]  # fmt: skip
+        FormField("image", b"\xff\xd8\r\n--\r\n\0"),
+        FormField("t", b""),
+        FormField("ü", b"1"),
+        FormField("t", b"2"),
+    ]
     assert read_multipart(body, TYPE) == expected
     assert read_multipart(b"to be ignored\r\n" + body, TYPE) == expected
 
@@ -67,7 +70,7 @@ def test_a_file_that_was_not_chosen_is_no_field() -> None:
         (form(b"Content-Type: text/plain\r\n\r\nabc"), TYPE, "field 1 of the form has no name"),
         (form(*[b"Content-Disposition: a; name=t\r\n\r\nabc"] * (FIELDS_MAX + 1)), TYPE, "more than"),
     ],
-)  # fmt: skip
+)
 def test_what_is_no_form_is_refused(body: bytes, content_type: str, told: str) -> None:
     with pytest.raises(UsageError, match=told):
         read_multipart(body, content_type)

@@ -21,9 +21,7 @@ from agent.serving.request import parse_request
 from agent.workers.language.request_json import read_content
 
 TEXTS = st.text('\\"{[, a', max_size=6)
-VALUES = st.recursive(
-    TEXTS | st.integers(), lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner)
-)
+VALUES = st.recursive(TEXTS | st.integers(), lambda inner: st.lists(inner) | st.dictionaries(TEXTS, inner))
 
 
 def items_in(value) -> int:

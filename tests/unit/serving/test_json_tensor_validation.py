@@ -71,6 +71,4 @@ def test_a_large_integer_is_read_again_as_it_was_written() -> None:
         with pytest.raises(UsageError, match="out of range"):
             flat_values([1e60], "x", DATATYPES["INT64"], (1,), lambda: [Decimal(wrong)])  # noqa: B023
     with pytest.raises(UsageError, match=r"9007199254740993\.5 of input 'x' is not a whole"):
-        flat_values(
-            [2.0**53], "x", DATATYPES["INT64"], (1,), lambda: [Decimal("9007199254740993.5")]
-        )
+        flat_values([2.0**53], "x", DATATYPES["INT64"], (1,), lambda: [Decimal("9007199254740993.5")])

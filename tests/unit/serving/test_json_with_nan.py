@@ -18,19 +18,7 @@ def test_numbers_without_end_are_read_beside_strings_that_look_like_them() -> No
 
 
 @pytest.mark.parametrize(
-    "text",
-    [
-        "",
-        "{",
-        "[NaN",
-        "[Nan]",
-        "[1Inf]",
-        "[InfInf]",
-        "[NaN, 1e999]",
-        '[NaN, "\\ud800"]',
-        '"Inf',
-        "[-]",
-    ],
+    "text", ["", "{", "[NaN", "[Nan]", "[1Inf]", "[InfInf]", "[NaN, 1e999]", '[NaN, "\\ud800"]', '"Inf', "[-]"]
 )
 def test_everything_else_is_as_strict_as_json(text: str) -> None:
     with pytest.raises(ValueError):  # noqa: PT011 - the texts are the parser's
@@ -58,6 +46,4 @@ def test_depth_is_bounded() -> None:
 
 
 def test_numbers_can_be_read_as_they_are_written() -> None:
-    assert read_exactly(b"[9007199254740993.0, 7, 1e2]") == [
-        Decimal("9007199254740993.0"), 7, Decimal("1e2"),
-    ]  # fmt: skip
+    assert read_exactly(b"[9007199254740993.0, 7, 1e2]") == [Decimal("9007199254740993.0"), 7, Decimal("1e2")]

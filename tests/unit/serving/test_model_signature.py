@@ -7,19 +7,10 @@ import pytest
 
 from agent.foundation.errors import Malformed
 from agent.serving.datatypes import DATATYPES
-from agent.serving.model_signature import (
-    BATCH_ROWS_MAX,
-    FREE,
-    Signature,
-    TensorSpec,
-    signature_of_metadata,
-)
+from agent.serving.model_signature import BATCH_ROWS_MAX, FREE, Signature, TensorSpec, signature_of_metadata
 
 SIGNATURE = Signature(
-    "m",
-    "3",
-    (TensorSpec("x", DATATYPES["FP32"], (FREE, 2)),),
-    (TensorSpec("label", DATATYPES["BYTES"], ()),),
+    "m", "3", (TensorSpec("x", DATATYPES["FP32"], (FREE, 2)),), (TensorSpec("label", DATATYPES["BYTES"], ()),)
 )
 
 
@@ -73,8 +64,12 @@ def test_single_numbers_have_a_dimension_that_the_model_does_without() -> None:
     """Triton's ONNX backend does the same."""
     rows = Signature("m", "1", (spec("x", FREE),), (spec("y", FREE, 2),)).configuration(1)
     assert rows["input"][0] | {"name": ""} == {
-        "name": "", "data_type": "TYPE_FP32", "dims": [1], "reshape": {"shape": []}, "format": "FORMAT_NONE",
-    }  # fmt: skip
+        "name": "",
+        "data_type": "TYPE_FP32",
+        "dims": [1],
+        "reshape": {"shape": []},
+        "format": "FORMAT_NONE",
+    }
     assert "reshape" not in rows["output"][0]
     assert SIGNATURE.configuration(1)["output"][0]["dims"] == [1]
 
@@ -82,9 +77,7 @@ def test_single_numbers_have_a_dimension_that_the_model_does_without() -> None:
 def test_config_words_types_as_triton_does() -> None:
     config = json.loads(SIGNATURE.config(1 << 20))
     assert config["max_batch_size"] == 0
-    assert config["input"] == [
-        {"name": "x", "data_type": "TYPE_FP32", "dims": [-1, 2], "format": "FORMAT_NONE"}
-    ]
+    assert config["input"] == [{"name": "x", "data_type": "TYPE_FP32", "dims": [-1, 2], "format": "FORMAT_NONE"}]
     assert config["output"][0]["data_type"] == "TYPE_STRING"
 
 
@@ -114,9 +107,8 @@ def test_other_versions_are_named_after_the_one_that_is_described() -> None:
 def test_clients_hear_where_an_image_has_its_channels(shape: tuple[int, ...], told: str) -> None:
     batch = shape[:1] if shape[0] == FREE else (1,)
     model = Signature(
-        "m", "1", (TensorSpec("x", DATATYPES["FP32"], shape),),
-        (TensorSpec("y", DATATYPES["FP32"], (*batch, 10)),),
-    )  # fmt: skip
+        "m", "1", (TensorSpec("x", DATATYPES["FP32"], shape),), (TensorSpec("y", DATATYPES["FP32"], (*batch, 10)),)
+    )
     assert model.configuration(1 << 20)["input"][0]["format"] == told
 
 

@@ -39,11 +39,7 @@ def test_a_model_is_tried_by_one_worker_before_the_others_get_it() -> None:
 
 def test_models_that_come_together_are_tried_side_by_side() -> None:
     pool = with_workers(2)
-    assert [pool.want(key) for key in (A, B, C)] == [
-        [LoadInWorker(0, A)],
-        [LoadInWorker(1, B)],
-        [LoadInWorker(0, C)],
-    ]
+    assert [pool.want(key) for key in (A, B, C)] == [[LoadInWorker(0, A)], [LoadInWorker(1, B)], [LoadInWorker(0, C)]]
 
 
 def test_without_a_worker_nothing_is_loaded_until_it_is_wanted_again() -> None:
@@ -153,9 +149,7 @@ def test_a_model_that_ended_its_worker_is_not_given_to_the_last_one_that_is_up()
     fails(pool, B)
     assert pool.holds(1) == {A}
     assert pool.want(B) == []
-    assert pool.came_up(0) == [LoadInWorker(0, A), LoadInWorker(0, B)], (
-        "by the one that holds nothing yet"
-    )
+    assert pool.came_up(0) == [LoadInWorker(0, A), LoadInWorker(0, B)], "by the one that holds nothing yet"
 
 
 def test_models_that_ended_their_workers_are_tried_again_by_one_and_the_others_stand_by() -> None:
@@ -166,11 +160,7 @@ def test_models_that_ended_their_workers_are_tried_again_by_one_and_the_others_s
         fails(pool, key)
     assert pool.up == (2,)
     assert [pool.want(key) for key in (B, C)] == [[], []]
-    assert sent(pool, pool.came_up(0)) == [
-        LoadInWorker(0, A),
-        LoadInWorker(0, B),
-        LoadInWorker(0, C),
-    ]
+    assert sent(pool, pool.came_up(0)) == [LoadInWorker(0, A), LoadInWorker(0, B), LoadInWorker(0, C)]
     pool.came_up(1)
     assert [pool.loading(index) for index in (0, 1, 2)] == [3, 1, 0]
 

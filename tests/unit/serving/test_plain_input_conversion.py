@@ -20,9 +20,7 @@ FORM = "application/x-www-form-urlencoded"
 
 
 def onnx(**inputs: tuple[str, tuple[int, ...]]) -> Signature:
-    specs = tuple(
-        TensorSpec(name, DATATYPES[kind], shape) for name, (kind, shape) in inputs.items()
-    )
+    specs = tuple(TensorSpec(name, DATATYPES[kind], shape) for name, (kind, shape) in inputs.items())
     return Signature("m", "1", specs, (TensorSpec("y", DATATYPES["FP32"], (-1,)),))
 
 
@@ -30,14 +28,16 @@ def code(outputs: str = "json", optional: tuple[str, ...] = (), **inputs: str) -
     notes = {"inputs": inputs, "outputs": {"output": outputs}, "optional": optional}
     element = DATATYPES["BYTES"], (1,)
     return Signature(
-        "reader", "1", tuple(TensorSpec(name, *element) for name in inputs), (TensorSpec("output", *element),),
-        notes=tuple((key, json.dumps(value)) for key, value in notes.items()), platform=PYTHON,
-    )  # fmt: skip
+        "reader",
+        "1",
+        tuple(TensorSpec(name, *element) for name in inputs),
+        (TensorSpec("output", *element),),
+        notes=tuple((key, json.dumps(value)) for key, value in notes.items()),
+        platform=PYTHON,
+    )
 
 
-def converted(
-    signature: Signature, body: bytes | str, content_type: str = ""
-) -> dict[str, tuple[list[int], Any]]:
+def converted(signature: Signature, body: bytes | str, content_type: str = "") -> dict[str, tuple[list[int], Any]]:
     """Shape and data of each input; the elements of BYTES tensors and the bytes of others if they are in binary."""
     given = body.encode() if isinstance(body, str) else body
     whole, json_bytes = infer_request(given, content_type, signature)
@@ -91,7 +91,7 @@ def test_several_inputs_come_as_json_or_as_a_form() -> None:
     assert converted(signature, json.dumps(body)) == expected | {"word": ([1], ["a"])}
     fields = form(x=[b"[1, 2]", b"[3, 4]"], n=b"5", word=[b"a", b"[b]"])
     assert converted(signature, *fields) == expected | {"word": ([2], [b"a", b"[b]"])}
-    assert converted(signature, "x=[1,2]&x=[3,4]&n=5&word=a", FORM) == expected | {"word": ([1], [b"a"])}  # fmt: skip
+    assert converted(signature, "x=[1,2]&x=[3,4]&n=5&word=a", FORM) == expected | {"word": ([1], [b"a"])}
 
 
 def test_a_text_and_a_file_are_elements_and_bytes() -> None:
@@ -137,10 +137,14 @@ def test_a_text_stays_as_it_is_unless_it_names_the_input() -> None:
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
-        ('{"a": 1}', {"a": 1}), ('{"v": {"a": 1}}', {"a": 1}), ("5", 5), ("Bob", "Bob"), ("v=Bob", "Bob"),
+        ('{"a": 1}', {"a": 1}),
+        ('{"v": {"a": 1}}', {"a": 1}),
+        ("5", 5),
+        ("Bob", "Bob"),
+        ("v=Bob", "Bob"),
         ("v=1&v=b", [1, "b"]),
     ],
-)  # fmt: skip
+)
 def test_json_may_be_the_whole_body_or_a_text(body: str, expected: Any) -> None:
     ((shape, (text,)),) = converted(code(v="json"), body, FORM).values()
     assert (shape, json.loads(text)) == ([1], expected)
@@ -148,9 +152,7 @@ def test_json_may_be_the_whole_body_or_a_text(body: str, expected: Any) -> None:
 
 def test_files_are_asked_for_in_binary() -> None:
     whole, json_bytes = infer_request(b"a", "", code("image", t="text"))
-    assert json.loads(whole[:json_bytes])["outputs"] == [
-        {"name": "output", "parameters": {"binary_data": True}}
-    ]
+    assert json.loads(whole[:json_bytes])["outputs"] == [{"name": "output", "parameters": {"binary_data": True}}]
 
 
 # --- errors ----------------------------------------------------------------------------------------
@@ -178,7 +180,7 @@ PHOTO, READER = code(image="image"), code(image="image", language="text")
         (onnx(x=("FP32", (-1, 2))), b'{"y": 1}', "", "unknown field 'y'; m takes x"),
         (onnx(x=("FP16", (-1,))), b"[1e6]", "", "value of input 'x' is out of range"),
     ],
-)  # fmt: skip
+)
 def test_errors_name_what_was_expected_and_given(
     signature: Signature, body: bytes, content_type: str, told: str
 ) -> None:

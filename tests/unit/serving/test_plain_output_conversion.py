@@ -37,9 +37,7 @@ def element(content: bytes) -> bytes:
 
 def code(**outputs: str) -> Signature:
     specs = tuple(TensorSpec(name, DATATYPES["BYTES"], (1,)) for name in outputs)
-    return Signature(
-        "m", "1", (), specs, notes=(("outputs", json.dumps(outputs)),), platform=PYTHON
-    )
+    return Signature("m", "1", (), specs, notes=(("outputs", json.dumps(outputs)),), platform=PYTHON)
 
 
 ONNX = Signature("m", "1", (), ())

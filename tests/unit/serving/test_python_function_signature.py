@@ -40,9 +40,7 @@ def test_the_metadata_describes_what_a_person_sends_and_gets() -> None:
     }
     told = signature_of_metadata(found.signature.metadata())
     assert kinds_of(told) == found.kinds
-    assert found.kinds == Kinds(
-        {"image": "image", "language": "text"}, {"output": "json"}, frozenset({"language"})
-    )
+    assert found.kinds == Kinds({"image": "image", "language": "text"}, {"output": "json"}, frozenset({"language"}))
 
 
 @pytest.mark.parametrize(
@@ -85,14 +83,12 @@ def test_each_annotation_has_a_kind(annotation: Any, kind: str) -> None:
         (np.ndarray[tuple[int, ...], np.dtype[np.float16]], "FP16", (-1,), True),
     ],
 )
-def test_arrays_are_tensors(
-    annotation: Any, datatype: str, shape: tuple[int, ...], *, is_any_shape: bool
-) -> None:
+def test_arrays_are_tensors(annotation: Any, datatype: str, shape: tuple[int, ...], *, is_any_shape: bool) -> None:
     def answer(x: annotation) -> annotation: ...
 
     found = read_signature(answer, "m", "1")
     for spec in found.signature.inputs + found.signature.outputs:
-        assert (spec.datatype.name, spec.shape, spec.is_any_shape) == (datatype, shape, is_any_shape)  # fmt: skip
+        assert (spec.datatype.name, spec.shape, spec.is_any_shape) == (datatype, shape, is_any_shape)
     assert found.kinds.inputs == {"x": "tensor"}
     assert not found.signature.takes_batches
 
@@ -148,9 +144,7 @@ def names_nothing(x: "Missing") -> str: ...  # noqa: F821
         (names_nothing, "name 'Missing' is not defined"),
     ],
 )
-def test_what_cannot_be_served_is_refused_with_its_name(
-    answer: Callable[..., Any], text: str
-) -> None:
+def test_what_cannot_be_served_is_refused_with_its_name(answer: Callable[..., Any], text: str) -> None:
     with pytest.raises(UsageError, match=text):
         read_signature(answer, "m", "1")
 
@@ -158,10 +152,13 @@ def test_what_cannot_be_served_is_refused_with_its_name(
 def test_models_of_other_kinds_take_and_give_tensors() -> None:
     """Notes of an ONNX file may have any keys, and newer sites more kinds."""
     metadata = {
-        "name": "m", "versions": ["1"], "platform": "onnx_onnxv1",
-        "inputs": [{"name": "x", "datatype": "BYTES", "shape": [1]}], "outputs": [],
+        "name": "m",
+        "versions": ["1"],
+        "platform": "onnx_onnxv1",
+        "inputs": [{"name": "x", "datatype": "BYTES", "shape": [1]}],
+        "outputs": [],
         "parameters": {"inputs": '{"x": "image"}'},
-    }  # fmt: skip
+    }
     plain = Kinds({"x": "tensor"}, {})
     assert kinds_of(signature_of_metadata(json.dumps(metadata))) == plain
     newer = metadata | {"platform": "python", "parameters": {"inputs": '{"x": "video"}'}}
@@ -173,7 +170,12 @@ def test_models_of_other_kinds_take_and_give_tensors() -> None:
 
 def given(name: str, shape: list[int], datatype: str = "BYTES") -> dict[str, Any]:
     count = int(np.prod(shape))
-    return {"name": name, "shape": shape, "datatype": datatype, "data": ["a"] * count if datatype == "BYTES" else [0] * count}  # fmt: skip
+    return {
+        "name": name,
+        "shape": shape,
+        "datatype": datatype,
+        "data": ["a"] * count if datatype == "BYTES" else [0] * count,
+    }
 
 
 def test_requests_may_leave_out_inputs_and_give_arrays_any_shape() -> None:

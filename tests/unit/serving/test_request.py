@@ -13,14 +13,8 @@ from agent.serving.request import TIMEOUT_US_MAX, RequestParser, header_length, 
 MODEL = Signature(
     "m",
     "1",
-    inputs=(
-        TensorSpec("x", DATATYPES["FP32"], (FREE, 2)),
-        TensorSpec("words", DATATYPES["BYTES"], (FREE,)),
-    ),
-    outputs=(
-        TensorSpec("y", DATATYPES["FP32"], (FREE,)),
-        TensorSpec("z", DATATYPES["INT64"], (FREE,)),
-    ),
+    inputs=(TensorSpec("x", DATATYPES["FP32"], (FREE, 2)), TensorSpec("words", DATATYPES["BYTES"], (FREE,))),
+    outputs=(TensorSpec("y", DATATYPES["FP32"], (FREE,)), TensorSpec("z", DATATYPES["INT64"], (FREE,))),
 )
 RAW = Signature("r", "1", (TensorSpec("x", DATATYPES["FP32"], (FREE, 2)),), MODEL.outputs)
 
@@ -40,18 +34,14 @@ def body(*inputs: Any, **more: Any) -> bytes:
 
 def test_a_json_request_is_taken_with_all_outputs() -> None:
     request = parse_request(body(id="a"), None, MODEL)
-    assert [(t.spec.name, t.shape, t.data) for t in request.inputs] == [
-        ("x", (1, 2), [1, 2]),
-        ("words", (1,), ["a"]),
-    ]
+    assert [(t.spec.name, t.shape, t.data) for t in request.inputs] == [("x", (1, 2), [1, 2]), ("words", (1,), ["a"])]
     assert [(o.spec.name, o.is_binary) for o in request.outputs] == [("y", False), ("z", False)]
     assert request.id == "a"
     assert request.timeout_us is None
 
 
 @pytest.mark.parametrize(
-    ("of_model", "given", "taken"),
-    [((FREE,), [2, 1], (2,)), ((), [1], ()), ((FREE,), [2], (2,)), ((3,), [3, 1], (3,))],
+    ("of_model", "given", "taken"), [((FREE,), [2, 1], (2,)), ((), [1], ()), ((FREE,), [2], (2,)), ((3,), [3, 1], (3,))]
 )
 def test_single_numbers_may_have_the_dimension_that_tritons_configuration_names(
     of_model: tuple[int, ...], given: list[int], taken: tuple[int, ...]
@@ -76,10 +66,7 @@ def test_binary_tensors_follow_the_header_in_the_order_of_inputs() -> None:
         outputs=[{"name": "z", "parameters": {"binary_data": False}}, {"name": "y"}],
     )
     request = parse_request(header + b"\1\0\0\0a" + bytes(8), len(header), MODEL)
-    assert [(t.spec.name, t.start - len(header), t.size) for t in request.inputs] == [
-        ("words", 0, 5),
-        ("x", 5, 8),
-    ]
+    assert [(t.spec.name, t.start - len(header), t.size) for t in request.inputs] == [("words", 0, 5), ("x", 5, 8)]
     assert [(o.spec.name, o.is_binary) for o in request.outputs] == [("z", False), ("y", True)]
     assert request.timeout_us == 1000
 
@@ -121,10 +108,7 @@ def test_json_and_binary_tensors_may_be_mixed() -> None:
         (body(item(data=None, parameters={"binary_data_size": 8})), "'x' is cut off"),
         (body(item(parameters=[])), "parameters of input 'x'"),
         (body(item(parameters={"shared_memory_region": "r"})), "shared memory"),
-        (
-            body(item(), item("words", data=None, parameters={"binary_data_size": 3})),
-            "at least 4 bytes, given 3",
-        ),
+        (body(item(), item("words", data=None, parameters={"binary_data_size": 3})), "at least 4 bytes, given 3"),
         (body(outputs=[{"name": "q"}]), "unknown output 'q'; the model gives y, z"),
         (body(outputs=[7]), "unknown output None"),
         (body(outputs={}), "outputs are not a list"),
@@ -185,9 +169,7 @@ def test_a_raw_body_is_one_text(shape: tuple[int, ...]) -> None:
 
 def test_a_raw_body_is_no_list_of_texts() -> None:
     model = Signature("t", "1", (TensorSpec("x", DATATYPES["BYTES"], (FREE, 2)),), ())
-    with pytest.raises(
-        UsageError, match=r"takes several; its shape is \[-1, 2\]; send a JSON header"
-    ):
+    with pytest.raises(UsageError, match=r"takes several; its shape is \[-1, 2\]; send a JSON header"):
         parse_request(b"a", 0, model)
 
 

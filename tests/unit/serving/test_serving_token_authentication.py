@@ -6,13 +6,7 @@ import pytest
 
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import ScopeLacking, Unauthenticated, status_of
-from agent.serving.token_authentication import (
-    Application,
-    TokenAuthenticator,
-    check_scopes,
-    infer,
-    mint,
-)
+from agent.serving.token_authentication import Application, TokenAuthenticator, check_scopes, infer, mint
 from agent.wire.gateway_control_messages import ApplicationToken
 
 SHOP, HASH = mint(b"s" * 32)
@@ -34,9 +28,7 @@ def test_a_token_is_text_for_a_header_and_only_its_hash_is_kept() -> None:
 @pytest.mark.parametrize("header", [f"Bearer {SHOP}", f"bearer {SHOP}", f"BEARER   {SHOP} "])
 def test_a_valid_token_says_which_application_asks(header: str) -> None:
     for judge in (DEMANDED, OPTIONAL):
-        assert judge.authenticate([header], 5.0) == Application(
-            "shop", frozenset({"infer:m", "read"})
-        )
+        assert judge.authenticate([header], 5.0) == Application("shop", frozenset({"infer:m", "read"}))
 
 
 def test_where_none_is_demanded_a_request_without_a_token_is_local_and_may_all() -> None:
@@ -60,9 +52,7 @@ def test_where_none_is_demanded_a_request_without_a_token_is_local_and_may_all()
         ([f"Bearer {ENDS}"], "expired", "the token 'brief' ended 1970-01-01 00:16 UTC"),
     ],
 )
-def test_anything_else_is_refused_with_its_reason_and_the_command(
-    headers: list[str], reason: str, text: str
-) -> None:
+def test_anything_else_is_refused_with_its_reason_and_the_command(headers: list[str], reason: str, text: str) -> None:
     with pytest.raises(Unauthenticated, match=text) as refused:
         DEMANDED.authenticate(headers, 1000.0)
     assert (refused.value.reason, status_of(refused.value)) == (reason, 401)

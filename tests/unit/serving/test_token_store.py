@@ -22,9 +22,7 @@ def test_nothing_holds_before_it_is_on_disk() -> None:
     assert change.writes() == (SHOP.put(),)
     book.apply(change)
     (token,) = book.valid(10.0)
-    assert (token.name, token.hash, token.scopes, token.expires_at) == (
-        "shop", b"h" * 32, ("infer:m", "read"), 0.0,
-    )  # fmt: skip
+    assert (token.name, token.hash, token.scopes, token.expires_at) == ("shop", b"h" * 32, ("infer:m", "read"), 0.0)
 
 
 def test_one_application_has_one_valid_token() -> None:

@@ -25,8 +25,9 @@ def with_state(*states: str) -> str | None:
 
 def test_the_trace_stays_and_the_span_is_new() -> None:
     assert read(("traceparent", GOOD), ("TraceState", "rojo=1,congo=t61 r")) == {
-        "traceparent": f"00-{ID}-{'01' * 8}-01", "tracestate": "rojo=1,congo=t61 r",
-    }  # fmt: skip
+        "traceparent": f"00-{ID}-{'01' * 8}-01",
+        "tracestate": "rojo=1,congo=t61 r",
+    }
 
 
 @pytest.mark.parametrize(

@@ -7,9 +7,7 @@ Log = list[tuple[float, str, str, object]]
 
 def network(faults: Faults | None = None, seed: int = 1) -> tuple[Network[str], Log]:
     log: Log = []
-    made: Network[str] = Network(
-        Random(seed), lambda a, b, what: log.append((made.now, a, b, what)), faults
-    )
+    made: Network[str] = Network(Random(seed), lambda a, b, what: log.append((made.now, a, b, what)), faults)
     return made, log
 
 

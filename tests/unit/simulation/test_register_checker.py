@@ -89,7 +89,4 @@ def test_a_refusal_without_reason_is_named() -> None:
 
 def test_a_ballot_of_two_proposers_or_with_two_values_is_named() -> None:
     history = OperationHistory(ballots={(1, b"p"): {1, 2}}, proposals={(1, b"p"): {b"v", b"w"}})
-    assert violations(history) == [
-        "ballot 1 was used by 2 proposers",
-        "ballot 1 carried 2 values",
-    ]
+    assert violations(history) == ["ballot 1 was used by 2 proposers", "ballot 1 carried 2 values"]

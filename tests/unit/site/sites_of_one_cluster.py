@@ -16,11 +16,7 @@ from agent.federation.state import events as job
 from agent.foundation.database_write_requests import Delete, Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.identity.certificates import (
-    cluster_id,
-    issue_site,
-    verify_passport,
-)
+from agent.identity.certificates import cluster_id, issue_site, verify_passport
 from agent.identity.claims import Claims
 from agent.identity.document_signing import sign_document
 from agent.identity.known_identities import KnownIdentities, SiteSigner
@@ -161,9 +157,14 @@ class World:
             private = Ed25519PrivateKey.from_private_bytes(entropy(32))
             gossip = X25519PrivateKey.from_private_bytes(entropy(32)).public_key()
             claims = Claims(
-                cluster_id(keys.root.certificate), f"site-{number}", "north", "edge", jurisdiction,
-                ("member",), gossip.public_bytes_raw(),
-            )  # fmt: skip
+                cluster_id(keys.root.certificate),
+                f"site-{number}",
+                "north",
+                "edge",
+                jurisdiction,
+                ("member",),
+                gossip.public_bytes_raw(),
+            )
             leaf = issue_site(keys.issuer, private.public_key(), claims, NOW)
             passport = Passport((leaf, keys.issuer.certificate))
         else:
@@ -172,14 +173,29 @@ class World:
         identities = KnownIdentities(keys.root.certificate, trust)
         identity = verify_passport(passport, keys.root.certificate, NOW, frozenset())
         site = Site(
-            identity=identity, passport=passport,
+            identity=identity,
+            passport=passport,
             endpoint=Endpoint(f"127.0.0.{number}", 7411, 7412),
-            boot_epoch=len(self.nodes) + 1 + self._restarts, settings=SiteCapabilities({"d": ("*",)}, True, "", 1.0, dataset_code={"d": code},
-                unnamed_s=self.unnamed_s, program=program or Program(), **abilities),
-            swim_settings=Settings.lan(), signer=SiteSigner(private, identities), identities=identities,
-            trust=trust, stored=stored or StoredState(), rng=self.rng, now=self.now,
+            boot_epoch=len(self.nodes) + 1 + self._restarts,
+            settings=SiteCapabilities(
+                {"d": ("*",)},
+                True,
+                "",
+                1.0,
+                dataset_code={"d": code},
+                unnamed_s=self.unnamed_s,
+                program=program or Program(),
+                **abilities,
+            ),
+            swim_settings=Settings.lan(),
+            signer=SiteSigner(private, identities),
+            identities=identities,
+            trust=trust,
+            stored=stored or StoredState(),
+            rng=self.rng,
+            now=self.now,
             wall_offset_s=offset_s,
-        )  # fmt: skip
+        )
         node = Node(site, private, passport, number)
         if again is not None:
             node.refuses = again.refuses

@@ -13,9 +13,7 @@ from agent.wire.model_kinds import LOAD
 
 CODE = Digest(bytes(range(32)))
 SHORT = "000102030405"
-JOB = Job(
-    JobId("cancer-00000001"), "code", "patients", (), 1, 1, 1, 0.1, 0, 1, 60.0, "", (), code=CODE
-)
+JOB = Job(JobId("cancer-00000001"), "code", "patients", (), 1, 1, 1, 0.1, 0, 1, 60.0, "", (), code=CODE)
 
 
 def bundle(*needs):
@@ -100,9 +98,5 @@ def test_the_operator_decides_which_models_may_be_code():
     code.decide(CODE, 7.0, is_approved=True)
     assert code.refusal_of_model(reader) == ""
     assert CodePermission({}, {}.get, of_models="signers").refusal_of_model(reader) == ""
-    assert "[serving.code]" in CodePermission({CODE: 1.0}, {}.get, "", "none").refusal_of_model(
-        reader
-    )
-    assert CodePermission({CODE: 1.0}, {}.get, "no Landlock").refusal_of_model(reader) == (
-        "no Landlock"
-    )
+    assert "[serving.code]" in CodePermission({CODE: 1.0}, {}.get, "", "none").refusal_of_model(reader)
+    assert CodePermission({CODE: 1.0}, {}.get, "no Landlock").refusal_of_model(reader) == ("no Landlock")

@@ -22,9 +22,7 @@ def test_the_view_names_models_and_sites_and_can_be_sent() -> None:
     world.submit(one, model(residency=("DE", "FR")), deployment(sites=("site-2",)))
     world.run(5)
     view = view_of(one.site)
-    assert [(known.name, known.version, known.is_default) for known in view.known] == [
-        ("m", "1", True)
-    ]
+    assert [(known.name, known.version, known.is_default) for known in view.known] == [("m", "1", True)]
     (remote,) = view.sites
     assert (remote.site, remote.jurisdiction) == (other.site.me, "FR")
     assert remote.served(view.known[0].key) is not None

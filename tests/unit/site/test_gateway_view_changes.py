@@ -60,9 +60,7 @@ class Gateway:
         self.follow()
         view, whole = self.state.view, View(view_of(self.site))
         for one in (view, whole):  # they change without an event
-            one.sites.update(
-                (site, replace(remote, rtt_ms=0.0)) for site, remote in one.sites.items()
-            )
+            one.sites.update((site, replace(remote, rtt_ms=0.0)) for site, remote in one.sites.items())
         assert vars(view) == vars(whole) | {"_labels": view._labels}
         digests = (digest for some in view._labels.values() for digest in some)
         assert {digest: view.label(digest) for digest in digests} == dict(self.site.labels)
@@ -107,9 +105,7 @@ def test_a_change_of_a_member_reads_and_sends_only_that_member() -> None:
     world.feed(nodes[1], DrainRequested(True))
     with (
         patch.object(gateway_view_changes, "remote_site", wraps=gateway_view.remote_site) as read,
-        patch.object(
-            gateway_view_changes, "known_models", wraps=gateway_view.known_models
-        ) as known,
+        patch.object(gateway_view_changes, "known_models", wraps=gateway_view.known_models) as known,
     ):
         world.run(0.5)
         (piece,) = gateway.follow()

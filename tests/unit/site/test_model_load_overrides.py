@@ -68,9 +68,7 @@ def test_what_is_loaded_besides_is_served_only_where_its_label_lets_it() -> None
     here, elsewhere = model(residency=("DE",)), model(residency=("FR",))
     assert overrides.apply([], {("m", "1"): here}, "DE", ()) == [here]
     assert overrides.apply([], {("m", "1"): elsewhere}, "DE", ()) == []
-    assert overrides.apply([], {("m", "1"): elsewhere}, "DE", (Group("FR", ("DE",)),)) == [
-        elsewhere
-    ]
+    assert overrides.apply([], {("m", "1"): elsewhere}, "DE", (Group("FR", ("DE",)),)) == [elsewhere]
     assert overrides.apply([], {}, "DE", ()) == [], "the catalog has it no more"
     assert overrides.apply([here], {("m", "1"): here}, "DE", ()) == [here], "not twice"
 
@@ -102,9 +100,8 @@ def replay(table: dict[tuple[Scalar, ...], ModelOverride], writes: list[Write]) 
         if isinstance(write, Put):
             row = write.row
             table[row["name"], row["version"]] = ModelOverride(
-                str(row["name"]), str(row["version"]), bool(row["is_served"]), str(row["who"]),
-                float(row["at_s"] or 0),
-            )  # fmt: skip
+                str(row["name"]), str(row["version"]), bool(row["is_served"]), str(row["who"]), float(row["at_s"] or 0)
+            )
         else:
             del table[write.key]
 
@@ -137,9 +134,7 @@ def test_an_unloaded_model_is_gone_here_and_comes_back_when_it_is_loaded() -> No
     view = view_of(node.site)
     known = resolve(View(view), "m", None)
     assert known.unloaded == f"unloaded by the operator at {NOW:%Y-%m-%d %H:%M:%S} UTC"
-    error = no_site_error(
-        known, evaluate_sites(View(view), RoutingRequest(known), is_worker_up=True)
-    )
+    error = no_site_error(known, evaluate_sites(View(view), RoutingRequest(known), is_worker_up=True))
     assert isinstance(error, NotFound)
     assert "unloaded by the operator at" in str(error)
     decide(world, node, ALL, is_served=True)

@@ -24,25 +24,8 @@ from agent.site.site_events_and_effects import (
 )
 from agent.site.unreachable_reason_codes import REACHED
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.mesh_calls import (
-    Ballot,
-    Declined,
-    Have,
-    HaveReply,
-    Prepare,
-    Promise,
-    Push,
-    SyncRequest,
-)
-from tests.unit.site.sites_of_one_cluster import (
-    OFFSET_S,
-    Node,
-    World,
-    a_job,
-    deployment,
-    model,
-    remembered,
-)
+from agent.wire.mesh_calls import Ballot, Declined, Have, HaveReply, Prepare, Promise, Push, SyncRequest
+from tests.unit.site.sites_of_one_cluster import OFFSET_S, Node, World, a_job, deployment, model, remembered
 
 
 @pytest.fixture
@@ -271,9 +254,7 @@ def call(world: World, node: Node, sender: Node, message: object) -> object:
     return answers[0].reply if answers else None
 
 
-def test_a_clock_that_is_years_behind_at_boot_loses_no_document_no_promise_no_peer(
-    world: World,
-) -> None:
+def test_a_clock_that_is_years_behind_at_boot_loses_no_document_no_promise_no_peer(world: World) -> None:
     one, other = pair(world)
     job = a_job("j-1", one.site.me, other.site.me, SiteId(bytes(32)))
     world.submit(one, job, model())
@@ -343,9 +324,7 @@ def test_a_silent_site_is_noticed_and_found_again(world: World) -> None:
     assert one.alive() == {other.site.me}
 
 
-def test_an_isolated_site_says_of_each_known_address_why_nobody_answers_there(
-    world: World,
-) -> None:
+def test_an_isolated_site_says_of_each_known_address_why_nobody_answers_there(world: World) -> None:
     one, *others = [world.add() for _ in range(6)]
     for other in others:
         world.meet(one, other)
@@ -377,9 +356,7 @@ def test_a_site_keeps_its_place_over_a_restart(world: World) -> None:
     assert other.site.swim.members()[one.site.me].record.coordinate == lies
 
 
-def test_a_model_that_asks_for_power_goes_where_it_is_free_and_leaves_when_it_is_not(
-    world: World,
-) -> None:
+def test_a_model_that_asks_for_power_goes_where_it_is_free_and_leaves_when_it_is_not(world: World) -> None:
     one, other = pair(world)
     world.feed(one, BlobStored(model().manifest))
     hungry = replace(deployment(), replicas=1, power_free_w_min=50.0)
@@ -401,11 +378,7 @@ def test_what_a_job_asks_for_is_done_before_membership_looks_whom_it_doubts(worl
     """News from membership may make jobs act, so their earlier effects must come first."""
     one, other = pair(world)
     world.run(5)
-    effects: list[job.JobEffect] = [
-        job.Doubt(other.site.me),
-        job.Doubt(one.site.me),
-        job.Progressed(),
-    ]
+    effects: list[job.JobEffect] = [job.Doubt(other.site.me), job.Doubt(one.site.me), job.Progressed()]
     one.site._job_effects(effects, world.now)
     done = [type(effect).__name__ for effect in one.site._outbox]
     assert done == ["Progressed", "SendGossip"]

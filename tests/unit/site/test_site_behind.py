@@ -1,12 +1,7 @@
 """A site gives nothing of its data while the catalog may have stricter settings than it runs with."""
 
 from agent.site.jobs import BEHIND
-from agent.site.site_events_and_effects import (
-    CallReceived,
-    SendReply,
-    SettingsArrived,
-    SettingsRead,
-)
+from agent.site.site_events_and_effects import CallReceived, SendReply, SettingsArrived, SettingsRead
 from agent.wire.mesh_calls import Notice
 from tests.settings_documents import settings
 from tests.unit.site.sites_of_one_cluster import World, a_job, remembered

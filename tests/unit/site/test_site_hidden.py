@@ -18,9 +18,7 @@ def hub_and_shops(monkeypatch=None, *, homeless=0):
     """The last ``homeless`` of three shops have no home. With ``monkeypatch`` the hub is of an older release."""
     world = World()
     if monkeypatch is not None:
-        monkeypatch.setattr(
-            site_module, "Feature", type("Older", (), dict.fromkeys(Feature.__members__, 0))
-        )
+        monkeypatch.setattr(site_module, "Feature", type("Older", (), dict.fromkeys(Feature.__members__, 0)))
     hub = world.add()
     if monkeypatch is not None:
         monkeypatch.undo()
@@ -35,9 +33,7 @@ def hub_and_shops(monkeypatch=None, *, homeless=0):
 
 def order(node, epoch, gone=None):
     weights = node.site.site_jobs._context.alive()
-    return claim_order(
-        JobId("j-1"), epoch, [Candidate(*one) for one in weights.items() if one[0] != gone]
-    )
+    return claim_order(JobId("j-1"), epoch, [Candidate(*one) for one in weights.items() if one[0] != gone])
 
 
 def test_hidden_sites_come_last_as_aggregators_and_first_when_the_hub_is_gone():

@@ -196,9 +196,18 @@ def finished_jobs(one: Node, number: int) -> dict[JobId, Restored]:
     found = {}
     for n in range(number):
         done = JobValue(
-            a_job(f"j-{n}").id, 1, one.site.me, 0, Digest(b"p" * 32), None, "finished",
-            Digest(bytes([n]) * 32), 9, "", (),
-        )  # fmt: skip
+            a_job(f"j-{n}").id,
+            1,
+            one.site.me,
+            0,
+            Digest(b"p" * 32),
+            None,
+            "finished",
+            Digest(bytes([n]) * 32),
+            9,
+            "",
+            (),
+        )
         found[a_job(f"j-{n}").id] = Restored(value=done)
     return found
 
@@ -209,15 +218,12 @@ def test_the_oldest_jobs_that_are_over_leave_a_tombstone_and_their_model() -> No
     stored = finished_jobs(one, 3)
     numbers = iter(range(10**6))
     site_jobs = SiteJobs(
-        one.site.me, 1, lambda: next(numbers), one.site._job_context, Random(1), stored, "",
-        jobs_kept=1,
-    )  # fmt: skip
+        one.site.me, 1, lambda: next(numbers), one.site._job_context, Random(1), stored, "", jobs_kept=1
+    )
     for name in ("j-0", "j-1", "j-2"):
         site_jobs.open(a_job(name, one.site.me), world.now)
     effects = site_jobs.woke(world.now)
-    puts = [
-        w for e in effects if isinstance(e, job.Persist) for w in e.writes if isinstance(w, Put)
-    ]
+    puts = [w for e in effects if isinstance(e, job.Persist) for w in e.writes if isinstance(w, Put)]
     assert [put.table for put in puts] == ["tombstones", "tombstones"]
     assert list(site_jobs.machines) == [a_job("j-2").id]
     stone = site_jobs.tombstone(a_job("j-0").id)
@@ -265,14 +271,18 @@ REGIONS = (Region("north", ()),)
         (PrivacyFloor(), {}, ""),
         (PrivacyFloor(secure_sum=True), {"privacy": Privacy(epsilon=1.0)}, "[privacy] secure_sum = true"),
         (PrivacyFloor(epsilon_total=5.0), {"privacy": SECURE}, "[privacy] epsilon"),
-        (PrivacyFloor(epsilon_total=5.0), {"privacy": Privacy(epsilon=1.0), "correction": "scaffold"}, 'correction = "none"'),
+        (
+            PrivacyFloor(epsilon_total=5.0),
+            {"privacy": Privacy(epsilon=1.0), "correction": "scaffold"},
+            'correction = "none"',
+        ),
         (PrivacyFloor(True, 5), {"sites_min": 4}, "[privacy] secure_sum = true and sites_min = 5"),
         (PrivacyFloor(True, 5), {"sites_min": 5, "privacy": SECURE}, ""),
         (PrivacyFloor(True, 5), {"sites_min": 5, "privacy": SECURE, "regions": REGIONS}, "region_sites_min = 5"),
         (PrivacyFloor(True, 5), {"region_sites_min": 5, "privacy": SECURE, "regions": REGIONS}, ""),
         (PrivacyFloor(sites_min=5), {"region_sites_min": 5, "regions": REGIONS}, "sites_min = 5"),
     ],
-)  # fmt: skip
+)
 def test_a_job_below_the_floor_of_a_data_set_gets_no_data_and_is_told_the_keys(
     floor: PrivacyFloor, keys: dict[str, object], needed: str
 ) -> None:
@@ -283,8 +293,7 @@ def test_a_job_below_the_floor_of_a_data_set_gets_no_data_and_is_told_the_keys(
 
 
 @pytest.mark.parametrize(
-    ("budget", "unit", "is_needed"),
-    [(5.0, "record", True), (5.0, "shard", False), (0.0, "record", False)],
+    ("budget", "unit", "is_needed"), [(5.0, "record", True), (5.0, "shard", False), (0.0, "record", False)]
 )
 def test_code_that_could_get_around_a_budget_needs_an_approval_even_from_signers(
     budget: float, unit: PrivacyUnit, *, is_needed: bool
@@ -324,14 +333,7 @@ def test_a_site_keeps_a_job_s_first_terms_also_across_a_restart() -> None:
         (True, None, 0, False),
         (False, -9, -9, False),
     ],
-    ids=[
-        "earlier",
-        "resumed later",
-        "of an older site",
-        "later",
-        "later, of an older site",
-        "plain",
-    ],
+    ids=["earlier", "resumed later", "of an older site", "later", "later, of an older site", "plain"],
 )
 def test_a_restored_site_joins_no_secure_sum_of_an_earlier_job(
     *, is_secure: bool, submitted_s: int | None, signed_s: int, is_refused: bool

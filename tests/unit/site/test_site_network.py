@@ -28,9 +28,7 @@ def asked(effects: object) -> list[Ask]:
     return [effect for effect in effects if isinstance(effect, Ask)]
 
 
-def test_an_announcement_is_greeted_at_once_with_little_patience_and_a_seed_with_more(
-    world: World,
-) -> None:
+def test_an_announcement_is_greeted_at_once_with_little_patience_and_a_seed_with_more(world: World) -> None:
     site, now = world.add().site, world.now
     told = Discovered(NOWHERE, "mdns", SiteId(b"\7" * 32), NOWHERE.host, 1)
     (ask,) = asked(site.step(told, now))
@@ -52,9 +50,7 @@ def test_a_changed_network_is_told_and_what_failed_is_tried_again_at_once(world:
     site, now = world.add().site, world.now
     (ask,) = asked(site.step(Discovered(NOWHERE, "seed"), now))
     for _ in range(6):
-        site.step(
-            CallEnded(ask.call, None, None, "no route to host", UnreachableReason.NO_ROUTE), now
-        )
+        site.step(CallEnded(ask.call, None, None, "no route to host", UnreachableReason.NO_ROUTE), now)
         now = max(now, site.discovery.wake_at())
         (ask,) = asked(site.step(NetworkChanged(site.swim.record.endpoint), now))
     site.step(CallEnded(ask.call, None, None, "no route to host", UnreachableReason.NO_ROUTE), now)

@@ -7,13 +7,7 @@ import pytest
 from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.federation.state import events as job
 from agent.foundation.ids import Digest
-from agent.site.site_events_and_effects import (
-    BlobLoaded,
-    BlobStored,
-    JobEventReceived,
-    Reconfigured,
-    UnloadModel,
-)
+from agent.site.site_events_and_effects import BlobLoaded, BlobStored, JobEventReceived, Reconfigured, UnloadModel
 from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model
 
 PARAMETERS = Digest(bytes(range(32)))

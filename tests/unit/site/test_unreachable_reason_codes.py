@@ -14,6 +14,4 @@ def test_every_failure_has_a_mend_and_nothing_else_has(cause: UnreachableReason)
 
 def test_the_mend_names_the_ports_and_the_host() -> None:
     assert "TCP and UDP 7411 and TCP 7412" in remedy(UnreachableReason.TIMED_OUT, "h", 7411, 7412)
-    assert "getent hosts seed.example" in remedy(
-        UnreachableReason.UNKNOWN_NAME, "seed.example", 1, 2
-    )
+    assert "getent hosts seed.example" in remedy(UnreachableReason.UNKNOWN_NAME, "seed.example", 1, 2)

@@ -76,9 +76,7 @@ class Fleet:
 
     def __init__(self, broken: tuple[str, ...] = ()) -> None:
         self.world, self.broken = World(), broken
-        self.machines = [
-            Machine(self.world.add(program=Program("1.0", "m1", ""))) for _ in range(6)
-        ]
+        self.machines = [Machine(self.world.add(program=Program("1.0", "m1", ""))) for _ in range(6)]
         self.slow: set[str] = set()
         self.is_installing = True
         self.serving: list[int] = []
@@ -151,9 +149,7 @@ class Fleet:
     def _measure(self, machine: Machine) -> None:
         times = [0] * (len(BOUNDS_S) + 1)
         times[40 if machine.version in self.slow else 5] = count = int(100 * self.world.now)
-        self.world.feed(
-            machine.node, LoadMeasured(0.1, {}, {KEY: RequestCounts(count, 0, tuple(times))})
-        )
+        self.world.feed(machine.node, LoadMeasured(0.1, {}, {KEY: RequestCounts(count, 0, tuple(times))}))
 
     def _order(self, machine: Machine, effect: OrderInstaller) -> None:
         if not self.is_installing:
@@ -166,9 +162,7 @@ class Fleet:
             event = Unpacked(attempt, body.version, machine.version, ms, body.rollout.observe_s)
         self._carry_out(machine, machine.switch.step(event, self.world.now))
 
-    def _carry_out(
-        self, machine: Machine, effects: "list[SwitchEffect] | tuple[SwitchEffect, ...]"
-    ) -> None:
+    def _carry_out(self, machine: Machine, effects: "list[SwitchEffect] | tuple[SwitchEffect, ...]") -> None:
         for effect in effects:
             match effect:
                 case StoreJournal(journal):
@@ -189,17 +183,10 @@ class Fleet:
             return
         stored, again = remembered(machine.node), machine.node
         self.world.down.discard(again.site.me)
-        machine.node = self.world.add(
-            stored=stored, again=again, program=Program(machine.version, "m1", "")
-        )
+        machine.node = self.world.add(stored=stored, again=again, program=Program(machine.version, "m1", ""))
         machine.node.persisted = again.persisted + machine.node.persisted
         machine.switch = VersionSwitch(machine.journal)
-        machine.health, machine.told, machine.seen, machine.back_at = (
-            "it has not reported",
-            None,
-            0,
-            0.0,
-        )
+        machine.health, machine.told, machine.seen, machine.back_at = ("it has not reported", None, 0, 0.0)
         self._carry_out(machine, machine.switch.step(Started(), self.world.now))
 
 
@@ -397,8 +384,10 @@ def test_sites_that_cannot_take_it_are_left_out() -> None:
     assert fleet.versions() == ["1.0"] * 4 + ["2.0"] * 2
     parts = [one.node.site.upgrade.part for one in (by_hand, newer, other)]
     assert [part.why_waiting for part in parts] == [
-        "by hand", "it has version 3.0, which is newer", "there is no package for m2",
-    ]  # fmt: skip
+        "by hand",
+        "it has version 3.0, which is newer",
+        "there is no package for m2",
+    ]
 
 
 @pytest.mark.parametrize("seed", range(portion(10)))
@@ -428,9 +417,7 @@ def test_a_site_that_never_takes_its_turn_is_overtaken_and_named(place: int) -> 
     assert [one for one in fleet.machines if one.version == "1.0"] == [slow]
     assert min(fleet.serving[10:]) >= 5, "one restarts at a time"
     other = next(one for one in fleet.machines if one is not slow)
-    assert AdminUpgrade(other.node.site).upgrade()["release"]["late"] == [
-        slow.node.site.identity.claims.name
-    ]
+    assert AdminUpgrade(other.node.site).upgrade()["release"]["late"] == [slow.node.site.identity.claims.name]
 
 
 def test_a_site_that_waits_for_consent_holds_up_no_wave_and_follows_once_it_has_it() -> None:

@@ -78,9 +78,7 @@ def test_several_classes(classes) -> None:
     found, scores, said = pooled("logits", logits, labels), softmax(logits, 1), logits.argmax(1)
     area = reference.roc_auc_score(labels, scores, multi_class="ovr")
     assert found.pop("auc") == pytest.approx(area, abs=AUC_ERROR)
-    macro = reference.precision_recall_fscore_support(
-        labels, said, average="macro", zero_division=0
-    )
+    macro = reference.precision_recall_fscore_support(labels, said, average="macro", zero_division=0)
     assert found == pytest.approx(
         {
             "accuracy": reference.accuracy_score(labels, said),

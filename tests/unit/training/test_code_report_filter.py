@@ -16,9 +16,7 @@ from agent.training.code_report_filter import (
 )
 from agent.training.trainer_messages import AttemptFailed
 
-SOURCE = (
-    b'class TooFew(Exception): ...\ndef evaluate(m, d):\n    return {"auc": 1, "f1 score": 2}\n'
-)
+SOURCE = b'class TooFew(Exception): ...\ndef evaluate(m, d):\n    return {"auc": 1, "f1 score": 2}\n'
 BUNDLE = CodeBundle("a/job.py", (SourceFile("a/job.py", SOURCE),))
 WORDS = words(BUNDLE)
 
@@ -53,10 +51,7 @@ def test_an_error_is_told_by_type_missing_name_and_line(fault, told):
 
 def test_only_known_texts_pass():
     assert summary_for_others(AttemptFailed("x", summary=DIVERGED), BUNDLE, WORDS) == DIVERGED
-    assert (
-        summary_for_others(AttemptFailed("x", summary="Rosebud"), BUNDLE, WORDS)
-        == "the job's code failed"
-    )
+    assert summary_for_others(AttemptFailed("x", summary="Rosebud"), BUNDLE, WORDS) == "the job's code failed"
 
 
 def test_errors_that_only_the_author_can_correct_are_told_from_those_of_a_site():

@@ -12,9 +12,7 @@ KINDS = {"": NUMBERS, "date": DATES, "text": TEXT, "empty": EMPTY, "grey": GREY,
 def columns(text: str) -> list[ColumnInfo]:
     """``!age`` is asked for by name, ``day:date`` has dates."""
     parts = (one.partition(":") for one in text.split())
-    return [
-        ColumnInfo(name.lstrip("!"), KINDS[kind], "", name[0] == "!") for name, _, kind in parts
-    ]
+    return [ColumnInfo(name.lstrip("!"), KINDS[kind], "", name[0] == "!") for name, _, kind in parts]
 
 
 @pytest.mark.parametrize(
@@ -24,7 +22,12 @@ def columns(text: str) -> list[ColumnInfo]:
         ("alter bmi", "age bmi", True, "'alter' where other sites read column 'age'"),
         ("!bmi !years", "!age !bmi", True, "'years' where"),
         ("!bmi !age", "!age !bmi", True, "reads column 'bmi' before 'age'"),
-        ("!day", "!day:date", True, 'numbers in column \'day\' where other sites have dates; correct the data, or set types = { day = "excel_date" }'),
+        (
+            "!day",
+            "!day:date",
+            True,
+            "numbers in column 'day' where other sites have dates; correct the data, or set types = { day = \"excel_date\" }",
+        ),
         ("!code", "!code:text", True, 'types = { code = "text" }'),
         ("!code:empty", "!code:text", True, "has empty cells"),
         ("a day ward", "a day:date", True, "numbers in column 'day'"),
@@ -36,7 +39,7 @@ def columns(text: str) -> list[ColumnInfo]:
         ("day:empty", "day:date", False, "has empty cells"),
         ("!image:grey", "!image:rgb", False, "has grey images in column 'image' where other sites have colour images"),
     ],
-)  # fmt: skip
+)
 def test_a_difference_is_named(own: str, usual: str, text: str, *, is_harmful: bool) -> None:
     found = difference(columns(own), columns(usual))
     assert text in found.text

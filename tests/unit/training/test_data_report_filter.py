@@ -18,10 +18,7 @@ from agent.workers.data.data_use import DataUse
 def test_only_columns_that_exist_and_were_read_are_named() -> None:
     columns = [ColumnInfo(name, NUMBERS) for name in ("age", "bmi", "hiv")]
     report = data_report(columns, UseReply((1, 7, 0, 1), (0, 1, 2)), Words('table["Age"]'))
-    assert report.columns == (
-        ColumnInfo("bmi", NUMBERS),
-        ColumnInfo("age", NUMBERS, "", is_named=True),
-    )
+    assert report.columns == (ColumnInfo("bmi", NUMBERS), ColumnInfo("age", NUMBERS, "", is_named=True))
 
 
 def test_a_first_line_that_may_be_a_row_stays_at_the_site() -> None:
@@ -32,10 +29,7 @@ def test_a_first_line_that_may_be_a_row_stays_at_the_site() -> None:
 
 def test_a_job_with_noise_gets_no_warning_that_one_cell_has_caused() -> None:
     columns, use = [ColumnInfo("code", NUMBERS, "codes")], UseReply((0,), (0,))
-    reports = (
-        data_report(columns, use, Words('"code"'), EgressPolicy(has_noise=one))
-        for one in (False, True)
-    )
+    reports = (data_report(columns, use, Words('"code"'), EgressPolicy(has_noise=one)) for one in (False, True))
     assert [one.columns[0].caveat for one in reports] == ["codes", ""]
 
 

@@ -60,9 +60,7 @@ def test_columns_that_are_only_numbered_keep_their_numbers(tmp_path: Path) -> No
 
 
 def test_a_withheld_error_has_its_cells_only_in_the_full_text() -> None:
-    error = AttemptFailed(
-        "line 7 has 'Jane'", why="or 'John'", mend="correct it", summary="a cell is wrong"
-    )
+    error = AttemptFailed("line 7 has 'Jane'", why="or 'John'", mend="correct it", summary="a cell is wrong")
     for _ in range(2):
         withhold(error)
         assert str(error).startswith("a cell is wrong; correct it; ")

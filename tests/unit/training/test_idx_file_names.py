@@ -12,10 +12,6 @@ def test_the_usual_name_comes_first_and_the_first_prefix_before_the_second(tmp_p
 
 
 def test_other_files_are_no_part_of_a_set(tmp_path: Path) -> None:
-    for name in (
-        "train-images-idx3-ubyte.txt",
-        "my-train-images-idx3-ubyte",
-        "train-images-idx1-ubyte",
-    ):
+    for name in ("train-images-idx3-ubyte.txt", "my-train-images-idx3-ubyte", "train-images-idx1-ubyte"):
         (tmp_path / name).touch()
     assert find(tmp_path, TRAINED_ON, "images") is None

@@ -5,22 +5,7 @@ from dataclasses import fields, replace
 from agent.training.job_terms import terms_digest
 from agent.wire.catalog_documents import Job, Privacy
 
-JOB = Job(
-    "j-1",
-    "r",
-    "d",
-    (bytes(32),),
-    1,
-    1,
-    8,
-    0.1,
-    1,
-    3,
-    60.0,
-    "",
-    (),
-    privacy=Privacy(secure_sum=True),
-)
+JOB = Job("j-1", "r", "d", (bytes(32),), 1, 1, 8, 0.1, 1, 3, 60.0, "", (), privacy=Privacy(secure_sum=True))
 
 
 def test_the_digest_is_the_same_in_every_release() -> None:
@@ -29,15 +14,8 @@ def test_the_digest_is_the_same_in_every_release() -> None:
 
 def test_every_number_is_a_term_but_those_that_pausing_and_cancelling_change() -> None:
     def idle(of, changed) -> set[str]:
-        numbers = {
-            one.name: value
-            for one in fields(of)
-            if isinstance(value := getattr(of, one.name), int | float)
-        }
-        others = {
-            name: type(value)(value + 1 if value is not True else 0)
-            for name, value in numbers.items()
-        }
+        numbers = {one.name: value for one in fields(of) if isinstance(value := getattr(of, one.name), int | float)}
+        others = {name: type(value)(value + 1 if value is not True else 0) for name, value in numbers.items()}
         return {
             name
             for name, value in others.items()

@@ -30,7 +30,7 @@ SHARED = Privacy(secure_sum=True, epsilon=1.0, unit="shard")
         ({"against_code": True}, Privacy(unit="shard"), "[privacy] epsilon"),
         ({"against_code": True}, Privacy(epsilon=1.0, unit="site"), ""),
     ],
-)  # fmt: skip
+)
 def test_the_operator_and_not_the_author_decides_whom_the_noise_trusts(
     floor: dict, privacy: Privacy, reason: str
 ) -> None:

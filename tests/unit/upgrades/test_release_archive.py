@@ -6,13 +6,7 @@ from random import Random
 import pytest
 
 from agent.foundation.errors import Malformed
-from agent.upgrades.release_archive import (
-    CHUNK_BYTES,
-    PackedFile,
-    contents,
-    read_index,
-    write_archive,
-)
+from agent.upgrades.release_archive import CHUNK_BYTES, PackedFile, contents, read_index, write_archive
 
 NOISE = Random(1).randbytes(3 * CHUNK_BYTES + 1234)
 PLACE = "lib/python3.11/site-packages"
@@ -41,10 +35,7 @@ def test_every_file_comes_out_as_it_went_in() -> None:
 
 
 def test_a_version_with_the_same_libraries_shares_all_but_its_end() -> None:
-    libraries = [
-        ("z/large.so", NOISE),
-        *((f"{PLACE}/lib/{n}.py", NOISE[n:9999]) for n in range(40)),
-    ]
+    libraries = [("z/large.so", NOISE), *((f"{PLACE}/lib/{n}.py", NOISE[n:9999]) for n in range(40))]
     own = f"{PLACE}/agent"
     former = packed(*libraries, (f"{own}/a.py", b"old"), (f"{own}/b.py", b"same"))
     new = packed(*libraries, (f"{own}/a.py", b"brand new"), (f"{own}/b.py", b"same"))
@@ -63,7 +54,7 @@ def test_no_file_lies_outside(path: str) -> None:
 @pytest.mark.parametrize(
     ("path", "link"),
     [("a", "/outside"), ("a", "/usr/bin/python3/../../../x"), ("a", ".."), ("a/b", "../../x"), ("a", "b/../../c")],
-)  # fmt: skip
+)
 def test_no_link_leads_outside(path: str, link: str) -> None:
     with pytest.raises(Malformed, match="points to"):
         read_index(packed(links={path: link}))

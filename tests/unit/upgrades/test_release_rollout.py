@@ -5,15 +5,7 @@ from dataclasses import replace
 import pytest
 
 from agent.catalog.rollout_gates import BOUNDS_S, RequestCounts, evaluate_gates
-from agent.upgrades.release_rollout import (
-    AWAY_S_MAX,
-    Neighbour,
-    Overtaking,
-    is_newer,
-    limits,
-    release_id,
-    why_needed,
-)
+from agent.upgrades.release_rollout import AWAY_S_MAX, Neighbour, Overtaking, is_newer, limits, release_id, why_needed
 from agent.wire.catalog_documents import Build, Release, Rollout
 from agent.wire.membership_records import Gate
 
@@ -37,7 +29,7 @@ OTHER = Neighbour("paris", "alive", is_before=False, away_s=0.0, serves=A)
         ([replace(OTHER, state="restarting"), *[OTHER] * 19], ""),
         ([*[replace(OTHER, state="restarting")] * 2, *[OTHER] * 18], "paris restarts"),
     ],
-)  # fmt: skip
+)
 def test_a_site_restarts_while_others_serve_its_models(others: list[Neighbour], why: str) -> None:
     assert why_needed(A, others) == why
 
@@ -58,17 +50,13 @@ def counts(requests: int, errors: int, slot: int) -> RequestCounts:
         (counts(200, 0, 30), RequestCounts(), Gate.NONE),
     ],
 )
-def test_it_is_compared_with_the_version_before(
-    tried: RequestCounts, former: RequestCounts, gate: Gate
-) -> None:
+def test_it_is_compared_with_the_version_before(tried: RequestCounts, former: RequestCounts, gate: Gate) -> None:
     terms = Rollout(p99_ratio_max=2.0)
     assert evaluate_gates(limits(terms, tried, former), tried, former)[0] is gate
 
 
 def test_a_pause_is_the_same_attempt_and_another_try_is_not() -> None:
-    one = Release(
-        "release", "atoll", "1.2", (Build("x86_64", b"m" * 32, 1),), (), Rollout(attempt=1)
-    )
+    one = Release("release", "atoll", "1.2", (Build("x86_64", b"m" * 32, 1),), (), Rollout(attempt=1))
     assert release_id(replace(one, rollout=replace(one.rollout, is_paused=True))) == release_id(one)
     assert release_id(replace(one, rollout=Rollout(attempt=2))) != release_id(one)
     assert release_id(replace(one, is_withdrawn=True)) != release_id(one)
@@ -94,9 +82,6 @@ def test_the_foremost_slow_neighbour_is_overtaken_unless_the_version_may_have_br
     rome = replace(OTHER, name="rome")
     for behind, last in ((rome, ""), (replace(rome, is_before=True), "rome has its turn first")):
         overtaking = Overtaking()
-        whys = [
-            overtaking.why_needed(A, [slow, behind], passed, 60.0, now)
-            for now in (0.0, 59.0, 60.0, 61.0)
-        ]
+        whys = [overtaking.why_needed(A, [slow, behind], passed, 60.0, now) for now in (0.0, 59.0, 60.0, 61.0)]
         assert whys[1].startswith("paris")
         assert whys[3] == (last if is_overtaken else whys[1])

@@ -76,17 +76,23 @@ class Fleet:
         for _ in range(seconds):
             self.now += 1
             away = {one.id for one in self.sites if self.is_away(one)}
-            alive = {
-                one.id: member(one, "dead" if one.id in away else "alive") for one in self.sites
-            }
+            alive = {one.id: member(one, "dead" if one.id in away else "alive") for one in self.sites}
             for site in (one for one in self.sites if not one.is_off):
                 members = {key: one for key, one in alive.items() if key != site.id}
                 if site.id in away:
                     members = {key: replace(one, state="dead") for key, one in members.items()}
                 view = SiteView(
-                    site.claims, site.own.settings.fleet.labels, list(self.documents.values()), self.admins, (),
-                    members, identities.get, site.id in away, self.health(site), str,
-                )  # fmt: skip
+                    site.claims,
+                    site.own.settings.fleet.labels,
+                    list(self.documents.values()),
+                    self.admins,
+                    (),
+                    members,
+                    identities.get,
+                    site.id in away,
+                    self.health(site),
+                    str,
+                )
                 site.machine.look(view, self.now)
                 if site.id not in away:
                     site.told = site.machine.progress
@@ -106,8 +112,19 @@ class Fleet:
 
 def member(site: Shop, state: str) -> Member:
     record = SiteRecord(
-        site.id, 1, 1, 1, "alive", Endpoint("h", 1, 2), 0.0, 1.0, (), bytes(8), features=Feature.SETTINGS, settings=site.told
-    )  # fmt: skip
+        site.id,
+        1,
+        1,
+        1,
+        "alive",
+        Endpoint("h", 1, 2),
+        0.0,
+        1.0,
+        (),
+        bytes(8),
+        features=Feature.SETTINGS,
+        settings=site.told,
+    )
     return Member(site.id, state, record, None, None, 0.0, is_relayed=False)
 
 
@@ -129,7 +146,7 @@ def test_a_change_goes_through_the_waves() -> None:
 
 def test_a_site_says_that_it_waits_only_briefly_for_those_without_the_label() -> None:
     fleet = Fleet(SHOP, *[""] * 8)
-    id_, machine = attempt_id(fleet.publish(f'labels = ["shop"]\n{FEW_SLOTS}')), fleet.sites[0].machine  # fmt: skip
+    id_, machine = attempt_id(fleet.publish(f'labels = ["shop"]\n{FEW_SLOTS}')), fleet.sites[0].machine
     fleet.run(10)
     assert "silent for 30 s takes no part" in machine.why_waiting(id_)
     fleet.run(40)
@@ -139,9 +156,7 @@ def test_a_site_says_that_it_waits_only_briefly_for_those_without_the_label() ->
 @pytest.mark.parametrize("selector", ["", 'labels = ["shop"]'])
 def test_a_change_that_cuts_off_the_first_site_is_taken_back_and_reaches_no_other(selector) -> None:
     fleet = rolled_out(4)
-    body = fleet.publish(
-        f"{selector}\nserving.slots = 3\n{CUTS_OFF}", terms=TERMS.replace("}", ", patience_s = 1}")
-    )
+    body = fleet.publish(f"{selector}\nserving.slots = 3\n{CUTS_OFF}", terms=TERMS.replace("}", ", patience_s = 1}"))
     fleet.run(90)
     assert fleet.stages() == ["failed", "stopped", "stopped", "stopped"]
     assert [one for one in fleet.sites if body.values in one.ran_with] == fleet.having("failed")
@@ -175,8 +190,12 @@ def test_sites_that_refuse_or_override_a_change_are_no_evidence_for_it() -> None
 
 @pytest.mark.parametrize(
     ("worse", "told"),
-    [(Health({"gateway": "gateway: it ended"}, {b"m": ""}), "gateway"), (Health(models={b"m": "m:1 is refused"}), "m:1"), (None, "requests failed")],
-)  # fmt: skip
+    [
+        (Health({"gateway": "gateway: it ended"}, {b"m": ""}), "gateway"),
+        (Health(models={b"m": "m:1 is refused"}), "m:1"),
+        (None, "requests failed"),
+    ],
+)
 def test_a_site_that_becomes_unhealthy_or_fails_requests_goes_back(worse, told) -> None:
     def health(site: Shop) -> Health:
         is_changed = site.settings.serving.slots == 2
@@ -223,9 +242,7 @@ def test_a_site_tries_one_change_at_a_time_and_takes_back_only_the_bad_one() -> 
     fleet.publish(CUTS_OFF, "bad")
     fleet.publish(FEW_SLOTS, "good")
     fleet.run(130)
-    assert {(one.settings.serving.slots, one.settings.network.proxy) for one in fleet.sites} == {
-        (2, None)
-    }
+    assert {(one.settings.serving.slots, one.settings.network.proxy) for one in fleet.sites} == {(2, None)}
 
 
 def test_a_newer_document_ends_the_trial_and_a_pause_begins_none() -> None:
@@ -249,9 +266,7 @@ def test_settings_are_removed_in_waves_also_those_of_a_removed_admin(text: str |
     assert len(fleet.having("trying")) == 1
     fleet.run(90)
     assert fleet.slots() == {16}
-    assert {replace(one.machine.state, with_orphans=None) for one in fleet.sites} == {
-        SettingsState(newest=())
-    }
+    assert {replace(one.machine.state, with_orphans=None) for one in fleet.sites} == {SettingsState(newest=())}
 
 
 def test_a_removed_admin_has_no_say_in_how_their_settings_are_removed() -> None:
@@ -292,10 +307,13 @@ def test_the_file_decides_anew_when_it_changes() -> None:
     fleet.publish('labels = ["shop"]\nserving.code.allowed = "signers"')
     (site,) = fleet.sites
     for file, stage, allowed in (
-        ("", "", "approved"), ('fleet.labels = ["shop"]', "refuses", "approved"), (SHOP, "ended", "signers"),
-        ('fleet.labels = ["shop"]', "refuses", "approved"), (SHOP, "unchanged", "signers"),
+        ("", "", "approved"),
+        ('fleet.labels = ["shop"]', "refuses", "approved"),
+        (SHOP, "ended", "signers"),
+        ('fleet.labels = ["shop"]', "refuses", "approved"),
+        (SHOP, "unchanged", "signers"),
         ('fleet.delegate = ["*"]', "", "approved"),
-    ):  # fmt: skip
+    ):
         site.edit(file)
         fleet.run(30)
         assert (site.stage, site.settings.serving.code.allowed) == (stage, allowed)

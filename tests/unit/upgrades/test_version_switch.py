@@ -78,9 +78,7 @@ class Machine:
 
 
 @given(is_good=st.booleans(), deaths=st.lists(st.integers(0, 6), max_size=2))
-def test_whoever_is_killed_the_machine_ends_with_a_version_that_works(
-    *, is_good: bool, deaths: list[int]
-) -> None:
+def test_whoever_is_killed_the_machine_ends_with_a_version_that_works(*, is_good: bool, deaths: list[int]) -> None:
     machine = Machine(is_good, deaths)
     machine.change(NEW)
     wanted = "2" if is_good else "1"

@@ -5,23 +5,37 @@ import pytest
 from agent.foundation.ids import Digest, SiteId
 from agent.wire import catalog_documents, gossip, membership_records, mesh_calls
 from agent.wire.gateway_control_messages import FROM_GATEWAY, TO_GATEWAY, model_key
-from agent.wire.limits import (
-    PACKET_BYTES_MAX,
-    RUMOR_BYTES_MAX,
-    SERVING_PER_RECORD_MAX,
-    TRIALS_PER_RECORD_MAX,
-)
+from agent.wire.limits import PACKET_BYTES_MAX, RUMOR_BYTES_MAX, SERVING_PER_RECORD_MAX, TRIALS_PER_RECORD_MAX
 from agent.wire.messagepack_codec import Tagged
 from agent.wire.worker_messages import FROM_WORKER, TO_WORKER
 
 CALLS = [
-    "SyncRequest", "Push", "Prepare", "Accept", "Read", "Notice", "Offer", "Withdraw", "Keep",
-    "Watch", "Have", "IssuerKeyWanted",
-]  # fmt: skip
+    "SyncRequest",
+    "Push",
+    "Prepare",
+    "Accept",
+    "Read",
+    "Notice",
+    "Offer",
+    "Withdraw",
+    "Keep",
+    "Watch",
+    "Have",
+    "IssuerKeyWanted",
+]
 REPLIES = [
-    "SyncReply", "Done", "Declined", "Promise", "Accepted", "Conflict", "ReadReply", "NoticeReply",
-    "OfferReply", "HaveReply", "IssuerKeyOffer",
-]  # fmt: skip
+    "SyncReply",
+    "Done",
+    "Declined",
+    "Promise",
+    "Accepted",
+    "Conflict",
+    "ReadReply",
+    "NoticeReply",
+    "OfferReply",
+    "HaveReply",
+    "IssuerKeyOffer",
+]
 
 
 def names(union: Tagged) -> list[str]:
@@ -50,24 +64,26 @@ def test_messages_inside_a_site_have_one_tag_each() -> None:
 
 
 def test_the_largest_record_is_a_rumor_that_fits_one_packet() -> None:
-    endpoint = membership_records.Endpoint(
-        "ffff:ffff:ffff:ffff:ffff:ffff:255.255.255.255", 65_535, 65_535
-    )
-    served = tuple(
-        membership_records.Served(bytes([i]) * 8, 2**40) for i in range(SERVING_PER_RECORD_MAX)
-    )
+    endpoint = membership_records.Endpoint("ffff:ffff:ffff:ffff:ffff:ffff:255.255.255.255", 65_535, 65_535)
+    served = tuple(membership_records.Served(bytes([i]) * 8, 2**40) for i in range(SERVING_PER_RECORD_MAX))
     failed = membership_records.RolloutProgress(
-        b"r" * 8,
-        membership_records.Stage.FAILED,
-        2**31,
-        2**31,
-        2**31,
-        membership_records.Gate.LATENCY,
+        b"r" * 8, membership_records.Stage.FAILED, 2**31, 2**31, 2**31, membership_records.Gate.LATENCY
     )
     record = membership_records.SiteRecord(
-        SiteId(b"s" * 32), 2**62, 2**32 - 1, 2**62, "draining", endpoint, 1e5, 1e5, served,
-        b"c" * 8, b"p" * 19, b"m" * 8, (failed,) * TRIALS_PER_RECORD_MAX,
-    )  # fmt: skip
+        SiteId(b"s" * 32),
+        2**62,
+        2**32 - 1,
+        2**62,
+        "draining",
+        endpoint,
+        1e5,
+        1e5,
+        served,
+        b"c" * 8,
+        b"p" * 19,
+        b"m" * 8,
+        (failed,) * TRIALS_PER_RECORD_MAX,
+    )
     body = membership_records.STATEMENTS.pack(record)
     assert len(body) <= RUMOR_BYTES_MAX
     message = gossip.Gossip((membership_records.Signed(body, b"s" * 64),))

@@ -42,17 +42,22 @@ class Everything:
     flag: bool
 
 
-GOOD = Everything(
-    Id(b"1234"), "name", "a", Colour.BLUE, Point(3, 1.5), None, (Point(1),), (1, "x"), True
-)
+GOOD = Everything(Id(b"1234"), "name", "a", Colour.BLUE, Point(3, 1.5), None, (Point(1),), (1, "x"), True)
 
 
 def plain(**changes: object) -> bytes:
     columns = ["id", "name", "kind", "colour", "point", "maybe", "many", "pair", "flag"]
     values: dict[str, object] = {
-        "id": b"1234", "name": "name", "kind": "a", "colour": 2, "point": [3, 1.5], "maybe": None,
-        "many": [[1, 0.0]], "pair": [1, "x"], "flag": True,
-    }  # fmt: skip
+        "id": b"1234",
+        "name": "name",
+        "kind": "a",
+        "colour": 2,
+        "point": [3, 1.5],
+        "maybe": None,
+        "many": [[1, 0.0]],
+        "pair": [1, "x"],
+        "flag": True,
+    }
     values |= changes
     return bytes(msgpack.packb([values[column] for column in columns], use_bin_type=True))
 
@@ -134,9 +139,7 @@ def test_a_tagged_union_tells_its_members_apart() -> None:
     assert union.unpack(union.pack(Point(1))) == Point(1)
 
 
-@pytest.mark.parametrize(
-    "plain_form", [[3, [1]], [1], [1, [1], 2], "x", [[1], [1]], [1.0, [1]]], ids=str
-)
+@pytest.mark.parametrize("plain_form", [[3, [1]], [1], [1, [1], 2], "x", [[1], [1]], [1.0, [1]]], ids=str)
 def test_an_unknown_tag_is_malformed(plain_form: object) -> None:
     with pytest.raises(Malformed):
         Tagged({1: Point}).unpack(msgpack.packb(plain_form))
@@ -161,12 +164,7 @@ class Nested:
 
 @pytest.mark.parametrize(
     "message",
-    [
-        One((Point(1), None)),
-        Nothing(),
-        Nested(One(()), (("a", Colour.RED),), Colour.BLUE),
-        Nested(One((None,)), ()),
-    ],
+    [One((Point(1), None)), Nothing(), Nested(One(()), (("a", Colour.RED),), Colour.BLUE), Nested(One((None,)), ())],
     ids=str,
 )
 def test_messages_of_few_fields_and_of_nested_ones_survive_the_journey(message: object) -> None:

@@ -4,14 +4,7 @@ import pytest
 
 from agent.foundation.errors import Malformed
 from agent.wire.membership_records import Served
-from agent.wire.model_inventory import (
-    find_model,
-    keys_of,
-    pace_of,
-    pack_inventory,
-    require_inventory,
-    unpack_inventory,
-)
+from agent.wire.model_inventory import find_model, keys_of, pace_of, pack_inventory, require_inventory, unpack_inventory
 
 
 def key(number: int) -> bytes:

@@ -36,15 +36,9 @@ def test_an_empty_label_allows_any_place_and_an_empty_place_nothing() -> None:
         ("no", ("EU",), False),
     ],
 )
-def test_a_group_allows_its_members(
-    place: str, label: tuple[str, ...], *, is_allowed: bool
-) -> None:
+def test_a_group_allows_its_members(place: str, label: tuple[str, ...], *, is_allowed: bool) -> None:
     assert is_within(place, label, (EEA, EU)) is is_allowed
-    if (
-        place.upper() not in {name.upper() for name in label}
-        and place != "EU"
-        and "US" not in label
-    ):
+    if place.upper() not in {name.upper() for name in label} and place != "EU" and "US" not in label:
         assert not is_within(place, label, ()), "without the log's groups it allows nothing"
 
 

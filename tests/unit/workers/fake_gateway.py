@@ -6,13 +6,7 @@ import time
 
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import (
-    RING_BYTES_MAX,
-    AnswerRing,
-    InferRing,
-    MoreRing,
-    unpack_ring,
-)
+from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, unpack_ring
 from agent.workers.runtime.request_state import GatewayConnection
 
 TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
@@ -46,9 +40,8 @@ class FakeGateway:
         self.number += 1
         now = time.monotonic()
         ring = InferRing(
-            self.number, slot, 0, len(body), None, key, now + left_s, now, TURN, takes_several,
-            self.is_quiet,
-        )  # fmt: skip
+            self.number, slot, 0, len(body), None, key, now + left_s, now, TURN, takes_several, self.is_quiet
+        )
         self.doorbell.send(ring.pack())
         return self.number
 

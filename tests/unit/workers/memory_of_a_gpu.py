@@ -25,7 +25,7 @@ class HostMemory(GpuMemory):
 
     def _cudaMemcpy2D(  # noqa: N802
         self, target: int, target_pitch: int, source: int, source_pitch: int, width: int, height: int, kind: int
-    ) -> None:  # fmt: skip
+    ) -> None:
         assert kind == 4
         assert width <= min(target_pitch, source_pitch)
         for row in range(height):

@@ -77,25 +77,17 @@ class Published:
 
     def request(self, trainer, request, *files: Path):
         with ExitStack() as stack:
-            return trainer.answer(
-                request, [stack.enter_context(one.open("rb")).fileno() for one in files]
-            )
+            return trainer.answer(request, [stack.enter_context(one.open("rb")).fileno() for one in files])
 
     def publish(self, *, has_data=True, fallback=""):
         """Return the last verdict. Without data, the export and the check have only the columns that the site reports."""
         data = self.data if has_data else None
-        reported = tuple(
-            one for one in self.site._use.columns if one.name in self.site._use._reads[1]
-        )
+        reported = tuple(one for one in self.site._use.columns if one.name in self.site._use._reads[1])
         export = ExportRequest("model.onnx", columns=reported, fallback=fallback)
         self.written = self.request(self.trainer(data), export, self.parameters)
-        self.request(
-            self.trainer(data, "serving", is_loaded=False), ServeRequest("rows"), self.file
-        )
+        self.request(self.trainer(data, "serving", is_loaded=False), ServeRequest("rows"), self.file)
         files = self.parameters, self.file, self.folder / "serving/rows"
-        verdict = verdict_of(
-            self.request(self.site if has_data else self.trainer(None), CheckRequest(), *files)
-        )
+        verdict = verdict_of(self.request(self.site if has_data else self.trainer(None), CheckRequest(), *files))
         if verdict.limits(fallback):
             return self.publish(has_data=has_data, fallback=verdict.fallback)
         self.signature = ModelSession(self.file.read_bytes(), "m", "1", ()).signature
@@ -104,25 +96,16 @@ class Published:
 
     def ask(self, body, content_type="application/json"):
         """Return the answer of a site that has imported the code anew."""
-        code, session = (
-            runpy.run_path(str(self.folder / "job.py")),
-            onnxruntime.InferenceSession(self.file),
-        )
+        code, session = (runpy.run_path(str(self.folder / "job.py")), onnxruntime.InferenceSession(self.file))
 
         def ask_code(fields):
             given = {one.name: one.content for one in fields}
-            return served_code.reply(
-                code.get, lambda step: step(), json.loads(given.pop("task")), **given
-            )
+            return served_code.reply(code.get, lambda step: step(), json.loads(given.pop("task")), **given)
 
         def ask_model(message):
             request, slot = parse_request(*message, self.signature), memoryview(bytearray(1 << 20))
-            feeds = {
-                one.spec.name: array_of(one, memoryview(message.body)) for one in request.inputs
-            }
-            found = [
-                *map(np.asarray, session.run([one.spec.name for one in request.outputs], feeds))
-            ]
+            feeds = {one.spec.name: array_of(one, memoryview(message.body)) for one in request.inputs}
+            found = [*map(np.asarray, session.run([one.spec.name for one in request.outputs], feeds))]
             length = write_answer(slot, request, found, model="m", version="1", served_by="")
             return Message(bytes(slot[: length.body_bytes]), length.json_bytes)
 

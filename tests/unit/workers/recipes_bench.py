@@ -49,11 +49,7 @@ class Dataset:
 def load(folder: Path) -> Dataset:
     """A folder of IDX files, as a recipe gets it."""
     trained, held = read_idx_images(LocalData(str(folder)), is_for_recipe=True)
-    arrays = [
-        one.numpy()
-        for table in (trained, held)
-        for one in (table["image"].flatten(1), table["label"].byte())
-    ]
+    arrays = [one.numpy() for table in (trained, held) for one in (table["image"].flatten(1), table["label"].byte())]
     return Dataset(*arrays, trained["image"].shape[-1])
 
 
@@ -78,9 +74,7 @@ def build(recipe: str, side: int, seed: int) -> nn.Module:
     return code_of(recipe).model(recipes.table_for(f"{recipe}/{side}", recipe, None))
 
 
-def train_locally(
-    model: nn.Module, dataset: Dataset, job: Job, round_: int, site_seed: int, correction=()
-) -> int:
+def train_locally(model: nn.Module, dataset: Dataset, job: Job, round_: int, site_seed: int, correction=()) -> int:
     """As the trainer calls the default loop; returns the number of steps."""
     seed = seed_everything("round", job.seed, round_, site_seed)
     pair = torch.from_numpy(dataset.images), torch.from_numpy(dataset.labels)
@@ -88,8 +82,6 @@ def train_locally(
 
 
 def evaluate(model: nn.Module, dataset: Dataset) -> dict[str, float]:
-    pair: tuple[Tensor, Tensor] = (
-        torch.from_numpy(dataset.holdout_images), torch.from_numpy(dataset.holdout_labels)
-    )  # fmt: skip
+    pair: tuple[Tensor, Tensor] = (torch.from_numpy(dataset.holdout_images), torch.from_numpy(dataset.holdout_labels))
     with torch.no_grad():
         return dict(default_loop.evaluate(model.eval(), pair)[0])

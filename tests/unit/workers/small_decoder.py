@@ -15,11 +15,7 @@ TEMPLATE = """{% for m in messages %}<|start|>{{ m.role }}
 
 
 def small_decoder(
-    *,
-    window: int = -1,
-    seed: int = 5,
-    notes: dict[str, str] | None = None,
-    dtype: type[np.floating] = np.float32,
+    *, window: int = -1, seed: int = 5, notes: dict[str, str] | None = None, dtype: type[np.floating] = np.float32
 ) -> bytes:
     """Return the ONNX file; ``window``: how many tokens back its attention sees, -1: all."""
     random = np.random.default_rng(seed)
@@ -50,24 +46,24 @@ def small_decoder(
     past, present = [], []
     for layer in range(LAYERS):
         query, key, value = (
-            node("MatMul", [x, weight(f"{kind}{layer}", WIDTH, HEADS * SIZE)], f"{kind}_{layer}")
-            for kind in "qkv"
+            node("MatMul", [x, weight(f"{kind}{layer}", WIDTH, HEADS * SIZE)], f"{kind}_{layer}") for kind in "qkv"
         )
         names = [f"{layer}.{kind}" for kind in ("key", "value")]
         node(
             "GroupQueryAttention",
             [query, key, value, *(f"past_key_values.{name}" for name in names), "seqlens", "total", "cos", "sin"],
-            f"attention{layer}", *(f"present.{name}" for name in names),
-            domain="com.microsoft", num_heads=HEADS, kv_num_heads=HEADS, do_rotary=1, local_window_size=window,
-        )  # fmt: skip
-        node(
-            "MatMul", [f"attention{layer}", weight(f"o{layer}", HEADS * SIZE, WIDTH)], f"o_{layer}"
+            f"attention{layer}",
+            *(f"present.{name}" for name in names),
+            domain="com.microsoft",
+            num_heads=HEADS,
+            kv_num_heads=HEADS,
+            do_rotary=1,
+            local_window_size=window,
         )
+        node("MatMul", [f"attention{layer}", weight(f"o{layer}", HEADS * SIZE, WIDTH)], f"o_{layer}")
         x = node("Add", [x, f"o_{layer}"], f"x{layer + 1}")
         shape = ["batch", HEADS, "length", SIZE]
-        past += [
-            helper.make_tensor_value_info(f"past_key_values.{name}", kind, shape) for name in names
-        ]
+        past += [helper.make_tensor_value_info(f"past_key_values.{name}", kind, shape) for name in names]
         present += [helper.make_tensor_value_info(f"present.{name}", kind, shape) for name in names]
     node("MatMul", [x, weight("head", WIDTH, TOKENS)], "logits")
     ids = [
@@ -84,39 +80,34 @@ def small_decoder(
 
 def small_tokenizer() -> str:
     """Return a ``tokenizer.json`` with a token for each byte."""
-    shown = [
-        *range(33, 127),
-        *range(161, 173),
-        *range(174, 256),
-    ]  # GPT-2 writes all others as later characters
+    shown = [*range(33, 127), *range(161, 173), *range(174, 256)]  # GPT-2 writes all others as later characters
     others = [byte for byte in range(256) if byte not in shown]
     vocabulary = {chr(byte): byte for byte in shown}
     vocabulary |= {chr(256 + index): byte for index, byte in enumerate(others)}
-    special = {
-        "single_word": False,
-        "lstrip": False,
-        "rstrip": False,
-        "normalized": False,
-        "special": True,
-    }
-    level = {
-        "type": "ByteLevel",
-        "add_prefix_space": False,
-        "trim_offsets": True,
-        "use_regex": True,
-    }
-    return json.dumps({
-        "version": "1.0", "normalizer": None, "pre_tokenizer": level, "decoder": level,
-        "added_tokens": [
-            {"id": START, "content": "<|start|>", **special}, {"id": END, "content": "<|end|>", **special},
-        ],
-        "post_processor": {
-            "type": "TemplateProcessing", "pair": [],
-            "single": [{"SpecialToken": {"id": "<|start|>", "type_id": 0}}, {"Sequence": {"id": "A", "type_id": 0}}],
-            "special_tokens": {"<|start|>": {"id": "<|start|>", "ids": [START], "tokens": ["<|start|>"]}},
-        },
-        "model": {"type": "BPE", "vocab": vocabulary, "merges": []},
-    })  # fmt: skip
+    special = {"single_word": False, "lstrip": False, "rstrip": False, "normalized": False, "special": True}
+    level = {"type": "ByteLevel", "add_prefix_space": False, "trim_offsets": True, "use_regex": True}
+    return json.dumps(
+        {
+            "version": "1.0",
+            "normalizer": None,
+            "pre_tokenizer": level,
+            "decoder": level,
+            "added_tokens": [
+                {"id": START, "content": "<|start|>", **special},
+                {"id": END, "content": "<|end|>", **special},
+            ],
+            "post_processor": {
+                "type": "TemplateProcessing",
+                "pair": [],
+                "single": [
+                    {"SpecialToken": {"id": "<|start|>", "type_id": 0}},
+                    {"Sequence": {"id": "A", "type_id": 0}},
+                ],
+                "special_tokens": {"<|start|>": {"id": "<|start|>", "ids": [START], "tokens": ["<|start|>"]}},
+            },
+            "model": {"type": "BPE", "vocab": vocabulary, "merges": []},
+        }
+    )
 
 
 def language_folder(path: Path) -> Path:
@@ -133,13 +124,9 @@ def language_folder(path: Path) -> Path:
 
 def language_notes(context: int = 1024) -> dict[str, str]:
     """Return what the file says for a site that generates text with it."""
-    settings = {
-        "context": context,
-        "head_size": SIZE,
-        "eos": [END],
-        "special": {"eos_token": "<|end|>"},
-    }
+    settings = {"context": context, "head_size": SIZE, "eos": [END], "special": {"eos_token": "<|end|>"}}
     return {
-        "atoll.language.tokenizer": small_tokenizer(), "atoll.language.chat_template": TEMPLATE,
+        "atoll.language.tokenizer": small_tokenizer(),
+        "atoll.language.chat_template": TEMPLATE,
         "atoll.language.settings": json.dumps(settings),
-    }  # fmt: skip
+    }

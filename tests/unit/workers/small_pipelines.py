@@ -17,31 +17,39 @@ from agent.workers.pipelines.pipeline import Pipeline
 CONTEXT = 48
 WORDS = ("the", "truck", "brings", "parcel", "##s", "to", "who", "on", "thursday", ".", "?", ",")
 TEXT = "The truck brings parcels to Zoe Miller, € on Thursday."
-SIZES = {"hidden_size": 16, "num_hidden_layers": 1, "num_attention_heads": 2, "intermediate_size": 32, "initializer_range": 0.4}  # fmt: skip
+SIZES = {
+    "hidden_size": 16,
+    "num_hidden_layers": 1,
+    "num_attention_heads": 2,
+    "intermediate_size": 32,
+    "initializer_range": 0.4,
+}
 
 
 def labels(*names: str) -> dict[str, Any]:
-    return {"id2label": dict(enumerate(names)), "label2id": {name: at for at, name in enumerate(names)}}  # fmt: skip
+    return {"id2label": dict(enumerate(names)), "label2id": {name: at for at, name in enumerate(names)}}
 
 
 def text_folder(path: Path, architecture: str, **settings: Any) -> Path:
     """Save a BERT with WordPiece, or a RoBERTa with byte-level BPE."""
     letters = string.ascii_lowercase
     if architecture.startswith("Bert"):
-        tokens = ("[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *WORDS, *letters, *(f"##{one}" for one in letters))  # fmt: skip
-        tokenizer = transformers.BertTokenizer(vocab={one: at for at, one in enumerate(dict.fromkeys(tokens))}, model_max_length=CONTEXT)  # fmt: skip
+        tokens = ("[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *WORDS, *letters, *(f"##{one}" for one in letters))
+        tokenizer = transformers.BertTokenizer(
+            vocab={one: at for at, one in enumerate(dict.fromkeys(tokens))}, model_max_length=CONTEXT
+        )
         positions = CONTEXT
     else:
         from tokenizers import ByteLevelBPETokenizer  # noqa: PLC0415
 
         learned = ByteLevelBPETokenizer()
-        learned.train_from_iterator([TEXT], 290, 1, False, ["<s>", "<pad>", "</s>", "<unk>", "<mask>"])  # fmt: skip
+        learned.train_from_iterator([TEXT], 290, 1, False, ["<s>", "<pad>", "</s>", "<unk>", "<mask>"])
         path.mkdir(exist_ok=True)
         learned.save_model(str(path))
         tokenizer = transformers.RobertaTokenizer.from_pretrained(path, model_max_length=CONTEXT)
         positions = CONTEXT + 2
     tokenizer.save_pretrained(path)
-    return _saved(path, architecture, vocab_size=len(tokenizer), max_position_embeddings=positions, **SIZES, **settings)  # fmt: skip
+    return _saved(path, architecture, vocab_size=len(tokenizer), max_position_embeddings=positions, **SIZES, **settings)
 
 
 def image_folder(path: Path, architecture: str, processor: Any, **settings: Any) -> Path:

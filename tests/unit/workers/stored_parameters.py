@@ -11,14 +11,7 @@ from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.aggregation import RULES
 from agent.workers.aggregation.blockwise import blocks, make_all, within
 from agent.workers.aggregation.outer_optimizer import state_outline
-from agent.workers.aggregation.parameter_files import (
-    Floats,
-    Parameters,
-    Stored,
-    create,
-    parse,
-    write,
-)
+from agent.workers.aggregation.parameter_files import Floats, Parameters, Stored, create, parse, write
 from agent.workers.aggregation.rule import Buffers, Rule
 from agent.workers.aggregation.rules.mean import Mean
 from agent.workers.aggregation.updates import Updates
@@ -42,11 +35,7 @@ def made(*values: float, label: str = "r/8") -> Stored:
 
 
 def mean_of(
-    more: Sequence[tuple[Stored, int]],
-    updates: Updates | None = None,
-    kind: type[Rule] = Mean,
-    *,
-    threads: int = 1,
+    more: Sequence[tuple[Stored, int]], updates: Updates | None = None, kind: type[Rule] = Mean, *, threads: int = 1
 ) -> Stored:
     """The mean of ``updates`` and ``more``."""
     updates = Updates() if updates is None else updates
@@ -63,9 +52,7 @@ def result_of(rule: Rule, threads: int = 1) -> Stored:
     return parse(head + values.tobytes())
 
 
-def outer_step(
-    job: Job, base: Stored, mean: Floats, before: Stored | None
-) -> tuple[Floats, Stored]:
+def outer_step(job: Job, base: Stored, mean: Floats, before: Stored | None) -> tuple[Floats, Stored]:
     """The values and the state that the job's outer optimizer makes of any mean."""
 
     class Given(Rule):

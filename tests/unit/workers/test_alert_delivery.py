@@ -29,9 +29,14 @@ from agent.workers.alert_forms import Event
 
 EVIL = "a\nBcc: x@y.z\r\n\x1b[2Jß"
 MESSAGE = {
-    "id": "12ab", "site": "berlin", "state": "begun", "at": 1e9, "title": f"berlin: {EVIL}",
-    "text": f"{EVIL}\n.\nTry: this", "causes": [{"text": EVIL, "fix": "this"}],
-}  # fmt: skip
+    "id": "12ab",
+    "site": "berlin",
+    "state": "begun",
+    "at": 1e9,
+    "title": f"berlin: {EVIL}",
+    "text": f"{EVIL}\n.\nTry: this",
+    "causes": [{"text": EVIL, "fix": "this"}],
+}
 
 
 class Hook(BaseHTTPRequestHandler):
@@ -118,9 +123,7 @@ def test_a_webhook_gets_json_with_a_signature(hook: str, tmp_path: Path) -> None
     assert headers["Atoll-Signature"] == f"sha256={expected}"
 
 
-def test_a_webhook_that_fails_is_explained_and_no_redirect_followed(
-    hook: str, tmp_path: Path
-) -> None:
+def test_a_webhook_that_fails_is_explained_and_no_redirect_followed(hook: str, tmp_path: Path) -> None:
     moved = posted(f"{hook}/307")
     assert not moved.is_delivered
     assert "redirects to 127.0.0.9:1, which is not followed" in moved.problem
@@ -158,19 +161,20 @@ def certificate(folder: Path) -> ssl.SSLContext:
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([])
     now = datetime.now(UTC)
     made = (
-        x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
-        .serial_number(1).not_valid_before(now - timedelta(1)).not_valid_after(now + timedelta(1))
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .public_key(key.public_key())
+        .serial_number(1)
+        .not_valid_before(now - timedelta(1))
+        .not_valid_after(now + timedelta(1))
         .add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address("127.0.0.1"))]), critical=True)
         .add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         .sign(key, hashes.SHA256())
-    )  # fmt: skip
+    )
     (folder / "cert.pem").write_bytes(made.public_bytes(serialization.Encoding.PEM))
     (folder / "key.pem").write_bytes(
-        key.private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption(),
-        )
+        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     )
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.load_cert_chain(folder / "cert.pem", folder / "key.pem")
@@ -187,19 +191,30 @@ def mailbox(tmp_path: Path) -> Iterator[tuple[Mailbox, dict[str, Any]]]:
     """A mail server that wants STARTTLS and a password, and the settings for it."""
     box = Mailbox()
     server = Controller(
-        box, "127.0.0.1", 0, tls_context=certificate(tmp_path), require_starttls=True,
-        auth_required=True, authenticator=password_is_right,
-    )  # fmt: skip
+        box,
+        "127.0.0.1",
+        0,
+        tls_context=certificate(tmp_path),
+        require_starttls=True,
+        auth_required=True,
+        authenticator=password_is_right,
+    )
     with socket.socket() as free:
         free.bind(("127.0.0.1", 0))
         server.port = free.getsockname()[1]
     (tmp_path / "password").write_text("s3cret\n")
     server.start()
-    yield box, {
-        "mail_server": f"127.0.0.1:{server.port}", "mail_security": "starttls", "mail_user": "atoll",
-        "mail_password_file": str(tmp_path / "password"), "mail_from": "atoll@example.com",
-        "mail_to": ["ops@example.com", "more@example.com"],
-    }  # fmt: skip
+    yield (
+        box,
+        {
+            "mail_server": f"127.0.0.1:{server.port}",
+            "mail_security": "starttls",
+            "mail_user": "atoll",
+            "mail_password_file": str(tmp_path / "password"),
+            "mail_from": "atoll@example.com",
+            "mail_to": ["ops@example.com", "more@example.com"],
+        },
+    )
     server.stop()
 
 
@@ -240,15 +255,11 @@ def test_what_the_mail_server_refuses_is_explained(
     assert "certificate of the mail server is not trusted" in told().problem
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "cert.pem"))
     assert "no TLS with the mail server" in told(mail_security="tls").problem
-    assert told(mail_security="none", mail_user="").problem.startswith(
-        "the mail server refuses the sender: 530"
-    )
+    assert told(mail_security="none", mail_user="").problem.startswith("the mail server refuses the sender: 530")
     (tmp_path / "wrong").write_text("wrong")
     assert "refuses the password: 535" in told(mail_password_file=str(tmp_path / "wrong")).problem
     nobody = told(mail_to=["nobody@example.com"])
-    assert (nobody.is_delivered, nobody.problem) == (
-        False, "the mail server refuses every recipient: 550 no such user",
-    )  # fmt: skip
+    assert (nobody.is_delivered, nobody.problem) == (False, "the mail server refuses every recipient: 550 no such user")
     some = told(mail_to=["nobody@example.com", "ops@example.com"])
     assert (some.is_delivered, some.problem) == (True, "the mail server refuses nobody@example.com")
     assert len(box.got) == 1

@@ -58,12 +58,7 @@ def test_teams_gets_a_card_without_markdown_dates_or_mentions() -> None:
 
 
 def test_pagerduty_resolves_the_alert_that_it_has_triggered_and_no_other() -> None:
-    events = [
-        event("begun"),
-        event("over", text="other words"),
-        event("begun", "paris"),
-        event("test"),
-    ]
+    events = [event("begun"), event("over", text="other words"), event("begun", "paris"), event("test")]
     sent = bodies("pagerduty", {}, events, "key", 0.0)
     actions = [one["event_action"] for one in sent]
     assert actions == ["trigger", "resolve", "trigger", "trigger", "resolve"]

@@ -109,9 +109,7 @@ def test_a_small_deviation_beside_a_large_mean_is_kept_and_none_is_zero(tmp_path
 
 
 def test_only_allowed_columns_leave_and_no_cell_does(tmp_path: Path) -> None:
-    path = written(
-        tmp_path, age=range(40), hiv=[0, 1] * 20, name=["Anna Secret"] * 40, dose=[*range(39), "Secret"]
-    )  # fmt: skip
+    path = written(tmp_path, age=range(40), hiv=[0, 1] * 20, name=["Anna Secret"] * 40, dose=[*range(39), "Secret"])
     asked = {"allowed": ("Age", "name", "dose"), "classes": {"hiv": ["0", "1"]}}
     assert b"hiv" not in (message := sent(path, **asked))
     assert b"secret" not in message.lower()
@@ -121,9 +119,7 @@ def test_only_allowed_columns_leave_and_no_cell_does(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("second", ["flu,flu", "2024-01-13,2024-02-14", "NA,61"])
-def test_a_first_row_that_was_taken_for_the_names_stays_at_the_site(
-    tmp_path: Path, second: str
-) -> None:
+def test_a_first_row_that_was_taken_for_the_names_stays_at_the_site(tmp_path: Path, second: str) -> None:
     first, other = second.split(",")
     (path := tmp_path / "a.csv").write_text(f"Anna,{first}\n" + f"Bert,{other}\n" * 20)
     assert [*described(path)] == ["number 1", "number 2"]
@@ -185,20 +181,23 @@ def test_a_folder_with_boxes_is_counted_without_the_names_of_its_classes(tmp_pat
 
 
 @pytest.mark.parametrize("cell", ["", "7", "about 5", "1,234", "2024-01-01"])
-def test_with_noise_no_cell_decides_a_kind_or_how_others_are_read(
-    cell: str, tmp_path: Path
-) -> None:
+def test_with_noise_no_cell_decides_a_kind_or_how_others_are_read(cell: str, tmp_path: Path) -> None:
     lines = [f"1;{cell};{cell};{cell};{cell}", *["2;;27,5;2024-03-01;3"] * 20]
     (path := tmp_path / "t.csv").write_text("\n".join(["id;rare;bmi;seen;free", *lines]))
     request = StatisticsRequest(
-        "d", ("rare", "BMI", "seen", "free"), types={"seen": "date"}, epsilon=1.0,
+        "d",
+        ("rare", "BMI", "seen", "free"),
+        types={"seen": "date"},
+        epsilon=1.0,
         ranges={"rare": [0, 9], "BMI": [0, 50], "seen": [0, 30_000]},
-    )  # fmt: skip
+    )
     found = sums_of(LocalData(str(path)), ["*"], request).columns
     assert [(one.name, one.kind, one.missing) for one in found] == [
-        ("bmi", "numbers", cell != "7"), ("free", "text", not cell), ("rare", "numbers", 20 + (cell != "7")),
+        ("bmi", "numbers", cell != "7"),
+        ("free", "text", not cell),
+        ("rare", "numbers", 20 + (cell != "7")),
         ("seen", "dates", cell != "2024-01-01"),
-    ]  # fmt: skip
+    ]
 
 
 def test_with_noise_numbers_and_dates_of_a_database_keep_their_values(tmp_path: Path) -> None:
@@ -208,6 +207,4 @@ def test_with_noise_numbers_and_dates_of_a_database_keep_their_values(tmp_path: 
     types, names = {"seen": "date", "serial": "excel_date"}, ("bmi", "seen", "serial")
     exact = StatisticsRequest("d", names, types=types)
     noisy = replace(exact, epsilon=1.0, ranges={name: [0, 50] for name in names})
-    assert sums_of(LocalData(str(path)), ["*"], noisy) == sums_of(
-        LocalData(str(path)), ["*"], exact
-    )
+    assert sums_of(LocalData(str(path)), ["*"], noisy) == sums_of(LocalData(str(path)), ["*"], exact)

@@ -14,7 +14,7 @@ def tiny_base(folder: Path, kind: str, dtype=torch.float32, max_shard_size="1GB"
     torch.manual_seed(1)
     sizes = SIZES | {"num_hidden_layers": 1, "initializer_range": 0.1}
     if kind == "llama":
-        model = transformers.LlamaForCausalLM(transformers.LlamaConfig(**sizes, tie_word_embeddings=True))  # fmt: skip
+        model = transformers.LlamaForCausalLM(transformers.LlamaConfig(**sizes, tie_word_embeddings=True))
     else:
         config = transformers.BertConfig(**sizes, id2label={0: "bad", 1: "good"})
         model = transformers.BertForSequenceClassification(config)
@@ -23,5 +23,5 @@ def tiny_base(folder: Path, kind: str, dtype=torch.float32, max_shard_size="1GB"
         add_tokenizer(folder)
     else:
         letters = [*string.ascii_lowercase, *(f"##{one}" for one in string.ascii_lowercase)]
-        (folder / "vocab.txt").write_text("\n".join(["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *letters]))  # fmt: skip
+        (folder / "vocab.txt").write_text("\n".join(["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *letters]))
     return folder

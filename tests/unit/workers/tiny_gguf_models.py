@@ -23,18 +23,27 @@ _DENSE = dict.fromkeys(("ffn_up", "ffn_down"), _SQUARE)
 _LAYERS = {
     "llama": {**_DECODER, **_QKV, **_DENSE, "ffn_gate": _SQUARE},
     "gemma3": {
-        **_DECODER, **_QKV, **_HEAD_NORMS, **_DENSE, "ffn_gate": _SQUARE, "post_attention_norm": _ROW, "post_ffw_norm": _ROW,
+        **_DECODER,
+        **_QKV,
+        **_HEAD_NORMS,
+        **_DENSE,
+        "ffn_gate": _SQUARE,
+        "post_attention_norm": _ROW,
+        "post_ffw_norm": _ROW,
     },
     "qwen3moe": {
-        **_DECODER, **_QKV, **_HEAD_NORMS, "ffn_gate_inp": (EXPERTS, WIDTH),
+        **_DECODER,
+        **_QKV,
+        **_HEAD_NORMS,
+        "ffn_gate_inp": (EXPERTS, WIDTH),
         **dict.fromkeys(("ffn_gate_exps", "ffn_up_exps", "ffn_down_exps"), (EXPERTS, *_SQUARE)),
     },
     "phi3": {**_DECODER, "attn_qkv": (3 * WIDTH, WIDTH), "ffn_up": (2 * WIDTH, WIDTH), "ffn_down": _SQUARE},
     "bert": {**_QKV, **_DENSE, "attn_output": _SQUARE, "attn_output_norm": _ROW, "layer_output_norm": _ROW},
-}  # fmt: skip
+}
 
 
-def generator(path: Path, architecture: str = "gemma3", *, seed: int = 0, part_tensors: int = 0) -> Path:  # fmt: skip
+def generator(path: Path, architecture: str = "gemma3", *, seed: int = 0, part_tensors: int = 0) -> Path:
     """Write a model that generates text; the converter takes only ``llama``. An unknown architecture gets its tensors."""
     writer = _begin(path, architecture, part_tensors)
     writer.add_layer_norm_rms_eps(1e-5)
@@ -76,18 +85,30 @@ def projector(path: Path) -> Path:
     writer.add_bool("clip.has_vision_encoder", val=True)
     writer.add_string("clip.projector_type", "gemma3")
     numbers = {
-        "image_size": 32, "patch_size": 4, "embedding_length": WIDTH, "feed_forward_length": 2 * WIDTH,
-        "projection_dim": WIDTH, "block_count": 1, "attention.head_count": HEADS,
-    }  # fmt: skip
+        "image_size": 32,
+        "patch_size": 4,
+        "embedding_length": WIDTH,
+        "feed_forward_length": 2 * WIDTH,
+        "projection_dim": WIDTH,
+        "block_count": 1,
+        "attention.head_count": HEADS,
+    }
     for name, number in numbers.items():
         writer.add_uint32(f"clip.vision.{name}", number)
     writer.add_float32("clip.vision.attention.layer_norm_epsilon", 1e-6)
     for name in ("image_mean", "image_std"):
         writer.add_array(f"clip.vision.{name}", [0.5] * 3)
-    layer = {**_QKV, "attn_out": _SQUARE, "ln1": _ROW, "ln2": _ROW, "ffn_up": (2 * WIDTH, WIDTH), "ffn_down": (WIDTH, 2 * WIDTH)}  # fmt: skip
+    layer = {
+        **_QKV,
+        "attn_out": _SQUARE,
+        "ln1": _ROW,
+        "ln2": _ROW,
+        "ffn_up": (2 * WIDTH, WIDTH),
+        "ffn_down": (WIDTH, 2 * WIDTH),
+    }
     biased = {"v.patch_embd": (WIDTH, 3, 4, 4), "v.post_ln": _ROW}
     biased |= {f"v.blk.0.{name}": shape for name, shape in layer.items()}
-    others = {"v.position_embd": (64, WIDTH), "mm.input_projection": _SQUARE, "mm.soft_emb_norm": _ROW}  # fmt: skip
+    others = {"v.position_embd": (64, WIDTH), "mm.input_projection": _SQUARE, "mm.soft_emb_norm": _ROW}
     return _end(path, writer, _random(others) | _random(biased, has_biases=True))
 
 

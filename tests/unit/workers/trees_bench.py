@@ -36,9 +36,7 @@ def job_of(target: str, features: Sequence[str], trees: Mapping[str, Any] = {}, 
 def write_table(path: Path, columns: Mapping[str, Any], rows: Any = slice(None)) -> Path:
     cells = [np.asarray(one)[rows].astype(str) for one in columns.values()]
     with path.open("w", newline="") as file:
-        lines = (
-            ["" if cell == "nan" else cell for cell in row] for row in zip(*cells, strict=True)
-        )
+        lines = (["" if cell == "nan" else cell for cell in row] for row in zip(*cells, strict=True))
         csv.writer(file).writerows([[*columns], *lines])
     return path
 

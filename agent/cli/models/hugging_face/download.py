@@ -21,9 +21,7 @@ TIMEOUT_S: Final = 60.0
 """For the list of files."""
 REASON_CHARS_MAX: Final = 300
 _PUSH: Final = SizeCheck()
-_REFERENCE: Final = re.compile(
-    r"hf:/*(\w[\w.-]*/\w[\w.-]*)(?:@(refs/(?:pr|convert)/[^/]+|[^/]+))?(?:/(.+))?"
-)
+_REFERENCE: Final = re.compile(r"hf:/*(\w[\w.-]*/\w[\w.-]*)(?:@(refs/(?:pr|convert)/[^/]+|[^/]+))?(?:/(.+))?")
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,9 +41,7 @@ def is_on_hub(path: Path) -> bool:
 
 
 @contextlib.contextmanager
-def downloaded(
-    reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool = False
-) -> Iterator[Download]:
+def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool = False) -> Iterator[Download]:
     """Download the files that a push needs, or a training job, as ``use`` says, unless the client's cache has them.
 
     The folder holds only these, since others that the cache happens to have would change what is pushed.
@@ -55,10 +51,7 @@ def downloaded(
         AtollError: the download has failed.
     """
     if (parts := _REFERENCE.fullmatch(reference)) is None:
-        raise UsageError(
-            f"{clean(reference)} is not of the form {FORM}",
-            mend="such as hf:google/vit-base-patch16-224",
-        )
+        raise UsageError(f"{clean(reference)} is not of the form {FORM}", mend="such as hf:google/vit-base-patch16-224")
     repository, revision, wanted = parts[1], parts[2], parts[3] or ""
     os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
     if find_spec("huggingface_hub") is None:  # as in the demo's environment
@@ -68,9 +61,7 @@ def downloaded(
     with contextlib.ExitStack() as stack:
         with _explained(reference):
             client = hub.HfApi()
-            about = client.model_info(
-                repository, revision=revision, timeout=TIMEOUT_S, files_metadata=True
-            )
+            about = client.model_info(repository, revision=revision, timeout=TIMEOUT_S, files_metadata=True)
             cache = Path(hub.constants.HF_HUB_CACHE)
             cache.mkdir(parents=True, exist_ok=True)
             # On the disk of the cache, so that hard links can replace copies.
@@ -81,11 +72,7 @@ def downloaded(
         def fetch(files: Iterable[str]) -> None:
             missing = sorted({name for name in files if not (folder / name).exists()})
             has_projector = wants_projector and any(projector_for(name, names) for name in missing)
-            use.check(
-                {folder / name: names[name] for name in missing},
-                folder / wanted,
-                has_projector=has_projector,
-            )
+            use.check({folder / name: names[name] for name in missing}, folder / wanted, has_projector=has_projector)
             for name in missing:
                 with _explained(reference):
                     cached = client.hf_hub_download(repository, name, revision=about.sha)
@@ -103,7 +90,7 @@ def downloaded(
                 yield Download(path, source)
         except UsageError as error:  # the folder means nothing to the user
             shown = f"hf:{repository}" + (f"@{revision}" if revision else "")
-            what, why, mend = (one.replace(str(folder), shown) for one in (error.what, error.why, error.mend))  # fmt: skip
+            what, why, mend = (one.replace(str(folder), shown) for one in (error.what, error.why, error.mend))
             raise type(error)(what, why=why, mend=mend) from None
 
 
@@ -124,13 +111,15 @@ def _explained(reference: str) -> Iterator[None]:
         response: Any = getattr(error, "response", None)
         status, kind = getattr(response, "status_code", 0), type(error).__name__
         if kind == "RevisionNotFoundError":
-            raise NotFound(f"there is no {reference}", why="the model has no such branch, tag or commit") from None  # fmt: skip
+            raise NotFound(f"there is no {reference}", why="the model has no such branch, tag or commit") from None
         if status in (401, 403, 404):
             raise NotFound(
                 f"Hugging Face does not give out {reference}",
-                why="it is gated" if kind == "GatedRepoError" else f"it does not exist, or is private (status {status})",
+                why="it is gated"
+                if kind == "GatedRepoError"
+                else f"it does not exist, or is private (status {status})",
                 mend="check the name; for a gated or private model, get access on its page and set HF_TOKEN",
-            ) from None  # fmt: skip
+            ) from None
         raise AtollError(
             f"{reference} cannot be downloaded",
             why=clean(f"{kind}: {' '.join(str(error).split()):.{REASON_CHARS_MAX}}"),

@@ -23,9 +23,7 @@ BITS_MIN, BITS_MAX = 4, 32
 """Of a weight in a converted model."""
 _GGUF_BITS: Final = re.compile(r"(?:^|[-_.])(?:i?q|b?f|fp)(\d{1,2})(?=[-_.])", re.IGNORECASE)
 """As in ``Q4_K_M``, ``IQ3_XS`` or ``BF16``."""
-_SMALLER: Final = (
-    "choose a smaller model, or run it in vLLM, Ollama or llama.cpp and push it with --upstream"
-)
+_SMALLER: Final = "choose a smaller model, or run it in vLLM, Ollama or llama.cpp and push it with --upstream"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,9 +44,7 @@ class SizeCheck:
         """
         weights = sum(length for path, length in sizes.items() if path.suffix == ".safetensors")
         if weights:
-            self._check_weights(
-                weights, root, has_graph=any(one.name == OWN_GRAPH.name for one in sizes)
-            )
+            self._check_weights(weights, root, has_graph=any(one.name == OWN_GRAPH.name for one in sizes))
         parts = [path for path in sizes if path.suffix == ".gguf"]
         if len(parts) >= MODEL_FILES_MAX:
             why = f"it has {len(parts)}, and a model may have {MODEL_FILES_MAX - 1}"
@@ -66,10 +62,7 @@ class SizeCheck:
         bits = max(int(named[-1]), 1) if named else BITS_MAX
         if not is_alone or length * self._bits // bits > BLOB_BYTES_MAX or not self.converts_gguf():
             _check(
-                path,
-                length,
-                BLOB_BYTES_MAX,
-                f"choose a smaller file or one in parts, or download it yourself: {SPLIT}",
+                path, length, BLOB_BYTES_MAX, f"choose a smaller file or one in parts, or download it yourself: {SPLIT}"
             )
 
     def _check_weights(self, length: int, root: Path, *, has_graph: bool) -> None:
@@ -86,9 +79,7 @@ class SizeCheck:
             raise UsageError(
                 f"{root} is too large",
                 why=f"converted, it would have about {size(least)} or more, and a model may have {size(BLOB_BYTES_MAX)}",
-                mend="choose a lower --precision, or push a GGUF file in parts"
-                if is_rounded
-                else _SMALLER,
+                mend="choose a lower --precision, or push a GGUF file in parts" if is_rounded else _SMALLER,
             )
 
     @property

@@ -17,16 +17,25 @@ from agent.foundation.errors import UsageError
 
 NAMES_SHOWN_MAX: Final = 30
 _SETTINGS: Final = (
-    "config.json", "*_config.json", "config_*.json", "modules.json", "model.safetensors.index.json", "tokenizer.json",
-    "vocab.*", "merges.txt", "added_tokens.json", "special_tokens_map.json", "normalizer.json", "*.model", "*.jinja",
-)  # fmt: skip
+    "config.json",
+    "*_config.json",
+    "config_*.json",
+    "modules.json",
+    "model.safetensors.index.json",
+    "tokenizer.json",
+    "vocab.*",
+    "merges.txt",
+    "added_tokens.json",
+    "special_tokens_map.json",
+    "normalizer.json",
+    "*.model",
+    "*.jinja",
+)
 """The small files that transformers and sentence-transformers read. Python code is never among them."""
 _PART: Final = re.compile(r"-\d{5}-of-(\d{5}\.gguf)$")
 
 
-def fetch_needed(
-    names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path
-) -> Path:
+def fetch_needed(names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path) -> Path:
     """Fetch what is needed, and return the file or folder to push.
 
     Args:
@@ -63,15 +72,15 @@ def fetch_needed(
     architecture = architecture_of(config_if_any(folder / wanted))
     why = "it has no ONNX or GGUF file, and no model.safetensors"
     if any(name.endswith(".safetensors") for name in inside):
-        why = f"its architecture {clean(architecture)} is not converted" if architecture else "its config.json names no architecture"  # fmt: skip
-    raise UsageError(
-        f"{folder / wanted} has no model that can be pushed", why=why, mend="docs/serve.md lists what can"
-    )  # fmt: skip
+        why = (
+            f"its architecture {clean(architecture)} is not converted"
+            if architecture
+            else "its config.json names no architecture"
+        )
+    raise UsageError(f"{folder / wanted} has no model that can be pushed", why=why, mend="docs/serve.md lists what can")
 
 
-def _fetch_folder(
-    names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path
-) -> bool:
+def _fetch_folder(names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path) -> bool:
     """Fetch the settings; if they are those of a folder that can be pushed, fetch its weights and return True."""
     within = partial(_within, names, folder)
     root = folder / wanted
@@ -91,9 +100,7 @@ def _fetch_folder(
     return bool(weights)
 
 
-def fetch_base(
-    names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path
-) -> Path:
+def fetch_base(names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path) -> Path:
     """As ``fetch_needed``, for a job that trains the model: any architecture will do.
 
     Raises:
@@ -110,12 +117,14 @@ def fetch_base(
 
 def _within(names: Collection[str], folder: Path, place: Path, *patterns: str) -> list[str]:
     paths = ((name, folder / name) for name in names)
-    return [name for name, path in paths if path.parent == place and any(fnmatch(path.name, one) for one in patterns)]  # fmt: skip
+    return [name for name, path in paths if path.parent == place and any(fnmatch(path.name, one) for one in patterns)]
 
 
 def _weights(names: Collection[str], folder: Path, place: Path) -> list[str]:
     shards = read_json(place / "model.safetensors.index.json").get("weight_map") or {}
-    return _within(names, folder, place, "model.safetensors") or _within(names, folder, place, *{*map(str, shards.values())})  # fmt: skip
+    return _within(names, folder, place, "model.safetensors") or _within(
+        names, folder, place, *{*map(str, shards.values())}
+    )
 
 
 def projector_for(name: str, names: Collection[str]) -> str:
@@ -138,7 +147,7 @@ def _with_companions(name: str, names: Collection[str]) -> list[str]:
 
 def _single_files(names: Collection[str]) -> list[str]:
     """Return the files that can be named in a push: no later parts, and no projectors."""
-    found = (one for one in names if one.endswith((".gguf", ".onnx")) and "mmproj" not in one.lower())  # fmt: skip
+    found = (one for one in names if one.endswith((".gguf", ".onnx")) and "mmproj" not in one.lower())
     return sorted(one for one in found if not _PART.search(one) or "-00001-of-" in one)
 
 

@@ -70,7 +70,7 @@ def converted_pipeline(
             " checkout: pip install '.[language]'; sites that only serve the model do not need it",
         )
     if sys.stderr.isatty():
-        print(f"atoll: converting the model for {task}, which takes about a minute", file=sys.stderr)  # fmt: skip
+        print(f"atoll: converting the model for {task}, which takes about a minute", file=sys.stderr)
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
         is_done, line = _export(made, task, str(path.resolve()), *(["compare"] if report else []))
         if not is_done:
@@ -78,7 +78,7 @@ def converted_pipeline(
                 f"{path} cannot be converted for {task}",
                 why=clean(line),
                 mend="export it to ONNX yourself, and prepare its input in a Python model",
-            )  # fmt: skip
+            )
         if report is not None:
             report(clean(line))
         with opened(Path(made, "model.onnx")) as files:
@@ -89,13 +89,19 @@ def _export(folder: str, *arguments: str) -> tuple[bool, str]:
     """Run the exporter in ``folder``; return whether it has succeeded, and what it says."""
     try:
         done = subprocess.run(
-            module_command(EXPORTER, *arguments), cwd=folder, timeout=TIMEOUT_S, check=False,
-            env={**without_python_settings(), **ENVIRONMENT, "TMPDIR": folder}, stdin=subprocess.DEVNULL,
-            capture_output=True, text=True, errors="replace",
-        )  # fmt: skip
+            module_command(EXPORTER, *arguments),
+            cwd=folder,
+            timeout=TIMEOUT_S,
+            check=False,
+            env={**without_python_settings(), **ENVIRONMENT, "TMPDIR": folder},
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            errors="replace",
+        )
     except subprocess.TimeoutExpired:
         return False, f"that takes longer than {span(TIMEOUT_S)}"
     if done.returncode == -signal.SIGKILL:
         return False, "the exporter was killed, probably for lack of memory"
     last = done.stderr.strip().rpartition("\n")[2] if done.returncode > 0 else ""
-    return not done.returncode, done.stdout or last or f"the exporter ended with status {done.returncode}"  # fmt: skip
+    return not done.returncode, done.stdout or last or f"the exporter ended with status {done.returncode}"

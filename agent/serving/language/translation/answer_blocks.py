@@ -88,12 +88,16 @@ class AnswerBlocks(ABC):
                 raise AtollError("the model server has failed", why=str(why))
             choice = (content.get("choices") or [{}])[0]
             message = choice.get("message") or choice.get("delta") or {}
-            self._add({
-                **choice, "usage": content.get("usage"), "tool_calls": message.get("tool_calls"),
-                "text": message.get("content") or message.get("refusal"),
-                "reasoning_content": message.get("reasoning_content") or message.get("reasoning"),
-                "logprobs": (choice.get("logprobs") or {}).get("content"),
-            })  # fmt: skip
+            self._add(
+                {
+                    **choice,
+                    "usage": content.get("usage"),
+                    "tool_calls": message.get("tool_calls"),
+                    "text": message.get("content") or message.get("refusal"),
+                    "reasoning_content": message.get("reasoning_content") or message.get("reasoning"),
+                    "logprobs": (choice.get("logprobs") or {}).get("content"),
+                }
+            )
 
     def add_events(self, events: str) -> None:
         """Take whole events of an upstream's stream; raises as ``add_piece``."""
@@ -144,9 +148,7 @@ class AnswerBlocks(ABC):
         is_same = self._is_in("call") and index == self._call
         # Some servers give all calls the same index, or none.
         if function.get("name") and (
-            not is_same
-            or index is None
-            or call.get("id") not in (None, "", self._blocks[-1].call_id)
+            not is_same or index is None or call.get("id") not in (None, "", self._blocks[-1].call_id)
         ):
             call_id = call.get("id") or f"call_{self._id}_{len(self._blocks)}"
             self._call = index
@@ -165,9 +167,7 @@ class AnswerBlocks(ABC):
             self._open(kind)
         return self._blocks[-1]
 
-    def _open(
-        self, kind: Literal["thoughts", "text", "call"], call_id: str = "", name: str = ""
-    ) -> None:
+    def _open(self, kind: Literal["thoughts", "text", "call"], call_id: str = "", name: str = "") -> None:
         self._count(ENTRY_CHARS + len(call_id) + len(name))
         if self._blocks:
             self._block_ended(self._blocks[-1])

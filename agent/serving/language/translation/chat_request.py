@@ -11,10 +11,20 @@ from agent.foundation.errors import UsageError
 
 Json: TypeAlias = dict[str, Any]
 
-SAMPLING: Final = frozenset({
-    "temperature", "top_p", "top_k", "min_p", "seed", "repetition_penalty", "frequency_penalty", "presence_penalty",
-    "logit_bias", "chat_template_kwargs",
-})  # fmt: skip
+SAMPLING: Final = frozenset(
+    {
+        "temperature",
+        "top_p",
+        "top_k",
+        "min_p",
+        "seed",
+        "repetition_penalty",
+        "frequency_penalty",
+        "presence_penalty",
+        "logit_bias",
+        "chat_template_kwargs",
+    }
+)
 """Parameters that are passed on as they are. Clients can add those that their API lacks, as with vLLM."""
 
 
@@ -97,9 +107,11 @@ def picture_part(url: str) -> Json:
 def function_tool(tool: Mapping[str, Any], parameters: Any) -> Json:
     """Return a function with the name, description and ``strict`` of ``tool``."""
     function = {
-        "name": tool["name"], "description": tool.get("description"), "parameters": parameters,
+        "name": tool["name"],
+        "description": tool.get("description"),
+        "parameters": parameters,
         "strict": tool.get("strict"),
-    }  # fmt: skip
+    }
     return {"type": "function", "function": without_nulls(function)}
 
 

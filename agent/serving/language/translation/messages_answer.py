@@ -14,13 +14,18 @@ from agent.serving.language.translation.chat_request import Json
 from agent.serving.language.translation.messages_request import wants_thoughts
 
 _ERRORS: Final = {
-    401: "authentication_error", 403: "permission_error", 404: "not_found_error", 429: "rate_limit_error",
-    503: "overloaded_error", 504: "timeout_error",
-}  # fmt: skip
+    401: "authentication_error",
+    403: "permission_error",
+    404: "not_found_error",
+    429: "rate_limit_error",
+    503: "overloaded_error",
+    504: "timeout_error",
+}
 _DELTAS: Final = {
-    "thoughts": ("thinking_delta", "thinking"), "text": ("text_delta", "text"),
+    "thoughts": ("thinking_delta", "thinking"),
+    "text": ("text_delta", "text"),
     "call": ("input_json_delta", "partial_json"),
-}  # fmt: skip
+}
 """Type of a delta, and its field."""
 
 
@@ -64,19 +69,22 @@ class MessagesAnswer(AnswerBlocks):
 
     def _message(self) -> Json:
         return {
-            "id": f"msg_{self._id}", "type": "message", "role": "assistant", "model": self._model,
-            "content": [*map(_content, self._blocks)], "stop_reason": None, "stop_sequence": None,
+            "id": f"msg_{self._id}",
+            "type": "message",
+            "role": "assistant",
+            "model": self._model,
+            "content": [*map(_content, self._blocks)],
+            "stop_reason": None,
+            "stop_sequence": None,
             "usage": self._usage(),
-        }  # fmt: skip
+        }
 
     def _stop(self) -> Json:
         if self._finish == "length":
             reason = "max_tokens"
         elif self._finish == "content_filter":
             reason = "refusal"
-        elif any(
-            one.kind == "call" for one in self._blocks
-        ):  # vLLM says stop if a call was required
+        elif any(one.kind == "call" for one in self._blocks):  # vLLM says stop if a call was required
             reason = "tool_use"
         else:
             reason = "stop_sequence" if self._stop_text else "end_turn"
@@ -86,9 +94,11 @@ class MessagesAnswer(AnswerBlocks):
     def _usage(self) -> Json:
         usage = self.usage
         return {
-            "input_tokens": usage.prompt - usage.cached, "cache_read_input_tokens": usage.cached,
-            "cache_creation_input_tokens": 0, "output_tokens": usage.answer,
-        }  # fmt: skip
+            "input_tokens": usage.prompt - usage.cached,
+            "cache_read_input_tokens": usage.cached,
+            "cache_creation_input_tokens": 0,
+            "output_tokens": usage.answer,
+        }
 
 
 def _content(block: Block) -> Json:

@@ -24,13 +24,23 @@ from agent.serving.language.translation.chat_request import (
     without_nulls,
 )
 
-_READ: Final = frozenset({
-    "messages", "system", "max_tokens", "stop_sequences", "tools", "tool_choice", "thinking", "output_config",
-    "output_format", "context_management",
-})  # fmt: skip
-_WITHOUT_EFFECT: Final = frozenset({
-    "model", "stream", "metadata", "service_tier", "speed", "cache_control", "diagnostics",
-})  # fmt: skip
+_READ: Final = frozenset(
+    {
+        "messages",
+        "system",
+        "max_tokens",
+        "stop_sequences",
+        "tools",
+        "tool_choice",
+        "thinking",
+        "output_config",
+        "output_format",
+        "context_management",
+    }
+)
+_WITHOUT_EFFECT: Final = frozenset(
+    {"model", "stream", "metadata", "service_tier", "speed", "cache_control", "diagnostics"}
+)
 _CHOICES: Final = {"auto": "auto", "any": "required", "none": "none"}
 
 
@@ -97,9 +107,7 @@ def _conversation(given: Mapping[str, Any]) -> Conversation:
 def _add_message(conversation: Conversation, role: str, content: Any, where: str) -> None:
     """Add the blocks of a message; results of functions come before its text, in messages of their own."""
     parts = []
-    for place, block in listed(
-        [text_part(content)] if isinstance(content, str) else content, where
-    ):
+    for place, block in listed([text_part(content)] if isinstance(content, str) else content, where):
         match block:
             case {"type": "tool_use", "id": str(call), "name": str(name), "input": dict(arguments)}:
                 conversation.add_call(call, name, orjson.dumps(arguments).decode())

@@ -82,8 +82,7 @@ class RecentItems:
             own[name] = now, texts[at]
         if sum(map(len, texts.values())) > bytes_max:
             raise UsageError(
-                f"the items that input refers to have more than {bytes_max} bytes",
-                mend="leave out former messages",
+                f"the items that input refers to have more than {bytes_max} bytes", mend="leave out former messages"
             )
         check_json_size(*texts.values())
         return [orjson.loads(texts[at]) if at in texts else one for at, one in enumerate(given)]

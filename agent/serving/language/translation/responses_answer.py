@@ -13,16 +13,26 @@ from agent.serving.language.translation.answer_blocks import AnswerBlocks, Block
 from agent.serving.language.translation.chat_request import Json
 
 _REPEATED: Final[Mapping[str, Any]] = {
-    "model": "", "instructions": None, "max_output_tokens": None, "metadata": {}, "parallel_tool_calls": True,
-    "reasoning": None, "temperature": None, "text": {"format": {"type": "text"}}, "tool_choice": "auto", "tools": [],
+    "model": "",
+    "instructions": None,
+    "max_output_tokens": None,
+    "metadata": {},
+    "parallel_tool_calls": True,
+    "reasoning": None,
+    "temperature": None,
+    "text": {"format": {"type": "text"}},
+    "tool_choice": "auto",
+    "tools": [],
     "top_p": None,
-}  # fmt: skip
+}
 """Parameters that a response repeats, with their defaults."""
 _INCOMPLETE: Final = {"length": "max_output_tokens", "content_filter": "content_filter"}
 """By ``finish_reason``."""
 _EVENTS: Final = {
-    "thoughts": "response.reasoning_text", "text": "response.output_text", "call": "response.function_call_arguments",
-}  # fmt: skip
+    "thoughts": "response.reasoning_text",
+    "text": "response.output_text",
+    "call": "response.function_call_arguments",
+}
 
 
 class ResponsesAnswer(AnswerBlocks):
@@ -34,9 +44,7 @@ class ResponsesAnswer(AnswerBlocks):
         self._created, self._sequence = created, 0
         # As JSON, since parsed tools take ten times the memory.
         self._repeated = {
-            name: orjson.Fragment(
-                orjson.dumps(default if request.get(name) is None else request[name])
-            )
+            name: orjson.Fragment(orjson.dumps(default if request.get(name) is None else request[name]))
             for name, default in _REPEATED.items()
         }
 
@@ -95,9 +103,16 @@ class ResponsesAnswer(AnswerBlocks):
 
     def _response(self, status: str) -> Json:
         return {
-            "id": f"resp_{self._id}", "object": "response", "created_at": self._created, "status": status,
-            "error": None, "incomplete_details": None, "output": [], "usage": None, **self._repeated,
-        }  # fmt: skip
+            "id": f"resp_{self._id}",
+            "object": "response",
+            "created_at": self._created,
+            "status": status,
+            "error": None,
+            "incomplete_details": None,
+            "output": [],
+            "usage": None,
+            **self._repeated,
+        }
 
     def _final(self) -> Json:
         reason, usage = _INCOMPLETE.get(str(self._finish)), self.usage
@@ -114,10 +129,7 @@ class ResponsesAnswer(AnswerBlocks):
         }
 
     def _item(self, block: Block) -> Json:
-        found = {
-            "id": self._item_id(block),
-            "status": "incomplete" if block.is_cut else "completed",
-        }
+        found = {"id": self._item_id(block), "status": "incomplete" if block.is_cut else "completed"}
         if block.kind == "call":
             call = {"call_id": block.call_id, "name": block.name, "arguments": block.text}
             return {"type": "function_call", **found, **call}

@@ -22,16 +22,41 @@ from agent.serving.language.translation.chat_request import (
     without_nulls,
 )
 
-_READ: Final = frozenset({
-    "input", "instructions", "max_output_tokens", "tools", "tool_choice", "parallel_tool_calls", "text", "reasoning",
-    "include", "top_logprobs", "stop",
-})  # fmt: skip
-_WITHOUT_EFFECT: Final = frozenset({
-    "model", "stream", "stream_options", "store", "background", "metadata", "client_metadata", "user", "safety_identifier",
-    "service_tier", "storage_routing", "prompt_cache_key", "prompt_cache_options", "prompt_cache_retention",
-    "max_tool_calls",  # limits only OpenAI's built-in tools
-    "truncation",  # a prompt that is too long is refused, so no answer differs
-})  # fmt: skip
+_READ: Final = frozenset(
+    {
+        "input",
+        "instructions",
+        "max_output_tokens",
+        "tools",
+        "tool_choice",
+        "parallel_tool_calls",
+        "text",
+        "reasoning",
+        "include",
+        "top_logprobs",
+        "stop",
+    }
+)
+_WITHOUT_EFFECT: Final = frozenset(
+    {
+        "model",
+        "stream",
+        "stream_options",
+        "store",
+        "background",
+        "metadata",
+        "client_metadata",
+        "user",
+        "safety_identifier",
+        "service_tier",
+        "storage_routing",
+        "prompt_cache_key",
+        "prompt_cache_options",
+        "prompt_cache_retention",
+        "max_tool_calls",  # limits only OpenAI's built-in tools
+        "truncation",  # a prompt that is too long is refused, so no answer differs
+    }
+)
 _STORED: Final = ("previous_response_id", "conversation", "prompt", "background")
 """Parameters that refer to something which the server has stored, or is to store."""
 WHOLE_CONVERSATION: Final = (
@@ -51,11 +76,7 @@ def check_stateless(content: Mapping[str, Any]) -> None:
     if isinstance(items, list) and any(map(is_reference, items)):
         names.append("an item_reference in input")
     if names:
-        raise UsageError(
-            f"{names[0]} is not supported",
-            why="sites store no responses",
-            mend=WHOLE_CONVERSATION,
-        )
+        raise UsageError(f"{names[0]} is not supported", why="sites store no responses", mend=WHOLE_CONVERSATION)
 
 
 def is_reference(item: Any) -> bool:
@@ -78,17 +99,19 @@ def chat_of_response_request(content: Mapping[str, Any]) -> Json:
     reasoning = object_of(given, "reasoning", ("effort", "summary", "generate_summary", "context"))
     included = [one for _, one in listed(given.get("include", []), "include")]
     has_logprobs = "message.output_text.logprobs" in included
-    return without_nulls({
-        "messages": conversation.messages(),
-        **{name: value for name, value in given.items() if name in SAMPLING or name == "stop"},
-        **_tools(given),
-        "max_tokens": token_limit(given, "max_output_tokens"),
-        "response_format": _format(object_of(given, "text", ("format", "verbosity"))),
-        "reasoning_effort": reasoning.get("effort"),
-        "logprobs": has_logprobs or None,
-        "top_logprobs": given.get("top_logprobs") if has_logprobs else None,
-        "continue_final_message": False if conversation.ends_with_answer else None,
-    })  # fmt: skip
+    return without_nulls(
+        {
+            "messages": conversation.messages(),
+            **{name: value for name, value in given.items() if name in SAMPLING or name == "stop"},
+            **_tools(given),
+            "max_tokens": token_limit(given, "max_output_tokens"),
+            "response_format": _format(object_of(given, "text", ("format", "verbosity"))),
+            "reasoning_effort": reasoning.get("effort"),
+            "logprobs": has_logprobs or None,
+            "top_logprobs": given.get("top_logprobs") if has_logprobs else None,
+            "continue_final_message": False if conversation.ends_with_answer else None,
+        }
+    )
 
 
 def _conversation(given: Mapping[str, Any]) -> Conversation:
@@ -101,7 +124,7 @@ def _conversation(given: Mapping[str, Any]) -> Conversation:
         items = [{"role": "user", "content": items}]
     for where, item in listed(items, "input"):
         match item:
-            case {"type": "function_call", "call_id": str(call), "name": str(name), "arguments": str(arguments)}:  # fmt: skip
+            case {"type": "function_call", "call_id": str(call), "name": str(name), "arguments": str(arguments)}:
                 found.add_call(call, name, arguments)
             case {"type": "function_call_output", "call_id": str(call), "output": output}:
                 found.add_result(call, _parts(output, f"{where}.output"))
@@ -157,9 +180,7 @@ def _tool(tool: Any, where: str) -> Json:
         case {"type": "function", "name": str()}:
             return function_tool(tool, tool.get("parameters"))
         case _:
-            raise unreadable(
-                where, tool, '{"type": "function", "name": "...", "parameters": {...}}'
-            )
+            raise unreadable(where, tool, '{"type": "function", "name": "...", "parameters": {...}}')
 
 
 def _format(text: Mapping[str, Any]) -> Json | None:

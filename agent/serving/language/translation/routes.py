@@ -17,10 +17,7 @@ from agent.serving.language.translation.chat_request import Json, without_nulls
 from agent.serving.language.translation.messages_answer import MessagesAnswer
 from agent.serving.language.translation.messages_request import chat_of_message_request
 from agent.serving.language.translation.responses_answer import ResponsesAnswer
-from agent.serving.language.translation.responses_request import (
-    chat_of_response_request,
-    check_stateless,
-)
+from agent.serving.language.translation.responses_request import chat_of_response_request, check_stateless
 
 NATIVE: Final = "is_native"
 """Key beside ``written`` in an answer that the upstream has written in the client's API."""
@@ -69,9 +66,8 @@ class Route:
 
 _RESPONSES: Final = Route("/responses", chat_of_response_request, ResponsesAnswer, stores=True)
 _MESSAGES: Final = Route(
-    "/messages", chat_of_message_request, MessagesAnswer,
-    defaults={"thinking": {"type": "disabled"}}, names_stop=True,
-)  # fmt: skip
+    "/messages", chat_of_message_request, MessagesAnswer, defaults={"thinking": {"type": "disabled"}}, names_stop=True
+)
 ROUTES: Final = {
     one.path: one
     for one in (
@@ -80,7 +76,7 @@ ROUTES: Final = {
         _MESSAGES,
         replace(_MESSAGES, path="/messages/count_tokens", count={}),
     )
-}  # fmt: skip
+}
 
 
 def site_request(route: Route, content: Mapping[str, Any]) -> Json:
@@ -105,9 +101,7 @@ def server_request(route: Route, content: Mapping[str, Any], *, is_stream: bool)
     return chat
 
 
-def upstream_request(
-    route: Route, content: Mapping[str, Any], bytes_max: int, *, is_stream: bool
-) -> Json:
+def upstream_request(route: Route, content: Mapping[str, Any], bytes_max: int, *, is_stream: bool) -> Json:
     """Return the request for a model at an upstream, in both forms as far as it has them and they fit into ``bytes_max``.
 
     Raises:
@@ -118,9 +112,7 @@ def upstream_request(
         chat = server_request(route, content, is_stream=is_stream)
     except UsageError as error:  # the upstream may know more
         return {"messages": None, "task": {**task, "refusal": str(error)}}
-    if (
-        "response_format" in chat
-    ):  # llama.cpp's server has both routes, and silently ignores the schema there
+    if "response_format" in chat:  # llama.cpp's server has both routes, and silently ignores the schema there
         return chat
     both = {**chat, "task": task}
     text = orjson.dumps(both)

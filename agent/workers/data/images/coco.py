@@ -39,15 +39,17 @@ def read_coco(folder: Path, files: Sequence[Path], images: Sequence[Path]) -> Li
             samples = list(_samples(content, file, named, found.skipped))
         except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
             raise DatasetUnreadable(
-                f"cannot read {folder / file}", why=f"it lacks {error}" if isinstance(error, KeyError) else str(error),
+                f"cannot read {folder / file}",
+                why=f"it lacks {error}" if isinstance(error, KeyError) else str(error),
                 mend="export it again in COCO's format for detection",
-            ) from None  # fmt: skip
+            ) from None
         for sample in samples:
             if sample.file in sources:
                 raise DatasetUnreadable(
-                    f"cannot read {folder / file}", why=f"{sample.file} is in {sources[sample.file]} already",
+                    f"cannot read {folder / file}",
+                    why=f"{sample.file} is in {sources[sample.file]} already",
                     mend="keep one description of each image in the folder",
-                )  # fmt: skip
+                )
             sources[sample.file] = file
         found.samples += samples
     found.samples.sort(key=lambda one: one.file.parts)
@@ -85,14 +87,15 @@ def _samples(
         boxes[:, 2:] += boxes[:, :2]
         size = int(entry.get("width") or 0), int(entry.get("height") or 0)
         yield Sample(
-            image, split or split_within(image.parent.parts), tuple(names[is_kept]),
-            boxes=boxes[is_kept], size=size if all(size) else None,
-        )  # fmt: skip
+            image,
+            split or split_within(image.parent.parts),
+            tuple(names[is_kept]),
+            boxes=boxes[is_kept],
+            size=size if all(size) else None,
+        )
 
 
-def _image(
-    written: str, file: Path, split: str, named: Mapping[str, Sequence[Path]]
-) -> Path | None:
+def _image(written: str, file: Path, split: str, named: Mapping[str, Sequence[Path]]) -> Path | None:
     """Find an image; COCO does not say to which folder its name is relative.
 
     Raises:
@@ -108,7 +111,8 @@ def _image(
     found = sorted(named.get(parts[-1], ()) if parts else (), key=fit, reverse=True)
     if len(found) > 1 and fit(found[0]) == fit(found[1]):
         raise DatasetUnreadable(
-            f"cannot read {file}", why=f"its image {written!r} may be {found[0]} or {found[1]}",
+            f"cannot read {file}",
+            why=f"its image {written!r} may be {found[0]} or {found[1]}",
             mend="write the path from the data set's folder as file_name, or remove one of them",
-        )  # fmt: skip
+        )
     return found[0] if found else None

@@ -19,7 +19,7 @@ Bytes = NDArray[np.uint8]
 
 IMAGES_MAGIC, LABELS_MAGIC = 0x0803, 0x0801
 UNSIGNED_BYTES = 0x08
-TYPES = {0x09: "signed bytes", 0x0B: "short integers", 0x0C: "integers", 0x0D: "floats", 0x0E: "doubles"}  # fmt: skip
+TYPES = {0x09: "signed bytes", 0x0B: "short integers", 0x0C: "integers", 0x0D: "floats", 0x0E: "doubles"}
 DEFLATE_RATIO_MAX = 1032
 """Largest compression ratio, by zlib's documentation; limits the unpacked size."""
 FILE_BYTES_MAX = 1 << 30
@@ -51,9 +51,8 @@ def read_idx(file: BufferedIOBase, magic: int, dimensions: int) -> tuple[Bytes, 
 
 
 def _read_plain(
-    file: BufferedIOBase, size: int | None, magic: int, dimensions: int,
-    size_max: int = FILE_BYTES_MAX,
-) -> tuple[Bytes, tuple[int, ...]]:  # fmt: skip
+    file: BufferedIOBase, size: int | None, magic: int, dimensions: int, size_max: int = FILE_BYTES_MAX
+) -> tuple[Bytes, tuple[int, ...]]:
     """``size``: of the file, if known before reading; ``size_max``: upper limit of the data."""
     header_bytes = 4 + 4 * dimensions
     header = file.read(header_bytes)
@@ -85,8 +84,6 @@ def _otherwise(found: int, magic: int) -> str:
     if kind in TYPES and dimensions == magic & 0xFF:
         return f"it holds {TYPES[kind]}, unsigned bytes from 0 to 255 work"
     if kind == UNSIGNED_BYTES:
-        wanted = (
-            "images have 3 (count, rows, columns)" if magic == IMAGES_MAGIC else "labels have 1"
-        )
+        wanted = "images have 3 (count, rows, columns)" if magic == IMAGES_MAGIC else "labels have 1"
         return f"its data have {dimensions} dimensions, {wanted}"
     return f"it starts with {found:#06x}, an IDX file of this kind with {magic:#06x}"

@@ -52,9 +52,7 @@ def read_idx_images(data: LocalData, *, is_for_recipe: bool) -> tuple[ColumnTabl
         path = _place(folder, TRAINED_ON, "images")
         raise _bad(HoldoutEmpty, path, "one image cannot also be held out")
     else:
-        trained, held = (
-            (images[rows], labels[rows]) for rows in split_in_place(data, trained, len(images))
-        )
+        trained, held = ((images[rows], labels[rows]) for rows in split_in_place(data, trained, len(images)))
     check_divisible(data, min(len(trained[1]), len(held[1])))
     return _table(trained, own_rows(data)), _table(held, own_rows(data))
 
@@ -62,9 +60,11 @@ def read_idx_images(data: LocalData, *, is_for_recipe: bool) -> tuple[ColumnTabl
 def _check_held_out(path: Path, images: torch.Tensor, side: int) -> None:
     if not len(images):
         raise _bad(
-            HoldoutEmpty, path, "no images to evaluate a model by",
+            HoldoutEmpty,
+            path,
+            "no images to evaluate a model by",
             "remove it: a tenth of the images to train on is held out then",
-        )  # fmt: skip
+        )
     if images.shape[-1] != side:
         why = f"images of side {images.shape[-1]}, those to train on have {side}"
         raise _bad(ImagesUnsuitable, path, why)
@@ -114,9 +114,11 @@ def _place(folder: Path, prefixes: Iterable[str], kind: Kind) -> Path:
     missing = folder / usual_name(next(iter(prefixes)), kind)
     what = instead(folder) if kind == "images" else "there are images without labels"
     raise _bad(
-        DatasetUnreadable, missing, f"No such file: {what}",
+        DatasetUnreadable,
+        missing,
+        f"No such file: {what}",
         "the recipes read images and labels as IDX files: docs/train.md (Images in IDX files) shows how to write them",
-    )  # fmt: skip
+    )
 
 
 def _read(path: Path, magic: int, dimensions: int) -> tuple[Bytes, tuple[int, ...]]:
@@ -132,5 +134,5 @@ def _read(path: Path, magic: int, dimensions: int) -> tuple[Bytes, tuple[int, ..
 
 def _bad(
     kind: type[ConfigError], path: Path, why: str, mend: str = "correct the folder bound to the dataset"
-) -> ConfigError:  # fmt: skip
+) -> ConfigError:
     return kind(f"cannot train on {path}", why=why, mend=mend)

@@ -20,9 +20,12 @@ class ImageDataset(Dataset[Any]):
     """Gives samples as torchvision's ``ImageFolder`` does, or with boxes as its detection models take them."""
 
     def __init__(
-        self, images: LazyImages | Tensor | list[Tensor], count: int,
-        targets: list[int] | list[dict[str, Tensor]] | None, transform: Callable[..., Any] | None,
-    ) -> None:  # fmt: skip
+        self,
+        images: LazyImages | Tensor | list[Tensor],
+        count: int,
+        targets: list[int] | list[dict[str, Tensor]] | None,
+        transform: Callable[..., Any] | None,
+    ) -> None:
         """``targets``: for each image its class, or its ``boxes`` and ``labels``; None: a sample is only the image."""
         self._images, self._count = images, count
         self.targets, self.transform = targets, transform

@@ -26,9 +26,7 @@ ON_SIDE = (5, 6, 7, 8)
 GREY, COLOUR = 1, 3
 """Channels."""
 _DAMAGE = (OSError, ValueError, SyntaxError, EOFError, struct.error, Image.DecompressionBombError)
-TOO_LARGE = (
-    'table["image"] holds all images decoded; return table.dataset(transform) from load instead'
-)
+TOO_LARGE = 'table["image"] holds all images decoded; return table.dataset(transform) from load instead'
 
 
 @dataclass(frozen=True, slots=True)

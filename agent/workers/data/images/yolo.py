@@ -115,9 +115,7 @@ def _names(folder: Path, files: Sequence[Path], settings: Mapping[str, Any]) -> 
         case None:
             # As Darknet, labelImg and Label Studio write them.
             lists = (one for one in files if one.name == "classes.txt" or one.suffix == ".names")
-            found = {
-                tuple(map(str.strip, _text(folder / one).strip().split("\n"))) for one in lists
-            }
+            found = {tuple(map(str.strip, _text(folder / one).strip().split("\n"))) for one in lists}
             if len(found) <= 1:
                 return next(iter(found), ())
             why = "its files of class names differ"
@@ -127,9 +125,8 @@ def _names(folder: Path, files: Sequence[Path], settings: Mapping[str, Any]) -> 
 
 
 def _splits(
-    folder: Path, described: Path, settings: Mapping[str, Any], files: Collection[Path],
-    images: Sequence[Path],
-) -> dict[Path, str]:  # fmt: skip
+    folder: Path, described: Path, settings: Mapping[str, Any], files: Collection[Path], images: Sequence[Path]
+) -> dict[Path, str]:
     """Return the split of each image that the YAML file names; one that is trained on is never held out."""
     below: dict[Path, list[Path]] = {}
     for image in images:

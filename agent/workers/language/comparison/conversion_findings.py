@@ -53,6 +53,4 @@ def require_memory(weight_bytes: int) -> None:
     with contextlib.suppress(OSError, ValueError):
         free = min(free, int(Path("/sys/fs/cgroup/memory.max").read_text()))
     if needed > free:
-        raise NotCompared(
-            f"that takes {needed / 2**30:.1f} GiB of memory, and {free / 2**30:.1f} GiB are free"
-        )
+        raise NotCompared(f"that takes {needed / 2**30:.1f} GiB of memory, and {free / 2**30:.1f} GiB are free")

@@ -17,12 +17,7 @@ import torch
 from safetensors import safe_open
 from tokenizers import Tokenizer
 from torch.nn.utils import parametrize
-from transformers import (
-    AutoConfig,
-    AutoModelForCausalLM,
-    AutoModelForImageTextToText,
-    AutoTokenizer,
-)
+from transformers import AutoConfig, AutoModelForCausalLM, AutoModelForImageTextToText, AutoTokenizer
 
 from agent.foundation.errors import UsageError
 from agent.serving.language.text_request import read_text_request
@@ -40,11 +35,7 @@ from agent.workers.language.comparison.conversion_findings import (
     require_memory,
 )
 from agent.workers.language.generation.decoder import CONTEXT_MIN, Decoder
-from agent.workers.language.generation.tokenizer_and_chat_template import (
-    PREFIX,
-    Language,
-    read_limits,
-)
+from agent.workers.language.generation.tokenizer_and_chat_template import PREFIX, Language, read_limits
 
 TEXT: Final = (
     "A lighthouse stands on the northern tip of the island. Its keeper climbs the stairs every evening, cleans the lens, and"
@@ -82,11 +73,11 @@ def compare_prompts(notes: Mapping[str, str], original: Any) -> None:
         if "prompt" in asked:
             expected = original(asked["prompt"])["input_ids"]
         elif original.chat_template:
-            expected = original.apply_chat_template(messages, add_generation_prompt=True, return_dict=False)  # fmt: skip
+            expected = original.apply_chat_template(messages, add_generation_prompt=True, return_dict=False)
         else:
             continue
         if list(found) != expected:
-            at = next((at for at, (a, b) in enumerate(zip(found, expected, strict=False)) if a != b), 0)  # fmt: skip
+            at = next((at for at, (a, b) in enumerate(zip(found, expected, strict=False)) if a != b), 0)
             raise Wrong(
                 f"{json.dumps(asked):.80} has the tokens {found[at : at + 4]} from number {at} on, of {len(found)};"
                 f" transformers gives {expected[at : at + 4]}, of {len(expected)}"
@@ -128,9 +119,7 @@ def compare_decoder(order: Order) -> str:
     return f"compared with transformers: the same token ids, and {agreement}"
 
 
-def exact_distance(
-    content: bytes, weights: mmap.mmap, tokens: Sequence[int], alike: Array
-) -> float:
+def exact_distance(content: bytes, weights: mmap.mmap, tokens: Sequence[int], alike: Array) -> float:
     """Return how far a converted model with its notes is from ``alike``, the scores of an original that is rounded like it."""
     exact = _scores(in_float32(content), weights, tokens, PIECE)
     return distance(exact, alike[PIECE - 1 :: PIECE])
@@ -153,7 +142,7 @@ class _Widened(torch.nn.Module):
             return matrix.float()
         found = torch.empty(matrix.shape, dtype=torch.float32)
         for target, rows in zip(torch.split(found, ROWS), torch.split(matrix, ROWS), strict=True):
-            target.copy_(torch.from_numpy(rounded(rows.detach().float().numpy(), self.bits).values()))  # fmt: skip
+            target.copy_(torch.from_numpy(rounded(rows.detach().float().numpy(), self.bits).values()))
         return found
 
 
@@ -178,10 +167,14 @@ def original_scores(order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
     dtype = _TYPES.get("".join(kinds), torch.float32)
     require_memory(dtype.itemsize * sum(sizes) + 4 * max(sizes))
     model, loaded = model_class(AutoConfig.from_pretrained(folder, **SAFELY)).from_pretrained(
-        folder, **SAFELY, use_safetensors=True, output_loading_info=True,
-        dtype=dtype, ignore_mismatched_sizes=True,
+        folder,
+        **SAFELY,
+        use_safetensors=True,
+        output_loading_info=True,
+        dtype=dtype,
+        ignore_mismatched_sizes=True,
         attn_implementation="eager",  # the others ignore Gemma 2's bound
-    )  # fmt: skip
+    )
     if missing := [name for name in loaded["missing_keys"] if not name.endswith("_proj.bias")]:
         raise Wrong(f"the folder has no {min(missing)}")
     if loaded["mismatched_keys"]:
@@ -190,9 +183,7 @@ def original_scores(order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
     return scores_before_and_after_rounding(model, order, tokens)
 
 
-def scores_before_and_after_rounding(
-    model: Any, order: Order, tokens: Sequence[int]
-) -> tuple[Array, Array]:
+def scores_before_and_after_rounding(model: Any, order: Order, tokens: Sequence[int]) -> tuple[Array, Array]:
     """As ``original_scores``, for a model in memory, which stays rounded."""
     with torch.no_grad():
         wanted = _widen(model, order)
@@ -238,8 +229,13 @@ def in_float32(graph: bytes) -> bytes:
 def _scores(content: bytes, weights: mmap.mmap, tokens: Sequence[int], piece: int) -> Array:
     """Return the converted model's scores after each whole piece of tokens."""
     decoder = Decoder(
-        content, weights, context_max=CONTEXT_MIN, head_size=read_limits(read_notes(content)).head_size,
-        rows=1, threads=torch.get_num_threads(), cache_bytes=1 << 40,
-    )  # fmt: skip
+        content,
+        weights,
+        context_max=CONTEXT_MIN,
+        head_size=read_limits(read_notes(content)).head_size,
+        rows=1,
+        threads=torch.get_num_threads(),
+        cache_bytes=1 << 40,
+    )
     starts = range(0, len(tokens) - piece + 1, piece)
-    return np.concatenate([decoder.run(np.array([tokens[at : at + piece]]), 0, [at]).copy() for at in starts])  # fmt: skip
+    return np.concatenate([decoder.run(np.array([tokens[at : at + piece]]), 0, [at]).copy() for at in starts])

@@ -25,13 +25,7 @@ from agent.workers.language.comparison.conversion_findings import (
     Wrong,
     require_memory,
 )
-from agent.workers.language.encoders.encoder import (
-    Encoder,
-    EncoderSettings,
-    Floats,
-    Tokens,
-    read_settings,
-)
+from agent.workers.language.encoders.encoder import Encoder, EncoderSettings, Floats, Tokens, read_settings
 from agent.workers.language.encoders.tokenizer import EncoderTokenizer
 from agent.workers.runtime.session import ModelSession
 
@@ -66,18 +60,20 @@ def compare_encoder(order: Order) -> str:
     tokens = tokenizer.texts(texts) if is_embedding else tokenizer.pairs(query, texts)
     found = np.stack([encoder.finished(encoder.run([one])[0], None) for one in tokens])
     if find_spec("sentence_transformers"):
-        name, inputs = "sentence-transformers", texts if is_embedding else [(query, one) for one in texts]  # fmt: skip
+        name, inputs = "sentence-transformers", texts if is_embedding else [(query, one) for one in texts]
         ids, expected = _of_sentence_transformers(order.source, settings, inputs)
     else:
-        first = [settings.prompt + one for one in texts] if is_embedding else [settings.query_prompt + query] * len(texts)  # fmt: skip
+        first = (
+            [settings.prompt + one for one in texts] if is_embedding else [settings.query_prompt + query] * len(texts)
+        )
         original = AutoTokenizer.from_pretrained(folder, **SAFELY)
         name, ids = "transformers", original(first, None if is_embedding else texts)["input_ids"]
         expected = _of_transformers(folder, settings, encoder, tokens)
     for text, one, other in zip(texts, tokens, ids, strict=True):
         if list(one.ids) != other:
-            raise Wrong(f"{text!r:.40} has the tokens {one.ids[:12]}, and {name} gives {other[:12]}")  # fmt: skip
+            raise Wrong(f"{text!r:.40} has the tokens {one.ids[:12]}, and {name} gives {other[:12]}")
     if found.shape != expected.shape:
-        raise Wrong(f"its answers have {found.shape[1]} numbers, and those of {name} {expected.shape[1]}")  # fmt: skip
+        raise Wrong(f"its answers have {found.shape[1]} numbers, and those of {name} {expected.shape[1]}")
     if not is_embedding:  # all scores as one vector
         found, expected = (_logits(one, settings).T for one in (found, expected))
     lengths = np.maximum(np.linalg.norm(expected, axis=1), 1e-3)
@@ -117,9 +113,7 @@ def _of_sentence_transformers(
     return ids, run(inputs, batch_size=1).reshape(len(inputs), -1)
 
 
-def _of_transformers(
-    folder: Path, settings: EncoderSettings, encoder: Encoder, texts: Sequence[Tokens]
-) -> Floats:
+def _of_transformers(folder: Path, settings: EncoderSettings, encoder: Encoder, texts: Sequence[Tokens]) -> Floats:
     kind = AutoModel if settings.task == EMBED else AutoModelForSequenceClassification
     model, found = kind.from_pretrained(folder, **_WEIGHTS, **SAFELY), []
     for one in texts:

@@ -89,25 +89,20 @@ def read_settings(notes: Mapping[str, str]) -> EncoderSettings:
     """
     try:
         given: Any = {
-            name: tuple(value) if isinstance(value, list) else value
-            for name, value in json.loads(notes[NOTE]).items()
+            name: tuple(value) if isinstance(value, list) else value for name, value in json.loads(notes[NOTE]).items()
         }
         found = EncoderSettings(**given)
         if found.task in (EMBED, RERANK) and POOLING.keys() >= {*found.pooling}:
             return found
     except (AttributeError, TypeError, ValueError):
         pass
-    raise LoadRefused(
-        "the encoder's settings cannot be read", mend="push the folder that it was made from"
-    )
+    raise LoadRefused("the encoder's settings cannot be read", mend="push the folder that it was made from")
 
 
 class Encoder:
     """Runs the model on tokens; used by one thread."""
 
-    def __init__(
-        self, session: ModelSession, settings: EncoderSettings, gpu: GpuMemory | None = None
-    ) -> None:
+    def __init__(self, session: ModelSession, settings: EncoderSettings, gpu: GpuMemory | None = None) -> None:
         """Check that the model takes and gives what an encoder does, and runs on ``gpu``, if that is given.
 
         Raises:
@@ -137,7 +132,7 @@ class Encoder:
 
     def share_cores(self, threads: int) -> None:
         """As ``Decoder.share_cores``."""
-        self._with_cores = IdleCores(self._session.runtime_session, threads, keeps_spinning=False).run  # fmt: skip
+        self._with_cores = IdleCores(self._session.runtime_session, threads, keeps_spinning=False).run
 
     def run(self, texts: Sequence[Tokens], options: Any = None) -> Floats:
         """Return a vector for each text, or its score as a vector of one number.
@@ -184,9 +179,7 @@ class Encoder:
         is_cut = allowed is None and wanted is not None and wanted < self.width
         if not is_cut and wanted not in (None, self.width, *(allowed or ())):
             sizes = [*map(str, allowed or ()), f"{'up to ' if allowed is None else ''}{self.width}"]
-            raise UsageError(
-                f"dimensions is {wanted}, and vectors of this model have {' or '.join(sizes)}"
-            )
+            raise UsageError(f"dimensions is {wanted}, and vectors of this model have {' or '.join(sizes)}")
 
     def finished(self, vector: Floats, dimensions: int | None) -> Floats:
         """Return the vector, cut to the wanted length, and normalized if the model's are."""

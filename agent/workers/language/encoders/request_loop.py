@@ -60,12 +60,7 @@ class EncoderRequests:
     """Runs the model on requests."""
 
     def __init__(
-        self,
-        encoder: Encoder,
-        tokenizer: EncoderTokenizer,
-        settings: EncoderSettings,
-        signature: Signature,
-        site: str,
+        self, encoder: Encoder, tokenizer: EncoderTokenizer, settings: EncoderSettings, signature: Signature, site: str
     ) -> None:
         """Prepare to answer; ``site``: this site's name, for answers."""
         self._encoder, self._tokenizer, self._settings = encoder, tokenizer, settings
@@ -81,9 +76,7 @@ class EncoderRequests:
     def run_plain(self, feeds: dict[str, Array]) -> list[Array]:
         """Return the answer to one request, without a gateway."""
         parsed, texts = self._tokenize(read_content(feeds[REQUEST].item()))
-        return [
-            element(self._response(parsed, texts, [self._encoder.run([one])[0] for one in texts]))
-        ]
+        return [element(self._response(parsed, texts, [self._encoder.run([one])[0] for one in texts]))]
 
     # --- threads of the connections ------------------------------------------------------------------
     def listen(self, link: GatewayConnection) -> None:
@@ -160,8 +153,7 @@ class EncoderRequests:
         work.mark_running(False)
         if isinstance(error, Terminated) and not work.is_cancelled:
             error = DeadlineExceeded(
-                f"the deadline passed after {len(one.found)} of {len(one.texts)} texts",
-                mend="send fewer texts at once",
+                f"the deadline passed after {len(one.found)} of {len(one.texts)} texts", mend="send fewer texts at once"
             )
         if error is not None:
             work.fail(error)
@@ -225,8 +217,9 @@ def _results(parsed: RerankRequest, found: list[Floats]) -> list[dict[str, Any]]
     order = sorted(range(len(scores)), key=lambda index: -scores[index])
     return [
         {
-            "index": index, "relevance_score": scores[index],
+            "index": index,
+            "relevance_score": scores[index],
             **({"document": {"text": parsed.documents[index]}} if parsed.has_documents else {}),
         }
         for index in order[: parsed.top_n]
-    ]  # fmt: skip
+    ]

@@ -35,9 +35,7 @@ class EncoderTokenizer:
         try:
             self._tokenizer = Tokenizer.from_str(notes.get(NOTE, ""))
         except Exception as error:  # noqa: BLE001 - the library raises no other
-            raise LoadRefused(
-                "the model's tokenizer cannot be read", why=str(error)[:300]
-            ) from None
+            raise LoadRefused("the model's tokenizer cannot be read", why=str(error)[:300]) from None
         self._tokenizer.no_truncation()
         self._tokenizer.no_padding()
         if settings.is_lowercase:  # not of the whole text, which would hide special tokens
@@ -65,9 +63,7 @@ class EncoderTokenizer:
             for where, one in zip(names, texts, strict=True)
         ]
 
-    def pairs(
-        self, query: str, documents: Sequence[str], cut: Truncation | None = None
-    ) -> list[Tokens]:
+    def pairs(self, query: str, documents: Sequence[str], cut: Truncation | None = None) -> list[Tokens]:
         """Return the tokens of each document behind the query.
 
         Raises:
@@ -114,14 +110,9 @@ class EncoderTokenizer:
             ids, types = [ids[at] for at in places], [types[at] for at in places]
         return self._checked(where, Tokens(ids, types, self._skipped))
 
-    def _places(
-        self, owners: Sequence[int | None], texts: int, prompt: str, cut: Truncation
-    ) -> list[int]:
+    def _places(self, owners: Sequence[int | None], texts: int, prompt: str, cut: Truncation) -> list[int]:
         """Return the places of the tokens that stay; ``owners``: the text of each, None for one that the tokenizer has added."""
-        added, *own = (
-            [at for at, owner in enumerate(owners) if owner == text]
-            for text in (None, *range(texts))
-        )
+        added, *own = ([at for at, owner in enumerate(owners) if owner == text] for text in (None, *range(texts)))
         if prompt:  # it stays, whichever end is cut
             length = len(self._tokenizer.encode(prompt.rstrip(), add_special_tokens=False))
             added, own[0] = added + own[0][:length], own[0][length:]

@@ -95,17 +95,13 @@ class Grammars:
             blank = '" "? ' * has_blank
             return None if schema is None else self._compiled(f"start: {blank}%json {schema}")
         try:
-            return self._compiled(
-                grammar_of(form, tools, self._special, schema, has_blank=has_blank)
-            )
+            return self._compiled(grammar_of(form, tools, self._special, schema, has_blank=has_blank))
         except UsageError:
             for one in tools.functions:
                 try:
                     self._compiled(f"start: %json {json.dumps(confined(one))}")
                 except UsageError as error:
-                    raise UsageError(
-                        f"no call can follow the parameters of {one.name!r}", why=error.why
-                    ) from None
+                    raise UsageError(f"no call can follow the parameters of {one.name!r}", why=error.why) from None
             raise
 
     def _compiled(self, grammar: str) -> Grammar:

@@ -15,11 +15,7 @@ from agent.workers.language.generation.prompt_echo import PromptEcho, described_
 from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.thinking_text import ThinkingText
 from agent.workers.language.generation.token_sampling import Sampler, Scores
-from agent.workers.language.generation.tokenizer_and_chat_template import (
-    TAG_TOKENS_MAX,
-    Prepared,
-    Preparer,
-)
+from agent.workers.language.generation.tokenizer_and_chat_template import TAG_TOKENS_MAX, Prepared, Preparer
 from agent.workers.language.generation.tool_call_reader import ToolCallReader
 
 
@@ -27,11 +23,7 @@ class Completion:
     """Chooses the tokens, and turns them into what the client gets."""
 
     def __init__(
-        self,
-        language: Preparer,
-        request: TextRequest,
-        context: int,
-        like: "Completion | None" = None,
+        self, language: Preparer, request: TextRequest, context: int, like: "Completion | None" = None
     ) -> None:
         """Prepare the prompt and the grammar of the answer.
 
@@ -73,9 +65,7 @@ class Completion:
         self._tokens_max = min(wanted, context - len(self.prompt))
         self.tokens = self.thought_tokens = 0
         """Number of tokens chosen, and of those in thoughts."""
-        self._echo = (
-            PromptEcho(language.vocabulary, request, self.prompt) if request.echoes else None
-        )
+        self._echo = PromptEcho(language.vocabulary, request, self.prompt) if request.echoes else None
         """Set until the prompt has been repeated."""
         self.start = self.prompt if self._echo is None else self._echo.start
         """The tokens that the model reads before the first call of ``take``."""
@@ -98,9 +88,7 @@ class Completion:
     @property
     def has_news(self) -> bool:
         """Whether there is text that the client has not got."""
-        return bool(self._unsent or self._unsent_thoughts) or (
-            self._calls is not None and self._calls.has_news
-        )
+        return bool(self._unsent or self._unsent_thoughts) or (self._calls is not None and self._calls.has_news)
 
     @property
     def keepalive(self) -> dict[str, Any]:
@@ -206,10 +194,7 @@ class Completion:
         """Return the bytes of a token; of a special one only if it marks thoughts or calls."""
         vocabulary, thinking = self._language.vocabulary, self._thinking
         found = vocabulary.written(token)
-        is_tag = (thinking.part, found) in (
-            ("beginning", thinking.begin),
-            ("thoughts", thinking.end),
-        )
+        is_tag = (thinking.part, found) in (("beginning", thinking.begin), ("thoughts", thinking.end))
         is_call = self._calls is not None and self._is_answering
         return found if is_tag or is_call else vocabulary.content(token)
 
@@ -246,14 +231,13 @@ class Completion:
         if self.finish:
             found["finish_reason"] = self.finish
             found["usage"] = {
-                "prompt_tokens": len(self.prompt), "completion_tokens": self.tokens,
+                "prompt_tokens": len(self.prompt),
+                "completion_tokens": self.tokens,
                 "total_tokens": len(self.prompt) + self.tokens,
                 "prompt_tokens_details": {"cached_tokens": self.cached_tokens},
-            }  # fmt: skip
+            }
             if self.thought_tokens:
-                found["usage"]["completion_tokens_details"] = {
-                    "reasoning_tokens": self.thought_tokens
-                }
+                found["usage"]["completion_tokens_details"] = {"reasoning_tokens": self.thought_tokens}
             if self._text.is_stopped:
                 found["stop_reason"] = self._text.stopped_by
         return found

@@ -47,10 +47,7 @@ FOLDED_BYTES_MAX = 16 << 30
 """Of a matrix that is widened when it is loaded. Beyond ONNX Runtime's own limit of 1 GiB, that would happen for each token."""
 
 _PAST = re.compile(r"past_key_values\.\d+\.(key|value)")
-_TYPES: dict[str, np.dtype[Any]] = {
-    "tensor(float)": np.dtype(np.float32),
-    "tensor(float16)": np.dtype(np.float16),
-}
+_TYPES: dict[str, np.dtype[Any]] = {"tensor(float)": np.dtype(np.float32), "tensor(float16)": np.dtype(np.float16)}
 _OTHER_INPUTS = frozenset({"input_ids", "attention_mask", "position_ids"})
 _LARGE = frozenset({ATTENTION, "FusedMatMul", "Gemm", "MatMul", "MatMulNBits"})
 """Operators that must run on the GPU if any does: the others take no time, wherever they run."""
@@ -111,9 +108,7 @@ class Decoder:
             )
         kinds = {(inputs[name].type, inputs[name].shape[1]) for name in self._past}
         if len(kinds) != 1:
-            raise LoadRefused(
-                "the decoder's layers have caches of different shapes, or it has none"
-            )
+            raise LoadRefused("the decoder's layers have caches of different shapes, or it has none")
         ((kind, heads),) = kinds
         if kind not in _TYPES or not isinstance(heads, int):
             raise LoadRefused(f"the decoder's cache is a {kind} with {heads} heads")
@@ -136,17 +131,11 @@ class Decoder:
             )
         self.rows = min(rows, self.tokens_max // (PROMPT_TOKENS + ANSWER_TOKENS))
         """Most requests at once."""
-        self.cache = (
-            self._memory(heads, head_size)
-            if gpu is None
-            else self._gpu_memory(gpu, heads, head_size)
-        )
+        self.cache = self._memory(heads, head_size) if gpu is None else self._gpu_memory(gpu, heads, head_size)
         logits = next(one for one in self._session.get_outputs() if one.name == "logits")
         self._is_last_only, self.vocabulary = logits.shape[1] == 1, logits.shape[2]
         if logits.type not in _TYPES or not isinstance(self.vocabulary, int):
-            raise LoadRefused(
-                f"the decoder's scores are a {logits.type} for {self.vocabulary} tokens"
-            )
+            raise LoadRefused(f"the decoder's scores are a {logits.type} for {self.vocabulary} tokens")
         self.piece_max = GPU_PIECE_MAX if gpu is not None and self._is_last_only else PIECE_MAX
         """Most tokens of a prompt in one run."""
         self._scores = np.empty(0, _TYPES[logits.type])
@@ -162,9 +151,7 @@ class Decoder:
         """Reserve the cache, with fewer ``rows`` if the address space is too small."""
         while True:
             try:
-                return CacheMemory(
-                    len(self._past), self.rows, heads, self.context, head_size, self._dtype
-                )
+                return CacheMemory(len(self._past), self.rows, heads, self.context, head_size, self._dtype)
             except MemoryError:
                 if self.rows == 1:
                     raise
@@ -257,9 +244,7 @@ def _check_gpu(session: Any, provider: str) -> None:
     if session.get_providers()[0] != provider:
         raise LoadRefused(f"ONNX Runtime fell back to {session.get_providers()[0]} silently")
     if not hasattr(session, "create_ortvalue_from_shape_and_type"):
-        raise LoadRefused(
-            f"ONNX Runtime {ort.__version__} is too old", mend="install 1.30 or newer"
-        )
+        raise LoadRefused(f"ONNX Runtime {ort.__version__} is too old", mend="install 1.30 or newer")
     on_cpu = {
         node.op_type
         for part in session.get_provider_graph_assignment_info()
@@ -270,9 +255,7 @@ def _check_gpu(session: Any, provider: str) -> None:
         raise LoadRefused(f"it has no {' and no '.join(missing)} for this model")
 
 
-def _session(
-    model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemory | None, *, spins: bool
-) -> Any:
+def _session(model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemory | None, *, spins: bool) -> Any:
     options = ort.SessionOptions()
     options.intra_op_num_threads = threads
     options.log_severity_level = 4

@@ -19,9 +19,7 @@ Shape = tuple[int, int, int, int, int]
 class GpuCache:
     """Rows of keys and values."""
 
-    def __init__(
-        self, gpu: GpuMemory, shape: Shape, dtype: np.dtype[Any], owner: object, address: int
-    ) -> None:
+    def __init__(self, gpu: GpuMemory, shape: Shape, dtype: np.dtype[Any], owner: object, address: int) -> None:
         """``owner``: holds the memory at ``address``, on the GPU or not."""
         self._gpu, self._shape, self._dtype = gpu, shape, dtype
         self._owner, self._address = owner, address
@@ -39,18 +37,20 @@ class GpuCache:
         _, rows, heads, _, _ = self._shape
         return self._address + (layer * rows + row) * heads * self.head_bytes
 
-    def copy(
-        self, row: int, target: "GpuCache", to: int, tokens: int, *, is_moved: bool = False
-    ) -> None:
+    def copy(self, row: int, target: "GpuCache", to: int, tokens: int, *, is_moved: bool = False) -> None:
         """Copy a row's first tokens; ``is_moved`` makes no difference, because a row keeps its memory."""
         del is_moved
         if not tokens:
             return
         for layer in range(self._shape[0]):
             self._gpu.copy(
-                target.at(layer, to), target.head_bytes,
-                self.at(layer, row), self.head_bytes, tokens * self._token_bytes, self._shape[2],
-            )  # fmt: skip
+                target.at(layer, to),
+                target.head_bytes,
+                self.at(layer, row),
+                self.head_bytes,
+                tokens * self._token_bytes,
+                self._shape[2],
+            )
         self._gpu.wait()
 
     def exchange(self, move: Move) -> None:

@@ -54,9 +54,7 @@ class KeptPrefixes(Generic[Content]):
 
     def find(self, owner: int, tokens: Sequence[int]) -> tuple[int, Content | None]:
         """Return how many first tokens are known, and what is kept of them."""
-        lengths = [
-            common_length(one.tokens, tokens) if one.owner == owner else 0 for one in self._kept
-        ]
+        lengths = [common_length(one.tokens, tokens) if one.owner == owner else 0 for one in self._kept]
         most = max(lengths, default=0)
         if most < TOKENS_MIN:
             return 0, None

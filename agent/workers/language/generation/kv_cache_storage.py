@@ -34,9 +34,7 @@ def page_tokens(size: int, dtype: np.dtype[Any]) -> int:
 class CacheMemory:
     """Rows of keys and values."""
 
-    def __init__(
-        self, layers: int, rows: int, heads: int, tokens: int, size: int, dtype: np.dtype[Any]
-    ) -> None:
+    def __init__(self, layers: int, rows: int, heads: int, tokens: int, size: int, dtype: np.dtype[Any]) -> None:
         """Reserve the addresses; ``tokens``: at least so many in each row.
 
         Raises:
@@ -61,9 +59,7 @@ class CacheMemory:
         part = self.values[layer, first : first + rows]
         return "cpu", 0, part.dtype, list(part.shape), part.ctypes.data
 
-    def copy(
-        self, row: int, target: "CacheMemory", to: int, tokens: int, *, is_moved: bool = False
-    ) -> None:
+    def copy(self, row: int, target: "CacheMemory", to: int, tokens: int, *, is_moved: bool = False) -> None:
         """Copy a row's first tokens; with ``is_moved`` the row is empty afterwards."""
         for layer, values in enumerate(self.values):
             target.values[layer, to, :, :tokens] = values[row, :, :tokens]

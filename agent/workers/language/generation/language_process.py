@@ -30,12 +30,7 @@ from agent.serving.error_responses import PromptTooLong
 from agent.serving.language.text_request import TextRequest, read_text_request
 from agent.workers.language.generation.answer_grammar import Grammar
 from agent.workers.language.generation.tagged_call_arguments import Tags
-from agent.workers.language.generation.tokenizer_and_chat_template import (
-    Language,
-    Prepared,
-    Thinking,
-    read_limits,
-)
+from agent.workers.language.generation.tokenizer_and_chat_template import Language, Prepared, Thinking, read_limits
 from agent.workers.language.generation.tool_call_format import CallFormat
 from agent.workers.language.generation.vocabulary import Vocabulary
 from agent.workers.onnx.scheduler import EXIT_STUCK
@@ -109,7 +104,7 @@ class LanguageProcess:
 
         try:
             mend = "send fewer or shorter messages, tools and chat_template_kwargs"
-            prompt, is_thinking, (*texts, tags) = ask("the prompt takes", mend, _json(request), context)  # fmt: skip
+            prompt, is_thinking, (*texts, tags) = ask("the prompt takes", mend, _json(request), context)
             mask = follow() if request.is_confined else b""
         except BaseException:
             child.close()

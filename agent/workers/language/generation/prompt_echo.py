@@ -9,11 +9,7 @@ from typing import Any
 
 from agent.serving.language.text_request import TextRequest
 from agent.workers.language.generation.schedule import TokenSequence
-from agent.workers.language.generation.token_sampling import (
-    Scores,
-    log_probabilities,
-    most_probable,
-)
+from agent.workers.language.generation.token_sampling import Scores, log_probabilities, most_probable
 from agent.workers.language.generation.vocabulary import Vocabulary
 
 
@@ -49,9 +45,7 @@ class PromptEcho:
         self.logprobs.append(entry | {"bytes": [*self._shares[len(self.logprobs)]]})
 
 
-def described_token(
-    vocabulary: Vocabulary, request: TextRequest, token: int, scores: Scores
-) -> dict[str, Any]:
+def described_token(vocabulary: Vocabulary, request: TextRequest, token: int, scores: Scores) -> dict[str, Any]:
     """Return the log probability of a token, with those of the most probable ones."""
     logarithms = log_probabilities(scores)
     name = vocabulary.written if request.echoes else vocabulary.content

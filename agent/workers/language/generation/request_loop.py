@@ -24,12 +24,7 @@ from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.several_completions import SeveralCompletions
 from agent.workers.language.generation.text_generation import StepFailed, TextGeneration
 from agent.workers.language.generation.tokenizer_and_chat_template import Preparer
-from agent.workers.language.request_json import (
-    RequestInbox,
-    element,
-    failure,
-    read_content,
-)
+from agent.workers.language.request_json import RequestInbox, element, failure, read_content
 from agent.workers.runtime.exceptions import Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import Array, send_answer
@@ -79,12 +74,7 @@ class LanguageRequests:
     """Tokens of a prompt that would take as long."""
 
     def __init__(
-        self,
-        language: Preparer,
-        generation: TextGeneration,
-        signature: Signature,
-        site: str,
-        context: int,
+        self, language: Preparer, generation: TextGeneration, signature: Signature, site: str, context: int
     ) -> None:
         """Prepare to answer.
 
@@ -179,9 +169,7 @@ class LanguageRequests:
             is_idle = not self._waiting and not any(one.sequences for one in self._answers)
             self._waiting += self._inbox.take(is_waiting=is_idle)
             self._end_unwanted()
-            while self._waiting and self._generation.has_room(
-                len(self._waiting[0].completion.prompt)
-            ):
+            while self._waiting and self._generation.has_room(len(self._waiting[0].completion.prompt)):
                 self._begin(self._waiting.popleft())
             for one in self._waiting:
                 one.has_waited = True
@@ -291,15 +279,7 @@ class LanguageRequests:
             return True
         output = element(completion.response() if is_text else completion.keepalive)
         try:
-            send_answer(
-                work,
-                one.request,
-                [output],
-                self.signature,
-                self._site,
-                one.stats(),
-                is_last=is_last,
-            )
+            send_answer(work, one.request, [output], self.signature, self._site, one.stats(), is_last=is_last)
         except AtollError as error:  # it is too large
             self._end(one, error)
             return self._send(one)

@@ -86,9 +86,10 @@ class SeveralCompletions:
         if not self.finish:
             return {"choices": parts}
         usage |= {
-            "completion_tokens": self.tokens, "total_tokens": len(self.prompt) + self.tokens,
+            "completion_tokens": self.tokens,
+            "total_tokens": len(self.prompt) + self.tokens,
             "prompt_tokens_details": {"cached_tokens": self.cached_tokens},
-        }  # fmt: skip
+        }
         if thoughts := sum(one.thought_tokens for one in self._all):
             usage["completion_tokens_details"] = {"reasoning_tokens": thoughts}
         return {"choices": parts, "usage": usage}

@@ -14,9 +14,7 @@ from agent.serving.language.requested_tools import Function
 from agent.workers.language.generation.generated_text import partial_match_length
 from agent.workers.language.generation.json_schema_integer_bounds import bounded
 
-_KEYS: Final = frozenset({
-    "type", "properties", "required", "additionalProperties", "title", "description",
-})  # fmt: skip
+_KEYS: Final = frozenset({"type", "properties", "required", "additionalProperties", "title", "description"})
 """What the schema of such arguments may say; a function with more is described in words and called with JSON."""
 _LIMITS: Final = frozenset({"pattern", "format", "minLength", "maxLength"})
 """Not checked in texts between tags, so a strict function that has one is called with JSON."""
@@ -67,7 +65,7 @@ def _is_text(schema: Any) -> bool:
         return all(isinstance(one, str) for one in _choices(schema))
     kind = schema.get("type")
     others = [*schema.get("anyOf", ()), *schema.get("oneOf", ())]
-    return kind == "string" or (isinstance(kind, list) and "string" in kind) or any(map(_is_text, others))  # fmt: skip
+    return kind == "string" or (isinstance(kind, list) and "string" in kind) or any(map(_is_text, others))
 
 
 def _choices(schema: Mapping[str, Any]) -> list[Any]:
@@ -82,9 +80,7 @@ def text_rule(tags: Tags, literal: Callable[[str], str]) -> list[str]:
     return [f"{TEXT_RULE}{lazy}: TAGGED {end}", "TAGGED: /(.|\\n)*/"]
 
 
-def argument_rules(
-    tags: Tags, function: Function, name: str, literal: Callable[[str], str]
-) -> list[str]:
+def argument_rules(tags: Tags, function: Function, name: str, literal: Callable[[str], str]) -> list[str]:
     """Return the rules of a function's arguments; ``name``: of the first rule, and the beginning of the others'."""
     properties = list(function.parameters["properties"].items())
     needed, texts = function.parameters.get("required", ()), texts_of(function)

@@ -113,9 +113,7 @@ class TextGeneration:
             return
         row, cached = sequence.row, sequence.cached
         self._limit_kept()
-        self._kept.keep(
-            sequence.owner, sequence.tokens[:cached], lambda: self._model.cache.taken(row, cached)
-        )
+        self._kept.keep(sequence.owner, sequence.tokens[:cached], lambda: self._model.cache.taken(row, cached))
         self._give_up_row(sequence)
 
     def step(self) -> list[tuple[TokenSequence, Tensor]]:

@@ -26,13 +26,7 @@ from agent.serving.language.text_request import NO_DEFAULTS, TextRequest
 from agent.workers.language.generation.answer_grammar import Grammar, Grammars
 from agent.workers.language.generation.tagged_call_arguments import can_be_tagged
 from agent.workers.language.generation.thinking_text import TAGS
-from agent.workers.language.generation.tool_call_format import (
-    FALLBACK,
-    CallFormat,
-    format_of,
-    in_words,
-    to_json,
-)
+from agent.workers.language.generation.tool_call_format import FALLBACK, CallFormat, format_of, in_words, to_json
 from agent.workers.language.generation.vocabulary import Vocabulary, vocabulary_of
 from agent.workers.runtime.exceptions import LoadRefused
 
@@ -111,9 +105,7 @@ def _reading() -> Iterator[None]:
             mend="push the folder that it was converted from",
         ) from None
     except Exception as error:  # noqa: BLE001 - tokenizers raises no other
-        raise LoadRefused(
-            f"the model's tokenizer or template cannot be read: {error!s:.300}"
-        ) from None
+        raise LoadRefused(f"the model's tokenizer or template cannot be read: {error!s:.300}") from None
 
 
 def read_limits(notes: Mapping[str, str]) -> LanguageModelLimits:
@@ -125,10 +117,12 @@ def read_limits(notes: Mapping[str, str]) -> LanguageModelLimits:
     with _reading():
         settings = json.loads(notes[PREFIX + "settings"])
         return LanguageModelLimits(
-            int(settings["context"]), int(settings.get("head_width") or settings["head_size"]),
-            tuple(map(int, settings["eos"])), dict(settings["special"]),
+            int(settings["context"]),
+            int(settings.get("head_width") or settings["head_size"]),
+            tuple(map(int, settings["eos"])),
+            dict(settings["special"]),
             dict(settings.get("defaults", {})),
-        )  # fmt: skip
+        )
 
 
 class Language:
@@ -239,9 +233,7 @@ class Language:
             messages = [*messages[:-1], {**last, "content": f"{last['content']}{END_OF_TEXT} "}]
         if self._known_form(request) is None:
             messages, tools = in_words(messages, tools), Tools()
-        render = partial(
-            self._render, is_prompt=not request.continues, options=request.template_options
-        )
+        render = partial(self._render, is_prompt=not request.continues, options=request.template_options)
         try:
             text = render(messages, tools.described)
         except UsageError:  # some templates need what OpenAI's API lets clients leave out
@@ -280,20 +272,22 @@ class Language:
     ) -> str:
         template = self._tool_template if tools else self._template
         if template is None:
-            raise UsageError(
-                "the model has no chat template", mend="send prompt instead of messages"
-            )
+            raise UsageError("the model has no chat template", mend="send prompt instead of messages")
         try:
-            return template.render({
-                "documents": None, **self.limits.special, **options, "messages": list(messages),
-                "tools": list(tools) or None, "add_generation_prompt": is_prompt,
-            })  # fmt: skip
+            return template.render(
+                {
+                    "documents": None,
+                    **self.limits.special,
+                    **options,
+                    "messages": list(messages),
+                    "tools": list(tools) or None,
+                    "add_generation_prompt": is_prompt,
+                }
+            )
         except MemoryError:
             raise
         except Exception as error:  # noqa: BLE001 - a template is a program
-            raise UsageError(
-                "the model's chat template refuses the messages", why=str(error)[:300]
-            ) from None
+            raise UsageError("the model's chat template refuses the messages", why=str(error)[:300]) from None
 
 
 def _too_long(length: str, context: int) -> PromptTooLong:
@@ -311,9 +305,7 @@ class _GenerationTag(jinja2.ext.Extension):
 
     def parse(self, parser: jinja2.parser.Parser) -> jinja2.nodes.Node:
         next(parser.stream)
-        return jinja2.nodes.Scope(
-            parser.parse_statements(("name:endgeneration",), drop_needle=True)
-        )
+        return jinja2.nodes.Scope(parser.parse_statements(("name:endgeneration",), drop_needle=True))
 
 
 def _template(text: str) -> jinja2.Template | None:

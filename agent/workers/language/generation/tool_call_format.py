@@ -24,9 +24,7 @@ Messages = Sequence[Mapping[str, Any]]
 class Render(Protocol):
     """A chat template."""
 
-    def __call__(
-        self, messages: Messages, tools: Sequence[Mapping[str, Any]], *, is_prompt: bool
-    ) -> str:
+    def __call__(self, messages: Messages, tools: Sequence[Mapping[str, Any]], *, is_prompt: bool) -> str:
         """Return the conversation as text; ``is_prompt``: with the beginning of the next answer."""
 
 
@@ -53,9 +51,8 @@ class CallFormat:
 
 
 HERMES: Final = CallFormat(
-    '<tool_call>\n{"name": "', '", "arguments": ', '}\n</tool_call>\n<tool_call>\n{"name": "',
-    "}\n</tool_call>",
-)  # fmt: skip
+    '<tool_call>\n{"name": "', '", "arguments": ', '}\n</tool_call>\n<tool_call>\n{"name": "', "}\n</tool_call>"
+)
 """The form of Hermes and Qwen."""
 FALLBACK: Final = replace(HERMES, next="")
 """The form for models whose template knows no functions. Such a model often repeats its call, so it has only one."""
@@ -86,9 +83,7 @@ def to_json(
     sort_keys: bool = False,  # noqa: FBT001, FBT002
 ) -> str:
     """Return the value as Hugging Face's chat templates write it."""
-    return json.dumps(
-        value, ensure_ascii=ensure_ascii, indent=indent, separators=separators, sort_keys=sort_keys
-    )
+    return json.dumps(value, ensure_ascii=ensure_ascii, indent=indent, separators=separators, sort_keys=sort_keys)
 
 
 def format_of(render: Render, ends: Collection[str]) -> CallFormat | None:
@@ -99,10 +94,20 @@ def format_of(render: Render, ends: Collection[str]) -> CallFormat | None:
         ends: the texts of tokens that end an answer.
     """
     tools = [
-        {"type": "function", "function": {"name": name, "description": "?", "parameters": {
-            "type": "object", "properties": {"key": {"type": "integer", "description": "?"}}, "required": ["key"],
-        }}} for name in _NAMES
-    ]  # fmt: skip
+        {
+            "type": "function",
+            "function": {
+                "name": name,
+                "description": "?",
+                "parameters": {
+                    "type": "object",
+                    "properties": {"key": {"type": "integer", "description": "?"}},
+                    "required": ["key"],
+                },
+            },
+        }
+        for name in _NAMES
+    ]
     try:
         prompt = render([_QUESTION], tools, is_prompt=True)
         once = _calls(prompt, render(_conversation(_ARGUMENTS), tools, is_prompt=False))
@@ -114,16 +119,13 @@ def format_of(render: Render, ends: Collection[str]) -> CallFormat | None:
         return None
     if found is None:
         return _tagged_format(
-            lambda *calls: _calls(prompt, render(_conversation(*calls), tools, is_prompt=False)),
-            ends,
+            lambda *calls: _calls(prompt, render(_conversation(*calls), tools, is_prompt=False)), ends
         )
     begin, middle, rest = found.groups()
     if (end := _until_end(rest, ends)) == rest:
         return None
     try:
-        twice = _calls(
-            prompt, render(_conversation(_ARGUMENTS, _ARGUMENTS), tools, is_prompt=False)
-        )
+        twice = _calls(prompt, render(_conversation(_ARGUMENTS, _ARGUMENTS), tools, is_prompt=False))
     except UsageError:  # as Llama's, which has one call in an answer
         twice = ""
     if not begin.lstrip().startswith(("<", "[", "{")):  # text could begin like that, too
@@ -169,9 +171,7 @@ def _conversation(*arguments: Mapping[str, Any]) -> Messages:
         {"type": "function", "id": one, "function": {"name": name, "arguments": given}}
         for (name, one), given in zip(known, arguments, strict=True)
     ]
-    results = [
-        {"role": "tool", "name": name, "tool_call_id": one, "content": "7"} for name, one in known
-    ]
+    results = [{"role": "tool", "name": name, "tool_call_id": one, "content": "7"} for name, one in known]
     return [_QUESTION, {"role": "assistant", "content": "", "tool_calls": called}, *results]
 
 
@@ -212,12 +212,7 @@ def in_words(messages: Messages, tools: Tools) -> list[Mapping[str, Any]]:
 
 # --- grammar -----------------------------------------------------------------------------------------------
 def grammar_of(
-    form: CallFormat,
-    tools: Tools,
-    special: Mapping[str, int],
-    schema: str | None,
-    *,
-    has_blank: bool = False,
+    form: CallFormat, tools: Tools, special: Mapping[str, int], schema: str | None, *, has_blank: bool = False
 ) -> str:
     """Return a grammar of llguidance for an answer that may be or must be calls.
 

@@ -21,9 +21,7 @@ class ToolCallReader:
     What the model writes keeps to the grammar of ``agent.workers.language.generation.tool_call_format``: a call that has begun has its form.
     """
 
-    def __init__(
-        self, form: CallFormat, functions: Sequence[Function] = (), *, is_text_free: bool
-    ) -> None:
+    def __init__(self, form: CallFormat, functions: Sequence[Function] = (), *, is_text_free: bool) -> None:
         """``functions``: those that may be called.
 
         ``is_text_free``: whether other text may come first; if not, calls are all that the model writes.
@@ -121,9 +119,7 @@ class ToolCallReader:
         call = {"index": self.count, "id": uuid.uuid4().hex[:9], "type": "function"}
         self._news.append({**call, "function": function})
         self._arguments = (
-            _JsonObject()
-            if self._tags is None
-            else TaggedArguments(self._tags, self._texts.get(name, frozenset()))
+            _JsonObject() if self._tags is None else TaggedArguments(self._tags, self._texts.get(name, frozenset()))
         )
         self.count += 1
 

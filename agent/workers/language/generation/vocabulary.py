@@ -18,9 +18,7 @@ _BYTE_LEVEL: Final = {chr(byte): byte for byte in _SHOWN} | {
 }
 """GPT-2's characters for bytes: those that cannot be printed follow the 256th."""
 _BYTE_TOKEN = re.compile(r"<0x([0-9A-Fa-f]{2})>")
-_BY_TOKEN: Final = frozenset({
-    "ByteLevel", "ByteFallback", "Replace", "Fuse", "Strip", "Metaspace", "WordPiece",
-})  # fmt: skip
+_BY_TOKEN: Final = frozenset({"ByteLevel", "ByteFallback", "Replace", "Fuse", "Strip", "Metaspace", "WordPiece"})
 """Decoders with which a token's text does not depend on the tokens that follow."""
 
 

@@ -35,7 +35,7 @@ def convert(task: str, source: Path, target: Path) -> Original:
         Unsupported: sites would answer differently. transformers and PyTorch raise many other kinds.
     """
     module, name = _ORIGINALS.get(task, ("text_models", "TextModel"))
-    original: Original = getattr(importlib.import_module(f"{__package__}.{module}"), name)(task, source)  # fmt: skip
+    original: Original = getattr(importlib.import_module(f"{__package__}.{module}"), name)(task, source)
     graphs = original.graphs()
     values: list[Any] = [
         value
@@ -48,7 +48,7 @@ def convert(task: str, source: Path, target: Path) -> Original:
     for value, tensor in zip(values, stored, strict=True):
         value.const_value = tensor
     first, *others = (onnx_ir.to_proto(one).SerializeToString() for one in graphs)
-    notes = {SETTINGS: json.dumps({"task": task, **original.settings}), TOKENIZER: original.tokenizer}  # fmt: skip
+    notes = {SETTINGS: json.dumps({"task": task, **original.settings}), TOKENIZER: original.tokenizer}
     if others:
         notes[DECODER] = b64encode(others[0]).decode()
     (target / GRAPH).write_bytes(first + encoded_notes(notes))
@@ -58,13 +58,10 @@ def convert(task: str, source: Path, target: Path) -> Original:
 def load_converted(folder: Path) -> Pipeline:
     """Load the files as a site does."""
     model = (folder / GRAPH).read_bytes()
-    with (
-        (folder / WEIGHTS).open("rb") as file,
-        mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as weights,
-    ):
+    with (folder / WEIGHTS).open("rb") as file, mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ) as weights:
         return open_pipeline(
             model, read_notes(model), lambda graph: ModelSession(graph, "new", "1", (), weights=weights)
-        )  # fmt: skip
+        )
 
 
 def compare(original: Original, pipeline: Pipeline) -> str:
@@ -81,7 +78,7 @@ def compare(original: Original, pipeline: Pipeline) -> str:
             raise Unsupported(f"a site would compute other {what} than transformers")
         error = float(np.abs(found - wanted).max() / max(1, np.abs(wanted).max()))
         if not error <= ERROR_MAX:  # NaN fails too
-            raise Unsupported(f"the {what} at a site would differ from those of transformers by {error:.2%}")  # fmt: skip
+            raise Unsupported(f"the {what} at a site would differ from those of transformers by {error:.2%}")
         errors[what] = max(error, errors.get(what, 0))
     inputs = next(iter(errors))
     return f"compared with transformers: the same {inputs}, and scores that differ by {errors['scores']:.4%}"

@@ -25,10 +25,20 @@ from agent.workers.pipelines.pipeline import Pipeline
 
 PROCESSORS: Final = {
     "image-classification": (
-        "Beit", "Bit", "CLIP", "ConvNext", "DeiT", "MobileNetV1", "MobileNetV2", "Pvt", "Segformer", "Siglip", "ViT",
+        "Beit",
+        "Bit",
+        "CLIP",
+        "ConvNext",
+        "DeiT",
+        "MobileNetV1",
+        "MobileNetV2",
+        "Pvt",
+        "Segformer",
+        "Siglip",
+        "ViT",
     ),
     "object-detection": ("Detr", "Yolos"),
-}  # fmt: skip
+}
 """The image processors of transformers whose steps sites have; for detectors, also those after the model."""
 CROPPED_BELOW: Final = 384
 """ConvNeXt's processor crops images of a smaller size, and squeezes others."""
@@ -64,12 +74,14 @@ def image_settings(task: str, processor: Any) -> dict[str, Any]:
     if not crops and size.keys() == {"shortest_edge"}:
         raise Unsupported("its image processor neither crops images nor has a longest_edge")
     return {
-        "size": size, "multiple": YOLOS_MULTIPLE if name == "Yolos" else 1, "crops": crops,
+        "size": size,
+        "multiple": YOLOS_MULTIPLE if name == "Yolos" else 1,
+        "crops": crops,
         "resample": int(Image.Resampling.BILINEAR if processor.resample is None else processor.resample),
         "scale": processor.rescale_factor if processor.do_rescale else 1,
         "mean": processor.image_mean if processor.do_normalize else 0,
         "deviation": processor.image_std if processor.do_normalize else 1,
-    }  # fmt: skip
+    }
 
 
 class ImageModel(Original):
@@ -87,7 +99,7 @@ class ImageModel(Original):
         self.settings = image_settings(task, self._processor)
         if task == "object-detection":
             self._outputs = ["logits", "pred_boxes"]
-            self._model = load_without_timm(folder) or load_model(AutoModelForObjectDetection, folder)  # fmt: skip
+            self._model = load_without_timm(folder) or load_model(AutoModelForObjectDetection, folder)
         else:
             self._outputs = ["logits"]
             self._model = load_model(AutoModelForImageClassification, folder)
@@ -112,7 +124,7 @@ class ImageModel(Original):
             yield "pixels", values, given["pixel_values"]
             with torch.inference_mode():
                 wanted = self._model(**given)
-            for name, found in zip(self._outputs, pipeline.run({"pixel_values": values}), strict=True):  # fmt: skip
+            for name, found in zip(self._outputs, pipeline.run({"pixel_values": values}), strict=True):
                 yield "scores", found, wanted[name]
 
 

@@ -41,9 +41,14 @@ def load_model(kind: Any, folder: Path | None, **options: Any) -> Any:
         Unsupported: it lacks weights, for which transformers would take random numbers.
     """
     model, report = kind.from_pretrained(
-        folder, local_files_only=True, trust_remote_code=False, use_safetensors=True, dtype=torch.float32,
-        output_loading_info=True, **options,
-    )  # fmt: skip
+        folder,
+        local_files_only=True,
+        trust_remote_code=False,
+        use_safetensors=True,
+        dtype=torch.float32,
+        output_loading_info=True,
+        **options,
+    )
     if report["missing_keys"]:
         raise Unsupported(f"it has no {min(report['missing_keys'])}")
     model.config.use_cache = False
@@ -74,17 +79,19 @@ class NamedOutputs(torch.nn.Module):
 
 
 def traced(
-    module: torch.nn.Module,
-    inputs: Mapping[str, Tensor],
-    outputs: Sequence[str],
-    free: Mapping[str, Mapping[int, str]],
+    module: torch.nn.Module, inputs: Mapping[str, Tensor], outputs: Sequence[str], free: Mapping[str, Mapping[int, str]]
 ) -> Any:
     """Export a module whose ``forward`` takes ``*inputs``; ``free`` names the dimensions of an input that may have any size."""
     shapes = tuple(dict(free.get(name, {})) for name in inputs)
     program = torch.onnx.export(
-        module.eval(), tuple(inputs.values()), input_names=[*inputs], output_names=[*outputs],
-        dynamic_shapes=(shapes,) if any(shapes) else None, dynamo=True, verbose=False,
-    )  # fmt: skip
+        module.eval(),
+        tuple(inputs.values()),
+        input_names=[*inputs],
+        output_names=[*outputs],
+        dynamic_shapes=(shapes,) if any(shapes) else None,
+        dynamo=True,
+        verbose=False,
+    )
     assert program is not None, "the exporter returns a program when it is given no file"
     strip_debug_information(program.model)
     return program.model

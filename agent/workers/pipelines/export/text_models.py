@@ -27,9 +27,7 @@ CLASSES: Final = {
 }
 TRIED_TOKENS_MAX: Final = 512
 """Of the long text in the comparison."""
-_TEXT: Final = (
-    "Zoë's  truck brings 12 PARCELS to São Paulo,\nand 東京 🙂 (unbelievably) on Thursday. "
-)
+_TEXT: Final = "Zoë's  truck brings 12 PARCELS to São Paulo,\nand 東京 🙂 (unbelievably) on Thursday. "
 
 
 class TextModel(Original):
@@ -51,15 +49,17 @@ class TextModel(Original):
         if others := {*self._inputs} - {"input_ids", "token_type_ids"}:
             raise Unsupported(f"its tokenizer also makes {min(others)}")
         is_question = task == "question-answering"
-        if is_question and (tokenizer.padding_side, tokenizer.truncation_side) != ("right", "right"):  # fmt: skip
+        if is_question and (tokenizer.padding_side, tokenizer.truncation_side) != ("right", "right"):
             raise Unsupported("its tokenizer pads or truncates on the left")
         self._outputs = ["start_logits", "end_logits"] if is_question else ["logits"]
         self._model = load_model(getattr(transformers, CLASSES[task]), folder)
         self.settings = {
-            "context": self._context(), "truncation_side": tokenizer.truncation_side,
-            "unknown": tokenizer.unk_token_id, "class_token": tokenizer.cls_token_id,
+            "context": self._context(),
+            "truncation_side": tokenizer.truncation_side,
+            "unknown": tokenizer.unk_token_id,
+            "class_token": tokenizer.cls_token_id,
             **label_settings(self._model.config),
-        }  # fmt: skip
+        }
 
     def _context(self) -> int:
         positions = getattr(self._model.config, "max_position_embeddings", None) or 0

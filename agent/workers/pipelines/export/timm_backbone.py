@@ -22,10 +22,8 @@ RESNETS: Final[dict[str, dict[str, Any]]] = {
     "resnet101": {"depths": [3, 4, 23, 3]},
 }
 _MODELS: Final = {"detr": "Detr", "table-transformer": "TableTransformer"}
-_PARTS: Final = {"conv": "convolution", "bn": "normalization", "0": "convolution", "1": "normalization"}  # fmt: skip
-_NAME: Final = re.compile(
-    r"(?<=\.model\.)(?:layer(\d)\.(\d+)\.)?(?:(conv|bn)(\d)|downsample\.([01]))(?=\.)"
-)
+_PARTS: Final = {"conv": "convolution", "bn": "normalization", "0": "convolution", "1": "normalization"}
+_NAME: Final = re.compile(r"(?<=\.model\.)(?:layer(\d)\.(\d+)\.)?(?:(conv|bn)(\d)|downsample\.([01]))(?=\.)")
 
 
 def load_without_timm(folder: Path) -> Any:
@@ -44,9 +42,7 @@ def load_without_timm(folder: Path) -> Any:
     stages = transformers.ResNetConfig(out_features=["stage4"], **resnet)
     config = getattr(transformers, f"{name}Config").from_dict({**kept, "backbone_config": stages})
     weights = {
-        _NAME.sub(_renamed, key): tensor
-        for file in weight_files(folder)
-        for key, tensor in load_file(file).items()
+        _NAME.sub(_renamed, key): tensor for file in weight_files(folder) for key, tensor in load_file(file).items()
     }
     kind = getattr(transformers, f"{name}ForObjectDetection")
     return load_model(kind, None, config=config, state_dict=weights)
@@ -56,5 +52,5 @@ def _renamed(found: re.Match[str]) -> str:
     stage, block, part, number, shortcut = found.groups()
     if stage is None:
         return f"embedder.embedder.{_PARTS[part]}"
-    inner = f"shortcut.{_PARTS[shortcut]}" if shortcut else f"layer.{int(number) - 1}.{_PARTS[part]}"  # fmt: skip
+    inner = f"shortcut.{_PARTS[shortcut]}" if shortcut else f"layer.{int(number) - 1}.{_PARTS[part]}"
     return f"encoder.stages.{int(stage) - 1}.layers.{block}.{inner}"

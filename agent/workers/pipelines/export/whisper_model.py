@@ -26,14 +26,35 @@ from agent.workers.pipelines.whisper import (
 BEAMS, TOKENS = 5, 256
 """Defaults of transformers' pipeline."""
 _FEATURES: Final = {
-    "sampling_rate": RATE, "n_fft": WINDOW, "hop_length": HOP, "nb_max_frames": FRAMES, "dither": 0,
-    "padding_value": 0, "padding_side": "right",
-}  # fmt: skip
-_OBEYED: Final = frozenset({
-    "begin_suppress_tokens", "decoder_start_token_id", "eos_token_id", "forced_decoder_ids", "is_multilingual", "lang_to_id",
-    "language", "max_initial_timestamp_index", "max_length", "max_new_tokens", "no_timestamps_token_id", "num_beams",
-    "prev_sot_token_id", "return_timestamps", "suppress_tokens", "task", "task_to_id",
-})  # fmt: skip
+    "sampling_rate": RATE,
+    "n_fft": WINDOW,
+    "hop_length": HOP,
+    "nb_max_frames": FRAMES,
+    "dither": 0,
+    "padding_value": 0,
+    "padding_side": "right",
+}
+_OBEYED: Final = frozenset(
+    {
+        "begin_suppress_tokens",
+        "decoder_start_token_id",
+        "eos_token_id",
+        "forced_decoder_ids",
+        "is_multilingual",
+        "lang_to_id",
+        "language",
+        "max_initial_timestamp_index",
+        "max_length",
+        "max_new_tokens",
+        "no_timestamps_token_id",
+        "num_beams",
+        "prev_sot_token_id",
+        "return_timestamps",
+        "suppress_tokens",
+        "task",
+        "task_to_id",
+    }
+)
 """Settings of ``generation_config.json``."""
 _WITHOUT_EFFECT: Final = re.compile(
     r"alignment_heads|(bos|pad)_token_id|transformers_version|_from_model_config|output_\w+|return_dict_in_generate"
@@ -73,34 +94,41 @@ def generation_settings(model: Any) -> dict[str, Any]:
     given = model.generation_config.to_diff_dict()
     for name, value in given.items():
         if _changes_text(name, value):
-            raise Unsupported(
-                f"its generation_config.json sets {name} to {value!r:.40}, which sites would ignore"
-            )
+            raise Unsupported(f"its generation_config.json sets {name} to {value!r:.40}, which sites would ignore")
     if given.get("max_length") == _UNSET_LENGTH:
         del given["max_length"]
     languages = {name.strip("<|>"): token for name, token in given.get("lang_to_id", {}).items()}
     if "no_timestamps_token_id" not in given or (given.get("is_multilingual") and not languages):
-        raise Unsupported("its generation_config.json is missing or outdated; copy that of the model that it was trained from")  # fmt: skip
+        raise Unsupported(
+            "its generation_config.json is missing or outdated; copy that of the model that it was trained from"
+        )
     if (beams := given.get("num_beams") or BEAMS) > BEAMS_MAX:
         raise Unsupported(f"its num_beams is above {BEAMS_MAX}")
     tasks = given.get("task_to_id", {}) if languages else {}
     language, task = (given.get("language") or "").lower().strip("<|>"), given.get("task") or ""
     if not language and not task:
-        forced = given.get("forced_decoder_ids") or getattr(model.config, "forced_decoder_ids", None)  # fmt: skip
+        forced = given.get("forced_decoder_ids") or getattr(model.config, "forced_decoder_ids", None)
         tokens = {token for _, token in forced or ()}
         language = next((code for code, token in languages.items() if token in tokens), "")
         task = next((name for name, token in tasks.items() if token in tokens), "")
     end, first_time = given["eos_token_id"], given.get("max_initial_timestamp_index")
     return {
-        "start": given["decoder_start_token_id"], "end": end[0] if isinstance(end, list) else end,
-        "no_timestamps": given["no_timestamps_token_id"], "return_timestamps": bool(given.get("return_timestamps")),
-        "languages": languages, "language_names": {code: LANGUAGES.get(code, code) for code in languages},
-        "tasks": tasks, "language": language, "usual_task": task, "beams": beams,
-        "suppressed": given.get("suppress_tokens") or [], "suppressed_first": given.get("begin_suppress_tokens") or [],
+        "start": given["decoder_start_token_id"],
+        "end": end[0] if isinstance(end, list) else end,
+        "no_timestamps": given["no_timestamps_token_id"],
+        "return_timestamps": bool(given.get("return_timestamps")),
+        "languages": languages,
+        "language_names": {code: LANGUAGES.get(code, code) for code in languages},
+        "tasks": tasks,
+        "language": language,
+        "usual_task": task,
+        "beams": beams,
+        "suppressed": given.get("suppress_tokens") or [],
+        "suppressed_first": given.get("begin_suppress_tokens") or [],
         "first_time_max": FRAMES if first_time is None else first_time,
         "positions": model.config.max_target_positions,
         "tokens_max": given.get("max_new_tokens") or given.get("max_length") or TOKENS,
-    }  # fmt: skip
+    }
 
 
 def _heads(attention: Any, rows: Tensor) -> Tensor:
@@ -137,15 +165,13 @@ class _Writing(torch.nn.Module):
         state, kept = decoder.embed_tokens(tokens) + decoder.embed_positions.weight[position], []
         for layer in decoder.layers:
             own, normal = layer.self_attn, layer.self_attn_layer_norm(state)
-            query, key, value = (
-                _heads(own, one(normal))[:, :, None] for one in (own.q_proj, own.k_proj, own.v_proj)
-            )
+            query, key, value = (_heads(own, one(normal))[:, :, None] for one in (own.q_proj, own.k_proj, own.v_proj))
             keys, values = torch.cat([next(written), key], 2), torch.cat([next(written), value], 2)
             kept += [keys, values]
             mixed = (query * own.scaling @ keys.transpose(2, 3)).softmax(-1) @ values
             state = state + own.out_proj(mixed.flatten(1))
             cross = layer.encoder_attn
-            query = _heads(cross, cross.q_proj(layer.encoder_attn_layer_norm(state))).transpose(0, 1)  # fmt: skip
+            query = _heads(cross, cross.q_proj(layer.encoder_attn_layer_norm(state))).transpose(0, 1)
             mixed = (query * cross.scaling @ next(heard)).softmax(-1) @ next(heard)
             state = state + cross.out_proj(mixed.transpose(0, 1).flatten(1))
             state = state + layer.fc2(layer.activation_fn(layer.fc1(layer.final_layer_norm(state))))
@@ -188,13 +214,13 @@ class WhisperModel(Original):
             for at in range(count)
         }
         written = {f"written_{at}": torch.zeros(3, heads, 7, width) for at in range(count)}
-        inputs = {"tokens": torch.tensor([1, 2, 3]), "position": torch.tensor([7]), **heard, **written}  # fmt: skip
+        inputs = {"tokens": torch.tensor([1, 2, 3]), "position": torch.tensor([7]), **heard, **written}
         free = {"tokens": {0: "beams"}, **{name: {0: "beams", 2: "length"} for name in written}}
         features = {"features": torch.zeros(1, config.num_mel_bins, FRAMES)}
         return [
             traced(_Hearing(self._model), features, [*heard], {}),
             traced(_Writing(self._model), inputs, ["scores", *(f"kept_{at}" for at in range(count))], free),
-        ]  # fmt: skip
+        ]
 
     def pairs(self, pipeline: Whisper) -> Iterator[Pair]:
         """Compare a rising tone in noise, and the scores of two texts for it."""
@@ -204,11 +230,11 @@ class WhisperModel(Original):
         given = self._extractor(samples, sampling_rate=RATE, return_tensors="pt")["input_features"]
         features = pipeline.features(samples)
         yield "spectrograms", features, given[0]
-        start, decoder = [self.settings["start"], self.settings["no_timestamps"]], Decoder(pipeline, features)  # fmt: skip
+        start, decoder = [self.settings["start"], self.settings["no_timestamps"]], Decoder(pipeline, features)
         with torch.inference_mode():
             texts = torch.tensor([[*start, 11, 12], [*start, 21, 22]])
             heard = self._model.model.encoder(given)[0].expand(2, -1, -1)
-            wanted = self._model(encoder_outputs=(heard,), decoder_input_ids=texts).logits.log_softmax(-1)  # fmt: skip
+            wanted = self._model(encoder_outputs=(heard,), decoder_input_ids=texts).logits.log_softmax(-1)
         yield "scores", decoder.begin(start), wanted[:1, 1]
         yield "scores", decoder.step([21, 11], [0, 0]), wanted[[1, 0], 2]
         yield "scores", decoder.step([12, 22], [1, 0]), wanted[:, 3]

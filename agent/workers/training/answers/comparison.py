@@ -16,13 +16,7 @@ from agent.serving.named.answers import predicted_answer
 from agent.serving.named.model_names import ModelNames, Prediction
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training import default_loop
-from agent.workers.training.answers.answer_numbers import (
-    Numbers,
-    Served,
-    flattened,
-    outputs_by_row,
-    shortened,
-)
+from agent.workers.training.answers.answer_numbers import Numbers, Served, flattened, outputs_by_row, shortened
 from agent.workers.training.answers.model_call import ModelCall, calling
 from agent.workers.training.answers.predict_evaluation import Predictor
 from agent.workers.training.answers.predict_function import rows_of
@@ -76,14 +70,10 @@ def predicted_difference(
         return "the data set has changed"
     rounding = _Rounding(model)
     for rows in predictor.batches(table, batch):
-        for row, wanted in zip(
-            rows, _flat(predictor, rounding.watching, names, table, rows), strict=True
-        ):
+        for row, wanted in zip(rows, _flat(predictor, rounding.watching, names, table, rows), strict=True):
             one = served[row]
             found = None if one.numbers is None else (one.form, one.numbers)
-            if _is_among(found, [wanted]) or (
-                found is None and (may_refuse or _lacks_cell(names, table, row))
-            ):
+            if _is_among(found, [wanted]) or (found is None and (may_refuse or _lacks_cell(names, table, row))):
                 continue
             # A threshold, or an exp, makes much of a rounding error.
             near = [_flat(predictor, call, names, table, [row])[0] for call in rounding.nudging()]
@@ -113,9 +103,7 @@ class _Rounding:
         """Yield calls that move the outputs not at all, up, down, and at random."""
         generator = torch.Generator().manual_seed(1)
 
-        def nudged(
-            sign: int | None, _inputs: Inputs, _output: object, tensors: list[Tensor]
-        ) -> list[Tensor]:
+        def nudged(sign: int | None, _inputs: Inputs, _output: object, tensors: list[Tensor]) -> list[Tensor]:
             for at, error in self._errors.items():
                 signs = 2 * torch.randint(2, tensors[at].shape, generator=generator) - 1
                 tensors[at] = tensors[at] + error * (signs if sign is None else sign)
@@ -126,11 +114,7 @@ class _Rounding:
 
 
 def _flat(
-    predictor: Predictor,
-    model: ModelCall,
-    names: ModelNames,
-    table: ColumnTable,
-    rows: Sequence[int],
+    predictor: Predictor, model: ModelCall, names: ModelNames, table: ColumnTable, rows: Sequence[int]
 ) -> list[Flat]:
     found: list[Flat] = []
     for values in rows_of(predictor.returned(model, table, rows), names.entries):
@@ -164,9 +148,7 @@ def _lacks_cell(names: ModelNames, table: ColumnTable, row: int) -> bool:
 class Evaluated:
     """What a job's evaluation makes of some rows. They may be fewer than those of the table, and in another order."""
 
-    def __init__(
-        self, model: nn.Module, evaluate: Callable[..., Any] | None, data: object, batch: int
-    ) -> None:
+    def __init__(self, model: nn.Module, evaluate: Callable[..., Any] | None, data: object, batch: int) -> None:
         """Evaluate ``data``, which ``load`` has returned. Raises what the code does."""
         self._outputs: list[Numbers] = []
         self._is_half, self._is_default = False, evaluate is None
@@ -199,9 +181,7 @@ class Evaluated:
         is_alike = len(found) > 0 and found.shape[1] == wanted.shape[1]
         return is_alike and _is_part(fewer, more, self._room(wanted, np.abs(wanted).max(initial=0)))
 
-    def has_answers(
-        self, prediction: Prediction, served: Sequence[Served], *, has_targets: bool
-    ) -> bool | None:
+    def has_answers(self, prediction: Prediction, served: Sequence[Served], *, has_targets: bool) -> bool | None:
         """Whether each row that was evaluated is served with the same numbers, and has the target that the names say."""
         if not sum(map(len, self._outputs)):
             return None
@@ -209,9 +189,7 @@ class Evaluated:
             numbers, targets = self._answers(prediction)
         except (LookupError, TypeError, ValueError, RuntimeError, UsageError):
             return False
-        is_kept = (
-            np.isfinite(numbers).all(1) & np.isfinite(targets).all(1) & (targets != IGNORED).any(1)
-        )
+        is_kept = np.isfinite(numbers).all(1) & np.isfinite(targets).all(1) & (targets != IGNORED).any(1)
         if not is_kept.any():
             return None
         wanted = numbers[is_kept]
@@ -229,15 +207,10 @@ class Evaluated:
     def _answers(self, prediction: Prediction) -> tuple[Numbers, Numbers]:
         """Return the numbers of each row's answer and its targets, as ``Served`` has them."""
         (kind,) = (one for one in OUTPUTS if one in self._returned)
-        scores, targets = (
-            torch.as_tensor(self._returned[key]).detach().cpu().double()
-            for key in (kind, "targets")
-        )
+        scores, targets = (torch.as_tensor(self._returned[key]).detach().cpu().double() for key in (kind, "targets"))
         if not prediction.classes:
             scale, offset = np.array([(one.scale, one.offset) for one in prediction.units]).T
-            numbers, raw = (
-                one.reshape(-1, len(scale)).numpy() * scale + offset for one in (scores, targets)
-            )
+            numbers, raw = (one.reshape(-1, len(scale)).numpy() * scale + offset for one in (scores, targets))
             return shortened(numbers), raw
         if self._is_default and not prediction.is_logits and are_probabilities(scores):
             kind = "probabilities"  # the model ends in a softmax
@@ -247,11 +220,7 @@ class Evaluated:
     def _room(self, wanted: Numbers, largest: Any, spread_least: float = 0) -> Numbers:
         """Return by how much each column may differ; ``largest``: the size of what was rounded."""
         spread = np.median(np.abs(wanted - np.median(wanted, 0)), 0) + spread_least
-        rounding = (
-            HALF_ERROR_MAX * np.maximum(largest, spread_least)
-            if self._is_half
-            else ERROR_MAX * largest
-        )
+        rounding = HALF_ERROR_MAX * np.maximum(largest, spread_least) if self._is_half else ERROR_MAX * largest
         room: Numbers = SHARE_MAX * spread + rounding + ERROR_LEAST
         return room
 

@@ -42,9 +42,7 @@ class ModelCall(nn.Module):
             raise AttributeError(f"the model has no {name!r}: {ONLY_CALLS}", name=name) from None
 
 
-def calling(
-    model: nn.Module, seen: Callable[[Inputs, object, list[Tensor]], list[Tensor]] | None = None
-) -> ModelCall:
+def calling(model: nn.Module, seen: Callable[[Inputs, object, list[Tensor]], list[Tensor]] | None = None) -> ModelCall:
     """Return a call of a PyTorch model that gives what the file would: float32 on the CPU.
 
     ``seen`` gets the inputs, the output and its tensors, and returns the tensors to go on with.

@@ -17,13 +17,7 @@ from agent.training.trainer_messages import AttemptFailed, Metrics
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.answers.model_call import ModelCall, calling
-from agent.workers.training.answers.predict_function import (
-    Returned,
-    entries_of,
-    refused,
-    returned_by,
-    targets_in,
-)
+from agent.workers.training.answers.predict_function import Returned, entries_of, refused, returned_by, targets_in
 from agent.workers.training.default_loop import EVALUATION_BATCH, evaluate
 from agent.workers.training.job_code import JobCode
 from agent.workers.training.metric_counting import Counted, count_classes, count_values
@@ -42,9 +36,7 @@ Block = tuple[Tensor, Tensor]
 class Predictor:
     """A job's ``predict`` for tables with the same columns."""
 
-    def __init__(
-        self, predict: Callable[..., Any], bundle: CodeBundle, model: nn.Module, table: ColumnTable
-    ) -> None:
+    def __init__(self, predict: Callable[..., Any], bundle: CodeBundle, model: nn.Module, table: ColumnTable) -> None:
         """Try it on the first rows of ``table``. Raises what the code does."""
         self._predict, self._targets = predict, targets_in(table)
         first = range(min(FIRST_ROWS, table.count))
@@ -76,11 +68,7 @@ class Predictor:
         return [range(at, min(at + size, table.count)) for at in range(0, table.count, size)]
 
     def evaluate(
-        self,
-        model: nn.Module,
-        table: ColumnTable,
-        batch: int,
-        answers: dict[str, Any] | None = None,
+        self, model: nn.Module, table: ColumnTable, batch: int, answers: dict[str, Any] | None = None
     ) -> Counted | None:
         """Return the built-in metrics; None if no answer is named like a column of numbers or classes.
 
@@ -124,12 +112,7 @@ class Predictor:
 
 
 def evaluate_with_predict(
-    model: nn.Module,
-    code: JobCode,
-    bundle: CodeBundle,
-    table: ColumnTable,
-    data: object,
-    batch: int,
+    model: nn.Module, code: JobCode, bundle: CodeBundle, table: ColumnTable, data: object, batch: int
 ) -> tuple[Metrics, MetricCounts | None]:
     """Return the built-in metrics of the answers, and the numbers of the code's ``evaluate``. Raises what the code does.
 
@@ -167,9 +150,7 @@ def _joined(parts: list[Tensor | list[Any]]) -> Tensor | list[Any]:
     return [row for one in parts for row in one]
 
 
-def _block(
-    entry: Entry, values: Tensor | list[Any], table: ColumnTable, is_incomplete: Tensor
-) -> Block | None:
+def _block(entry: Entry, values: Tensor | list[Any], table: ColumnTable, is_incomplete: Tensor) -> Block | None:
     name = column_name(entry.path[0])
     if len(entry.path) > 1 or name not in table.names_in_memory():
         return None
@@ -192,9 +173,7 @@ def _block(
     if not entry.is_probabilities:
         count = len(entry.classes) or 2
         if ((values.long() < 0) | (values.long() >= count)).any():
-            raise refused(
-                f"predict returns {name!r} with a number that none of its {count} classes has"
-            )
+            raise refused(f"predict returns {name!r} with a number that none of its {count} classes has")
         values = nn.functional.one_hot(values.long(), count)
     try:
         return as_logits(values, "probabilities"), targets

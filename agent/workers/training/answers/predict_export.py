@@ -51,10 +51,7 @@ def described(
     if not columns or not calls:
         raise _not_served("it does not call the model" if columns else "it reads no column")
     names = ModelNames(
-        tuple(
-            replace(one, may_be_missing=_may_be_missing(predictor, model, sample, one))
-            for one in columns
-        ),
+        tuple(replace(one, may_be_missing=_may_be_missing(predictor, model, sample, one)) for one in columns),
         code=digest.hex(),
         unused=tuple((Column(name, NUMBER), 0) for name in predictor.targets),
         entries=predictor.entries,
@@ -66,10 +63,7 @@ def described(
 
 
 def export_with_predict(
-    model: nn.Module,
-    names: ModelNames,
-    inputs: Inputs,
-    imported_anew: Callable[[], AbstractContextManager[JobCode]],
+    model: nn.Module, names: ModelNames, inputs: Inputs, imported_anew: Callable[[], AbstractContextManager[JobCode]]
 ) -> tuple[Exported, ModelNames]:
     """Return the file and its note; ``names`` and ``inputs``: as ``described``.
 
@@ -120,11 +114,7 @@ def _may_be_missing(predictor: Predictor, model: nn.Module, sample: Sample, colu
     """Whether ``predict`` or the model replaces a missing cell. ONNX Runtime may turn a NaN into any answer."""
     if column.type not in (NUMBER, DATE):
         return False
-    row = (
-        sample.rows[0]
-        | {one.name: filler(one) for one in _missing(sample)}
-        | {column.name: math.nan}
-    )
+    row = sample.rows[0] | {one.name: filler(one) for one in _missing(sample)} | {column.name: math.nan}
     tensors: list[Any] = []
 
     def seen(_inputs: Inputs, _output: object, found: list[Tensor]) -> list[Tensor]:
@@ -141,9 +131,7 @@ def _may_be_missing(predictor: Predictor, model: nn.Module, sample: Sample, colu
 def _missing(sample: Sample) -> Sequence[Column]:
     """The columns without a cell in the first row."""
     row = sample.rows[0]
-    return [
-        one for one in sample.columns if one.type in (NUMBER, DATE) and math.isnan(row[one.name])
-    ]
+    return [one for one in sample.columns if one.type in (NUMBER, DATE) and math.isnan(row[one.name])]
 
 
 def _not_served(why: str) -> AttemptFailed:

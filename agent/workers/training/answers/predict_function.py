@@ -61,9 +61,7 @@ def entries_of(returned: Returned, bundle: CodeBundle) -> tuple[Entry, ...]:
     entries = []
     for path, values in returned.items():
         classes = declared.get(column_name(path[0]), ()) if len(path) == 1 else ()
-        is_probabilities = (
-            bool(classes) and isinstance(values, Tensor) and values.is_floating_point()
-        )
+        is_probabilities = bool(classes) and isinstance(values, Tensor) and values.is_floating_point()
         shapes = [(len(classes),), *[()] * (len(classes) == 2)]  # noqa: PLR2004 - one probability is the second class's
         if is_probabilities and isinstance(values, Tensor) and values.shape[1:] not in shapes:
             raise refused(

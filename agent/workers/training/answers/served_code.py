@@ -96,9 +96,7 @@ def _table(names: ModelNames, row: Mapping[str, Any], image: bytes) -> ColumnTab
     return table_of((*names.columns, *(one for one, _ in unused)), [cells])
 
 
-def _fitted(
-    inputs: Inputs, wanted: Mapping[str, tuple[torch.dtype, list[int]]], where: str
-) -> list[Tensor]:
+def _fitted(inputs: Inputs, wanted: Mapping[str, tuple[torch.dtype, list[int]]], where: str) -> list[Tensor]:
     for name, (_, shape) in wanted.items():
         made = list(inputs[name].shape[1:]) if name in inputs else "nothing"
         if made != shape:
@@ -130,9 +128,7 @@ def _responses(answered: bytes) -> Iterator[_Response]:
         for one in orjson.loads(body[:at])["outputs"]:
             content = bytearray(body[at:][: one["parameters"]["binary_data_size"]])
             dtype, at = DTYPES[one["datatype"]], at + len(content)
-            flat = (
-                torch.frombuffer(content, dtype=dtype) if content else torch.zeros(0, dtype=dtype)
-            )
+            flat = torch.frombuffer(content, dtype=dtype) if content else torch.zeros(0, dtype=dtype)
             outputs.append(flat.reshape(one["shape"]))
         yield _Response(outputs)
 

@@ -35,14 +35,7 @@ from agent.workers.pipelines.pipeline import open_pipeline, softmax
 from agent.workers.runtime.session import ModelSession, run_options
 from agent.workers.runtime.tensors import array_of, write_answer
 from agent.workers.training.answers import served_code
-from agent.workers.training.answers.answer_numbers import (
-    Numbers,
-    Served,
-    flattened,
-    outputs_by_row,
-    packed,
-    shortened,
-)
+from agent.workers.training.answers.answer_numbers import Numbers, Served, flattened, outputs_by_row, packed, shortened
 from agent.workers.training.answers.verdict import generated_tables, names_to_check
 from agent.workers.training.job_code import JobCode, as_served
 
@@ -53,12 +46,7 @@ REFUSAL_CHARS_MAX = 300
 
 
 def served_rows(
-    file: mmap.mmap,
-    held_out: ColumnTable | None,
-    bundle: CodeBundle,
-    source: Path,
-    *,
-    is_pipeline: bool,
+    file: mmap.mmap, held_out: ColumnTable | None, bundle: CodeBundle, source: Path, *, is_pipeline: bool
 ) -> bytes:
     """Return what the held-out and the generated rows get, as ``packed``; ``source``: the trainer's folder for the code.
 
@@ -73,18 +61,12 @@ def served_rows(
             model = _Classifier(file)
         else:
             model = _Model(file, names, lambda: stack.enter_context(as_served(bundle, source)))
-        tables = (
-            ColumnTable({}, 0) if held_out is None else held_out,
-            *generated_tables(names, model.shape),
-        )
+        tables = (ColumnTable({}, 0) if held_out is None else held_out, *generated_tables(names, model.shape))
         return packed(model.shape, [[*_answers(model.ask, names, one, bundle)] for one in tables])
 
 
 def _answers(
-    ask: Callable[[dict[str, Any]], Served],
-    names: ModelNames,
-    table: ColumnTable,
-    bundle: CodeBundle,
+    ask: Callable[[dict[str, Any]], Served], names: ModelNames, table: ColumnTable, bundle: CodeBundle
 ) -> Iterator[Served]:
     for row in range(table.count):
         try:
@@ -126,16 +108,12 @@ def _picture(column: Column, table: ColumnTable, row: int) -> bytes:
     return content.getvalue()
 
 
-def _target(
-    prediction: Prediction, table: ColumnTable, row: int, bundle: CodeBundle
-) -> list[float]:
+def _target(prediction: Prediction, table: ColumnTable, row: int, bundle: CodeBundle) -> list[float]:
     if not prediction.classes:
         return [float(table[one.column][row]) for one in prediction.values]
     declared = {column_name(one.column): one.names for one in bundle.classes}
     number = float(table[prediction.target][row])
-    name = (
-        declared[prediction.target][int(number)] if prediction.target in declared else f"{number:g}"
-    )
+    name = declared[prediction.target][int(number)] if prediction.target in declared else f"{number:g}"
     return [prediction.classes.index(name) if name in prediction.classes else -1]
 
 
@@ -195,10 +173,7 @@ class _Model:
                 raise _OnlyOutputs
         outputs = [found[one.spec.name] for one in request.outputs]
         sizes = zip(request.outputs, outputs, strict=True)
-        room = sum(
-            one.nbytes if wanted.is_binary else one.size * JSON_BYTES_A_NUMBER
-            for wanted, one in sizes
-        )
+        room = sum(one.nbytes if wanted.is_binary else one.size * JSON_BYTES_A_NUMBER for wanted, one in sizes)
         slot = memoryview(bytearray(HEAD_BYTES + room))
         length = write_answer(slot, request, outputs, model="new", version="1", served_by="")
         return Message(bytes(slot[: length.body_bytes]), length.json_bytes)
@@ -211,14 +186,9 @@ def _reported(code: JobCode, step: Callable[[], Any]) -> Any:
 
 def _body(cells: dict[str, Any]) -> tuple[bytes, str]:
     """Return the body with a row, and its type. In a list, a row is never taken for tensors."""
-    row = {
-        name: b64encode(one).decode() if isinstance(one, bytes) else one
-        for name, one in cells.items()
-    }
+    row = {name: b64encode(one).decode() if isinstance(one, bytes) else one for name, one in cells.items()}
     only = next(iter(cells.values()))
-    return (
-        (only, "") if len(cells) == 1 and isinstance(only, bytes) else (orjson.dumps([row]), JSON)
-    )
+    return (only, "") if len(cells) == 1 and isinstance(only, bytes) else (orjson.dumps([row]), JSON)
 
 
 class _Classifier:
@@ -236,11 +206,7 @@ class _Classifier:
         """Send one text, or a pair."""
         text, *pair = cells.values()
         answer = self._pipeline.answer(
-            text,
-            text_pair=next(iter(pair), None),
-            top_k=None,
-            function_to_apply="none",
-            truncation=True,
+            text, text_pair=next(iter(pair), None), top_k=None, function_to_apply="none", truncation=True
         )
         scores = {one["label"]: one["score"] for one in answer}
         logits = np.array([scores[one] for one in self._pipeline.settings["labels"]])

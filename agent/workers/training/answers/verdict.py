@@ -42,10 +42,7 @@ def generated_tables(names: ModelNames, shape: Sequence[int]) -> list[ColumnTabl
     varied = (*names.columns, *(one for one, _ in unused if one.name in predicted))
     columns = (*names.columns, *(one for one, _ in unused))
     fillers = {one.name: cell for one, cell in unused}
-    return [
-        table_of(columns, [fillers | row for row in made_up_rows(varied, shape, largest)])
-        for largest in LARGEST
-    ]
+    return [table_of(columns, [fillers | row for row in made_up_rows(varied, shape, largest)]) for largest in LARGEST]
 
 
 class Judge:
@@ -80,13 +77,7 @@ class Judge:
         def difference(rows: ColumnTable, served: Sequence[Served], *, may_refuse: bool) -> str:
             predictor = Predictor(self._code.predict, bundle, self._model, rows)
             return predicted_difference(
-                predictor,
-                self._model,
-                self._names,
-                rows,
-                served,
-                self._batch,
-                may_refuse=may_refuse,
+                predictor, self._model, self._names, rows, served, self._batch, may_refuse=may_refuse
             )
 
         found = {}
@@ -95,9 +86,7 @@ class Judge:
         for rows, served in self._generated:
             is_any_answered = bool(self._held_out) or any(one.numbers is not None for one in served)
             with quietly():
-                found[GENERATED] = found.get(GENERATED) or difference(
-                    rows, served, may_refuse=is_any_answered
-                )
+                found[GENERATED] = found.get(GENERATED) or difference(rows, served, may_refuse=is_any_answered)
         for kind, text in found.items():
             if text:
                 print(f"the exported model is not what was evaluated: of the {kind} rows, {text}")  # noqa: T201 - into the job's log
@@ -112,18 +101,14 @@ class Judge:
             pairs.append((Evaluated(self._model, evaluate, data, self._batch), self._held_out))
         for table, served in self._generated:
             with quietly():
-                pairs.append(
-                    (Evaluated(self._model, evaluate, self._load(table), self._batch), served)
-                )
+                pairs.append((Evaluated(self._model, evaluate, self._load(table), self._batch), served))
         # An aggregator of an earlier version writes no units.
         if prediction is not None and not (prediction.classes or prediction.units):
             return CheckReply(agrees=True)
         if prediction is not None:
             is_named = bool(prediction.target or prediction.units)
             answers = [
-                one.has_answers(
-                    prediction, served, has_targets=is_named and served is self._held_out
-                )
+                one.has_answers(prediction, served, has_targets=is_named and served is self._held_out)
                 for one, served in pairs
             ]
             if True in answers and False not in answers:

@@ -8,10 +8,13 @@ from pathlib import Path
 from agent.bundles.base_folder import FOLDER, VOCABULARY, WEIGHTS
 
 ENVIRONMENT = {
-    "HF_HUB_OFFLINE": "1", "USE_HUB_KERNELS": "NO", "HF_HUB_DISABLE_PROGRESS_BARS": "1",
+    "HF_HUB_OFFLINE": "1",
+    "USE_HUB_KERNELS": "NO",
+    "HF_HUB_DISABLE_PROGRESS_BARS": "1",
     # Their threads, one for each core of the machine, would exceed the site's limit.
-    "TOKENIZERS_PARALLELISM": "false", "HF_DEACTIVATE_ASYNC_LOAD": "1",
-}  # fmt: skip
+    "TOKENIZERS_PARALLELISM": "false",
+    "HF_DEACTIVATE_ASYNC_LOAD": "1",
+}
 
 
 def link_weights(source: Path, weights: Path) -> None:

@@ -67,11 +67,7 @@ def classifier_use(model: nn.Module, count: int, code: JobCode, sample: Sample) 
         read = [by_name[name] for name in whole.reads]
         texts = tuple(one for one in read if one.type == TEXT)
         row = next((one for one in sample.rows if targets_of(one) is not None), sample.rows[0])
-        orders = (
-            (column, class_order(column, count, row, targets_of))
-            for column in read
-            if column.type == CLASS
-        )
+        orders = ((column, class_order(column, count, row, targets_of)) for column in read if column.type == CLASS)
         target, classes = next((pair for pair in orders if pair[1]), (None, ()))
         others = tuple(one for one in read if one not in texts)
         found = ClassifierUse(texts, others, target, classes)
@@ -79,7 +75,5 @@ def classifier_use(model: nn.Module, count: int, code: JobCode, sample: Sample) 
         given: Any = steps.first_call(model, steps.load(long))
         if (tokens := given["input_ids"].shape[1]) < len(LONG_TEXT) // 2:
             mask = given.get("attention_mask")
-            found = ClassifierUse(
-                texts, others, target, classes, tokens if mask is None else int(mask[0].sum())
-            )
+            found = ClassifierUse(texts, others, target, classes, tokens if mask is None else int(mask[0].sum()))
     return found

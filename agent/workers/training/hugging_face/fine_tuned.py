@@ -54,9 +54,7 @@ def published_kind(model: nn.Module) -> PublishedKind:
 class FineTuned:
     """A job's model, with the tokenizer and the names of classes that belong to it."""
 
-    def __init__(
-        self, model: nn.Module, bundle: CodeBundle, source: Path, variables: Iterable[object]
-    ) -> None:
+    def __init__(self, model: nn.Module, bundle: CodeBundle, source: Path, variables: Iterable[object]) -> None:
         """``source``: the code's folder. ``variables``: those at the top of its main file."""
         self.model, self.inner = model, transformers_model(model)
         self._bundle, self._base, self._variables = bundle, source / FOLDER, [*variables]
@@ -85,13 +83,11 @@ class FineTuned:
             why, mend = "it has no tokenizer", "put its files into the folder of the base"
         elif kind == "language":
             try:
-                read_shape({**self.inner.config.to_dict(), "architectures": [type(self.inner).__name__]})  # fmt: skip
+                read_shape({**self.inner.config.to_dict(), "architectures": [type(self.inner).__name__]})
             except NotSupported as error:
                 why = f"{error}; sites convert {', '.join(sorted({*ARCHITECTURES.values()}))}"
         if why:
-            raise AttemptFailed(
-                "the job cannot publish its model", why=why, mend=mend, summary=NOT_PUBLISHED
-            )
+            raise AttemptFailed("the job cannot publish its model", why=why, mend=mend, summary=NOT_PUBLISHED)
 
     def _obstacle(self) -> str:
         """Return why the adapter cannot be merged; empty if it can."""
@@ -115,8 +111,10 @@ class FineTuned:
         if len(own) > 1:
             raise AttemptFailed(
                 "it is not clear which tokenizer belongs to the model",
-                why=f"the code's main file has {len(own)}", mend="keep one", summary=NOT_PUBLISHED,
-            )  # fmt: skip
+                why=f"the code's main file has {len(own)}",
+                mend="keep one",
+                summary=NOT_PUBLISHED,
+            )
         if own:
             return own.popitem()[1]
         if not any(self._base.glob("tokenizer*")) and not any(self._base.glob("vocab.*")):
@@ -203,9 +201,7 @@ class FineTuned:
         numbers = tuple(f"{UNNAMED}{at}" for at in range(config.num_labels))
         names = tuple(str(config.id2label[at]) for at in range(config.num_labels))
         of_base = json.loads((self._base / "config.json").read_bytes()).get("id2label")
-        is_inherited = {
-            str(at): name for at, name in enumerate(names)
-        } == of_base or names == numbers
+        is_inherited = {str(at): name for at, name in enumerate(names)} == of_base or names == numbers
         if self.is_unnamed:
             return numbers
         has_classes = any(len(one.names) >= len(names) for one in self._bundle.classes)
@@ -239,5 +235,5 @@ def explained(what: str) -> Iterator[None]:
         cause = error.__cause__ or error  # the exporter's own text is a page of advice
         if is_out_of_memory(cause):
             raise MemoryError(what) from None
-        why = str(error) if isinstance(error, AtollError | ValueError) else f"{type(cause).__name__}: {cause}"  # fmt: skip
+        why = str(error) if isinstance(error, AtollError | ValueError) else f"{type(cause).__name__}: {cause}"
         raise AttemptFailed(what, why=why, summary=what) from None

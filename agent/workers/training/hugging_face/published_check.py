@@ -40,9 +40,7 @@ def check_published(model: FineTuned, kind: str, file: int, evaluate: Evaluate) 
         return _check_classifier(model, graph, weights, evaluate)
 
 
-def _generates_alike(
-    model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate: Evaluate
-) -> bool:
+def _generates_alike(model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate: Evaluate) -> bool:
     """Whether the file differs only by the rounding of its weights.
 
     It scores one token for each run, so the whole evaluation would take as long as writing all held-out texts.
@@ -82,13 +80,9 @@ class _Called(AtollError):
     """Ends the evaluation; the job's log does not report errors of this class."""
 
 
-def _check_classifier(
-    model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate: Evaluate
-) -> CheckReply:
+def _check_classifier(model: FineTuned, graph: bytes, weights: mmap.mmap, evaluate: Evaluate) -> CheckReply:
     """Let the file answer each call of the model, one text at a time and without padding, as a site serves it."""
-    session = open_pipeline(
-        graph, read_notes(graph), lambda one: ModelSession(one, "new", "1", (), weights=weights)
-    )
+    session = open_pipeline(graph, read_notes(graph), lambda one: ModelSession(one, "new", "1", (), weights=weights))
     names = [one.name for one in session.sessions[0].signature.inputs]
     tokenizer, errors = model.tokenizer(), list[float]()
     positional = [*inspect.signature(model.model.forward).parameters]
@@ -97,16 +91,14 @@ def _check_classifier(
         tokens, mask = given["input_ids"].cpu(), given.get("attention_mask")
         if mask is None:
             mask = tokens != (-1 if tokenizer.pad_token_id is None else tokenizer.pad_token_id)
-        inputs = {name: torch.zeros_like(tokens) if given.get(name) is None else given[name].cpu() for name in names}  # fmt: skip
+        inputs = {name: torch.zeros_like(tokens) if given.get(name) is None else given[name].cpu() for name in names}
         feeds = (
             {name: one[row, kept][None].long().numpy() for name, one in inputs.items()}
             for row, kept in enumerate(mask.cpu().bool())
         )
         return torch.from_numpy(np.concatenate([session.run(one)[0] for one in feeds]))
 
-    def answer(
-        _model: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any], output: Any
-    ) -> None:
+    def answer(_model: nn.Module, args: tuple[Any, ...], kwargs: dict[str, Any], output: Any) -> None:
         given = dict(zip(positional, args, strict=False)) | kwargs
         if given.get("input_ids") is not None and isinstance(output, Mapping):
             own, found = output["logits"], logits_of(given)
@@ -117,7 +109,9 @@ def _check_classifier(
         of_file = all_metrics(evaluate(model.model))
         if not (has_answered := bool(errors)):
             with torch.no_grad():
-                model.model.cpu()(**tokenizer(decoder.TEXT, truncation=True, max_length=16, return_tensors="pt"), return_dict=True)  # fmt: skip
+                model.model.cpu()(
+                    **tokenizer(decoder.TEXT, truncation=True, max_length=16, return_tensors="pt"), return_dict=True
+                )
     is_equal = all(one <= model.error_max for one in errors)
     if is_equal or not has_answered:
         return CheckReply(is_equal)

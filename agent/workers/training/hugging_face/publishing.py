@@ -20,9 +20,7 @@ from agent.workers.convert.graph_writer import DATA
 from agent.workers.training.hugging_face.fine_tuned import FineTuned, explained
 
 
-def write_published(
-    model: FineTuned, kind: str, file: Path, notes: Mapping[str, str] = MappingProxyType({})
-) -> None:
+def write_published(model: FineTuned, kind: str, file: Path, notes: Mapping[str, str] = MappingProxyType({})) -> None:
     """Write the file that sites serve, with further ``notes``.
 
     Raises:
@@ -54,9 +52,15 @@ def _generator(merged: Path, converted: Path) -> bytes:
     )
     graph = (converted / "model.onnx").read_bytes()
     notes = decoder_notes(
-        graph, _json(converted / "genai_config.json")["model"], files, _json(merged / "config.json"),
-        _json(merged / "generation_config.json"), source="the base", is_own=True, warn=print,
-    )  # fmt: skip
+        graph,
+        _json(converted / "genai_config.json")["model"],
+        files,
+        _json(merged / "config.json"),
+        _json(merged / "generation_config.json"),
+        source="the base",
+        is_own=True,
+        warn=print,
+    )
     compare_prompts(notes, tokenizer)
     return graph + encoded_notes(notes)
 

@@ -14,13 +14,46 @@ from torch.overrides import TorchFunctionMode
 FLOAT32_BYTES: Final = 4
 DESCRIBING: Final = frozenset(
     {"get", "size", "dim", "len", "numel", "is_floating_point", "is_contiguous", "is_complex", "stride"}
-)  # fmt: skip
+)
 """They tell nothing about the values, unless they return a tensor, as the getter of ``T`` does."""
-LINEAR: Final = frozenset({
-    "get", "stack", "cat", "concat", "concatenate", "column_stack", "hstack", "vstack", "split", "unbind", "squeeze",
-    "unsqueeze", "reshape", "view", "flatten", "t", "transpose", "permute", "contiguous", "clone", "detach", "cpu", "to",
-    "float", "double", "as_tensor", "add", "radd", "iadd", "sub", "rsub", "isub", "neg", "nan_to_num",
-})  # fmt: skip
+LINEAR: Final = frozenset(
+    {
+        "get",
+        "stack",
+        "cat",
+        "concat",
+        "concatenate",
+        "column_stack",
+        "hstack",
+        "vstack",
+        "split",
+        "unbind",
+        "squeeze",
+        "unsqueeze",
+        "reshape",
+        "view",
+        "flatten",
+        "t",
+        "transpose",
+        "permute",
+        "contiguous",
+        "clone",
+        "detach",
+        "cpu",
+        "to",
+        "float",
+        "double",
+        "as_tensor",
+        "add",
+        "radd",
+        "iadd",
+        "sub",
+        "rsub",
+        "isub",
+        "neg",
+        "nan_to_num",
+    }
+)
 """Linear in all their operands, for cells that are not missing."""
 PRODUCTS: Final = frozenset({"mul", "rmul", "imul"})
 """Linear if one operand depends on columns."""
@@ -82,15 +115,11 @@ class ColumnWatch(TorchFunctionMode):
         is_rounded = any(not one.is_floating_point() for one in made) and any(
             one.dtype != made[0].dtype for one in watched
         )
-        is_coarse = any(
-            one.is_floating_point() and one.element_size() < FLOAT32_BYTES for one in made
-        )
+        is_coarse = any(one.is_floating_point() and one.element_size() < FLOAT32_BYTES for one in made)
         if is_rounded or is_coarse or (kwargs or {}).get("rounding_mode"):
             return False
         if name in PRODUCTS or name in OF_FIRST:
-            return len(watched) == 1 and (
-                name in PRODUCTS or any(watched[0] is one for one in args[:1])
-            )
+            return len(watched) == 1 and (name in PRODUCTS or any(watched[0] is one for one in args[:1]))
         return name in LINEAR
 
     def _watched(self, value: object) -> list[Tensor]:

@@ -59,9 +59,7 @@ def is_close(found: Tensor, wanted: Tensor) -> bool:
 
 def inverted(term: Term, scale: float, offset: float) -> Term:
     """Return the term that gives the cell for which ``term`` is ``scale`` times a number plus ``offset``."""
-    return Term(
-        term.column, _rounded(scale / term.scale), _rounded((offset - term.offset) / term.scale)
-    )
+    return Term(term.column, _rounded(scale / term.scale), _rounded((offset - term.offset) / term.scale))
 
 
 def _term(column: Column, cell: float, start: float, changed: list[float]) -> Term | None:

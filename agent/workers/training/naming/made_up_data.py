@@ -23,9 +23,7 @@ LARGEST = (2, 100)
 """Of the numbers in the usual table and in the other one."""
 
 
-def made_up_table(
-    outline: DataOutline, bundle: CodeBundle, *, is_other: bool = False
-) -> ColumnTable:
+def made_up_table(outline: DataOutline, bundle: CodeBundle, *, is_other: bool = False) -> ColumnTable:
     """Return rows with the outline's columns and each of the job's classes.
 
     ``is_other``: with other cells and more rows, to find out whether a model depends on them.
@@ -39,9 +37,7 @@ def made_up_table(
         for at in range(count)
     ]
     if is_other:
-        rows[-1] |= {
-            one.name: "words that no other row has " * 20 for one in columns if one.type == TEXT
-        }
+        rows[-1] |= {one.name: "words that no other row has " * 20 for one in columns if one.type == TEXT}
     table = table_of(columns, rows)
     table.infos = outline.columns
     return table
@@ -50,8 +46,7 @@ def made_up_table(
 def specs_of(inputs: Mapping[str, Tensor]) -> tuple[InputSpec, ...]:
     """Describe a model's inputs without their values."""
     return tuple(
-        InputSpec(name, str(one.dtype).removeprefix("torch."), tuple(one.shape[1:]))
-        for name, one in inputs.items()
+        InputSpec(name, str(one.dtype).removeprefix("torch."), tuple(one.shape[1:])) for name, one in inputs.items()
     )
 
 
@@ -61,9 +56,7 @@ def made_up_inputs(outline: DataOutline) -> dict[str, Tensor]:
     found = {}
     for one in outline.inputs:
         dtype, shape = getattr(torch, one.dtype), (1, *one.shape)
-        values = (
-            torch.rand(shape, generator=generator) if dtype.is_floating_point else torch.ones(shape)
-        )
+        values = torch.rand(shape, generator=generator) if dtype.is_floating_point else torch.ones(shape)
         found[one.name] = values.to(dtype)
     return found
 

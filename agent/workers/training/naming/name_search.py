@@ -15,18 +15,7 @@ import torch
 from torch import Tensor, nn
 
 from agent.bundles.code_bundle import CodeBundle
-from agent.serving.named.model_names import (
-    CLASS,
-    DATE,
-    IMAGE,
-    INTEGER,
-    NUMBER,
-    TEXT,
-    Column,
-    ModelNames,
-    Term,
-    fits,
-)
+from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, TEXT, Column, ModelNames, Term, fits
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.export import Inputs, as_float32, call
 from agent.workers.training.job_code import JobCode, as_served
@@ -35,14 +24,7 @@ from agent.workers.training.naming.column_watch import ColumnWatch
 from agent.workers.training.naming.linear_terms import confirms, fit_terms, is_close
 from agent.workers.training.naming.predictions import TRIALS, Targets
 from agent.workers.training.naming.preprocessing import Preprocessing
-from agent.workers.training.naming.row_tables import (
-    Row,
-    Sample,
-    Unproven,
-    filler,
-    made_up_numbers,
-    table_of,
-)
+from agent.workers.training.naming.row_tables import Row, Sample, Unproven, filler, made_up_numbers, table_of
 from agent.workers.training.seeding import seed_everything
 
 CPU_S_MAX = 60.0
@@ -52,12 +34,8 @@ TERMS_MAX = 2000
 
 FAILED = "load or evaluate fails on a few rows, or when the code is imported a second time"
 NOT_CALLED = "evaluate does not call the model with the inputs of the exported file"
-NOT_ALONE = (
-    "load or evaluate does not work on a single row, or evaluate needs attributes of the model"
-)
-OTHER_SHAPE = (
-    "the size of the model's input depends on the rows; resize or pad to a fixed size in load"
-)
+NOT_ALONE = "load or evaluate does not work on a single row, or evaluate needs attributes of the model"
+OTHER_SHAPE = "the size of the model's input depends on the rows; resize or pad to a fixed size in load"
 OTHER_VALUES = "what the model gets for a row depends on other rows, or on random numbers"
 TEXT_TARGET = "the target is a column of text; list it under classes in the job file"
 NO_BASE = "serving sites lack the vocabulary and weights of the base, so put a tokenizer into the folder of the code"
@@ -93,9 +71,12 @@ def find_names(
     seed_everything("names")
     try:
         with (
-            redirect_stdout(io.StringIO()), redirect_stderr(io.StringIO()), warnings.catch_warnings(),
-            torch.no_grad(), ExitStack() as stack,
-        ):  # fmt: skip
+            redirect_stdout(io.StringIO()),
+            redirect_stderr(io.StringIO()),
+            warnings.catch_warnings(),
+            torch.no_grad(),
+            ExitStack() as stack,
+        ):
             warnings.simplefilter("ignore")
 
             def anew() -> JobCode:
@@ -116,12 +97,7 @@ class _Search:
     """One model and the rows that are tried."""
 
     def __init__(
-        self,
-        model: nn.Module,
-        example: Inputs,
-        sample: Sample,
-        trained: JobCode,
-        imported_anew: Callable[[], JobCode],
+        self, model: nn.Module, example: Inputs, sample: Sample, trained: JobCode, imported_anew: Callable[[], JobCode]
     ) -> None:
         self._model, self._example = model, example
         self._until = time.thread_time() + CPU_S_MAX
@@ -134,9 +110,7 @@ class _Search:
         self._reads = dict(whole.reads)
         """The columns that the code reads before it calls the model; True if by name."""
         if code.evaluate is not None:
-            with suppress(
-                Exception
-            ):  # it may read the targets last; its metrics may need more rows
+            with suppress(Exception):  # it may read the targets last; its metrics may need more rows
                 code.evaluate(model, code.load(whole))
         self._columns = sample.read(whole.reads)
         self._code = Preprocessing(imported_anew().function, tuple(example))
@@ -154,9 +128,7 @@ class _Search:
         """Return the note, with terms if they can be proven and are few enough."""
         watch, reached = self._watched()
         targets = [one for one in self._columns if self._is_needless(one) and self._is_target(one)]
-        needed = [
-            one for one in self._columns if one not in targets and self._is_needed(one, reached)
-        ]
+        needed = [one for one in self._columns if one not in targets and self._is_needed(one, reached)]
         fillers = {one.name: filler(one) for one in self._columns if one not in needed}
         if not needed or not all(self._gives(row | fillers, found) for row, found in self._known):
             raise Unproven(NOT_ALONE)
@@ -170,18 +142,14 @@ class _Search:
         prediction = self._targets.prediction(targets)
         if prediction is not None and prediction.values:  # these have numbers
             output = self._output(self._row)
-            prediction = Targets(self._unfitted, self._table, self._model, output, base).prediction(
-                targets
-            )
+            prediction = Targets(self._unfitted, self._table, self._model, output, base).prediction(targets)
         found = [ModelNames(columns, prediction, code=digest, unused=unused)]
         not_linear = watch.not_linear | watch.escaped
         if not any(one.type in (TEXT, IMAGE) or one.name in not_linear for one in columns) and (
             terms := self._terms(columns, base | fillers)
         ):
             found.insert(0, replace(found[0], code="", terms=terms))
-        return next(
-            (one for one in found if fits(one.written())), ModelNames(tensors_only=TOO_MANY)
-        )
+        return next((one for one in found if fits(one.written())), ModelNames(tensors_only=TOO_MANY))
 
     # --- single rows -----------------------------------------------------------------------------
     def _table(self, row: Row) -> ColumnTable:
@@ -212,9 +180,7 @@ class _Search:
 
     def _output(self, row: Row) -> object:
         inputs = self._inputs(row) or {}
-        return call(
-            self._model.cpu(), {name: as_float32(one).cpu() for name, one in inputs.items()}
-        )
+        return call(self._model.cpu(), {name: as_float32(one).cpu() for name, one in inputs.items()})
 
     def _check(self, batch: Inputs) -> None:
         """Check that single rows give what the model has got for the whole table, each time."""
@@ -245,28 +211,16 @@ class _Search:
         """Whether the model gets the same for other cells of a column. Rows may not show it, so this is never enough."""
         if column.type == IMAGE:
             return False
-        cells = [
-            self._known[-1][0][column.name],
-            *(() if column.type == TEXT else (filler(column), 0)),
-        ]
-        found = (
-            (self._values(row | {column.name: cell}), wanted)
-            for row, wanted in self._known
-            for cell in cells
-        )
-        return all(
-            one is None or (one.shape == wanted.shape and _is_same(one, wanted))
-            for one, wanted in found
-        )
+        cells = [self._known[-1][0][column.name], *(() if column.type == TEXT else (filler(column), 0))]
+        found = ((self._values(row | {column.name: cell}), wanted) for row, wanted in self._known for cell in cells)
+        return all(one is None or (one.shape == wanted.shape and _is_same(one, wanted)) for one, wanted in found)
 
     def _is_target(self, column: Column) -> bool:
         cells = [row[column.name] for row, _ in self._known]
         cells += [] if column.type == TEXT else range(len(column.classes) or 3)[:TRIALS]
         first = self._targets.of(self._row)
         others = (self._targets.of(self._row | {column.name: cell}) for cell in cells)
-        is_target = first is not None and any(
-            one is not None and not _is_same(one, first) for one in others
-        )
+        is_target = first is not None and any(one is not None and not _is_same(one, first) for one in others)
         if is_target and self._values(self._row | {column.name: filler(column)}) is None:
             raise Unproven(TEXT_TARGET if column.type == TEXT else NOT_ALONE)
         return is_target
@@ -276,9 +230,7 @@ class _Search:
             return False
         if column.type == TEXT and not self._reads[column.name]:
             # A loop over the table may only have looked at its type.
-            return not all(
-                self._gives(row | {column.name: ""}, found) for row, found in self._known
-            )
+            return not all(self._gives(row | {column.name: ""}, found) for row, found in self._known)
         return column.type in (TEXT, IMAGE) or column.name in reached
 
     def _may_be_missing(self, column: Column) -> bool:
@@ -296,25 +248,19 @@ class _Search:
         """Return the terms of each input; none if they do not give what the code does."""
         if (
             len(self._batch[0]) > TERMS_MAX
-            or (terms := fit_terms(columns, base, partial(self._values, code=self._unfitted)))
-            is None
+            or (terms := fit_terms(columns, base, partial(self._values, code=self._unfitted))) is None
         ):
             return {}
         random = Random(1)  # noqa: S311 - not a secret
         rows = [base | made_up_numbers(columns, random) for _ in range(TRIALS)]
         rows += [rows[0] | {one.name: math.nan} for one in columns if one.may_be_missing]
         # Where a term is 0, the rounding of a large offset shows.
-        zeros = {
-            one.column: round(-one.offset / one.scale) for one in terms if one.offset and one.scale
-        }
+        zeros = {one.column: round(-one.offset / one.scale) for one in terms if one.offset and one.scale}
         rows.append(base | {one.name: zeros.get(one.name, 0) for one in columns})
         if not confirms(terms, [*rows, *(row for row, _ in self._known)], self._values):
             return {}
         rest = iter(terms)
-        return {
-            name: tuple(next(rest) for _ in range(one[0].numel()))
-            for name, one in self._example.items()
-        }
+        return {name: tuple(next(rest) for _ in range(one[0].numel())) for name, one in self._example.items()}
 
 
 def _is_same(one: Tensor, other: Tensor) -> bool:

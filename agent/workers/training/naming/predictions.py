@@ -18,13 +18,7 @@ from agent.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.metrics_validation import OUTPUTS, as_logits
 from agent.workers.training.model_outputs import named_tensors, prediction
-from agent.workers.training.naming.linear_terms import (
-    STEP,
-    confirms,
-    fit_terms,
-    inverted,
-    is_close,
-)
+from agent.workers.training.naming.linear_terms import STEP, confirms, fit_terms, inverted, is_close
 from agent.workers.training.naming.preprocessing import Preprocessing, replaced_forward
 from agent.workers.training.naming.row_tables import Row, made_up_numbers
 
@@ -35,21 +29,10 @@ class Targets:
     """The targets of single rows, and the output that is compared with them."""
 
     def __init__(
-        self,
-        code: Preprocessing,
-        table: Callable[[Row], ColumnTable],
-        model: nn.Module,
-        output: object,
-        row: Row,
+        self, code: Preprocessing, table: Callable[[Row], ColumnTable], model: nn.Module, output: object, row: Row
     ) -> None:
         """``table`` makes one of a row. ``output``: what ``model`` returns for ``row``."""
-        self._code, self._table, self._model, self._output, self._row = (
-            code,
-            table,
-            model,
-            output,
-            row,
-        )
+        self._code, self._table, self._model, self._output, self._row = (code, table, model, output, row)
         self._place = -1
         """Of the prediction among the outputs; -1: it is not clear."""
         self._scores = torch.zeros(1, 0)
@@ -80,11 +63,7 @@ class Targets:
         if not kind or len(targets) > 1:
             return None
         classes = class_order(targets[0], max(2, self._scores.numel()), self._row, self.of)
-        return (
-            Prediction(self._place, classes, self._is_logits(), target=targets[0].name)
-            if classes
-            else None
-        )
+        return Prediction(self._place, classes, self._is_logits(), target=targets[0].name) if classes else None
 
     def _is_logits(self) -> bool:
         """Whether the model's scores are logits, and not probabilities."""
@@ -95,9 +74,7 @@ class Targets:
         found = self._returned(shares)
         wanted = as_logits(shares.reshape(1, -1), "probabilities").softmax(1)
         with suppress(AttemptFailed, RuntimeError):
-            return found is None or not is_close(
-                as_logits(found[None], self._kind).softmax(1), wanted
-            )
+            return found is None or not is_close(as_logits(found[None], self._kind).softmax(1), wanted)
         return True
 
     def _values(self, targets: Sequence[Column]) -> Prediction | None:
@@ -112,12 +89,7 @@ class Targets:
             return None
         zeros = torch.zeros_like(self._scores)
         start, far = map(self._returned, (zeros, zeros + STEP))
-        if (
-            start is None
-            or far is None
-            or len(start) != len(terms)
-            or not (far - start).isfinite().all()
-        ):
+        if start is None or far is None or len(start) != len(terms) or not (far - start).isfinite().all():
             return None
         values = map(inverted, terms, ((far - start) / STEP).tolist(), start.tolist())
         units = (inverted(one, 1, 0) for one in terms)
@@ -155,9 +127,7 @@ def _targets_in(loaded: Any) -> Any:
     return loaded["labels"] if isinstance(loaded, Mapping) else loaded[1:][-1]
 
 
-def class_order(
-    column: Column, count: int, row: Row, targets_of: Callable[[Row], Tensor | None]
-) -> tuple[str, ...]:
+def class_order(column: Column, count: int, row: Row, targets_of: Callable[[Row], Tensor | None]) -> tuple[str, ...]:
     """Return the class for each of the ``count`` numbers that targets have; none unless that is exactly one."""
     cells = dict(enumerate(column.classes))
     if column.type in (NUMBER, INTEGER):  # classes that the data has as numbers

@@ -21,9 +21,7 @@ class Preprocessing:
 
     def __init__(self, function: Callable[[str], Any], inputs: Sequence[str]) -> None:
         """``function`` returns what the code defines under a name. ``inputs``: the names of the exported model's."""
-        load, evaluate = (
-            one if callable(one) else None for one in map(function, ("load", "evaluate"))
-        )
+        load, evaluate = (one if callable(one) else None for one in map(function, ("load", "evaluate")))
         self.load: Callable[[ColumnTable], Any] = load or (lambda table: table)
         self.evaluate: Callable[[nn.Module, Any], Any] | None = evaluate
         self._inputs = inputs
@@ -31,9 +29,7 @@ class Preprocessing:
 
     def first_call(self, model: nn.Module, data: object) -> dict[str, Any] | None:
         """Return the arguments with which ``evaluate`` first calls the model; None if it does not. Raises what the code does."""
-        names = (
-            self._inputs if model is self._stand_in else inspect.signature(model.forward).parameters
-        )
+        names = self._inputs if model is self._stand_in else inspect.signature(model.forward).parameters
         try:
             with replaced_forward(model, _stop), torch.no_grad():
                 (self.evaluate or default_loop.evaluate)(model, data)

@@ -32,16 +32,18 @@ IMAGE_BYTES_MAX = 4 << 20
 SIDE = 64
 """Of a made-up image for a model whose input does not show the size."""
 _TYPES = {
-    column_kinds.NUMBERS: NUMBER, column_kinds.EMPTY: NUMBER, column_kinds.DATES: DATE, column_kinds.TEXT: TEXT,
-    column_kinds.CLASSES: CLASS, **dict.fromkeys((*column_kinds.IMAGES, column_kinds.DEEP), IMAGE),
-}  # fmt: skip
+    column_kinds.NUMBERS: NUMBER,
+    column_kinds.EMPTY: NUMBER,
+    column_kinds.DATES: DATE,
+    column_kinds.TEXT: TEXT,
+    column_kinds.CLASSES: CLASS,
+    **dict.fromkeys((*column_kinds.IMAGES, column_kinds.DEEP), IMAGE),
+}
 _FORMS = {column_kinds.GREY: "grey", column_kinds.COLOUR: "rgb", column_kinds.IDX: "idx"}
 
 NO_COLUMNS = "the site that has exported it does not know all columns of the data"
 NOT_SENT = "the code reads paths of files or boxes, which a request cannot have"
-MAY_BE_CELLS = (
-    "the code reads columns without naming them, and their names may be cells of a first row"
-)
+MAY_BE_CELLS = "the code reads columns without naming them, and their names may be cells of a first row"
 
 
 class Unproven(Exception):
@@ -92,9 +94,7 @@ def real_sample(table: ColumnTable, bundle: CodeBundle, *, is_folder: bool) -> S
         is_plain = isinstance(values, Tensor) and column.type != IMAGE
         cells[info.name] = values.tolist() if is_plain else values  # type: ignore[union-attr]
     source = words(bundle).casefold()
-    told = PLAIN.told_names(
-        table.infos, {one.name for one in columns if source.has_string(one.name)}
-    )
+    told = PLAIN.told_names(table.infos, {one.name for one in columns if source.has_string(one.name)})
     unfit |= {one.name: MAY_BE_CELLS for one in columns if one.name not in told or _is_hidden(one)}
     rows = [{name: some[at] for name, some in cells.items()} for at in range(table.count)]
     return Sample(columns, rows, unfit)
@@ -133,9 +133,7 @@ def made_up_rows(columns: Sequence[Column], shape: Sequence[int], largest: int) 
             channels = {"idx": (), "grey": (1,)}.get(column.form.removesuffix("16"), (3,))
             dtype = torch.uint16 if column.form.endswith("16") else torch.uint8
             planes = (1,) if column.form == "rgb16" else channels  # only grey has 16 bits
-            pixels = torch.randint(
-                256, (*planes, *_image_size(shape, channels)), generator=generator
-            )
+            pixels = torch.randint(256, (*planes, *_image_size(shape, channels)), generator=generator)
             return pixels.expand(*channels, -1, -1).contiguous().to(dtype)
         if column.classes:
             return number if number < len(column.classes) else random.randrange(len(column.classes))
@@ -172,9 +170,7 @@ def filler(column: Column) -> Cell:
 
 def table_of(columns: Sequence[Column], rows: Sequence[Row]) -> ColumnTable:
     """Return the rows as the code gets those that are held out."""
-    return ColumnTable(
-        {one.name: _values(one, [row[one.name] for row in rows]) for one in columns}, len(rows)
-    )
+    return ColumnTable({one.name: _values(one, [row[one.name] for row in rows]) for one in columns}, len(rows))
 
 
 def decoded(content: bytes, column: Column) -> Tensor:
@@ -188,9 +184,7 @@ def decoded(content: bytes, column: Column) -> Tensor:
     try:
         pixels = decode(BytesIO(content), COLOUR if column.form.startswith("rgb") else GREY)
     except ConfigError as error:
-        raise UsageError(
-            f"column {column.name!r}: the image cannot be read", why=error.why
-        ) from None
+        raise UsageError(f"column {column.name!r}: the image cannot be read", why=error.why) from None
     if (bits := 8 * pixels.element_size()) != (wanted := 16 if column.form.endswith("16") else 8):
         raise UsageError(f"column {column.name!r}: expected {wanted} bits a pixel, given {bits}")
     return pixels[0] if column.form == "idx" else pixels

@@ -25,22 +25,14 @@ VALUES_AT_ONCE = 1 << 23
 """Of the rows' gradients: 32 MiB."""
 NORM_MIN = 1e-6
 """Added to a norm before dividing by it, as in Opacus."""
-ONE_BY_ONE = (
-    "DP-SGD takes the rows one by one, which is slow, because torch.vmap cannot take this model"
-)
+ONE_BY_ONE = "DP-SGD takes the rows one by one, which is slow, because torch.vmap cannot take this model"
 
 
 class ClippedGradients:
     """For one model and one loss."""
 
     def __init__(
-        self,
-        model: nn.Module,
-        clip: float,
-        trial: Pair | None,
-        losses: Losses,
-        *,
-        is_strict: bool = False,
+        self, model: nn.Module, clip: float, trial: Pair | None, losses: Losses, *, is_strict: bool = False
     ) -> None:
         """``trial``: made-up inputs and targets, on which the model is tried.
 
@@ -53,9 +45,7 @@ class ClippedGradients:
         self._model, self._clip, self._losses = model, clip, losses
         self._is_strict, self._has_told = is_strict, False
         self._module = _LossModule(model, losses)
-        self._named = {
-            name: one for name, one in self._module.named_parameters() if one.requires_grad
-        }
+        self._named = {name: one for name, one in self._module.named_parameters() if one.requires_grad}
         self.trained = [*self._named.values()]
         self._at_once = VALUES_AT_ONCE // max(1, sum(one.numel() for one in self.trained))
         if trial is not None:

@@ -32,9 +32,15 @@ class PrivateData:
     """A site's rows for one round, of which ``train`` gets only noisy gradients."""
 
     def __init__(
-        self, model: nn.Module, samples: RowSamples, job: Job, plan: Plan,
-        advanced: Callable[[float], object] = lambda _: None, *, is_strict: bool = False,
-    ) -> None:  # fmt: skip
+        self,
+        model: nn.Module,
+        samples: RowSamples,
+        job: Job,
+        plan: Plan,
+        advanced: Callable[[float], object] = lambda _: None,
+        *,
+        is_strict: bool = False,
+    ) -> None:
         """``advanced``: gets the completed share of the steps. ``is_strict``: as for ``ClippedGradients``."""
         self._model, self._samples, self._job, self._plan = model, samples, job, plan
         self._advanced, self._is_used, self._is_strict = advanced, False, is_strict
@@ -58,23 +64,17 @@ class PrivateData:
             raise AttemptFailed(STEPS_SPENT, summary=STEPS_SPENT)
         self._is_used = True
         weights = [] if class_weights is None else [float(one) for one in class_weights]
-        if class_weights is not None and not (
-            any(weights) and all(0 <= one < math.inf for one in weights)
-        ):
+        if class_weights is not None and not (any(weights) and all(0 <= one < math.inf for one in weights)):
             raise AttemptFailed(NOT_WEIGHTS, summary=NOT_WEIGHTS)
         shares = {number: one / max(weights) for number, one in enumerate(weights)}
         return self._steps(partial(_loss_of_row, self._model, loss), shares)
 
-    def _steps(
-        self, losses: Callable[[Tensor, Tensor], Tensor], shares: dict[int, float]
-    ) -> Iterator[int]:
+    def _steps(self, losses: Callable[[Tensor, Tensor], Tensor], shares: dict[int, float]) -> Iterator[int]:
         job, plan, samples = self._job, self._plan, self._samples
         trial = None if samples.trial is None else self._joined([samples.trial])
         if shares and trial is not None and trial[1].numel() != 1:
             raise AttemptFailed(NOT_WEIGHTS, summary=NOT_WEIGHTS)
-        clipped = ClippedGradients(
-            self._model, job.privacy.clip, trial, losses, is_strict=self._is_strict
-        )
+        clipped = ClippedGradients(self._model, job.privacy.clip, trial, losses, is_strict=self._is_strict)
         trained = clipped.trained
         starts = [one.detach().clone() for one in trained] if job.proximal else []
         for step in range(plan.steps):
@@ -100,9 +100,7 @@ class PrivateData:
             yield from map(self._joined, alike.values())
 
     def _joined(self, pairs: Sequence[Pair]) -> Pair:
-        inputs, targets = (
-            torch.cat(some).to(device_of(self._model)) for some in zip(*pairs, strict=True)
-        )
+        inputs, targets = (torch.cat(some).to(device_of(self._model)) for some in zip(*pairs, strict=True))
         return scaled(inputs), targets
 
     def _weights(self, targets: Tensor, shares: dict[int, float]) -> Tensor:

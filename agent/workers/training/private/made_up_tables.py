@@ -32,15 +32,12 @@ def made_up_tables(table: ColumnTable, bundle: CodeBundle) -> list[ColumnTable]:
     numbers = [one for one in constants if isinstance(one, int | float) and one < 2**31]
     classes = {column_name(one.column): len(one.names) for one in bundle.classes}
     has_images = any(
-        isinstance(one, LazyImages) or (isinstance(one, Tensor) and one.dim() > 1)
-        for one in table.stored.values()
+        isinstance(one, LazyImages) or (isinstance(one, Tensor) and one.dim() > 1) for one in table.stored.values()
     )
     count, tables = IMAGE_ROWS if has_images else ROWS, []
     for is_varied in (True, False):
         cells = _Cells(count, texts, numbers, is_varied, Random(0))  # noqa: S311 - not a secret
-        columns = {
-            name: cells.column(one, classes.get(name, 0)) for name, one in table.stored.items()
-        }
+        columns = {name: cells.column(one, classes.get(name, 0)) for name, one in table.stored.items()}
         tables.append(ColumnTable(columns, count, table.infos))
         tables[-1].is_training = table.is_training
         tables[-1].reads, tables[-1].texts_used = table.reads, table.texts_used

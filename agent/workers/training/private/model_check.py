@@ -5,19 +5,10 @@ from collections.abc import Sequence
 from torch import nn
 from torch.nn.modules.batchnorm import _BatchNorm, _NormBase
 
-from agent.training.code_report_filter import (
-    KEEPS_STATISTICS,
-    NOISY_CONSTANTS,
-    TRAINED_NOT_SHARED,
-)
+from agent.training.code_report_filter import KEEPS_STATISTICS, NOISY_CONSTANTS, TRAINED_NOT_SHARED
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Privacy
-from agent.workers.training.state_dicts import (
-    frozen_statistics,
-    is_shared,
-    layer_named,
-    tensor_named,
-)
+from agent.workers.training.state_dicts import frozen_statistics, is_shared, layer_named, tensor_named
 
 NAMES_SHOWN = 5
 
@@ -30,23 +21,20 @@ def check_model(model: nn.Module, share: Sequence[str], privacy: Privacy) -> Non
     """
     frozen = frozen_statistics(model, share)
     counting = [
-        layer_named(name, one) for name, one in model.named_modules()
-        if isinstance(one, _NormBase) and (one.running_mean is not None or (privacy.is_dp_sgd and isinstance(one, _BatchNorm))) and one not in frozen
-    ]  # fmt: skip
+        layer_named(name, one)
+        for name, one in model.named_modules()
+        if isinstance(one, _NormBase)
+        and (one.running_mean is not None or (privacy.is_dp_sgd and isinstance(one, _BatchNorm)))
+        and one not in frozen
+    ]
     _refuse(counting, KEEPS_STATISTICS)
-    trained = {
-        name: one
-        for name, one in model.named_parameters(remove_duplicate=False)
-        if one.requires_grad
-    }
+    trained = {name: one for name, one in model.named_parameters(remove_duplicate=False) if one.requires_grad}
     # They would carry over what a round has learnt that never left, and that no ledger has counted.
     shared = {id(one) for name, one in trained.items() if is_shared(name, share)}
     unshared = [name for name, one in trained.items() if id(one) not in shared]
     _refuse([tensor_named(model, name) for name in unshared], TRAINED_NOT_SHARED)
     if privacy.is_enforced:  # the gate cannot tell them from the others
-        fixed = [
-            name for name in model.state_dict() if name not in trained and is_shared(name, share)
-        ]
+        fixed = [name for name in model.state_dict() if name not in trained and is_shared(name, share)]
         _refuse([tensor_named(model, name) for name in fixed], NOISY_CONSTANTS)
 
 

@@ -32,10 +32,7 @@ Answer = tuple[Tensor, str, Tensor]
 
 
 def count_rows(
-    model: nn.Module,
-    samples: RowSamples,
-    own: Callable[..., Any] | None,
-    example: Callable[[], Any] | None = None,
+    model: nn.Module, samples: RowSamples, own: Callable[..., Any] | None, example: Callable[[], Any] | None = None
 ) -> MetricCounts | None:
     """Return the counts; None unless the model gives one class for a made-up row.
 
@@ -49,9 +46,7 @@ def count_rows(
         if own is None:
             kind = "values" if targets.is_floating_point() else "logits"
             return prediction(model(scaled(inputs.to(device_of(model))))).cpu(), kind, targets
-        found = own(
-            model, TensorDataset(inputs, targets) if samples.is_dataset else (inputs, targets)
-        )
+        found = own(model, TensorDataset(inputs, targets) if samples.is_dataset else (inputs, targets))
         kind = next(one for one in ("logits", "probabilities", "values") if one in found)
         return torch.as_tensor(found[kind]).cpu(), kind, torch.as_tensor(found["targets"]).cpu()
 
@@ -64,9 +59,7 @@ def count_rows(
     if not (classes and samples.count):
         return None
     rows = range(samples.count)
-    pairs = (
-        pair for at in rows[::ROWS_AT_ONCE] for pair in samples.of(rows[at : at + ROWS_AT_ONCE])
-    )
+    pairs = (pair for at in rows[::ROWS_AT_ONCE] for pair in samples.of(rows[at : at + ROWS_AT_ONCE]))
     return _counted((partial(answer, *pair) for pair in pairs), classes, state)
 
 
@@ -92,24 +85,16 @@ def count_predicted_rows(
     return _counted(answers, len(entry.classes), state)
 
 
-def _counted(
-    answers: Iterable[Callable[[], Answer]], classes: int, state: SavedState
-) -> MetricCounts | None:
+def _counted(answers: Iterable[Callable[[], Answer]], classes: int, state: SavedState) -> MetricCounts | None:
     rows = []
     for answer in answers:
         with suppress(*ROW_ERRORS):
             scores, kind, target = answer()
             logits = as_logits(scores.reshape(1, -1), kind).view(1, classes).float()
-            if (
-                logits.isfinite().all()
-                and (wanted := int(target)) == target
-                and 0 <= wanted < classes
-            ):
+            if logits.isfinite().all() and (wanted := int(target)) == target and 0 <= wanted < classes:
                 rows.append((logits.clone(), torch.tensor([wanted])))
         state.restore()
     if not rows:
         zeros = (0,) * (classes if classes <= CLASSES_MAX else 1)
         return MetricCounts(0, 0.0, 0.0, zeros, zeros, zeros)
-    return count_classes(
-        [(torch.cat([one for one, _ in rows]), torch.cat([one for _, one in rows]))]
-    )[1]
+    return count_classes([(torch.cat([one for one, _ in rows]), torch.cat([one for _, one in rows]))])[1]

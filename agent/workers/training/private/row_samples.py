@@ -32,10 +32,7 @@ class RowSamples:
     """The samples of one table. They are made whenever they are needed."""
 
     def __init__(
-        self,
-        load: Callable[[ColumnTable], Any],
-        table: ColumnTable,
-        made_up: Sequence[ColumnTable] = (),
+        self, load: Callable[[ColumnTable], Any], table: ColumnTable, made_up: Sequence[ColumnTable] = ()
     ) -> None:
         """Try ``load`` on the ``made_up`` tables; what it sets up at its first call, such as a tokenizer, stays.
 

@@ -39,9 +39,11 @@ def read_shard(path: Path) -> tuple[ColumnTable, ColumnTable]:
     """Return the rows to train on, and none that are held out."""
     count, columns = msgpack.unpackb(path.read_bytes(), unicode_errors=ANY_TEXT)
     stored: dict[str, Stored] = {
-        name: ColumnUnclear(f"the column {name!r} is unclear", mend="see atoll job try without epsilon") if one is None else _unpacked(one)
+        name: ColumnUnclear(f"the column {name!r} is unclear", mend="see atoll job try without epsilon")
+        if one is None
+        else _unpacked(one)
         for name, one in columns.items()
-    }  # fmt: skip
+    }
     table = ColumnTable(stored, count)
     table.is_training = True
     return table, ColumnTable({}, 0)

@@ -8,9 +8,7 @@ from torch import Tensor, nn
 def model(table: Mapping[str, Tensor]) -> nn.Module:
     """Return a network for images of any size."""
     pixels = table["image"].shape[1:].numel()
-    return nn.Sequential(
-        nn.Linear(pixels, 200), nn.ReLU(), nn.Linear(200, 200), nn.ReLU(), nn.Linear(200, 10)
-    )
+    return nn.Sequential(nn.Linear(pixels, 200), nn.ReLU(), nn.Linear(200, 200), nn.ReLU(), nn.Linear(200, 10))
 
 
 def load(table: Mapping[str, Tensor]) -> tuple[Tensor, Tensor]:

@@ -55,14 +55,10 @@ def table_for(label: str, recipe: str, table: ColumnTable | None) -> ColumnTable
     if found != recipe or not side.isascii() or not side.isdigit():
         raise Malformed(f"parameters of {label!r}", why=f"the job's recipe is {recipe!r}")
     if not SIDE_MIN <= int(side) <= SIDE_MAX:
-        raise UsageError(
-            f"{recipe!r} cannot take images of side {side}", why=f"{SIDE_MIN} to {SIDE_MAX} work"
-        )
+        raise UsageError(f"{recipe!r} cannot take images of side {side}", why=f"{SIDE_MIN} to {SIDE_MAX} work")
     if table is None:
         shape = 0, int(side), int(side)
-        return ColumnTable(
-            {"image": torch.zeros(shape, dtype=torch.uint8), "label": torch.zeros(0)}, 0
-        )
+        return ColumnTable({"image": torch.zeros(shape, dtype=torch.uint8), "label": torch.zeros(0)}, 0)
     if _side(table) != int(side):
         raise ImagesUnsuitable(
             f"this site's images are of side {_side(table)}",
@@ -76,7 +72,6 @@ def _side(table: ColumnTable) -> int:
     images = table["image"]
     if not isinstance(images, torch.Tensor) or images.ndim != IDX_DIMENSIONS:
         raise ImagesUnsuitable(
-            "the recipes take square grey images", why="the data set has others",
-            mend="bind a folder of IDX files",
-        )  # fmt: skip
+            "the recipes take square grey images", why="the data set has others", mend="bind a folder of IDX files"
+        )
     return int(images.shape[-1])

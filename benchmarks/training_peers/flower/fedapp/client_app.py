@@ -17,7 +17,5 @@ def train(message: Message, context: Context) -> Message:
     state = message.content["arrays"].to_torch_state_dict()
     say(site=site, trains=number)
     made, count = local((site, number, state))
-    content = RecordDict(
-        {"arrays": ArrayRecord(made), "metrics": MetricRecord({"num-examples": count})}
-    )
+    content = RecordDict({"arrays": ArrayRecord(made), "metrics": MetricRecord({"num-examples": count})})
     return Message(content=content, reply_to=message)

@@ -20,10 +20,10 @@ def main(grid: Grid, context: Context) -> None:
         say(round=number, accuracy=right, at=at)
         return MetricRecord({"accuracy": right})
 
-    strategy = FedAvg(
-        fraction_train=1.0, fraction_evaluate=0.0, min_train_nodes=SITES, min_available_nodes=SITES
-    )
+    strategy = FedAvg(fraction_train=1.0, fraction_evaluate=0.0, min_train_nodes=SITES, min_available_nodes=SITES)
     strategy.start(
-        grid=grid, initial_arrays=ArrayRecord(model().state_dict()),
-        num_rounds=int(context.run_config["num-server-rounds"]), evaluate_fn=evaluate,
-    )  # fmt: skip
+        grid=grid,
+        initial_arrays=ArrayRecord(model().state_dict()),
+        num_rounds=int(context.run_config["num-server-rounds"]),
+        evaluate_fn=evaluate,
+    )

@@ -21,6 +21,8 @@ def evaluate(number, arrays):
 def main(grid, context):
     strategy = FedAvg(fraction_evaluate=0.0, min_train_nodes=4, min_available_nodes=4)
     strategy.start(
-        grid=grid, initial_arrays=ArrayRecord(model().state_dict()), evaluate_fn=evaluate,
+        grid=grid,
+        initial_arrays=ArrayRecord(model().state_dict()),
+        evaluate_fn=evaluate,
         num_rounds=int(context.run_config["num-server-rounds"]),
-    )  # fmt: skip
+    )

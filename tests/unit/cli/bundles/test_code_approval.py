@@ -20,20 +20,16 @@ class Agent:
     def get(self, path):
         self.asked.append(path)
         content = base64.b64encode(SOURCE).decode()
-        job = {
-            "id": "cancer-1",
-            "dataset": "patients",
-            "state": "refused",
-            "reason": "not approved",
-        }
-        listed = {
-            "digest": DIGEST, "author": "anna", "approved_at": None, "is_here": True, "jobs": [job],
-        }  # fmt: skip
+        job = {"id": "cancer-1", "dataset": "patients", "state": "refused", "reason": "not approved"}
+        listed = {"digest": DIGEST, "author": "anna", "approved_at": None, "is_here": True, "jobs": [job]}
         bundle = {
-            "digest": DIGEST, "main": "net/a.py", "needs": ["numpy>=2"],
-            "classes": {"kind": ["benign", "malignant"]}, "arguments": '{"epochs": 5}',
+            "digest": DIGEST,
+            "main": "net/a.py",
+            "needs": ["numpy>=2"],
+            "classes": {"kind": ["benign", "malignant"]},
+            "arguments": '{"epochs": 5}',
             "files": [{"path": "net/a.py", "content": content}],
-        }  # fmt: skip
+        }
         return {"code": [listed]} if path == "/1/code" else bundle
 
     def post(self, path, body):
@@ -65,20 +61,22 @@ def test_the_source_is_shown_as_python_reads_it(agent, atoll):
 def test_the_files_are_written_as_they_are(atoll, tmp_path):
     assert "wrote 1 files" in atoll("code", "show", DIGEST, "--out", tmp_path / "new").out
     assert (tmp_path / "new" / "net" / "a.py").read_bytes() == SOURCE
-    assert (
-        "name a folder that does not exist yet"
-        in atoll("code", "show", DIGEST, "--out", tmp_path / "new").err
-    )
+    assert "name a folder that does not exist yet" in atoll("code", "show", DIGEST, "--out", tmp_path / "new").err
 
 
 def test_code_is_listed_and_approved(agent, atoll):
     assert atoll("code", "list").out.splitlines()[-1].split() == [
-        "3f3f3f3f3f3f", "cancer-1", "anna", "patients", "no", "refused", "not", "approved",
-    ]  # fmt: skip
+        "3f3f3f3f3f3f",
+        "cancer-1",
+        "anna",
+        "patients",
+        "no",
+        "refused",
+        "not",
+        "approved",
+    ]
     assert json.loads(atoll("code", "list", "--json").out)["code"][0]["digest"] == DIGEST
     found = atoll("code", "approve", "3f3f")
-    assert found.out == (
-        "code 3f3f3f3f3f3f is approved at this site\ncancer-1: this site takes part\n"
-    )
+    assert found.out == ("code 3f3f3f3f3f3f is approved at this site\ncancer-1: this site takes part\n")
     assert agent.asked[-1] == ("/1/code/approve", {"digest": "3f3f"})
     assert atoll("code", "approve", "cancer").code == 2

@@ -18,18 +18,9 @@ def detected(source, wanted=None):
     ("source", "doubt"),
     [
         ("def predict(net, x):\n    return net(x)", "its arguments are not"),
-        (
-            f"{ANSWER}def evaluate(model, data):\n    return predict(model, data)",
-            "the code calls it",
-        ),
-        (
-            "def predict(model, inputs):\n    return model(inputs).argmax(1)",
-            "uses inputs as a tensor",
-        ),
-        (
-            "def predict(model, inputs):\n    return [model(one) for one in inputs.split(8)]",
-            "uses inputs as a tensor",
-        ),
+        (f"{ANSWER}def evaluate(model, data):\n    return predict(model, data)", "the code calls it"),
+        ("def predict(model, inputs):\n    return model(inputs).argmax(1)", "uses inputs as a tensor"),
+        ("def predict(model, inputs):\n    return [model(one) for one in inputs.split(8)]", "uses inputs as a tensor"),
         ("from tools import predict", "imports or assigns it"),
     ],
 )

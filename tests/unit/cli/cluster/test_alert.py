@@ -15,5 +15,6 @@ def test_it_says_who_got_the_message_and_what_fails(atoll: "Atoll", canned: "Can
     canned.alert_results = [sent, {**sent, **failed}]
     found = atoll("alert", "test")
     assert (found.code, found.out.splitlines()[1:]) == (
-        1, ["PROBLEM with a@b.c: it says \N{REPLACEMENT CHARACTER}[2J", "  try: look"],
-    )  # fmt: skip
+        1,
+        ["PROBLEM with a@b.c: it says \N{REPLACEMENT CHARACTER}[2J", "  try: look"],
+    )

@@ -18,10 +18,7 @@ def test_the_witnesses_of_a_restored_site_accept_its_log(
 ) -> None:
     (row, _), asked = canned.members(), []
     names = ["munich", "paris", "rome"]
-    others = [
-        {**row, "site": f"{number:064x}", "name": name, "self": False}
-        for number, name in enumerate(names)
-    ]
+    others = [{**row, "site": f"{number:064x}", "name": name, "self": False} for number, name in enumerate(names)]
     gone = {**row, "site": "cd" * 32, "name": "gone", "status": "dead"}
     monkeypatch.setattr(canned, "members", lambda: [{**row, "site": RESTORED}, *others, gone])
 

@@ -9,13 +9,7 @@ from agent.cli.cluster import site_logs
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.errors import Busy
 
-RECORD = {
-    "at": 1.5e9,
-    "process": "gateway",
-    "level": "warning",
-    "name": "gateway",
-    "text": "a\nb\x1b[2J",
-}
+RECORD = {"at": 1.5e9, "process": "gateway", "level": "warning", "name": "gateway", "text": "a\nb\x1b[2J"}
 LINE = "2017-07-14 02:40:00Z gateway warning: a\n    b\N{REPLACEMENT CHARACTER}[2J\n"
 
 

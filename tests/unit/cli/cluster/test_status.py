@@ -48,7 +48,7 @@ def test_however_much_there_is_it_fits_a_screen(canned: "CannedSite", atoll: "At
         ({"hidden": False, "guests": 2}, ["home of 2 sites"]),
         ({"hidden": False, "guests": 0}, []),
     ],
-)  # fmt: skip
+)
 def test_a_hidden_site_and_a_home_have_a_line_about_the_network(canned, network, expected) -> None:
     lines = status.lines(canned.state_now() | {"network": network})
     assert [line[10:] for line in lines if line.startswith("network")] == expected

@@ -35,7 +35,7 @@ def hidden(canned, monkeypatch):
         one | {"name": "lyon", "self": True, "connection": "", "address": "192.168.1.2"},
         one | heard | {"name": "hub", "connection": "direct", "address": "hub.example.org:443", "homes": []},
         one | heard | {"name": "paris", "connection": "relayed", "via": "hub", "address": "198.51.100.7"},
-    ]  # fmt: skip
+    ]
     monkeypatch.setattr(canned, "members", lambda: rows)
 
 
@@ -49,19 +49,14 @@ def test_members_show_how_each_is_reached(atoll: "Atoll") -> None:
 
 @pytest.mark.usefixtures("hidden")
 @pytest.mark.parametrize(("width", "left_out"), [(80, True), (110, True), (160, False)])
-def test_a_narrow_terminal_gets_fewer_columns_and_no_broken_rows(
-    atoll: "Atoll", monkeypatch, width, left_out
-) -> None:
+def test_a_narrow_terminal_gets_fewer_columns_and_no_broken_rows(atoll: "Atoll", monkeypatch, width, left_out) -> None:
     for name, value in (("TTY_COMPATIBLE", "1"), ("COLUMNS", str(width)), ("TERM", "xterm")):
         monkeypatch.setenv(name, value)
     lines = re.sub(r"\x1b\[[\d;]*m", "", atoll("members").out).splitlines()
     assert max(map(len, lines)) <= width
     assert "hub.example.org:443" in lines[3]
     assert "relayed by hub" in lines[4]
-    assert ("tier" not in lines[0], lines[-1].startswith("No room for tier")) == (
-        left_out,
-        left_out,
-    )
+    assert ("tier" not in lines[0], lines[-1].startswith("No room for tier")) == (left_out, left_out)
 
 
 def test_peers_say_why_when_asked(atoll: "Atoll") -> None:
@@ -83,29 +78,30 @@ def test_models_show_where_they_are_ready(canned: "CannedSite", atoll: "Atoll") 
 
 
 @pytest.mark.parametrize(
-    ("words", "key"),
-    [(["members"], "members"), (["peers"], "peers"), (["model", "list"], "models")],
+    ("words", "key"), [(["members"], "members"), (["peers"], "peers"), (["model", "list"], "models")]
 )
 def test_scripts_get_json(atoll: "Atoll", words: list[str], key: str) -> None:
     assert isinstance(json.loads(atoll(*words, "--json").out)[key], list)
 
 
-def test_a_large_fleet_is_summed_up_by_region_and_can_be_listed(
-    atoll: "Atoll", canned, monkeypatch
-) -> None:
+def test_a_large_fleet_is_summed_up_by_region_and_can_be_listed(atoll: "Atoll", canned, monkeypatch) -> None:
     one = canned.members()[0] | {"self": False, "unreachable": ""}
     rows = [
         one | {"name": f"shop-{n}", "region": ("north", "south")[n % 2], "status": "alive" if n else "dead"}
         for n in range(101)
-    ]  # fmt: skip
+    ]
     agent = SimpleNamespace(briefs=lambda: rows, members=list)
     monkeypatch.setattr(canned, "summary", partial(AdminMembers.summary, agent))
     lines = atoll("members").out.splitlines()
     assert lines[2].split() == ["north", "DE", "51", "50", "0", "0", "1", "0", "0"]
     assert "101 sites: 100 alive, 1 dead" in lines
     for flags, count in (
-        (["--all"], 101), (["--region", "south"], 50), (["--status", "dead"], 1), (["--find", "SHOP-10"], 2), (["--find", "?"], 0),
-    ):  # fmt: skip
+        (["--all"], 101),
+        (["--region", "south"], 50),
+        (["--status", "dead"], 1),
+        (["--find", "SHOP-10"], 2),
+        (["--find", "?"], 0),
+    ):
         assert atoll("members", *flags).out.count("shop-") == count
     assert json.loads(atoll("members", "--json").out) == {"members": rows}
     rows.pop()

@@ -12,15 +12,16 @@ Json = dict[str, Any]
 def history() -> list[Json]:
     return [
         {
-            "round": number, "epoch": 1 if number < 3 else 2, "parameters": f"p{number}",
+            "round": number,
+            "epoch": 1 if number < 3 else 2,
+            "parameters": f"p{number}",
             "contributions": f"c{number}",
             "counted": [
-                {"site": site, "name": f"name-{site}", "update": f"u{number}{site}"}
-                for site in ("a", "b", "c")
+                {"site": site, "name": f"name-{site}", "update": f"u{number}{site}"} for site in ("a", "b", "c")
             ],
         }
         for number in (1, 2, 3)
-    ]  # fmt: skip
+    ]
 
 
 def test_a_sound_history_passes() -> None:

@@ -27,8 +27,7 @@ def test_the_split_is_uneven_and_reproducible() -> None:
     assert shares == mnist_partitioning.split(made, 5, seed=3)
     assert shares != mnist_partitioning.split(made, 5, seed=4)
     shares_of_most_common = [
-        max(sum(made.labels[i] == label for i in share) for label in range(10)) / len(share)
-        for share in shares
+        max(sum(made.labels[i] == label for i in share) for label in range(10)) / len(share) for share in shares
     ]
     assert max(shares_of_most_common) > 0.2  # evenly dealt it would be 0.1
 

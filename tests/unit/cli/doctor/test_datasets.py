@@ -30,11 +30,7 @@ def test_data_for_own_code_are_read(look) -> None:
 @pytest.mark.usefixtures("forks")
 def test_what_no_job_could_read_is_a_problem(look) -> None:
     found = look("PK\3\4", code="approved")
-    assert (found.ok, "workbook" in found.evidence, "CSV UTF-8" in found.mend) == (
-        False,
-        True,
-        True,
-    )
+    assert (found.ok, "workbook" in found.evidence, "CSV UTF-8" in found.mend) == (False, True, True)
     found = look("age\n34\n", code="signers")
     assert (found.ok, "fewer than 2 rows" in found.evidence) == (False, True)
     found = look("age\n34\n35\n")

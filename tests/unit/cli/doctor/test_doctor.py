@@ -25,17 +25,13 @@ def test_with_the_agent_up_its_own_checks_are_added(atoll: "Atoll", founded: Pat
     assert len(rows) >= 22
 
 
-def test_with_the_agent_down_everything_else_is_checked(
-    bare: "Atoll", founded: Path, tmp_path: Path
-) -> None:
+def test_with_the_agent_down_everything_else_is_checked(bare: "Atoll", founded: Path, tmp_path: Path) -> None:
     found = bare("doctor", "--config", founded, "--socket", tmp_path / "none.sock")
     assert "advice   agent: no agent answers" in found.out
     assert "ok       certificate: berlin" in found.out
 
 
-def test_a_site_that_is_not_well_is_a_problem(
-    canned: "CannedSite", atoll: "Atoll", founded: Path
-) -> None:
+def test_a_site_that_is_not_well_is_a_problem(canned: "CannedSite", atoll: "Atoll", founded: Path) -> None:
     canned.state, canned.reasons = "isolated", ["no other site is heard"]
     found = atoll("doctor", "--config", founded)
     assert found.code == 1

@@ -43,14 +43,7 @@ from tests.unit.site.sites_of_one_cluster import NOW, OFFSET_S, Node, World, dep
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite
 
-OF_THE_MACHINE = {
-    "clock",
-    "disk space",
-    "gpu",
-    "training packages",
-    "sandbox: landlock",
-    "sandbox: seccomp",
-}
+OF_THE_MACHINE = {"clock", "disk space", "gpu", "training packages", "sandbox: landlock", "sandbox: seccomp"}
 """Checks that may advise something about the machine that runs the tests."""
 
 
@@ -75,9 +68,7 @@ class Bench:
         listen = {**self.ports, "mesh_host": "127.0.0.1", **self.listen}
         path = self.folder / "atoll.toml"
         keys = "".join(f"{key} = {json.dumps(value)}\n" for key, value in listen.items())
-        path.write_text(
-            f'[site]\nstate_dir = "{self.folder}/state"\n[listen]\n{keys}{self.settings}'
-        )
+        path.write_text(f'[site]\nstate_dir = "{self.folder}/state"\n[listen]\n{keys}{self.settings}')
         return path
 
     def start(self, world: World | None = None) -> Node:
@@ -108,23 +99,34 @@ def operations_of(node: Node, listen: ListenPart) -> AdminDoctor:
         gateway=SimpleNamespace(state="running", unsteady=lambda _: ""),
     )
     parts: Any = SimpleNamespace(
-        site=site, driver=driver, inference=inference, store_troubles=list, settings_reasons=list, needs_restart=tuple,
-        obstacles=lambda: obstacles(site, None, doctor.monotonic_s()), hardware=SimpleNamespace(findings=()),
-        network=AdminNetwork(site, SimpleNamespace(homes=HomeConnections(set(), 1), places=RelayPlaces(site.planner, 4), home_failures={}, proxy=None)),
-        sensors=SimpleNamespace(reasons=list), witnessing=SimpleNamespace(reasons=list),
+        site=site,
+        driver=driver,
+        inference=inference,
+        store_troubles=list,
+        settings_reasons=list,
+        needs_restart=tuple,
+        obstacles=lambda: obstacles(site, None, doctor.monotonic_s()),
+        hardware=SimpleNamespace(findings=()),
+        network=AdminNetwork(
+            site,
+            SimpleNamespace(
+                homes=HomeConnections(set(), 1), places=RelayPlaces(site.planner, 4), home_failures={}, proxy=None
+            ),
+        ),
+        sensors=SimpleNamespace(reasons=list),
+        witnessing=SimpleNamespace(reasons=list),
         trainers=SimpleNamespace(memory=SimpleNamespace(reports=list)),
-        renewing=SimpleNamespace(checks=list), audit=SimpleNamespace(head=SimpleNamespace(sequence=0)),
+        renewing=SimpleNamespace(checks=list),
+        audit=SimpleNamespace(head=SimpleNamespace(sequence=0)),
         models=AdminModels(driver, None, inference),  # type: ignore[arg-type]
         applications=AdminApplications(None, TokenStore([]), listen, site),  # type: ignore[arg-type]
         admin_trust=AdminTrust(site.trust, driver, None, None, SimpleNamespace(trouble=""), list),  # type: ignore[arg-type]
-    )  # fmt: skip
+    )
     return AdminDoctor(parts)
 
 
 @pytest.fixture
-def bench(
-    founded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, canned: "CannedSite"
-) -> Iterator[Bench]:
+def bench(founded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, canned: "CannedSite") -> Iterator[Bench]:
     shutil.copytree(founded.parent / "state", tmp_path / "state")
     (tmp_path / "state/identity/operator/root.key").unlink()  # it is offline, as it should be
     ports = {}
@@ -171,10 +173,7 @@ def closed_for_udp(bench: Bench) -> None:
     node, carry_out = bench.start(world), world._carry_out
 
     def without_udp(sender: Node, effect: SiteEffect) -> None:
-        if not isinstance(effect, SendGossip) or node.site.me not in (
-            sender.site.me,
-            effect.target,
-        ):
+        if not isinstance(effect, SendGossip) or node.site.me not in (sender.site.me, effect.target):
             carry_out(sender, effect)
 
     bench.patch.setattr(world, "_carry_out", without_udp)
@@ -236,10 +235,15 @@ def model_server(bench: Bench) -> None:
 
 def copied_folder(bench: Bench) -> None:
     site = bench.start().site
-    other = site.swim.record.__class__(**{
-        name: getattr(site.swim.record, name) for name in site.swim.record.__slots__
-        if name not in ("boot_epoch", "mark")
-    }, boot_epoch=9, mark=b"another")  # fmt: skip
+    other = site.swim.record.__class__(
+        **{
+            name: getattr(site.swim.record, name)
+            for name in site.swim.record.__slots__
+            if name not in ("boot_epoch", "mark")
+        },
+        boot_epoch=9,
+        mark=b"another",
+    )
     site.duplicates.check_own(other, 1000.0, other.endpoint, is_live=True)
 
 
@@ -300,37 +304,77 @@ def denied_interfaces(bench: Bench) -> None:
 
 
 FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
-    "wrong clock": (partial(clock, now=datetime(2020, 1, 1, tzinfo=UTC)), "the clock says 2020", "set this machine's clock"),
+    "wrong clock": (
+        partial(clock, now=datetime(2020, 1, 1, tzinfo=UTC)),
+        "the clock says 2020",
+        "set this machine's clock",
+    ),
     "hardware clock in local time": (hardware_clock_in_local_time, "+7200 s", "timedatectl"),
     "full disk": (full_disk, "1.0 MiB of 64.0 GiB free", "free at least 1 GiB"),
-    "port of applications taken": (partial(taken_port, kind=socket.SOCK_STREAM, key="http_port"), "applications 127.0.0.1", "ss -lntup"),
-    "port of gossip taken": (partial(taken_port, kind=socket.SOCK_DGRAM, key="mesh_port"), "gossip 127.0.0.1", "ss -lntup"),
+    "port of applications taken": (
+        partial(taken_port, kind=socket.SOCK_STREAM, key="http_port"),
+        "applications 127.0.0.1",
+        "ss -lntup",
+    ),
+    "port of gossip taken": (
+        partial(taken_port, kind=socket.SOCK_DGRAM, key="mesh_port"),
+        "gossip 127.0.0.1",
+        "ss -lntup",
+    ),
     "firewall closes TCP": (closed_for_tcp, "cannot connect", "let TCP and UDP port 7411 in"),
     "firewall closes UDP": (closed_for_udp, "UDP", "open UDP port 7411"),
-    "certificate ended": (partial(clock, now=datetime.now(UTC) + timedelta(days=15)), "valid", "start the agent: it renews"),
+    "certificate ended": (
+        partial(clock, now=datetime.now(UTC) + timedelta(days=15)),
+        "valid",
+        "start the agent: it renews",
+    ),
     "applications' certificate ended": (ended_served_certificate, "expired", "renew"),
-    "applications' key of another certificate": (partial(served_certificate, key="admin.key"), "cannot be used", "belong together"),
+    "applications' key of another certificate": (
+        partial(served_certificate, key="admin.key"),
+        "cannot be used",
+        "belong together",
+    ),
     "files of root after sudo": (files_of_root, "atoll.db", "chown"),
     "keys that others may read": (lambda bench: (bench.identity / "site.key").chmod(0o644), "others may read", "chmod"),
-    "damaged database": (lambda bench: (bench.folder / "state/atoll.db").write_bytes(b"x" * 5000), "not an Atoll database", "move it away"),
+    "damaged database": (
+        lambda bench: (bench.folder / "state/atoll.db").write_bytes(b"x" * 5000),
+        "not an Atoll database",
+        "move it away",
+    ),
     "missing package": (missing_package, "missing: orjson", "install"),
     "wrong CUDA library": (wrong_cuda, "libcublasLt.so.13 is missing", "`atoll-gpu`"),
-    "mistyped setting": (partial(settings, text="[serving]\nslot = 4\n"), "unknown key 'serving.slot'", "did you mean 'slots'"),
-    "data set gone": (partial(settings, text='[datasets.scans]\npath = "FOLDER/scans"\n'), "scans", "path in [datasets.scans]"),
+    "mistyped setting": (
+        partial(settings, text="[serving]\nslot = 4\n"),
+        "unknown key 'serving.slot'",
+        "did you mean 'slots'",
+    ),
+    "data set gone": (
+        partial(settings, text='[datasets.scans]\npath = "FOLDER/scans"\n'),
+        "scans",
+        "path in [datasets.scans]",
+    ),
     "model server down": (model_server, "127.0.0.1", "start"),
     "copied state folder": (copied_folder, "duplicate identity", "atoll enrol list"),
     "revoked site": (revoked, "it is revoked", "join again"),
     "no memory left": (no_memory, "40.0 MiB of", "stop other programs"),
     "read-only file system": (read_only, "read-only", "dmesg"),
-    "few open files": (lambda bench: bench.patch.setattr(resource, "getrlimit", lambda _: (256, 1024)), "256", "LimitNOFILE="),
-    "kernel without Landlock": (lambda bench: bench.patch.setattr(machine, "landlock_abi", lambda: 0), "this kernel lacks it", "5.13 or newer"),
+    "few open files": (
+        lambda bench: bench.patch.setattr(resource, "getrlimit", lambda _: (256, 1024)),
+        "256",
+        "LimitNOFILE=",
+    ),
+    "kernel without Landlock": (
+        lambda bench: bench.patch.setattr(machine, "landlock_abi", lambda: 0),
+        "this kernel lacks it",
+        "5.13 or newer",
+    ),
     "no token for applications": (no_token, "all are refused", "atoll app token create"),
     "mistyped jurisdiction": (data_set, "'DEU'", "write DE"),
     "model refused everywhere": (refused_model, "it is broken", "atoll model remove m:1"),
     "old agent after an upgrade": (old_agent, "0.0.9", "restart"),
     "name that does not resolve": (unknown_name, "hub.example", "discovery.seeds"),
     "every interface denied": (denied_interfaces, "denied", "discovery.deny_interfaces"),
-}  # fmt: skip
+}
 """How each is planted, what must be named, and what must be advised."""
 
 
@@ -343,9 +387,7 @@ def examined(bench: Bench, atoll: "Atoll", bare: "Atoll") -> list[dict[str, Any]
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_a_fault_is_named_with_what_helps(
-    name: str, bench: Bench, atoll: "Atoll", bare: "Atoll"
-) -> None:
+def test_a_fault_is_named_with_what_helps(name: str, bench: Bench, atoll: "Atoll", bare: "Atoll") -> None:
     plant, cause, fix = FAULTS[name]
     plant(bench)
     found = examined(bench, atoll, bare)

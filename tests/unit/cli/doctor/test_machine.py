@@ -63,9 +63,7 @@ def test_only_the_demo_may_lack_the_packages_for_language_models(monkeypatch, tm
     assert "cannot serve language models" in found.mend
 
 
-def test_a_site_without_data_needs_no_packages_for_training(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_site_without_data_needs_no_packages_for_training(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "TRAINING_PACKAGES", ("not-installed",))
     assert not findings()["training packages"].mend
     assert "`atoll-train`" in findings(has_data=True)["training packages"].mend
@@ -106,7 +104,7 @@ def test_libraries_for_a_gpu_that_is_not_there_are_told(monkeypatch: pytest.Monk
         ('open("/etc/passwd", O_RDONLY) < 0 ? 304 : 0', False, "but not inside (cuInit returns error 304)"),
         ("100", True, "even outside the sandbox (cuInit returns error 100)"),
     ],
-)  # fmt: skip
+)
 def test_cuda_is_started_inside_and_outside_the_sandbox(
     result: str, evidence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_ok: bool
 ) -> None:
@@ -130,9 +128,7 @@ def test_both_runtimes_at_once_are_advised_against(monkeypatch: pytest.MonkeyPat
 
 def test_any_version_of_landlock_confines_own_code(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "landlock_abi", lambda: 1)
-    assert findings()["sandbox: landlock"] == Finding(
-        "sandbox: landlock", ok=True, evidence="ABI 1"
-    )
+    assert findings()["sandbox: landlock"] == Finding("sandbox: landlock", ok=True, evidence="ABI 1")
     monkeypatch.setattr(machine, "landlock_abi", lambda: 0)
     assert "jobs with their own code are refused" in findings()["sandbox: landlock"].mend
 

@@ -34,9 +34,7 @@ def findings(settings: SiteSettings, *, is_running: bool = False) -> dict[str, F
 
 
 def test_systemds_words_are_read() -> None:
-    assert unit_of(SHOWN) == Unit(
-        "activating/auto-restart", 17, "exit-code", Path("/opt/atoll/bin/atoll")
-    )
+    assert unit_of(SHOWN) == Unit("activating/auto-restart", 17, "exit-code", Path("/opt/atoll/bin/atoll"))
     assert unit_of({"LoadState": "not-found"}) is None
     assert unit_of({}) is None
 
@@ -55,9 +53,7 @@ def test_a_program_that_is_not_there_is_named() -> None:
     assert (found.ok, "/nowhere/atoll" in found.evidence) == (False, True)
 
 
-def test_a_program_that_does_not_load_is_a_problem(
-    settings: SiteSettings, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_program_that_does_not_load_is_a_problem(settings: SiteSettings, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "uvloop", None)
     monkeypatch.delitem(sys.modules, "agent.gateway.__main__", raising=False)
     found = findings(settings)["programs"]
@@ -80,16 +76,12 @@ def test_a_socket_left_behind_means_that_it_crashed(settings: SiteSettings) -> N
     assert (found.ok, "without being stopped" in found.evidence) == (False, True)
 
 
-def test_the_agents_user_is_asked_only_by_root(
-    settings: SiteSettings, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_agents_user_is_asked_only_by_root(settings: SiteSettings, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor_service.os, "geteuid", lambda: 1000)
     assert doctor_service.as_service_user(settings, Path("x")) == ([], False)
 
 
-def test_root_must_know_the_cluster(
-    settings: SiteSettings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_root_must_know_the_cluster(settings: SiteSettings, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "upgrades" not in findings(settings), "it was not installed from the package"
     monkeypatch.setattr(sys, "prefix", str(tmp_path / "versions/1.0"))
     assert "upgrades" not in findings(settings), "container images have no installer"
@@ -104,9 +96,7 @@ def test_root_must_know_the_cluster(
 
 
 @pytest.mark.parametrize("floor", ["secure_sum = true", "sites_min = 3", "epsilon_total = 5.0"])
-def test_a_site_with_a_floor_is_advised_to_keep_upgrades_to_itself(
-    tmp_path: Path, floor: str
-) -> None:
+def test_a_site_with_a_floor_is_advised_to_keep_upgrades_to_itself(tmp_path: Path, floor: str) -> None:
     text = f'[site]\nstate_dir = "{tmp_path}"\n[datasets.d]\npath = "/d"\n[datasets.d.privacy]\n'
 
     def found(more: str) -> Finding | None:

@@ -43,10 +43,7 @@ def settings(founded: Path, tmp_path: Path) -> SiteSettings:
 @pytest.fixture
 def look() -> Look:
     def run(settings: SiteSettings, *, is_running: bool = False) -> dict[str, Finding]:
-        return {
-            finding.check: finding
-            for finding in site_offline.site_findings(settings, is_running=is_running)
-        }
+        return {finding.check: finding for finding in site_offline.site_findings(settings, is_running=is_running)}
 
     return run
 
@@ -86,17 +83,10 @@ def test_a_damaged_key_is_named(settings: SiteSettings, look: Look) -> None:
 
 
 @pytest.mark.parametrize(
-    ("days", "is_ok", "has_advice"),
-    [(1, True, False), (12, True, True), (15, False, True), (-1, False, True)],
+    ("days", "is_ok", "has_advice"), [(1, True, False), (12, True, True), (15, False, True), (-1, False, True)]
 )
 def test_certificates_are_judged_by_their_time(
-    settings: SiteSettings,
-    look: Look,
-    monkeypatch: pytest.MonkeyPatch,
-    *,
-    days: int,
-    is_ok: bool,
-    has_advice: bool,
+    settings: SiteSettings, look: Look, monkeypatch: pytest.MonkeyPatch, *, days: int, is_ok: bool, has_advice: bool
 ) -> None:
     monkeypatch.setattr(site_offline, "wall", lambda: datetime.now(UTC) + timedelta(days=days))
     found = look(settings)["certificate"]
@@ -133,9 +123,7 @@ def test_the_database_is_known_by_its_first_bytes_and_never_opened(
 
 
 @pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
-def test_a_port_that_is_taken_is_named(
-    settings: SiteSettings, look: Look, kind: socket.SocketKind
-) -> None:
+def test_a_port_that_is_taken_is_named(settings: SiteSettings, look: Look, kind: socket.SocketKind) -> None:
     with socket.socket(type=kind) as taken:
         taken.bind(("127.0.0.1", settings.listen.mesh_port))
         if kind == socket.SOCK_STREAM:
@@ -178,9 +166,7 @@ def test_an_unknown_hardware_profile_is_a_problem(settings: SiteSettings, look: 
     assert not look(named)["hardware profile"].ok
 
 
-def test_who_may_use_the_site_is_told_with_what_it_costs(
-    settings: SiteSettings, look: Look
-) -> None:
+def test_who_may_use_the_site_is_told_with_what_it_costs(settings: SiteSettings, look: Look) -> None:
     def found(**changes: object) -> Finding:
         listen = replace(settings.listen, http_port=8000, **changes)  # type: ignore[arg-type]
         return look(replace(settings, listen=listen), is_running=True)["applications"]
@@ -188,15 +174,11 @@ def test_who_may_use_the_site_is_told_with_what_it_costs(
     here = "at 127.0.0.1:8000"
     assert found().evidence == f"programs of this machine, without a token, {here}"
     strict = found(http_tokens="always")
-    assert (strict.evidence, strict.mend) == (
-        f"programs of this machine, with a token, {here}", "",
-    )  # fmt: skip
+    assert (strict.evidence, strict.mend) == (f"programs of this machine, with a token, {here}", "")
     assert found(http_host="0.0.0.0").evidence == "whoever has a token, at 0.0.0.0:8000"
     chain, key = (settings.identity_dir / name for name in ("chain.pem", "site.key"))
     served = found(http_host="0.0.0.0", http_certificate=chain, http_key=key)
-    expected = (
-        "whoever has a token, over TLS with a certificate that expires in 13 days, at 0.0.0.0:8000"
-    )
+    expected = "whoever has a token, over TLS with a certificate that expires in 13 days, at 0.0.0.0:8000"
     assert served.evidence == expected
     assert served.mend == f"renew {chain}: the agent reloads it when it changes"
     assert "sent unencrypted" in found(http_host="0.0.0.0").mend

@@ -23,12 +23,7 @@ SECRETS = {
     "data path": "/srv/ward-7/mrs-okafor",
     "query": "select * from mrs_okafor",
 }
-HARMLESS = (
-    "-----BEGIN PRIVATE KEY-----",
-    "-----END PRIVATE KEY-----",
-    "passphrase:",
-    "smtp_password=",
-)
+HARMLESS = ("-----BEGIN PRIVATE KEY-----", "-----END PRIVATE KEY-----", "passphrase:", "smtp_password=")
 
 
 @pytest.fixture
@@ -46,9 +41,7 @@ def site(tmp_path, monkeypatch):
     log = tmp_path / "state/recent.log"
     log.parent.mkdir()
     record = {"at": 1.7e9, "process": "control", "level": "info", "name": "x"}
-    log.write_bytes(
-        b"".join(orjson.dumps(record | {"text": one}) + b"\n" for one in SECRETS.values())
-    )
+    log.write_bytes(b"".join(orjson.dumps(record | {"text": one}) + b"\n" for one in SECRETS.values()))
     return config
 
 
@@ -72,12 +65,7 @@ def test_a_stopped_site_has_a_bundle_without_secrets(site, tmp_path, bare):
     text = "\n".join(parts.values())
     for kind, secret in SECRETS.items():
         for piece in secret.splitlines():
-            for word in (
-                piece,
-                piece.split("=")[-1],
-                piece.split(": ")[-1],
-                piece.rpartition("/")[2],
-            ):
+            for word in (piece, piece.split("=")[-1], piece.split(": ")[-1], piece.rpartition("/")[2]):
                 assert word in HARMLESS or word not in text, kind
     assert "no agent answers" in parts["status.json"]
     assert json.loads(parts["settings.json"])["listen"]["http_port"] == 8000
@@ -101,9 +89,7 @@ def test_a_part_that_fails_costs_no_other(site, tmp_path, bare, monkeypatch):
 
 def test_a_running_sites_answers_are_in_it(founded, tmp_path, atoll):
     file = tmp_path / "bundle.tar.gz"
-    assert json.loads(atoll("support-bundle", str(file), "--config", str(founded), "--json").out)[
-        "bytes"
-    ]
+    assert json.loads(atoll("support-bundle", str(file), "--config", str(founded), "--json").out)["bytes"]
     parts = content(file)
     assert json.loads(parts["status.json"])["state"]
     assert json.loads(parts["members.json"])["members"]

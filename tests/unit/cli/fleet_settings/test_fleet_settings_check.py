@@ -29,9 +29,13 @@ def test_check_says_what_documents_need(tmp_path: Path, capsys, encoding: str) -
     (file := tmp_path / "fleet.toml").write_text(FLEET, encoding)
     assert main(["settings", "check", str(file), "--json"]) == 0
     assert json.loads(capsys.readouterr().out)["documents"] == [
-        {"name": "shops", "needs_delegation": ["datasets.sales"], "paths": ["/srv/data/sales.csv"],
-         "needs_restart": ["serving.slots"]}
-    ]  # fmt: skip
+        {
+            "name": "shops",
+            "needs_delegation": ["datasets.sales"],
+            "paths": ["/srv/data/sales.csv"],
+            "needs_restart": ["serving.slots"],
+        }
+    ]
 
 
 @pytest.mark.parametrize("text", [FLEET.replace("slots", "slot"), "[serving]\nslot = 2"])

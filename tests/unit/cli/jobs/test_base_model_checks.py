@@ -62,7 +62,7 @@ def test_a_folder_is_the_same_base_however_it_is_sharded(tmp_path):
     model_folder(tmp_path / "sharded", "c", "ba")
     bundle, content = prepared(tmp_path, base="whole")
     assert prepared(tmp_path, base="sharded") == (bundle, content)
-    assert [one.path for one in bundle.files] == ["a.py", "base/chat_template.jinja", "base/config.json"]  # fmt: skip
+    assert [one.path for one in bundle.files] == ["a.py", "base/chat_template.jinja", "base/config.json"]
     found = load(content)
     assert found.pop("atoll.file/vocab.txt").tobytes() == b'{"a": 1}'
     np.testing.assert_equal(found, TENSORS)
@@ -74,12 +74,14 @@ def test_a_folder_is_the_same_base_however_it_is_sharded(tmp_path):
 @pytest.mark.parametrize(
     ("name", "content", "told"),
     [
-        ("config.json", None, "has no config.json"), ("1.safetensors", None, "it lacks '1.safetensors'"),
+        ("config.json", None, "has no config.json"),
+        ("1.safetensors", None, "it lacks '1.safetensors'"),
         ("1.safetensors", "version https://git-lfs.github.com/spec/v1\n", "cannot be read"),
-        ("tokenizer_config.json", "{", "it is no JSON"), ("adapter_config.json", "{}", "has an adapter"),
+        ("tokenizer_config.json", "{", "it is no JSON"),
+        ("adapter_config.json", "{}", "has an adapter"),
         ("config.json", '{"quantization_config": {"bits": 4}}', "is quantized"),
     ],
-)  # fmt: skip
+)
 def test_a_damaged_folder_is_refused(tmp_path, name, content, told):
     file = model_folder(tmp_path / "model", "c", "ab") / name
     file.unlink() if content is None else file.write_text(content)
@@ -100,8 +102,5 @@ def test_a_machine_that_cannot_build_the_model_must_be_told_what_is_published(tm
     with pytest.raises(UsageError, match=r"lacks no-such-package.*publish_as"):
         check_without_data(spec, code, tmp_path)
     for kind in ("language", ""):
-        assert (
-            check_without_data(replace(spec, publish_as=kind), code, tmp_path, has_kind=True)
-            == kind
-        )
+        assert check_without_data(replace(spec, publish_as=kind), code, tmp_path, has_kind=True) == kind
     assert check_without_data(spec, CODE, tmp_path) == ""

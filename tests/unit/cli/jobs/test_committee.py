@@ -9,9 +9,7 @@ if TYPE_CHECKING:
 ID = "digits-00000001"
 
 
-def test_a_member_is_replaced_by_whom_the_operator_names(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_a_member_is_replaced_by_whom_the_operator_names(canned: "CannedSite", atoll: "Atoll") -> None:
     found = atoll("job", "replace", ID, "rome", "--by", "oslo")
     assert (found.code, canned.committee_calls) == (0, [("replace", ID, "rome", "oslo")])
     assert "berlin, paris, oslo" in found.out
@@ -21,9 +19,7 @@ def test_a_member_is_replaced_by_whom_the_operator_names(
     assert answer == {"committee": ["berlin", "paris", "oslo"]}
 
 
-def test_a_job_is_taken_over_at_the_sites_that_are_named(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_a_job_is_taken_over_at_the_sites_that_are_named(canned: "CannedSite", atoll: "Atoll") -> None:
     found = atoll("job", "recover", ID, "berlin", "oslo", "kiel")
     assert canned.committee_calls == [("recover", ID, ("berlin", "oslo", "kiel"))]
     assert "taken over at round 4, epoch 1048578" in found.out
@@ -31,9 +27,7 @@ def test_a_job_is_taken_over_at_the_sites_that_are_named(
     assert len(canned.committee_calls) == 1, "two members are no committee"
 
 
-def test_a_change_that_waits_and_a_take_over_are_shown_with_the_job(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_a_change_that_waits_and_a_take_over_are_shown_with_the_job(canned: "CannedSite", atoll: "Atoll") -> None:
     canned.job_troubles = {"committee_trouble": "no majority has answered", "recoveries": 1}
     found = atoll("job", "show", ID).out
     assert "pending: no majority has answered" in found

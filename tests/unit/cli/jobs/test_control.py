@@ -26,15 +26,16 @@ JOB = parse_job_spec({"name": "digits", "recipe": "mnist-2nn", "dataset": "d"}).
 
 @pytest.fixture
 def change(
-    canned: "CannedSite", atoll: "Atoll", founded: Path, admin_of: Callable[[Path], None],
+    canned: "CannedSite",
+    atoll: "Atoll",
+    founded: Path,
+    admin_of: Callable[[Path], None],
     monkeypatch: pytest.MonkeyPatch,
-) -> Callable[..., tuple[int, str, list[Job]]]:  # fmt: skip
+) -> Callable[..., tuple[int, str, list[Job]]]:
     """Run a verb on ``JOB``, as changed; its exit code, what it prints, and what it submits."""
     admin_of(founded)
 
-    def run(
-        verb: str, state: str, *more: str, name: str = ID, **of_job: object
-    ) -> tuple[int, str, list[Job]]:
+    def run(verb: str, state: str, *more: str, name: str = ID, **of_job: object) -> tuple[int, str, list[Job]]:
         canned.known = [replace(JOB, **of_job)]  # type: ignore[arg-type]
         monkeypatch.setattr(canned, "jobs", AsyncMock(return_value=[{"id": ID, "state": state}]))
         found = atoll("job", verb, name, *more, "--config", founded)
@@ -63,10 +64,7 @@ def test_a_job_that_is_not_over_can_be_cancelled_and_paused(
     ],
 )
 def test_what_is_so_already_changes_nothing(
-    change: Callable[..., tuple[int, str, list[Job]]],
-    verb: str,
-    state: str,
-    of_job: dict[str, bool],
+    change: Callable[..., tuple[int, str, list[Job]]], verb: str, state: str, of_job: dict[str, bool]
 ) -> None:
     code, said, submitted = change(verb, state, "--json", **of_job)
     assert (code, submitted) == (0, [])
@@ -75,17 +73,13 @@ def test_what_is_so_already_changes_nothing(
 
 @pytest.mark.parametrize("state", ENDED)
 @pytest.mark.parametrize("verb", ["pause", "resume"])
-def test_a_job_that_is_over_stays_so(
-    change: Callable[..., tuple[int, str, list[Job]]], verb: str, state: str
-) -> None:
+def test_a_job_that_is_over_stays_so(change: Callable[..., tuple[int, str, list[Job]]], verb: str, state: str) -> None:
     code, said, submitted = change(verb, state)
     assert (code > 0, submitted) == (True, [])
     assert f"job {ID} has ended already: it is {state}" in said
 
 
-def test_a_finished_job_cannot_be_cancelled(
-    change: Callable[..., tuple[int, str, list[Job]]],
-) -> None:
+def test_a_finished_job_cannot_be_cancelled(change: Callable[..., tuple[int, str, list[Job]]]) -> None:
     code, said, submitted = change("cancel", "finished")
     assert (code > 0, submitted) == (True, [])
     assert f"job {ID} has ended already: it is finished" in said

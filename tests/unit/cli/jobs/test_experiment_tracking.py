@@ -12,12 +12,15 @@ from tests.unit.workers.recipes_bench import JOB
 
 ROUNDS = range(1, 301)
 ANSWER = {
-    "id": "cancer-0000000a", "state": "finished", "mean_over_sites": ["größe (%)"], "best": {"round": 7},
+    "id": "cancer-0000000a",
+    "state": "finished",
+    "mean_over_sites": ["größe (%)"],
+    "best": {"round": 7},
     "rounds_done": [
         *({"round": n, "committed_at": 1.7e9 + n, "metrics": {"loss": 1 / n, "größe (%)": 2.0 * n}} for n in ROUNDS),
         {"round": 301, "committed_at": None, "metrics": {}},
     ],
-}  # fmt: skip
+}
 
 
 def test_tensorboard_reads_each_round(tmp_path: Path):

@@ -21,13 +21,18 @@ def archive(folder, *names, kind=tarfile.REGTYPE):
 def test_an_earlier_result_is_replaced_completely(tmp_path) -> None:
     unpack_folder(archive(tmp_path, "chat_template.jinja"), tmp_path / "out")
     unpack_folder(archive(tmp_path, "config.json", "adapter/a.safetensors"), tmp_path / "out")
-    assert sorted(one.name for one in tmp_path.rglob("*")) == ["a.safetensors", "adapter", "config.json", "out", "tar"]  # fmt: skip
+    assert sorted(one.name for one in tmp_path.rglob("*")) == ["a.safetensors", "adapter", "config.json", "out", "tar"]
 
 
 @pytest.mark.parametrize(
     ("name", "kind"),
-    [("../a.json", tarfile.REGTYPE), ("modeling.py", tarfile.REGTYPE), ("pytorch_model.bin", tarfile.REGTYPE), ("a.json", tarfile.SYMTYPE)],
-)  # fmt: skip
+    [
+        ("../a.json", tarfile.REGTYPE),
+        ("modeling.py", tarfile.REGTYPE),
+        ("pytorch_model.bin", tarfile.REGTYPE),
+        ("a.json", tarfile.SYMTYPE),
+    ],
+)
 def test_other_files_are_refused(tmp_path, name, kind) -> None:
     with pytest.raises(Malformed, match="into its result"):
         unpack_folder(archive(tmp_path, name, kind=kind), tmp_path / "out")

@@ -28,9 +28,12 @@ def printed(monkeypatch):
 def test_no_control_character_of_a_strangers_code_reaches_the_terminal(printed, atoll):
     printed("epoch 1\tloss 0.5\n\n\x1b[31mred\x1b[0m \x1b]0;title\x07\u202e\n50 %\r100 %\n")
     lines = [
-        "epoch 1 loss 0.5", "", "red \N{REPLACEMENT CHARACTER}]0;title" + 2 * "\N{REPLACEMENT CHARACTER}",
-        "50 %", "100 %",
-    ]  # fmt: skip
+        "epoch 1 loss 0.5",
+        "",
+        "red \N{REPLACEMENT CHARACTER}]0;title" + 2 * "\N{REPLACEMENT CHARACTER}",
+        "50 %",
+        "100 %",
+    ]
     assert atoll("job", "logs", ID).out.splitlines() == lines
     found = json.loads(atoll("job", "logs", ID, "--json").out)
     assert found == {"id": ID, "log": "\n".join(lines)}
@@ -48,10 +51,7 @@ def test_silence_is_told(printed, atoll):
 
 def test_an_empty_log_of_a_model_says_where_its_code_runs(monkeypatch, atoll):
     sites = [{"name": "a", "state": "refused"}, {"name": "b", "state": "ready"}]
-    rows = [
-        {"name": "reader", "is_code": True, "sites": sites},
-        {"name": "double", "is_code": False, "sites": sites},
-    ]
+    rows = [{"name": "reader", "is_code": True, "sites": sites}, {"name": "double", "is_code": False, "sites": sites}]
 
     class Agent:
         def get(self, path):

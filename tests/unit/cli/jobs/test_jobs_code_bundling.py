@@ -122,9 +122,7 @@ def test_several_processes_may_train_with_and_without_a_loop_of_their_own(folder
 def test_scaffold_is_refused_for_code_with_its_own_loop(folder):
     assert made(folder, correction="scaffold")
     (folder / "main.py").write_text(SOURCE + "def train(model, data): ...\n")
-    assert "SCAFFOLD corrects the steps of the default training" in (
-        refused(folder, correction="scaffold")
-    )
+    assert "SCAFFOLD corrects the steps of the default training" in (refused(folder, correction="scaffold"))
 
 
 @pytest.mark.parametrize(

@@ -22,9 +22,7 @@ from tests.unit.workers.recipes_bench import JOB
 
 
 def prepared(folder: Path, start: str):
-    spec = parse_job_spec(
-        {"name": "a", "dataset": "b", "recipe": "mnist-2nn", "start": start, "residency": ["DE"]}
-    )
+    spec = parse_job_spec({"name": "a", "dataset": "b", "recipe": "mnist-2nn", "start": start, "residency": ["DE"]})
     return prepared_start(spec, folder / "job.toml", pytest.fail)
 
 
@@ -62,9 +60,13 @@ def test_a_blob_of_another_job_is_neither_passed_on_nor_used(result: Path):
 
 @pytest.mark.parametrize(
     ("start", "saying"),
-    [("model.pt/x", "write the id of a job"), ("a-00000001:last", "ID:best"), ("none.safetensors", "none.safetensors"),
-     ("cut.safetensors", "cut off")],
-)  # fmt: skip
+    [
+        ("model.pt/x", "write the id of a job"),
+        ("a-00000001:last", "ID:best"),
+        ("none.safetensors", "none.safetensors"),
+        ("cut.safetensors", "cut off"),
+    ],
+)
 def test_a_wrong_start_is_explained(result: Path, start: str, saying: str):
     result.with_name("cut.safetensors").write_bytes(result.read_bytes()[:-1])
     with pytest.raises(AtollError, match=saying), prepared(result.parent, start):

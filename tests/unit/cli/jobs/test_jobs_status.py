@@ -56,11 +56,7 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_job_is_signed_by_the_admin_and_taken(
-    canned: "CannedSite",
-    atoll: "Atoll",
-    founded: Path,
-    admin_of: Callable[[Path], None],
-    spec: Path,
+    canned: "CannedSite", atoll: "Atoll", founded: Path, admin_of: Callable[[Path], None], spec: Path
 ) -> None:
     admin_of(founded)
     found = atoll("job", "submit", spec, "--config", founded)
@@ -83,15 +79,10 @@ def test_a_wrong_job_is_told_whole_before_anything_is_asked(
     assert canned.bodies == []
 
 
-def test_a_file_that_is_no_text_or_no_toml_is_told(
-    atoll: "Atoll", founded: Path, tmp_path: Path
-) -> None:
+def test_a_file_that_is_no_text_or_no_toml_is_told(atoll: "Atoll", founded: Path, tmp_path: Path) -> None:
     path = tmp_path / "job.toml"
     path.write_bytes(b"name = 'K\xf6ln'")
-    assert (
-        "line 1 has a character that cannot be read"
-        in atoll("job", "submit", path, "--config", founded).err
-    )
+    assert "line 1 has a character that cannot be read" in atoll("job", "submit", path, "--config", founded).err
     path.write_text("= 1")
     said = atoll("job", "submit", path, "--config", founded).err
     assert "is not valid TOML" in said
@@ -108,9 +99,7 @@ def test_without_the_admin_key_nothing_is_submitted(
     assert canned.bodies == []
 
 
-def test_watching_prints_a_line_for_each_change_and_ends_with_the_job(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_watching_prints_a_line_for_each_change_and_ends_with_the_job(canned: "CannedSite", atoll: "Atoll") -> None:
     canned.changes = [
         change("waiting", 0),
         change("running", 1, accuracy=0.5, loss=1.25, samples=1200, participants=2),
@@ -125,9 +114,7 @@ def test_watching_prints_a_line_for_each_change_and_ends_with_the_job(
 
 
 @pytest.mark.parametrize("state", ["failed", "cancelled"])
-def test_a_job_that_did_not_finish_is_exit_code_1(
-    canned: "CannedSite", atoll: "Atoll", state: str
-) -> None:
+def test_a_job_that_did_not_finish_is_exit_code_1(canned: "CannedSite", atoll: "Atoll", state: str) -> None:
     canned.changes = [change(state, 1, reason="too few updates")]
     found = atoll("job", "watch", ID)
     assert (found.code, "too few updates" in found.out) == (1, True)
@@ -148,10 +135,7 @@ def test_a_stream_that_ends_early_is_taken_up_again_without_repetition(
 
 
 def test_an_agent_that_stays_away_is_told(
-    canned: "CannedSite",
-    atoll: "Atoll",
-    socket_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
+    canned: "CannedSite", atoll: "Atoll", socket_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     canned.changes = [change("running", 1)]
     monkeypatch.setattr(status, "RECONNECT_S", 0.0)
@@ -184,9 +168,7 @@ def test_jobs_are_listed_and_one_is_shown_with_who_was_counted(atoll: "Atoll") -
     assert json.loads(atoll("job", "show", ID, "--json").out)["rounds_done"][0]["round"] == 1
 
 
-def test_the_dates_by_which_a_job_begins_and_ends_are_shown(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_the_dates_by_which_a_job_begins_and_ends_are_shown(canned: "CannedSite", atoll: "Atoll") -> None:
     canned.job_troubles = {"round": 0, "begin_by": 1.7e9, "end_by": 1.8e9}
     shown = atoll("job", "show", ID).out
     assert "fails if it has not completed a round by 2023-11-14 22:13:20Z" in shown
@@ -198,18 +180,11 @@ def test_who_took_part_and_was_not_counted_is_said_in_one_line(
 ) -> None:
     missed = [{"site": "ab", "name": "slow", "reason": f"reason {number}"} for number in (1, 2)]
     rows = [
-        {**ROUND, "round": number, "left_out": left}
-        for number, left in ((1, missed[:1]), (2, missed[1:]), (3, []))
+        {**ROUND, "round": number, "left_out": left} for number, left in ((1, missed[:1]), (2, missed[1:]), (3, []))
     ]
 
     async def job(name: str) -> dict[str, Any]:
-        return {
-            **change("finished", 3),
-            "id": name,
-            "committee": [],
-            "participants": [],
-            "rounds_done": rows,
-        }
+        return {**change("finished", 3), "id": name, "committee": [], "participants": [], "rounds_done": rows}
 
     monkeypatch.setattr(canned, "job", job)
     canned.changes = [change("finished", 3)]
@@ -219,18 +194,25 @@ def test_who_took_part_and_was_not_counted_is_said_in_one_line(
 
 
 ROUND = {
-    "epoch": 1, "aggregator": "berlin", "parameters": "12" * 32, "committed_at": 1.7e9,
-    "counted": [{"name": "berlin", "samples": 600}], "accuracy": 0.875,
-}  # fmt: skip
+    "epoch": 1,
+    "aggregator": "berlin",
+    "parameters": "12" * 32,
+    "committed_at": 1.7e9,
+    "counted": [{"name": "berlin", "samples": 600}],
+    "accuracy": 0.875,
+}
 RESULT = {
-    "round": 3, "parameters": "ab" * 32, "accuracy": 0.9, "loss": 0.4, "chance": 0.9, "images": 600,
+    "round": 3,
+    "parameters": "ab" * 32,
+    "accuracy": 0.9,
+    "loss": 0.4,
+    "chance": 0.9,
+    "images": 600,
     "is_at_chance": True,
-}  # fmt: skip
+}
 
 
-def test_the_last_line_of_a_watch_tells_what_the_job_has_made(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_the_last_line_of_a_watch_tells_what_the_job_has_made(canned: "CannedSite", atoll: "Atoll") -> None:
     best = {**RESULT, "round": 2, "accuracy": 0.95, "is_at_chance": False}
     canned.changes = [change("finished", 3, final=RESULT, best=best, published="digits:a")]
     shown = atoll("job", "watch", ID).out
@@ -261,19 +243,12 @@ def test_a_job_with_epsilon_says_that_its_metrics_have_noise_or_why_it_has_none(
 
 def test_a_job_s_rule_and_bits_are_shown_unless_they_are_the_usual_ones() -> None:
     told = {"rule": "trimmed", "bad_sites_max": 2, "update_bits": 4}
-    assert [*status._settings(told)] == [
-        "rule: trimmed, bad_sites_max = 2",
-        "updates: 4 bits for each value",
-    ]
+    assert [*status._settings(told)] == ["rule: trimmed, bad_sites_max = 2", "updates: 4 bits for each value"]
     assert not [*status._settings({"rule": "mean", "bad_sites_max": None, "update_bits": 32})]
 
 
 def test_submitting_and_watching_as_json_is_one_object_a_line(
-    canned: "CannedSite",
-    atoll: "Atoll",
-    founded: Path,
-    admin_of: Callable[[Path], None],
-    spec: Path,
+    canned: "CannedSite", atoll: "Atoll", founded: Path, admin_of: Callable[[Path], None], spec: Path
 ) -> None:
     admin_of(founded)
     canned.changes = [change("running", 1), change("finished", 3, final=RESULT, best=RESULT)]
@@ -284,9 +259,7 @@ def test_submitting_and_watching_as_json_is_one_object_a_line(
     assert lines[-1]["final"]["accuracy"] == 0.9
 
 
-def test_accuracy_is_told_with_the_round_that_it_is_of(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_accuracy_is_told_with_the_round_that_it_is_of(canned: "CannedSite", atoll: "Atoll") -> None:
     judged = {"accuracy": 0.5, "loss": 1.25, "samples": 1200, "participants": 2}
     canned.changes = [
         change("running", 1, **judged, evaluated_round=0),
@@ -299,14 +272,10 @@ def test_accuracy_is_told_with_the_round_that_it_is_of(
     assert "loss 1.2500  2 updates" in last
 
 
-def test_why_a_site_has_no_update_stands_under_its_reason(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_why_a_site_has_no_update_stands_under_its_reason(canned: "CannedSite", atoll: "Atoll") -> None:
     canned.standing = "attempt failed: no room: 3 GiB"
     (row,) = (line for line in atoll("job", "show", ID).out.splitlines() if "no room" in line)
-    assert [part.strip() for part in row.split("  ") if part] == [
-        "berlin", "attempt failed", "no room: 3 GiB",
-    ]  # fmt: skip
+    assert [part.strip() for part in row.split("  ") if part] == ["berlin", "attempt failed", "no room: 3 GiB"]
     assert _standing("gave up: no ro", "no room: 3 GiB") == ("gave up", "no room: 3 GiB")
 
 
@@ -321,13 +290,7 @@ SITES = [
 def test_a_watcher_sees_every_metric_and_what_each_site_has_found_once_a_round(
     canned: "CannedSite", atoll: "Atoll"
 ) -> None:
-    judged = {
-        "metrics": OWN,
-        "sites": SITES,
-        "participants": 2,
-        "samples": 40,
-        "evaluated_round": 1,
-    }
+    judged = {"metrics": OWN, "sites": SITES, "participants": 2, "samples": 40, "evaluated_round": 1}
     canned.changes = [
         change("running", 2, **judged, left_s=45.0),
         change("running", 2, **judged, left_s=44.0, activity="offered"),
@@ -368,5 +331,10 @@ def test_a_job_is_listed_and_shown_with_its_own_metrics(
     assert "aggregator berlin, about 10 min left" in shown
     assert "accuracy" not in shown
     assert [line.split() for line in shown.splitlines() if "rome  " in line][-1] == [
-        "0", "rome", "30", "3.5000", "0.7500", "-",
-    ]  # fmt: skip
+        "0",
+        "rome",
+        "30",
+        "3.5000",
+        "0.7500",
+        "-",
+    ]

@@ -2,22 +2,13 @@
 
 import pytest
 
-from agent.cli.jobs.metrics_formatting import (
-    SITE_ROWS_MAX,
-    metrics_of,
-    number,
-    site_rows,
-    time_left,
-)
+from agent.cli.jobs.metrics_formatting import SITE_ROWS_MAX, metrics_of, number, site_rows, time_left
 
 
 @pytest.mark.parametrize(
     ("value", "shown"),
-    [
-        (0.98765, "0.9877"), (0, "0.0000"), (-12.5, "-12.5000"), (3.2e-7, "3.200e-07"),
-        (4.5e9, "4.500e+09"), (None, "-"),
-    ],
-)  # fmt: skip
+    [(0.98765, "0.9877"), (0, "0.0000"), (-12.5, "-12.5000"), (3.2e-7, "3.200e-07"), (4.5e9, "4.500e+09"), (None, "-")],
+)
 def test_a_number_shows_four_digits_at_least(value: float | None, shown: str) -> None:
     assert number(value) == shown
 
@@ -41,7 +32,7 @@ def test_what_a_site_found_stands_with_the_round_that_made_it() -> None:
     rounds = [
         {"round": 1, "counted": [counted("rome", auc=0.5), counted("bonn")]},
         {"round": 3, "counted": [counted("rome", auc=0.75, f1=0.5), counted("bonn", auc=0.25, round=2)]},
-    ]  # fmt: skip
+    ]
     final = [{"name": "rome", "metrics": {"auc": 0.875}}, {"name": "bonn", "metrics": {}}]
     assert site_rows({"round": 3, "rounds_done": rounds, "final_sites": final}, ["auc", "f1"]) == (
         [

@@ -3,12 +3,7 @@ from pathlib import Path
 import pytest
 
 from agent.bundles.code_bundle import Classes, CodeBundle, SourceFile
-from agent.cli.jobs.portability import (
-    column_problems,
-    read_columns,
-    time_series_hint,
-    unnamed_packages,
-)
+from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
 from agent.training.trainer_messages import LocalData
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("forks")]
@@ -43,18 +38,14 @@ async def test_classes_that_the_job_does_not_declare(tmp_path: Path) -> None:
     sample = LocalData(str(path))
     declared = (Classes("WARD", ("east", "west")),)
     (problem,) = column_problems(await read_columns(sample), bundle(classes=declared))
-    assert problem.endswith(
-        'extend classes = { WARD = ["east", "west"], outcome = ["", "ill", "well"] }'
-    )
+    assert problem.endswith('extend classes = { WARD = ["east", "west"], outcome = ["", "ill", "well"] }')
 
 
 async def test_names_that_match_no_column_as_they_are_written(tmp_path: Path) -> None:
     path = tmp_path / "wines.csv"
     path.write_text("Acid,Grape\n" + "".join(f"{n},x{n}\n" for n in range(9)))
     source = b"def load(table):\n    return [table[n] for n in table if n not in {'Grape', 'id'}]\n"
-    job = CodeBundle(
-        "main.py", (SourceFile("main.py", source),), classes=(Classes("Grapes", ("a", "b")),)
-    )
+    job = CodeBundle("main.py", (SourceFile("main.py", source),), classes=(Classes("Grapes", ("a", "b")),))
     misspelt, in_a_set = column_problems(await read_columns(LocalData(str(path))), job)
     assert "'Grapes', which is not a column of the data; the columns are: acid, grape" in misspelt
     assert in_a_set.startswith("main.py:2: the set does not match the column 'Grape'")

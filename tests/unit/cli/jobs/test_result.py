@@ -20,9 +20,7 @@ TABLES = ["accuracy.svg", "job.json", "loss.svg", "metrics.csv", "sites.csv"]
 @pytest.fixture
 def ended(canned: "CannedSite", tmp_path: Path) -> "CannedSite":
     judged = {"round": 1, "accuracy": 0.875, "loss": 0.5, "chance": 0.1}
-    canned.job_troubles = {
-        "state": "finished", "final": judged, "best": judged,
-    }  # fmt: skip
+    canned.job_troubles = {"state": "finished", "final": judged, "best": judged}
     for part in ("final", "best", "model"):
         (tmp_path / part).write_bytes(part.encode() * 1000)
         canned.results[part] = tmp_path / part
@@ -42,12 +40,7 @@ def test_everything_is_written_and_may_be_written_again(atoll: "Atoll", tmp_path
     assert names(folder) == sorted([*TABLES, "best.safetensors", "final.safetensors", "model.onnx"])
     assert (folder / "final.safetensors").read_bytes() == b"final" * 1000
     (row,) = csv.DictReader((folder / "metrics.csv").read_text().splitlines())
-    assert (row["round"], row["accuracy"], row["updates"], row["samples"]) == (
-        "1",
-        "0.875",
-        "1",
-        "600",
-    )
+    assert (row["round"], row["accuracy"], row["updates"], row["samples"]) == ("1", "0.875", "1", "600")
 
 
 def test_what_cannot_be_had_is_named_beside_what_was_written(
@@ -95,9 +88,7 @@ def test_a_full_disk_is_told_and_leaves_no_half_file(
 
 
 @pytest.mark.parametrize("state", result.OPEN)
-def test_a_job_that_goes_on_has_no_result_yet(
-    canned: "CannedSite", atoll: "Atoll", tmp_path: Path, state: str
-) -> None:
+def test_a_job_that_goes_on_has_no_result_yet(canned: "CannedSite", atoll: "Atoll", tmp_path: Path, state: str) -> None:
     canned.job_troubles = {"state": state}
     found = atoll("job", "result", ID, "--out", tmp_path / "out")
     assert found.code == 1
@@ -127,17 +118,29 @@ def regression(canned: "CannedSite", monkeypatch: pytest.MonkeyPatch) -> None:
         counted = [{"name": "berlin", "samples": 7, "train_s": 1.5, "mae": 8.0}]
         rounds = [
             {
-                "round": number, "epoch": 1, "aggregator": "berlin", "parameters": "12" * 32,
-                "committed_at": 1.7e9, "counted": counted, "accuracy": None, "loss": None,
+                "round": number,
+                "epoch": 1,
+                "aggregator": "berlin",
+                "parameters": "12" * 32,
+                "committed_at": 1.7e9,
+                "counted": counted,
+                "accuracy": None,
+                "loss": None,
                 "metrics": metrics,
             }
             for number, metrics in enumerate(OWN, 1)
-        ]  # fmt: skip
+        ]
         best = {"round": 2, "accuracy": None, "metrics": OWN[1]}
         return {
-            "id": name, "state": "finished", "round": 2, "rounds": 2, "rounds_done": rounds,
-            "best": best, "final": best, "final_sites": [{"name": "berlin", "metrics": {"mae": 1.0}}],
-        }  # fmt: skip
+            "id": name,
+            "state": "finished",
+            "round": 2,
+            "rounds": 2,
+            "rounds_done": rounds,
+            "best": best,
+            "final": best,
+            "final_sites": [{"name": "berlin", "metrics": {"mae": 1.0}}],
+        }
 
     monkeypatch.setattr(canned, "job", job)
     canned.results = dict.fromkeys(("final", "best", "model"), Unreachable("away"))
@@ -149,13 +152,13 @@ def test_every_metric_is_a_column_and_a_chart(atoll: "Atoll", tmp_path: Path) ->
     atoll("job", "result", ID, "--out", folder)
     assert names(folder) == ["f1_macro.svg", "job.json", "mae.svg", "metrics.csv", "sites.csv"]
     rows = list(csv.DictReader((folder / "metrics.csv").read_text().splitlines()))
-    assert [(row["accuracy"], row["mae"], row["f1 macro"]) for row in rows] == [
-        ("", "4.0", "0.5"), ("", "2.0", "0.75"),
-    ]  # fmt: skip
+    assert [(row["accuracy"], row["mae"], row["f1 macro"]) for row in rows] == [("", "4.0", "0.5"), ("", "2.0", "0.75")]
     sites = list(csv.DictReader((folder / "sites.csv").read_text().splitlines()))
     assert [(one["round"], one["site"], one["samples"], one["mae_before"]) for one in sites] == [
-        ("1", "berlin", "7", "8.0"), ("2", "berlin", "7", "8.0"), ("3", "berlin", "", "1.0"),
-    ]  # fmt: skip
+        ("1", "berlin", "7", "8.0"),
+        ("2", "berlin", "7", "8.0"),
+        ("3", "berlin", "", "1.0"),
+    ]
     assert "best: 2.0000" in (folder / "mae.svg").read_text()
 
 
@@ -167,12 +170,7 @@ def test_metrics_of_any_name_have_a_column_and_a_chart_of_their_own(
     folder = tmp_path / "out"
     atoll("job", "result", ID, "--out", folder)
     row = next(csv.DictReader((folder / "metrics.csv").read_text().splitlines()))
-    assert [row[name] for name in ("epoch", "epoch_2", "auc a", "auc_a")] == [
-        "1",
-        "3.5",
-        "0.25",
-        "0.5",
-    ]
+    assert [row[name] for name in ("epoch", "epoch_2", "auc a", "auc_a")] == ["1", "3.5", "0.25", "0.5"]
     titles = {"epoch": "epoch", "auc_a": "auc a", "auc_a_2": "auc_a"}
     for file, name in titles.items():
         assert f">{ID}: {name}<" in (folder / f"{file}.svg").read_text()

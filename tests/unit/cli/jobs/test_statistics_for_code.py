@@ -20,12 +20,12 @@ def growing_data(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     answer = {"sites": ["a"], "left_out": [], "columns": {"age": {"mean": 1.5}}}
     client = SimpleNamespace(get=lambda _: {"cluster": "c"})
     monkeypatch.setattr(statistics_for_code, "admin_client", lambda _: client)
-    monkeypatch.setattr(statistics_for_code, "ask_statistics", lambda *_: {**answer, "rows": next(rows)})  # fmt: skip
+    monkeypatch.setattr(statistics_for_code, "ask_statistics", lambda *_: {**answer, "rows": next(rows)})
     (tmp_path / "main.py").write_text("def model(): ...\n")
 
 
 def files(folder: Path, **keys: object) -> dict[str, bytes]:
-    spec = parse_job_spec({"name": "a", "code": "main.py", "dataset": "d", "statistics": ["Age"], **keys})  # fmt: skip
+    spec = parse_job_spec({"name": "a", "code": "main.py", "dataset": "d", "statistics": ["Age"], **keys})
     (job_file := folder / "job.toml").touch()
     bundle = make_bundle(spec, job_file)
     bundle = statistics_for_code.with_statistics_of_sites(bundle, spec, job_file, Namespace())
@@ -38,16 +38,14 @@ def test_the_code_stays_the_same_until_the_request_changes(tmp_path: Path, code:
     first = files(tmp_path, code=code)
     assert json.loads(first["statistics.json"]) == {"rows": 100, "columns": {"age": {"mean": 1.5}}}
     assert files(tmp_path, code=code, rounds=3) == first
-    assert (
-        json.loads(files(tmp_path, code=code, residency=["DE"])["statistics.json"])["rows"] == 200
-    )
+    assert json.loads(files(tmp_path, code=code, residency=["DE"])["statistics.json"])["rows"] == 200
 
 
 @pytest.mark.parametrize(
     ("keys", "least"),
     [({}, None), ({"privacy": {"secure_sum": True}}, 3), ({"privacy": {"secure_sum": True}, "sites_min": 5}, 5)],
-)  # fmt: skip
-def test_a_job_with_secure_sums_asks_for_sums_as_large_as_its_own(tmp_path: Path, keys, least) -> None:  # fmt: skip
+)
+def test_a_job_with_secure_sums_asks_for_sums_as_large_as_its_own(tmp_path: Path, keys, least) -> None:
     files(tmp_path, **keys)
     kept = json.loads((tmp_path / "main.statistics.json").read_text())
     assert kept["request"].get("sites_min") == least
@@ -74,7 +72,7 @@ def test_a_job_with_start_keeps_the_statistics_on_other_data(tmp_path: Path, cap
     assert "new ones may differ from those that start was trained with" in capsys.readouterr().err
 
 
-def test_a_job_with_start_does_not_take_the_statistics_of_another_job(tmp_path: Path, capsys) -> None:  # fmt: skip
+def test_a_job_with_start_does_not_take_the_statistics_of_another_job(tmp_path: Path, capsys) -> None:
     files(tmp_path)
     files(tmp_path, name="b", dataset="other")
     files(tmp_path, start="a-00000001:best")

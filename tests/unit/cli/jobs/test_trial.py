@@ -30,7 +30,7 @@ async def test_a_missing_onnx_model_is_a_problem_only_if_it_is_published(publish
         ({"privacy": {"secure_sum": True}}, 2, ""),
         ({"sites_min": 6, "privacy": {"secure_sum": True, "epsilon": 8, "unit": "shard"}}, 2, "add --sites 6"),
     ],
-)  # fmt: skip
+)
 def test_a_trial_says_when_its_result_needs_more_sites(keys, sites, said) -> None:
     assert _too_few_sites(job_of(**keys), sites).rpartition("; ")[2] == said
 

@@ -9,9 +9,7 @@ if TYPE_CHECKING:
 ID = "digits-00000001"
 
 
-def test_what_was_counted_is_shown_and_a_wrong_round_is_an_error(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_what_was_counted_is_shown_and_a_wrong_round_is_an_error(canned: "CannedSite", atoll: "Atoll") -> None:
     found = atoll("job", "audit", ID)
     assert found.code == 0
     assert "counted" in found.out

@@ -66,21 +66,17 @@ def pipe(monkeypatch: pytest.MonkeyPatch, text: str) -> None:
     monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(text.encode())))
 
 
-def test_a_question_is_answered_with_nothing_but_the_text(
-    atoll: "Atoll", gateway: type[Gateway]
-) -> None:
-    found = atoll(
-        "chat", "smol:2", "Bon", "jour?", "--system", "Be kind.", "--temperature", "0.5",
-        "--residency", "FR",
-    )  # fmt: skip
+def test_a_question_is_answered_with_nothing_but_the_text(atoll: "Atoll", gateway: type[Gateway]) -> None:
+    found = atoll("chat", "smol:2", "Bon", "jour?", "--system", "Be kind.", "--temperature", "0.5", "--residency", "FR")
     assert (found.code, found.out, found.err) == (0, "Bonjour\N{REPLACEMENT CHARACTER} !\n", "")
     ((content, label),) = gateway.seen
     assert label == "FR"
     assert content == {
-        "model": "smol:2", "stream": True, "temperature": 0.5, "messages": [
-            {"role": "system", "content": "Be kind."}, {"role": "user", "content": "Bon jour?"}
-        ],
-    }  # fmt: skip
+        "model": "smol:2",
+        "stream": True,
+        "temperature": 0.5,
+        "messages": [{"role": "system", "content": "Be kind."}, {"role": "user", "content": "Bon jour?"}],
+    }
 
 
 def test_a_question_comes_through_a_pipe_alone_or_within_a_text(
@@ -131,10 +127,7 @@ def test_a_failed_answer_is_told_and_forgotten(
 
 
 def test_ctrl_c_ends_the_answer_and_not_the_program(
-    atoll: "Atoll",
-    gateway: type[Gateway],
-    typed: list[str | BaseException],
-    monkeypatch: pytest.MonkeyPatch,
+    atoll: "Atoll", gateway: type[Gateway], typed: list[str | BaseException], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     import agent.cli.models.chat  # noqa: PLC0415
 
@@ -150,16 +143,11 @@ def test_ctrl_c_ends_the_answer_and_not_the_program(
     found = atoll("chat", "smol")
     assert found.code == 0
     assert " [stopped]\n" in found.out
-    assert [one["content"] for one in gateway.seen[1][0]["messages"]] == [
-        "One?", "Bonjour\x1b !", "Two?"
-    ]  # fmt: skip
+    assert [one["content"] for one in gateway.seen[1][0]["messages"]] == ["One?", "Bonjour\x1b !", "Two?"]
 
 
 def test_thoughts_are_dim_in_a_conversation_and_no_part_of_it(
-    atoll: "Atoll",
-    gateway: type[Gateway],
-    typed: list[str | BaseException],
-    monkeypatch: pytest.MonkeyPatch,
+    atoll: "Atoll", gateway: type[Gateway], typed: list[str | BaseException], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     thought = f"data: {json.dumps({'choices': [{'delta': {'reasoning_content': 'So?'}}]})}\n\n"
     gateway.answers = [thought + event("Oui") + DONE]

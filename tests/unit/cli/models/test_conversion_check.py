@@ -16,11 +16,9 @@ from agent.cli.models.conversion_check import compare
         ("raise SystemExit('no such class')", "no such class"),
         ("""print('["unknown", "memory is short"]')""", "memory is short"),
     ],
-)  # fmt: skip
-def test_the_reason_is_said(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str, why: str
-) -> None:
-    monkeypatch.setattr(conversion_check, "module_command", lambda _: [sys.executable, "-c", program])  # fmt: skip
-    assert compare(tmp_path, tmp_path, {}, mend="") == f"the model is not compared with its original: {why}"  # fmt: skip
+)
+def test_the_reason_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str, why: str) -> None:
+    monkeypatch.setattr(conversion_check, "module_command", lambda _: [sys.executable, "-c", program])
+    assert compare(tmp_path, tmp_path, {}, mend="") == f"the model is not compared with its original: {why}"
     monkeypatch.setattr(conversion_check, "PACKAGES", ("no_such_package",))
     assert "no_such_package is missing" in compare(tmp_path, tmp_path, {}, mend="")

@@ -97,9 +97,7 @@ def test_what_the_files_of_a_folder_mean(tmp_path: Path) -> None:
     assert encoder_task(rates) == ""
 
 
-def test_what_cannot_be_served_is_refused_with_the_reason(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_what_cannot_be_served_is_refused_with_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     folder = encoder_folder(tmp_path / "small")
     (folder / "onnx/model.onnx").unlink()
     with pytest.raises(UsageError, match=r"no onnx/model\.onnx, and it has no model\.safetensors"):

@@ -15,7 +15,7 @@ def modules(*kinds: str) -> list[dict[str, str]]:
     return [
         {"type": kind if "." in kind else f"sentence_transformers.models.{kind}", "path": f"{at}_{kind}" if at else ""}
         for at, kind in enumerate(kinds)
-    ]  # fmt: skip
+    ]
 
 
 def settings(folder: Path, files: dict[str, object]) -> dict:
@@ -45,7 +45,10 @@ DENSE = {"modules.json": modules("Transformer", "Pooling", "Dense")}
         ({"modules.json": modules("Transformer", "own.Pooling")}, r"own\.Pooling is code"),
         ({"modules.json": modules("StaticEmbedding")}, "begins with the module StaticEmbedding"),
         ({"modules.json": modules("Transformer", "Pooling", "LayerNorm")}, "a module LayerNorm"),
-        ({**DENSE, "2_Dense/config.json": {"bias": True}, "2_Dense/pytorch_model.bin": "x"}, r"model\.safetensors is missing"),
+        (
+            {**DENSE, "2_Dense/config.json": {"bias": True}, "2_Dense/pytorch_model.bin": "x"},
+            r"model\.safetensors is missing",
+        ),
         ({**DENSE, "2_Dense/config.json": {"module_input_name": "token_embeddings"}}, "works on something else"),
         ({"config_sentence_transformers.json": {"model_type": "SparseEncoder"}}, "it is a SparseEncoder"),
         ({"config_sentence_transformers.json": {"model_type": "CrossEncoder"}}, "a module Pooling after"),
@@ -54,7 +57,7 @@ DENSE = {"modules.json": modules("Transformer", "Pooling", "Dense")}
         ({"sentence_bert_config.json": {"config_args": {"num_hidden_layers": 2}}}, "the setting config_args"),
         ({"sentence_bert_config.json": {"modality_config": {"message": {}}}}, "not that of plain texts"),
     ],
-)  # fmt: skip
+)
 def test_the_refusal_names_the_cause(tmp_path: Path, files: dict[str, object], told: str) -> None:
     with pytest.raises(UsageError, match=told):
         settings(encoder_folder(tmp_path), files)
@@ -65,10 +68,11 @@ def test_without_its_list_of_modules_a_folder_is_served_only_if_it_asks_for_the_
 ) -> None:
     folder = encoder_folder(tmp_path)
     files = {
-        "modules.json": None, "1_Pooling/config.json": {"pooling_mode_mean_tokens": True},
+        "modules.json": None,
+        "1_Pooling/config.json": {"pooling_mode_mean_tokens": True},
         "config.json": {"model_type": "bert", "architectures": ["BertModel"], "max_position_embeddings": 512},
         "config_sentence_transformers.json": {"prompts": {}, "default_prompt_name": None},
-    }  # fmt: skip
+    }
     assert settings(folder, files)["pooling"] == ["mean"]
     assert "has no modules.json" in capsys.readouterr().err
     with pytest.raises(UsageError, match=r"modules\.json is missing"):
@@ -82,14 +86,12 @@ def test_the_length_of_texts_is_found_where_each_version_writes_it(tmp_path: Pat
         ({"tokenizer_config.json": {"model_max_length": 300}}, 300),
         ({"sentence_roberta_config.json": {"max_seq_length": 128}}, 128),
         ({"sentence_bert_config.json": {"max_seq_length": 90, "tokenizer_args": {"model_max_length": 80}}}, 80),
-    ):  # fmt: skip
+    ):
         assert settings(folder, files)["context"] == length
 
 
-def test_only_a_model_that_needs_new_settings_has_any_that_older_sites_refuse(
-    tmp_path: Path,
-) -> None:
-    released = {"task", "context", "pad", "is_lowercase", "prompt", "pooling", "is_normalized", "dimensions"}  # fmt: skip
+def test_only_a_model_that_needs_new_settings_has_any_that_older_sites_refuse(tmp_path: Path) -> None:
+    released = {"task", "context", "pad", "is_lowercase", "prompt", "pooling", "is_normalized", "dimensions"}
     folder = encoder_folder(tmp_path)
     assert settings(folder, {}).keys() == released
     files = {"config_sentence_transformers.json": {"truncate_dim": 4}}

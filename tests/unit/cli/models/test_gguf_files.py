@@ -36,7 +36,7 @@ def test_any_part_stands_for_all_and_a_folder_also_for_its_projector(folder: Pat
 
 def test_a_folder_with_another_kind_of_model_is_pushed_as_that(folder: Path) -> None:
     os.mkfifo(folder / "pipe")
-    assert (is_gguf(folder), is_gguf(folder / PARTS[0]), is_gguf(folder / "pipe")) == (True, True, False)  # fmt: skip
+    assert (is_gguf(folder), is_gguf(folder / PARTS[0]), is_gguf(folder / "pipe")) == (True, True, False)
     (folder / "model.safetensors").touch()
     assert not is_gguf(folder)
 
@@ -54,9 +54,7 @@ def test_a_missing_or_foreign_part_is_named(folder: Path) -> None:
 
 def test_nothing_is_guessed_among_several_models_or_projectors(folder: Path) -> None:
     other = projector(folder / "mmproj-q8.gguf")
-    with pytest.raises(
-        UsageError, match=r"several projectors; it has mmproj-q8\.gguf, mmproj\.gguf"
-    ):
+    with pytest.raises(UsageError, match=r"several projectors; it has mmproj-q8\.gguf, mmproj\.gguf"):
         names(folder)
     assert names(folder, other)[1] == other.name
     generator(folder / "other.gguf")

@@ -57,9 +57,7 @@ def question(tmp_path: Path) -> Path:
     return path
 
 
-def test_the_answer_is_shown_with_who_served_it(
-    atoll: "Atoll", gateway: type[Gateway], question: Path
-) -> None:
+def test_the_answer_is_shown_with_who_served_it(atoll: "Atoll", gateway: type[Gateway], question: Path) -> None:
     found = atoll("infer", "magika", "--input", question)
     assert (found.code, found.err) == (0, "")
     first, last = found.out.splitlines()
@@ -69,9 +67,7 @@ def test_the_answer_is_shown_with_who_served_it(
     assert gateway.seen == [("/v2/models/magika/infer", None, question.read_bytes())]
 
 
-def test_version_and_label_travel_along(
-    atoll: "Atoll", gateway: type[Gateway], question: Path
-) -> None:
+def test_version_and_label_travel_along(atoll: "Atoll", gateway: type[Gateway], question: Path) -> None:
     found = atoll("infer", "magika:2", "--input", question, "--residency", "DE,FR", "--json")
     assert json.loads(found.out) == ANSWER
     assert gateway.seen[0][:2] == ("/v2/models/magika/versions/2/infer", "DE,FR")
@@ -79,13 +75,7 @@ def test_version_and_label_travel_along(
 
 @pytest.mark.parametrize(
     ("status", "hint"),
-    [
-        (400, ""),
-        (403, "atoll route explain"),
-        (404, "atoll model list"),
-        (503, "try again"),
-        (500, "log"),
-    ],
+    [(400, ""), (403, "atoll route explain"), (404, "atoll model list"), (503, "try again"), (500, "log")],
 )
 def test_an_error_of_the_gateway_keeps_its_words(
     atoll: "Atoll", gateway: type[Gateway], question: Path, status: int, hint: str
@@ -129,9 +119,7 @@ def test_who_lacks_a_token_is_told_what_helps(
     assert (f"try: {hint}" in found.err) if hint else ("try:" not in found.err)
 
 
-def test_an_answer_that_is_no_json_is_an_error(
-    atoll: "Atoll", gateway: type[Gateway], question: Path
-) -> None:
+def test_an_answer_that_is_no_json_is_an_error(atoll: "Atoll", gateway: type[Gateway], question: Path) -> None:
     gateway.body = b"<html>"
     assert atoll("infer", "magika", "--input", question).code == 1
 
@@ -168,13 +156,12 @@ def test_files_and_texts_are_sent_as_a_form_and_the_answer_is_printed(
     assert path == "/v2/models/reader/versions/2/ask"
     boundary = body.partition(b"\r\n")[0][2:].decode()
     assert read_multipart(body, f"multipart/form-data; boundary={boundary}") == [
-        FormField("image", b"\xff\xd8\r\n"), FormField("language", b"de=at")
-    ]  # fmt: skip
+        FormField("image", b"\xff\xd8\r\n"),
+        FormField("language", b"de=at"),
+    ]
 
 
-def test_several_answers_are_lines_and_an_error_is_one(
-    atoll: "Atoll", gateway: type[Gateway]
-) -> None:
+def test_several_answers_are_lines_and_an_error_is_one(atoll: "Atoll", gateway: type[Gateway]) -> None:
     gateway.kind = "text/event-stream"
     gateway.body = b'data: "a"\n\ndata: "b"\n\nevent: error\ndata: {"error":"ValueError"}\n\n'
     found = atoll("infer", "m", "n=2")

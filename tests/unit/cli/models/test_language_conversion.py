@@ -37,7 +37,7 @@ def test_a_converted_folder_gets_what_a_site_needs(tmp_path: Path) -> None:
         content = graph.content.read()
         assert (len(content), weights.content.read()) == (graph.bytes, b"weights")
     assert "the model is not compared" in said[0]
-    with pytest.raises(UsageError, match="has converted it already"), converted(folder, None, "int4"):  # fmt: skip
+    with pytest.raises(UsageError, match="has converted it already"), converted(folder, None, "int4"):
         pass
     notes = read_notes(content)
     assert notes["atoll.language.chat_template"] == TEMPLATE
@@ -45,17 +45,17 @@ def test_a_converted_folder_gets_what_a_site_needs(tmp_path: Path) -> None:
     assert (settings["eos"], settings["head_size"], settings["context"]) == ([0, END], SIZE, 1024)
     assert settings["special"]["eos_token"] == "<|end|>"
     assert settings["defaults"] == {}
-    recommended = {"eos_token_id": [7], "temperature": 0.6, "top_p": None, "top_k": 20, "min_p": 0.1, "do_sample": True}  # fmt: skip
+    recommended = {"eos_token_id": [7], "temperature": 0.6, "top_p": None, "top_k": 20, "min_p": 0.1, "do_sample": True}
     (folder / "generation_config.json").write_text(json.dumps(recommended))
     with converted(folder) as (graph, _):
         settings = json.loads(read_notes(graph.content.read())["atoll.language.settings"])
     assert settings["eos"] == [0, 7, END]
     assert settings["defaults"] == {"temperature": 0.6, "top_k": 20}
     (folder / "generation_config.json").write_text('{"temperature": "hot"}')
-    with pytest.raises(UsageError, match=r"generation_config\.json of the model is wrong; temp"), converted(folder):  # fmt: skip
+    with pytest.raises(UsageError, match=r"generation_config\.json of the model is wrong; temp"), converted(folder):
         pass
     (folder / "generation_config.json").write_text('{"eos_token_id": [7,')
-    with pytest.raises(UsageError, match=r"generation_config\.json cannot be read"), converted(folder):  # fmt: skip
+    with pytest.raises(UsageError, match=r"generation_config\.json cannot be read"), converted(folder):
         pass
     (folder / "generation_config.json").unlink()
     (folder / "tokenizer.json").unlink()
@@ -71,10 +71,10 @@ def test_a_converted_folder_gets_what_a_site_needs(tmp_path: Path) -> None:
         ({"sliding_window": 600, "model_type": "mistral"}, -1, 600, "has left out its sliding window"),
         ({"rope_scaling": {"long_factor": []}, "original_max_position_embeddings": 700}, -1, 700, "LongRoPE"),
     ],
-)  # fmt: skip
+)
 def test_texts_are_limited_to_what_the_builders_graph_answers_rightly(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], config: dict, window: int, context: int, told: str
-) -> None:  # fmt: skip
+) -> None:
     folder = language_folder(tmp_path / "small")
     (folder / "model.onnx").write_bytes(small_decoder(window=window))
     (folder / "config.json").write_text(json.dumps(config))
@@ -83,22 +83,24 @@ def test_texts_are_limited_to_what_the_builders_graph_answers_rightly(
     assert json.loads(notes["atoll.language.settings"])["context"] == context
     assert (BEYOND_WINDOW in notes) == (window > 0)
     said = capsys.readouterr().err
-    assert (f"take {context} of the model's 1024 tokens" in said, told in said) == (
-        bool(told),
-        True,
-    )
+    assert (f"take {context} of the model's 1024 tokens" in said, told in said) == (bool(told), True)
 
 
 def test_only_text_generators_are_converted(original: Path) -> None:
     assert is_language_model(original)
-    for name, is_translator in (("Gemma3ForConditionalGeneration", False), ("T5ForConditionalGeneration", True)):  # fmt: skip
-        (original / "config.json").write_text(json.dumps({"architectures": [name], "is_encoder_decoder": is_translator}))  # fmt: skip
+    for name, is_translator in (("Gemma3ForConditionalGeneration", False), ("T5ForConditionalGeneration", True)):
+        (original / "config.json").write_text(
+            json.dumps({"architectures": [name], "is_encoder_decoder": is_translator})
+        )
         assert is_language_model(original) != is_translator
     (original / "config.json").write_text('{"architectures": ["BertModel"]}')
     assert not is_language_model(original)
     assert not is_language_model(original / "config.json")
     (original / "small.gguf").write_bytes(b"GGUF")
-    with pytest.raises(UsageError, match=r"small\.gguf cannot be converted; it is cut off"), converted(original / "small.gguf"):  # fmt: skip
+    with (
+        pytest.raises(UsageError, match=r"small\.gguf cannot be converted; it is cut off"),
+        converted(original / "small.gguf"),
+    ):
         pass
 
 
@@ -110,10 +112,7 @@ def test_what_is_missing_and_why_a_model_cannot_be_converted_is_said(
         pass
     (original / "config.json").write_text('{"architectures": ["OlmoForCausalLM"]}')
     monkeypatch.setattr(language_conversion, "PACKAGES", ("json", "no_such_builder"))
-    with (
-        pytest.raises(UsageError, match="packages are missing: no_such_builder"),
-        converted(original),
-    ):
+    with pytest.raises(UsageError, match="packages are missing: no_such_builder"), converted(original):
         pass
     monkeypatch.setattr(language_conversion, "PACKAGES", ())
     monkeypatch.setattr(language_conversion, "BUILDER", "json.tool")  # ends with an error, too
@@ -133,7 +132,7 @@ def test_what_is_missing_and_why_a_model_cannot_be_converted_is_said(
         ("model.safetensors.index.json", b'{"weight_m', "cannot be read"),
         ("adapter_config.json", b"{}", "has an adapter.*merge it"),
     ],
-)  # fmt: skip
+)
 def test_an_unfinished_download_is_not_taken_for_another_architecture(
     original: Path, name: str, content: bytes, told: str
 ) -> None:

@@ -16,9 +16,7 @@ def test_a_model_is_loaded_and_unloaded(atoll: "Atoll", canned: "CannedSite") ->
     assert atoll("model", "load", "m:").code == 2
 
 
-def test_a_model_is_released_and_what_held_it_back_is_told(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_a_model_is_released_and_what_held_it_back_is_told(canned: "CannedSite", atoll: "Atoll") -> None:
     assert "it was refused: it crashed" in atoll("model", "release", "bad:1").out
     assert "nothing to release" in atoll("model", "release", "good:2").out
     assert json.loads(atoll("model", "release", "good:2", "--json").out)["state"] == "ready"

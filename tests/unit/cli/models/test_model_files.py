@@ -24,12 +24,7 @@ def folder(tmp_path: Path) -> Path:
     )
     folder = tmp_path / "model"
     folder.mkdir()
-    onnx.save_model(
-        helper.make_model(made),
-        folder / "m.onnx",
-        save_as_external_data=True,
-        location="m.onnx.data",
-    )
+    onnx.save_model(helper.make_model(made), folder / "m.onnx", save_as_external_data=True, location="m.onnx.data")
     return folder
 
 
@@ -72,10 +67,7 @@ def link(data: Path) -> None:
     [
         (Path.unlink, "there is no m.onnx.data beside it"),
         (shorten, "it has 4,095 bytes, and the weights end at byte 4,096"),
-        (
-            lambda data: data.write_text("version https://git-lfs.github.com/spec/v1"),
-            "git lfs pull",
-        ),
+        (lambda data: data.write_text("version https://git-lfs.github.com/spec/v1"), "git lfs pull"),
     ],
 )
 def test_a_second_file_that_is_missing_or_wrong_is_named(folder: Path, spoil, told: str) -> None:

@@ -9,18 +9,20 @@ if TYPE_CHECKING:
 
 def row(**changes: Any) -> dict[str, Any]:
     return {
-        "digest": "ab" * 32, "bytes": 3 << 20, "state": "whole", "standing": "wanted",
-        "names": ["model m:1, ready here"], "residency": ["DE"], "goes_in_s": None, **changes,
-    }  # fmt: skip
+        "digest": "ab" * 32,
+        "bytes": 3 << 20,
+        "state": "whole",
+        "standing": "wanted",
+        "names": ["model m:1, ready here"],
+        "residency": ["DE"],
+        "goes_in_s": None,
+        **changes,
+    }
 
 
-def test_the_list_says_what_is_kept_why_and_how_much_room_there_is(
-    atoll: "Atoll", canned: "CannedSite"
-) -> None:
+def test_the_list_says_what_is_kept_why_and_how_much_room_there_is(atoll: "Atoll", canned: "CannedSite") -> None:
     assert "No blobs here." in atoll("blobs", "list").out
-    nobodys = row(
-        digest="cd" * 32, standing="unnamed", state="partial", bytes=5, names=[], goes_in_s=3000
-    )
+    nobodys = row(digest="cd" * 32, standing="unnamed", state="partial", bytes=5, names=[], goes_in_s=3000)
     canned.blob_rows = [nobodys, row(names=[f"job j-{n}" for n in range(9)])]
     canned.blob_bytes_max = 10 << 20
     found = atoll("blobs", "list")
@@ -28,9 +30,7 @@ def test_the_list_says_what_is_kept_why_and_how_much_room_there_is(
     lines = [" ".join(line.split()) for line in found.out.splitlines()]
     assert any(line.startswith("abababababababab 3.0 MiB whole wanted job j-0;") for line in lines)
     assert any("and 5 more" in line for line in lines)
-    assert any(
-        "5 B partial unnamed nothing refers to it; deleted in 50 min" in line for line in lines
-    )
+    assert any("5 B partial unnamed nothing refers to it; deleted in 50 min" in line for line in lines)
     assert lines[-1].startswith("2 blobs take 3.0 MiB of 10.0 MiB; 5.0 GiB of the disk are free")
     assert json.loads(atoll("blobs", "list", "--json").out)["blobs"] == canned.blob_rows
 

@@ -35,21 +35,29 @@ def row(**changes: Any) -> dict[str, Any]:
         "gate": "",
     }
     return {
-        "model": "m", "version": "2", "previous": "1", "established": "1", "is_stopped": False,
+        "model": "m",
+        "version": "2",
+        "previous": "1",
+        "established": "1",
+        "is_stopped": False,
         "terms": {
-            "observe_s": 5.0, "error_rate_max": 0.01, "p99_ms_max": 50.0, "p99_ratio_max": 2.0,
-            "requests_min": 10, "is_paused": False, "accuracy_min": 0.9, "holdout": "digits",
+            "observe_s": 5.0,
+            "error_rate_max": 0.01,
+            "p99_ms_max": 50.0,
+            "p99_ratio_max": 2.0,
+            "requests_min": 10,
+            "is_paused": False,
+            "accuracy_min": 0.9,
+            "holdout": "digits",
         },
         "waves": [[site], [{**site, "name": "paris", "presence": "alive", "stage": "waiting", "p99_ms": 0}]],
         "here": {"stage": "trying", "reason": "", "waiting": "", "requests": 70, "errors": 0, "p99_ms": 17.0},
         **changes,
-    }  # fmt: skip
+    }
 
 
 @pytest.fixture
-def run(
-    atoll: "Atoll", canned: "CannedSite", founded: Path, admin_of: Callable[[Path], None]
-) -> Run:
+def run(atoll: "Atoll", canned: "CannedSite", founded: Path, admin_of: Callable[[Path], None]) -> Run:
     admin_of(founded)
     canned.known = [*VERSIONS, TRIED]
     canned.rollout_rows = [row()]
@@ -105,9 +113,7 @@ def test_resuming_keeps_the_attempt(run: Run, canned: "CannedSite") -> None:
     assert submitted(canned) == TRIED
 
 
-def test_a_failed_rollout_goes_on_only_if_it_is_to_begin_again(
-    run: Run, canned: "CannedSite"
-) -> None:
+def test_a_failed_rollout_goes_on_only_if_it_is_to_begin_again(run: Run, canned: "CannedSite") -> None:
     canned.rollout_rows = [row(is_stopped=True, here={"reason": "3 of 30 requests failed"})]
     refused = run("rollout", "resume", "m")
     assert refused.code == 1
@@ -151,9 +157,7 @@ def test_waves_for_the_version_that_serves_already_begin_nothing(
     assert submitted(canned).rollout == Rollout("", 0, (50.0,), observe_s=5.0)
 
 
-def test_a_rollback_is_at_once_whatever_waves_the_former_document_had(
-    run: Run, canned: "CannedSite"
-) -> None:
+def test_a_rollback_is_at_once_whatever_waves_the_former_document_had(run: Run, canned: "CannedSite") -> None:
     older = Deployment("m", "2", ("berlin",), rollout=TERMS)
     canned.known = [replace(older, version="3"), older]
     assert run("rollback", "deployment", "m").code == 0
@@ -212,18 +216,11 @@ def test_an_accuracy_without_a_hold_out_is_refused(run: Run, file: Callable[[str
     assert "only one of accuracy_min and holdout" in found.err
 
 
-def test_of_many_sites_the_stages_are_counted_and_late_ones_named(
-    capsys: pytest.CaptureFixture[str],
-) -> None:
+def test_of_many_sites_the_stages_are_counted_and_late_ones_named(capsys: pytest.CaptureFixture[str]) -> None:
     site = row()["waves"][0][0] | {"presence": "alive", "stage": "passed"}
     wave = [site | {"name": f"shop-{number}"} for number in range(101)]
     wave[7]["stage"] = "trying"
-    here = {
-        "stage": "waiting",
-        "reason": "",
-        "waiting": "it waits for shop-9",
-        "patience_left_s": 300,
-    }
+    here = {"stage": "waiting", "reason": "", "waiting": "it waits for shop-9", "patience_left_s": 300}
     print_progress({"waves": [wave], "late": ["shop-7"], "here": here}, (), lambda _: ())
     printed = capsys.readouterr().out
     assert "it waits for shop-9; slow sites count as late in 5 min" in printed

@@ -19,9 +19,7 @@ def test_cases_that_hold_end_with_0(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert "All 1 cases" in capsys.readouterr().out
 
 
-def test_a_case_that_does_not_hold_ends_with_1_and_its_rule(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_case_that_does_not_hold_ends_with_1_and_its_rule(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "c.toml"
     path.write_text(CASES.replace('site = "DE"', 'site = "US"'))
     assert run(path) == 1
@@ -31,9 +29,7 @@ def test_a_case_that_does_not_hold_ends_with_1_and_its_rule(
     assert (answer["wrong"], answer["cases"][0]["answer"]) == (1, "deny")
 
 
-def test_policies_of_a_catalog_file_hold_too(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_policies_of_a_catalog_file_hold_too(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     cases, policies = tmp_path / "c.toml", tmp_path / "p.toml"
     cases.write_text(CASES.replace('request = ["DE"]', 'name = "scan-hip"'))
     policies.write_text('[policy.scans]\nmodels = ["scan-*"]\nanswer_in = ["FR"]\n')

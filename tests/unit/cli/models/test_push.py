@@ -41,18 +41,23 @@ def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(model_push, "POLL_S", 0.0)
 
 
-def test_a_model_is_uploaded_signed_and_awaited_here_by_default(
-    canned: "CannedSite", push: Push
-) -> None:
+def test_a_model_is_uploaded_signed_and_awaited_here_by_default(canned: "CannedSite", push: Push) -> None:
     found = push("--residency", "DE,FR")
     assert (found.code, found.err) == (0, "")
     assert canned.blob == b"\x08\x09model"
     version, deployment = canned.bodies
     assert isinstance(version, ModelVersion)
     assert version == ModelVersion(
-        "magika", "1", version.manifest, 7, "onnx", ("DE", "FR"), "m.onnx",
-        published_ms=1_700_000_000_000, origin=b"\xab" * 32,
-    )  # fmt: skip
+        "magika",
+        "1",
+        version.manifest,
+        7,
+        "onnx",
+        ("DE", "FR"),
+        "m.onnx",
+        published_ms=1_700_000_000_000,
+        origin=b"\xab" * 32,
+    )
     assert ("check", "magika", "1", "") in canned.asked
     assert deployment == Deployment("magika", "1", ("berlin",))
     assert canned.stamps == [Stamp(1_700_000_000_000, 4), Stamp(1_700_000_000_000, 5)]
@@ -72,9 +77,7 @@ def test_a_new_kind_is_published_with_its_mark(
     assert "upstreams" not in found.out
 
 
-def test_everywhere_is_every_living_site_that_the_label_allows(
-    canned: "CannedSite", push: Push
-) -> None:
+def test_everywhere_is_every_living_site_that_the_label_allows(canned: "CannedSite", push: Push) -> None:
     found = push("--everywhere", "--json")
     assert found.code == 0
     assert canned.bodies[1] == Deployment("magika", "1", ())
@@ -121,9 +124,7 @@ def test_waiting_ends_and_says_where_it_is_not_ready(canned: "CannedSite", push:
     assert "berlin fetching" in found.err
 
 
-def test_waiting_is_optional_and_useless_for_sites_that_are_not_there(
-    canned: "CannedSite", push: Push
-) -> None:
+def test_waiting_is_optional_and_useless_for_sites_that_are_not_there(canned: "CannedSite", push: Push) -> None:
     canned.model_states = [("fetching", "")]
     assert push("--no-wait").code == 0
     assert push("--sites", "later").code == 0
@@ -136,9 +137,7 @@ def test_what_the_site_does_not_take_is_an_error(canned: "CannedSite", push: Pus
     assert "why: a newer document is here" in found.err
 
 
-def test_a_signature_of_another_admin_is_refused_by_the_site(
-    canned: "CannedSite", push: Push
-) -> None:
+def test_a_signature_of_another_admin_is_refused_by_the_site(canned: "CannedSite", push: Push) -> None:
     canned.admin_keys.clear()
     found = push()
     assert found.code == 1
@@ -154,9 +153,7 @@ def known(canned: "CannedSite", content: bytes = b"\x08\x09model", **more: objec
     return version
 
 
-def test_a_version_keeps_its_bytes_and_the_next_free_one_is_named(
-    canned: "CannedSite", push: Push
-) -> None:
+def test_a_version_keeps_its_bytes_and_the_next_free_one_is_named(canned: "CannedSite", push: Push) -> None:
     known(canned, b"other bytes")
     found = push()
     assert found.code == 1
@@ -165,9 +162,7 @@ def test_a_version_keeps_its_bytes_and_the_next_free_one_is_named(
     assert (canned.bodies, canned.blob) == ([], b"")
 
 
-def test_the_same_bytes_from_another_site_only_name_that_site(
-    canned: "CannedSite", push: Push
-) -> None:
+def test_the_same_bytes_from_another_site_only_name_that_site(canned: "CannedSite", push: Push) -> None:
     known(canned, origin=b"\xcd" * 32)
     former = canned.known[0]
     canned.known.append(Deployment("magika", "1", ("berlin",)))
@@ -184,9 +179,7 @@ def test_the_same_bytes_again_change_nothing_and_say_so(canned: "CannedSite", pu
     assert canned.bodies == []
 
 
-def test_a_new_version_is_placed_and_labelled_as_the_one_before(
-    canned: "CannedSite", push: Push
-) -> None:
+def test_a_new_version_is_placed_and_labelled_as_the_one_before(canned: "CannedSite", push: Push) -> None:
     known(canned, golden='{"inputs": [], "outputs": []}')
     former = Deployment("magika", "1", (), ("edge",), replicas=3, memory_bytes_min=5)
     canned.known.append(former)
@@ -231,9 +224,7 @@ def test_a_language_model_keeps_the_golden_question_that_older_sites_cannot_answ
     assert push("--version", "3", "--no-wait").code == 1
 
 
-def test_sites_that_would_lose_the_model_are_named_and_want_a_yes(
-    canned: "CannedSite", push: Push
-) -> None:
+def test_sites_that_would_lose_the_model_are_named_and_want_a_yes(canned: "CannedSite", push: Push) -> None:
     canned.losing = ["paris", "rome"]
     found = push("--sites", "berlin")
     assert found.code == 1
@@ -252,9 +243,7 @@ def test_a_model_that_fails_its_trial_is_not_published(canned: "CannedSite", pus
     assert push("--no-check").code == 0
 
 
-def test_a_file_of_another_kind_is_named_before_it_is_sent(
-    canned: "CannedSite", push: Push, tmp_path: Path
-) -> None:
+def test_a_file_of_another_kind_is_named_before_it_is_sent(canned: "CannedSite", push: Push, tmp_path: Path) -> None:
     (tmp_path / "m.onnx").write_text("version https://git-lfs.github.com/spec/v1\n")
     found = push()
     assert "Git LFS pointer" in found.err
@@ -294,9 +283,14 @@ def too_large(path: Path) -> None:
     ],
 )
 def test_what_is_no_model_is_told_before_anything_is_sent(
-    canned: "CannedSite", atoll: "Atoll", founded: Path, tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch, make: Callable[[Path], None], told: str,
-) -> None:  # fmt: skip
+    canned: "CannedSite",
+    atoll: "Atoll",
+    founded: Path,
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    make: Callable[[Path], None],
+    told: str,
+) -> None:
     monkeypatch.chdir(tmp_path)  # a socket's path is short
     make(Path("x.onnx"))
     words = ("--name", "a", "--version", "1", "--config", founded)
@@ -324,9 +318,7 @@ def test_a_file_that_becomes_another_kind_meanwhile_is_refused(
     assert canned.blob == b""
 
 
-def test_a_site_where_the_model_is_unloaded_is_told_at_once(
-    canned: "CannedSite", push: Push
-) -> None:
+def test_a_site_where_the_model_is_unloaded_is_told_at_once(canned: "CannedSite", push: Push) -> None:
     canned.model_states = [("unloaded", "unloaded by the operator at 2026-01-01 00:00:00 UTC")]
     found = push()
     assert found.code == 1
@@ -337,14 +329,19 @@ def test_a_site_where_the_model_is_unloaded_is_told_at_once(
 
 @pytest.mark.parametrize(
     ("state", "sites", "is_told"),
-    [("unloaded", ["paris"], False), ("refused", ["paris"], False), ("loading", ["paris"], False), ("unloaded", [], True)],
-)  # fmt: skip
+    [
+        ("unloaded", ["paris"], False),
+        ("refused", ["paris"], False),
+        ("loading", ["paris"], False),
+        ("unloaded", [], True),
+    ],
+)
 def test_a_push_depends_only_on_the_sites_that_it_is_for(
     canned: "CannedSite", push: Push, monkeypatch: pytest.MonkeyPatch, state: str, sites: list[str], *, is_told: bool
-) -> None:  # fmt: skip
+) -> None:
     canned.model_states, rows = [(state, "the operator did it")], canned.models
     paris = {"name": "paris", "state": "ready", "reason": "", "service_us": 10}
-    monkeypatch.setattr(canned, "models", lambda _: [{**row, "sites": [*row["sites"], paris]} for row in rows()])  # fmt: skip
+    monkeypatch.setattr(canned, "models", lambda _: [{**row, "sites": [*row["sites"], paris]} for row in rows()])
     plan = {"magika": {"expected": sites or ["berlin", "paris"]}}
     monkeypatch.setattr(model_push, "confirm_losses", lambda *_: plan)
     found = push(*(["--sites", *sites] if sites else ["--everywhere"]), "--timeout", "1s", "--json")
@@ -355,7 +352,7 @@ def test_a_push_depends_only_on_the_sites_that_it_is_for(
 @pytest.mark.parametrize("flags", [(), ("--json",), ("--no-check",)])
 def test_the_comparison_with_the_original_is_shown_beside_json_and_can_be_left_out(
     canned: "CannedSite", atoll: "Atoll", push: Push, founded: Path, tmp_path: Path, flags: tuple[str, ...]
-) -> None:  # fmt: skip
+) -> None:
     del push  # it has made this machine an admin
     folder = encoder_folder(tmp_path / "small")
     found = atoll("model", "push", folder, "--name", "small", "--config", founded, *flags)

@@ -19,9 +19,7 @@ VERSION = ModelVersion("m", "1", Digest(bytes(32)), 1, "onnx", ("DE",), "m.onnx"
 
 
 @pytest.fixture
-def run(
-    atoll: "Atoll", canned: "CannedSite", founded: Path, admin_of: Callable[[Path], None]
-) -> Run:
+def run(atoll: "Atoll", canned: "CannedSite", founded: Path, admin_of: Callable[[Path], None]) -> Run:
     admin_of(founded)
     canned.known = [VERSION]
     return lambda *words: atoll(*words, "--config", founded)
@@ -48,9 +46,7 @@ def test_a_version_is_retired_with_an_admins_key(run: Run, canned: "CannedSite")
         ),
     ],
 )
-def test_what_is_deployed_is_not_retired(
-    run: Run, canned: "CannedSite", deployment: Deployment, said: str
-) -> None:
+def test_what_is_deployed_is_not_retired(run: Run, canned: "CannedSite", deployment: Deployment, said: str) -> None:
     canned.known = [VERSION, deployment]
     found = run("model", "retire", "m:1")
     assert found.code == 1
@@ -76,9 +72,7 @@ def test_a_version_that_a_job_has_made_can_be_retired_if_it_is_not_the_one_that_
     assert "m:1 is the default version of m" in found.err
 
 
-def test_a_deployment_of_a_retired_version_is_refused(
-    run: Run, canned: "CannedSite", tmp_path: Path
-) -> None:
+def test_a_deployment_of_a_retired_version_is_refused(run: Run, canned: "CannedSite", tmp_path: Path) -> None:
     canned.known = [replace(VERSION, is_retired=True)]
     file = tmp_path / "catalog.toml"
     file.write_text('[deployment.m]\nversion = "1"\n')

@@ -22,9 +22,7 @@ def test_a_route_names_every_candidate_and_what_removed_it(atoll: "Atoll") -> No
 
 
 def test_scripts_get_the_explanation_as_json(canned: "CannedSite", atoll: "Atoll") -> None:
-    assert json.loads(atoll("route", "explain", "m:1", "--json").out) == canned.explain(
-        "m:1", [], "local"
-    )
+    assert json.loads(atoll("route", "explain", "m:1", "--json").out) == canned.explain("m:1", [], "local")
 
 
 def test_for_a_text_the_lengths_and_who_knows_its_beginning_are_shown(

@@ -18,15 +18,10 @@ BODY = BODIES.pack(Deployment("m", "1", ()))
 
 
 @pytest.mark.parametrize(
-    ("ahead_s", "told"),
-    [(0.0, ""), (59.0, ""), (61.0, "61 s ahead of those of 2 members"), (-90.0, "90 s behind")],
+    ("ahead_s", "told"), [(0.0, ""), (59.0, ""), (61.0, "61 s ahead of those of 2 members"), (-90.0, "90 s behind")]
 )
 def test_whoever_signs_is_told_that_the_clock_is_wrong_before_it_matters(
-    canned: "CannedSite",
-    socket_path: Path,
-    capsys: pytest.CaptureFixture[str],
-    ahead_s: float,
-    told: str,
+    canned: "CannedSite", socket_path: Path, capsys: pytest.CaptureFixture[str], ahead_s: float, told: str
 ) -> None:
     signer = Ed25519PrivateKey.generate()
     canned.admin_keys[key_id(signer.public_key())] = signer.public_key()

@@ -12,15 +12,7 @@ import pytest
 
 from agent.cli.shared.client import AdminClient
 from agent.daemon.api import http_server
-from agent.foundation.errors import (
-    Busy,
-    Malformed,
-    NotFound,
-    OutcomeUnknown,
-    Refused,
-    Unreachable,
-    UsageError,
-)
+from agent.foundation.errors import Busy, Malformed, NotFound, OutcomeUnknown, Refused, Unreachable, UsageError
 
 if TYPE_CHECKING:
     from conftest import CannedSite
@@ -66,9 +58,7 @@ def test_a_leftover_socket_is_told_from_a_missing_one(tmp_path: Path) -> None:
         AdminClient(path).get("/1/status")
 
 
-@pytest.mark.parametrize(
-    "reply", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n{", b"SSH-2.0-x\r\n"]
-)
+@pytest.mark.parametrize("reply", [b"", b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n{", b"SSH-2.0-x\r\n"])
 def test_a_read_that_breaks_off_can_be_tried_again(tmp_path: Path, reply: bytes) -> None:
     path = tmp_path / "a.sock"
     with answering(path, reply), pytest.raises(Unreachable):

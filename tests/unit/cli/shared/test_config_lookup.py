@@ -41,9 +41,7 @@ def test_settings_given_must_be_there_and_right(tmp_path: Path) -> None:
         config_lookup.admin_client(asked(config))
 
 
-def test_without_settings_the_packaged_socket_is_tried(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_without_settings_the_packaged_socket_is_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     socket = tmp_path / "agent.sock"
     monkeypatch.setattr(config_lookup, "DEFAULT_CONFIG", tmp_path / "none.toml")
     monkeypatch.setattr(config_lookup, "DEFAULT_SOCKET", socket)

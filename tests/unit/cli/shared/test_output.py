@@ -16,10 +16,7 @@ from agent.cli.shared.output import abridged, clean, print_table, size, span, ut
         (True, "yes"),
         (0, "0"),
         ("Zürich", "Zürich"),
-        (
-            "a\x1b[31m\r\n\x07b",
-            "a\N{REPLACEMENT CHARACTER}[31m" + "\N{REPLACEMENT CHARACTER}" * 3 + "b",
-        ),
+        ("a\x1b[31m\r\n\x07b", "a\N{REPLACEMENT CHARACTER}[31m" + "\N{REPLACEMENT CHARACTER}" * 3 + "b"),
         ("\u202egnp.exe", "\N{REPLACEMENT CHARACTER}gnp.exe"),
     ],
 )
@@ -28,14 +25,7 @@ def test_whatever_it_is_it_is_one_printable_line(value: object, shown: str) -> N
 
 
 @pytest.mark.parametrize(
-    ("count", "shown"),
-    [
-        (0, "0 B"),
-        (1023, "1023 B"),
-        (1024, "1.0 KiB"),
-        (3 << 20, "3.0 MiB"),
-        (5 << 40, "5120.0 GiB"),
-    ],
+    ("count", "shown"), [(0, "0 B"), (1023, "1023 B"), (1024, "1.0 KiB"), (3 << 20, "3.0 MiB"), (5 << 40, "5120.0 GiB")]
 )
 def test_sizes_have_their_unit(count: int, shown: str) -> None:
     assert size(count) == shown

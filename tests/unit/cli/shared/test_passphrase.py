@@ -11,9 +11,7 @@ from agent.foundation.errors import UsageError
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_a_new_one_is_the_first_line_of_its_file_without_blanks(
-    encoding: str, tmp_path: Path
-) -> None:
+def test_a_new_one_is_the_first_line_of_its_file_without_blanks(encoding: str, tmp_path: Path) -> None:
     path = tmp_path / "pass"
     path.write_bytes("pässwörter \r\nsecond line\n".encode(encoding))
     assert new_passphrase(path) == "pässwörter"
@@ -25,9 +23,7 @@ def test_a_known_one_keeps_the_blanks_that_may_have_locked_its_key(tmp_path: Pat
     assert known_passphrase(path) == " pass words "
 
 
-@pytest.mark.parametrize(
-    "content", [b"short      \n", b"", b"p\xe4ssw\xf6rter\n", b"\x1b[32mgreen words\n"]
-)
+@pytest.mark.parametrize("content", [b"short      \n", b"", b"p\xe4ssw\xf6rter\n", b"\x1b[32mgreen words\n"])
 def test_a_weak_or_unreadable_passphrase_is_told(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "pass"
     path.write_bytes(content)
@@ -48,9 +44,7 @@ def test_on_a_terminal_a_new_one_is_asked_for_twice(monkeypatch: pytest.MonkeyPa
 
 def test_what_a_terminal_sends_in_another_encoding_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys.stdin, "isatty", lambda: True, raising=False)
-    monkeypatch.setattr(
-        getpass, "getpass", lambda _: b"l\xf6ng enough".decode("utf-8", "surrogateescape")
-    )
+    monkeypatch.setattr(getpass, "getpass", lambda _: b"l\xf6ng enough".decode("utf-8", "surrogateescape"))
     with pytest.raises(UsageError, match="cannot be read"):
         known_passphrase(None)
 

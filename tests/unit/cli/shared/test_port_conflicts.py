@@ -9,24 +9,30 @@ from agent.config.settings import ListenPart, NetworkPart, SiteSettings
 
 def settings(**more: object) -> SiteSettings:
     listen = ListenPart(
-        http_host="127.0.62.1", mesh_host="127.0.62.1", http_port=18_100, grpc_port=0,
-        metrics_port=0, mesh_port=18_101, data_port=18_102,
-    )  # fmt: skip
+        http_host="127.0.62.1",
+        mesh_host="127.0.62.1",
+        http_port=18_100,
+        grpc_port=0,
+        metrics_port=0,
+        mesh_port=18_101,
+        data_port=18_102,
+    )
     return SiteSettings(listen=replace(listen, **more))
 
 
 def test_every_socket_is_listed_once() -> None:
     assert list(map(str, port_conflicts.listened(settings()))) == [
-        "127.0.62.1:18100", "127.0.62.1:18101", "127.0.62.1:18101/udp", "127.0.62.1:18102",
-    ]  # fmt: skip
+        "127.0.62.1:18100",
+        "127.0.62.1:18101",
+        "127.0.62.1:18101/udp",
+        "127.0.62.1:18102",
+    ]
 
 
 def test_a_port_that_is_held_is_named_with_its_purpose() -> None:
     assert port_conflicts.troubles(settings()) == []
     with socket.create_server(("127.0.62.1", 18_102)):
-        assert port_conflicts.troubles(settings()) == [
-            "mesh data 127.0.62.1:18102: Address already in use"
-        ]
+        assert port_conflicts.troubles(settings()) == ["mesh data 127.0.62.1:18102: Address already in use"]
 
 
 def test_an_address_that_this_machine_lacks_is_a_trouble() -> None:

@@ -7,12 +7,8 @@ import pytest
 from agent.cli.shared import removal_warnings
 
 
-@pytest.mark.parametrize(
-    ("is_terminal", "yes", "pauses"), [(True, False, 1), (True, True, 0), (False, False, 0)]
-)
-def test_warnings_pause_only_at_a_terminal_and_read_nothing(
-    monkeypatch, capsys, is_terminal, yes, pauses
-) -> None:
+@pytest.mark.parametrize(("is_terminal", "yes", "pauses"), [(True, False, 1), (True, True, 0), (False, False, 0)])
+def test_warnings_pause_only_at_a_terminal_and_read_nothing(monkeypatch, capsys, is_terminal, yes, pauses) -> None:
     slept = []
     monkeypatch.setattr("sys.stdin", Namespace(isatty=lambda: is_terminal))
     monkeypatch.setattr(removal_warnings, "time", Namespace(sleep=slept.append))

@@ -30,8 +30,7 @@ def test_root_gives_all_to_the_owner_of_the_state_folder_and_nothing_else(tmp_pa
     os.chown(folder, 12_345, 12_346)
     adopt(made)
     owners = {
-        path.relative_to(folder).as_posix(): (path.stat().st_uid, path.stat().st_gid)
-        for path in folder.rglob("*")
+        path.relative_to(folder).as_posix(): (path.stat().st_uid, path.stat().st_gid) for path in folder.rglob("*")
     }
     assert owners.pop("unrelated") == (0, os.getegid())
     assert set(owners.values()) == {(12_345, 12_346)}
@@ -64,9 +63,7 @@ def test_a_key_that_root_writes_beside_the_agents_is_the_agents(tmp_path: Path) 
     assert (found.st_uid, found.st_gid) == (12_345, 12_346)
 
 
-def test_the_packaged_settings_mean_the_packaged_user(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_packaged_settings_mean_the_packaged_user(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     made = settings(tmp_path / "state")
     root = SimpleNamespace(st_uid=0, st_gid=0)
     monkeypatch.setattr(Path, "stat", lambda *_, **__: root)

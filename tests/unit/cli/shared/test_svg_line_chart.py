@@ -19,9 +19,7 @@ def words(root: ET.Element) -> list[str]:
 
 def test_every_round_is_a_point_between_round_numbers() -> None:
     points = [(float(n), n / 10) for n in range(1, 7)]
-    root = drawn(
-        Chart("digits", "round", "accuracy", points, [(6.0, 0.6, "best")], (0.1, "chance"))
-    )
+    root = drawn(Chart("digits", "round", "accuracy", points, [(6.0, 0.6, "best")], (0.1, "chance")))
     assert len(list(root.iter(f"{SVG}circle"))) == 7
     found = words(root)
     assert found[:1] == ["digits"]

@@ -11,9 +11,7 @@ from agent.cli.shared.text_files import open_text, read_line
 from agent.foundation.errors import UsageError
 
 
-@pytest.mark.parametrize(
-    "encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"]
-)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 def test_a_line_is_taken_while_its_pipe_stays_open(encoding: str) -> None:
     read, write = os.pipe()
     try:
@@ -32,17 +30,10 @@ def test_a_line_that_never_ends_is_refused() -> None:
 
 def test_a_pipe_is_read_from_its_beginning() -> None:
     """``atoll audit verify <(gunzip -c log.gz)`` gives such a pipe."""
-    code = (
-        "import sys; from pathlib import Path; from agent.cli.shared.text_files import open_text; "
-    )
+    code = "import sys; from pathlib import Path; from agent.cli.shared.text_files import open_text; "
     code += "print(len(open_text(Path('/dev/stdin')).read()))"
     text = "\ufeff" + "entry\r\n" * 5000
-    done = subprocess.run(
-        [sys.executable, "-c", code],
-        input=text.encode("utf-16-le"),
-        capture_output=True,
-        check=True,
-    )
+    done = subprocess.run([sys.executable, "-c", code], input=text.encode("utf-16-le"), capture_output=True, check=True)
     assert done.stdout == b"30000\n"
 
 

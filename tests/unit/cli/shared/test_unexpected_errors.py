@@ -15,8 +15,7 @@ def test_an_error_of_ours_stays_as_it_is() -> None:
 
 
 @pytest.mark.parametrize(
-    ("number", "mend"),
-    [(errno.EACCES, "sudo"), (errno.EROFS, "mount"), (errno.ENOSPC, "free"), (errno.EIO, "disk")],
+    ("number", "mend"), [(errno.EACCES, "sudo"), (errno.EROFS, "mount"), (errno.ENOSPC, "free"), (errno.EIO, "disk")]
 )
 def test_what_the_system_refuses_names_the_file_and_a_remedy(number: int, mend: str) -> None:
     found = explained(OSError(number, os.strerror(number), "/srv/x"))

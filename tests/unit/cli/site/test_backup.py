@@ -14,11 +14,7 @@ import pytest
 
 from agent.cli.site import backup, backup_file
 from agent.config.read import load
-from agent.daemon.core.startup_state_loading import (
-    BOOT_EPOCH_JUMP,
-    barred_because,
-    raise_boot_epoch,
-)
+from agent.daemon.core.startup_state_loading import BOOT_EPOCH_JUMP, barred_because, raise_boot_epoch
 from agent.drivers.database.store import Store
 from agent.drivers.database.store_downgrade import copy_for
 from agent.drivers.system import age_encryption, keystore
@@ -113,11 +109,7 @@ def test_a_site_comes_back_on_a_new_machine_and_is_safe_there(
     again = bare("restore", file, "--config", founded, *secret, "--replace", "--json")
     former = Path(json.loads(again.out)["former"])
     assert {path.name for path in former.iterdir()} >= {"identity", "atoll.db"}
-    assert sorted(path.name for path in old.state_dir.iterdir()) == [
-        "atoll.db",
-        "identity",
-        former.name,
-    ]
+    assert sorted(path.name for path in old.state_dir.iterdir()) == ["atoll.db", "identity", former.name]
 
 
 def test_a_site_that_never_ran_comes_back_with_the_settings_that_are_there(
@@ -130,17 +122,13 @@ def test_a_site_that_never_ran_comes_back_with_the_settings_that_are_there(
     config.write_text(f'[site]\nstate_dir = "{tmp_path / "new"}"\n')
     done = bare("restore", file, "--config", config, *secret)
     assert done.code == 0, done.err
-    assert (
-        keystore.load(tmp_path / "new/identity").site
-        == keystore.load(load(founded).identity_dir).site
-    )
+    assert keystore.load(tmp_path / "new/identity").site == keystore.load(load(founded).identity_dir).site
     assert (tmp_path / "new.toml.restored").read_text() == founded.read_text()
 
 
 def test_what_cannot_be_restored_is_named_and_leaves_nothing(
-    founded: Path, bare: "Atoll", tmp_path: Path, secret: tuple[object, ...],
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
+    founded: Path, bare: "Atoll", tmp_path: Path, secret: tuple[object, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
     write(founded, [])
     file, config = tmp_path / "site.backup", tmp_path / "new.toml"
     config.write_text(f'[site]\nstate_dir = "{tmp_path / "new"}"\n')
@@ -164,9 +152,8 @@ def test_what_cannot_be_restored_is_named_and_leaves_nothing(
 
 
 def test_a_backup_does_not_stay_if_an_agent_was_started_meanwhile(
-    founded: Path, bare: "Atoll", tmp_path: Path, secret: tuple[object, ...],
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:  # fmt: skip
+    founded: Path, bare: "Atoll", tmp_path: Path, secret: tuple[object, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
     write(founded, [])
     monkeypatch.setattr(backup, "_check", lambda *_: os.utime(load(founded).store_path, (1, 1)))
     made = bare("backup", tmp_path / "site.backup", "--config", founded, *secret)

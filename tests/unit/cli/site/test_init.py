@@ -22,12 +22,7 @@ def test_founding_writes_keys_and_settings_that_load(founded: Path) -> None:
     assert settings.state_dir == founded.parent / "state"
     keys = keystore.load(settings.identity_dir)
     claims = keys.identity.claims
-    assert (claims.name, claims.region, claims.tier, claims.jurisdiction) == (
-        "berlin",
-        "eu-central",
-        "core",
-        "DE",
-    )
+    assert (claims.name, claims.region, claims.tier, claims.jurisdiction) == ("berlin", "eu-central", "core", "DE")
     assert keys.issuer is not None
     assert keys.admin is not None
     assert keys.identity.not_before < datetime.now(UTC) < keys.identity.not_after
@@ -42,9 +37,7 @@ def test_the_root_key_opens_with_the_passphrase_of_the_file(founded: Path) -> No
     assert root.certificate == keystore.load(load(founded).identity_dir).root
 
 
-def test_founding_twice_is_refused_and_changes_nothing(
-    bare: "Atoll", founded: Path, tmp_path: Path
-) -> None:
+def test_founding_twice_is_refused_and_changes_nothing(bare: "Atoll", founded: Path, tmp_path: Path) -> None:
     (tmp_path / "pass").write_text("another one\n")
     before = (founded.read_bytes(), (load(founded).identity_dir / "site.key").read_bytes())
     found = bare("init", "--config", founded, *CLAIMS, "--passphrase-file", tmp_path / "pass")
@@ -105,8 +98,6 @@ def test_codes_are_taken_in_any_case_and_other_words_are_not(bare: "Atoll", tmp_
 def test_the_first_site_must_fit_the_vocabulary(bare: "Atoll", tmp_path: Path) -> None:
     (tmp_path / "pass").write_text("long enough\n")
     words = ("--config", tmp_path / "c.toml", "--state-dir", tmp_path / "s")
-    found = bare(
-        "init", *words, *CLAIMS, "--passphrase-file", tmp_path / "pass", "--jurisdictions", "DE"
-    )
+    found = bare("init", *words, *CLAIMS, "--passphrase-file", tmp_path / "pass", "--jurisdictions", "DE")
     assert found.code == 1
     assert not (tmp_path / "s").exists()

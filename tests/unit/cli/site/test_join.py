@@ -74,9 +74,7 @@ class Issuer:
         self.answers = 1_000_000
         """How many requests are answered before it fails to."""
 
-    def token(
-        self, name: str = "paris", *, seeds: tuple[tuple[str, int], ...] | None = None
-    ) -> str:
+    def token(self, name: str = "paris", *, seeds: tuple[tuple[str, int], ...] | None = None) -> str:
         text, self.row = create_token(
             cluster=self.keys.cluster,
             issuer=self.keys.site,
@@ -161,9 +159,7 @@ def test_a_token_makes_a_machine_a_site(
         try:
             return await store.read(
                 lambda database: next(
-                    str(row["value"])
-                    for row in database["meta"].rows
-                    if row["key"] == joining.SEEDS_KEY
+                    str(row["value"]) for row in database["meta"].rows if row["key"] == joining.SEEDS_KEY
                 )
             )
         finally:
@@ -172,9 +168,7 @@ def test_a_token_makes_a_machine_a_site(
     assert loop_thread.run(kept()) == f"127.0.0.1:{listening.port} 10.1.2.3:7411"
 
 
-def test_scripts_learn_who_they_became(
-    listening: Issuer, join: Join, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_scripts_learn_who_they_became(listening: Issuer, join: Join, monkeypatch: pytest.MonkeyPatch) -> None:
     token = listening.token()
     piped = io.TextIOWrapper(io.BytesIO(f"{token}\r\n".encode("utf-16")))  # as PowerShell saves it
     monkeypatch.setattr(sys, "stdin", piped)
@@ -183,9 +177,7 @@ def test_scripts_learn_who_they_became(
     assert answer["cluster"] == listening.keys.cluster.hex()
 
 
-def test_a_used_token_is_refused_with_the_issuers_words(
-    listening: Issuer, join: Join, tmp_path: Path
-) -> None:
+def test_a_used_token_is_refused_with_the_issuers_words(listening: Issuer, join: Join, tmp_path: Path) -> None:
     token = listening.token()
     assert join(token).code == 0
     (tmp_path / "atoll.toml").unlink()
@@ -207,15 +199,10 @@ def test_a_join_whose_answer_was_lost_succeeds_when_repeated(listening: Issuer, 
     assert listening.requests == 2
 
 
-def test_a_place_that_cannot_be_written_costs_no_token(
-    listening: Issuer, join: Join, tmp_path: Path
-) -> None:
+def test_a_place_that_cannot_be_written_costs_no_token(listening: Issuer, join: Join, tmp_path: Path) -> None:
     token = listening.token()
     (tmp_path / "file").touch()
-    for words in (
-        ("--config", tmp_path / "file" / "atoll.toml"),
-        ("--state-dir", tmp_path / "file" / "state"),
-    ):
+    for words in (("--config", tmp_path / "file" / "atoll.toml"), ("--state-dir", tmp_path / "file" / "state")):
         found = join(token, *words)
         assert (found.code, "Not a directory" in found.err) == (1, True)
     assert listening.requests == 0
@@ -238,9 +225,7 @@ def test_a_join_that_fails_after_the_answer_goes_on_when_repeated(
     assert join(token).code == 0
 
 
-def test_an_issuer_that_is_away_leaves_no_half_site(
-    issuer: Issuer, join: Join, tmp_path: Path
-) -> None:
+def test_an_issuer_that_is_away_leaves_no_half_site(issuer: Issuer, join: Join, tmp_path: Path) -> None:
     assert join(issuer.token()).code == 1
     assert list(tmp_path.iterdir()) == []
 
@@ -250,9 +235,7 @@ def test_a_seed_that_is_down_is_passed_over(listening: Issuer, join: Join) -> No
     assert join(token).code == 0
 
 
-def test_when_no_seed_answers_each_is_named_with_its_reason(
-    issuer: Issuer, join: Join, tmp_path: Path
-) -> None:
+def test_when_no_seed_answers_each_is_named_with_its_reason(issuer: Issuer, join: Join, tmp_path: Path) -> None:
     ports = free_port(), free_port()
     found = join(issuer.token(seeds=tuple(("127.0.0.1", port) for port in ports)))
     assert found.code == 1
@@ -303,9 +286,7 @@ def test_a_seed_that_shows_another_sites_chain_gets_no_request(
     assert between.requests == 0
 
 
-def test_a_seed_of_another_cluster_gets_no_request(
-    listening: Issuer, join: Join, tmp_path: Path
-) -> None:
+def test_a_seed_of_another_cluster_gets_no_request(listening: Issuer, join: Join, tmp_path: Path) -> None:
     other = keystore.found_cluster(
         tmp_path / "other",
         name="other",
@@ -396,9 +377,7 @@ def admitted(
         return error, looks
 
 
-def test_the_network_is_asked_only_when_the_tokens_addresses_are_dead(
-    listening: Issuer, tmp_path: Path
-) -> None:
+def test_the_network_is_asked_only_when_the_tokens_addresses_are_dead(listening: Issuer, tmp_path: Path) -> None:
     here, dead = ("127.0.0.1", listening.port), ("127.0.0.1", free_port())
     admission, looks = admitted(listening, tmp_path / "one", (here,), (dead,))
     assert isinstance(admission, joining.IssuedCredentials)
@@ -413,9 +392,15 @@ def test_false_announcements_cost_a_little_time_and_nothing_else(
 ) -> None:
     """Another cluster's site and a dead port announce themselves as the issuer."""
     false = keystore.found_cluster(
-        tmp_path / "false", name="false", region="r", tier="edge", jurisdiction="DE", roles=(),
-        passphrase="long enough", now=NOW,
-    )  # fmt: skip
+        tmp_path / "false",
+        name="false",
+        region="r",
+        tier="edge",
+        jurisdiction="DE",
+        roles=(),
+        passphrase="long enough",
+        now=NOW,
+    )
     liar = Issuer(false.keys)
     server = loop_thread.run(liar.start())
     dead, here = ("127.0.0.1", free_port()), ("127.0.0.1", listening.port)
@@ -448,9 +433,7 @@ def test_a_machine_joins_with_the_token_that_was_left_for_it(
 ) -> None:
     file = tmp_path / "join.token"
     monkeypatch.setattr(joining, "TOKEN_FILE", file)
-    monkeypatch.setattr(
-        joining, "prepared_token", lambda: file.read_text() if file.exists() else ""
-    )
+    monkeypatch.setattr(joining, "prepared_token", lambda: file.read_text() if file.exists() else "")
 
     def run(name: str) -> "Outcome":
         place = ("--config", tmp_path / f"{name}.toml", "--state-dir", tmp_path / name)
@@ -478,34 +461,24 @@ def test_a_machine_joins_with_the_token_that_was_left_for_it(
 
 
 # --- seeds and announced addresses ---------------------------------------------------------------
-def test_the_seeds_of_the_settings_are_tried_and_the_one_that_worked_comes_first(
-    listening, join, tmp_path
-):
+def test_the_seeds_of_the_settings_are_tried_and_the_one_that_worked_comes_first(listening, join, tmp_path):
     dead = free_port()
     (tmp_path / "atoll.toml").write_text(
         f'[site]\nstate_dir = "{tmp_path}/state"\n[discovery]\nseeds = ["localhost:{listening.port}"]\n'
     )
     answer = json.loads(join(listening.token(seeds=(("127.0.0.1", dead),)), "--json").out)
-    assert answer["seeds"] == [f"localhost:{listening.port}"], (
-        "and no private address, after a name"
-    )
+    assert answer["seeds"] == [f"localhost:{listening.port}"], "and no private address, after a name"
 
 
-def test_another_site_at_an_address_of_the_token_is_passed_over(
-    listening, join, tmp_path, loop_thread
-):
+def test_another_site_at_an_address_of_the_token_is_passed_over(listening, join, tmp_path, loop_thread):
     stranger = Issuer(cluster_of_site_keys.founded(tmp_path / "stranger"))
     server = loop_thread.run(stranger.start())
-    found = join(
-        listening.token(seeds=(("127.0.0.1", stranger.port), ("127.0.0.1", listening.port)))
-    )
+    found = join(listening.token(seeds=(("127.0.0.1", stranger.port), ("127.0.0.1", listening.port))))
     loop_thread.run(server.stop())
     assert (found.code, stranger.requests) == (0, 0)
 
 
-def test_a_slow_address_gets_the_rest_of_its_time_after_the_others(
-    listening, tmp_path, monkeypatch
-):
+def test_a_slow_address_gets_the_rest_of_its_time_after_the_others(listening, tmp_path, monkeypatch):
     slow, dead = ("127.0.0.1", listening.port), ("127.0.0.1", free_port())
     connect, tried = socket.create_connection, []
 

@@ -10,9 +10,7 @@ if TYPE_CHECKING:
     from conftest import Atoll, CannedSite
 
 
-def test_draining_leaving_and_stopping_reach_the_agent(
-    canned: "CannedSite", atoll: "Atoll"
-) -> None:
+def test_draining_leaving_and_stopping_reach_the_agent(canned: "CannedSite", atoll: "Atoll") -> None:
     assert "no new work" in atoll("drain").out
     assert json.loads(atoll("undrain", "--json").out) == {"draining": False}
     assert atoll("leave").code == 0
@@ -25,9 +23,7 @@ def test_the_version_needs_no_agent(bare: "Atoll") -> None:
     assert json.loads(bare("version", "--json").out) == {"version": agent.__version__}
 
 
-def test_the_operator_learns_who_renewed_it_and_until_when(
-    atoll: "Atoll", canned: "CannedSite"
-) -> None:
+def test_the_operator_learns_who_renewed_it_and_until_when(atoll: "Atoll", canned: "CannedSite") -> None:
     found = atoll("renew")
     assert (found.code, found.out) == (0, "renewed by rome: good until 2033-05-18 03:33 UTC\n")
     assert canned.asked == ["renew"]

@@ -96,9 +96,7 @@ def test_a_port_of_the_settings_that_is_held_stops_it(init: Init, tmp_path: Path
     assert init("--config", config).code == 0
 
 
-def test_the_agents_user_can_read_the_settings_whatever_the_umask(
-    init: Init, tmp_path: Path
-) -> None:
+def test_the_agents_user_can_read_the_settings_whatever_the_umask(init: Init, tmp_path: Path) -> None:
     before = os.umask(0o077)
     try:
         found = init("--config", tmp_path / "etc" / "a.toml", "--state-dir", tmp_path / "v" / "s")

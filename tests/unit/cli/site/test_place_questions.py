@@ -24,12 +24,7 @@ def test_all_but_the_country_has_a_default(monkeypatch):
 
 
 def test_what_cannot_be_used_is_asked_again(monkeypatch, capsys):
-    assert asked(monkeypatch, "Tower!\ntower-1\nnorth\nhigh\ncore\n\nFR\n") == (
-        "tower-1",
-        "north",
-        "core",
-        "FR",
-    )
+    assert asked(monkeypatch, "Tower!\ntower-1\nnorth\nhigh\ncore\n\nFR\n") == ("tower-1", "north", "core", "FR")
     err = capsys.readouterr().err
     assert "'Tower!' is not a name" in err
     assert "'high' is not a tier" in err
@@ -46,8 +41,7 @@ def test_the_end_of_input_ends_the_command(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("typed", "answer"),
-    [("\n", []), ("https://hub\nhub.example.org:443\n", ["hub.example.org:443"])],
+    ("typed", "answer"), [("\n", []), ("https://hub\nhub.example.org:443\n", ["hub.example.org:443"])]
 )
 def test_the_public_name_may_be_left_out_and_is_asked_again_if_wrong(monkeypatch, typed, answer):
     monkeypatch.setattr(sys, "stdin", io.StringIO(typed))

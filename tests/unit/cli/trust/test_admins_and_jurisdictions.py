@@ -64,9 +64,7 @@ def test_the_last_admin_goes_only_if_that_is_meant(
 
 
 @pytest.mark.parametrize("key", ["", "zz" * 32, "ab" * 31, "ab" * 33])
-def test_what_is_no_public_key_is_refused_by_name(
-    trust_atoll: Run, root_pass: tuple[object, ...], key: str
-) -> None:
+def test_what_is_no_public_key_is_refused_by_name(trust_atoll: Run, root_pass: tuple[object, ...], key: str) -> None:
     done = trust_atoll("admin", "add", key, *root_pass)
     assert done.code == 1
     assert "atoll admin key" in done.err
@@ -104,21 +102,13 @@ def test_groups_are_set_by_their_members_or_by_a_known_name(
 
 
 def test_the_root_may_sign_it_where_no_agent_is(
-    trust_atoll: Run,
-    bare: Run,
-    fake_trust: FakeTrust,
-    root_pass: tuple[object, ...],
-    tmp_path: Path,
-    founded: Path,
+    trust_atoll: Run, bare: Run, fake_trust: FakeTrust, root_pass: tuple[object, ...], tmp_path: Path, founded: Path
 ) -> None:
     log, signed = tmp_path / "log", tmp_path / "signed"
     assert trust_atoll("trust", "export", "--out", log).code == 0
     operator = founded.parent / "state/identity/operator/root.key"
     far = ("--socket", tmp_path / "nobody.sock")
-    done = bare(
-        *far, "trust", "jurisdictions", "DE", "--log", log, "--out", signed,
-        "--root-key", operator, *root_pass,
-    )  # fmt: skip
+    done = bare(*far, "trust", "jurisdictions", "DE", "--log", log, "--out", signed, "--root-key", operator, *root_pass)
     assert done.code == 0, done.err
     assert list(fake_trust.log.jurisdictions) == []
     assert trust_atoll("trust", "import", signed).code == 0

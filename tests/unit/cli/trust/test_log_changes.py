@@ -22,9 +22,7 @@ def revoked(fake_trust: FakeTrust, site: SiteId) -> bytes:
     return sign_revocation(fake_trust.log, site, "", fake_trust.keys.admin, wall())
 
 
-def test_a_site_is_revoked_by_name_with_the_admin_key(
-    trust_atoll: Run, fake_trust: FakeTrust
-) -> None:
+def test_a_site_is_revoked_by_name_with_the_admin_key(trust_atoll: Run, fake_trust: FakeTrust) -> None:
     done = trust_atoll("site", "revoke", "paris", "--reason", "its disk was stolen")
     assert done.code == 0, done.err
     assert fake_trust.log.revoked() == {fake_trust.paris}
@@ -36,9 +34,7 @@ def test_a_site_is_revoked_by_name_with_the_admin_key(
     assert fake_trust.log.height == 2
 
 
-def test_a_site_is_revoked_by_the_beginning_of_its_id_or_all_of_it(
-    trust_atoll: Run, fake_trust: FakeTrust
-) -> None:
+def test_a_site_is_revoked_by_the_beginning_of_its_id_or_all_of_it(trust_atoll: Run, fake_trust: FakeTrust) -> None:
     assert trust_atoll("site", "revoke", fake_trust.paris.hex()[:10]).code == 0
     stranger = "ab" * 32
     told = json.loads(trust_atoll("--json", "site", "revoke", stranger).out)
@@ -51,9 +47,7 @@ def test_an_unknown_name_as_long_as_an_id_is_not_taken_for_one(trust_atoll: Run)
     assert "is known here" in trust_atoll("site", "revoke", "x" * 64).err
 
 
-def test_ones_own_site_is_revoked_only_if_that_is_meant(
-    trust_atoll: Run, fake_trust: FakeTrust
-) -> None:
+def test_ones_own_site_is_revoked_only_if_that_is_meant(trust_atoll: Run, fake_trust: FakeTrust) -> None:
     done = trust_atoll("site", "revoke", "berlin")
     assert done.code == 1
     assert "this site itself" in done.err
@@ -62,9 +56,7 @@ def test_ones_own_site_is_revoked_only_if_that_is_meant(
     assert "atoll issuer remove" in done.out, "its issuer key still works"
 
 
-def test_somebody_elses_change_in_between_is_signed_upon(
-    trust_atoll: Run, fake_trust: FakeTrust
-) -> None:
+def test_somebody_elses_change_in_between_is_signed_upon(trust_atoll: Run, fake_trust: FakeTrust) -> None:
     fake_trust.meanwhile = [revoked(fake_trust, SiteId(b"\1" * 32))]
     assert trust_atoll("site", "revoke", "paris").code == 0
     assert fake_trust.log.revoked() == {b"\1" * 32, fake_trust.paris}
@@ -106,12 +98,7 @@ def test_an_issuer_without_sites_goes_without_a_question(
 
 
 def test_the_root_key_may_be_where_no_agent_is(
-    trust_atoll: Run,
-    bare: Run,
-    fake_trust: FakeTrust,
-    root_pass: tuple[object, ...],
-    tmp_path: Path,
-    founded: Path,
+    trust_atoll: Run, bare: Run, fake_trust: FakeTrust, root_pass: tuple[object, ...], tmp_path: Path, founded: Path
 ) -> None:
     asked, signed, log = (tmp_path / name for name in ("asked", "signed", "log"))
     assert trust_atoll("issuer", "request", "--out", asked).code == 0
@@ -135,9 +122,7 @@ def test_the_root_key_may_be_where_no_agent_is(
     assert "is not a file of kind" in wrong.err
 
 
-def test_a_fork_is_shown_and_mended(
-    trust_atoll: Run, fake_trust: FakeTrust, root_pass: tuple[object, ...]
-) -> None:
+def test_a_fork_is_shown_and_mended(trust_atoll: Run, fake_trust: FakeTrust, root_pass: tuple[object, ...]) -> None:
     assert "not forked" in trust_atoll("trust", "mend", "--keep", "1", *root_pass).err
     one, other = revoked(fake_trust, SiteId(b"\1" * 32)), revoked(fake_trust, SiteId(b"\2" * 32))
     fake_trust.log.append(one)
@@ -168,9 +153,7 @@ def test_a_wrong_passphrase_and_a_missing_root_key_are_told(
     assert "name exactly one site" in trust_atoll("issuer", "add", *root_pass).err
 
 
-def test_a_site_that_tells_nonsense_is_not_signed_for(
-    trust_atoll: Run, fake_trust: FakeTrust
-) -> None:
+def test_a_site_that_tells_nonsense_is_not_signed_for(trust_atoll: Run, fake_trust: FakeTrust) -> None:
     fake_trust.trust_entries = lambda: (b"noise",)  # type: ignore[method-assign]
     assert trust_atoll("site", "revoke", "paris").code == 1
     fake_trust.trust_entries = tuple  # type: ignore[method-assign]

@@ -8,13 +8,11 @@ from agent.cli.trust.site_table import read_serials, read_sites
 from agent.foundation.errors import UsageError
 
 NONE = {"region": "", "tier": "", "jurisdiction": "", "roles": ""}
-PLAIN = (
-    "name,region,tier,jurisdiction,roles\nshop-1,south,edge,FR,till camera\nshop-2,north,core,DE,\n"
-)
+PLAIN = "name,region,tier,jurisdiction,roles\nshop-1,south,edge,FR,till camera\nshop-2,north,core,DE,\n"
 SITES = [
     {"name": "shop-1", "region": "south", "tier": "edge", "jurisdiction": "FR", "roles": ["till", "camera"]},
     {"name": "shop-2", "region": "north", "tier": "core", "jurisdiction": "DE", "roles": []},
-]  # fmt: skip
+]
 FROM_EXCEL = (
     "Sites;;;;;\r\n;;;;;\r\nStra\xdfe;Site name;Country;Region ;Tier;Roles\r\n"
     '"Rue; haute\r\n12";Shop 1;France;South;Edge;till, camera\r\n;;;;;\r\n'
@@ -44,10 +42,7 @@ def test_the_same_sites_come_from_every_form(tmp_path: Path, data: bytes) -> Non
 def test_options_stand_in_for_missing_columns_and_cells(tmp_path: Path) -> None:
     defaults = {"region": "south", "tier": "edge", "jurisdiction": "campus", "roles": "till"}
     found = read_sites(saved(tmp_path, b"name,country\na,NA\nb,\n"), defaults, ("Campus",))
-    assert [(one["jurisdiction"], one["roles"]) for one in found] == [
-        ("NA", ["till"]),
-        ("Campus", ["till"]),
-    ]
+    assert [(one["jurisdiction"], one["roles"]) for one in found] == [("NA", ["till"]), ("Campus", ["till"])]
 
 
 @pytest.mark.parametrize(

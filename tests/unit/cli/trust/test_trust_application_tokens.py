@@ -24,9 +24,14 @@ if TYPE_CHECKING:
 
 SECRET = "atoll_" + "x" * 43
 ROW: Json = {
-    "name": "shop", "scopes": ["infer:m", "read"], "created_at": 0.0, "expires_at": 86_400.0,
-    "revoked_at": None, "state": "valid", "is_fleet": False,
-}  # fmt: skip
+    "name": "shop",
+    "scopes": ["infer:m", "read"],
+    "created_at": 0.0,
+    "expires_at": 86_400.0,
+    "revoked_at": None,
+    "state": "valid",
+    "is_fleet": False,
+}
 
 
 class Tokens:
@@ -61,9 +66,7 @@ def app(
     tokens: Tokens, canned: "CannedSite", loop_thread: Any, bare: "Atoll", tmp_path: Path
 ) -> Iterator[Callable[..., Any]]:
     path = tmp_path / "app.sock"
-    server = loop_thread.run(
-        AdminServer.start(path, [*basic_routes(canned), *AdminApplications.routes(tokens)])
-    )
+    server = loop_thread.run(AdminServer.start(path, [*basic_routes(canned), *AdminApplications.routes(tokens)]))
     yield lambda *words: bare("--socket", path, "app", "token", *words)
     loop_thread.run(server.close())
 
@@ -114,9 +117,7 @@ def test_revoking_says_what_holds_from_now_on(app: Any, tokens: Tokens) -> None:
         ("revoke",),
     ],
 )
-def test_wrong_words_are_found_before_anything_is_sent(
-    app: Any, tokens: Tokens, words: tuple[str, ...]
-) -> None:
+def test_wrong_words_are_found_before_anything_is_sent(app: Any, tokens: Tokens, words: tuple[str, ...]) -> None:
     assert (app(*words).code, tokens.asked) == (2, [])
 
 
@@ -133,9 +134,7 @@ def test_wrong_words_are_found_before_anything_is_sent(
         ({"name": "shop", "scopes": ["read"], "secret": 1}, "unknown key 'secret'"),
     ],
 )
-def test_the_admin_api_checks_what_others_send(
-    tokens: Tokens, tmp_path: Path, body: Json, text: str
-) -> None:
+def test_the_admin_api_checks_what_others_send(tokens: Tokens, tmp_path: Path, body: Json, text: str) -> None:
 
     with pytest.raises(UsageError, match=text):
         AdminClient(tmp_path / "app.sock").post("/1/applications/tokens", body)
@@ -151,7 +150,7 @@ def fleet(atoll: "Atoll", founded: Path, admin_of: Callable[[Path], None]) -> Ca
 def test_a_token_of_the_fleet_is_signed_and_its_secret_goes_nowhere(
     fleet: Callable[..., Any], canned: "CannedSite"
 ) -> None:
-    found = fleet("create", "shop", "--scope", "read", "--scope", "infer:m", "--expires", "1d", "--jurisdictions", "DE")  # fmt: skip
+    found = fleet("create", "shop", "--scope", "read", "--scope", "infer:m", "--expires", "1d", "--jurisdictions", "DE")
     assert found.code == 0
     (body,) = canned.bodies
     assert isinstance(body, Scope)
@@ -169,9 +168,7 @@ def test_a_token_of_the_fleet_is_signed_and_its_secret_goes_nowhere(
     assert fleet("create", "shop", "--scope", "read").code == 0, "the former has ended"
 
 
-def test_a_token_of_the_fleet_is_revoked_everywhere(
-    fleet: Callable[..., Any], canned: "CannedSite"
-) -> None:
+def test_a_token_of_the_fleet_is_revoked_everywhere(fleet: Callable[..., Any], canned: "CannedSite") -> None:
     assert "no application 'shop' has a token at every site" in fleet("revoke", "shop").err
     scope = Scope("scope", "shop", (bytes(32),), ("read",))
     canned.known = [scope]

@@ -32,25 +32,22 @@ if TYPE_CHECKING:
     from tests.unit.cli.fake_trust import FakeTrust
 
 Run = Callable[..., "Outcome"]
-KNOWN = Release(
-    "release", "atoll", "1.1.0", (Build("x86_64", b"m" * 32, 9),), (), Rollout(attempt=5, waves=(10.0,))
-)  # fmt: skip
+KNOWN = Release("release", "atoll", "1.1.0", (Build("x86_64", b"m" * 32, 9),), (), Rollout(attempt=5, waves=(10.0,)))
 
 
 def status(**changes: Any) -> dict[str, Any]:
-    site = {
-        "name": "berlin",
-        "presence": "this site",
-        "stage": "trying",
-        "is_up": False,
-        "gate": "",
-    }
+    site = {"name": "berlin", "presence": "this site", "stage": "trying", "is_up": False, "gate": ""}
     other = {**site, "name": "paris", "presence": "alive", "stage": "waiting"}
     release = {
-        "version": "1.1.0", "is_withdrawn": False, "is_paused": False, "is_stopped": False,
-        "waves_percent": [10.0], "observe_s": 60.0, "waves": [[site], [other]],
+        "version": "1.1.0",
+        "is_withdrawn": False,
+        "is_paused": False,
+        "is_stopped": False,
+        "waves_percent": [10.0],
+        "observe_s": 60.0,
+        "waves": [[site], [other]],
         "here": {"stage": "trying", "reason": "", "waiting": ""},
-    }  # fmt: skip
+    }
     return {"version": "1.0.0", "release": {**release, **changes}}
 
 
@@ -76,14 +73,18 @@ def signed(founded: Path) -> Signed:
 
 @pytest.fixture
 def run(
-    bare: "Atoll", canned: "CannedSite", founded: Path, admin_of: Callable[[Path], None], signed: Signed,
-    fake_trust: "FakeTrust", loop_thread: "LoopThread", tmp_path: Path,
-) -> Iterator[Run]:  # fmt: skip
+    bare: "Atoll",
+    canned: "CannedSite",
+    founded: Path,
+    admin_of: Callable[[Path], None],
+    signed: Signed,
+    fake_trust: "FakeTrust",
+    loop_thread: "LoopThread",
+    tmp_path: Path,
+) -> Iterator[Run]:
     admin_of(founded)
     canned.upgrade_row = status()
-    more = (
-        *AdminCatalog.routes(signed), *AdminTrust.routes(fake_trust), *AdminUpgrade.routes(canned),
-    )  # fmt: skip
+    more = (*AdminCatalog.routes(signed), *AdminTrust.routes(fake_trust), *AdminUpgrade.routes(canned))
     path = tmp_path / "site.sock"
     server = loop_thread.run(AdminServer.start(path, [*basic_routes(canned), *more]))
     yield lambda *words: bare("--socket", path, *words, "--config", founded)
@@ -96,9 +97,7 @@ def submitted(canned: "CannedSite") -> Release:
     return body
 
 
-def test_packages_for_two_types_of_machines_become_one_release(
-    run: Run, canned: "CannedSite", tmp_path: Path
-) -> None:
+def test_packages_for_two_types_of_machines_become_one_release(run: Run, canned: "CannedSite", tmp_path: Path) -> None:
     files = [package(tmp_path / one, "1.2.0", one) for one in ("amd64", "arm64")]
     found = run("upgrade", *files, "--all", "--waves", "10,50", "--observe", "30s")
     assert found.code == 0, found.err
@@ -123,9 +122,7 @@ def test_the_digest_of_a_package_is_the_consent_to_what_an_admin_signs_for_it(
             read.parse(text)
 
 
-def test_a_person_is_told_what_takes_long(
-    run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_person_is_told_what_takes_long(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     assert "compressing" in run("upgrade", package(tmp_path / "a.deb", "1.2.0")).err
 
@@ -150,13 +147,8 @@ def test_packages_of_two_versions_do_not_belong_together(run: Run, tmp_path: Pat
         ("stauts", "one of status, pause"),
     ],
 )
-def test_a_mistake_signs_nothing(
-    run: Run, canned: "CannedSite", tmp_path: Path, words: str, told: str
-) -> None:
-    files = {
-        "NEW": package(tmp_path / "a.deb", "1.2.0"),
-        "OLD": package(tmp_path / "b.deb", "0.0.9"),
-    }
+def test_a_mistake_signs_nothing(run: Run, canned: "CannedSite", tmp_path: Path, words: str, told: str) -> None:
+    files = {"NEW": package(tmp_path / "a.deb", "1.2.0"), "OLD": package(tmp_path / "b.deb", "0.0.9")}
     assert told in run("upgrade", *(files.get(word, word) for word in words.split())).err
     assert canned.bodies == []
 
@@ -173,11 +165,16 @@ def test_the_status_shows_who_restarts(run: Run, canned: "CannedSite") -> None:
 
 @pytest.mark.parametrize(
     ("words", "is_paused", "is_withdrawn", "is_new"),
-    [(["pause"], True, False, False), (["resume"], False, False, False), (["resume", "--again"], False, False, True), (["back"], False, True, True)],
-)  # fmt: skip
+    [
+        (["pause"], True, False, False),
+        (["resume"], False, False, False),
+        (["resume", "--again"], False, False, True),
+        (["back"], False, True, True),
+    ],
+)
 def test_pause_resume_and_back(
     run: Run, canned: "CannedSite", words: list[str], *, is_paused: bool, is_withdrawn: bool, is_new: bool
-) -> None:  # fmt: skip
+) -> None:
     assert run("upgrade", *words).code == 0
     found = submitted(canned)
     assert (found.rollout.is_paused, found.is_withdrawn) == (is_paused, is_withdrawn)
@@ -185,9 +182,7 @@ def test_pause_resume_and_back(
     assert replace(found, rollout=KNOWN.rollout, is_withdrawn=False) == KNOWN
 
 
-def test_the_way_back_is_not_called_an_upgrade(
-    run: Run, canned: "CannedSite", signed: Signed
-) -> None:
+def test_the_way_back_is_not_called_an_upgrade(run: Run, canned: "CannedSite", signed: Signed) -> None:
     signed.document = sign_document(signed.key, Stamp(1, 0), replace(KNOWN, is_withdrawn=True))
     told = run("upgrade", "resume", "--again").out
     assert "the rollback from 1.1.0 starts again" in told
@@ -223,9 +218,15 @@ def test_the_root_certificate_beside_the_settings_counts(
     run: Run, canned: "CannedSite", founded: Path, tmp_path: Path
 ) -> None:
     other = keystore.found_cluster(
-        tmp_path / "other", name="one", region="r", tier="edge", jurisdiction="DE", roles=(),
-        passphrase="correct horse battery", now=datetime.now(UTC),
-    )  # fmt: skip
+        tmp_path / "other",
+        name="one",
+        region="r",
+        tier="edge",
+        jurisdiction="DE",
+        roles=(),
+        passphrase="correct horse battery",
+        now=datetime.now(UTC),
+    )
     path = founded.with_name("root.pem")
     path.write_bytes((other.admin_key.parent / "root.pem").read_bytes())
     try:

@@ -18,9 +18,11 @@ from agent.site.alerts.messages import compose
 from agent.wire.messagepack_codec import pack
 
 SETTINGS = AlertsPart(
-    webhook="https://chat.example.com/hooks/secret", mail_to=("ops@example.com",),
-    mail_server="mail.example.com:587", after_s=0.0,
-)  # fmt: skip
+    webhook="https://chat.example.com/hooks/secret",
+    mail_to=("ops@example.com",),
+    mail_server="mail.example.com:587",
+    after_s=0.0,
+)
 IDS = {name: SiteId(name[0].encode() * 32) for name in ("berlin", "oslo", "paris")}
 DISK = Cause("disk", "the disk fills up", "free some")
 
@@ -39,17 +41,22 @@ class Mesh:
         def members() -> dict[SiteId, Any]:
             return {
                 IDS[one]: SimpleNamespace(
-                    site=IDS[one], state="dead" if one in self.away else "alive",
+                    site=IDS[one],
+                    state="dead" if one in self.away else "alive",
                     record=SimpleNamespace(sends_alerts=one in self.sends),
                 )
-                for one in IDS if one != name
-            }  # fmt: skip
+                for one in IDS
+                if one != name
+            }
 
         identities = SimpleNamespace(get=named, known=named)
         return SimpleNamespace(
-            is_isolated=self.away >= {*IDS} - {name}, me=IDS[name], identity=named(IDS[name]), identities=identities,
+            is_isolated=self.away >= {*IDS} - {name},
+            me=IDS[name],
+            identity=named(IDS[name]),
+            identities=identities,
             swim=SimpleNamespace(members=members),
-        )  # fmt: skip
+        )
 
     def questions(self, name: str) -> Any:
         async def ask(other: str, question: str, arguments: bytes) -> Any:
@@ -81,9 +88,7 @@ async def test_what_was_told_and_what_waits_survives_a_restart(store):
         return wrong
 
     async def started():
-        return await Alerting.open(
-            SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes
-        )
+        return await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
 
     site = await started()
     await site.look()
@@ -102,9 +107,7 @@ async def test_one_site_tells_that_another_is_gone_and_the_next_takes_over(tmp_p
 
     for name in ("berlin", "oslo"):
         stores.append(await Store.open(tmp_path / f"{name}.db"))
-        sites[name] = await Alerting.open(
-            SETTINGS, mesh.site(name), stores[-1], mesh.questions(name), causes
-        )
+        sites[name] = await Alerting.open(SETTINGS, mesh.site(name), stores[-1], mesh.questions(name), causes)
         mesh.add(name, sites[name])
     mesh.away = {"paris"}
     for site in (sites["oslo"], sites["berlin"], sites["oslo"]):
@@ -128,9 +131,7 @@ async def test_a_site_that_is_cut_off_says_so_and_not_that_all_others_are_gone(s
     async def causes():
         return [gone(IDS["oslo"], "oslo"), Cause("members", "none is heard", "")]
 
-    site = await Alerting.open(
-        SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes
-    )
+    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     await site.look()
     assert waiting(site) == ["berlin: none is heard"]
 
@@ -148,12 +149,8 @@ async def test_messages_are_sent_until_the_server_takes_them(store, monkeypatch)
     async def causes():
         return [DISK]
 
-    site = await Alerting.open(
-        SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes
-    )
-    assert site.check()[:3] == (
-        "alerts", True, "sent to the webhook at chat.example.com, ops@example.com",
-    )  # fmt: skip
+    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
+    assert site.check()[:3] == ("alerts", True, "sent to the webhook at chat.example.com, ops@example.com")
     running = module.asyncio.create_task(site.run())
     while len(sent) < 2 or site.check()[1]:
         await module.asyncio.sleep(0.01)
@@ -179,17 +176,13 @@ async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path,
 
     monkeypatch.setattr(module, "send", send)
     stores = [await Store.open(tmp_path / name) for name in ("paris.db", "berlin.db")]
-    paris = await Alerting.open(
-        AlertsPart(after_s=0.0), mesh.site("paris"), stores[0], mesh.questions("paris"), causes
-    )
+    paris = await Alerting.open(AlertsPart(after_s=0.0), mesh.site("paris"), stores[0], mesh.questions("paris"), causes)
     await paris.look()
     assert waiting(paris) == [], "there is nobody to tell"
     assert paris.check()[2] == "sent to nobody"
     with pytest.raises(Refused, match=r"has no \[alerts\]"):
         await paris.test()
-    berlin = await Alerting.open(
-        SETTINGS, mesh.site("berlin"), stores[1], mesh.questions("berlin"), nothing
-    )
+    berlin = await Alerting.open(SETTINGS, mesh.site("berlin"), stores[1], mesh.questions("berlin"), nothing)
     mesh.add("berlin", berlin)
     with pytest.raises(Refused, match="sends no alerts"):
         await paris.questions()[module.TELL]({}, "berlin")
@@ -239,9 +232,7 @@ async def test_a_defect_does_not_stop_the_site(store, monkeypatch):
 
     monkeypatch.setattr(module, "send", send)
     mesh = Mesh("berlin")
-    site = await Alerting.open(
-        SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes
-    )
+    site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     running = module.asyncio.create_task(site.run())
     while site.check()[1]:
         await module.asyncio.sleep(0.01)
@@ -279,9 +270,7 @@ async def test_a_message_that_waits_goes_to_the_receiver_of_new_settings(store, 
     await module.asyncio.gather(running, return_exceptions=True)
 
 
-async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took_over(
-    tmp_path, monkeypatch
-):
+async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took_over(tmp_path, monkeypatch):
     mesh, sites, stores, repeats = Mesh("berlin", "oslo"), {}, [], []
     to_alertmanager = AlertsPart(after_s=0.0, receivers={"am": ReceiverPart("alertmanager")})
 
@@ -296,9 +285,7 @@ async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took
     for name in IDS:
         stores.append(await Store.open(tmp_path / f"{name}.db"))
         settings = AlertsPart(after_s=0.0) if name == "paris" else to_alertmanager
-        sites[name] = await Alerting.open(
-            settings, mesh.site(name), stores[-1], mesh.questions(name), causes
-        )
+        sites[name] = await Alerting.open(settings, mesh.site(name), stores[-1], mesh.questions(name), causes)
         mesh.add(name, sites[name])
     paris, oslo = sites["paris"], sites["oslo"]
     await paris.look()
@@ -329,9 +316,7 @@ async def test_a_site_cannot_resolve_an_alert_about_another(store, monkeypatch):
     monkeypatch.setattr(module, "send", send)
     mesh = Mesh("berlin")
     site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), list)
-    (over,) = compose(
-        [Alert(gone(IDS["oslo"], "oslo"), is_open=False, at_s=1.0)], "berlin", ["site"]
-    )
+    (over,) = compose([Alert(gone(IDS["oslo"], "oslo"), is_open=False, at_s=1.0)], "berlin", ["site"])
     await site._relay({"message": pack(over).hex()}, short(IDS["paris"]))
     for message in (over, *site._outbox.waiting):
         await site._send("webhook", message)

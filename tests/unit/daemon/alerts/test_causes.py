@@ -26,16 +26,19 @@ def row(check: str, evidence: str, mend: str = "do this", *, ok: bool = False) -
 def test_problems_and_advice_of_the_doctor_are_causes() -> None:
     found = from_checks(
         [
-            row("clock", "+45 s from the median"), row("voting", "it votes", "", ok=True),
-            row("models", "two are refused"), row("alerts", "3 wait"),
+            row("clock", "+45 s from the median"),
+            row("voting", "it votes", "", ok=True),
+            row("models", "two are refused"),
+            row("alerts", "3 wait"),
             row("fallback", "a model runs on CPU: no CUDA", ok=True),
             row("upgrade", "the upgrade to 2 failed here: slow", ok=True),
             row("upgrade", "the upgrade to 3 failed here: slow", ok=True),
         ]
-    )  # fmt: skip
+    )
     assert [(one.text, one.fix) for one in found][:2] == [
-        ("clock: +45 s from the median", "do this"), ("a model runs on CPU: no CUDA", "do this"),
-    ]  # fmt: skip
+        ("clock: +45 s from the median", "do this"),
+        ("a model runs on CPU: no CUDA", "do this"),
+    ]
     assert len({one.key for one in found}) == 4
     assert from_checks([row("clock", "+50 s from the median")])[0].key == found[0].key
 
@@ -52,10 +55,13 @@ def site(since: float = float("inf")) -> Any:
         me=SiteId(b"b" * 32),
         site_blobs=SimpleNamespace(rollouts=SimpleNamespace(rollback_reasons=lambda _: [])),
         swim=SimpleNamespace(
-            members=lambda: {one: SimpleNamespace(site=one, state=state, changed_at=since, refused=frozenset()) for one, state in states.items()}
+            members=lambda: {
+                one: SimpleNamespace(site=one, state=state, changed_at=since, refused=frozenset())
+                for one, state in states.items()
+            }
         ),
         identities=SimpleNamespace(known=lambda _: None, is_gone=lambda one: one == OSLO),
-    )  # fmt: skip
+    )
 
 
 def test_a_site_is_gone_if_it_does_not_answer_or_stays_away_after_its_goodbye() -> None:
@@ -66,16 +72,12 @@ def test_a_site_is_gone_if_it_does_not_answer_or_stays_away_after_its_goodbye() 
 
 
 def test_what_all_sites_see_is_marked_so_that_one_tells_it() -> None:
-    found = from_checks(
-        [row("issuer rome", "it ends"), row("clock", "x"), row("outbound calls", "x")]
-    )
+    found = from_checks([row("issuer rome", "it ends"), row("clock", "x"), row("outbound calls", "x")])
     assert [one.group for one in found] == [MESH, ""]
 
 
 def test_the_first_site_that_refuses_a_model_tells_it() -> None:
-    first: Any = SimpleNamespace(
-        site=SiteId(b"a" * 32), state="alive", refused={model_key("m", "1")}
-    )
+    first: Any = SimpleNamespace(site=SiteId(b"a" * 32), state="alive", refused={model_key("m", "1")})
     here: Any = SimpleNamespace(me=PARIS, swim=SimpleNamespace(members=lambda: {first.site: first}))
     troubles = {"m:1": "it is broken", "m:2": "it is broken, too"}
     assert [one.group for one in refused_models(here, troubles)] == [ELSEWHERE, "models"]
@@ -87,11 +89,13 @@ def test_the_first_site_that_refuses_a_model_tells_it() -> None:
 async def causes(tmp_path):
     store = await Store.open(tmp_path / "atoll.db")
     parts: Any = SimpleNamespace(
-        site=site(), store=store, hardware=SimpleNamespace(gpus=("0", "1")),
+        site=site(),
+        store=store,
+        hardware=SimpleNamespace(gpus=("0", "1")),
         sensors=SimpleNamespace(temperature_c=97.0, limited_c=None),
         models=SimpleNamespace(troubles=lambda: {"double:2": "it crashes"}),
         renewing=SimpleNamespace(away=list),
-    )  # fmt: skip
+    )
     settings = SiteSettings(site=SitePart(state_dir=tmp_path))
     operations: Any = SimpleNamespace(doctor=AsyncMock(return_value=[]))
     yield lambda: Causes(settings, parts, operations)

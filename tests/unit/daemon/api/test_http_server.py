@@ -40,14 +40,7 @@ from agent.wire.catalog_documents import BODIES, Job, Stamp
 from tests.unit.daemon.fake_admin_routes import basic_routes
 
 JOB = {"name": "digits", "recipe": "mnist-2nn", "dataset": "mnist"}
-TOKEN = {
-    "name": "paris",
-    "region": "eu-west",
-    "tier": "edge",
-    "jurisdiction": "FR",
-    "roles": ["site"],
-    "ttl_s": 600,
-}
+TOKEN = {"name": "paris", "region": "eu-west", "tier": "edge", "jurisdiction": "FR", "roles": ["site"], "ttl_s": 600}
 
 
 class Site:
@@ -182,9 +175,7 @@ async def client(site: Site, tmp_path: Path) -> AsyncIterator[aiohttp.ClientSess
         yield session
 
 
-async def asked(
-    client: aiohttp.ClientSession, method: str, path: str, **more: Any
-) -> tuple[int, Json]:
+async def asked(client: aiohttp.ClientSession, method: str, path: str, **more: Any) -> tuple[int, Json]:
     async with client.request(method, path, **more) as response:
         return response.status, cast("Json", await response.json())
 
@@ -220,15 +211,10 @@ async def test_an_error_keeps_its_words_and_gets_its_status(
     client: aiohttp.ClientSession, site: Site, error: AtollError, status: int
 ) -> None:
     site.error = error
-    assert await asked(client, "GET", "/1/status") == (
-        status,
-        {"error": {"what": "w", "why": "y", "mend": "m"}},
-    )
+    assert await asked(client, "GET", "/1/status") == (status, {"error": {"what": "w", "why": "y", "mend": "m"}})
 
 
-async def test_a_busy_site_says_when_to_come_back(
-    client: aiohttp.ClientSession, site: Site
-) -> None:
+async def test_a_busy_site_says_when_to_come_back(client: aiohttp.ClientSession, site: Site) -> None:
     site.error = Busy("later", retry_after_s=7.2)
     async with client.get("/1/status") as response:
         assert response.headers["Retry-After"] == "7"
@@ -253,25 +239,16 @@ async def test_an_unknown_path_or_method_is_json_too(client: aiohttp.ClientSessi
     assert "DELETE /1/status" in answer["error"]["what"]
 
 
-async def test_explain_passes_model_version_and_labels(
-    client: aiohttp.ClientSession, site: Site
-) -> None:
+async def test_explain_passes_model_version_and_labels(client: aiohttp.ClientSession, site: Site) -> None:
     await asked(client, "GET", "/1/route/explain?model=magika:v1&residency=DE,FR")
     await asked(client, "GET", "/1/route/explain?model=magika&application=camera")
-    assert site.asked == [
-        ("explain", "magika:v1", ["DE", "FR"], "local"),
-        ("explain", "magika", [], "camera"),
-    ]
-    for wrong in (
-        "", "model=../x", "model=a:b:c", "model=a&residency=D%20E", "model=a&application=%20",
-    ):  # fmt: skip
+    assert site.asked == [("explain", "magika:v1", ["DE", "FR"], "local"), ("explain", "magika", [], "camera")]
+    for wrong in ("", "model=../x", "model=a:b:c", "model=a&residency=D%20E", "model=a&application=%20"):
         assert (await asked(client, "GET", f"/1/route/explain?{wrong}"))[0] == 400
     assert len(site.asked) == 2
 
 
-async def test_documents_arrive_as_the_bytes_that_were_signed(
-    client: aiohttp.ClientSession, site: Site
-) -> None:
+async def test_documents_arrive_as_the_bytes_that_were_signed(client: aiohttp.ClientSession, site: Site) -> None:
     body = {"documents": [base64.b64encode(data).decode() for data in (b"one", b"\0\xff")]}
     status, answer = await asked(client, "POST", "/1/documents", json=body)
     assert (status, len(answer["results"])) == (200, 2)
@@ -337,16 +314,12 @@ async def test_an_upload_that_breaks_off_is_no_blob(site: Site, tmp_path: Path) 
     assert not any(cast("tuple[str, ...]", item)[0] == "blob" for item in site.asked)
 
 
-async def test_an_upload_needs_a_length_within_the_bound(
-    client: aiohttp.ClientSession, site: Site
-) -> None:
+async def test_an_upload_needs_a_length_within_the_bound(client: aiohttp.ClientSession, site: Site) -> None:
     async def endless() -> AsyncIterator[bytes]:
         yield b"x"
 
     assert (await asked(client, "POST", "/1/blobs", data=endless()))[0] == 400
-    reader, writer = await asyncio.open_unix_connection(
-        cast("aiohttp.UnixConnector", client.connector).path
-    )
+    reader, writer = await asyncio.open_unix_connection(cast("aiohttp.UnixConnector", client.connector).path)
     writer.write(b"POST /1/blobs HTTP/1.1\r\nHost: x\r\nContent-Length: 99999999999999\r\n\r\n")
     assert b"403" in await reader.readline()
     writer.close()
@@ -354,28 +327,19 @@ async def test_an_upload_needs_a_length_within_the_bound(
     assert site.asked == []
 
 
-async def test_too_many_uploads_at_once_are_told_to_wait(
-    client: aiohttp.ClientSession, site: Site
-) -> None:
+async def test_too_many_uploads_at_once_are_told_to_wait(client: aiohttp.ClientSession, site: Site) -> None:
     site.gate = asyncio.Event()
-    running = [
-        asyncio.create_task(asked(client, "POST", "/1/blobs", data=b"x"))
-        for _ in range(UPLOADS_MAX + 1)
-    ]
+    running = [asyncio.create_task(asked(client, "POST", "/1/blobs", data=b"x")) for _ in range(UPLOADS_MAX + 1)]
     done, rest = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
     assert [task.result()[0] for task in done] == [503]
     site.gate.set()
     assert {(await task)[0] for task in rest} == {200}
 
 
-async def test_a_token_request_is_checked_and_passed_on(
-    client: aiohttp.ClientSession, site: Site
-) -> None:
+async def test_a_token_request_is_checked_and_passed_on(client: aiohttp.ClientSession, site: Site) -> None:
     status, answer = await asked(client, "POST", "/1/tokens", json=TOKEN)
     assert (status, answer) == (200, {"token": "atoll1.secret"})
-    assert site.asked == [
-        ("token", TokenRequest("paris", "eu-west", "edge", "FR", ("site",), 600.0))
-    ]
+    assert site.asked == [("token", TokenRequest("paris", "eu-west", "edge", "FR", ("site",), 600.0))]
     for key, wrong in {
         "name": "Paris!",
         "region": None,
@@ -408,13 +372,8 @@ async def test_a_release_of_a_model_is_passed_on(client: aiohttp.ClientSession, 
     assert status == 400
 
 
-async def test_draining_leaving_and_stopping_are_passed_on(
-    client: aiohttp.ClientSession, site: Site
-) -> None:
-    assert await asked(client, "POST", "/1/draining", json={"draining": True}) == (
-        200,
-        {"draining": True},
-    )
+async def test_draining_leaving_and_stopping_are_passed_on(client: aiohttp.ClientSession, site: Site) -> None:
+    assert await asked(client, "POST", "/1/draining", json={"draining": True}) == (200, {"draining": True})
     assert (await asked(client, "POST", "/1/draining", json={"draining": 1}))[0] == 400
     assert await asked(client, "POST", "/1/renew") == (200, {"expires_at": 2e9})
     site.asked.remove(("renew",))
@@ -423,9 +382,7 @@ async def test_draining_leaving_and_stopping_are_passed_on(
     assert site.asked == [("draining", True), ("leave",), ("stop",)]
 
 
-async def test_watching_streams_each_change_and_ends_with_the_job(
-    client: aiohttp.ClientSession, site: Site
-) -> None:
+async def test_watching_streams_each_change_and_ends_with_the_job(client: aiohttp.ClientSession, site: Site) -> None:
     async with client.get("/1/jobs/d-1/watch") as response:
         assert json.loads(await response.content.readline()) == {"id": "d-1", "round": 0}
         await site.changes.put({"round": 1})
@@ -435,9 +392,7 @@ async def test_watching_streams_each_change_and_ends_with_the_job(
     assert site.watch_ended.is_set()
 
 
-async def test_watching_an_unknown_job_is_a_plain_404(
-    client: aiohttp.ClientSession, site: Site
-) -> None:
+async def test_watching_an_unknown_job_is_a_plain_404(client: aiohttp.ClientSession, site: Site) -> None:
     site.error = NotFound("no such job")
     status, answer = await asked(client, "GET", "/1/jobs/d-1/watch")
     assert (status, answer["error"]["what"]) == (404, "no such job")
@@ -495,9 +450,7 @@ async def test_a_second_server_on_one_socket_is_refused(site: Site, tmp_path: Pa
         assert (await asked(client, "GET", "/1/status"))[0] == 200
 
 
-async def test_another_user_is_refused_even_with_the_socket_in_hand(
-    site: Site, tmp_path: Path
-) -> None:
+async def test_another_user_is_refused_even_with_the_socket_in_hand(site: Site, tmp_path: Path) -> None:
     application = http_server._application(basic_routes(site), frozenset({os.geteuid() + 1}))
     path = tmp_path / "agent.sock"
     runner = web.AppRunner(application)
@@ -528,9 +481,7 @@ print(s.makefile("rb").readline().decode())
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")
-async def test_another_user_is_kept_out_by_the_file_and_again_by_the_kernels_word(
-    site: Site,
-) -> None:
+async def test_another_user_is_kept_out_by_the_file_and_again_by_the_kernels_word(site: Site) -> None:
     with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
         os.chmod(folder, 0o755)  # noqa: PTH101 - the socket's own mode is all that stands in the way
         path = Path(folder) / "agent.sock"

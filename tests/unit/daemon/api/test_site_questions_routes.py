@@ -23,7 +23,7 @@ def test_signed_arguments_stay_as_they_are():
 
 @pytest.mark.parametrize(
     "given", [7, "x", {}, {**PROOF, "author": "aa"}, {**PROOF, "signature": "zz"}, {**PROOF, "challenge": 5}]
-)  # fmt: skip
+)
 def test_a_wrong_proof_is_told(given):
     with pytest.raises(UsageError, match="proof: expected"):
         _proof(given)
@@ -75,10 +75,16 @@ async def test_each_site_has_its_answer_or_its_failure(served):
 
 @pytest.mark.parametrize(
     ("body", "told"),
-    [({}, "sites: expected"), ({"sites": "paris"}, "sites: expected"), ({"sites": [[]]}, "sites: expected"),
-     ({"sites": ["a/b"]}, "sites: expected"), ({"sites": ["a"] * 20_001}, "at most 20,000"),
-     ({"sites": ["a"], "proofs": []}, "proofs: expected"), ({"sites": ["a"], "proofs": {"a": 7}}, "proof: expected")],
-)  # fmt: skip
+    [
+        ({}, "sites: expected"),
+        ({"sites": "paris"}, "sites: expected"),
+        ({"sites": [[]]}, "sites: expected"),
+        ({"sites": ["a/b"]}, "sites: expected"),
+        ({"sites": ["a"] * 20_001}, "at most 20,000"),
+        ({"sites": ["a"], "proofs": []}, "proofs: expected"),
+        ({"sites": ["a"], "proofs": {"a": 7}}, "proof: expected"),
+    ],
+)
 async def test_a_wrong_request_asks_no_site(served, body, told):
     with pytest.raises(UsageError, match=told):
         await asyncio.to_thread(served.client.post, "/1/questions/report", body)
@@ -86,9 +92,7 @@ async def test_a_wrong_request_asks_no_site(served, body, told):
 
 
 async def test_answers_that_a_stop_cuts_off_are_an_error(served):
-    asking = asyncio.create_task(
-        asyncio.to_thread(served.client.ask_sites, ["paris", "hangs"], "report")
-    )
+    asking = asyncio.create_task(asyncio.to_thread(served.client.ask_sites, ["paris", "hangs"], "report"))
     await served.hangs.wait()
     closing = asyncio.create_task(served.server.close())
     with pytest.raises(Unreachable, match="no agent answers"):

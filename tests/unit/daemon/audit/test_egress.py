@@ -47,10 +47,12 @@ def site() -> Any:
     versions = {("m", "1"): ModelVersion("m", "1", MODEL, 1, "onnx", ())}
     job = SimpleNamespace(needs=lambda digest: digest == UPDATE)
     return SimpleNamespace(
-        me=ME, identity=called(ME), identities=SimpleNamespace(known=called, groups=()),
+        me=ME,
+        identity=called(ME),
+        identities=SimpleNamespace(known=called, groups=()),
         versions=SimpleNamespace(all_versions=lambda: versions),
         site_jobs=SimpleNamespace(machines={JobId("digits-1"): job}),
-    )  # fmt: skip
+    )
 
 
 async def test_who_asks_again_pays_for_new_entries_only(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -36,9 +36,10 @@ class Mesh:
 def made(me: SiteId, other: SiteId, mesh: Any, log: Any) -> AuditWitnessing:
     member = SimpleNamespace(state="alive", record=SimpleNamespace(endpoint=None))
     site: Any = SimpleNamespace(
-        me=me, swim=SimpleNamespace(members=lambda: {other: member}),
+        me=me,
+        swim=SimpleNamespace(members=lambda: {other: member}),
         identities=SimpleNamespace(get=lambda _: None, known=lambda _: None),
-    )  # fmt: skip
+    )
     rows: Any = Rows()
     return AuditWitnessing(site, log, rows, mesh, Notary(me), Witness(me, Notary(me), []), [])
 

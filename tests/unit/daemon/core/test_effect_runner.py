@@ -86,9 +86,14 @@ class Rig:
         self.store = PlayedStore()
         self.tasks: set[asyncio.Task[Any]] = set()
         self.effect_runner = EffectRunner(
-            me=SITE, gossip=cast("Any", None), mesh=cast("Any", self.mesh), blobs=self.blobs,
-            trainers=cast("Any", self.trainers), datasets={"d": DatasetPart(folder)}, ledgers=played_ledgers({}, self.store),
-        )  # fmt: skip
+            me=SITE,
+            gossip=cast("Any", None),
+            mesh=cast("Any", self.mesh),
+            blobs=self.blobs,
+            trainers=cast("Any", self.trainers),
+            datasets={"d": DatasetPart(folder)},
+            ledgers=played_ledgers({}, self.store),
+        )
         self.held: set[Digest] = set()
         self.effect_runner.connect(self.events.append, self._spawn, self.held)
 
@@ -114,9 +119,7 @@ async def test_a_call_ends_in_its_answer_or_its_error(rig: Rig) -> None:
     await rig.settled()
     rig.mesh.error = Unreachable("nobody there")
     rig.effect_runner.perform(ask)
-    assert await rig.settled() == [
-        CallEnded(3, SITE, Done()), CallEnded(3, SITE, None, "nobody there"),
-    ]  # fmt: skip
+    assert await rig.settled() == [CallEnded(3, SITE, Done()), CallEnded(3, SITE, None, "nobody there")]
 
 
 async def test_a_members_call_waits_for_its_answer_and_its_fault(rig: Rig) -> None:
@@ -176,12 +179,8 @@ async def test_a_blob_that_has_served_may_be_gone_already(rig: Rig) -> None:
     assert not rig.blobs.is_held(digest)
 
 
-@pytest.mark.parametrize(
-    ("left", "has_data"), [({"code", "data"}, [True]), ({"code"}, [False]), ({"data"}, [])]
-)
-async def test_work_gets_only_what_the_operator_allows_when_it_starts(
-    rig: Rig, left, has_data
-) -> None:
+@pytest.mark.parametrize(("left", "has_data"), [({"code", "data"}, [True]), ({"code"}, [False]), ({"data"}, [])])
+async def test_work_gets_only_what_the_operator_allows_when_it_starts(rig: Rig, left, has_data) -> None:
     given = []
 
     async def work(_job: object, data: object, *_: object, **__: object) -> Path:
@@ -280,9 +279,7 @@ async def test_an_update_is_neither_stored_nor_offered_before_its_charge_is_on_d
 
 
 async def test_a_job_with_epsilon_gets_no_verdict_on_its_export(rig: Rig) -> None:
-    rig.effect_runner.perform(
-        job.Check(replace(JOB, privacy=Privacy(epsilon=3.0)), MISSING, MISSING)
-    )
+    rig.effect_runner.perform(job.Check(replace(JOB, privacy=Privacy(epsilon=3.0)), MISSING, MISSING))
     assert await rig.settled() == [JobEventReceived(JOB.id, job.Checked(MISSING, ""))]
 
 
@@ -291,9 +288,7 @@ async def test_only_the_event_for_the_operator_has_the_withheld_text_of_an_error
 ) -> None:
     rig.trainers.error = AttemptFailed("KeyError: Anna", summary="KeyError at main.py:3")
     withhold(rig.trainers.error)
-    rig.effect_runner.perform(
-        job.Train(replace(JOB, dataset="d"), 1, await rig.blobs.put_bytes(b"base"), None)
-    )
+    rig.effect_runner.perform(job.Train(replace(JOB, dataset="d"), 1, await rig.blobs.put_bytes(b"base"), None))
     (ended,) = await rig.settled()
     assert "Anna" in ended.event.reason
     assert "main.py:3" in caplog.text

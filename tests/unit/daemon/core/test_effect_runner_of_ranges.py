@@ -25,9 +25,7 @@ async def base_of(rig: Rig) -> Digest:
     return await rig.blobs.put_bytes(b"base")
 
 
-async def test_an_update_whose_file_is_gone_ends_the_attempt_all_the_same(
-    rig: Rig, tmp_path: Path
-) -> None:
+async def test_an_update_whose_file_is_gone_ends_the_attempt_all_the_same(rig: Rig, tmp_path: Path) -> None:
     """Every effect that promises an event gives exactly one, whatever goes wrong."""
 
     async def train(*_: object, **__: object) -> TrainingResult:
@@ -39,19 +37,15 @@ async def test_an_update_whose_file_is_gone_ends_the_attempt_all_the_same(
         rig.events.clear()
         rig.effect_runner.perform(job.Train(replace(the_job, dataset="d"), 1, base))
         await asyncio.gather(*rig.tasks, return_exceptions=True)
-        assert [type(one.event) for one in rig.events if isinstance(one, JobEventReceived)] == [
-            job.AttemptEnded
-        ], the_job.ranges
+        assert [type(one.event) for one in rig.events if isinstance(one, JobEventReceived)] == [job.AttemptEnded], (
+            the_job.ranges
+        )
         rig.tasks.clear()
 
 
-async def test_parts_of_an_update_that_could_not_be_stored_whole_go(
-    rig: Rig, tmp_path: Path
-) -> None:
+async def test_parts_of_an_update_that_could_not_be_stored_whole_go(rig: Rig, tmp_path: Path) -> None:
     path = tmp_path / "update"
-    path.write_bytes(
-        bytes(CHUNK_BYTES) + b"\1" * CHUNK_BYTES + b"\2" * CHUNK_BYTES + b"\3" * CHUNK_BYTES
-    )
+    path.write_bytes(bytes(CHUNK_BYTES) + b"\1" * CHUNK_BYTES + b"\2" * CHUNK_BYTES + b"\3" * CHUNK_BYTES)
 
     async def train(*_: object, **__: object) -> TrainingResult:
         return TrainingResult(path, 5, ())
@@ -70,9 +64,7 @@ async def test_parts_of_an_update_that_could_not_be_stored_whole_go(
     rig.blobs.put_file = put_file  # type: ignore[method-assign,assignment]
     rig.effect_runner.perform(job.Train(replace(CUT, dataset="d"), 1, base))
     await rig.settled()
-    assert [type(one.event) for one in rig.events if isinstance(one, JobEventReceived)] == [
-        job.AttemptEnded
-    ]
+    assert [type(one.event) for one in rig.events if isinstance(one, JobEventReceived)] == [job.AttemptEnded]
     assert set(rig.blobs.list()) == {base}
 
 
@@ -86,9 +78,7 @@ async def test_a_mean_that_is_stored_leaves_no_file_behind(rig: Rig, tmp_path: P
 
     rig.trainers.aggregation.aggregate_range = aggregate_range  # type: ignore[attr-defined]
     base, part = await base_of(rig), await rig.blobs.put_bytes(b"a")
-    rig.effect_runner.perform(
-        job.AggregateRange(1, CUT, 1, base, (Summand(part, SiteId(bytes(32)), 1, None),), (0, 2))
-    )
+    rig.effect_runner.perform(job.AggregateRange(1, CUT, 1, base, (Summand(part, SiteId(bytes(32)), 1, None),), (0, 2)))
     await rig.settled()
     (done,) = [one.event for one in rig.events if isinstance(one, JobEventReceived)]
     assert isinstance(done, job.WorkDone)

@@ -27,9 +27,7 @@ def listen() -> Iterator[ListenPart]:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         probe.bind(("0.0.0.0", 0))
         port = probe.getsockname()[1]
-        yield parse(
-            f'[listen]\nhttp_host = "127.0.0.1"\nhttp_port = {port}\ngrpc_port = 0\nmetrics_port = 0\n'
-        ).listen
+        yield parse(f'[listen]\nhttp_host = "127.0.0.1"\nhttp_port = {port}\ngrpc_port = 0\nmetrics_port = 0\n').listen
 
 
 @pytest.fixture

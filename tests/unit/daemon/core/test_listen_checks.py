@@ -34,13 +34,9 @@ def ports(count: int) -> list[int]:
         (socket.SOCK_STREAM, 4, "metrics_port"),
     ],
 )
-def test_every_port_in_use_is_named_with_its_setting(
-    kind: socket.SocketKind, which: int, key: str
-) -> None:
+def test_every_port_in_use_is_named_with_its_setting(kind: socket.SocketKind, which: int, key: str) -> None:
     mesh, data, http, grpc, metrics = numbers = ports(5)
-    listen = ListenPart(
-        "127.0.0.1", "auto", None, None, http, (), grpc, metrics, "127.0.0.1", mesh, data
-    )
+    listen = ListenPart("127.0.0.1", "auto", None, None, http, (), grpc, metrics, "127.0.0.1", mesh, data)
     require_free(listen, ("127.0.0.1",))
     with socket.socket(socket.AF_INET, kind) as held:
         held.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)

@@ -39,9 +39,7 @@ def job(name: str, epsilon: float = 3.0, unit: str = "record") -> Job:
     return replace(JOB, id=name, dataset="d", rounds=2, epochs=1, batch=100, privacy=privacy)
 
 
-async def attempt(
-    ledgers: PrivacyLedgers, one: Job, error: Exception | None = None
-) -> TrainingResult:
+async def attempt(ledgers: PrivacyLedgers, one: Job, error: Exception | None = None) -> TrainingResult:
     async def train(pay: Pay) -> TrainingResult:
         if one.privacy.epsilon:
             await pay(plan_for(one, TRAINED.samples))
@@ -52,9 +50,7 @@ async def attempt(
     return await ledgers.paid_update(one, train)
 
 
-async def evaluation(
-    ledgers: PrivacyLedgers, one: Job, counts: MetricCounts | None = COUNTS
-) -> EvaluateReply:
+async def evaluation(ledgers: PrivacyLedgers, one: Job, counts: MetricCounts | None = COUNTS) -> EvaluateReply:
     async def evaluate() -> EvaluateReply:
         return EvaluateReply(METRICS, counts)
 
@@ -128,9 +124,7 @@ async def test_an_update_that_has_not_paid_does_not_leave() -> None:
         await played_ledgers(DATASETS).paid_update(job("a"), train)
 
 
-async def test_an_evaluation_without_a_result_is_charged_and_beyond_the_budget_tells_no_error() -> (
-    None
-):
+async def test_an_evaluation_without_a_result_is_charged_and_beyond_the_budget_tells_no_error() -> None:
     async def failing() -> EvaluateReply:
         raise AttemptFailed("a row is odd")
 
@@ -245,9 +239,7 @@ async def test_damage_and_a_copy_put_the_ledger_in_doubt(store: Store, tmp_path:
     await damaged.close()
 
 
-async def test_old_accounts_are_merged_without_a_refund(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_old_accounts_are_merged_without_a_refund(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ledger_module, "ACCOUNTS_MAX", 3)
     ledgers, unmerged = await started(store), played_ledgers(DATASETS)
     for name in "abcde":

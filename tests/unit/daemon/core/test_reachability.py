@@ -29,9 +29,7 @@ def site() -> Any:
         members=members,
         reachability=Reachability(),
         me=None,
-        identities=SimpleNamespace(
-            known={ROME: SimpleNamespace(claims=SimpleNamespace(name="rome"))}.get
-        ),
+        identities=SimpleNamespace(known={ROME: SimpleNamespace(claims=SimpleNamespace(name="rome"))}.get),
         swim=SimpleNamespace(members=lambda: members, record=RECORD),
         planner=ConnectionPlanner(lambda: RECORD, members, lambda _: None),
         clock_ahead_s=0.0,

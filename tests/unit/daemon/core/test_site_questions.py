@@ -29,9 +29,7 @@ def named(name: str) -> Any:
 def made(me=ROME, name="rome", state="alive", call=None) -> SiteQuestions:
     """``me`` knows the site paris, or rome if it is paris itself."""
     other, its_name = (PARIS, "paris") if me == ROME else (ROME, "rome")
-    member = SimpleNamespace(
-        site=other, state=state, record=SimpleNamespace(endpoint=Endpoint("10.0.0.2", 7411, 7412))
-    )
+    member = SimpleNamespace(site=other, state=state, record=SimpleNamespace(endpoint=Endpoint("10.0.0.2", 7411, 7412)))
     site: Any = SimpleNamespace(
         me=me,
         identity=named(name),
@@ -65,9 +63,7 @@ async def test_only_an_admin_may_drain_another_site():
         await questions.ask("paris", "drain")
     found = await questions.ask("paris", "challenge")
     assert found["site"] == PARIS.hex()
-    proof = sign_question(
-        KEY, "paris", PARIS, "drain", bytes.fromhex(found["challenge"]), arguments
-    )
+    proof = sign_question(KEY, "paris", PARIS, "drain", bytes.fromhex(found["challenge"]), arguments)
     answer = await questions.ask("paris", "drain", arguments, proof)
     assert answer["now"] is True
     assert answer["by"].startswith("admin ")

@@ -18,12 +18,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
 from agent.federation.rounds.participant import COUNTS_KEY, DATA_KEY
 from agent.federation.state.history import CommittedRound
-from agent.federation.state.job_register_transitions import (
-    Contribution,
-    Contributions,
-    JobValue,
-    State,
-)
+from agent.federation.state.job_register_transitions import Contribution, Contributions, JobValue, State
 from agent.foundation.database_write_requests import Put, Scalar
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.membership.coordinates import Coordinate
@@ -83,9 +78,7 @@ async def test_a_copied_identity_stays_barred_and_the_mend_is_named(tmp_path: Pa
     await store.close()
 
 
-async def test_the_time_of_the_last_loss_is_known_also_from_an_earlier_release(
-    tmp_path: Path,
-) -> None:
+async def test_the_time_of_the_last_loss_is_known_also_from_an_earlier_release(tmp_path: Path) -> None:
     store, blobs, began_s = await opened(tmp_path), BlobStore(tmp_path / "blobs"), wall_s()
 
     async def lost_s() -> float:
@@ -115,11 +108,13 @@ async def test_a_row_that_does_not_decode_is_left_out_and_reported(
 ) -> None:
     store = await opened(tmp_path)
     noise: dict[str, Scalar] = {"kind": "job", "name": "j", "document": b"noise"}
-    await store.commit([
-        Put("documents", noise),
-        Put("jobs", {"job": "j-1", "value": b"noise", "note": ""}),
-        Put("models", {"key": b"12345678", "crashes": 2, "reason": "x"}),
-    ])  # fmt: skip
+    await store.commit(
+        [
+            Put("documents", noise),
+            Put("jobs", {"job": "j-1", "value": b"noise", "note": ""}),
+            Put("models", {"key": b"12345678", "crashes": 2, "reason": "x"}),
+        ]
+    )
     stored = await restore(store, BlobStore(tmp_path / "blobs"), ME)
     assert stored.documents == ()
     assert stored.crashes == {b"12345678": 2}
@@ -132,13 +127,22 @@ async def test_a_row_that_does_not_decode_is_left_out_and_reported(
 async def test_a_promise_and_an_open_update_come_back(tmp_path: Path) -> None:
     store = await opened(tmp_path)
     promise: dict[str, Scalar] = {
-        "job": "j-1", "promised_number": 7, "promised_proposer": b"p", "accepted_number": None,
-        "accepted_proposer": None, "value": None,
-    }  # fmt: skip
+        "job": "j-1",
+        "promised_number": 7,
+        "promised_proposer": b"p",
+        "accepted_number": None,
+        "accepted_proposer": None,
+        "value": None,
+    }
     update: dict[str, Scalar] = {
-        "job": "j-2", "round": 3, "base": b"\1" * 32, "digest": b"\2" * 32, "samples": 9,
-        "metrics": '[["loss", 0.5]]', "state": "open",
-    }  # fmt: skip
+        "job": "j-2",
+        "round": 3,
+        "base": b"\1" * 32,
+        "digest": b"\2" * 32,
+        "samples": 9,
+        "metrics": '[["loss", 0.5]]',
+        "state": "open",
+    }
     counts = Put("meta", {"key": f"{COUNTS_KEY}j-2", "value": pack(MetricCounts(4, 2.0))})
     report = DataReport((ColumnInfo("age", "numbers"),))
     data = Put("meta", {"key": f"{DATA_KEY}j-2", "value": pack(report)})
@@ -157,11 +161,7 @@ async def test_a_promise_and_an_open_update_come_back(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("state", "recoveries", "read"),
     # The round after one that is not here is read too: it may name another.
-    [
-        ("running", 0, {1, 2, *range(4, 13)}),
-        ("finished", 0, {4, 11, 12}),
-        ("finished", 1, {1, 2, *range(4, 13)}),
-    ],
+    [("running", 0, {1, 2, *range(4, 13)}), ("finished", 0, {4, 11, 12}), ("finished", 1, {1, 2, *range(4, 13)})],
 )
 async def test_of_a_job_that_is_over_the_last_rounds_are_read(
     tmp_path: Path, state: State, recoveries: int, read: set[int]
@@ -170,14 +170,18 @@ async def test_of_a_job_that_is_over_the_last_rounds_are_read(
     job, made = JobId("job-1"), [Digest(bytes(32))]
     for number in range(1, 13):
         entry = Contribution(ME, made[-1], 100, (("accuracy", 0.5), ("holdout", 10.0)))
-        content = Contributions(
-            job, number, 1, ME, made[-1], made[-1], (entry,), made[-1] if number > 1 else None
-        )
+        content = Contributions(job, number, 1, ME, made[-1], made[-1], (entry,), made[-1] if number > 1 else None)
         made.append(await blobs.put_bytes(pack(content)))
         row: dict[str, Scalar] = {
-            "job": job, "round": number, "epoch": 1, "aggregator": ME, "parameters": made[-2],
-            "contributions": made[-1], "counted": "[]", "committed_at": 1.0,
-        }  # fmt: skip
+            "job": job,
+            "round": number,
+            "epoch": 1,
+            "aggregator": ME,
+            "parameters": made[-2],
+            "contributions": made[-1],
+            "counted": "[]",
+            "committed_at": 1.0,
+        }
         await store.commit([Put("rounds", row)])
     value = JobValue(job, 1, ME, 12, made[0], made[-1], state, None, 0, "", (), None, recoveries)
     await store.commit([Put("jobs", {"job": job, "value": pack(value), "note": ""})])
@@ -192,9 +196,7 @@ async def test_of_a_job_that_is_over_the_last_rounds_are_read(
 async def test_the_addresses_that_a_join_left_are_read_back(tmp_path: Path) -> None:
     store = await opened(tmp_path)
     assert await token_seeds(store) == ()
-    await store.commit(
-        (Put("meta", {"key": SEEDS_KEY, "value": "192.0.2.1:7411 [2001:db8::1]:7411 nonsense"}),)
-    )
+    await store.commit((Put("meta", {"key": SEEDS_KEY, "value": "192.0.2.1:7411 [2001:db8::1]:7411 nonsense"}),))
     assert await token_seeds(store) == (("192.0.2.1", 7411), ("2001:db8::1", 7411))
     await store.close()
 
@@ -212,9 +214,7 @@ async def test_the_place_comes_back_and_what_is_none_does_not(tmp_path: Path) ->
 
 async def test_what_was_decided_against_the_catalog_is_read_back(tmp_path: Path) -> None:
     store = await opened(tmp_path)
-    row: dict[str, Scalar] = {
-        "name": "m", "version": "", "is_served": False, "who": "me", "at_s": 5.0,
-    }  # fmt: skip
+    row: dict[str, Scalar] = {"name": "m", "version": "", "is_served": False, "who": "me", "at_s": 5.0}
     await store.commit([Put("overrides", row)])
     stored = await restore(store, BlobStore(tmp_path / "blobs"), ME)
     assert stored.overrides == (ModelOverride("m", "", False, "me", 5.0),)

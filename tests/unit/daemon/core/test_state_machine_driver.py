@@ -104,9 +104,7 @@ class World:
 class Rig:
     def __init__(self) -> None:
         self.machine, self.world = Machine(), World()
-        self.driver = Driver(
-            cast("Site", self.machine), cast("Any", self.world), cast("EffectRunner", self.world)
-        )
+        self.driver = Driver(cast("Site", self.machine), cast("Any", self.world), cast("EffectRunner", self.world))
 
     def give(self, *effects: SiteEffect) -> None:
         self.machine.plan.append(list(effects))
@@ -154,9 +152,7 @@ async def test_a_full_disk_fails_promises_lets_the_rest_go_on_and_pays_later(
     rig.world.is_full = True
     rig.give(ROW, SendReply(1, Done()), Resolved(2, ("",)), asking(), GatewayChanged())
     told = "the disk is full"
-    assert await rig.settled() == [
-        ("failed", "SendReply", told), ("failed", "Resolved", told), "GatewayChanged",
-    ]  # fmt: skip
+    assert await rig.settled() == [("failed", "SendReply", told), ("failed", "Resolved", told), "GatewayChanged"]
     assert rig.machine.heard == [CallEnded(9, SiteId(b"\1" * 32), None, told)]
     assert rig.driver.fault == told
     rig.world.done.clear()
@@ -202,9 +198,7 @@ async def test_a_stall_of_the_loop_is_told(rig: Rig, monkeypatch: pytest.MonkeyP
     await until(lambda: any(isinstance(event, LoopLagged) for event in rig.machine.heard))
 
 
-async def test_the_machine_never_lives_in_the_future(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_machine_never_lives_in_the_future(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     """Told of a stall, it may wait longer for its members; they would seem to answer before they were asked."""
     times: list[float] = []
 
@@ -221,9 +215,7 @@ async def test_the_machine_never_lives_in_the_future(
     assert max(times) <= driver_module.monotonic_s() + driver_module.TICK_S
 
 
-async def test_a_stall_is_told_before_what_came_after_it_and_once(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_stall_is_told_before_what_came_after_it_and_once(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     began = asyncio.get_running_loop().time()
     rig.machine.due = began + 0.1
     rig.driver.start()

@@ -9,14 +9,12 @@ from agent.config.read import parse
 from agent.config.stored_documents import FILE_NAME
 from agent.daemon.enrolment import copied_state
 
-OLD = ("atoll.db", "atoll.db-wal", "machine", "identity/chain.pem", "identity/site.key", "identity/admin.key")  # fmt: skip
+OLD = ("atoll.db", "atoll.db-wal", "machine", "identity/chain.pem", "identity/site.key", "identity/admin.key")
 NEW = ("atoll.db", "identity/chain.pem", "identity/site.key")
 
 
 @pytest.mark.parametrize("moves", range(1, 9))
-def test_the_swap_goes_on_after_a_crash(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, moves: int
-) -> None:
+def test_the_swap_goes_on_after_a_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, moves: int) -> None:
     settings = parse(f'[site]\nstate_dir = "{tmp_path}"\n', "the test")
     for folder, names, text in ((tmp_path, OLD, "old"), (settings.enrolling_dir, NEW, "new")):
         (folder / "identity").mkdir(parents=True)
@@ -30,9 +28,7 @@ def test_the_swap_goes_on_after_a_crash(
     copied_state.take_new_identity(settings)
     assert (settings.identity_dir / FILE_NAME).read_text() == "kept"
     (settings.identity_dir / FILE_NAME).unlink()
-    files = {str(one.relative_to(tmp_path)): one.read_text() for one in tmp_path.rglob("*") if one.is_file()}  # fmt: skip
-    assert {name: text for name, text in files.items() if "replaced" not in name} == dict.fromkeys(
-        NEW, "new"
-    )
+    files = {str(one.relative_to(tmp_path)): one.read_text() for one in tmp_path.rglob("*") if one.is_file()}
+    assert {name: text for name, text in files.items() if "replaced" not in name} == dict.fromkeys(NEW, "new")
     kept = {name.partition("/")[2] for name in files if "replaced" in name}
     assert kept == set(OLD) - {"identity/site.key"}

@@ -10,8 +10,11 @@ from agent.wire.limits import DOCUMENTS_IN_USE_MAX
 def test_one_row_says_that_every_limit_is_far() -> None:
     (row,) = checks([LimitUsage("sites", 3, 10, "revoke"), LimitUsage("groups", 1, 10, "")])
     assert row == {
-        "check": "limits", "ok": True, "evidence": "none of 2 limits is near; the nearest: 3 of 10 sites", "mend": "",
-    }  # fmt: skip
+        "check": "limits",
+        "ok": True,
+        "evidence": "none of 2 limits is near; the nearest: 3 of 10 sites",
+        "mend": "",
+    }
 
 
 def test_a_limit_that_comes_near_is_advice_first_and_then_a_problem() -> None:
@@ -19,9 +22,7 @@ def test_a_limit_that_comes_near_is_advice_first_and_then_a_problem() -> None:
     rows = checks(near)
     assert [(row["ok"], row["mend"]) for row in rows] == [(True, "revoke"), (False, "revoke")]
     assert rows[0]["evidence"] == "7,000 of 10,000 sites"
-    assert checks([LimitUsage("entries", 10, 10, "export", is_rolling=True)])[0]["ok"], (
-        "nothing is refused"
-    )
+    assert checks([LimitUsage("entries", 10, 10, "export", is_rolling=True)])[0]["ok"], "nothing is refused"
 
 
 def test_every_limit_is_read_from_the_site() -> None:
@@ -32,19 +33,20 @@ def test_every_limit_is_read_from_the_site() -> None:
             return 7
 
         def of_kind(self, _: object) -> list[Any]:
-            return [
-                SimpleNamespace(is_active=active, tokens=(b"", b"")) for active in (True, False)
-            ]
+            return [SimpleNamespace(is_active=active, tokens=(b"", b"")) for active in (True, False)]
 
     site = SimpleNamespace(
-        catalog=Catalog(), identities=range(5), trust=SimpleNamespace(height=3, groups=()),
+        catalog=Catalog(),
+        identities=range(5),
+        trust=SimpleNamespace(height=3, groups=()),
         site_blobs=SimpleNamespace(overrides=()),
-    )  # fmt: skip
+    )
     audit = SimpleNamespace(head=SimpleNamespace(sequence=10**9))
     found = {one.what: one for one in uses(cast("Any", site), cast("Any", audit), 4)}
     assert found["sites"].used == 5
     assert found["tokens for the fleet"].used == 2
     assert found["audit log entries"].used == found["audit log entries"].most
     assert [one.what for one in found.values() if one.used >= one.most] == [
-        "catalog documents in use", "audit log entries",
-    ]  # fmt: skip
+        "catalog documents in use",
+        "audit log entries",
+    ]

@@ -18,12 +18,8 @@ def site(tmp_path):
     (tmp_path / "recent.log").write_bytes(b'{"at": 5.0, "text": "a"}\n{"at": 6.0, "text": "b"}\n')
     feed = Mock()
     settings = parse(f'[site]\nstate_dir = "{tmp_path}"')
-    operations = SimpleNamespace(
-        status=AsyncMock(return_value={"state": "ready"}), doctor=AsyncMock(return_value=[])
-    )
-    answers = AdminQuestions(
-        settings, SimpleNamespace(feed=feed), operations, operations
-    ).questions()
+    operations = SimpleNamespace(status=AsyncMock(return_value={"state": "ready"}), doctor=AsyncMock(return_value=[]))
+    answers = AdminQuestions(settings, SimpleNamespace(feed=feed), operations, operations).questions()
     return SimpleNamespace(answers=answers, feed=feed)
 
 
@@ -37,8 +33,7 @@ async def test_the_log_is_cut_to_what_is_wanted(site):
 
 
 @pytest.mark.parametrize(
-    "arguments",
-    [{"lines": 0}, {"lines": READ_MAX + 1}, {"lines": "5"}, {"since": "1h"}, {"after": 7}],
+    "arguments", [{"lines": 0}, {"lines": READ_MAX + 1}, {"lines": "5"}, {"since": "1h"}, {"after": 7}]
 )
 async def test_wrong_arguments_are_told(site, arguments):
     with pytest.raises(UsageError, match="expected"):

@@ -10,19 +10,9 @@ async def test_one_report_serves_all_who_ask_at_once(tmp_path):
 
     async def status():
         asked.append(1)
-        model = {
-            "name": "m",
-            "version": "1",
-            "state": "ready",
-            "reason": "cannot read /home/jane/x",
-        }
+        model = {"name": "m", "version": "1", "state": "ready", "reason": "cannot read /home/jane/x"}
         reasons = ["passphrase: correct-horse is wrong"]
-        return {
-            **dict.fromkeys(STATUS_KEYS, 0),
-            "reasons": reasons,
-            "models": [model],
-            "jobs": ["j"],
-        }
+        return {**dict.fromkeys(STATUS_KEYS, 0), "reasons": reasons, "models": [model], "jobs": ["j"]}
 
     report = SiteReport(status, lambda: 0.5, tmp_path)
     first, second = await asyncio.gather(report.answer({}, "x"), report.answer({}, "y"))

@@ -18,17 +18,8 @@ def drawn(*curves: Curve, now: int = NOW + 30) -> dict:
 
 
 def test_restarts_and_repeated_minutes_give_gaps_and_no_spikes() -> None:
-    part, moment = (
-        Point(Requests(times=(100,)), counted_ms=10_000),
-        Point(Requests(times=(5,)), counted_ms=10),
-    )
-    minutes = {
-        -5: STEADY,
-        -4: moment,
-        -2: part,
-        -1: STEADY.plus(STEADY),
-        0: Point(counted_ms=10_000),
-    }
+    part, moment = (Point(Requests(times=(100,)), counted_ms=10_000), Point(Requests(times=(5,)), counted_ms=10))
+    minutes = {-5: STEADY, -4: moment, -2: part, -1: STEADY.plus(STEADY), 0: Point(counted_ms=10_000)}
     curves = drawn(Curve(NOW, tuple((NOW + 60 * n, one) for n, one in minutes.items())))["curves"]
     assert curves["own_per_s"][-7:] == [None, 10, 1, None, 10, 10, 0]
     assert curves["own_p50_ms"][-1] is curves["own_failed_percent"][-1] is None
@@ -54,7 +45,5 @@ def test_a_step_that_only_some_sites_have_begun_is_no_dip() -> None:
 
 def test_the_points_of_a_site_with_a_wrong_clock_are_moved() -> None:
     found = drawn(Curve(NOW - 86_390, ((NOW - 86_460, STEADY), (NOW, STEADY))))
-    assert (
-        [*filter(None, found["curves"]["own_per_s"])] == found["curves"]["own_per_s"][-2:-1] == [10]
-    )
+    assert [*filter(None, found["curves"]["own_per_s"])] == found["curves"]["own_per_s"][-2:-1] == [10]
     assert found["by_site"][0]["clock_ahead_s"] == -86_390

@@ -70,9 +70,7 @@ async def test_a_disk_that_hangs_stops_nothing_and_no_point_counts_twice(tmp_pat
     assert await asyncio.gather(*reads) == [{0: 14}] * len(reads)
 
 
-@pytest.mark.parametrize(
-    "wrong", [{"period": "year"}, {"period": []}, {"model": 3}, {"model": "a b"}]
-)
+@pytest.mark.parametrize("wrong", [{"period": "year"}, {"period": []}, {"model": 3}, {"model": "a b"}])
 async def test_wrong_arguments_are_refused(tmp_path: Path, wrong: dict[str, object]) -> None:
     with pytest.raises(UsageError):
         await SiteHistory(HistoryFile(tmp_path / "history.db", b"")).answer(wrong, "")

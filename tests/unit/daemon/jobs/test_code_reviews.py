@@ -61,8 +61,11 @@ async def test_sites_wait_only_for_jobs_that_they_could_run() -> None:
     submit("d-00000004", UNREAD, residency=("FR",))
     found = await reviews.overview()
     assert [(one["digest"], one["waiting"]) for one in found["code"]] == [
-        (NEW.hex(), 1), (UNREAD.hex(), 0), (OTHER.hex(), 0), (OLD.hex(), 0),
-    ]  # fmt: skip
+        (NEW.hex(), 1),
+        (UNREAD.hex(), 0),
+        (OTHER.hex(), 0),
+        (OLD.hex(), 0),
+    ]
     assert found["silent"] == ["site-3"]
     assert (await reviews.review(NEW.hex()[:8]))["waiting"] == [
         {"site": "site-1", "refused": False, "missing": 1, "reviewers": ["root"]}

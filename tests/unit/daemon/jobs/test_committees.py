@@ -33,18 +33,10 @@ def _up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
 class Machine:
     """Stands in for ``JobMachine``."""
 
-    job: Any = field(
-        default_factory=lambda: SimpleNamespace(
-            id=JobId(JOB), privacy=Privacy(), is_protected=False
-        )
-    )
+    job: Any = field(default_factory=lambda: SimpleNamespace(id=JobId(JOB), privacy=Privacy(), is_protected=False))
     committee: tuple[SiteId, ...] = (BERLIN, PARIS, ROME)
-    value: Any = field(
-        default_factory=lambda: SimpleNamespace(recoveries=0, round=4, epoch=2, parameters=None)
-    )
-    committee_change: Any = field(
-        default_factory=lambda: SimpleNamespace(trouble="paris does not answer")
-    )
+    value: Any = field(default_factory=lambda: SimpleNamespace(recoveries=0, round=4, epoch=2, parameters=None))
+    committee_change: Any = field(default_factory=lambda: SimpleNamespace(trouble="paris does not answer"))
     is_over: bool = False
 
     @property
@@ -65,11 +57,7 @@ class Roll:
         return site in self.gone
 
     def named(self, name: str) -> tuple[SiteId, ...]:
-        return (
-            tuple(site for site in self if site == SITES[NAMES.index(name)])
-            if name in NAMES
-            else ()
-        )
+        return tuple(site for site in self if site == SITES[NAMES.index(name)]) if name in NAMES else ()
 
     def known(self, site: SiteId) -> Any:
         return SimpleNamespace(claims=SimpleNamespace(name=NAMES[SITES.index(site)]))
@@ -84,19 +72,19 @@ class Site:
         self.outlaws: set[SiteId] = set()
 
         site_jobs = SimpleNamespace(
-            find=self._find, region=lambda _job: None, may_hold=lambda _job, site: site not in self.outlaws,
-            substitute=lambda _job, members, _gone: next(
-                (site for site in SITES if site not in members), None
-            ),
-        )  # fmt: skip
-        site = SimpleNamespace(
-            me=BERLIN, identities=self.identities, site_jobs=site_jobs,
-            identity=SimpleNamespace(site=BERLIN, claims=SimpleNamespace(name="berlin")),
-        )  # fmt: skip
-        driver = SimpleNamespace(site=site, feed=self.feed, watch=lambda _: lambda: None)
-        self.admin = AdminCommittees(
-            cast("Driver", driver), cast("AuditLog", SimpleNamespace(write=self.write))
+            find=self._find,
+            region=lambda _job: None,
+            may_hold=lambda _job, site: site not in self.outlaws,
+            substitute=lambda _job, members, _gone: next((site for site in SITES if site not in members), None),
         )
+        site = SimpleNamespace(
+            me=BERLIN,
+            identities=self.identities,
+            site_jobs=site_jobs,
+            identity=SimpleNamespace(site=BERLIN, claims=SimpleNamespace(name="berlin")),
+        )
+        driver = SimpleNamespace(site=site, feed=self.feed, watch=lambda _: lambda: None)
+        self.admin = AdminCommittees(cast("Driver", driver), cast("AuditLog", SimpleNamespace(write=self.write)))
 
     def _find(self, job: str) -> Machine:
         if job != JOB:
@@ -126,21 +114,16 @@ async def test_a_member_is_replaced_by_the_best_site_or_by_the_one_that_is_named
     site = Site(replaced)
     assert await site.admin.replace(JOB, "rome", "") == {"committee": ["berlin", "paris", "oslo"]}
     assert site.order == [ReplaceMember(ROME, OSLO)]
-    assert await site.admin.replace(JOB, "oslo", "rome") == {
-        "committee": ["berlin", "paris", "rome"]
-    }
+    assert await site.admin.replace(JOB, "oslo", "rome") == {"committee": ["berlin", "paris", "rome"]}
     again = await site.admin.replace(JOB, "oslo", "rome")
     assert again == {"committee": ["berlin", "paris", "rome"]}, "a repeated command does nothing"
     assert len(site.order) == 2
 
 
 @pytest.mark.parametrize(
-    ("gone", "by", "reason"),
-    [("oslo", "", "not in the committee"), ("rome", "paris", "in the committee already")],
+    ("gone", "by", "reason"), [("oslo", "", "not in the committee"), ("rome", "paris", "in the committee already")]
 )
-async def test_a_replacement_that_makes_no_sense_is_refused(
-    gone: str, by: str, reason: str
-) -> None:
+async def test_a_replacement_that_makes_no_sense_is_refused(gone: str, by: str, reason: str) -> None:
     with pytest.raises(Refused, match=reason):
         await Site().admin.replace(JOB, gone, by)
 
@@ -166,9 +149,7 @@ async def test_a_job_that_is_over_or_unclaimed_changes_no_more() -> None:
         await site.admin.recover(JOB, ("berlin",))
 
 
-async def test_a_change_that_takes_long_is_busy_with_its_reason(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_change_that_takes_long_is_busy_with_its_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(committees, "CHANGE_TIMEOUT_S", 0.0)
     with pytest.raises(Busy) as caught:
         await Site().admin.replace(JOB, "rome", "oslo")

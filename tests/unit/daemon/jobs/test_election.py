@@ -27,9 +27,7 @@ def test_sites_that_several_members_have_asked_count_once() -> None:
     unable = {"cannot_aggregate": CANNOT_AGGREGATE, "declined": ((NOT_APPROVED, 4),)}
     found = explained("j-1", [member(name, **unable) for name in "abc"])
     assert found["cause"] == "no_candidate"
-    assert found["why"].startswith(
-        f'none of the 7 sites asked can aggregate: 4 say "{NOT_APPROVED}"'
-    )
+    assert found["why"].startswith(f'none of the 7 sites asked can aggregate: 4 say "{NOT_APPROVED}"')
     assert "approve" in found["mend"]
 
 

@@ -22,9 +22,7 @@ class Driver:
         return lambda: None
 
 
-def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs, "SETTLE_S", 0.2)
     monkeypatch.setattr(jobs, "underway", lambda *_: {"trained": None})
     monkeypatch.setattr(jobs, "observe", AsyncMock())
@@ -48,8 +46,4 @@ def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(
         return [*told, *[one async for one in changes]]
 
     told = asyncio.run(run())
-    assert [(one["round"], one["reason"]) for one in told] == [
-        (0, ""),
-        (1, "1 more"),
-        (2, "1 more"),
-    ]
+    assert [(one["round"], one["reason"]) for one in told] == [(0, ""), (1, "1 more"), (2, "1 more")]

@@ -21,9 +21,7 @@ def admin(tmp_path):
         jobs = SimpleNamespace(machines={}, is_whole=lambda _: True)
         catalog = Catalog()
         versions = SimpleNamespace(all_versions=dict)
-        site = SimpleNamespace(
-            site_jobs=jobs, code_permission=permission, catalog=catalog, versions=versions
-        )
+        site = SimpleNamespace(site_jobs=jobs, code_permission=permission, catalog=catalog, versions=versions)
         return AdminCode(SimpleNamespace(site=site), None, blobs, None)
 
     blobs = BlobStore(tmp_path / "blobs", reserve_bytes=0)
@@ -35,10 +33,20 @@ async def test_a_bundle_is_found_by_its_first_digits(admin):
     digest = await admin.blobs.put_bytes(BUNDLE.packed())
     found = await admin(digest).bundle(digest.hex()[:6])
     assert found == {
-        "digest": digest.hex(), "main": "a.py", "needs": ["numpy"], "classes": {},
-        "arguments": '{"n": 1}', "share": [], "processes": 1, "time_column": "", "group_column": "", "types": {}, "wheels": [], "predict": False,
+        "digest": digest.hex(),
+        "main": "a.py",
+        "needs": ["numpy"],
+        "classes": {},
+        "arguments": '{"n": 1}',
+        "share": [],
+        "processes": 1,
+        "time_column": "",
+        "group_column": "",
+        "types": {},
+        "wheels": [],
+        "predict": False,
         "files": [{"path": "a.py", "content": base64.b64encode(b"x = 1\n").decode()}],
-    }  # fmt: skip
+    }
 
 
 async def test_digits_that_name_no_code_or_two_are_refused(admin):

@@ -8,12 +8,7 @@ import pytest
 
 from agent.daemon.jobs.metrics import by_site, newest, of_round, outcome, underway
 from agent.federation.state.history import CommittedRound
-from agent.federation.state.job_register_transitions import (
-    Contribution,
-    Contributions,
-    JobValue,
-    evaluation,
-)
+from agent.federation.state.job_register_transitions import Contribution, Contributions, JobValue, evaluation
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.wire.catalog_documents import Job, Privacy
 
@@ -31,9 +26,7 @@ def counted(site: SiteId, samples: int, round_: int = 0, **metrics: float) -> Co
 def machine(best: str, *entries: Contribution, **value: Any) -> Any:
     """A job after its first round."""
     content = Contributions(JOB, 1, 1, ROME, PARAMETERS, PARAMETERS, entries, None)
-    job = Job(
-        JOB, "code", "visits", (ROME,), 3, 1, 32, 0.1, 1, 1, 60.0, "", (), best=best
-    )  # fmt: skip
+    job = Job(JOB, "code", "visits", (ROME,), 3, 1, 32, 0.1, 1, 1, 60.0, "", (), best=best)
     register = JobValue(JOB, 1, ROME, 1, PARAMETERS, None, "running", None, 0, "", (), **value)
     rounds = {1: CommittedRound(PARAMETERS, content)} if entries else {}
     return SimpleNamespace(job=job, value=register, history=SimpleNamespace(rounds=rounds))
@@ -55,12 +48,8 @@ def test_the_metric_that_selects_the_best_round_comes_first() -> None:
     ]
 
 
-@pytest.mark.parametrize(
-    ("best", "why"), [("auk", UNKNOWN), ("-auk", UNKNOWN), ("-auc", ""), ("", "")]
-)
-def test_a_best_metric_that_no_site_reports_is_told_after_the_first_round(
-    best: str, why: str
-) -> None:
+@pytest.mark.parametrize(("best", "why"), [("auk", UNKNOWN), ("-auk", UNKNOWN), ("-auc", ""), ("", "")])
+def test_a_best_metric_that_no_site_reports_is_told_after_the_first_round(best: str, why: str) -> None:
     assert outcome(machine(best))["best_unknown"] == ""
     assert outcome(machine(best, counted(ROME, 7, auc=0.5, f1=0.5)))["best_unknown"] == why
 
@@ -88,7 +77,7 @@ def test_a_late_site_is_left_out_where_metrics_of_one_round_are_compared() -> No
 def test_the_result_is_told_with_all_metrics_and_whether_it_was_guessed() -> None:
     made = evaluation(
         3, PARAMETERS, (("accuracy", 0.51), ("f1", 0.5), ("holdout", 200.0), ("chance", 0.5), ("sites", 2.0))
-    )  # fmt: skip
+    )
     told = machine("f1", counted(ROME, 7, f1=0.25), final=made)
     final = outcome(told)["final"]
     assert (final["metrics"], final["is_at_chance"]) == ({"f1": 0.5, "accuracy": 0.51}, True)
@@ -104,22 +93,15 @@ def test_what_a_round_has_made_is_judged_at_the_start_of_the_next() -> None:
         {"site": "ee", "update": "02", "samples": 7, "auc": 0.9, "holdout": 10.0, "round": 1},
     ]
     job = machine("").job
-    assert of_round(job, None, 1, rows) == {
-        "accuracy": None,
-        "loss": None,
-        "metrics": {"auc": 0.375},
-    }
+    assert of_round(job, None, 1, rows) == {"accuracy": None, "loss": None, "metrics": {"auc": 0.375}}
     last = evaluation(1, PARAMETERS, (("accuracy", 0.5),))
     assert of_round(job, last, 1, rows)["metrics"] == {"accuracy": 0.5}
 
 
 @pytest.mark.parametrize(
-    ("change", "left_s"),
-    [({}, 90.0), ({"is_paused": True}, None), ({"is_cancelled": True}, None)],
+    ("change", "left_s"), [({}, 90.0), ({"is_paused": True}, None), ({"is_cancelled": True}, None)]
 )
-def test_only_a_job_that_goes_on_has_time_left(
-    change: dict[str, bool], left_s: float | None
-) -> None:
+def test_only_a_job_that_goes_on_has_time_left(change: dict[str, bool], left_s: float | None) -> None:
     running = machine("")
     running.job = replace(running.job, **change)
     running.participant = SimpleNamespace(progress=None)

@@ -29,9 +29,7 @@ from tests.unit.federation.federated_site import (
 def test_the_list_has_the_last_metrics_of_a_job_that_has_ended_early(
     state: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    name, data, _ = contributions(
-        1, None, Contribution(ANNA, digest("u"), 5, (("accuracy", 0.5), ("holdout", 10.0)))
-    )
+    name, data, _ = contributions(1, None, Contribution(ANNA, digest("u"), 5, (("accuracy", 0.5), ("holdout", 10.0))))
     around = Around(ANNA)
     around.refuses, around.held = "no data", {name}
     last = value(round=1, contributions=name, state="failed" if state == "failed" else "running")
@@ -43,9 +41,7 @@ def test_the_list_has_the_last_metrics_of_a_job_that_has_ended_early(
             machine.step(BlobLoaded(read.digest, data), 1.0)
 
     site = SimpleNamespace(
-        site_jobs=SimpleNamespace(
-            machines={JOB: machine}, is_whole=lambda _: True, region=lambda _: None
-        ),
+        site_jobs=SimpleNamespace(machines={JOB: machine}, is_whole=lambda _: True, region=lambda _: None),
         catalog=SimpleNamespace(of_kind=lambda _: ()),
     )
     driver = SimpleNamespace(site=site, feed=feed)

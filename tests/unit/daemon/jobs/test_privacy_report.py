@@ -26,8 +26,10 @@ class Fleet:
         self.ledgers = played_ledgers(self.datasets)
         members = {one: SimpleNamespace(site=one, state="alive") for one in NAMES}
         site = SimpleNamespace(
-            me="here", swim=SimpleNamespace(members=lambda: members), site_jobs=SimpleNamespace(may_hold=lambda *_: True)
-        )  # fmt: skip
+            me="here",
+            swim=SimpleNamespace(members=lambda: members),
+            site_jobs=SimpleNamespace(may_hold=lambda *_: True),
+        )
         self.privacy = AdminPrivacy(site, self.ledgers, self)
 
     async def ask(self, name: str, _: str, arguments: bytes) -> dict:
@@ -52,7 +54,7 @@ async def test_a_job_shows_the_sites_of_its_last_round_and_asks_them_once(
     last = SimpleNamespace(entries=[SimpleNamespace(site="clinic")])
     machine = SimpleNamespace(
         job=job("a"), value=SimpleNamespace(round=2, state="finished"), history=SimpleNamespace(content=lambda _: last)
-    )  # fmt: skip
+    )
     shown = await fleet.privacy.of_job(machine)
     assert await fleet.privacy.of_job(machine) == shown
     assert len(fleet.asked) == ASKED_MAX
@@ -66,9 +68,7 @@ async def test_a_job_shows_the_sites_of_its_last_round_and_asks_them_once(
 async def test_an_author_is_warned_by_what_the_job_costs_a_record(fleet: Fleet) -> None:
     assert await fleet.privacy.warning(job("a", 5.0)) == ""
     told = await fleet.privacy.warning(job("a", 3.0, "site"))
-    assert (
-        "epsilon 6.66, and data set 'd' may lack the budget at here (room for about 5.00)" in told
-    )
+    assert "epsilon 6.66, and data set 'd' may lack the budget at here (room for about 5.00)" in told
 
 
 async def test_a_budget_that_was_set_later_is_told_not_to_cover_plain_updates(
@@ -88,9 +88,7 @@ async def test_a_budget_that_was_set_later_is_told_not_to_cover_plain_updates(
 async def test_the_proposed_total_covers_lost_jobs_whatever_their_delta(
     unit: str, delta: float, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    lost = [
-        replace(job(name), privacy=Privacy(epsilon=3.0, delta=delta, unit=unit)) for name in "ab"
-    ]
+    lost = [replace(job(name), privacy=Privacy(epsilon=3.0, delta=delta, unit=unit)) for name in "ab"]
     datasets = {"d": DatasetPart(DATASETS["d"].path)}
     true, restored = played_ledgers(datasets), played_ledgers(datasets, open_jobs=lost)
     for one in lost:

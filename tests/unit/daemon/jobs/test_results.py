@@ -57,17 +57,15 @@ class World:
         return (await self.results().result(JOB.id, part)).read_bytes()
 
     def results(self) -> AdminJobResults:
-        site_jobs = SimpleNamespace(
-            find=lambda _job: self.machine, may_hold=lambda _job, _site: self.may_hold
-        )
+        site_jobs = SimpleNamespace(find=lambda _job: self.machine, may_hold=lambda _job, _site: self.may_hold)
         site = SimpleNamespace(
-            site_jobs=site_jobs, me=ME, swim=SimpleNamespace(members=lambda: self.members),
+            site_jobs=site_jobs,
+            me=ME,
+            swim=SimpleNamespace(members=lambda: self.members),
             identity=SimpleNamespace(claims=SimpleNamespace(jurisdiction="US")),
-        )  # fmt: skip
-        driver = SimpleNamespace(site=site, feed=self.fed.append)
-        return AdminJobResults(
-            cast("Driver", driver), self.blobs, cast("MeshClient", None), cast("Trainers", self), {}
         )
+        driver = SimpleNamespace(site=site, feed=self.fed.append)
+        return AdminJobResults(cast("Driver", driver), self.blobs, cast("MeshClient", None), cast("Trainers", self), {})
 
 
 @pytest.fixture(autouse=True)
@@ -77,13 +75,10 @@ def _up_to_date(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def ended(parameters: Digest | None, **more: Any) -> JobValue:
-    values = {
-        "round": 3, "state": "finished", "exported": None, "exported_bytes": 0, "reason": "", **more
-    }  # fmt: skip
+    values = {"round": 3, "state": "finished", "exported": None, "exported_bytes": 0, "reason": "", **more}
     return JobValue(
-        job=JOB.id, epoch=1, aggregator=OTHER, parameters=parameters, contributions=None,
-        operations=(), **values,
-    )  # fmt: skip
+        job=JOB.id, epoch=1, aggregator=OTHER, parameters=parameters, contributions=None, operations=(), **values
+    )
 
 
 @pytest.fixture

@@ -13,20 +13,16 @@ from agent.training.data_statistics.masked_sums import OwnSums
 from agent.training.data_statistics.request import StatisticsRequest
 from agent.training.data_statistics.sums import packed_moments
 from agent.wire.mesh_calls import Declined, Done
-from agent.wire.statistics_messages import (
-    ColumnSums,
-    DataSums,
-    MaskedSums,
-    NoSumsYet,
-    StatisticsWanted,
-)
+from agent.wire.statistics_messages import ColumnSums, DataSums, MaskedSums, NoSumsYet, StatisticsWanted
 from tests.unit.training.data_statistics.played_signer import PlayedSigner
 
 SITES = 72
 FAULTS = {
-    1: Unreachable("no", why="no answer in time"), 2: Declined("not allowed"), 3: Done(),
+    1: Unreachable("no", why="no answer in time"),
+    2: Declined("not allowed"),
+    3: Done(),
     5: NoSumsYet(has_data=False),
-}  # fmt: skip
+}
 
 
 def identity(number: int) -> SimpleNamespace:
@@ -63,9 +59,12 @@ async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None) 
     members = {one.site: member for one in others}
     identities = SimpleNamespace(get={one.site: one for one in others}.get, groups=())
     site = SimpleNamespace(
-        me=me.site, identity=me, identities=identities, swim=SimpleNamespace(members=lambda: members),
+        me=me.site,
+        identity=me,
+        identities=identities,
+        swim=SimpleNamespace(members=lambda: members),
         signer=PlayedSigner(me.site),
-    )  # fmt: skip
+    )
     request = StatisticsRequest("d", is_for_job=True, residency=("DE",))
     contribution = SimpleNamespace(checked=lambda *_: (request, "anna"), answer=answer)
     mesh = SimpleNamespace(call=call)
@@ -75,9 +74,7 @@ async def collected(count: int, own: dict[int, OwnSums], first=lambda *_: None) 
     return found | {"left_out": {one["site"]: one["why"] for one in found["left_out"]}}
 
 
-async def test_a_few_sites_are_asked_at_a_time_and_those_that_fail_are_named(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_few_sites_are_asked_at_a_time_and_those_that_fail_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(statistics_collection, "AGAIN_S", 0)
     faults = FAULTS | {4: replace(own_sums(4).offer, names=(("y", "numbers"),))}
     reading: set[int] = set()
@@ -97,15 +94,17 @@ async def test_a_few_sites_are_asked_at_a_time_and_those_that_fail_are_named(
     assert found["sites"] == sorted(f"site-{one}" for one in counted)
     assert found["columns"]["x"]["mean"] == sum(counted) / len(counted)
     assert found["left_out"] == {
-        "site-1": "it does not answer; no answer in time", "site-2": "not allowed",
-        "site-3": "its answer is of another kind", "site-4": "its answer contradicts itself",
+        "site-1": "it does not answer; no answer in time",
+        "site-2": "not allowed",
+        "site-3": "its answer is of another kind",
+        "site-4": "its answer contradicts itself",
         f"site-{SITES}": "it is offline",
-    }  # fmt: skip
+    }
 
 
 async def test_sites_and_columns_that_would_be_in_too_small_a_sum_are_named() -> None:
     rare = DataSums(20, (*sums_of(0).columns, ColumnSums("y", "text", 11)))
-    own = [own_sums(0, rare, 3), own_sums(1), own_sums(2), own_sums(3, sites_min=5), own_sums(4, sites_min=6)]  # fmt: skip
+    own = [own_sums(0, rare, 3), own_sums(1), own_sums(2), own_sums(3, sites_min=5), own_sums(4, sites_min=6)]
     found = await collected(5, dict(enumerate(own)))
     assert (found["sites"], [*found["columns"]]) == (["site-0", "site-1", "site-2"], ["x"])
     assert found["left_out"]["site-0"].startswith("only its column 'y': too few sites")

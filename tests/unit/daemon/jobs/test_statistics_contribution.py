@@ -21,13 +21,7 @@ from agent.training.privacy_floor import PrivacyFloor
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import Declined
 from agent.wire.residency_matching import Group
-from agent.wire.statistics_messages import (
-    DataSums,
-    MaskedSums,
-    NoSumsYet,
-    StatisticsOffer,
-    StatisticsWanted,
-)
+from agent.wire.statistics_messages import DataSums, MaskedSums, NoSumsYet, StatisticsOffer, StatisticsWanted
 from tests.unit.daemon.played_ledgers import played_ledgers
 from tests.unit.training.data_statistics.played_signer import PlayedSigner
 
@@ -46,17 +40,19 @@ class PlayedSite:
         self.reads, self.has_read, self.entries, self.is_full = 0, asyncio.Event(), [], False
         self.submitters = [Submitter("submitter", "anna", KEY.public_key().public_bytes_raw())]
         site = SimpleNamespace(
-            me=ME, identity=SimpleNamespace(claims=SimpleNamespace(name="a", jurisdiction="DE")),
-            identities=SimpleNamespace(groups=(Group("EU", ("DE", "FR")),)), trust=SimpleNamespace(admins=dict),
-            catalog=SimpleNamespace(of_kind=lambda _: self.submitters), settings=SimpleNamespace(can_train=True),
-            signer=PlayedSigner(ME), is_behind=False,
-        )  # fmt: skip
+            me=ME,
+            identity=SimpleNamespace(claims=SimpleNamespace(name="a", jurisdiction="DE")),
+            identities=SimpleNamespace(groups=(Group("EU", ("DE", "FR")),)),
+            trust=SimpleNamespace(admins=dict),
+            catalog=SimpleNamespace(of_kind=lambda _: self.submitters),
+            settings=SimpleNamespace(can_train=True),
+            signer=PlayedSigner(ME),
+            is_behind=False,
+        )
         bound = DatasetPart(Path("/d"), residency=("EU",), statistics=("*",))
         settings = SimpleNamespace(datasets={"d": bound}, training=TrainingPart())
         driver = SimpleNamespace(site=site, spawn=asyncio.create_task)
-        self.contribution = StatisticsContribution(
-            settings, driver, self, played_ledgers(settings.datasets)
-        )
+        self.contribution = StatisticsContribution(settings, driver, self, played_ledgers(settings.datasets))
         self.datasets = settings.datasets
         self.answer = self.contribution.answer
 
@@ -99,9 +95,7 @@ async def test_a_caller_that_asks_again_gets_the_sums_of_one_reading(
     assert site.reads == len(site.entries) == REQUESTS_AT_ONCE_MAX
 
 
-async def test_sums_that_are_being_read_stay_here_if_the_operator_forbids_them(
-    site: PlayedSite,
-) -> None:
+async def test_sums_that_are_being_read_stay_here_if_the_operator_forbids_them(site: PlayedSite) -> None:
     site.has_read.clear()
     asking = asyncio.create_task(site.answer(ME, wanted()))
     while not site.reads:  # noqa: ASYNC110
@@ -120,12 +114,7 @@ async def test_nothing_leaves_without_an_entry_in_the_audit_log(site: PlayedSite
 
 @pytest.mark.parametrize(
     ("residency", "kind"),
-    [
-        ([], Declined),
-        (["DE", "US"], Declined),
-        (["DE", "FR"], StatisticsOffer),
-        (["EU"], StatisticsOffer),
-    ],
+    [([], Declined), (["DE", "US"], Declined), (["DE", "FR"], StatisticsOffer), (["EU"], StatisticsOffer)],
 )
 async def test_a_job_gets_statistics_only_if_it_stays_within_the_label(
     site: PlayedSite, residency: list[str], kind: type
@@ -135,18 +124,14 @@ async def test_a_job_gets_statistics_only_if_it_stays_within_the_label(
 
 async def test_a_changed_request_and_a_removed_submitter_are_refused(site: PlayedSite) -> None:
     signed = wanted(columns=["age"])
-    changed = StatisticsWanted(
-        signed.request.replace("age", "hiv"), signed.author, signed.signature
-    )
+    changed = StatisticsWanted(signed.request.replace("age", "hiv"), signed.author, signed.signature)
     assert "not signed" in (await site.answer(ME, changed)).reason
     site.submitters = [replace(site.submitters[0], is_active=False)]
     assert "not signed" in (await site.answer(ME, signed)).reason
     assert site.reads == 0
 
 
-async def test_a_budget_allows_only_statistics_with_noise_and_only_until_it_is_spent(
-    site: PlayedSite,
-) -> None:
+async def test_a_budget_allows_only_statistics_with_noise_and_only_until_it_is_spent(site: PlayedSite) -> None:
     site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(epsilon_total=1.5))
     assert "ask with atoll dataset describe --epsilon" in (await site.answer(ME, wanted())).reason
     signed = [wanted(columns=[name], epsilon=1.0) for name in "abc"]
@@ -177,12 +162,15 @@ async def test_sums_stay_here_if_something_forbids_them_after_the_offer(site, ch
 
 @pytest.mark.parametrize(
     ("floor", "least"),
-    [({"secure_sum": True}, 3), ({"secure_sum": True, "sites_min": 5}, 5), ({"sites_min": 2}, 2),
-                         ({"secure_sum": True, "colluders": 2}, 4), ({"secure_sum": True, "colluders": 4}, 6)],
-)  # fmt: skip
-async def test_a_floor_keeps_the_numbers_out_of_smaller_sums(
-    site: PlayedSite, floor, least
-) -> None:
+    [
+        ({"secure_sum": True}, 3),
+        ({"secure_sum": True, "sites_min": 5}, 5),
+        ({"sites_min": 2}, 2),
+        ({"secure_sum": True, "colluders": 2}, 4),
+        ({"secure_sum": True, "colluders": 4}, 6),
+    ],
+)
+async def test_a_floor_keeps_the_numbers_out_of_smaller_sums(site: PlayedSite, floor, least) -> None:
     site.datasets["d"] = replace(site.datasets["d"], privacy=PrivacyFloor(**floor))
     signed = wanted()
     call = CohortTotal(signed.request, [await site.answer(ME, signed)]).wanted
@@ -201,9 +189,7 @@ async def test_a_signature_opens_one_total_also_after_a_restart(site: PlayedSite
     assert site.reads == 1
 
 
-async def test_a_request_keeps_the_numbers_out_of_smaller_sums_also_without_a_floor(
-    site: PlayedSite,
-) -> None:
+async def test_a_request_keeps_the_numbers_out_of_smaller_sums_also_without_a_floor(site: PlayedSite) -> None:
     signed = wanted(sites_min=4)
     call = CohortTotal(signed.request, [await site.answer(ME, signed)]).wanted
     assert "only into a sum of 4 different sites" in (await site.answer(ME, call)).reason

@@ -19,8 +19,7 @@ def asked(*outcomes: str, known: bool = True) -> tuple[Any, AsyncMock]:
     """The object under test, and a mock that records its calls."""
     members = {ROME: SimpleNamespace(record=SimpleNamespace(endpoint=WHERE))} if known else {}
     site: Any = SimpleNamespace(
-        swim=SimpleNamespace(members=lambda: members),
-        identity=SimpleNamespace(claims=SimpleNamespace(name="berlin")),
+        swim=SimpleNamespace(members=lambda: members), identity=SimpleNamespace(claims=SimpleNamespace(name="berlin"))
     )
     dial = AsyncMock(side_effect=outcomes)
     mesh: Any = SimpleNamespace(dial=dial)
@@ -31,9 +30,7 @@ async def test_each_port_that_does_not_answer_is_named() -> None:
     handle, dial = asked("", "no answer")
     told = "berlin cannot connect to 10.0.0.2 TCP port 7412: no answer"
     assert await handle(ROME, DialBack()) == DialedBack(Closed.DATA, told)
-    assert [call.args[:3] for call in dial.await_args_list] == [
-        (ROME, "10.0.0.2", 7411), (ROME, "10.0.0.2", 7412),
-    ]  # fmt: skip
+    assert [call.args[:3] for call in dial.await_args_list] == [(ROME, "10.0.0.2", 7411), (ROME, "10.0.0.2", 7412)]
 
 
 async def test_other_calls_go_on_to_others() -> None:

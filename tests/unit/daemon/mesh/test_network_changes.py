@@ -71,9 +71,14 @@ def follow(machine: Machine, monkeypatch: pytest.MonkeyPatch, text: str = "") ->
     monkeypatch.setattr(links_module, "read_interfaces", lambda: machine.found)
     monkeypatch.setattr(InterfaceWatcher, "start", lambda _: None)
     links = NetworkChanges(
-        plan_addresses(parse(text)), {}, cast("Site", machine), cast("Mdns", machine), machine.feed,
-        lambda where: machine.said.append(("moved", where.endpoint.host)), machine.spawn,
-    )  # fmt: skip
+        plan_addresses(parse(text)),
+        {},
+        cast("Site", machine),
+        cast("Mdns", machine),
+        machine.feed,
+        lambda where: machine.said.append(("moved", where.endpoint.host)),
+        machine.spawn,
+    )
     links.start()
     return links
 
@@ -91,17 +96,13 @@ def test_a_link_that_comes_up_late_is_announced(monkeypatch: pytest.MonkeyPatch)
     machine.found = (LO, interface("eth0", "192.0.2.7", "2001:db8::7"))
     links.check()
     assert machine.since() == [
-        NetworkChanged(
-            at("192.0.2.7"), (Announced("192.0.2.7", 7411), Announced("2001:db8::7", 7411))
-        ),
+        NetworkChanged(at("192.0.2.7"), (Announced("192.0.2.7", 7411), Announced("2001:db8::7", 7411))),
         ("moved", "192.0.2.7"),
         ("follow", ["eth0"], at("192.0.2.7"), ("192.0.2.7", "2001:db8::7"), 7),
     ]
 
 
-def test_a_lost_link_keeps_the_last_address_and_the_same_one_again_is_news(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_lost_link_keeps_the_last_address_and_the_same_one_again_is_news(monkeypatch: pytest.MonkeyPatch) -> None:
     up, down = interface("eth0", "192.0.2.7"), interface("eth0", "192.0.2.7", is_up=False)
     machine = Machine((LO, up), at("192.0.2.7"))
     links = follow(machine, monkeypatch)
@@ -122,14 +123,10 @@ def test_an_address_that_changes_is_told_to_everybody(monkeypatch: pytest.Monkey
     machine.since()
     machine.found = (LO, interface("eth0", "192.0.2.99"))
     links.check()
-    assert [one for one in machine.since() if isinstance(one, NetworkChanged)] == [
-        NetworkChanged(at("192.0.2.99"), ())
-    ]
+    assert [one for one in machine.since() if isinstance(one, NetworkChanged)] == [NetworkChanged(at("192.0.2.99"), ())]
 
 
-def test_container_bridges_are_left_alone_whenever_they_appear(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_container_bridges_are_left_alone_whenever_they_appear(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Machine((LO, interface("eth0", "192.0.2.7")), at("192.0.2.7"))
     links = follow(machine, monkeypatch)
     machine.since()
@@ -140,9 +137,7 @@ def test_container_bridges_are_left_alone_whenever_they_appear(
     assert ("docker0", "denied by 'docker*'") in links.choice.left_out
 
 
-def test_a_named_address_stays_and_loopback_is_used_only_for_a_site_on_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_named_address_stays_and_loopback_is_used_only_for_a_site_on_it(monkeypatch: pytest.MonkeyPatch) -> None:
     machine = Machine((LO, interface("eth0", "192.0.2.7")), at("127.0.0.9"))
     links = follow(machine, monkeypatch, '[listen]\nmesh_host = "127.0.0.9"')
     assert machine.since() == [("start", ["lo"], at("127.0.0.9"), ("127.0.0.9",), 7)]
@@ -152,9 +147,7 @@ def test_a_named_address_stays_and_loopback_is_used_only_for_a_site_on_it(
     assert machine.endpoint == at("127.0.0.9")
 
 
-def test_only_addresses_of_the_interfaces_in_use_are_announced(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_only_addresses_of_the_interfaces_in_use_are_announced(monkeypatch: pytest.MonkeyPatch) -> None:
     found = (LO, interface("eth0", "192.0.2.7"), interface("eth1", "198.51.100.7"))
     machine = Machine(found, at("192.0.2.7"))
     follow(machine, monkeypatch, '[discovery]\ninterfaces = ["eth0"]')

@@ -30,9 +30,20 @@ def record(name, homes=(), **changes):
     is_hub = name.startswith("hub")
     where = Endpoint(f"203.0.113.{len(name)}" if is_hub else f"192.168.1.{len(name)}", 7411, 7412)
     made = SiteRecord(
-        key(name), 1, 1, 1, "alive", where, 0.0, 1.0, (), bytes(8), closed=0 if is_hub else BEHIND_NAT,
-        features=int(Feature.ONE_PORT | Feature.RELAY), homes=tuple(map(key, homes)),
-    )  # fmt: skip
+        key(name),
+        1,
+        1,
+        1,
+        "alive",
+        where,
+        0.0,
+        1.0,
+        (),
+        bytes(8),
+        closed=0 if is_hub else BEHIND_NAT,
+        features=int(Feature.ONE_PORT | Feature.RELAY),
+        homes=tuple(map(key, homes)),
+    )
     return replace(made, **changes)
 
 
@@ -45,9 +56,7 @@ class View:
             return SimpleNamespace(name=name, jurisdiction=hub_place if "hub" in name else "FR")
 
         self.members = {
-            one.site: Member(
-                one.site, "alive", one, Signed(b"", bytes(64)), 0.01, 0.0, is_relayed=False
-            )
+            one.site: Member(one.site, "alive", one, Signed(b"", bytes(64)), 0.01, 0.0, is_relayed=False)
             for one in others
         }
         self.planner = ConnectionPlanner(lambda: own, self.members, claims)
@@ -58,10 +67,13 @@ class View:
         self.homes.guests.update({one.site: None for one in others if own.site in one.homes})
         self.paths.links.update(self.homes.homes, self.homes.guests)
         self.site = SimpleNamespace(
-            me=own.site, planner=self.planner, gossip_paths=self.paths, reachability=Reachability(),
+            me=own.site,
+            planner=self.planner,
+            gossip_paths=self.paths,
+            reachability=Reachability(),
             swim=SimpleNamespace(record=own, members=lambda: self.members, heard_at=self.heard.get),
             inbound=SimpleNamespace(evidence=()),
-        )  # fmt: skip
+        )
         self.network = SimpleNamespace(
             homes=self.homes, home_failures={}, proxy=None, places=SimpleNamespace(in_use=Counter())
         )
@@ -136,20 +148,14 @@ def test_a_hidden_site_is_shown_with_the_address_of_its_router():
 
 def test_an_announced_name_is_the_address():
     hub = record("hub", addresses=(Address("hub.example.org", 443),))
-    assert (
-        View(record("lyon"), hub).way("hub")[2]
-        == View(hub).admin.own_address()
-        == "hub.example.org:443"
-    )
+    assert View(record("lyon"), hub).way("hub")[2] == View(hub).admin.own_address() == "hub.example.org:443"
     assert at_shop().admin.own_address() == "192.168.1.4"
 
 
 def test_the_time_of_the_last_packet_is_unix_time():
     view = at_hub()
     view.heard[key("lyon")] = 990.0
-    times = [
-        view.admin.connection(key(one), NOW, 1.7e9)["last_heard_at"] for one in ("lyon", "paris")
-    ]
+    times = [view.admin.connection(key(one), NOW, 1.7e9)["last_heard_at"] for one in ("lyon", "paris")]
     assert times == [1.7e9 + 990, None]
 
 
@@ -174,9 +180,7 @@ def test_a_site_that_does_not_listen_by_choice_is_not_told_to_open_ports():
     assert "inbound = false" in view.finding("inbound calls")
     alone = View(record("lyon", closed=int(NOT_LISTENING)))
     assert alone.finding("inbound calls").startswith("PROBLEM")
-    assert alone.finding("inbound calls").endswith(
-        "remove [network] inbound = false from the settings"
-    )
+    assert alone.finding("inbound calls").endswith("remove [network] inbound = false from the settings")
     assert "no UDP port" in alone.finding("gossip")
 
 
@@ -204,9 +208,7 @@ def test_missing_homes_are_named_with_the_cause():
     assert "wait a few seconds" in view.finding("homes")
     view.network.home_failures[key("hub")] = "it has 500 guests"
     view.change("hub-2", state="dead")
-    assert view.finding("homes").startswith(
-        "PROBLEM: none is connected; hub: it has 500 guests; hub-2: it is dead |"
-    )
+    assert view.finding("homes").startswith("PROBLEM: none is connected; hub: it has 500 guests; hub-2: it is dead |")
     assert "see homes below" in view.finding("inbound calls")
 
 
@@ -220,9 +222,7 @@ def test_a_hub_that_was_stopped_is_named():
 
 def test_one_home_is_a_risk():
     view = at_shop("hub")
-    assert view.finding("homes").endswith(
-        "whenever hub is down: add a second site that others can call"
-    )
+    assert view.finding("homes").endswith("whenever hub is down: add a second site that others can call")
     view.change("hub-2", state="dead")
     assert view.finding("homes").startswith("advice: only hub; hub-2: it is dead |")
     assert "check that those sites run" in view.finding("homes")
@@ -246,9 +246,7 @@ def test_udp_blocked_to_most_members_without_homes_is_a_problem(blocked, word):
     for name in blocked:
         view.change(name, is_relayed=True)
         view.site.reachability.record_call(key(name), NOW, UnreachableReason.ANSWERED, "")
-    assert view.finding("gossip").startswith(
-        f"{word}: UDP does not come back from {len(blocked)} of 2"
-    )
+    assert view.finding("gossip").startswith(f"{word}: UDP does not come back from {len(blocked)} of 2")
 
 
 def test_the_proxy_is_named():
@@ -260,19 +258,14 @@ def test_the_proxy_is_named():
 def test_a_full_relay_names_its_setting():
     view = at_hub()
     view.network.places.in_use[key("lyon")] = 4
-    assert (
-        view.finding("relay")
-        == "ok: this site is a home of 2 of at most 3 sites; connections relayed now: 4 | "
-    )
+    assert view.finding("relay") == "ok: this site is a home of 2 of at most 3 sites; connections relayed now: 4 | "
     view.homes.guests_max = 2
     assert "raise [relay] sites_max" in view.finding("relay")
 
 
 def test_a_hub_names_the_setting_that_its_guests_lack():
     assert at_hub().finding("relay residency") is None
-    assert 'relay_in = ["DE"] at lyon and paris' in at_hub(hub_place="DE").finding(
-        "relay residency"
-    )
+    assert 'relay_in = ["DE"] at lyon and paris' in at_hub(hub_place="DE").finding("relay residency")
     lyon, paris = (record(name, ("hub",), relay_in=("DE",)) for name in ("lyon", "paris"))
     assert at_hub(lyon, paris, hub_place="DE").finding("relay residency") is None
     one = at_hub(lyon, paris, record("nice", ("hub",)), hub_place="DE")

@@ -74,9 +74,10 @@ def test_multicast_that_is_off_or_broken_says_so(site: Fake) -> None:
 
 def test_each_interface_has_a_row(site: Fake) -> None:
     mdns = announcing(
-        interface("eth0", "192.0.2.1", "fe80::1"), interface("eth1", "fe80::2"),
+        interface("eth0", "192.0.2.1", "fe80::1"),
+        interface("eth1", "fe80::2"),
         left_out=(("docker0", "denied by 'docker*'"), ("eth2", "its link is down")),
-    )  # fmt: skip
+    )
     rows = {row["target"]: row for row in site.rows(mdns, source="mdns")}
     assert rows["eth0"]["outcome"] == "connected"
     assert "192.0.2.1" in rows["eth0"]["reason"]
@@ -99,19 +100,12 @@ def test_an_address_has_a_row_for_each_mechanism_with_cause_and_mend(site: Fake)
     site.discovery.learn(WHERE, "seed", None, 0)
     site.discovery.learn(WHERE, "book", PARIS, 0)
     rows = site.rows(target="[2001:db8::2]:7411")
-    assert [(row["source"], row["outcome"]) for row in rows] == [
-        ("peer-book", "waiting"),
-        ("seed", "waiting"),
-    ]
+    assert [(row["source"], row["outcome"]) for row in rows] == [("peer-book", "waiting"), ("seed", "waiting")]
     site.discovery.take_due(10.0, set())
     assert site.rows(source="seed")[0]["outcome"] == "trying"
-    site.discovery.attempt_ended(
-        WHERE, "Connection refused", None, 10.0, cause=UnreachableReason.REFUSED
-    )
+    site.discovery.attempt_ended(WHERE, "Connection refused", None, 10.0, cause=UnreachableReason.REFUSED)
     row = site.rows(source="seed")[0]
-    assert (row["outcome"], row["cause"], row["reason"]) == (
-        "failed", "port refused", "Connection refused",
-    )  # fmt: skip
+    assert (row["outcome"], row["cause"], row["reason"]) == ("failed", "port refused", "Connection refused")
     assert "TCP port 7411" in row["mend"]
     assert row["last_at"] == 10.0 + OFFSET_S
     assert row["next_at"] > row["last_at"]
@@ -127,11 +121,7 @@ def test_a_seed_that_is_this_site_itself_is_named(site: Fake) -> None:
     site.discovery.take_due(0, set())
     site.discovery.attempt_ended(WHERE, "", ME, 0, is_me=True)
     row = site.rows(source="seed")[0]
-    assert (row["name"], row["cause"], row["outcome"]) == (
-        "berlin",
-        "this site itself",
-        "connected",
-    )
+    assert (row["name"], row["cause"], row["outcome"]) == ("berlin", "this site itself", "connected")
 
 
 def test_half_a_connection_has_a_row_of_its_own(site: Fake) -> None:

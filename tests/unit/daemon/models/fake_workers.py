@@ -10,19 +10,22 @@ from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.wire.worker_messages import FROM_WORKER, TO_WORKER
-from agent.wire.worker_settings import (
-    CodeSettings,
-    LanguageSettings,
-    OnnxSettings,
-    UpstreamSettings,
-)
+from agent.wire.worker_settings import CodeSettings, LanguageSettings, OnnxSettings, UpstreamSettings
 
 PLAN = WorkerPlan(
-    onnx=OnnxSettings(), code=CodeSettings(log_bytes=1 << 20, packages="/nowhere"), language=LanguageSettings(1 << 30),
+    onnx=OnnxSettings(),
+    code=CodeSettings(log_bytes=1 << 20, packages="/nowhere"),
+    language=LanguageSettings(1 << 30),
     upstreams={"big": UpstreamSettings("http://127.0.0.1:1", key_variable="BIG_KEY", requests=2)},
-    devices=("",), slots=2, processes=3, slot_bytes=4096, providers=("GPU", "CPU"), site_name="berlin",
-    logs_dir=Path("/nowhere"), unload_after_s=0.0,
-)  # fmt: skip
+    devices=("",),
+    slots=2,
+    processes=3,
+    slot_bytes=4096,
+    providers=("GPU", "CPU"),
+    site_name="berlin",
+    logs_dir=Path("/nowhere"),
+    unload_after_s=0.0,
+)
 
 
 class Child:
@@ -69,9 +72,8 @@ class Supervised:
         self.blobs = BlobStore(folder / "blobs", reserve_bytes=0)
         self.plan = replace(PLAN, logs_dir=folder / "logs", **plan)
         self.workers = Workers(
-            self.plan, blobs=self.blobs, to_gateway=self._to_gateway, feed=self.events.append,
-            spawn=self._spawn,
-        )  # fmt: skip
+            self.plan, blobs=self.blobs, to_gateway=self._to_gateway, feed=self.events.append, spawn=self._spawn
+        )
         self.shared, self.children = self.children, []
 
     def _child(self, *arguments):

@@ -37,10 +37,7 @@ class Kept:
         monkeypatch.setattr(child_module, "bare_environment", lambda: environment)
         self.got: asyncio.Queue[bytes] = asyncio.Queue()
         self.gone: asyncio.Queue[str] = asyncio.Queue()
-        self.child = ChildProcess(
-            "echo", "a_child", b"up",
-            Callbacks(self.got.put_nowait, self.gone.put_nowait),
-        )  # fmt: skip
+        self.child = ChildProcess("echo", "a_child", b"up", Callbacks(self.got.put_nowait, self.gone.put_nowait))
         self.task = asyncio.create_task(self.child.run())
 
     async def up(self) -> int:
@@ -69,9 +66,7 @@ async def test_messages_pass_both_ways(kept: Kept) -> None:
     assert [await kept.got.get(), await kept.got.get()] == [b"one", b"two"]
 
 
-async def test_settings_are_sent_again_if_they_differ_and_the_next_process_starts_with_them(
-    kept: Kept,
-) -> None:
+async def test_settings_are_sent_again_if_they_differ_and_the_next_process_starts_with_them(kept: Kept) -> None:
     first = await kept.up()
     kept.child.configure(b"up")
     kept.child.configure(b"other")
@@ -89,9 +84,7 @@ async def test_a_killed_child_is_started_again_and_the_reason_told(kept: Kept) -
     assert (kept.child.state, kept.child.restarts) == ("running", 1)
 
 
-async def test_a_child_that_hangs_is_ended_and_started_again(
-    kept: Kept, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_child_that_hangs_is_ended_and_started_again(kept: Kept, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.drivers.processes.hang_detection.LOOK_S", 0.05)
     monkeypatch.setattr(child_module, "START_LOOKS", 10_000)
     watched = replace(kept.child._callbacks, ping=b"ping", working_looks=10_000)
@@ -110,9 +103,7 @@ async def test_a_child_that_hangs_is_ended_and_started_again(
     assert kept.child.pid != second
 
 
-async def test_what_somebody_ended_is_back_at_once_however_often(
-    kept: Kept, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_what_somebody_ended_is_back_at_once_however_often(kept: Kept, caplog: pytest.LogCaptureFixture) -> None:
     kept.child._callbacks = replace(kept.child._callbacks, gone=lambda _: kept.child.skip_backoff())
     for _ in range(4):
         os.kill(await kept.up(), signal.SIGKILL)
@@ -122,9 +113,7 @@ async def test_what_somebody_ended_is_back_at_once_however_often(
     assert all(line.endswith("in 0.1 s") for line in waits)
 
 
-async def test_back_off_grows_while_it_keeps_failing(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_back_off_grows_while_it_keeps_failing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(child_module, "BACKOFF_MIN_S", 0.01)
     waits: list[float] = []
     real = asyncio.sleep
@@ -151,9 +140,7 @@ async def test_stopping_ends_it_for_good(kept: Kept) -> None:
     await kept.child.send(b"x")
 
 
-async def test_one_that_ignores_sigterm_is_killed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_one_that_ignores_sigterm_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(child_module, "STOP_TIMEOUT_S", 0.2)
     kept = Kept(tmp_path, DEAF, monkeypatch)
     async with asyncio.timeout(30):
@@ -182,12 +169,8 @@ async def test_a_stop_while_it_is_being_started_leaves_no_process(
     assert starting[0].child.state == "stopped"
 
 
-async def test_one_that_sends_nonsense_is_replaced(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    source = (
-        "import os, sys\nos.write(int(sys.argv[2]), b'\\xff' * 100)\nimport time; time.sleep(60)"
-    )
+async def test_one_that_sends_nonsense_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    source = "import os, sys\nos.write(int(sys.argv[2]), b'\\xff' * 100)\nimport time; time.sleep(60)"
     monkeypatch.setattr(child_module, "STOP_TIMEOUT_S", 0.2)
     kept = Kept(tmp_path, source, monkeypatch)
     async with asyncio.timeout(30):

@@ -20,9 +20,7 @@ LOADED = worker_messages.ModelLoaded(KEY, ("python",), '{"name": "reader"}', 100
 class Rig(Supervised):
     async def load(self, **kind):
         digest = await self.blobs.put_bytes(b"the code")
-        version = ModelVersion(
-            "reader", "1", digest, 8, "onnx", ("DE",), **kind or {"is_code": True}
-        )
+        version = ModelVersion("reader", "1", digest, 8, "onnx", ("DE",), **kind or {"is_code": True})
         self.workers.model(LoadModel(KEY, version))
         await self.settled()
 
@@ -61,9 +59,7 @@ async def test_the_first_process_tries_the_model_and_the_others_follow(rig):
     await rig.workers.stop()
 
 
-async def test_a_process_that_dies_at_a_request_is_started_at_once_and_the_model_keeps_its_name(
-    rig,
-):
+async def test_a_process_that_dies_at_a_request_is_started_at_once_and_the_model_keeps_its_name(rig):
     first, *_ = await rig.served()
     rig.note_running(first, KEY)
     rig.events.clear()
@@ -132,9 +128,7 @@ async def test_a_model_that_waits_for_another_one_tries_again_later_and_is_not_r
     for _ in range(4):
         first.says(UP)
         await rig.settled()
-        first.says(
-            worker_messages.ModelRefused(KEY, "no site can answer for 'det'", is_temporary=True)
-        )
+        first.says(worker_messages.ModelRefused(KEY, "no site can answer for 'det'", is_temporary=True))
         assert first.was_killed
         first.callbacks.gone("killed by SIGKILL")
         assert rig.events.pop().is_temporary
@@ -218,17 +212,13 @@ async def test_code_that_may_not_run_any_more_ends_at_once(rig):
     assert rig.workers.dedicated_rows() == []
 
 
-async def test_a_language_model_says_how_much_it_answers_at_once_and_how_much_memory_that_takes(
-    rig,
-):
+async def test_a_language_model_says_how_much_it_answers_at_once_and_how_much_memory_that_takes(rig):
     await rig.load()
     rig.children[0].says(UP)
     await rig.settled()
     assert len(rig.to_gateway) == 1
     rig.children[0].says(replace(LOADED, requests=3), worker_messages.Pong(5 << 20))
-    assert [type(one) for one in rig.to_gateway] == [local.AttachWorker] * 3 + [
-        local.WorkerHolds
-    ] * 3
+    assert [type(one) for one in rig.to_gateway] == [local.AttachWorker] * 3 + [local.WorkerHolds] * 3
     row = rig.workers.dedicated_rows()[0]
     assert (row["text_bytes"], row["text_bytes_max"]) == (5 << 20, 1 << 30)
     assert 'atoll_text_memory_bytes{model="reader",version="1"} 5242880' in rig.workers.render()
@@ -267,9 +257,7 @@ async def test_a_language_model_on_the_cpu_says_why(tmp_path, monkeypatch):
 async def test_a_model_of_another_server_comes_and_goes_with_it(rig, monkeypatch):
     monkeypatch.setenv("BIG_KEY", "sk-1")
     digest = await rig.blobs.put_bytes(b"big/llama")
-    version = ModelVersion(
-        "reader", "1", digest, 9, "onnx", (), is_language=True, upstream="big/llama"
-    )
+    version = ModelVersion("reader", "1", digest, 9, "onnx", (), is_language=True, upstream="big/llama")
     rig.workers.model(LoadModel(KEY, version))
     await rig.settled()
     (child,) = rig.children

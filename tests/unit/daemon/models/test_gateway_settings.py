@@ -8,9 +8,7 @@ from agent.wire.gateway_control_messages import TO_GATEWAY
 
 
 def test_ports_that_are_switched_off_shares_and_kept_sockets_survive_the_channel() -> None:
-    settings = SiteSettings(
-        listen=ListenPart(grpc_port=0), serving=ServingPart(shares=("camera=3", "site paris=2"))
-    )
+    settings = SiteSettings(listen=ListenPart(grpc_port=0), serving=ServingPart(shares=("camera=3", "site paris=2")))
     with socket.socket() as kept:
         sent = gateway_settings(settings, "", {"http": kept})
         found = TO_GATEWAY.unpack(TO_GATEWAY.pack(sent))

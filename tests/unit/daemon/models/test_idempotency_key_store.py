@@ -29,9 +29,7 @@ async def test_a_key_is_claimed_once_also_across_a_restart(tmp_path: Path) -> No
     await store.close()
 
 
-async def test_the_oldest_key_is_forgotten_for_the_next(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_oldest_key_is_forgotten_for_the_next(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "ONCE_KEYS_MAX", 2)
     store = await Store.open(tmp_path / "atoll.db")
     keys = await IdempotencyKeys.open(store)
@@ -42,9 +40,7 @@ async def test_the_oldest_key_is_forgotten_for_the_next(
     await store.close()
 
 
-async def test_a_key_that_cannot_be_written_is_not_claimed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_key_that_cannot_be_written_is_not_claimed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     store = await Store.open(tmp_path / "atoll.db")
     keys, commit = await IdempotencyKeys.open(store), store.commit
 

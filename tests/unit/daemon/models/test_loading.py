@@ -9,13 +9,7 @@ import pytest
 from agent.daemon.models import loading
 from agent.daemon.models.loading import AdminModels
 from agent.foundation.errors import Busy, NotFound, UsageError
-from agent.site.site_events_and_effects import (
-    BlobStored,
-    ModelFailed,
-    ModelReady,
-    SiteEvent,
-    WorkerUp,
-)
+from agent.site.site_events_and_effects import BlobStored, ModelFailed, ModelReady, SiteEvent, WorkerUp
 from agent.wire.gateway_control_messages import model_key
 from tests.unit.site.sites_of_one_cluster import World, deployment, model
 
@@ -84,10 +78,14 @@ async def test_a_load_is_answered_when_the_model_is_ready_and_the_gateway_knows(
     assert rig.shown == [""]
     assert rig.admin.status() == [
         {
-            "name": "m", "version": "1", "state": "unloaded", "digest": model().manifest.hex(),
-            "reason": "unloaded by me at 2026-05-01 12:00:00 UTC", "providers": [],
+            "name": "m",
+            "version": "1",
+            "state": "unloaded",
+            "digest": model().manifest.hex(),
+            "reason": "unloaded by me at 2026-05-01 12:00:00 UTC",
+            "providers": [],
         }
-    ]  # fmt: skip
+    ]
     assert rig.admin.models()[0]["sites"][0]["state"] == "unloaded"
     await rig.admin.control("m:1", "me", is_load=True)
     assert rig.shown == ["", "ready"]
@@ -180,8 +178,6 @@ async def test_a_name_outside_the_catalog_is_not_found() -> None:
 async def test_a_release_needs_a_model_that_is_to_be_served() -> None:
     rig = Rig()
     rig.publish()
-    assert rig.admin.release("m:1") == {
-        "name": "m", "version": "1", "state": "refused", "reason": "it is broken",
-    }  # fmt: skip
+    assert rig.admin.release("m:1") == {"name": "m", "version": "1", "state": "refused", "reason": "it is broken"}
     with pytest.raises(NotFound, match="atoll model list"):
         rig.admin.release("m:2")

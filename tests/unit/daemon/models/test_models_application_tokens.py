@@ -62,9 +62,7 @@ async def test_the_secret_is_neither_on_disk_nor_in_the_list(store: Store, tmp_p
     assert token.removeprefix("atoll_").encode() not in (tmp_path / "atoll.db").read_bytes()
 
 
-async def test_what_the_disk_refuses_does_not_hold(
-    store: Store, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_the_disk_refuses_does_not_hold(store: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     admin = await admin_of(store)
 
     async def full(_: object) -> None:
@@ -97,9 +95,7 @@ async def test_status_and_doctor_say_who_may_use_the_site(store: Store) -> None:
     await admin.create("shop", ("read",), 0.0)
     assert admin.reasons() == []
     admin = await admin_of(store, ListenPart(http_host="0.0.0.0", http_tokens="never"))
-    assert admin.reasons() == [
-        'whoever reaches 0.0.0.0:8000 may use this site: [listen] http_tokens = "never"'
-    ]
+    assert admin.reasons() == ['whoever reaches 0.0.0.0:8000 may use this site: [listen] http_tokens = "never"']
 
 
 async def test_tokens_of_the_fleet_hold_as_the_catalog_says(store: Store) -> None:

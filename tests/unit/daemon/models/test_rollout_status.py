@@ -52,17 +52,27 @@ def test_each_wave_shows_what_its_sites_tell() -> None:
     assert found["waves"] == [
         [
             {
-                "name": "paris", "presence": "alive", "stage": "trying", "requests": 64,
-                "errors": 2, "p99_ms": 16, "gate": "",
+                "name": "paris",
+                "presence": "alive",
+                "stage": "trying",
+                "requests": 64,
+                "errors": 2,
+                "p99_ms": 16,
+                "gate": "",
             }
         ],
         [
             {
-                "name": "berlin", "presence": "this site", "stage": "waiting", "requests": 0,
-                "errors": 0, "p99_ms": 0, "gate": "",
+                "name": "berlin",
+                "presence": "this site",
+                "stage": "waiting",
+                "requests": 0,
+                "errors": 0,
+                "p99_ms": 0,
+                "gate": "",
             }
         ],
-    ]  # fmt: skip
+    ]
     assert found["terms"]["observe_s"] == 5.0
     assert (found["established"], found["is_stopped"]) == ("1", False)
 
@@ -74,15 +84,18 @@ def test_a_version_is_established_once_its_rollout_has_ended() -> None:
 
 
 def test_a_failure_is_told_with_its_gate_and_reason() -> None:
-    found = row(
-        admin(Stage.STOPPED, RolloutProgress(ID, Stage.FAILED, gate=Gate.ERRORS), "at paris ...")
-    )
+    found = row(admin(Stage.STOPPED, RolloutProgress(ID, Stage.FAILED, gate=Gate.ERRORS), "at paris ..."))
     assert found["is_stopped"]
     assert found["waves"][0][0]["gate"] == "errors"
     assert found["here"] == {
-        "stage": "stopped", "reason": "at paris ...", "waiting": "", "requests": 0, "errors": 0,
-        "p99_ms": 0.0, "patience_left_s": None,
-    }  # fmt: skip
+        "stage": "stopped",
+        "reason": "at paris ...",
+        "waiting": "",
+        "requests": 0,
+        "errors": 0,
+        "p99_ms": 0.0,
+        "patience_left_s": None,
+    }
 
 
 def test_a_site_that_is_not_meant_says_so_and_other_models_are_left_out() -> None:

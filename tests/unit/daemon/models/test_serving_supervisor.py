@@ -79,10 +79,17 @@ class Rig:
         self.changes: Any = Changes()
         self.tasks: set[asyncio.Task[Any]] = set()
         self.inference = GatewayProcess(
-            settings=SETTINGS, plan=PLAN, blobs=BlobStore(folder, reserve_bytes=0),
-            audit=self.audit, once_keys=self.once_keys, connections=GatewayConnections(None, None), changes=self.changes, applications=lambda: self.tokens,
-            feed=self.events.append, spawn=self._spawn,
-        )  # fmt: skip
+            settings=SETTINGS,
+            plan=PLAN,
+            blobs=BlobStore(folder, reserve_bytes=0),
+            audit=self.audit,
+            once_keys=self.once_keys,
+            connections=GatewayConnections(None, None),
+            changes=self.changes,
+            applications=lambda: self.tokens,
+            feed=self.events.append,
+            spawn=self._spawn,
+        )
         self.to_gateway: list[Any] = []
         self.gate = asyncio.Event()
         self.gate.set()
@@ -97,9 +104,7 @@ class Rig:
 
         monkeypatch.setattr(self.inference.gateway, "send", send)
         monkeypatch.setattr(
-            self.inference.gateway,
-            "post",
-            self._taker(self.to_gateway, gateway_control_messages.TO_GATEWAY),
+            self.inference.gateway, "post", self._taker(self.to_gateway, gateway_control_messages.TO_GATEWAY)
         )
 
     @staticmethod
@@ -214,9 +219,7 @@ async def test_a_view_that_is_shown_at_once_is_sent_before_what_follows(rig: Rig
     assert len(rig.to_gateway) == 1
 
 
-async def test_changes_that_come_together_make_one_view_and_a_slow_reader_gets_only_the_last(
-    rig: Rig,
-) -> None:
+async def test_changes_that_come_together_make_one_view_and_a_slow_reader_gets_only_the_last(rig: Rig) -> None:
     rig.gate.clear()
     for _ in range(100):
         rig.inference.view.changed()
@@ -271,9 +274,7 @@ async def test_tokens_that_the_catalog_has_changed_are_told_before_the_view(rig:
     await rig.inference.stop()
 
 
-async def test_what_moves_without_an_event_is_looked_at_again(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_moves_without_an_event_is_looked_at_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(view_sending, "REFRESH_S", 0.01)
     looking = asyncio.ensure_future(rig.inference.view.refresh())
     async with asyncio.timeout(5):
@@ -283,9 +284,7 @@ async def test_what_moves_without_an_event_is_looked_at_again(
     await rig.inference.stop()
 
 
-async def test_large_views_are_composed_less_often(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_large_views_are_composed_less_often(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     clock = itertools.count(step=0.1)
     monkeypatch.setattr(view_sending, "monotonic_s", lambda: next(clock))
     await rig.inference.view.flush()
@@ -353,17 +352,13 @@ async def test_a_gateway_that_ends_lets_nobody_in_with_old_tokens(rig: Rig) -> N
     assert await telling
 
 
-async def test_a_gateway_that_hangs_is_told_to_the_operator(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_gateway_that_hangs_is_told_to_the_operator(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inference_module, "APPLICATIONS_TIMEOUT_S", 0.01)
     assert not await rig.inference.tell_applications()
     assert rig.inference._taken == {}
 
 
-async def test_a_change_that_somebody_is_told_of_is_sent_at_once(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_change_that_somebody_is_told_of_is_sent_at_once(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(view_sending, "DELAY_S", 60.0)
     rig.inference.view.hurry()
     await rig.settled()

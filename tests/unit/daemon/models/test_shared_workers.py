@@ -29,9 +29,7 @@ KEY = gateway_control_messages.model_key("m", "1")
 
 
 class Rig(Supervised):
-    def __init__(
-        self, folder: Path, monkeypatch: pytest.MonkeyPatch, count: int, **plan: Any
-    ) -> None:
+    def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch, count: int, **plan: Any) -> None:
         super().__init__(folder, monkeypatch, devices=("",) * count, **plan)
         self.to_worker = [one.sent for one in self.shared]
 
@@ -104,9 +102,10 @@ async def test_a_version_is_judged_by_the_hold_out_that_the_operator_has_bound(
     for kind in ("images-idx3", "labels-idx1"):
         (tmp_path / f"t10k-{kind}-ubyte").write_text(kind)
     holdouts = {
-        "digits": Holdout(tmp_path, ("m",)), "mine": Holdout(tmp_path, ()),
+        "digits": Holdout(tmp_path, ("m",)),
+        "mine": Holdout(tmp_path, ()),
         "gone": Holdout(tmp_path / "gone", ("*",)),
-    }  # fmt: skip
+    }
     rig = Rig(tmp_path, monkeypatch, 1, holdouts=holdouts)
     await rig.says(0, READY)
     digest = await rig.blobs.put_bytes(b"a model")
@@ -157,9 +156,7 @@ async def test_where_somebody_ended_the_worker_no_model_is_to_blame(rig: Rig, si
     rig.events.clear()
     rig.shared[0].callbacks.gone(f"killed by {signal}")
     assert rig.to_gateway[-1] == gateway_control_messages.DetachWorker(0, is_blameless=True)
-    assert rig.events == [
-        WorkerDown(f"the model worker ended: killed by {signal}", frozenset({key}), is_any_up=False)
-    ]
+    assert rig.events == [WorkerDown(f"the model worker ended: killed by {signal}", frozenset({key}), is_any_up=False)]
     await rig.workers.stop()
 
 
@@ -190,9 +187,7 @@ async def test_a_model_is_loaded_from_a_descriptor_and_answers_are_passed_on(rig
     await rig.says(0, worker_messages.ModelRefused(other, "no"))
     assert rig.events[-1] == ModelFailed(other, "no")
     rig.workers.model(UnloadModel(key))
-    assert worker_messages.UnloadModel(key) not in rig.to_worker[0], (
-        "the gateway may still ask for it"
-    )
+    assert worker_messages.UnloadModel(key) not in rig.to_worker[0], "the gateway may still ask for it"
     async with asyncio.timeout(5):
         while worker_messages.UnloadModel(key) not in rig.to_worker[0]:  # noqa: ASYNC110 - no event
             await asyncio.sleep(0.005)
@@ -219,15 +214,11 @@ async def test_one_worker_tries_a_model_and_then_the_other_gets_it_too(pair: Rig
     assert pair.loads(1 - first) == [key]
     await pair.says(1 - first, loaded(key))
     assert pair.held() == {0: {key}, 1: {key}}
-    assert [event for event in pair.events if isinstance(event, ModelReady)] == [
-        ModelReady(key, ("CPU",), "{}", 100)
-    ]
+    assert [event for event in pair.events if isinstance(event, ModelReady)] == [ModelReady(key, ("CPU",), "{}", 100)]
     await pair.workers.stop()
 
 
-async def test_what_the_other_worker_holds_is_not_lost_and_the_new_one_loads_it_again(
-    pair: Rig,
-) -> None:
+async def test_what_the_other_worker_holds_is_not_lost_and_the_new_one_loads_it_again(pair: Rig) -> None:
     await pair.says(0, READY)
     await pair.says(1, READY)
     key = await pair.load()
@@ -250,15 +241,15 @@ async def test_a_new_gateway_is_told_of_every_worker_and_of_what_it_holds(pair: 
     pair.to_gateway.clear()
     pair.workers.gateway_started()
     assert pair.to_gateway == [
-        gateway_control_messages.AttachWorker(0), gateway_control_messages.WorkerHolds(0, (key,)),
-        gateway_control_messages.AttachWorker(1), gateway_control_messages.WorkerHolds(1, ()),
-    ]  # fmt: skip
+        gateway_control_messages.AttachWorker(0),
+        gateway_control_messages.WorkerHolds(0, (key,)),
+        gateway_control_messages.AttachWorker(1),
+        gateway_control_messages.WorkerHolds(1, ()),
+    ]
     await pair.workers.stop()
 
 
-async def test_a_model_that_ends_its_worker_as_it_is_loaded_leaves_the_other_alone(
-    pair: Rig,
-) -> None:
+async def test_a_model_that_ends_its_worker_as_it_is_loaded_leaves_the_other_alone(pair: Rig) -> None:
     await pair.says(0, READY)
     await pair.says(1, READY)
     key = await pair.load()
@@ -303,10 +294,20 @@ async def test_each_worker_is_shown_with_what_it_runs_on_and_counted(pair: Rig) 
     first, second = pair.workers.shared.rows()
     assert (first["worker"], first["is_up"], first["models"]) == (0, False, 0)
     assert second == {
-        "name": "model-worker-1", "pid": None, "state": "running", "restarts": 0, "rss_bytes": 0,
-        "worker": 1, "is_up": True, "device": "", "providers": ["CPU"], "models": 1, "loading": 0,
-        "runtime": "onnxruntime", "sandbox": "landlock",
-    }  # fmt: skip
+        "name": "model-worker-1",
+        "pid": None,
+        "state": "running",
+        "restarts": 0,
+        "rss_bytes": 0,
+        "worker": 1,
+        "is_up": True,
+        "device": "",
+        "providers": ["CPU"],
+        "models": 1,
+        "loading": 0,
+        "runtime": "onnxruntime",
+        "sandbox": "landlock",
+    }
     pair.shared[0].restarts = 3
     lines = pair.workers.render().splitlines()
     assert 'atoll_worker_up{worker="0"} 0' in lines
@@ -315,9 +316,7 @@ async def test_each_worker_is_shown_with_what_it_runs_on_and_counted(pair: Rig) 
     await pair.workers.stop()
 
 
-async def test_a_model_that_falls_back_to_another_provider_is_an_alarm_until_it_is_gone(
-    rig: Rig,
-) -> None:
+async def test_a_model_that_falls_back_to_another_provider_is_an_alarm_until_it_is_gone(rig: Rig) -> None:
     await rig.says(0, READY)
     key = await rig.load()
     reason = "CUDAExecutionProvider: no CUDA-capable device is detected"

@@ -7,13 +7,7 @@ from typing import Any
 
 import pytest
 
-from agent.config.settings import (
-    LlamaServerPart,
-    ModelCodePart,
-    ServingPart,
-    SiteSettings,
-    UpstreamPart,
-)
+from agent.config.settings import LlamaServerPart, ModelCodePart, ServingPart, SiteSettings, UpstreamPart
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, PIPELINE, UPSTREAM, ModelKind
@@ -24,12 +18,8 @@ VERSION = ModelVersion("m", "1", bytes(32), 1, "onnx", ())
 BIG = UpstreamPart("http://127.0.0.1:1/v1", Path("/key"), "BIG_KEY", requests=7, public=True)
 
 
-def plan(
-    threads: int = 1, gpus: Sequence[str] = (), providers: Sequence[str] = ("CPU",), **serving: Any
-) -> WorkerPlan:
-    hardware: Any = SimpleNamespace(
-        inference_threads=threads, run_threads=threads + 1, gpus=gpus, providers=providers
-    )
+def plan(threads: int = 1, gpus: Sequence[str] = (), providers: Sequence[str] = ("CPU",), **serving: Any) -> WorkerPlan:
+    hardware: Any = SimpleNamespace(inference_threads=threads, run_threads=threads + 1, gpus=gpus, providers=providers)
     settings = SiteSettings(serving=ServingPart(**serving), upstreams={"big": BIG})
     return worker_plan(settings, hardware, "berlin")
 
@@ -49,8 +39,7 @@ def test_few_runs_at_once_may_use_all_cores() -> None:
 
 
 @pytest.mark.parametrize(
-    ("serving", "each"),
-    [({"threads": 8}, 1), ({"threads_per_run": 1}, 1), ({"threads_per_run": 4}, 4)],
+    ("serving", "each"), [({"threads": 8}, 1), ({"threads_per_run": 1}, 1), ({"threads_per_run": 4}, 4)]
 )
 def test_a_run_has_no_more_threads_than_the_operator_has_set(serving: Any, each: int) -> None:
     hardware: Any = SimpleNamespace(inference_threads=31, run_threads=32, gpus=(), providers=())
@@ -60,9 +49,14 @@ def test_a_run_has_no_more_threads_than_the_operator_has_set(serving: Any, each:
 
 def test_the_operators_wishes_reach_the_shared_workers() -> None:
     same = {
-        "batch_rows_max": 9, "batch_preferred": (4, 8), "batch_models": ("m", "n"), "threads_per_run": 4,
-        "fuse_operators": True, "gpu_memory_bytes": 1 << 30, "sessions_bytes": 5,
-    }  # fmt: skip
+        "batch_rows_max": 9,
+        "batch_preferred": (4, 8),
+        "batch_models": ("m", "n"),
+        "threads_per_run": 4,
+        "fuse_operators": True,
+        "gpu_memory_bytes": 1 << 30,
+        "sessions_bytes": 5,
+    }
     found = plan(batch_delay_ms=2.5, worker_memory_bytes=6, **same).shared(0).settings
     assert found == OnnxSettings(batch_delay_s=0.0025, memory_bytes=6, **same)
 
@@ -84,9 +78,7 @@ def test_engines_are_kept_where_tensorrt_is_used() -> None:
 
 
 def test_the_operators_limits_reach_the_dedicated_workers() -> None:
-    found = plan(
-        code=ModelCodePart(processes=2, memory_mib=300), text_memory_bytes=7, gpu_memory_bytes=8
-    )
+    found = plan(code=ModelCodePart(processes=2, memory_mib=300), text_memory_bytes=7, gpu_memory_bytes=8)
     code, language = (found.dedicated(VERSION.as_kind(one)) for one in (CODE, LANGUAGE))
     assert (found.processes, code.settings.memory_bytes, code.environment) == (2, 300 << 20, {})
     assert (language.settings.cache_bytes, language.settings.gpu_memory_bytes) == (7, 8)
@@ -102,9 +94,8 @@ def test_the_worker_that_decodes_the_files_of_clients_has_the_operators_memory_l
 def test_a_trial_has_the_limits_of_the_shared_workers_and_one_thread() -> None:
     found = plan(16, worker_memory_bytes=6).trial(VERSION).settings
     assert found == OnnxSettings(
-        memory_bytes=6, batch_rows_max=1, has_extensions=True, fuse_operators=False,
-        compares_fusion=True,
-    )  # fmt: skip
+        memory_bytes=6, batch_rows_max=1, has_extensions=True, fuse_operators=False, compares_fusion=True
+    )
 
 
 @pytest.mark.parametrize("kind", KINDS.values(), ids=KINDS)

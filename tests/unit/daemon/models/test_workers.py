@@ -72,12 +72,14 @@ async def test_settings_that_are_sent_again_reach_running_and_later_workers(rig)
     plan = rig.plan
     big = replace(plan.upstreams["big"], url="http://127.0.0.1:2")
     wanted = replace(
-        plan, onnx=replace(plan.onnx, sessions_bytes=5, threads=9), slots=7, unload_after_s=3.0,
-        upstreams={"big": big}, language=replace(plan.language, cache_bytes=1),
-    )  # fmt: skip
-    assert rig.workers.configure(wanted) == [
-        "onnx.threads", "language.cache_bytes", "slots",
-    ]  # fmt: skip
+        plan,
+        onnx=replace(plan.onnx, sessions_bytes=5, threads=9),
+        slots=7,
+        unload_after_s=3.0,
+        upstreams={"big": big},
+        language=replace(plan.language, cache_bytes=1),
+    )
+    assert rig.workers.configure(wanted) == ["onnx.threads", "language.cache_bytes", "slots"]
     assert rig.shared[0].settings == replace(plan.onnx, sessions_bytes=5)
     assert (rig.children[0].settings, rig.workers.unloads.after_s) == (big, 3.0)
     await load(rig, UPSTREAM, b"other", "big/qwen")
@@ -97,9 +99,7 @@ async def test_a_worker_whose_upstream_takes_other_requests_is_replaced_once_it_
     assert rig.workers.configure(replace(rig.plan, upstreams={"big": big})) == []
     await asyncio.sleep(0.01)
     new = rig.children[1]
-    assert (new.settings, rig.to_gateway) == (big, []), (
-        "the old one serves while the new one starts"
-    )
+    assert (new.settings, rig.to_gateway) == (big, []), "the old one serves while the new one starts"
     new.says(UP, LOADED)
     while not any(getattr(one, "models", None) == () for one in rig.to_gateway):  # noqa: ASYNC110
         await asyncio.sleep(0.01)
@@ -118,20 +118,22 @@ async def test_a_worker_whose_upstream_takes_other_requests_is_replaced_once_it_
 
 async def test_a_new_row_of_the_table_is_all_that_the_supervisor_needs(rig, monkeypatch):
     kind = ModelKind(
-        name="llama", mark="@llama", worker="a.module", settings="language", is_concurrent=True,
-        keeps_trying=True, streams=True, takes_text=True,
-    )  # fmt: skip
+        name="llama",
+        mark="@llama",
+        worker="a.module",
+        settings="language",
+        is_concurrent=True,
+        keeps_trying=True,
+        streams=True,
+        takes_text=True,
+    )
     await load(rig, kind)
     await asyncio.sleep(0)
     assert rig.events[-1] == ModelFailed(KEY, "this site has no [upstreams.@llama]")
     monkeypatch.setitem(KINDS, kind.name, kind)
     await load(rig, kind)
     (child,) = rig.children
-    assert (child.name, child.module, child.settings) == (
-        "llama m:1",
-        "a.module",
-        rig.plan.language,
-    )
+    assert (child.name, child.module, child.settings) == ("llama m:1", "a.module", rig.plan.language)
     child.says(UP)
     await rig.settled()
     child.says(worker_messages.ModelRefused(KEY, "it is starting", is_temporary=True), LOADED)

@@ -3,14 +3,7 @@
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.daemon.page.access import (
-    CHALLENGE_S,
-    LINK_S,
-    SESSION_S,
-    SESSIONS_MAX,
-    PageAuthentication,
-    sign_in_text,
-)
+from agent.daemon.page.access import CHALLENGE_S, LINK_S, SESSION_S, SESSIONS_MAX, PageAuthentication, sign_in_text
 from agent.foundation.errors import Refused
 from agent.identity.certificates import key_id
 
@@ -89,9 +82,7 @@ def test_sessions_go_on_after_a_restart_but_not_longer(access, admins) -> None:
     kept = access.kept(100.0, 5000.0)
     assert secret.encode() not in repr(kept).encode()
     again = PageAuthentication(Secrets(), lambda: admins)
-    assert again.resume(
-        kept, 7.0, 5030.0
-    )  # half a minute later; the machine may have restarted, too
+    assert again.resume(kept, 7.0, 5030.0)  # half a minute later; the machine may have restarted, too
     left_s = SESSION_S - 130
     assert again.find(secret, "127.0.0.1 user 1000", 7.0 + left_s - 1) is not None
     assert again.find(secret, "127.0.0.1 user 1000", 7.0 + left_s + 1) is None
@@ -101,9 +92,7 @@ def test_sessions_go_on_after_a_restart_but_not_longer(access, admins) -> None:
 
 
 def test_the_oldest_session_ends_when_there_are_too_many(access) -> None:
-    secrets = [
-        access.open_link(access.make_link(0.0), "127.0.0.1", 1.0) for _ in range(SESSIONS_MAX + 1)
-    ]
+    secrets = [access.open_link(access.make_link(0.0), "127.0.0.1", 1.0) for _ in range(SESSIONS_MAX + 1)]
     found = [access.find(secret, "127.0.0.1", 2.0) is not None for secret in secrets]
     assert found == [False] + [True] * SESSIONS_MAX
 

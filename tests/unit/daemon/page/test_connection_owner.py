@@ -42,18 +42,15 @@ async def test_a_connection_of_this_machine_has_its_user() -> None:
         ("tcp", "0100007F:9C40 0100007F:1CF4", "127.0.0.1", "127.0.0.1"),
         ("tcp", "0100007F:9C40 0100007F:1CF4", "::ffff:127.0.0.1", "::ffff:127.0.0.1"),
         (
-            "tcp6", "0000000000000000FFFF00000100007F:9C40 0000000000000000FFFF00000100007F:1CF4",
-            "127.0.0.1", "127.0.0.1",
+            "tcp6",
+            "0000000000000000FFFF00000100007F:9C40 0000000000000000FFFF00000100007F:1CF4",
+            "127.0.0.1",
+            "127.0.0.1",
         ),
-        (
-            "tcp6", "00000000000000000000000001000000:9C40 00000000000000000000000001000000:1CF4",
-            "::1", "::1",
-        ),
+        ("tcp6", "00000000000000000000000001000000:9C40 00000000000000000000000001000000:1CF4", "::1", "::1"),
     ],
-)  # fmt: skip
-def test_it_finds_the_browsers_end(
-    tmp_path: Path, table: str, ends: str, browser: str, here: str
-) -> None:
+)
+def test_it_finds_the_browsers_end(tmp_path: Path, table: str, ends: str, browser: str, here: str) -> None:
     other = ROW.format(ends=" ".join(reversed(ends.split())), user=0, inode=5)  # the page's end
     (tmp_path / table).write_text(HEAD + other + ROW.format(ends=ends, user=1000, inode=6))
     transport = Transport(browser, here)

@@ -88,9 +88,7 @@ async def test_a_request_is_passed_on_as_it_is(page: Any) -> None:
 
 async def test_binary_tensors_go_to_infer(page: Any) -> None:
     browser, asked = page
-    async with browser.post(
-        "/data/model/ask?name=m", data=b"{}", headers={BINARY: "2"}
-    ) as response:
+    async with browser.post("/data/model/ask?name=m", data=b"{}", headers={BINARY: "2"}) as response:
         assert response.status == 200
     assert asked[0][0] == "/v2/models/m/infer"
 
@@ -105,9 +103,7 @@ async def test_a_model_is_described_or_the_gateways_reason_told(page: Any) -> No
 
 
 @pytest.mark.parametrize("comment", [None, "subject=O = Müller"])
-async def test_a_gateway_that_is_gone_is_named(
-    unused_tcp_port: int, tmp_path: Path, comment: str | None
-) -> None:
+async def test_a_gateway_that_is_gone_is_named(unused_tcp_port: int, tmp_path: Path, comment: str | None) -> None:
     """Also with a certificate whose file has a comment that is not ASCII, as OpenSSL writes them."""
     chain = None
     if comment:

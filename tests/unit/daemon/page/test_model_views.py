@@ -68,16 +68,10 @@ def two_sites(*bodies: Body) -> World:
 
 
 def test_each_version_has_a_letter_for_each_site() -> None:
-    world = two_sites(
-        model(), deployment(), model("2", "n"), deployment("2", "n"), model("1", "idle")
-    )
+    world = two_sites(model(), deployment(), model("2", "n"), deployment("2", "n"), model("1", "idle"))
     found = page_of(world)[0].models("")
-    assert [(one["name"], one["jurisdiction"]) for one in found["sites"]] == [
-        ("site-2", "DE"), ("site-1", "FR"),
-    ]  # fmt: skip
-    assert {one["name"]: one["sites"] for one in found["models"]} == {
-        "m": "rr", "n": "xr", "idle": "..",
-    }  # fmt: skip
+    assert [(one["name"], one["jurisdiction"]) for one in found["sites"]] == [("site-2", "DE"), ("site-1", "FR")]
+    assert {one["name"]: one["sites"] for one in found["models"]} == {"m": "rr", "n": "xr", "idle": ".."}
     assert (found["left_out"], found["rollouts"]) == (0, [])
 
 
@@ -101,9 +95,7 @@ async def test_requests_are_those_of_all_sites_together() -> None:
     assert found["silent"] == []
     figures.told = {"site-2": {"m:1": slow}}
     (version,) = (await page.model("m"))["versions"]
-    assert [(one["figures"], one["is_silent"]) for one in version["sites"]] == [
-        (None, True), (slow, False),
-    ]  # fmt: skip
+    assert [(one["figures"], one["is_silent"]) for one in version["sites"]] == [(None, True), (slow, False)]
     with pytest.raises(NotFound):
         await page.model("unknown")
 

@@ -47,14 +47,7 @@ def made(folder, store: Store, *, port: int, is_local: bool = True) -> AdminPage
         swim=SimpleNamespace(members=dict),
     )
     return AdminPage(
-        settings,
-        site,
-        SimpleNamespace(),
-        store,
-        commands=None,
-        members=list,
-        admin_routes=(),
-        views=tuple,
+        settings, site, SimpleNamespace(), store, commands=None, members=list, admin_routes=(), views=tuple
     )
 
 
@@ -70,9 +63,11 @@ async def test_admins_elsewhere_sign_in_over_tls(tmp_path, store) -> None:
     origin = f"https://{HOST}:{port}"
     trusted = ssl.create_default_context(cafile=tmp_path / "certificate.pem")
     async with aiohttp.ClientSession(
-        origin, headers={"Origin": origin}, connector=aiohttp.TCPConnector(ssl=trusted),
+        origin,
+        headers={"Origin": origin},
+        connector=aiohttp.TCPConnector(ssl=trusted),
         cookie_jar=aiohttp.CookieJar(unsafe=True),
-    ) as browser:  # fmt: skip
+    ) as browser:
         async with browser.post("/session/challenge") as told:
             challenge = (await told.json())["challenge"]
         signature = KEY.sign(sign_in_text(origin, challenge)).hex()
@@ -105,9 +100,7 @@ async def test_people_stay_signed_in_when_the_agent_restarts(tmp_path, store) ->
     port = free_port()
     page = made(tmp_path, store, port=port)
     url, link = (await page.link()).split("/#link=")
-    async with aiohttp.ClientSession(
-        headers={"Origin": url}, cookie_jar=aiohttp.CookieJar(unsafe=True)
-    ) as browser:
+    async with aiohttp.ClientSession(headers={"Origin": url}, cookie_jar=aiohttp.CookieJar(unsafe=True)) as browser:
         async with browser.post(f"{url}/session", json={"link": link}) as answer:
             assert answer.status == 200
         await page.stop()
@@ -141,9 +134,7 @@ async def test_the_port_is_for_admins_elsewhere_once_the_settings_say_so(tmp_pat
     following[0].close()
 
 
-async def test_a_site_runs_without_its_page(
-    tmp_path, store, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_site_runs_without_its_page(tmp_path, store, caplog: pytest.LogCaptureFixture) -> None:
     with socket.create_server((HOST, 0)) as taken:
         page = made(tmp_path, store, port=taken.getsockname()[1], is_local=False)
         await page.start(nothing_to_follow)

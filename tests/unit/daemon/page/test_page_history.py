@@ -27,16 +27,18 @@ async def get(page: PageHistory, query: str = "") -> dict:
     return orjson.loads(response.body)
 
 
-async def test_sites_without_figures_are_named_with_the_reason(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_sites_without_figures_are_named_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "ANSWER_S", 0.01)
     monkeypatch.setattr(history, "WAIT_S", 60)
     replies = {
-        "well": sound(), "empty": {}, "number": {"curve": 1}, "text": {"curve": "AAAA"}, "silent": None,
+        "well": sound(),
+        "empty": {},
+        "number": {"curve": 1},
+        "text": {"curve": "AAAA"},
+        "silent": None,
         "away": Unreachable("away does not answer", why="it was stopped"),
         "old": Refused("old declines", why="this version of Atoll does not know the question 'history'"),
-    }  # fmt: skip
+    }
 
     async def ask(name: str, *_: object) -> dict:
         if isinstance(reply := replies[name], Exception):
@@ -48,15 +50,15 @@ async def test_sites_without_figures_are_named_with_the_reason(
     assert found["total"]["requests"] == 3
     assert {one["name"]: one["why"] for one in found["missing"]} == {
         **dict.fromkeys(("empty", "number", "text"), "its answer cannot be read"),
-        "away": "it is offline: it was stopped", "silent": "it is offline: no answer within 0.01 s", "old": OLDER,
-    }  # fmt: skip
+        "away": "it is offline: it was stopped",
+        "silent": "it is offline: no answer within 0.01 s",
+        "old": OLDER,
+    }
     with pytest.raises(NotFound):
         await get(page, "site=nowhere")
 
 
-async def test_a_large_fleet_is_asked_once_for_all_viewers_and_only_a_sample(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_large_fleet_is_asked_once_for_all_viewers_and_only_a_sample(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(history, "WAIT_S", 0)
     asked, may_answer = [], asyncio.Event()
 

@@ -101,10 +101,7 @@ async def test_data_is_for_people_who_are_signed_in() -> None:
 
 async def test_a_viewer_can_use_only_the_listed_routes() -> None:
     site = Site()
-    site.routes += [
-        web.get("/data/sites/{name}", site.show),
-        web.post("/data/sites/{name}", site.change),
-    ]
+    site.routes += [web.get("/data/sites/{name}", site.show), web.post("/data/sites/{name}", site.change)]
     async with opened(site) as (browser, access):
         await sign_in(browser, access)
         assert (await browser.get("/data/state")).status == 200  # now among the shared answers
@@ -114,9 +111,12 @@ async def test_a_viewer_can_use_only_the_listed_routes() -> None:
         assert (session["role"], session["is_local"]) == ("viewer", False)
         assert (await browser.get("/data/sites/shop-7")).status == 200
         for method, path in (
-            ("GET", "/data/state"), ("HEAD", "/data/state"), ("POST", "/data/state"),
-            ("POST", "/data/sites/shop-7"), ("GET", "/data/unknown"),
-        ):  # fmt: skip
+            ("GET", "/data/state"),
+            ("HEAD", "/data/state"),
+            ("POST", "/data/state"),
+            ("POST", "/data/sites/shop-7"),
+            ("GET", "/data/unknown"),
+        ):
             assert (await browser.ask(method, path, json={"state": "x"})).status == 403
         assert site.state == "ready"
 
@@ -146,9 +146,7 @@ async def test_a_foreign_page_cannot_use_the_session(method: str, headers: dict[
         assert (site.state, site.computed) == ("ready", 0)
 
 
-async def test_another_user_of_the_machine_cannot_use_the_cookie(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_another_user_of_the_machine_cannot_use_the_cookie(monkeypatch: pytest.MonkeyPatch) -> None:
     users = iter(("1000", "1001"))
     monkeypatch.setattr(server, "browser_address", lambda _: f"{HOST} user {next(users)}")
     async with opened(Site()) as (browser, access):
@@ -189,9 +187,7 @@ async def test_the_page_has_its_files_and_a_strict_policy() -> None:
         assert {f"/static/{path.name}" for path in server.STATIC.glob("*.js")} <= {*paths}
         script = await browser.get("/static/page.js")
         assert script.headers["Content-Type"] == "text/javascript; charset=utf-8"
-        again = await browser.get(
-            "/static/page.js", headers={"If-None-Match": script.headers["ETag"]}
-        )
+        again = await browser.get("/static/page.js", headers={"If-None-Match": script.headers["ETag"]})
         assert again.status == 304
         assert (await browser.get("/static/..%2Fserver.py")).status == 404
 
@@ -230,9 +226,7 @@ async def test_viewers_are_told_what_has_changed(monkeypatch: pytest.MonkeyPatch
         assert await (await browser.get("/data/state")).json() == {"state": "draining"}
 
 
-async def test_waiting_for_another_site_delays_no_other_request(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_waiting_for_another_site_delays_no_other_request(monkeypatch: pytest.MonkeyPatch) -> None:
     async def ask(_: web.Request) -> web.Response:
         await asyncio.sleep(0.2)
         return answer({})
@@ -255,9 +249,7 @@ async def test_a_change_shows_at_once() -> None:
         assert await (await browser.get("/data/state")).json() == {"state": "draining"}
 
 
-async def test_drafts_are_made_when_somebody_asks_and_not_again(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_drafts_are_made_when_somebody_asks_and_not_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shared_answers, "FRESH_S", 0.01)
     drafted: list[str] = []
 
@@ -275,9 +267,7 @@ async def test_drafts_are_made_when_somebody_asks_and_not_again(
     async with opened(site) as (browser, access):
         await sign_in(browser, access)
         async with browser.http.get("/events"):
-            for path, body in (
-                ("/data/rollout/pause", {"model": "m"}), ("/data/job/cancel", {"job": "j-1"}),
-            ):  # fmt: skip
+            for path, body in (("/data/rollout/pause", {"model": "m"}), ("/data/job/cancel", {"job": "j-1"})):
                 assert (await browser.post(path, json=body)).status == 200
             await asyncio.sleep(0.1)
     assert drafted == ["pause m", "j-1"]

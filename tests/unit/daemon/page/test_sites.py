@@ -11,11 +11,26 @@ from agent.daemon.page.sites import SiteReports, SiteViews, health
 from agent.foundation.errors import Unreachable
 
 MEMBER = {
-    "site": "aa", "name": "shop-7", "region": "south", "tier": "edge", "jurisdiction": "FR", "status": "alive",
-    "rtt_ms": 12.345, "load": 0.123, "serving": ["double:2"], "unreachable": "", "away": "", "self": False,
-    "connection": "relayed", "via": "hub", "address": "198.51.100.7", "hidden": True, "homes": ["hub"],
-    "last_heard_at": None, "endpoint": "198.51.100.7:7411",
-}  # fmt: skip
+    "site": "aa",
+    "name": "shop-7",
+    "region": "south",
+    "tier": "edge",
+    "jurisdiction": "FR",
+    "status": "alive",
+    "rtt_ms": 12.345,
+    "load": 0.123,
+    "serving": ["double:2"],
+    "unreachable": "",
+    "away": "",
+    "self": False,
+    "connection": "relayed",
+    "via": "hub",
+    "address": "198.51.100.7",
+    "hidden": True,
+    "homes": ["hub"],
+    "last_heard_at": None,
+    "endpoint": "198.51.100.7:7411",
+}
 
 
 def listing(members):
@@ -34,7 +49,7 @@ def listing(members):
         ({"status": "dead"}, {}, ("bad", "away", ["no site reaches it: it is off, hangs, or has no network"])),
         ({"status": "dead", "away": "its certificate expired"}, {}, ("bad", "away", ["its certificate expired"])),
     ],
-)  # fmt: skip
+)
 def test_a_site_is_shown_with_the_cause_of_its_trouble(member, report, expected) -> None:
     assert health({**MEMBER, **member}, report) == expected
 
@@ -56,21 +71,14 @@ async def test_reports_arrive_while_somebody_looks(monkeypatch: pytest.MonkeyPat
 
     members = [MEMBER, {**MEMBER, "name": "paris"}, {**MEMBER, "name": "lyon", "status": "dead"}]
     reports = SiteReports(ask)
-    views = SiteViews(
-        listing(members), lambda _: {"aa": (1.0, 2.0)}, reports, {"south": (48.1, 11.6)}
-    )
+    views = SiteViews(listing(members), lambda _: {"aa": (1.0, 2.0)}, reports, {"south": (48.1, 11.6)})
     first = views.sites()
     assert first["places"] == {"south": (48.1, 11.6)}
     assert [one["version"] for one in first["sites"]] == [None, None, None]
     assert {await asked.get(), await asked.get()} == {"shop-7", "paris"}
     await asyncio.sleep(0)
     row = views.sites()["sites"][0]
-    assert (row["version"], row["power_w"], row["rtt_ms"], row["load"]) == (
-        "0.2.0",
-        8.5,
-        12.0,
-        0.12,
-    )
+    assert (row["version"], row["power_w"], row["rtt_ms"], row["load"]) == ("0.2.0", 8.5, 12.0, 0.12)
     assert asked.empty()  # the dead one is not asked, and the others not again
     paris = await views.site("paris")
     assert (paris["report"], paris["problem"]) == (None, "it is off")
@@ -118,9 +126,15 @@ async def test_of_a_large_fleet_only_one_page_is_listed_and_asked(monkeypatch) -
         return {"reasons": ["the disk is full"] if name == "s01" else []}
 
     members = [
-        {**MEMBER, "site": f"{n:02}", "name": f"s{n:02}", "region": "ab"[n % 2], "status": "dead" if n == 30 else "alive"}
+        {
+            **MEMBER,
+            "site": f"{n:02}",
+            "name": f"s{n:02}",
+            "region": "ab"[n % 2],
+            "status": "dead" if n == 30 else "alive",
+        }
         for n in range(35)
-    ]  # fmt: skip
+    ]
     reports = SiteReports(ask)
     views = SiteViews(listing(members), lambda _: {}, reports, {})
 
@@ -135,9 +149,7 @@ async def test_of_a_large_fleet_only_one_page_is_listed_and_asked(monkeypatch) -
     found = views.sites()
     assert found["counts"] == {"good": 33, "bad": 1, "warning": 1}
     assert [(one["region"], one["sites"]) for one in found["regions"]] == [("a", 18), ("b", 17)]
-    assert sorted(one for page in range(4) for one in names(page=page)) == [
-        m["name"] for m in members
-    ]
+    assert sorted(one for page in range(4) for one in names(page=page)) == [m["name"] for m in members]
     assert names(page=99) == names(page=3)
     assert names(kind="warning") == ["s01"]
     assert names(SiteFilter("b", find="S3")) == ["s31", "s33"]

@@ -22,17 +22,21 @@ def names_in(folder: Path) -> list[str]:
     return sorted(path.name for path in folder.iterdir())
 
 
-async def test_a_running_site_gives_its_database_to_the_backup(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_running_site_gives_its_database_to_the_backup(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(age_encryption, "WORK", 4)
     state, config, secret = tmp_path / "state", tmp_path / "atoll.toml", tmp_path / "secret"
     config.write_text(f'[site]\nstate_dir = "{state}"\n')
     secret.write_text("battery staple\n")
     keystore.found_cluster(
-        state / "identity", name="berlin", region="r", tier="edge", jurisdiction="DE", roles=(),
-        passphrase="correct horse", now=wall(),
-    )  # fmt: skip
+        state / "identity",
+        name="berlin",
+        region="r",
+        tier="edge",
+        jurisdiction="DE",
+        roles=(),
+        passphrase="correct horse",
+        now=wall(),
+    )
     store = await Store.open(state / "atoll.db")
     flushed = []
 
@@ -44,13 +48,7 @@ async def test_a_running_site_gives_its_database_to_the_backup(
     server = await AdminServer.start(
         state / "run/agent.sock", [*basic_routes(SimpleNamespace(status=dict)), *database.routes()]
     )
-    words = (
-        str(tmp_path / "site.backup"),
-        "--config",
-        str(config),
-        "--passphrase-file",
-        str(secret),
-    )
+    words = (str(tmp_path / "site.backup"), "--config", str(config), "--passphrase-file", str(secret))
     assert await asyncio.to_thread(main, ["backup", *words]) == 0
     assert await asyncio.to_thread(main, ["restore", *words, "--replace"]) == 1  # an agent runs
     assert sorted(path.name for path in state.glob("atoll.db*")) == ["atoll.db", "atoll.db-wal"]

@@ -44,9 +44,7 @@ class Desk:
         self.answers: dict[int, asyncio.Future[tuple[str, ...]]] = {}
         driver = SimpleNamespace(site=site, feed=self.fed.append)
         effect_runner = SimpleNamespace(expect=self.expect)
-        self.admin = AdminBlobs(
-            cast("Driver", driver), cast("EffectRunner", effect_runner), self.store
-        )
+        self.admin = AdminBlobs(cast("Driver", driver), cast("EffectRunner", effect_runner), self.store)
 
     def expect(self) -> Any:
         self.answers[7] = asyncio.get_running_loop().create_future()
@@ -59,17 +57,20 @@ async def test_each_blob_says_what_names_it_and_when_it_goes(tmp_path: Path) -> 
     named, nobodys = await found.store.put_bytes(b"named"), await found.store.put_bytes(b"nobodys")
     part = await found.store.put_bytes(b"part")
     found.store.demote(part)
-    found.blob_retention.named = {
-        named: [("model m:2", BlobUse.NAMED), ("model m:1, ready here", BlobUse.WANTED)]
-    }
+    found.blob_retention.named = {named: [("model m:2", BlobUse.NAMED), ("model m:1, ready here", BlobUse.WANTED)]}
     found.blob_retention.due = {nobodys: monotonic_s() + 50.0}
     found.labels[named] = ("DE",)
     told = await found.admin.blobs()
     rows = {row["digest"]: row for row in told["blobs"]}
     assert rows[named.hex()] == {
-        "digest": named.hex(), "bytes": 5, "state": "whole", "standing": "wanted",
-        "names": ["model m:1, ready here", "model m:2"], "residency": ["DE"], "goes_in_s": None,
-    }  # fmt: skip
+        "digest": named.hex(),
+        "bytes": 5,
+        "state": "whole",
+        "standing": "wanted",
+        "names": ["model m:1, ready here", "model m:2"],
+        "residency": ["DE"],
+        "goes_in_s": None,
+    }
     assert rows[nobodys.hex()]["standing"] == "unnamed"
     assert rows[nobodys.hex()]["goes_in_s"] in (49, 50)
     assert rows[part.hex()]["state"] == "partial"

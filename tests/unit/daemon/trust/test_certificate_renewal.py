@@ -23,15 +23,7 @@ from agent.identity.renewal_protocol import RenewalReply, make_renewal
 from agent.identity.trust_log import TrustLog
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Recertified
-from agent.wire.membership_records import (
-    STATEMENTS,
-    Address,
-    Closed,
-    Endpoint,
-    Passport,
-    Signed,
-    SiteRecord,
-)
+from agent.wire.membership_records import STATEMENTS, Address, Closed, Endpoint, Passport, Signed, SiteRecord
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
 from tests.unit.drivers import cluster_of_site_keys
@@ -132,9 +124,7 @@ async def test_a_site_with_an_ended_certificate_asks_the_issuer_of_its_peer_book
     issuer, one = world(hub), world(edge, (introduction(hub, HUB_AT),))
     other = Endpoint("10.0.0.9", 7411, 7412)
 
-    request = make_renewal(
-        hub.site, edge.passport, edge.site_private, edge.gossip_private, datetime.now(UTC)
-    )
+    request = make_renewal(hub.site, edge.passport, edge.site_private, edge.gossip_private, datetime.now(UTC))
     ready = unpack(RenewalReply, await issuer.renewing.answer(pack(request)))
     one.reply = lambda _: ready
     one.start(monkeypatch, (other,))
@@ -151,18 +141,14 @@ async def test_when_nobody_renews_each_is_named_with_its_reason(
     hub = founded(tmp_path / "hub")
     one = world(joined(hub, tmp_path / "edge"), (introduction(hub, HUB_AT),))
     one.start(monkeypatch, (Endpoint("10.0.0.9", 7411, 7412),))
-    with pytest.raises(
-        Unreachable, match=r"10\.0\.0\.1:7411: it does not answer; connection refused"
-    ):
+    with pytest.raises(Unreachable, match=r"10\.0\.0\.1:7411: it does not answer; connection refused"):
         await one.renewing.renew()
     assert len(one.asked) == 2
     assert one.shown == []
     await one.renewing.stop()
 
 
-async def test_a_certificate_that_is_not_proven_is_not_stored(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_certificate_that_is_not_proven_is_not_stored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     hub = founded(tmp_path / "hub")
     edge = joined(hub, tmp_path / "edge")
     one = world(edge, (introduction(hub, HUB_AT),))
@@ -181,9 +167,7 @@ async def test_a_site_without_an_issuer_key_says_where_issuers_are(
     member, asker = joined(hub, tmp_path / "member"), joined(hub, tmp_path / "asker")
     one = world(member, (introduction(hub, HUB_AT),))
     one.start(monkeypatch)
-    request = make_renewal(
-        member.site, asker.passport, asker.site_private, asker.gossip_private, datetime.now(UTC)
-    )
+    request = make_renewal(member.site, asker.passport, asker.site_private, asker.gossip_private, datetime.now(UTC))
     reply = unpack(RenewalReply, await one.renewing.answer(pack(request)))
     assert reply.chain == ()
     assert [(ref.site, ref.endpoint) for ref in reply.issuers] == [(hub.site, HUB_AT)]
@@ -200,9 +184,7 @@ async def test_retired_sites_and_nonsense_are_not_renewed(tmp_path: Path) -> Non
     leaf = issue_site(hub.issuer, new.identity.public_key, claims, datetime.now(UTC))
     passport = Passport((leaf, hub.issuer.certificate))
     one.identities.learn_retired(read_passport(passport, hub.root))
-    request = make_renewal(
-        hub.site, old.passport, old.site_private, old.gossip_private, datetime.now(UTC)
-    )
+    request = make_renewal(hub.site, old.passport, old.site_private, old.gossip_private, datetime.now(UTC))
     with pytest.raises(Refused, match="is retired"):
         await one.renewing.answer(pack(request))
     with pytest.raises(Malformed):
@@ -218,9 +200,7 @@ async def test_the_doctor_is_told_of_an_issuer_whose_certificate_ends(
     checks = {name: ok for name, ok, _, _ in one.renewing.checks()}
     assert all(checks.values())
     assert len(checks) == 2
-    monkeypatch.setattr(
-        "agent.daemon.trust.certificate_renewal.ISSUER_WARNING_S", 10 * 365 * 86_400
-    )
+    monkeypatch.setattr("agent.daemon.trust.certificate_renewal.ISSUER_WARNING_S", 10 * 365 * 86_400)
     found = {name: (ok, mend) for name, ok, _, mend in one.renewing.checks()}
     name = next(name for name in found if name.startswith("issuer"))
     assert found[name][0] is False
@@ -228,9 +208,7 @@ async def test_the_doctor_is_told_of_an_issuer_whose_certificate_ends(
     await one.renewing.stop()
 
 
-async def test_what_refusing_members_say_is_a_reason(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_refusing_members_say_is_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     one = world(founded(tmp_path / "hub"))
     one.start(monkeypatch)
     assert one.renewing.reasons([]) == []
@@ -242,9 +220,7 @@ async def test_what_refusing_members_say_is_a_reason(
     await one.renewing.stop()
 
 
-async def test_all_announced_addresses_are_asked_but_no_private_one_of_a_hidden_site(
-    tmp_path, monkeypatch
-):
+async def test_all_announced_addresses_are_asked_but_no_private_one_of_a_hidden_site(tmp_path, monkeypatch):
     hub = founded(tmp_path / "hub")
     announced = (Address("hub.example.org", 443), Address("10.0.0.4", 7411))
     shop = joined(hub, tmp_path / "shop")

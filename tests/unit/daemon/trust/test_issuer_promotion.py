@@ -10,11 +10,7 @@ import pytest
 
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.drivers.system import keystore
-from agent.drivers.system.keystore import (
-    SiteKeys,
-    load,
-    load_root,
-)
+from agent.drivers.system.keystore import SiteKeys, load, load_root
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
 from agent.identity.certificates import IssuerKey, key_id
@@ -62,9 +58,7 @@ def make(tmp_path: Path) -> Callable[[], Site]:
     return made
 
 
-async def test_the_key_is_used_when_the_log_brings_its_certificate(
-    make: Callable[[], Site],
-) -> None:
+async def test_the_key_is_used_when_the_log_brings_its_certificate(make: Callable[[], Site]) -> None:
     site = make()
     await site.issuing.check_certified()
     assert (site.issuing.issuer, site.told) == (None, [])
@@ -85,9 +79,7 @@ async def test_the_key_is_used_when_the_log_brings_its_certificate(
     assert len(site.told) == 1, "nothing new, nothing told"
 
 
-async def test_a_request_repeated_is_for_the_same_key_until_that_is_removed(
-    make: Callable[[], Site],
-) -> None:
+async def test_a_request_repeated_is_for_the_same_key_until_that_is_removed(make: Callable[[], Site]) -> None:
     site = make()
 
     async def asked() -> bytes:
@@ -108,9 +100,7 @@ async def test_a_request_repeated_is_for_the_same_key_until_that_is_removed(
     assert site.issuing.issuer not in (None, own)
 
 
-async def test_members_are_offered_a_request_and_others_are_answered_as_before(
-    make: Callable[[], Site],
-) -> None:
+async def test_members_are_offered_a_request_and_others_are_answered_as_before(make: Callable[[], Site]) -> None:
     site = make()
 
     async def others(_: SiteId, message: Call) -> Reply:

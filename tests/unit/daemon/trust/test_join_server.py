@@ -87,9 +87,7 @@ async def test_noise_is_malformed(issuer: Issuer) -> None:
         await issuer.joining.join(bytes(5000))
 
 
-async def test_a_site_without_an_issuer_key_sends_the_operator_to_one_that_has_it(
-    issuer: Issuer,
-) -> None:
+async def test_a_site_without_an_issuer_key_sends_the_operator_to_one_that_has_it(issuer: Issuer) -> None:
     keys = replace(issuer.keys, issuer=None)
     other = JoinServer(keys, issuer.trust, issuer.identities, issuer.store, ())
     with pytest.raises(Refused, match="on an issuer"):
@@ -98,9 +96,7 @@ async def test_a_site_without_an_issuer_key_sends_the_operator_to_one_that_has_i
         await other.join(await issuer.request(await issuer.joining.create_token(REQUEST)))
 
 
-async def test_open_tokens_are_bounded_and_old_ones_make_room(
-    issuer: Issuer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_open_tokens_are_bounded_and_old_ones_make_room(issuer: Issuer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(joining_module, "TOKENS_MAX", 1)
     await issuer.joining.create_token(REQUEST)
     with pytest.raises(Refused, match="tokens are open"):
@@ -118,13 +114,8 @@ async def test_an_issuer_that_cannot_be_called_says_where_to_create_tokens(issue
     keys, other = issuer.keys, joined(issuer.keys, issuer.folder / "cloud")
     issuer.identities.admit(other.passport, wall())
     where = Endpoint("192.168.1.10", 7411, 7412)
-    records = {
-        one.site: SiteRecord(one.site, 1, 0, 1, "alive", where, 0.0, 1.0, (), bytes(8))
-        for one in (keys, other)
-    }
-    joining = JoinServer(
-        keys, issuer.trust, issuer.identities, issuer.store, (), (), lambda: records
-    )
+    records = {one.site: SiteRecord(one.site, 1, 0, 1, "alive", where, 0.0, 1.0, (), bytes(8)) for one in (keys, other)}
+    joining = JoinServer(keys, issuer.trust, issuer.identities, issuer.store, (), (), lambda: records)
     with pytest.raises(Refused, match=r"inbound = false.*atoll issuer add cloud"):
         await joining.create_token(REQUEST)
     assert joining.warning() == ""

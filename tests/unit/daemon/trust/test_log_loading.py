@@ -46,9 +46,7 @@ def carry_out(path: Path, statement: str) -> None:
         database.execute(statement)
 
 
-async def test_the_first_start_takes_the_founding_copy_and_later_ones_the_table(
-    tmp_path: Path, keys: SiteKeys
-) -> None:
+async def test_the_first_start_takes_the_founding_copy_and_later_ones_the_table(tmp_path: Path, keys: SiteKeys) -> None:
     path = tmp_path / "atoll.db"
     log = await reopened(path, keys, SITES)
     again = await reopened(path, keys)
@@ -78,9 +76,7 @@ async def test_a_lost_row_costs_its_own_revocation_at_most(tmp_path: Path, keys:
     assert log.revoked() == {SITES[0], SITES[2]}
 
 
-async def test_a_flipped_bit_moves_the_database_aside_and_keeps_what_is_sound(
-    tmp_path: Path, keys: SiteKeys
-) -> None:
+async def test_a_flipped_bit_moves_the_database_aside_and_keeps_what_is_sound(tmp_path: Path, keys: SiteKeys) -> None:
     path = tmp_path / "atoll.db"
     await reopened(path, keys, SITES)
     carry_out(path, "UPDATE trust SET entry = zeroblob(9) WHERE height = 4")

@@ -28,9 +28,7 @@ async def epoch(path: Path) -> int:
 
 
 @pytest.mark.parametrize("is_changed", [False, True])
-async def test_epochs_go_on_and_lost_votes_bar_from_voting(
-    tmp_path: Path, *, is_changed: bool
-) -> None:
+async def test_epochs_go_on_and_lost_votes_bar_from_voting(tmp_path: Path, *, is_changed: bool) -> None:
     path = tmp_path / "atoll.db"
     assert await epoch(path) == 1
     copy_for(path).write_bytes(path.read_bytes())

@@ -14,9 +14,7 @@ from agent.foundation.errors import Busy, Corruption, NotFound, Refused, StoreFa
 from agent.foundation.ids import Digest
 from agent.wire.limits import CHUNK_BYTES
 
-DATA = b"".join(
-    hashlib.sha256(bytes([n % 256, n // 256])).digest() for n in range(20_000)
-)  # 640 kB
+DATA = b"".join(hashlib.sha256(bytes([n % 256, n // 256])).digest() for n in range(20_000))  # 640 kB
 
 
 def put_file(path: Path, data: bytes) -> Path:

@@ -65,16 +65,12 @@ async def test_a_damaged_blob_lends_nothing_wrong(tmp_path: Path) -> None:
         stream.write(b"damage")
     found = shared(here, tmp_path / "here", new, origin)
     manifest = origin.manifest(new)
-    assert [manifest.is_chunk(index, data) for index, data in sorted(found.items())] == [
-        False, True,
-    ]  # fmt: skip
+    assert [manifest.is_chunk(index, data) for index, data in sorted(found.items())] == [False, True]
     (tmp_path / "here" / "manifests" / old.hex()).write_bytes(b"damage")
     assert shared(here, tmp_path / "here", new, origin) == {}
 
 
-async def test_no_more_is_looked_at_than_the_bounds_say(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_no_more_is_looked_at_than_the_bounds_say(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     here, origin = BlobStore(tmp_path / "here"), BlobStore(tmp_path / "origin")
     older, newer = await put(here, 0), await put(here, 1)
     os.utime(here.path(older), (1, 1))

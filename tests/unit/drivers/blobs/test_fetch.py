@@ -18,9 +18,7 @@ from agent.foundation.ids import Digest
 from agent.wire.limits import CHUNK_BYTES
 
 CHUNKS = 12
-DATA = b"".join(hashlib.sha256(bytes([n])).digest() * (CHUNK_BYTES // 32) for n in range(CHUNKS))[
-    :-1000
-]
+DATA = b"".join(hashlib.sha256(bytes([n])).digest() * (CHUNK_BYTES // 32) for n in range(CHUNKS))[:-1000]
 
 
 class FromStore:
@@ -103,9 +101,7 @@ async def test_an_empty_blob_is_fetched_too(tmp_path: Path) -> None:
     assert (await store.fetch(digest, [FromStore(there, "there")])).read_bytes() == b""
 
 
-async def test_bad_sources_do_no_harm_beside_a_good_one(
-    tmp_path: Path, origin: tuple[FromStore, Digest]
-) -> None:
+async def test_bad_sources_do_no_harm_beside_a_good_one(tmp_path: Path, origin: tuple[FromStore, Digest]) -> None:
     source, digest = origin
     store = sink(tmp_path)
     others = [kind(source.store, kind.__name__) for kind in (Forger, Liar, Dead)]
@@ -117,9 +113,7 @@ async def test_bad_sources_do_no_harm_beside_a_good_one(
 
 @pytest.mark.parametrize("kind", [Liar, Forger, Dead])
 async def test_only_bad_sources_fail_and_name_the_reason(
-    tmp_path: Path,
-    origin: tuple[FromStore, Digest],
-    kind: type[FromStore],
+    tmp_path: Path, origin: tuple[FromStore, Digest], kind: type[FromStore]
 ) -> None:
     source, digest = origin
     store = sink(tmp_path)
@@ -131,9 +125,7 @@ async def test_only_bad_sources_fail_and_name_the_reason(
         await store.fetch(Digest(bytes(32)), [])
 
 
-async def test_a_defect_of_a_source_is_raised_not_hidden(
-    tmp_path: Path, origin: tuple[FromStore, Digest]
-) -> None:
+async def test_a_defect_of_a_source_is_raised_not_hidden(tmp_path: Path, origin: tuple[FromStore, Digest]) -> None:
     source, digest = origin
     with pytest.raises(TypeError, match="a defect"):
         await sink(tmp_path).fetch(digest, [Broken(source.store, "broken")])
@@ -205,9 +197,7 @@ async def test_a_file_that_changed_since_it_was_checked_is_checked_again(tmp_pat
         await store.verified_path(digest)
 
 
-async def test_two_callers_share_one_fetch(
-    tmp_path: Path, origin: tuple[FromStore, Digest]
-) -> None:
+async def test_two_callers_share_one_fetch(tmp_path: Path, origin: tuple[FromStore, Digest]) -> None:
     source, digest = origin
     store = sink(tmp_path)
     source.gate = asyncio.Event()
@@ -273,9 +263,7 @@ async def test_what_has_come_of_a_blob_can_be_told_and_given_and_its_map_goes_wi
     assert [path for path in (tmp_path / "here").rglob("*") if path.is_file()] == []
 
 
-async def test_a_map_of_before_a_crash_is_made_anew(
-    tmp_path: Path, origin: tuple[FromStore, Digest]
-) -> None:
+async def test_a_map_of_before_a_crash_is_made_anew(tmp_path: Path, origin: tuple[FromStore, Digest]) -> None:
     start, digest = origin
     start.gate = asyncio.Event()
     store = sink(tmp_path)

@@ -41,9 +41,7 @@ def test_a_file_that_takes_the_place_of_another_counts_once(tmp_path: Path) -> N
     assert here.used_bytes == 40
 
 
-async def test_a_blob_that_the_disk_has_no_room_for_takes_nothing_of_the_quota(
-    tmp_path: Path,
-) -> None:
+async def test_a_blob_that_the_disk_has_no_room_for_takes_nothing_of_the_quota(tmp_path: Path) -> None:
     origin = BlobStore(tmp_path / "origin")
     digest = await origin.put_bytes(b"model" * 180_000)
     files = BlobFiles(tmp_path / "here", 1 << 60, 1 << 30)

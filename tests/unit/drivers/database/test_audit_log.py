@@ -100,9 +100,7 @@ async def test_the_queue_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(audit_log, "WAITING_MAX", 2)
     store = await Store.open(tmp_path / "atoll.db")
     log = await AuditLog.open(store, site=ME, signer=Notary(ME))
-    outcomes = await asyncio.gather(
-        *[log.write(decision(n), n) for n in range(5)], return_exceptions=True
-    )
+    outcomes = await asyncio.gather(*[log.write(decision(n), n) for n in range(5)], return_exceptions=True)
     # The first is being written, two wait.
     assert [type(one) for one in outcomes] == [Head, Head, Head, Busy, Busy]
     await store.close()

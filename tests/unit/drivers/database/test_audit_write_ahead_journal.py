@@ -39,9 +39,7 @@ async def test_the_file_is_written_from_its_start_only_when_the_chain_has_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "audit.journal"
-    monkeypatch.setattr(
-        audit_write_ahead_journal, "JOURNAL_BYTES", int(2.5 * len(encode(1, entry(1))))
-    )
+    monkeypatch.setattr(audit_write_ahead_journal, "JOURNAL_BYTES", int(2.5 * len(encode(1, entry(1)))))
     journal = AuditJournal(path)
     first = await written(journal, entry(1))
     last = await written(journal, entry(2))
@@ -54,9 +52,7 @@ async def test_the_file_is_written_from_its_start_only_when_the_chain_has_all(
     journal.close()
 
 
-async def test_without_a_file_nothing_is_taken(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_without_a_file_nothing_is_taken(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     journal = AuditJournal(tmp_path / "missing" / "audit.journal")
     async with asyncio.timeout(5):
         while "no audit journal" not in caplog.text:

@@ -22,9 +22,7 @@ def minute(**requests: int) -> dict[str, Point]:
     return {WHOLE_SITE: whole} | {name: Point(Requests(times=(n,))) for name, n in requests.items()}
 
 
-def counts(
-    file: HistoryFile, period=HOUR, model=WHOLE_SITE, unwritten=None
-) -> dict[int, int | None]:
+def counts(file: HistoryFile, period=HOUR, model=WHOLE_SITE, unwritten=None) -> dict[int, int | None]:
     points = file.read(period, model, NOW + 300, unwritten or {})
     return {at - NOW: one.own.count if one.counted_ms else None for at, one in points.items()}
 
@@ -39,9 +37,7 @@ def file(path: Path) -> HistoryFile:
     return HistoryFile(path, SITE)
 
 
-def test_written_and_unwritten_minutes_add_up_in_every_period(
-    file: HistoryFile, path: Path
-) -> None:
+def test_written_and_unwritten_minutes_add_up_in_every_period(file: HistoryFile, path: Path) -> None:
     assert (counts(file), path.exists()) == ({}, False)
     file.add({NOW - 60: minute(a=1), NOW: minute(a=2, b=4)}, NOW)
     file.add({NOW: minute(a=8)}, NOW)
@@ -64,9 +60,7 @@ def test_the_file_stops_growing_and_keeps_whole_periods(file: HistoryFile, path:
 
 
 @pytest.mark.parametrize("wrong", [0, NOW + 10 * 365 * 86_400])
-def test_a_clock_that_is_wrong_for_a_while_costs_only_the_oldest_steps(
-    file: HistoryFile, wrong: int
-) -> None:
+def test_a_clock_that_is_wrong_for_a_while_costs_only_the_oldest_steps(file: HistoryFile, wrong: int) -> None:
     file.add({at: minute(a=1) for at in MONTH.starts(NOW)}, NOW)
     file.add({wrong: minute(a=1000)}, wrong)
     file.add({NOW: minute(a=0)}, NOW)
@@ -110,9 +104,7 @@ def test_changed_bytes_give_gaps_and_never_higher_figures(file: HistoryFile, pat
         assert {*counts(file).values()} <= {3, 2}
 
 
-def test_a_full_disk_changes_nothing(
-    file: HistoryFile, path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_full_disk_changes_nothing(file: HistoryFile, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     file.add({NOW: minute(a=1)}, NOW)
     connect = sqlite3.connect
 

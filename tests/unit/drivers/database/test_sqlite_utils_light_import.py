@@ -19,7 +19,5 @@ print(numpy.arange(3).sum())
 
 
 def test_what_sqlite_utils_imports_for_others_is_not_loaded_nor_in_the_way_of_others() -> None:
-    done = subprocess.run(
-        [sys.executable, "-c", LOADED], check=True, capture_output=True, text=True, timeout=30
-    )
+    done = subprocess.run([sys.executable, "-c", LOADED], check=True, capture_output=True, text=True, timeout=30)
     assert done.stdout.splitlines() == ["", "hamburg", "3"]

@@ -136,9 +136,7 @@ async def test_a_cancelled_caller_does_not_disturb_the_others(tmp_path: Path) ->
 async def test_the_queue_is_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store_module, "QUEUE_MAX", 3)
     store = await Store.open(tmp_path / "atoll.db")
-    outcomes = await asyncio.gather(
-        *[store.commit([job(f"{n}")]) for n in range(10)], return_exceptions=True
-    )
+    outcomes = await asyncio.gather(*[store.commit([job(f"{n}")]) for n in range(10)], return_exceptions=True)
     assert [type(outcome) for outcome in outcomes] == [type(None)] * 3 + [Busy] * 7
     await store.commit([job("later")])
     await store.close()

@@ -31,9 +31,7 @@ async def test_commits_go_on_and_are_in_the_copy(tmp_path, monkeypatch):
         await store.copy_to(tmp_path / "another.db")
     during = 400
     while not copying.done():  # a row that is copied already, and a new one
-        await store.commit(
-            [Put("jobs", {"job": "j0001", "value": b"new", "note": ""}), job(during)]
-        )
+        await store.commit([Put("jobs", {"job": "j0001", "value": b"new", "note": ""}), job(during)])
         during += not copying.done()
     await copying
     await store.close()

@@ -42,9 +42,7 @@ def epoch(path: Path) -> int:
     return int(value)
 
 
-async def test_a_copy_is_kept_before_the_format_changes(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_copy_is_kept_before_the_format_changes(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert not copy_for(path).exists()
     (path.parent / f"{path.name}.7").write_text("of an earlier migration")
     for module in (store_downgrade, store_opening):
@@ -82,7 +80,7 @@ async def test_tables_that_were_not_changed_are_taken_over(path: Path) -> None:
 
 @pytest.mark.parametrize(
     "statement", ["ALTER TABLE meta RENAME COLUMN value TO content", "UPDATE meta SET value = 8", "DROP TABLE audit"]
-)  # fmt: skip
+)
 async def test_a_table_that_was_changed_is_not(path: Path, statement: str) -> None:
     change(path, statement)
     assert not downgrade(path, path.with_name("staged"))

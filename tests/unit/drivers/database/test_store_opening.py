@@ -13,9 +13,7 @@ from agent.drivers.database.store_schema import SCHEMA_VERSION, TABLES
 from agent.foundation.database_write_requests import Delete, Put, Scalar, Write
 from agent.foundation.errors import ConfigError
 
-PEER = Put(
-    "peers", {"site": b"s", "record": b"r" * 64, "signature": b"g", "passport": b"p", "seen_at": 5}
-)
+PEER = Put("peers", {"site": b"s", "record": b"r" * 64, "signature": b"g", "passport": b"p", "seen_at": 5})
 REGISTER = Put("register", {"job": "j", "promised_number": 7, "value": b"promised value " * 9})
 
 
@@ -99,12 +97,7 @@ async def test_garbage_is_moved_aside_each_time_under_its_own_name(tmp_path: Pat
         store = await Store.open(path)
         assert len(store.findings) == 1
         await store.close()
-    assert names(tmp_path) == [
-        "atoll.db",
-        "atoll.db.damaged-1",
-        "atoll.db.damaged-2",
-        "atoll.db.damaged-3",
-    ]
+    assert names(tmp_path) == ["atoll.db", "atoll.db.damaged-1", "atoll.db.damaged-2", "atoll.db.damaged-3"]
 
 
 async def test_a_start_interrupted_after_moving_aside_still_reports(tmp_path: Path) -> None:
@@ -154,9 +147,7 @@ async def test_a_symbolic_link_is_refused(tmp_path: Path) -> None:
         await Store.open(tmp_path / "link.db")
 
 
-async def test_a_disk_full_of_damaged_files_is_the_operators(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_disk_full_of_damaged_files_is_the_operators(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(store_opening, "ASIDE_MAX", 2)
     path = tmp_path / "atoll.db"
     (tmp_path / "atoll.db.damaged-1").write_bytes(b"")
@@ -179,9 +170,7 @@ async def test_a_killed_store_keeps_its_log(tmp_path: Path) -> None:
     await store.close()
 
 
-async def test_a_file_of_the_first_version_gets_the_tables_made_since_and_keeps_its_rows(
-    tmp_path: Path,
-) -> None:
+async def test_a_file_of_the_first_version_gets_the_tables_made_since_and_keeps_its_rows(tmp_path: Path) -> None:
     path = tmp_path / "atoll.db"
     store = await Store.open(path)
     row: dict[str, Scalar] = {"key": b"12345678", "crashes": 2, "reason": "it crashed"}
@@ -192,9 +181,7 @@ async def test_a_file_of_the_first_version_gets_the_tables_made_since_and_keeps_
         connection.execute("DELETE FROM _sqlite_migrations WHERE name = 'm002_overrides'")
         connection.execute("PRAGMA user_version=1")
     store = await Store.open(path)
-    decision: dict[str, Scalar] = {
-        "name": "m", "version": "", "is_served": False, "who": "me", "at_s": 1.0,
-    }  # fmt: skip
+    decision: dict[str, Scalar] = {"name": "m", "version": "", "is_served": False, "who": "me", "at_s": 1.0}
     await store.commit([Put("overrides", decision)])
     kept = await store.read(lambda db: [dict(one) for one in db["models"].rows])
     version = await store.read(lambda db: db.execute("PRAGMA user_version").fetchone()[0])

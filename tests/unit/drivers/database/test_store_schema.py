@@ -3,15 +3,7 @@ import sqlite3
 import pytest
 from sqlite_utils import Database
 
-from agent.drivers.database.store_schema import (
-    MIGRATIONS,
-    ROW_HASH,
-    SCHEMA_VERSION,
-    TABLES,
-    Table,
-    damage,
-    row_hash,
-)
+from agent.drivers.database.store_schema import MIGRATIONS, ROW_HASH, SCHEMA_VERSION, TABLES, Table, damage, row_hash
 from agent.foundation.database_write_requests import Scalar
 
 
@@ -73,9 +65,7 @@ def test_a_value_in_another_column_is_another_row() -> None:
     assert row_hash("t", (1,)) != row_hash("t", (1.0,))
 
 
-def test_a_database_of_the_first_version_gets_all_newer_tables_and_keeps_its_rows(
-    database: Database,
-) -> None:
+def test_a_database_of_the_first_version_gets_all_newer_tables_and_keeps_its_rows(database: Database) -> None:
     MIGRATIONS.apply(database, stop_before="m002_overrides")
     assert "application_tokens" not in database.table_names()
     models = TABLES["models"]

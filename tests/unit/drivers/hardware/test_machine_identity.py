@@ -13,7 +13,12 @@ def machine(root: Path, files: dict[str, str]) -> Path:
 
 
 def test_a_pc_whose_maker_left_the_serial_number_empty(tmp_path: Path) -> None:
-    dmi = {"product_serial": "To Be Filled By O.E.M.\n", "board_serial": "B7\n", "sys_vendor": "ASRock", "product_name": "N100"}  # fmt: skip
+    dmi = {
+        "product_serial": "To Be Filled By O.E.M.\n",
+        "board_serial": "B7\n",
+        "sys_vendor": "ASRock",
+        "product_name": "N100",
+    }
     files = {f"sys/class/dmi/id/{name}": text for name, text in dmi.items()}
     found = describe_machine(machine(tmp_path, files | {"proc/meminfo": "MemTotal: 8388608 kB\n"}))
     assert (found.serial, found.hardware) == ("B7", "ASRock N100, 8 GiB")

@@ -45,9 +45,7 @@ def stub(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def ask(
-    stub: Path, mode: str, monkeypatch: pytest.MonkeyPatch, timeout_s: float = 20.0
-) -> NvmlReading:
+def ask(stub: Path, mode: str, monkeypatch: pytest.MonkeyPatch, timeout_s: float = 20.0) -> NvmlReading:
     monkeypatch.setenv("LD_LIBRARY_PATH", str(stub))
     monkeypatch.setenv("STUB", mode)
     return read_nvml(timeout_s)
@@ -56,11 +54,7 @@ def ask(
 def test_two_cards_are_read(stub: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     reading = ask(stub, "", monkeypatch)
     assert reading.problem == ""
-    assert dict(reading.facts()) == {
-        "gpu.driver": "550.54.15",
-        "gpu.count": 2,
-        "gpu.names": ("NVIDIA L4", "NVIDIA L4"),
-    }
+    assert dict(reading.facts()) == {"gpu.driver": "550.54.15", "gpu.count": 2, "gpu.names": ("NVIDIA L4", "NVIDIA L4")}
 
 
 def test_a_lost_card_does_not_hide_the_other(stub: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -83,9 +77,7 @@ def test_a_library_that_hangs_is_left(stub: Path, monkeypatch: pytest.MonkeyPatc
     assert ask(stub, "hang", monkeypatch, 1.0).problem == "NVML did not answer within 1 s"
 
 
-def test_no_driver_at_all_is_a_problem_and_no_error(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_no_driver_at_all_is_a_problem_and_no_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     # A file that is no library hides a real driver on the machine of the test.
     (tmp_path / "libnvidia-ml.so.1").write_bytes(b"no library")
     reading = ask(tmp_path, "", monkeypatch)
@@ -93,10 +85,7 @@ def test_no_driver_at_all_is_a_problem_and_no_error(
     assert list(reading.facts()) == []
 
 
-@pytest.mark.parametrize(
-    "answer",
-    [b"", b"{}", b"[]", b'{"gpus": 1, "driver": "", "problem": ""}', b"x" * (2 << 20)],
-)
+@pytest.mark.parametrize("answer", [b"", b"{}", b"[]", b'{"gpus": 1, "driver": "", "problem": ""}', b"x" * (2 << 20)])
 def test_a_wrong_answer_is_a_problem_and_no_error(answer: bytes) -> None:
     assert decode(answer).problem
 
@@ -108,10 +97,6 @@ def test_a_missing_interpreter_is_a_problem_and_no_error() -> None:
 def test_importing_the_reader_loads_no_binding() -> None:
     code = "import sys, agent.drivers.hardware.nvml; print('pynvml' in sys.modules)"
     done = subprocess.run(
-        [sys.executable, "-c", code],
-        capture_output=True,
-        text=True,
-        check=True,
-        env=dict(os.environ),
+        [sys.executable, "-c", code], capture_output=True, text=True, check=True, env=dict(os.environ)
     )
     assert json.loads(done.stdout.lower()) is False

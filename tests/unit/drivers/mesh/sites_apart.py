@@ -31,9 +31,8 @@ class Site:
     def __init__(self, keys, cluster, connections_max):
         self.keys, self.me, self.cluster = keys, keys.site, cluster
         self.record = SiteRecord(
-            self.me, 1, 1, 1, "alive", NOWHERE, 0.0, 1.0, (), bytes(8),
-            features=int(Feature.ONE_PORT | Feature.RELAY),
-        )  # fmt: skip
+            self.me, 1, 1, 1, "alive", NOWHERE, 0.0, 1.0, (), bytes(8), features=int(Feature.ONE_PORT | Feature.RELAY)
+        )
         self.members, self.heard, self.for_gateway, self.relayed, self.tasks = {}, [], [], [], []
         verify = tls.verifier(keys, lambda: cluster.revoked, lambda: datetime.now(UTC))
         self.planner = ConnectionPlanner(lambda: self.record, self.members, cluster.claims.get)
@@ -53,9 +52,7 @@ class Site:
         self.dialer.adopt = self.server.gate.adopt
         port = self.server.gate.port
         if is_hidden:
-            self.announce(
-                closed=HIDDEN, endpoint=Endpoint(f"127.0.1.{len(self.cluster.sites)}", 1, 1)
-            )
+            self.announce(closed=HIDDEN, endpoint=Endpoint(f"127.0.1.{len(self.cluster.sites)}", 1, 1))
         else:
             self.announce(endpoint=Endpoint("127.0.0.1", port, port))
 
@@ -68,9 +65,7 @@ class Site:
 
     def see(self, other, state="alive", **changes):
         record = replace(other.record, **changes)
-        self.members[other.me] = Member(
-            other.me, state, record, Signed(b"", bytes(64)), 0.001, 0.0, is_relayed=False
-        )
+        self.members[other.me] = Member(other.me, state, record, Signed(b"", bytes(64)), 0.001, 0.0, is_relayed=False)
 
     async def move_in(self, home):
         connection = await self.open_socket(home.me, HOME_PATH)
@@ -132,10 +127,7 @@ class Cluster:
 
     async def hub_and_shops(self, jurisdiction="DE", **hub_options):
         hub = await self.add("hub", **hub_options)
-        shops = [
-            await self.add(name, is_hidden=True, jurisdiction=jurisdiction)
-            for name in ("one", "other")
-        ]
+        shops = [await self.add(name, is_hidden=True, jurisdiction=jurisdiction) for name in ("one", "other")]
         for shop in shops:
             await shop.move_in(hub)
         return hub, *shops

@@ -53,9 +53,13 @@ async def issuer(tmp_path: Path) -> AsyncIterator[Issuer]:
     keys = found.keys
     proof = pack(IssuerProof(keys.chain, keys.root))
     server = MeshServer(
-        keys, tls.verifier(keys, frozenset, wall), found.nobody, proof, found.nobody,  # type: ignore[arg-type]
+        keys,
+        tls.verifier(keys, frozenset, wall),
+        found.nobody,
+        proof,
+        found.nobody,  # type: ignore[arg-type]
         renew=found.reply,
-    )  # fmt: skip
+    )
     await server.start("127.0.0.1", 0)
     assert server.gate is not None
     found.where = Endpoint("127.0.0.1", server.gate.port, 9)
@@ -83,9 +87,7 @@ async def test_this_sites_own_address_is_told(issuer: Issuer) -> None:
         await RenewalCalls(lambda: issuer.keys).ask(issuer.where)
 
 
-async def test_nobody_there_and_what_an_issuer_says_are_told(
-    issuer: Issuer, tmp_path: Path
-) -> None:
+async def test_nobody_there_and_what_an_issuer_says_are_told(issuer: Issuer, tmp_path: Path) -> None:
     keys = joined(issuer.keys, tmp_path / "edge")
     calls = RenewalCalls(lambda: keys)
     with pytest.raises(Unreachable, match="does not answer"):

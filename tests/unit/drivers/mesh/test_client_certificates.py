@@ -73,9 +73,7 @@ def client_of(keys: SiteKeys) -> MeshClient:
     return MeshClient(keys, tls.verifier(keys, frozenset, lambda: datetime.now(UTC)))
 
 
-async def test_a_renewed_certificate_is_used_at_once_and_open_connections_stay(
-    hub: Hub, tmp_path: Path
-) -> None:
+async def test_a_renewed_certificate_is_used_at_once_and_open_connections_stay(hub: Hub, tmp_path: Path) -> None:
     keys = joined(hub.keys, tmp_path / "edge", ago=HOUR / 2, life_s=3600)
     client = client_of(keys)
     try:
@@ -113,9 +111,7 @@ async def test_the_listener_shows_its_renewed_certificate(hub: Hub, tmp_path: Pa
             assert await response.read() == b"new"
 
 
-async def test_a_site_whose_certificate_has_ended_calls_nobody_and_says_why(
-    hub: Hub, tmp_path: Path
-) -> None:
+async def test_a_site_whose_certificate_has_ended_calls_nobody_and_says_why(hub: Hub, tmp_path: Path) -> None:
     client = client_of(joined(hub.keys, tmp_path / "edge", ago=HOUR / 2, life_s=60))
     try:
         with pytest.raises(Unreachable, match="this site's certificate ended") as caught:
@@ -127,9 +123,7 @@ async def test_a_site_whose_certificate_has_ended_calls_nobody_and_says_why(
         await client.close()
 
 
-async def test_what_refusing_members_say_is_kept_until_one_takes_a_call(
-    hub: Hub, tmp_path: Path
-) -> None:
+async def test_what_refusing_members_say_is_kept_until_one_takes_a_call(hub: Hub, tmp_path: Path) -> None:
     keys = joined(hub.keys, tmp_path / "edge")
     client = client_of(keys)
     try:
@@ -163,8 +157,5 @@ async def test_renewal_is_open_to_whoever_shows_no_certificate(hub: Hub) -> None
 async def test_a_listener_without_renewal_says_so(hub: Hub) -> None:
     hub.server._renew = None
     url = f"https://127.0.0.1:{hub.where.mesh_port}{RENEWAL_PATH}"
-    async with (
-        aiohttp.ClientSession() as session,
-        session.post(url, data=b"good", ssl=tls.join_context()) as response,
-    ):
+    async with aiohttp.ClientSession() as session, session.post(url, data=b"good", ssl=tls.join_context()) as response:
         assert response.status == 403

@@ -27,9 +27,7 @@ async def cluster(tmp_path):
 @pytest.fixture(autouse=True)
 def no_trials(request, monkeypatch):
     if "trial" not in request.node.name:
-        monkeypatch.setattr(
-            connection_planning.ConnectionPlanner, "may_try_unrelayed", lambda *_: False
-        )
+        monkeypatch.setattr(connection_planning.ConnectionPlanner, "may_try_unrelayed", lambda *_: False)
 
 
 async def test_a_home_calls_its_guest_over_a_reversed_connection(cluster):
@@ -165,9 +163,7 @@ async def test_after_a_trial_hole_punching_replaces_the_relay(cluster, monkeypat
         monkeypatch.setattr(site.dialer, "_punch", punch)
     await one.call(other)
     await until(lambda: one.planner.is_unrelayed(other.me))
-    assert aimed[0] == aimed[1][::-1], (
-        "each aims at the port from which the other has called the home"
-    )
+    assert aimed[0] == aimed[1][::-1], "each aims at the port from which the other has called the home"
     one.client.retire_relayed(one.planner.is_unrelayed)
     await one.call(other)  # the last one through the relay
     await one.call(other)

@@ -105,9 +105,7 @@ async def test_a_closed_port_is_told_with_the_site_behind_it(ends: tuple[End, En
     assert one.refused.get_nowait() == OTHER
 
 
-async def test_a_target_without_a_key_or_with_a_name_for_an_address_gets_no_packet(
-    ends: tuple[End, End],
-) -> None:
+async def test_a_target_without_a_key_or_with_a_name_for_an_address_gets_no_packet(ends: tuple[End, End]) -> None:
     one, other = ends
     one.socket.send(ONE, other.where, Ping(1, ()))
     one.socket.send(OTHER, Endpoint("host.example.org", 7411, 7412), Ping(1, ()))
@@ -129,9 +127,7 @@ async def test_a_send_that_this_host_refuses_is_its_own_fault(
     assert one.failed == [OTHER] * blamed
 
 
-async def test_an_address_that_cannot_be_meant_costs_no_packet_and_no_blame(
-    ends: tuple[End, End],
-) -> None:
+async def test_an_address_that_cannot_be_meant_costs_no_packet_and_no_blame(ends: tuple[End, End]) -> None:
     one, _ = ends
     other_family = "2001:db8::1" if ":" not in one.host else "192.0.2.1"
     for host in (other_family, "224.0.0.1", "255.255.255.255", "0.0.0.0", "::", "ff02::1"):
@@ -139,9 +135,7 @@ async def test_an_address_that_cannot_be_meant_costs_no_packet_and_no_blame(
     assert (one.socket.sent, one.failed) == (0, [])
 
 
-async def test_a_refused_port_is_told_of_every_member_that_claims_it(
-    ends: tuple[End, End],
-) -> None:
+async def test_a_refused_port_is_told_of_every_member_that_claims_it(ends: tuple[End, End]) -> None:
     one, other = ends
     other.socket.close()
     liar = SiteId(b"\3" * 32)
@@ -155,9 +149,7 @@ async def test_a_refused_port_is_told_of_every_member_that_claims_it(
                 told.add(one.refused.get_nowait())
 
 
-async def test_a_burst_is_read_in_parts_so_that_other_work_gets_its_turn(
-    ends: tuple[End, End],
-) -> None:
+async def test_a_burst_is_read_in_parts_so_that_other_work_gets_its_turn(ends: tuple[End, End]) -> None:
     one, other = ends
     for number in range(100):
         other.socket.send(ONE, one.where, Ping(number, ()))

@@ -24,13 +24,7 @@ from agent.drivers.mesh.mdns import (
     browse_once,
     multicast_addresses,
 )
-from agent.drivers.network.interfaces import (
-    Address,
-    Choice,
-    Interface,
-    choose_interfaces,
-    read_interfaces,
-)
+from agent.drivers.network.interfaces import Address, Choice, Interface, choose_interfaces, read_interfaces
 from agent.foundation.ids import SiteId
 from agent.wire.mdns_advert import Advert
 from agent.wire.membership_records import Endpoint
@@ -88,11 +82,7 @@ async def test_sites_of_one_cluster_find_each_other_and_nobody_else() -> None:
 async def test_addresses_of_both_families_are_announced_and_scoped_ones_are_not_taken() -> None:
     cluster = urandom(32)
     addresses = ("127.1.2.3", "2001:db8::7", "fe80::7", "169.254.7.7")
-    async with (
-        announced(cluster, HERE, addresses),
-        announced(cluster, THERE) as (_, _, found),
-        asyncio.timeout(15),
-    ):
+    async with announced(cluster, HERE, addresses), announced(cluster, THERE) as (_, _, found), asyncio.timeout(15):
         hosts: set[str] = set()
         while len(hosts) < 3:
             hosts.add((await found.get()).endpoint.host)
@@ -181,9 +171,7 @@ async def test_a_network_without_multicast_is_told_and_tried_again_when_it_chang
     await one.stop()
 
 
-async def test_a_network_without_multicast_is_tried_again_later(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_network_without_multicast_is_tried_again_later(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = urandom(32)
     _, one, _ = service(cluster)
     monkeypatch.setattr(mdns, "START_AGAIN_S", 0.01)
@@ -205,17 +193,16 @@ def advert(cluster: bytes, number: int = 1, sequence: int = 1) -> Advert:
     return Advert(cluster.hex()[:16], SiteId(number.to_bytes(2, "big") * 16), sequence, 7412)
 
 
-def packet(
-    said: Advert,
-    text: bytes | None = None,
-    addresses: Sequence[str] = ("10.0.0.9",),
-    name: str = "",
-) -> bytes:
+def packet(said: Advert, text: bytes | None = None, addresses: Sequence[str] = ("10.0.0.9",), name: str = "") -> bytes:
     instance = name or said.instance
     info = AsyncServiceInfo(
-        SERVICE, f"{instance}.{SERVICE}", port=7411, server=f"atoll-{instance}.local.",
-        properties=said.pack() if text is None else text, parsed_addresses=list(addresses),
-    )  # fmt: skip
+        SERVICE,
+        f"{instance}.{SERVICE}",
+        port=7411,
+        server=f"atoll-{instance}.local.",
+        properties=said.pack() if text is None else text,
+        parsed_addresses=list(addresses),
+    )
     out = DNSOutgoing(0x8400)
     for record in (info.dns_pointer(), info.dns_service(), info.dns_text(), *info.dns_addresses()):
         out.add_answer_at_time(record, 0)
@@ -329,9 +316,7 @@ async def test_announcements_without_an_address_occupy_few_places_of_one_sender(
 
 
 @pytest.mark.slow
-async def test_ten_thousand_false_announcements_leave_nothing_behind(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_ten_thousand_false_announcements_leave_nothing_behind(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, loop = urandom(32), asyncio.get_running_loop()
     async with announced(cluster, HERE) as (_, one, found):
         with monkeypatch.context() as patch:

@@ -18,14 +18,7 @@ from agent.drivers.network import tls, tls_handshake_limits
 from agent.drivers.network.connection_pool import Target
 from agent.drivers.network.tls_pinning import server_name
 from agent.drivers.system.keystore import SiteKeys
-from agent.foundation.errors import (
-    ConfigError,
-    Malformed,
-    NotFound,
-    Refused,
-    StoreFault,
-    Unreachable,
-)
+from agent.foundation.errors import ConfigError, Malformed, NotFound, Refused, StoreFault, Unreachable
 from agent.foundation.ids import Digest, SiteId
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Declined, Done, Have, HaveReply, Reply, Watch
@@ -136,9 +129,7 @@ async def test_a_fault_of_the_site_is_told_to_the_caller(two: Two) -> None:
     with pytest.raises(Unreachable, match="the disk is full"):
         await two.client.call(two.hub.site, two.where, Have(()), 5)
     two.reply = Declined("no")
-    assert await two.client.call(two.hub.site, two.where, Have(()), 5) == (
-        two.hub.site, Declined("no"),
-    )  # fmt: skip
+    assert await two.client.call(two.hub.site, two.where, Have(()), 5) == (two.hub.site, Declined("no"))
 
 
 async def test_a_site_that_does_not_answer_in_time_is_unreachable(two: Two) -> None:
@@ -178,14 +169,10 @@ async def anonymous() -> AsyncIterator[aiohttp.ClientSession]:
         yield session
 
 
-async def test_without_a_certificate_only_joining_is_open(
-    two: Two, anonymous: aiohttp.ClientSession
-) -> None:
+async def test_without_a_certificate_only_joining_is_open(two: Two, anonymous: aiohttp.ClientSession) -> None:
     base = f"https://127.0.0.1:{two.where.mesh_port}"
     async with anonymous.post(base + CALL_PATH, data=b"x") as response:
-        assert (response.status, await response.text()) == (
-            403, "members only; no certificate was shown",
-        )  # fmt: skip
+        assert (response.status, await response.text()) == (403, "members only; no certificate was shown")
     async with anonymous.get(base + CHAIN_PATH) as response:
         assert await response.read() == b"chain"
     for body, status, text in (
@@ -212,18 +199,13 @@ async def test_a_stranger_asks_little_on_one_connection(two: Two) -> None:
 async def test_noise_from_a_member_is_refused_and_counted(two: Two) -> None:
     url = f"https://127.0.0.1:{two.where.mesh_port}{CALL_PATH}"
     async with two.client._session.post(
-        url,
-        data=b"noise",
-        server_hostname=Target(two.hub.site).key,
-        ssl=two.client._context,
+        url, data=b"noise", server_hostname=Target(two.hub.site).key, ssl=two.client._context
     ) as response:
         assert response.status == 400
     assert two.server.refused == 1
 
 
-async def test_a_connection_too_many_is_turned_away(
-    two: Two, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_connection_too_many_is_turned_away(two: Two, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mesh_server, "CONNECTIONS_MAX", 2)
     held = [await open_tls(two) for _ in range(2)]
     third, _ = await open_tls(two)
@@ -235,9 +217,7 @@ async def test_a_connection_too_many_is_turned_away(
 
 
 async def open_tls(two: Two) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    return await asyncio.open_connection(
-        "127.0.0.1", two.where.mesh_port, ssl=tls.join_context(), server_hostname="x"
-    )
+    return await asyncio.open_connection("127.0.0.1", two.where.mesh_port, ssl=tls.join_context(), server_hostname="x")
 
 
 async def test_a_stranger_that_never_finishes_its_handshake_is_cut_off(
@@ -245,9 +225,7 @@ async def test_a_stranger_that_never_finishes_its_handshake_is_cut_off(
 ) -> None:
     monkeypatch.setattr(tls_handshake_limits, "HANDSHAKE_TIMEOUT_S", 0.2)
     hub = founded(tmp_path / "slow")
-    server = MeshServer(
-        hub, tls.verifier(hub, set, lambda: datetime.now(UTC)), _never, b"", _never_join
-    )
+    server = MeshServer(hub, tls.verifier(hub, set, lambda: datetime.now(UTC)), _never, b"", _never_join)
     await server.start("127.0.0.1", 0)
     reader, writer = await asyncio.open_connection("127.0.0.1", port_of(server))
     async with asyncio.timeout(5):

@@ -54,9 +54,7 @@ async def test_an_older_callers_request_for_the_data_port_goes_to_the_gateway(cl
     shop, adopted = await cluster.add("shop", is_hidden=True), asyncio.Queue()
     shop.older.adopt_data = lambda *given: adopted.put_nowait(given)
     await wait_at(shop, hub)
-    link = SocketLink(
-        await old.open_socket(hub.me, TO_PATH.format(site=shop.me.hex(), port="data"))
-    )
+    link = SocketLink(await old.open_socket(hub.me, TO_PATH.format(site=shop.me.hex(), port="data")))
     await link.send(b"hello")
     connection, relay = await adopted.get()
     with connection:

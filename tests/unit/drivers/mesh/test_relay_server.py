@@ -68,9 +68,7 @@ async def test_a_full_home_says_so_but_takes_a_guest_that_reconnects(cluster):
     hub, one, _ = await cluster.hub_and_shops()
     hub.homes.guests_max = 2
     third = await cluster.add("third", is_hidden=True)
-    with pytest.raises(
-        Unreachable, match=r"home of 2 sites, the most that its \[relay\] sites_max allows"
-    ):
+    with pytest.raises(Unreachable, match=r"home of 2 sites, the most that its \[relay\] sites_max allows"):
         await third.move_in(hub)
     await one.move_in(hub)
 

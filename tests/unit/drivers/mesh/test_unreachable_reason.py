@@ -51,9 +51,7 @@ async def listening(keys: SiteKeys, *revoked: bytes) -> AsyncIterator[Endpoint]:
         await server.stop()
 
 
-async def cause(
-    keys: SiteKeys, where: Endpoint, *revoked: bytes, site: SiteId | None = None
-) -> UnreachableReason:
+async def cause(keys: SiteKeys, where: Endpoint, *revoked: bytes, site: SiteId | None = None) -> UnreachableReason:
     verify = tls.verifier(keys, lambda: set(revoked), lambda: datetime.now(UTC))
     client = MeshClient(keys, verify)
     try:
@@ -86,10 +84,7 @@ async def test_certificates_of_this_side(tmp_path: Path) -> None:
     async with listening(server, member.site) as where:
         assert await cause(member, where) is UnreachableReason.WE_REVOKED
     async with listening(server) as where:
-        assert (
-            await cause(joined(hub, tmp_path / "old", LONG_AGO), where)
-            is UnreachableReason.WE_EXPIRED
-        )
+        assert await cause(joined(hub, tmp_path / "old", LONG_AGO), where) is UnreachableReason.WE_EXPIRED
         # The alert that says why is lost if our request was on its way already (RFC 8446, 4.4.4).
         early = await cause(joined(hub, tmp_path / "early", LATER), where)
         assert early in {UnreachableReason.WE_NOT_YET_VALID, UnreachableReason.BROKEN_OFF}
@@ -119,24 +114,16 @@ async def test_something_else_listens_there(tmp_path: Path) -> None:
     async with plain(http) as where:
         assert await cause(keys, where) is UnreachableReason.NOT_ATOLL
     async with plain(silent) as where:
-        assert await cause(keys, where) in {
-            UnreachableReason.BROKEN_OFF,
-            UnreachableReason.NOT_ATOLL,
-        }
+        assert await cause(keys, where) in {UnreachableReason.BROKEN_OFF, UnreachableReason.NOT_ATOLL}
 
 
-async def test_nothing_listens_there_or_nobody_is_there(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_nothing_listens_there_or_nobody_is_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     keys = founded(tmp_path / "hub")
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         port = int(held.getsockname()[1])
         assert await cause(keys, Endpoint("127.0.0.1", port, port)) is UnreachableReason.REFUSED
-        assert (
-            await cause(keys, Endpoint("no-such-host.invalid", 1, 2))
-            is UnreachableReason.UNKNOWN_NAME
-        )
+        assert await cause(keys, Endpoint("no-such-host.invalid", 1, 2)) is UnreachableReason.UNKNOWN_NAME
         assert await cause(keys, Endpoint("255.255.255.255", 1, 2)) in {
             UnreachableReason.NO_ROUTE,
             UnreachableReason.NOT_ALLOWED,

@@ -52,9 +52,7 @@ async def members(tmp_path: Path) -> AsyncIterator[Members]:
     await made.listener.stop()
 
 
-async def test_the_listener_ends_a_revoked_sites_idle_session_and_no_other(
-    members: Members,
-) -> None:
+async def test_the_listener_ends_a_revoked_sites_idle_session_and_no_other(members: Members) -> None:
     await members.call(0)
     await members.call(1)
     members.revoked[members.keys[1].site] = "lost"
@@ -92,9 +90,7 @@ async def test_a_pooled_session_is_not_used_again(members: Members) -> None:
 
 async def test_anonymous_and_closed_connections_are_left_alone(members: Members) -> None:
     context = tls.renew_context(members.keys[1])
-    reader, writer = await asyncio.open_connection(
-        members.where.host, members.where.mesh_port, ssl=context
-    )
+    reader, writer = await asyncio.open_connection(members.where.host, members.where.mesh_port, ssl=context)
     writer.write(b"GET /join/1/chain HTTP/1.1\r\nHost: a\r\n\r\n")
     assert b"200" in await reader.readline()
     members.revoked[members.keys[1].site] = ""
@@ -103,9 +99,7 @@ async def test_anonymous_and_closed_connections_are_left_alone(members: Members)
     assert close_refused([None, writer.transport], members.verify(members.keys[0])) == 0
 
 
-async def test_a_call_that_waits_at_an_address_which_the_site_has_left_ends_at_once(
-    members: Members,
-) -> None:
+async def test_a_call_that_waits_at_an_address_which_the_site_has_left_ends_at_once(members: Members) -> None:
     members.listener.gate = asyncio.Event()
     call = asyncio.create_task(members.call(0))
     await members.listener.heard.get()
@@ -120,9 +114,7 @@ async def test_a_call_that_waits_at_an_address_which_the_site_has_left_ends_at_o
         await call
 
 
-async def test_a_call_from_an_address_that_this_machine_has_left_ends_at_once(
-    members: Members,
-) -> None:
+async def test_a_call_from_an_address_that_this_machine_has_left_ends_at_once(members: Members) -> None:
     members.listener.gate = asyncio.Event()
     call = asyncio.create_task(members.call(0))
     await members.listener.heard.get()
@@ -145,9 +137,7 @@ async def test_a_way_that_swallows_packets_is_noticed_within_seconds(members: Me
     assert segment <= 1280 - 60, "the smallest link of IPv6, less its headers"
 
 
-async def test_a_call_that_is_cancelled_at_any_moment_leaves_no_stale_transport(
-    members: Members,
-) -> None:
+async def test_a_call_that_is_cancelled_at_any_moment_leaves_no_stale_transport(members: Members) -> None:
     """A socket that is closed under its transport makes the next user of that descriptor fail."""
     loop = asyncio.get_running_loop()
     for turns in range(30):
@@ -157,19 +147,13 @@ async def test_a_call_that_is_cancelled_at_any_moment_leaves_no_stale_transport(
             await asyncio.sleep(0)
         call.cancel()
         await asyncio.gather(call, return_exceptions=True)
-        stale = [
-            one
-            for one in loop._transports.values()
-            if not one.is_closing() and one._sock.fileno() < 0
-        ]
+        stale = [one for one in loop._transports.values() if not one.is_closing() and one._sock.fileno() < 0]
         assert stale == []
         await client.close()
     await asyncio.sleep(0.1)  # the listener ends its side
 
 
-def test_a_peer_that_is_gone_at_once_leaves_no_descriptor_to_be_closed_twice(
-    tmp_path: Path,
-) -> None:
+def test_a_peer_that_is_gone_at_once_leaves_no_descriptor_to_be_closed_twice(tmp_path: Path) -> None:
     keys = founded(tmp_path / "hub")
     context, verify = tls.client_context(keys), tls.verifier(keys, set, lambda: datetime.now(UTC))
 

@@ -61,9 +61,7 @@ def test_what_is_no_certificate_is_told_with_its_settings(tmp_path: Path, conten
     assert str(chain) in refused.value.what
 
 
-def test_a_file_that_is_not_there_or_too_long_is_told(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_file_that_is_not_there_or_too_long_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     chain, key = certificate(tmp_path)
     with pytest.raises(ConfigError, match="No such file"):
         ServedCertificate(tmp_path / "none", key)

@@ -24,9 +24,7 @@ class Scripted:
 
     async def open(self, context: object, client: object, verify: tls.Verify) -> None:
         self.server = await asyncio.start_server(self._serve, "127.0.0.1", 0, ssl=context)
-        self.asked = Server(
-            "127.0.0.1", self.server.sockets[0].getsockname()[1], client, Target(None).key
-        )
+        self.asked = Server("127.0.0.1", self.server.sockets[0].getsockname()[1], client, Target(None).key)
         self.pool = SitePool(verify)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -54,9 +52,7 @@ class Scripted:
 async def scripted(tmp_path: Path) -> AsyncIterator[Scripted]:
     keys = founded(tmp_path / "hub")
     made = Scripted()
-    await made.open(
-        tls.server_context(keys), tls.client_context(keys), tls.verifier(keys, set, wall)
-    )
+    await made.open(tls.server_context(keys), tls.client_context(keys), tls.verifier(keys, set, wall))
     yield made
     await made.pool.close()
     made.server.close()
@@ -70,9 +66,7 @@ async def test_a_connection_is_used_again_after_a_whole_response(scripted: Scrip
     assert scripted.connections == 1
     host = f"127.0.0.1:{scripted.asked.port}".encode()
     assert scripted.heard[1] == (
-        b"POST /v2/a%20b?c=d HTTP/1.1\r\nHost: "
-        + host
-        + b"\r\nName: value\r\nContent-Length: 4\r\n\r\nbody"
+        b"POST /v2/a%20b?c=d HTTP/1.1\r\nHost: " + host + b"\r\nName: value\r\nContent-Length: 4\r\n\r\nbody"
     )
 
 
@@ -94,9 +88,7 @@ async def test_a_server_that_closes_is_asked_over_a_new_connection(scripted: Scr
         (b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nhalf", aiohttp.ClientPayloadError),
     ],
 )
-async def test_what_is_no_whole_response_is_an_error(
-    scripted: Scripted, answer: bytes, error: type[Exception]
-) -> None:
+async def test_what_is_no_whole_response_is_an_error(scripted: Scripted, answer: bytes, error: type[Exception]) -> None:
     scripted.answers = [answer]
     with pytest.raises(error):
         await scripted.send()

@@ -40,9 +40,7 @@ async def test_connect_names_the_target_and_carries_basic_credentials():
     )
 
 
-@pytest.mark.parametrize(
-    "head", [b"HTTP/1.0 200 Established\r\nVia: x\r\n\r\n", b"HTTP/1.1 204\n\n"]
-)
+@pytest.mark.parametrize("head", [b"HTTP/1.0 200 Established\r\nVia: x\r\n\r\n", b"HTTP/1.1 204\n\n"])
 async def test_no_byte_after_the_response_is_read_wherever_it_is_cut(head):
     whole = head + b"\r\ntunnel"
     for cut in range(len(whole)):
@@ -67,7 +65,7 @@ async def test_no_byte_after_the_response_is_read_wherever_it_is_cut(head):
         (PROXY, b"HTTP/1.1 200 " + b"x" * 3 * HEAD_BYTES_MAX + b"\r\n\r\n", "does not answer as"),
     ],
     ids=lambda value: str(value)[:30],
-)  # fmt: skip
+)
 async def test_a_refusal_names_its_remedy(proxy, response, remedy):
     with pytest.raises(ProxyRefused, match=remedy) as refused:
         await converse(proxy, response)

@@ -57,10 +57,7 @@ def test_interfaces_are_named_by_name_pattern_or_address_and_denial_wins() -> No
 
 def test_the_best_address_comes_first_and_one_that_is_not_proven_unique_not_at_all() -> None:
     assert [str(one.ip) for one in FOUND[1].usable] == ["192.0.2.1", "2001:db8::1", "fe80::1"]
-    lasting, passing = (
-        Address(ip_address("2001:db8::2")),
-        Address(ip_address("2001:db8::3"), "", True),
-    )
+    lasting, passing = (Address(ip_address("2001:db8::2")), Address(ip_address("2001:db8::3"), "", True))
     tentative = Address(ip_address("2001:db8::4"), "the kernel is still checking")
     both = Interface("eth0", 1, True, (passing, tentative, lasting))
     assert both.usable == (lasting, passing)
@@ -79,12 +76,9 @@ def test_this_machine_has_loopback_and_the_kernels_flags_are_read(tmp_path: Path
 
 
 @pytest.mark.parametrize(
-    ("flags", "why"),
-    [("40", "checking"), ("08", "another host"), ("20", "withdrawn"), ("01", ""), ("80", "")],
+    ("flags", "why"), [("40", "checking"), ("08", "another host"), ("20", "withdrawn"), ("01", ""), ("80", "")]
 )
-def test_an_address_that_nobody_can_connect_to_says_why(
-    flags: str, why: str, tmp_path: Path
-) -> None:
+def test_an_address_that_nobody_can_connect_to_says_why(flags: str, why: str, tmp_path: Path) -> None:
     (tmp_path / "net").mkdir()
     line = f"{'0' * 31}1 01 80 10 {flags}   lo\n"
     (tmp_path / "net/if_inet6").write_text(line)

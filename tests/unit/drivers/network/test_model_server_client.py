@@ -14,9 +14,7 @@ def test_it_lists_the_models_and_completes_names_as_ollama_does() -> None:
         server.require("llama3.2:3b")
         server.require("qwen2.5")
         ModelServer(small.url.removesuffix("/v1")).require("qwen2.5")
-        with pytest.raises(
-            Unreachable, match=r"no model 'llama3\.2'; it has llama3\.2:3b, qwen2\.5:latest"
-        ):
+        with pytest.raises(Unreachable, match=r"no model 'llama3\.2'; it has llama3\.2:3b, qwen2\.5:latest"):
             server.require("llama3.2")
     with pytest.raises(Unreachable, match=r"/v1 cannot be reached; Connection refused"):
         server.models()
@@ -29,9 +27,7 @@ def test_a_site_is_no_upstream_of_itself() -> None:
             ModelServer(small.url).models()
 
 
-def test_the_api_key_is_sent_from_a_file_or_variable_and_never_quoted(
-    tmp_path, monkeypatch
-) -> None:
+def test_the_api_key_is_sent_from_a_file_or_variable_and_never_quoted(tmp_path, monkeypatch) -> None:
     file = tmp_path / "key"
     file.write_text("sk-first\n")
     monkeypatch.setenv("BIG_KEY", "sk-second")
@@ -39,9 +35,7 @@ def test_the_api_key_is_sent_from_a_file_or_variable_and_never_quoted(
         for server in (ModelServer(small.url, file), ModelServer(small.url, None, "BIG_KEY")):
             with server.connect() as connection:
                 connection.ask("POST", "/embeddings", b'{"model": "m"}').read()
-        assert [headers["Authorization"] for _, headers, _ in small.asked] == [
-            "Bearer sk-first", "Bearer sk-second",
-        ]  # fmt: skip
+        assert [headers["Authorization"] for _, headers, _ in small.asked] == ["Bearer sk-first", "Bearer sk-second"]
         file.write_text("sk-first\nsk-other")
         for wrong in (
             ModelServer(small.url, file),
@@ -55,16 +49,8 @@ def test_the_api_key_is_sent_from_a_file_or_variable_and_never_quoted(
 
 def test_only_near_addresses_count() -> None:
     """No connection is made here."""
-    near = (
-        "127.0.0.1",
-        "::1",
-        "10.1.2.3",
-        "172.31.0.1",
-        "192.168.1.1",
-        "fd00::1",
-        "::ffff:10.0.0.1",
-    )
-    far = ("192.0.2.1", "198.51.100.7", "172.32.0.1", "169.254.1.1", "fe80::1", "2001:db8::1", "::ffff:192.0.2.1")  # fmt: skip
+    near = ("127.0.0.1", "::1", "10.1.2.3", "172.31.0.1", "192.168.1.1", "fd00::1", "::ffff:10.0.0.1")
+    far = ("192.0.2.1", "198.51.100.7", "172.32.0.1", "169.254.1.1", "fe80::1", "2001:db8::1", "::ffff:192.0.2.1")
     assert all(map(is_near, near))
     assert not any(map(is_near, far))
 
@@ -83,13 +69,19 @@ def test_no_redirect_is_followed() -> None:
         (b'{"error":{"message":"too long","type":"BadRequestError","param":null,"code":400}}', ("too long", "")),
         (b'{"object":"error","message":"too long","type":"BadRequestError","code":400}', ("too long", "")),
         (b'{"error":{"message":"too long","code":"context_length_exceeded"}}', ("too long", "context_length_exceeded")),
-        (b'{"error":{"code":400,"message":"9 > 8","type":"exceed_context_size_error"}}', ("9 > 8", "context_length_exceeded")),
-        (b'{"error":{"code":400,"message":"Its maximum context length is 8"}}', ("Its maximum context length is 8", "context_length_exceeded")),
+        (
+            b'{"error":{"code":400,"message":"9 > 8","type":"exceed_context_size_error"}}',
+            ("9 > 8", "context_length_exceeded"),
+        ),
+        (
+            b'{"error":{"code":400,"message":"Its maximum context length is 8"}}',
+            ("Its maximum context length is 8", "context_length_exceeded"),
+        ),
         (b'{"error":"too long"}', ("too long", "")),
         (b"<h1>Bad Gateway</h1>", ("<h1>Bad Gateway</h1>", "")),
         (b"", ("status 502", "")),
     ],
-)  # fmt: skip
+)
 def test_errors_are_read_in_all_their_forms(content, found) -> None:
     assert refusal(502, content) == found
 

@@ -69,9 +69,7 @@ async def meet(
             await writer.drain()
         writer.close()
 
-    listener = await asyncio.start_server(
-        answer, "127.0.0.1", 0, ssl=server, ssl_handshake_timeout=5
-    )
+    listener = await asyncio.start_server(answer, "127.0.0.1", 0, ssl=server, ssl_handshake_timeout=5)
     async with listener:
         host, port = listener.sockets[0].getsockname()
         try:
@@ -152,10 +150,7 @@ async def test_a_stranger_that_verifies_nothing_gets_in_by_no_certificate_of_its
 async def test_a_revoked_peer_and_a_removed_issuer_are_refused_after_the_handshake(hub, edge):
     for revoked in (edge.site, edge.identity.issuer):
         meeting = await meet(
-            server_context(hub),
-            client_context(edge),
-            verify_with(hub, {revoked}),
-            verify_with(edge, {hub.site}),
+            server_context(hub), client_context(edge), verify_with(hub, {revoked}), verify_with(edge, {hub.site})
         )
         assert "is revoked" in str(meeting.server_saw)
         assert "is revoked" in str(meeting.client_saw)
@@ -181,12 +176,9 @@ async def test_an_issuer_cannot_sign_under_the_name_of_another(hub, edge):
             builder = builder.add_extension(value, critical=extension.critical)
         leaf = builder.sign(hub.issuer.private_key, None)
         (edge.directory / "chain.pem").write_bytes(
-            leaf.public_bytes(Encoding.PEM)
-            + x509.load_der_x509_certificate(edge.chain[1]).public_bytes(Encoding.PEM)
+            leaf.public_bytes(Encoding.PEM) + x509.load_der_x509_certificate(edge.chain[1]).public_bytes(Encoding.PEM)
         )
-        meeting = await meet(
-            server_context(hub), client_context(edge), verify_with(hub), verify_with(hub)
-        )
+        meeting = await meet(server_context(hub), client_context(edge), verify_with(hub), verify_with(hub))
         assert meeting.is_refused is (identifier != hub.identity.issuer)
         assert isinstance(meeting.server_saw, Identity) is not meeting.is_refused
 
@@ -207,11 +199,7 @@ async def test_an_expired_site_can_still_reach_an_issuer_to_renew(tmp_path: Path
     expired = joined(hub, tmp_path / "expired", timedelta(days=15))
     edge = joined(hub, tmp_path / "edge")
     meeting = await meet(
-        server_context(edge),
-        renew_context(expired),
-        verify_with(edge),
-        verify_with(expired),
-        target=edge.site,
+        server_context(edge), renew_context(expired), verify_with(edge), verify_with(expired), target=edge.site
     )
     assert isinstance(meeting.client_saw, Identity)
     assert (meeting.server_saw, meeting.is_refused) == (None, False)
@@ -252,9 +240,7 @@ async def test_a_peer_of_another_protocol_is_refused(hub, edge):
 
 async def test_no_session_is_resumed_past_a_revocation(hub, edge):
     context = client_context(edge)
-    listener = await asyncio.start_server(
-        lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=server_context(hub)
-    )
+    listener = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=server_context(hub))
     async with listener:
         host, port = listener.sockets[0].getsockname()
         reader, writer = await asyncio.open_connection(host, port, ssl=context)

@@ -37,17 +37,18 @@ def context(tmp_path_factory: pytest.TempPathFactory) -> ssl.SSLContext:
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "door")])
     now = datetime.now(UTC)
     certificate = (
-        x509.CertificateBuilder().subject_name(name).issuer_name(name).serial_number(1)
-        .public_key(key.public_key()).not_valid_before(now - timedelta(hours=1))
-        .not_valid_after(now + timedelta(hours=1)).sign(key, None)
-    )  # fmt: skip
+        x509.CertificateBuilder()
+        .subject_name(name)
+        .issuer_name(name)
+        .serial_number(1)
+        .public_key(key.public_key())
+        .not_valid_before(now - timedelta(hours=1))
+        .not_valid_after(now + timedelta(hours=1))
+        .sign(key, None)
+    )
     (folder / "c").write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
     (folder / "k").write_bytes(
-        key.private_bytes(
-            serialization.Encoding.PEM,
-            serialization.PrivateFormat.PKCS8,
-            serialization.NoEncryption(),
-        )
+        key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     )
     made = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     made.load_cert_chain(folder / "c", folder / "k")
@@ -67,16 +68,12 @@ Writer = asyncio.StreamWriter
 
 
 @pytest.fixture
-async def reach() -> AsyncIterator[
-    Callable[[HandshakeGate, str], Awaitable[tuple[Reader, Writer]]]
-]:
+async def reach() -> AsyncIterator[Callable[[HandshakeGate, str], Awaitable[tuple[Reader, Writer]]]]:
     """Opens plain connections from an address; closes them all in the end."""
     writers: list[Writer] = []
 
     async def connect(to: HandshakeGate, address: str) -> tuple[Reader, Writer]:
-        reader, writer = await asyncio.open_connection(
-            "127.0.0.1", to.port, local_addr=(address, 0)
-        )
+        reader, writer = await asyncio.open_connection("127.0.0.1", to.port, local_addr=(address, 0))
         writers.append(writer)
         return reader, writer
 
@@ -90,9 +87,7 @@ async def reach() -> AsyncIterator[
 Reach = Callable[[HandshakeGate, str], Awaitable[tuple[Reader, Writer]]]
 
 
-async def is_greeted(
-    to: HandshakeGate, address: str, reader_writer: list[Writer] | None = None
-) -> bool:
+async def is_greeted(to: HandshakeGate, address: str, reader_writer: list[Writer] | None = None) -> bool:
     """Whether a whole TLS handshake from ``address`` is let in."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -159,9 +154,7 @@ async def test_strangers_in_every_place_of_theirs_keep_no_member_out(
     assert await is_greeted(opened, MEMBER)
 
 
-async def test_a_crowded_network_gives_way_to_another_one(
-    opened: HandshakeGate, reach: Reach
-) -> None:
+async def test_a_crowded_network_gives_way_to_another_one(opened: HandshakeGate, reach: Reach) -> None:
     opened._strangers.handshakes_max = 3
     for _ in range(3):
         _, writer = await reach(opened, STRANGER)
@@ -224,9 +217,7 @@ async def test_strangers_shake_hands_only_so_often_and_members_always(
     assert [await is_greeted(opened, MEMBER) for _ in range(5)] == [True] * 5
 
 
-async def test_who_has_no_certificate_may_not_stay(
-    opened: HandshakeGate, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_who_has_no_certificate_may_not_stay(opened: HandshakeGate, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tls_handshake_limits, "STRANGERS_MAX", 2)
     writers: list[Writer] = []
     for address in (STRANGER, STRANGER, THIRD):
@@ -240,9 +231,7 @@ async def test_who_has_no_certificate_may_not_stay(
         writer.close()
 
 
-async def test_at_a_door_for_all_nobody_is_a_stranger(
-    context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_at_a_door_for_all_nobody_is_a_stranger(context: ssl.SSLContext, monkeypatch: pytest.MonkeyPatch) -> None:
     """Applications show no certificate: they stay, and come as fast as they like."""
     monkeypatch.setattr(tls_handshake_limits, "STRANGERS_MAX", 1)
     monkeypatch.setattr(tls_handshake_limits, "STRANGER_HANDSHAKES_AT_ONCE", 1.0)
@@ -273,9 +262,7 @@ async def test_a_handshake_that_is_noise_is_counted_and_the_next_one_let_in(
     assert await is_greeted(opened, STRANGER)
 
 
-async def test_closing_ends_everybody_who_was_not_let_in(
-    context: ssl.SSLContext, reach: Reach
-) -> None:
+async def test_closing_ends_everybody_who_was_not_let_in(context: ssl.SSLContext, reach: Reach) -> None:
     made = HandshakeGate(Greeter, context)
     made.open("127.0.0.1", 0)
     silent, _ = await reach(made, STRANGER)
@@ -299,16 +286,11 @@ def test_a_network_is_an_ipv4_address_or_the_half_of_an_ipv6_one() -> None:
     assert tls_handshake_limits._network("fe80::1%eth0") == "fe80::/64"
 
 
-async def test_every_address_means_both_families_and_names_them_as_they_are(
-    context: ssl.SSLContext,
-) -> None:
+async def test_every_address_means_both_families_and_names_them_as_they_are(context: ssl.SSLContext) -> None:
     made = HandshakeGate(Greeter, context)
     made.open("::", 0)
     try:
-        with (
-            socket.create_connection(("127.0.0.1", made.port)),
-            socket.create_connection(("::1", made.port)),
-        ):
+        with socket.create_connection(("127.0.0.1", made.port)), socket.create_connection(("::1", made.port)):
             made._accept()
             assert {one.network for one in made._strangers.waiting} == {"127.0.0.1", "::/64"}
     finally:

@@ -15,9 +15,7 @@ from tests.unit.drivers.cluster_of_site_keys import founded
 @pytest.fixture
 async def answered(tmp_path):
     keys = founded(tmp_path / "hub")
-    server = await asyncio.start_server(
-        lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=tls.server_context(keys)
-    )
+    server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=tls.server_context(keys))
     port = server.sockets[0].getsockname()[1]
     _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=tls.client_context(keys))
     verify = tls.verifier(keys, set, lambda: datetime.now(UTC))

@@ -8,9 +8,7 @@ import pytest
 
 from agent.drivers.network.uvloop_exceptions import handle_exception
 
-CLOSED = (
-    "unable to perform operation on <TCPTransport closed=True reading=False>; the handler is closed"
-)
+CLOSED = "unable to perform operation on <TCPTransport closed=True reading=False>; the handler is closed"
 
 
 @pytest.mark.parametrize(

@@ -37,9 +37,7 @@ def until(progress: Progress, wanted: Condition) -> None:
         assert time.monotonic() < deadline
 
 
-def test_a_process_that_computes_sleeps_or_is_stopped_is_told_apart(
-    started: Callable[[str], int],
-) -> None:
+def test_a_process_that_computes_sleeps_or_is_stopped_is_told_apart(started: Callable[[str], int]) -> None:
     until(Progress(started(COMPUTES)), "working")
     sleeping = started(SLEEPS)
     progress = Progress(sleeping)

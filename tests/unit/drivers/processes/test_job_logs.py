@@ -32,9 +32,7 @@ def test_the_oldest_logs_go_and_jobs_without_output_have_none(tmp_path, monkeypa
     for number, text in enumerate(("one", "", "three", "four")):
         log_of(tmp_path, f"a-0000000{number}", text)
         logs.keep(f"a-0000000{number}")
-    assert sorted(path.name for path in (tmp_path / ".logs").iterdir()) == [
-        "a-00000002.log", "a-00000003.log",
-    ]  # fmt: skip
+    assert sorted(path.name for path in (tmp_path / ".logs").iterdir()) == ["a-00000002.log", "a-00000003.log"]
 
 
 def test_a_process_goes_on_writing_to_a_shortened_log(tmp_path, monkeypatch):

@@ -61,14 +61,7 @@ def test_a_file_that_was_cut_anywhere_is_named() -> None:
     whole = encrypted(bytes(2 * PIECE_BYTES + 100))
     start = len(whole) - (2 * PIECE_BYTES + 100 + 3 * 16)
     piece = PIECE_BYTES + 16
-    for end in (
-        start,
-        start + 10,
-        start + piece,
-        start + piece + 9,
-        start + 2 * piece,
-        len(whole) - 1,
-    ):
+    for end in (start, start + 10, start + piece, start + piece + 9, start + 2 * piece, len(whole) - 1):
         with pytest.raises(Corruption, match="its end is missing"):
             decrypted(whole[:end])
     with pytest.raises(UsageError, match="not a file that a passphrase opens"):

@@ -56,9 +56,7 @@ def found(directory: Path, seed: int = 1, passphrase: str = PASSPHRASE) -> Found
 
 def files(directory: Path) -> dict[str, bytes]:
     return {
-        str(path.relative_to(directory)): path.read_bytes()
-        for path in sorted(directory.rglob("*"))
-        if path.is_file()
+        str(path.relative_to(directory)): path.read_bytes() for path in sorted(directory.rglob("*")) if path.is_file()
     }
 
 
@@ -244,9 +242,7 @@ def joined(hub: FoundingResult, directory: Path) -> Callable[[], keystore.SiteKe
     _, claims = redeem(row, request, NOW)
     assert keys.issuer is not None
     assert not isinstance(claims, Refused)
-    reply = JoinReply(
-        certify(keys.issuer, request, claims, NOW), keys.root, (("127.0.0.1", 7411),), keys.trust
-    )
+    reply = JoinReply(certify(keys.issuer, request, claims, NOW), keys.root, (("127.0.0.1", 7411),), keys.trust)
     accept_reply(decode_token(text), request, reply, NOW)
     return lambda: complete_join(directory, chain=reply.chain, root=reply.root, trust=reply.trust)
 
@@ -271,9 +267,7 @@ def test_a_join_that_was_cut_off_is_repeated_with_the_same_keys(tmp_path: Path) 
     assert before.items() <= files(tmp_path / "edge").items()
 
 
-def test_a_renewed_certificate_replaces_the_old_one_and_a_wrong_one_does_not(
-    tmp_path: Path,
-) -> None:
+def test_a_renewed_certificate_replaces_the_old_one_and_a_wrong_one_does_not(tmp_path: Path) -> None:
     keys = found(tmp_path / "identity").keys
     assert keys.issuer is not None
     later = NOW + timedelta(days=5)

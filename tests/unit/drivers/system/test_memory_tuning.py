@@ -56,9 +56,7 @@ print(resident_kib() - before)
 
 
 def test_a_burst_of_large_buffers_is_given_back() -> None:
-    done = subprocess.run(
-        [sys.executable, "-c", BURST], check=True, capture_output=True, text=True, timeout=30
-    )
+    done = subprocess.run([sys.executable, "-c", BURST], check=True, capture_output=True, text=True, timeout=30)
     assert int(done.stdout) < 2048, "10 MiB were used five times, with small objects between"
 
 

@@ -26,9 +26,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_modules_of_the_working_folder_are_not_imported(environment, project: Path) -> None:
     def run(*words: str) -> str:
         command = module_command(*words)
-        done = subprocess.run(
-            command, env=environment(), capture_output=True, text=True, check=False
-        )
+        done = subprocess.run(command, env=environment(), capture_output=True, text=True, check=False)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
@@ -38,5 +36,9 @@ def test_modules_of_the_working_folder_are_not_imported(environment, project: Pa
 
 def test_the_command_line_of_a_module_is_that_of_the_user() -> None:
     assert module_command("agent", "status", python="/usr/bin/python3") == (
-        "/usr/bin/python3", "-P", "-m", "agent", "status",
-    )  # fmt: skip
+        "/usr/bin/python3",
+        "-P",
+        "-m",
+        "agent",
+        "status",
+    )

@@ -88,9 +88,7 @@ def test_without_a_manager_nothing_happens() -> None:
         made.close()
 
 
-def test_a_manager_that_is_gone_or_full_stops_nothing(
-    manager: socket.socket, notifier: Notifier
-) -> None:
+def test_a_manager_that_is_gone_or_full_stops_nothing(manager: socket.socket, notifier: Notifier) -> None:
     while notifier.watchdog():  # until the queue of the socket is full
         pass
     assert not notifier.ready()

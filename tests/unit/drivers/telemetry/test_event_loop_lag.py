@@ -31,20 +31,14 @@ def test_delays_are_counted_in_buckets_that_add_up() -> None:
     assert found["atoll_loop_lag_seconds_sum"] == pytest.approx(7.0705)
 
 
-async def test_a_stall_counts_once_for_each_moment_it_lasted(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_stall_counts_once_for_each_moment_it_lasted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_loop_lag, "EVERY_S", 0.01)
     probe = EventLoopLag("atoll_loop_lag_seconds", "Delay")
     probe._tick(asyncio.get_running_loop().time() - 0.3)
     probe.stop()
     found = counts(probe.render())
-    late = (
-        found["atoll_loop_lag_seconds_count"] - (found['atoll_loop_lag_seconds_bucket{le="0.1"}'])
-    )
-    assert late == pytest.approx(20, abs=2), (
-        "of 30 moments a third were less than 0.1 s from its end"
-    )
+    late = found["atoll_loop_lag_seconds_count"] - (found['atoll_loop_lag_seconds_bucket{le="0.1"}'])
+    assert late == pytest.approx(20, abs=2), "of 30 moments a third were less than 0.1 s from its end"
     probe.stop()
 
 

@@ -44,10 +44,7 @@ def test_errors_of_jobs_that_an_earlier_release_has_logged_are_read_without_thei
     for name in ("atoll.site", "atoll.jobs"):
         logging.getLogger(name).warning("job ill-1: Initialise failed: it has %s", name)
     end()
-    assert [one.partition("failed: ")[2] for one in texts(path)] == [
-        "[hidden]",
-        "it has atoll.jobs",
-    ]
+    assert [one.partition("failed: ")[2] for one in texts(path)] == ["[hidden]", "it has atoll.jobs"]
 
 
 def test_exceptions_are_kept_with_their_traceback(path):

@@ -34,9 +34,7 @@ def file(folder: Path, name: str, values) -> Path:  # type: ignore[no-untyped-de
     return path
 
 
-async def test_a_model_of_one_chunk_is_summed_in_its_one_range(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_a_model_of_one_chunk_is_summed_in_its_one_range(trainers: Trainers, tmp_path: Path) -> None:
     """mnist-2nn at 8 x 8 has 220 KiB, less than a chunk, so it has only one range whatever the job asks for."""
     job = replace(JOB, ranges=4)
     base = file(tmp_path, "base", [0.0, 0.0])
@@ -48,9 +46,7 @@ async def test_a_model_of_one_chunk_is_summed_in_its_one_range(
     assert joined.parameters.read_bytes() == whole.parameters.read_bytes()
 
 
-async def test_two_lists_of_one_range_do_not_take_each_others_file(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_two_lists_of_one_range_do_not_take_each_others_file(trainers: Trainers, tmp_path: Path) -> None:
     """Two aggregators of one round may ask for the same range of different updates."""
     job = replace(JOB, ranges=3)
     random = np.random.default_rng(5)
@@ -102,9 +98,7 @@ async def test_float_means_in_ranges_have_the_same_bits(trainers: Trainers, tmp_
     assert joined.parameters.read_bytes() == expected
 
 
-async def test_an_outer_step_that_one_update_spoils_names_it(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_an_outer_step_that_one_update_spoils_names_it(trainers: Trainers, tmp_path: Path) -> None:
     job = replace(JOB, outer="nesterov")
     base = file(tmp_path, "base", [0.0, 0.0])
     honest = [WeightedUpdate(file(tmp_path, f"u{n}", [n, n]), 1000) for n in range(3)]
@@ -114,15 +108,11 @@ async def test_an_outer_step_that_one_update_spoils_names_it(
     assert isinstance(raised.value, UpdatesRejected), raised.value
 
 
-async def test_a_hostile_update_is_named_and_ends_no_process(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_a_hostile_update_is_named_and_ends_no_process(trainers: Trainers, tmp_path: Path) -> None:
     """An impossible shape without bytes makes numpy raise ``ValueError``, which must not end the process."""
     base = file(tmp_path, "base", [0.0, 0.0])
     honest = [WeightedUpdate(file(tmp_path, f"u{n}", [n, n]), 1000) for n in range(3)]
-    body = (
-        b'{"a":{"dtype":"F32","shape":[0,8589934592,8589934592,8589934592],"data_offsets":[0,0]}}'
-    )
+    body = b'{"a":{"dtype":"F32","shape":[0,8589934592,8589934592,8589934592],"data_offsets":[0,0]}}'
     evil = tmp_path / "evil"
     evil.write_bytes(len(body).to_bytes(8, "little") + body)
     with pytest.raises(AttemptFailed) as raised:
@@ -143,8 +133,7 @@ async def test_the_mean_of_groups_is_the_weighted_mean_of_all_updates(
     values[3] += start - older
     means = [
         WeightedUpdate(
-            await trainers.aggregation.aggregate_range(job, 1, group, base, (0, 1)),
-            sum(one.weight for one in group),
+            await trainers.aggregation.aggregate_range(job, 1, group, base, (0, 1)), sum(one.weight for one in group)
         )
         for group in (updates[:1], updates[1:4], updates[4:])
     ]

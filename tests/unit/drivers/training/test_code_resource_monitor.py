@@ -7,12 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from agent.drivers.training.code_resource_monitor import (
-    LIMITS,
-    CodeWatch,
-    _queued_bytes,
-    share_done,
-)
+from agent.drivers.training.code_resource_monitor import LIMITS, CodeWatch, _queued_bytes, share_done
 
 
 def test_progress_follows_the_expected_time_and_never_ends():
@@ -64,9 +59,7 @@ def test_memory_that_processes_share_counts_once(tmp_path):
         print(*pids, flush=True)
         sys.stdin.read()
     """
-    with subprocess.Popen(
-        [sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE
-    ) as parent:
+    with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
         pids = list(map(int, parent.stdout.readline().split()))
         limits = replace(LIMITS, memory_bytes=100 << 20)
         watch = CodeWatch(pids, tmp_path / "work", limits, 1, 0.0)

@@ -16,9 +16,7 @@ def test_the_operator_says_which_models_the_data_may_judge(tmp_path: Path) -> No
 def test_images_and_labels_are_opened_for_reading_only(tmp_path: Path, prefix: str) -> None:
     for kind in ("images-idx3", "labels-idx1"):
         (tmp_path / f"{prefix}-{kind}-ubyte").write_text(kind)
-    for descriptor, kind in zip(
-        Holdout(tmp_path, ("*",)).opened(), ("images-idx3", "labels-idx1"), strict=True
-    ):
+    for descriptor, kind in zip(Holdout(tmp_path, ("*",)).opened(), ("images-idx3", "labels-idx1"), strict=True):
         assert os.read(descriptor, 99).decode() == kind
         with pytest.raises(OSError, match="Bad file"):
             os.write(descriptor, b"x")

@@ -48,18 +48,12 @@ class Site:
         (folder / "rows.csv").write_text("row,other\n" + "".join(f"{n},1\n" for n in range(ROWS)))
         self.data = LocalData(str(folder / "rows.csv"))
 
-    async def begin(
-        self, source: str, privacy: Privacy, classes: tuple = (), **keys: object
-    ) -> None:
-        packed = CodeBundle(
-            "main.py", (SourceFile("main.py", (MODEL + source).encode()),), classes=classes
-        ).packed()
+    async def begin(self, source: str, privacy: Privacy, classes: tuple = (), **keys: object) -> None:
+        packed = CodeBundle("main.py", (SourceFile("main.py", (MODEL + source).encode()),), classes=classes).packed()
         digest = sha256(packed).digest()
         self.code = JobFiles(self.folder / digest.hex())
         self.code.code.write_bytes(packed)
-        job = Job(
-            JobId(f"job-{digest.hex()[:8]}"), RECIPE, "rows", (), 2, 1, 20, 0.1, 1, 1, 60.0, "", ()
-        )
+        job = Job(JobId(f"job-{digest.hex()[:8]}"), RECIPE, "rows", (), 2, 1, 20, 0.1, 1, 1, 60.0, "", ())
         self.job = replace(job, code=digest, privacy=privacy, **keys)
         first = await self.trainers.initialise(self.job, self.data, self.code)
         self.base = first.rename(self.folder / "base")
@@ -109,15 +103,10 @@ def train(model, data):
 
 
 @pytest.mark.parametrize(
-    "signal",
-    ["raise KeyError", "os._exit(0)", "model.weight.data /= 0", "model.bias = model.weight"],
+    "signal", ["raise KeyError", "os._exit(0)", "model.weight.data /= 0", "model.bias = model.weight"]
 )
-async def test_code_that_fails_on_a_row_looks_like_code_that_changes_nothing(
-    site: Site, signal: str
-) -> None:
-    await site.begin(
-        f"def train(model, data):\n    print('x' * len(data[1]))\n    {signal}\n", SITE
-    )
+async def test_code_that_fails_on_a_row_looks_like_code_that_changes_nothing(site: Site, signal: str) -> None:
+    await site.begin(f"def train(model, data):\n    print('x' * len(data[1]))\n    {signal}\n", SITE)
     made, values = await site.train()
     assert not values.any()
     assert (made.samples, made.metrics) == (1, ())
@@ -125,30 +114,22 @@ async def test_code_that_fails_on_a_row_looks_like_code_that_changes_nothing(
     assert len(site.log()) == 4001, "later processes can see the size"
 
 
-async def test_a_whole_site_is_clipped_and_gets_noise_and_its_code_decides_nothing_else(
-    site: Site,
-) -> None:
-    source = "def train(model, data):\n    model.weight.data[0, 0] = 1e6\ndef evaluate(model, data):\n    raise KeyError\n"
+async def test_a_whole_site_is_clipped_and_gets_noise_and_its_code_decides_nothing_else(site: Site) -> None:
+    source = (
+        "def train(model, data):\n    model.weight.data[0, 0] = 1e6\ndef evaluate(model, data):\n    raise KeyError\n"
+    )
     await site.begin(source, SITE)
     _, exact = await site.train()
     assert exact.tolist() == [2.0] + [0.0] * (ROWS - 1)
     _, noisy = await site.train(is_noiseless=False)
     assert noisy.std() > 1
-    assert await site.trainers.evaluate(site.job, site.data, site.base, site.code) == EvaluateReply(
-        ()
-    )
-    assert await site.trainers.check(site.job, site.data, site.base, site.base, site.code) == (
-        "",
-        "",
-        "",
-    )
+    assert await site.trainers.evaluate(site.job, site.data, site.base, site.code) == EvaluateReply(())
+    assert await site.trainers.check(site.job, site.data, site.base, site.base, site.code) == ("", "", "")
     assert [one.name for one in (await site.trainers.report(site.job)).columns] == ["other", "row"]
 
 
 @pytest.mark.parametrize("privacy", [RECORD, SHARDS], ids=["record", "shard"])
-async def test_the_first_parameters_and_the_export_are_made_without_data(
-    site: Site, privacy: Privacy
-) -> None:
+async def test_the_first_parameters_and_the_export_are_made_without_data(site: Site, privacy: Privacy) -> None:
     for source, keys, summary in (
         ("def model(table):\n    return torch.nn.Linear(len(table), 1)\n", {}, BUILT_WITHOUT_DATA),
         ("def model():\n    return torch.nn.BatchNorm1d(1)\n", {}, KEEPS_STATISTICS),
@@ -170,9 +151,7 @@ def train(model, data):
 """
     await site.begin(source, RECORD, batch=TRAINED)
     made, exact = await site.train()
-    assert sorted(exact * TRAINED) == pytest.approx(
-        [0] * (ROWS - TRAINED) + [1] * TRAINED, abs=1e-4
-    )
+    assert sorted(exact * TRAINED) == pytest.approx([0] * (ROWS - TRAINED) + [1] * TRAINED, abs=1e-4)
     assert made.samples == TRAINED
     first, second = [(await site.train(is_noiseless=False))[1] for _ in range(2)]
     assert ((first - second) * TRAINED).std() > 1
@@ -183,13 +162,14 @@ def train(model, data):
     ("source", "summary"),
     [
         ("def train(model, data):\n    inputs, targets = data\n", NO_ROWS),
-        (f"def load(table):\n    x = table['row']\n    return (x - x.mean())[:, None].repeat(1, {ROWS}), x\n", ACROSS_ROWS),
+        (
+            f"def load(table):\n    x = table['row']\n    return (x - x.mean())[:, None].repeat(1, {ROWS}), x\n",
+            ACROSS_ROWS,
+        ),
     ],
     ids=["plain loop", "scaler"],
-)  # fmt: skip
-async def test_usual_mistakes_end_the_job_with_their_reason(
-    site: Site, source: str, summary: str
-) -> None:
+)
+async def test_usual_mistakes_end_the_job_with_their_reason(site: Site, source: str, summary: str) -> None:
     await site.begin(source, RECORD)
     with pytest.raises(AttemptFailed) as failed:
         await site.train()

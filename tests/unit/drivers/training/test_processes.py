@@ -68,26 +68,17 @@ def workers(trainers: Trainers) -> list[TrainerProcess]:
 
 
 @pytest.mark.parametrize("is_float", [False, True])
-async def test_a_mean_is_weighted_and_has_no_order(
-    trainers: Trainers, tmp_path: Path, *, is_float: bool
-) -> None:
+async def test_a_mean_is_weighted_and_has_no_order(trainers: Trainers, tmp_path: Path, *, is_float: bool) -> None:
     job = replace(JOB, is_float_mean=is_float)
-    updates = [
-        WeightedUpdate(update(tmp_path, f"u{k}", 0.1 * k, -7.0 / (k + 1)), 100 + k)
-        for k in range(7)
-    ]
+    updates = [WeightedUpdate(update(tmp_path, f"u{k}", 0.1 * k, -7.0 / (k + 1)), 100 + k) for k in range(7)]
     one = (await trainers.aggregation.aggregate(job, 1, updates)).parameters.read_bytes()
-    other = (
-        await trainers.aggregation.aggregate(job, 1, list(reversed(updates)))
-    ).parameters.read_bytes()
+    other = (await trainers.aggregation.aggregate(job, 1, list(reversed(updates)))).parameters.read_bytes()
     assert one == other
     (average,) = workers(trainers)
     assert average.sandbox == f"landlock {landlock_abi()}, seccomp"
 
 
-async def test_bad_updates_are_all_named_and_the_rest_still_counts(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_bad_updates_are_all_named_and_the_rest_still_counts(trainers: Trainers, tmp_path: Path) -> None:
     good = update(tmp_path, "good", 1.0, 3.0)
     torn = tmp_path / "torn"
     torn.write_bytes(good.read_bytes()[:-1])
@@ -116,17 +107,10 @@ async def test_bad_updates_are_all_named_and_the_rest_still_counts(
     ((guilty, reason),) = raised.value.rejected
     assert guilty == 0
     assert "not finite" in reason
-    assert values_of(
-        (await trainers.aggregation.aggregate(JOB, 1, [updates[1]], base=good)).parameters
-    ) == [
-        1.0,
-        3.0,
-    ]
+    assert values_of((await trainers.aggregation.aggregate(JOB, 1, [updates[1]], base=good)).parameters) == [1.0, 3.0]
 
 
-async def test_an_outer_optimizer_leaves_what_the_next_round_goes_on_from(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_an_outer_optimizer_leaves_what_the_next_round_goes_on_from(trainers: Trainers, tmp_path: Path) -> None:
     job = replace(JOB, outer="momentum", outer_rate=0.5)
     base, one = update(tmp_path, "base", 10.0), WeightedUpdate(update(tmp_path, "one", 14.0), 3)
     first = await trainers.aggregation.aggregate(job, 1, [one], base)
@@ -143,9 +127,7 @@ async def test_an_empty_round_has_no_mean(trainers: Trainers) -> None:
         await trainers.aggregation.aggregate(JOB, 1, [])
 
 
-async def test_a_killed_child_fails_one_call_and_the_next_starts_another(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_a_killed_child_fails_one_call_and_the_next_starts_another(trainers: Trainers, tmp_path: Path) -> None:
     updates = [WeightedUpdate(update(tmp_path, "u", 1.0), 1)]
     await trainers.aggregation.aggregate(JOB, 1, updates)
     os.kill(workers(trainers)[0].pid, signal.SIGSTOP)
@@ -158,9 +140,7 @@ async def test_a_killed_child_fails_one_call_and_the_next_starts_another(
     assert [p.name for p in (tmp_path / "jobs" / JOB.id).glob("*.part")] == []
 
 
-async def test_a_cancelled_call_leaves_no_half_done_work_behind(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_a_cancelled_call_leaves_no_half_done_work_behind(trainers: Trainers, tmp_path: Path) -> None:
     updates = [WeightedUpdate(update(tmp_path, "u", 1.0), 1)]
     await trainers.aggregation.aggregate(JOB, 1, updates)
     os.kill(workers(trainers)[0].pid, signal.SIGSTOP)
@@ -194,9 +174,7 @@ async def test_a_job_id_that_would_be_a_path_is_refused(trainers: Trainers, name
         await trainers.release(name)
 
 
-async def test_data_that_is_not_there_is_told_with_its_mend(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_data_that_is_not_there_is_told_with_its_mend(trainers: Trainers, tmp_path: Path) -> None:
     with pytest.raises(AttemptFailed, match=r"there is no .*nowhere.*datasets"):
         await trainers.warm(JOB, LocalData(str(tmp_path / "nowhere")))
 
@@ -231,9 +209,7 @@ async def test_the_memory_of_a_mean_does_not_grow_with_the_model(tmp_path: Path)
     huge = tmp_path / "huge"
     with huge.open("wb") as file:
         write(Parameters("mnist-2nn/8", {"w": np.ones(64 << 20, np.float32)}), file)
-    averaged = await made.aggregation.aggregate(
-        JOB, 1, [WeightedUpdate(huge, 1), WeightedUpdate(huge, 2)]
-    )
+    averaged = await made.aggregation.aggregate(JOB, 1, [WeightedUpdate(huge, 1), WeightedUpdate(huge, 2)])
     assert averaged.parameters.read_bytes() == huge.read_bytes()
     await made.close()
 
@@ -278,9 +254,7 @@ async def test_ranges_of_a_mean_join_to_the_same_round(trainers: Trainers, tmp_p
         await trainers.aggregation.aggregate_range(job, 1, parts, base, (0, 5))
 
 
-async def test_release_removes_the_jobs_folder_and_tidy_those_nobody_keeps(
-    trainers: Trainers, tmp_path: Path
-) -> None:
+async def test_release_removes_the_jobs_folder_and_tidy_those_nobody_keeps(trainers: Trainers, tmp_path: Path) -> None:
     await trainers.tidy(())
     updates = [WeightedUpdate(update(tmp_path, "u", 1.0), 1)]
     other = replace(JOB, id=JobId("other-00000002"))
@@ -334,9 +308,7 @@ async def test_a_job_keeps_the_rows_of_its_first_update_after_a_restart(tmp_path
     files.code.write_bytes(CodeBundle("a.py", (SourceFile("a.py", ROWS_CODE),)).packed())
 
     async def start_site_with(numbers: range, *, trains: bool = True) -> tuple:
-        (tmp_path / "t.csv").write_text(
-            "x,y\n" + "".join(f"{one / 512},{one % 3}\n" for one in numbers)
-        )
+        (tmp_path / "t.csv").write_text("x,y\n" + "".join(f"{one / 512},{one % 3}\n" for one in numbers))
         trainers = Trainers(jobs_dir=tmp_path / "jobs")
         try:
             first = await trainers.initialise(job, data, files)

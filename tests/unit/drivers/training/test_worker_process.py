@@ -43,12 +43,7 @@ async def started(folder: Path, *answers: str, ready: bytes = READY) -> WorkerPr
     work = folder / "work"
     work.mkdir(exist_ok=True)
     worker = await WorkerProcess.start(
-        "played",
-        name="trainer",
-        python=str(program),
-        folder=work,
-        threads=1,
-        tags=(TO_TRAINER, FROM_TRAINER),
+        "played", name="trainer", python=str(program), folder=work, threads=1, tags=(TO_TRAINER, FROM_TRAINER)
     )
     await worker.wait_ready(time.monotonic())
     return worker
@@ -112,22 +107,14 @@ async def test_the_environment_and_descriptors_of_this_process_do_not_reach_the_
             await ask(worker)
 
 
-async def test_a_child_that_says_how_far_it_is_may_take_longer_than_it_may_be_silent(
-    tmp_path: Path,
-) -> None:
+async def test_a_child_that_says_how_far_it_is_may_take_longer_than_it_may_be_silent(tmp_path: Path) -> None:
     said = [TrainProgress(part / 8, 600) for part in range(8)]
-    advance = "; ".join(
-        f"time.sleep(0.5); channel.send({FROM_TRAINER.pack(one)!r})" for one in said
-    )
+    advance = "; ".join(f"time.sleep(0.5); channel.send({FROM_TRAINER.pack(one)!r})" for one in said)
     worker = await started(
-        tmp_path,
-        f"import time; {advance}; channel.send({WRITTEN!r})",
-        "import time; time.sleep(60)",
+        tmp_path, f"import time; {advance}; channel.send({WRITTEN!r})", "import time; time.sleep(60)"
     )
     heard: list[TrainProgress] = []
-    reply = await worker.ask(
-        InitialiseRequest("file"), expect=Written, timeout_s=3.0, advanced=heard.append
-    )
+    reply = await worker.ask(InitialiseRequest("file"), expect=Written, timeout_s=3.0, advanced=heard.append)
     assert reply == Written(0.5)
     assert heard == said
     with pytest.raises(AttemptFailed, match="no answer within 1 s"):

@@ -4,14 +4,7 @@ from random import Random
 from typing import Any
 
 from agent.election.lease import LEASE_S
-from agent.federation.rounds.aggregator import (
-    FAILURES_MAX,
-    RESIGNED_S,
-    STUCK_S,
-    Aggregator,
-    SharedParts,
-    not_published,
-)
+from agent.federation.rounds.aggregator import FAILURES_MAX, RESIGNED_S, STUCK_S, Aggregator, SharedParts, not_published
 from agent.federation.rounds.deadline import SLACK_S
 from agent.federation.rounds.evaluation import Evaluator
 from agent.federation.rounds.sharded_averaging import RangeWorker
@@ -93,9 +86,7 @@ class Bench:
         """Read anew each time: it changes under the calls between two looks."""
         return self.aggregation.phase
 
-    def offer(
-        self, site: SiteId, name: str, round_: int = 1, *, held: bool = True, now: float = 1.0
-    ) -> OfferReply:
+    def offer(self, site: SiteId, name: str, round_: int = 1, *, held: bool = True, now: float = 1.0) -> OfferReply:
         if held:
             self.around.held.add(digest(name))
         offer = Offer(JOB, 1, round_, digest(f"p{round_ - 1}"), digest(name), 5, ())
@@ -180,8 +171,9 @@ def test_who_is_awaited_is_told_to_people_at_other_sites() -> None:
     bench.aggregation.withdrawn(ANNA, Withdraw(JOB, 1, 1, "AttemptFailed"), 1.0)
     told = bench.aggregation.report()
     assert [(one.site, one.state, one.reason) for one in told.members[:2]] == [
-        (ANNA, "withdrawn", "AttemptFailed"), (ME, "training", ""),
-    ]  # fmt: skip
+        (ANNA, "withdrawn", "AttemptFailed"),
+        (ME, "training", ""),
+    ]
     assert told.waiting_for == "at least 1 updates (sites_min), 0 here so far"
 
 

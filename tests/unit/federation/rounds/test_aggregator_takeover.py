@@ -57,9 +57,7 @@ def test_sites_outside_the_committee_take_turns_too() -> None:
         outbox = new_outbox()
         the_job = job(committee=(ANNA, BERT, CARL))
         register = Register(the_job, me, 1, outbox, Random(1), None)
-        claims = AggregatorClaim(
-            JobEnv(the_job, me, outbox, around), register, Random(1), lambda *_: None
-        )
+        claims = AggregatorClaim(JobEnv(the_job, me, outbox, around), register, Random(1), lambda *_: None)
         claims.consider(value(), 0.0)
         times.append(claims.wake_at())
     assert len(set(times)) == len(times)

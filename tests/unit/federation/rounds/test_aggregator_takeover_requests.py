@@ -1,24 +1,9 @@
 """A site that cannot reach a living aggregator asks others before it takes over."""
 
-from agent.federation.rounds.aggregator_takeover import (
-    CANNOT_AGGREGATE,
-    NOT_REACHED,
-    TakeoverRequests,
-)
+from agent.federation.rounds.aggregator_takeover import CANNOT_AGGREGATE, NOT_REACHED, TakeoverRequests
 from agent.federation.state.effect_queue import JobEnv
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
-from tests.unit.federation.federated_site import (
-    ANNA,
-    BERT,
-    CARL,
-    ME,
-    Around,
-    asked,
-    job,
-    new_outbox,
-    site_id,
-    value,
-)
+from tests.unit.federation.federated_site import ANNA, BERT, CARL, ME, Around, asked, job, new_outbox, site_id, value
 
 DORA = site_id("dora")
 ORDER = (ME, ANNA, BERT, CARL, DORA)
@@ -31,12 +16,7 @@ class Bench:
         self.taken: list[bool] = []
 
     def ask(self, epoch: int = 1) -> None:
-        self.requests.ask(
-            value(aggregator=ANNA, epoch=epoch),
-            ORDER,
-            0.0,
-            lambda taken, _: self.taken.append(taken),
-        )
+        self.requests.ask(value(aggregator=ANNA, epoch=epoch), ORDER, 0.0, lambda taken, _: self.taken.append(taken))
 
     def answer(self, reply: Reply | None) -> bytes:
         """Answer the one question that was asked; who was asked."""

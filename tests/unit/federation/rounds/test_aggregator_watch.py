@@ -22,9 +22,13 @@ class Bench:
         self.doubts: list[int] = []
         self.resigned = 0
         self.watching = AggregatorWatch(
-            job(), self.outbox, lambda: self.value, lambda _, pause: self.pauses.append(pause),
-            lambda _, doubts: self.doubts.append(doubts), self._on_resigned,
-        )  # fmt: skip
+            job(),
+            self.outbox,
+            lambda: self.value,
+            lambda _, pause: self.pauses.append(pause),
+            lambda _, doubts: self.doubts.append(doubts),
+            self._on_resigned,
+        )
 
     def _on_resigned(self, now: float) -> None:  # noqa: ARG002
         self.resigned += 1

@@ -10,18 +10,7 @@ from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Region
 from agent.wire.data_report import ColumnInfo, DataCheck, DataReport, SiteWarning
 from agent.wire.mesh_calls import Offer
-from tests.unit.federation.federated_site import (
-    ANNA,
-    BERT,
-    CARL,
-    JOB,
-    ME,
-    Around,
-    digest,
-    job,
-    new_outbox,
-    value,
-)
+from tests.unit.federation.federated_site import ANNA, BERT, CARL, JOB, ME, Around, digest, job, new_outbox, value
 
 AGE = DataReport((ColumnInfo("age", NUMBERS), ColumnInfo("bmi", NUMBERS)))
 YEARS = DataReport((ColumnInfo("bmi", NUMBERS), ColumnInfo("years", NUMBERS)))
@@ -39,15 +28,7 @@ class Rounds:
         done, update = len(self.contents), digest(site.hex())
         self.around.held.add(update)
         offer = Offer(
-            JOB,
-            1,
-            done + 1,
-            digest("p0"),
-            update,
-            samples,
-            (),
-            until=int(site in self.around.regions),
-            data=data,
+            JOB, 1, done + 1, digest("p0"), update, samples, (), until=int(site in self.around.regions), data=data
         )
         self.cohort.collect(site, offer, value(round=done), 1.0, is_open=True)
         self.cohort.compare_data(done + 1)
@@ -70,9 +51,7 @@ def test_the_majority_counts_even_if_it_comes_late_and_has_fewer_samples() -> No
     reason = f"{rounds.around.name(ME)} reads column 'years' where other sites read column 'age';"
     assert rounds.cohort.entries[ME].reason.startswith(reason)
     assert rounds.commit().misfits == (ME,)
-    assert rounds.cohort.fitting([ME, ANNA, CARL], 1) == [ANNA, CARL], (
-        "it does not evaluate the result"
-    )
+    assert rounds.cohort.fitting([ME, ANNA, CARL], 1) == [ANNA, CARL], "it does not evaluate the result"
 
 
 def test_later_rounds_keep_the_columns_of_the_first_until_a_site_has_them() -> None:

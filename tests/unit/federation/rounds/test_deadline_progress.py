@@ -1,11 +1,6 @@
 """``agent.federation.rounds.deadline``: whether a round waits for sites that still train."""
 
-from agent.federation.rounds.deadline import (
-    ASK_EVERY_S,
-    ASKED_MAX,
-    WAIT_S_MAX,
-    TrainingProgress,
-)
+from agent.federation.rounds.deadline import ASK_EVERY_S, ASKED_MAX, WAIT_S_MAX, TrainingProgress
 from agent.foundation.ids import SiteId
 from agent.training.trainer_messages import SILENCE_S_MIN
 from tests.unit.federation.federated_site import ANNA, BERT, CARL

@@ -18,30 +18,14 @@ from agent.federation.state.events import Check, Checked, Evaluate, Evaluated, F
 from agent.federation.state.job_register_transitions import Findings
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.mesh_calls import MetricCounts, Notice, NoticeReply
-from tests.unit.federation.federated_site import (
-    ANNA,
-    BERT,
-    JOB,
-    ME,
-    Around,
-    asked,
-    digest,
-    job,
-    new_outbox,
-    of,
-)
+from tests.unit.federation.federated_site import ANNA, BERT, JOB, ME, Around, asked, digest, job, new_outbox, of
 
 NOTICE = Notice(JOB, 1, 3, ME, evaluate=digest("p3"))
 SOON = NoticeReply(participates=True, is_evaluating=True)
 
 
 def said(accuracy: float, images: int, chance: float = 0.1) -> NoticeReply:
-    metrics = (
-        ("accuracy", accuracy),
-        ("loss", 1.0),
-        ("chance", chance),
-        ("holdout", float(images)),
-    )
+    metrics = (("accuracy", accuracy), ("loss", 1.0), ("chance", chance), ("holdout", float(images)))
     return NoticeReply(participates=True, metrics=metrics)
 
 
@@ -53,9 +37,7 @@ class Bench:
         self.around.held.add(digest("p3"))
         self.own = Evaluator(JobEnv(job(), ME, self.outbox, self.around), lambda: (ANNA,))
         self.ended: list[float] = []
-        self.all = EvaluationRequests(
-            JobEnv(job(), ME, self.outbox, self.around), self.own, self.ended.append
-        )
+        self.all = EvaluationRequests(JobEnv(job(), ME, self.outbox, self.around), self.own, self.ended.append)
         self.all.begin((ANNA, BERT, ME), NOTICE, 0.0)
         effects = self.outbox.take()
         self.asks = {ask.site: ask for ask in asked(effects, Notice)}
@@ -143,10 +125,7 @@ OLDER = said(0.9, 300)
     [
         ([AGREES, FAILED, SOON, OLDER], ""),
         ([OLDER], ""),
-        (
-            [AGREES, DIFFERS],
-            "at 1 of 2 sites, the exported model gives accuracy 0.25 instead of 0.96",
-        ),
+        ([AGREES, DIFFERS], "at 1 of 2 sites, the exported model gives accuracy 0.25 instead of 0.96"),
         ([OLDER, FAILED], "no site could evaluate the exported model: no memory"),
         ([SOON], "no site could evaluate the exported model: it took too long"),
     ],
@@ -157,10 +136,7 @@ def test_a_file_is_published_if_a_site_confirms_it_and_none_refutes_it(replies, 
     assert bool(reason) == bool(why)
     assert findings.checked_by == replies.count(AGREES)
     assert judged([AGREES], Findings(is_personal=True))[1] == PERSONAL
-    assert (
-        len("no model was published: " + judged([DIFFERS] * 9999, Findings(is_personal=True))[1])
-        <= 400
-    )
+    assert len("no model was published: " + judged([DIFFERS] * 9999, Findings(is_personal=True))[1]) <= 400
 
 
 def test_a_site_fetches_the_file_evaluates_few_and_forgets_them() -> None:
@@ -213,8 +189,6 @@ def test_a_model_is_exported_again_only_with_fewer_names(wanted, before, fallbac
 
 
 def test_only_sites_that_have_checked_answers_on_their_rows_count_for_that() -> None:
-    replies = [
-        NoticeReply(True, verdict="agrees", rows=one) for one in ("", "generated", "held-out")
-    ]
+    replies = [NoticeReply(True, verdict="agrees", rows=one) for one in ("", "generated", "held-out")]
     findings, why = judged(replies, Findings())
     assert (why, findings.checked_by, findings.rows, findings.answered_by) == ("", 3, "held-out", 1)

@@ -75,10 +75,7 @@ def test_a_job_that_cannot_do_without_a_restored_site_ends_and_says_why() -> Non
 
 
 def test_many_reasons_are_told_by_how_many_sites_have_them() -> None:
-    gone = [
-        CohortMember("withdrawn", site, reason=why)
-        for site, why in ((ANNA, "b"), (BERT, "a"), (CARL, "a"))
-    ]
+    gone = [CohortMember("withdrawn", site, reason=why) for site, why in ((ANNA, "b"), (BERT, "a"), (CARL, "a"))]
     standstill = StalledRound()
     standstill.hopeless_because(gone, (), 0.0, is_anyone_away=False)
     told = standstill.hopeless_because(gone, (), GIVEN_UP_S, is_anyone_away=False)
@@ -86,10 +83,7 @@ def test_many_reasons_are_told_by_how_many_sites_have_them() -> None:
 
 
 def test_an_error_of_the_code_that_every_site_meets_ends_the_job_though_members_are_away() -> None:
-    failed = [
-        CohortMember("withdrawn", site, reason="KeyError at main.py:3", is_final=True)
-        for site in (ANNA, BERT)
-    ]
+    failed = [CohortMember("withdrawn", site, reason="KeyError at main.py:3", is_final=True) for site in (ANNA, BERT)]
 
     def reason(entries: list[CohortMember], now: float) -> str:
         return standstill.hopeless_because(entries, {ME}, now, is_anyone_away=True)

@@ -14,9 +14,7 @@ def test_a_job_without_a_round_fails_at_its_date_and_not_before() -> None:
     bench.run_to(10_810.0)
     assert bench.machine.value is not None
     assert bench.machine.value.state == "failed"
-    assert bench.machine.value.reason == (
-        "no round was made by 1970-01-01 03:00 UTC, its latest start date"
-    )
+    assert bench.machine.value.reason == ("no round was made by 1970-01-01 03:00 UTC, its latest start date")
 
 
 def test_a_pause_does_not_count_against_the_time_to_begin() -> None:
@@ -37,9 +35,7 @@ def test_a_job_that_has_begun_goes_on_until_its_end() -> None:
     assert not bench.machine.is_over
     bench.run_to(7210.0)
     assert bench.machine.value is not None
-    assert bench.machine.value.reason == (
-        "its end date, 1970-01-01 02:00 UTC, has passed after 1 of 3 rounds"
-    )
+    assert bench.machine.value.reason == ("its end date, 1970-01-01 02:00 UTC, has passed after 1 of 3 rounds")
 
 
 def test_a_job_whose_training_is_over_or_that_names_no_date_has_none() -> None:

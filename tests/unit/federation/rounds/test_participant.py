@@ -1,12 +1,6 @@
 import json
 
-from agent.federation.rounds.participant import (
-    ATTEMPTS_MAX,
-    COUNTS_KEY,
-    DATA_KEY,
-    Participant,
-    Update,
-)
+from agent.federation.rounds.participant import ATTEMPTS_MAX, COUNTS_KEY, DATA_KEY, Participant, Update
 from agent.federation.rounds.update_submission import RETRY_AFTER_MAX_S, OfferListener
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import (
@@ -189,9 +183,7 @@ def test_an_update_that_was_not_counted_is_marked_as_missed() -> None:
     assert states(bench.outbox.take()) == ["missed"]
 
 
-def test_training_on_closes_the_update_of_a_committed_round_and_learns_later_that_it_counted() -> (
-    None
-):
+def test_training_on_closes_the_update_of_a_committed_round_and_learns_later_that_it_counted() -> None:
     bench = Bench()
     bench.participant.follow(value(), 0.0)
     bench.trained()

@@ -17,12 +17,7 @@ class Asking:
     def __init__(self, others: int, **keys: int) -> None:
         sites = (SiteId(b"%032d" % number) for number in range(others))
         self.outbox, self.calls = new_outbox(), []
-        env = JobEnv(
-            job(privacy=Privacy(secure_sum=True), **keys),
-            ME,
-            self.outbox,
-            Around(ANNA, BERT, *sites),
-        )
+        env = JobEnv(job(privacy=Privacy(secure_sum=True), **keys), ME, self.outbox, Around(ANNA, BERT, *sites))
         self.count = ParticipantCount(env, lambda: None, lambda _: None)
 
     def result(self, reply: Reply | None, now: float = 0.0, enough: int = 3) -> int | None:

@@ -5,12 +5,7 @@ from dataclasses import replace
 from agent.federation.rounds.region_job_bridge import ALONE_AFTER_S, RegionDelegate, WholeJobLink
 from agent.federation.rounds.update_submission import OfferListener
 from agent.federation.state.events import FromRegion, FromWhole, LookAgain, Tell
-from agent.federation.state.job_register_transitions import (
-    Above,
-    Contribution,
-    Contributions,
-    JobValue,
-)
+from agent.federation.state.job_register_transitions import Above, Contribution, Contributions, JobValue
 from agent.federation.state.region import regional
 from agent.foundation.ids import JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -52,9 +47,15 @@ class Region1:
         self.whole = WholeJobLink(regional(WHOLE, NORTH), WHOLE.id, self.outbox)
 
     def plan(
-        self, held: JobValue, round_: int | None, settled: int = 0, silent: float | None = None,
-        now: float = 0.0, *, is_collecting: bool = False,
-    ) -> str:  # fmt: skip
+        self,
+        held: JobValue,
+        round_: int | None,
+        settled: int = 0,
+        silent: float | None = None,
+        now: float = 0.0,
+        *,
+        is_collecting: bool = False,
+    ) -> str:
         news = None if round_ is None else whole_value(round_)
         self.whole.news = FromWhole(news, settled, silent)
         return self.whole.plan(held, now, is_collecting=is_collecting)
@@ -128,10 +129,15 @@ class Bench:
         self.withdrawn_here: list[Withdraw] = []
         self.sources: tuple[SiteId, ...] = (ANNA,)
         self.delegate = RegionDelegate(
-            WHOLE, NORTH, ME, self.outbox,
-            OfferListener(lambda *_: OfferReply("stale"), lambda _: None), lambda: self.sources, self.rounds.get,
+            WHOLE,
+            NORTH,
+            ME,
+            self.outbox,
+            OfferListener(lambda *_: OfferReply("stale"), lambda _: None),
+            lambda: self.sources,
+            self.rounds.get,
             lambda _, message, __: self.withdrawn_here.append(message),
-        )  # fmt: skip
+        )
 
     def speak(self, held: JobValue, *, is_here: bool = True) -> list[Offer]:
         self.delegate.from_region(FromRegion(held, speaks=True, is_here=is_here), 0.0)

@@ -10,17 +10,7 @@ from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.job_register_transitions import LeftOut
 from agent.foundation.ids import JobId, SiteId
 from agent.wire.mesh_calls import NoticeReply, Offer
-from tests.unit.federation.federated_site import (
-    JOB,
-    ME,
-    Around,
-    contributions,
-    digest,
-    job,
-    new_outbox,
-    site_id,
-    value,
-)
+from tests.unit.federation.federated_site import JOB, ME, Around, contributions, digest, job, new_outbox, site_id, value
 
 SITES = [site_id(f"site {number}") for number in range(20)]
 SAMPLED = job(sites_per_round=2, staleness_max=1)
@@ -41,9 +31,7 @@ def test_the_order_depends_on_the_seed_or_else_on_the_job() -> None:
     assert sampling_order(replace(SAMPLED, id=other), 1, reversed(SITES)) == order
     assert sampling_order(replace(SAMPLED, seed=2), 1, SITES) != order
     unseeded = replace(SAMPLED, seed=0)
-    assert sampling_order(unseeded, 1, SITES) != sampling_order(
-        replace(unseeded, id=other), 1, SITES
-    )
+    assert sampling_order(unseeded, 1, SITES) != sampling_order(replace(unseeded, id=other), 1, SITES)
 
 
 class Round:

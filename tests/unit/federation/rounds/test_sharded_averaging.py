@@ -15,14 +15,7 @@ from agent.federation.rounds.update_collection import Cohort
 from agent.federation.rounds.update_weighting import CountedUpdate
 from agent.federation.state.blob_pins import BlobPins
 from agent.federation.state.effect_queue import JobEnv, Outbox
-from agent.federation.state.events import (
-    AggregateRange,
-    Ask,
-    FetchBlob,
-    ForgetBlob,
-    JobEffect,
-    Label,
-)
+from agent.federation.state.events import AggregateRange, Ask, FetchBlob, ForgetBlob, JobEffect, Label
 from agent.federation.state.job_register_transitions import blob_digest
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -68,9 +61,7 @@ def offer(name: str, count: int = PARTS) -> Offer:
 
 def wanted(part: int = 0, *names: str, **changes: object) -> SumRange:
     sites = {"anna": ANNA, "bert": BERT, "me": ME}
-    summands = tuple(
-        Summand(parts_of(name)[part], sites[name], 5, None) for name in names or ("anna", "bert")
-    )
+    summands = tuple(Summand(parts_of(name)[part], sites[name], 5, None) for name in names or ("anna", "bert"))
     fields = {"epoch": 1, "round": 1} | changes
     return SumRange(JOB, fields["epoch"], fields["round"], digest("p0"), part, PARTS, summands)
 
@@ -88,9 +79,7 @@ class Site:
 
     def ask(self, message: SumRange) -> list[Digest]:
         """Ask the site for a range; the blobs that it fetches."""
-        self.range_worker.sum(
-            self.aggregator, message, lambda reply, _: self.replies.append(reply), 0.0
-        )
+        self.range_worker.sum(self.aggregator, message, lambda reply, _: self.replies.append(reply), 0.0)
         return [one.digest for one in of(self.outbox.take(), FetchBlob)]
 
     def serve(self, *blobs: Digest) -> None:
@@ -149,9 +138,7 @@ def test_what_cannot_be_had_or_counted_is_named() -> None:
     site.range_worker.blob_missing(parts_of("anna")[0], 1.0)
     assert site.replies == [], "the other may be missing, too"
     site.serve(parts_of("bert")[0])
-    assert site.replies == [
-        RangeNotSummed((parts_of("anna")[0],), (), "parts of updates could not be fetched")
-    ]
+    assert site.replies == [RangeNotSummed((parts_of("anna")[0],), (), "parts of updates could not be fetched")]
     assert site.forgotten() == {parts_of("bert")[0]}
     site.ask(wanted(0))
     site.serve(parts_of("anna")[0], parts_of("bert")[0])
@@ -171,11 +158,7 @@ def test_older_parameters_and_the_rounds_own_are_fetched_too() -> None:
     message = SumRange(JOB, 1, 1, digest("p0"), 0, PARTS, (late,))
     site.range_worker.sum(CARL, message, lambda reply, _: site.replies.append(reply), 0.0)
     fetches = {one.digest: one.sources for one in of(site.outbox.take(), FetchBlob)}
-    assert fetches == {
-        digest("p0"): (CARL,),
-        digest("old"): (BERT,),
-        parts_of("bert")[0]: (BERT,),
-    }
+    assert fetches == {digest("p0"): (CARL,), digest("old"): (BERT,), parts_of("bert")[0]: (BERT,)}
     site.serve(parts_of("bert")[0], digest("old"))
     site.range_worker.blob_missing(digest("p0"), 1.0)
     assert site.replies == [Declined("the parameters of the round could not be fetched")]
@@ -256,9 +239,7 @@ class Aggregator:
             lambda one, _: self.ended.append(one),
         )
         sites = {"anna": ANNA, "bert": BERT, "me": ME}
-        self.counted = [
-            CountedUpdate(offer(name), sites[name]) for name in names or ("anna", "bert", "me")
-        ]
+        self.counted = [CountedUpdate(offer(name), sites[name]) for name in names or ("anna", "bert", "me")]
 
     def begin(self, round_: int = 2, *, is_alone: bool = False) -> dict[int, SiteId]:
         """Begin a mean; the site that is asked for each range."""
@@ -292,17 +273,12 @@ def test_each_range_is_made_by_another_site_and_all_come_here() -> None:
     assert bench.begin() == {0: first, 1: second}, "the third is this site's own"
     for message in bench.messages():
         assert {one.site for one in message.summands} == {ANNA, BERT, ME}
-        updates = [
-            blob_digest(pack(UpdateParts(parts_of(name)))) for name in ("anna", "bert", "me")
-        ]
+        updates = [blob_digest(pack(UpdateParts(parts_of(name)))) for name in ("anna", "bert", "me")]
         sites = dict(zip(updates, (ANNA, BERT, ME), strict=True))
         assert [one.site for one in message.summands] == [sites[one] for one in sorted(updates)]
     bench.answer(0, RangeSummed(digest("r0")))
     bench.answer(1, RangeSummed(digest("r1")))
-    assert [one.digest for one in of(bench.outbox.take(), FetchBlob)] == [
-        digest("r0"),
-        digest("r1"),
-    ]
+    assert [one.digest for one in of(bench.outbox.take(), FetchBlob)] == [digest("r0"), digest("r1")]
     bench.arrive(digest("r1"))
     bench.arrive(digest("r0"))
     assert bench.ended == []
@@ -395,9 +371,7 @@ def test_updates_that_cannot_be_had_or_counted_end_it_with_their_names() -> None
         update = frozenset({offer("anna").update})
         none = frozenset[Digest]()
         assert bench.ended == [
-            RangesEnded(
-                (), update if is_missing else none, none if is_missing else update, "x", False
-            )
+            RangesEnded((), update if is_missing else none, none if is_missing else update, "x", False)
         ]
         assert bench.sharing.wake_at() == NEVER
         bench.answer(1, RangeSummed(digest("r1")))
@@ -431,9 +405,7 @@ class Round:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT)
         wanted_job = job(**({"ranges": PARTS} | changes))
         blob_pins = BlobPins(JobEnv(wanted_job, ME, self.outbox, self.around), lambda: None)
-        self.cohort = Cohort(
-            JobEnv(wanted_job, ME, self.outbox, self.around), blob_pins, lambda _: None
-        )
+        self.cohort = Cohort(JobEnv(wanted_job, ME, self.outbox, self.around), blob_pins, lambda _: None)
         self.cohort.open(0.0)
 
     def take(self, one: Offer, site: SiteId = ANNA) -> str:

@@ -4,24 +4,10 @@ from typing import Any
 
 from test_aggregator import Bench as AggBench
 from test_aggregator import replication
-from test_sharded_averaging import (
-    PARTS,
-    Aggregator,
-    Round,
-    Site,
-    after_introductions,
-    offer,
-    parts_of,
-    wanted,
-)
+from test_sharded_averaging import PARTS, Aggregator, Round, Site, after_introductions, offer, parts_of, wanted
 
 from agent.federation.job_state_machine import Restored
-from agent.federation.rounds.sharded_averaging import (
-    SUM_TIMEOUT_S,
-    WORKS_MAX,
-    RangesEnded,
-    RangeWorker,
-)
+from agent.federation.rounds.sharded_averaging import SUM_TIMEOUT_S, WORKS_MAX, RangesEnded, RangeWorker
 from agent.federation.state.blob_pins import GUESTS_MAX
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import (
@@ -36,14 +22,7 @@ from agent.federation.state.events import (
 )
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
-from agent.wire.mesh_calls import (
-    Declined,
-    Keep,
-    RangeNotSummed,
-    RangeSummed,
-    Summand,
-    SumRange,
-)
+from agent.wire.mesh_calls import Declined, Keep, RangeNotSummed, RangeSummed, Summand, SumRange
 from tests.unit.federation.federated_site import (
     ANNA,
     BERT,
@@ -72,9 +51,7 @@ def test_a_member_that_did_not_keep_is_asked_again_in_time() -> None:
 
 
 # --- sharing: liveness ---------------------------------------------------------------------------
-def round_of_three(
-    sites_min: int, answer: Any, seconds: float = 3600.0
-) -> tuple[AggBench, list[Any]]:
+def round_of_three(sites_min: int, answer: Any, seconds: float = 3600.0) -> tuple[AggBench, list[Any]]:
     """ME aggregates; ANNA, BERT and ME have offered. ``answer(ask)`` is what a helper says."""
     bench = AggBench(ranges=PARTS, sites_min=sites_min)
     bench.around.held.update(parts_of("me"))
@@ -95,9 +72,7 @@ def round_of_three(
                 if isinstance(e, AggregateRange):
                     n += 1
                     bench.around.held.add(digest(f"range {n}"))
-                    bench.aggregation._range_coordinator._range_worker.work_done(
-                        e.token, digest(f"range {n}"), now
-                    )
+                    bench.aggregation._range_coordinator._range_worker.work_done(e.token, digest(f"range {n}"), now)
             for ask in asked(effects, SumRange):
                 reply = answer(ask)
                 bench.outbox.replied(ask.call, reply, now + 0.1)
@@ -186,25 +161,15 @@ def test_ranges_that_came_for_a_list_that_was_given_up_go() -> None:
 
 # --- summing -------------------------------------------------------------------------------------
 def test_only_the_aggregator_has_ranges_made() -> None:
-    bench = MachineBench(
-        job(ranges=PARTS, committee=(ANNA,)), ANNA, BERT, restored=Restored(value())
-    ).start()
+    bench = MachineBench(job(ranges=PARTS, committee=(ANNA,)), ANNA, BERT, restored=Restored(value())).start()
     made = bench.step(
-        Called(
-            7,
-            CARL,
-            SumRange(
-                JOB, 1, 10**9, digest("p0"), 0, PARTS, (Summand(digest("anything"), BERT, 5, None),)
-            ),
-        )
+        Called(7, CARL, SumRange(JOB, 1, 10**9, digest("p0"), 0, PARTS, (Summand(digest("anything"), BERT, 5, None),)))
     )
     assert of(made, FetchBlob) == []
 
 
 def test_ranges_of_strangers_do_not_push_out_those_of_the_aggregator() -> None:
-    bench = MachineBench(
-        job(ranges=PARTS, committee=(ANNA,)), ANNA, BERT, restored=Restored(value())
-    ).start()
+    bench = MachineBench(job(ranges=PARTS, committee=(ANNA,)), ANNA, BERT, restored=Restored(value())).start()
     bench.around.held.add(digest("p0"))
     bench.step(Called(1, ANNA, wanted(0)))
     made = []
@@ -215,9 +180,7 @@ def test_ranges_of_strangers_do_not_push_out_those_of_the_aggregator() -> None:
 
 def test_a_job_that_was_over_before_the_restart_makes_no_ranges() -> None:
     ended = value(round=3, state="finished", parameters=digest("p3"))
-    bench = MachineBench(
-        job(ranges=PARTS, committee=(ANNA,)), ANNA, BERT, restored=Restored(ended)
-    ).start()
+    bench = MachineBench(job(ranges=PARTS, committee=(ANNA,)), ANNA, BERT, restored=Restored(ended)).start()
     bench.around.held.add(digest("p0"))
     made = bench.step(Called(1, ANNA, wanted(0, round=4)))
     assert of(made, FetchBlob) == []
@@ -226,9 +189,7 @@ def test_a_job_that_was_over_before_the_restart_makes_no_ranges() -> None:
 
 def test_a_stale_range_is_refused_after_a_restart_too() -> None:
     now = value(round=2, epoch=5, parameters=digest("p2"))
-    bench = MachineBench(
-        job(ranges=PARTS, committee=(ANNA,)), ANNA, BERT, restored=Restored(now)
-    ).start()
+    bench = MachineBench(job(ranges=PARTS, committee=(ANNA,)), ANNA, BERT, restored=Restored(now)).start()
     made = bench.step(Called(1, ANNA, wanted(0, round=1, epoch=1)))
     assert isinstance(answered(made), Declined)
 
@@ -241,19 +202,12 @@ def test_a_range_of_one_foreign_blob_does_not_open_it_to_everybody() -> None:
     range_worker = RangeWorker(JobEnv(job(ranges=PARTS, residency=()), ME, outbox, around))
     range_worker.moved(value(aggregator=CARL), 0.0)
     range_worker.sum(
-        CARL,
-        SumRange(JOB, 1, 1, digest("p0"), 1, PARTS, (Summand(secret, ME, 1, None),)),
-        lambda _, __: None,
-        0.0,
+        CARL, SumRange(JOB, 1, 1, digest("p0"), 1, PARTS, (Summand(secret, ME, 1, None),)), lambda _, __: None, 0.0
     )
     (work,) = of(outbox.take(), AggregateRange)
     assert [one.part for one in work.updates] == [secret]
-    range_worker.work_done(
-        work.token, secret, 1.0
-    )  # the mean of a single part is that part, bit for bit
-    assert not [
-        one for one in of(outbox.take(), Label) if one.digest == secret and one.residency == ()
-    ]
+    range_worker.work_done(work.token, secret, 1.0)  # the mean of a single part is that part, bit for bit
+    assert not [one for one in of(outbox.take(), Label) if one.digest == secret and one.residency == ()]
 
 
 # --- custody -------------------------------------------------------------------------------------
@@ -267,12 +221,7 @@ def test_guests_are_few_even_if_what_they_ask_for_comes_later() -> None:
             bench.around.held.add(blob)
             bench.blob_pins.blob_arrived(blob, 1.0)
     gone = bench.forgotten()
-    kept = [
-        blob
-        for blobs in calls.values()
-        for blob in blobs
-        if blob not in gone and bench.blob_pins.needs(blob)
-    ]
+    kept = [blob for blobs in calls.values() for blob in blobs if blob not in gone and bench.blob_pins.needs(blob)]
     assert len(kept) <= GUESTS_MAX, len(kept)
 
 
@@ -290,15 +239,9 @@ def test_one_that_is_cut_otherwise_does_not_have_the_honest_one_refused() -> Non
 def test_older_parameters_that_several_sites_have_are_asked_of_more_than_one() -> None:
     """Two late updates from the same older parameters; BERT gives its part, and then is gone. ANNA has all."""
     site = Site()
-    late = tuple(
-        Summand(parts_of(name)[0], who, 3, digest("old"))
-        for name, who in (("anna", ANNA), ("bert", BERT))
-    )
+    late = tuple(Summand(parts_of(name)[0], who, 3, digest("old")) for name, who in (("anna", ANNA), ("bert", BERT)))
     site.range_worker.sum(
-        CARL,
-        SumRange(JOB, 1, 1, digest("p0"), 0, PARTS, late),
-        lambda r, _: site.replies.append(r),
-        0.0,
+        CARL, SumRange(JOB, 1, 1, digest("p0"), 0, PARTS, late), lambda r, _: site.replies.append(r), 0.0
     )
     fetches = {one.digest: one.sources for one in of(site.outbox.take(), FetchBlob)}
     assert set(fetches[digest("old")]) == {ANNA, BERT}, "ANNA's update is left out for BERT's sake"
@@ -321,10 +264,7 @@ def with_a_range_here() -> AggBench:
 def test_a_range_that_is_here_is_wanted_until_all_are() -> None:
     """Nothing names it: after an hour (``distribution.retention``) it goes, while the last one is still made."""
     bench = with_a_range_here()
-    blob_pins, range_worker = (
-        bench.aggregation._blob_pins,
-        bench.aggregation._range_coordinator._range_worker,
-    )
+    blob_pins, range_worker = (bench.aggregation._blob_pins, bench.aggregation._range_coordinator._range_worker)
     assert digest("r0") in blob_pins.kept() | range_worker.kept
 
 
@@ -346,17 +286,13 @@ def test_a_mean_that_fails_without_a_culprit_does_not_stop_the_job_for_ever() ->
             sets.append(frozenset(one.part for one in work.updates))
             if digest("u-bert") not in sets[-1]:
                 return
-            bench.aggregation.work_failed(
-                work.token, "the aggregation ended with status 1", (), now
-            )
+            bench.aggregation.work_failed(work.token, "the aggregation ended with status 1", (), now)
         at = bench.aggregation.wake_at()
         if at == NEVER:
             break
         now = max(now, at)
         bench.aggregation.woke(now)
-    raise AssertionError(
-        f"{len(sets)} tries of the same set in an hour, phase {bench.aggregation.phase}"
-    )
+    raise AssertionError(f"{len(sets)} tries of the same set in an hour, phase {bench.aggregation.phase}")
 
 
 def test_an_update_left_out_after_failures_is_left_out_of_the_ranges_too() -> None:

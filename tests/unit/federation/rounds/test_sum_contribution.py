@@ -125,9 +125,7 @@ def restarted(bench: Bench, boot_epoch: int) -> Bench:
     after = Bench(SECURE, ANNA, BERT)
     after.around.held.add(BASE)
     restored = Restored(value(), barred_because="it was restored", sums=stored)
-    after.machine = JobMachine(
-        SECURE, ME, boot_epoch, new_outbox(), after.around, Random(1), 0.0, restored
-    )
+    after.machine = JobMachine(SECURE, ME, boot_epoch, new_outbox(), after.around, Random(1), 0.0, restored)
     return after
 
 
@@ -173,7 +171,7 @@ WITH_REGIONS = replace(SECURE, regions=(Region("north", (BERT,)),))
         (job(), KEYED, "elsewhere"),
     ],
     ids=["a key", "plain", "other weight", "unsigned", "another site's", "outside the regions", "plain job"],
-)  # fmt: skip
+)
 def test_an_aggregator_takes_only_keys_that_every_site_will_accept(the_job, offer, outcome) -> None:
     env = JobEnv(the_job, ME, new_outbox(), Around(ANNA, BERT))
     cohort = Cohort(env, BlobPins(env, lambda: None), lambda _: None)

@@ -34,20 +34,10 @@ class Bench:
         self.outbox, self.around = new_outbox(), Around(ANNA, BERT, CARL)
         self.around.regions = {ANNA: "north", BERT: "north", CARL: "elsewhere"}
         blob_pins = BlobPins(JobEnv(wanted, ME, self.outbox, self.around), lambda: None)
-        self.cohort = Cohort(
-            JobEnv(wanted, ME, self.outbox, self.around), blob_pins, lambda _: None
-        )
+        self.cohort = Cohort(JobEnv(wanted, ME, self.outbox, self.around), blob_pins, lambda _: None)
         self.cohort.open(0.0)
 
-    def offer(
-        self,
-        sender: SiteId,
-        after: int = 0,
-        until: int = 0,
-        name: str = "u",
-        *,
-        is_open: bool = True,
-    ) -> str:
+    def offer(self, sender: SiteId, after: int = 0, until: int = 0, name: str = "u", *, is_open: bool = True) -> str:
         offer = Offer(JOB, 1, 1, digest("p0"), digest(name), 5, (), after, until)
         return self.cohort.collect(sender, offer, value(), 1.0, is_open=is_open).outcome
 
@@ -84,10 +74,17 @@ def test_a_region_is_waited_for_as_one_and_invited_by_nobody() -> None:
         (CARL, 0, 1, "elsewhere"),
     ],
     ids=[
-        "a region's round", "with two made alone", "a site beside its region", "more than it may make",
-        "of no round", "backwards", "of rounds without end", "a site of no region", "for another's region",
+        "a region's round",
+        "with two made alone",
+        "a site beside its region",
+        "more than it may make",
+        "of no round",
+        "backwards",
+        "of rounds without end",
+        "a site of no region",
+        "for another's region",
     ],
-)  # fmt: skip
+)
 def test_who_may_offer_what(sender: SiteId, after: int, until: int, outcome: str) -> None:
     assert Bench().offer(sender, after, until) == outcome
 

@@ -51,10 +51,17 @@ def test_a_round_that_is_not_known_may_have_counted_it() -> None:
         (ANNA, 2, "p1", 4, 2, None),
     ],
     ids=[
-        "late", "not allowed", "of other parameters", "counted in time", "counted late",
-        "of the round after", "in time", "too early", "a round is not known",
+        "late",
+        "not allowed",
+        "of other parameters",
+        "counted in time",
+        "counted late",
+        "of the round after",
+        "in time",
+        "too early",
+        "a round is not known",
     ],
-)  # fmt: skip
+)
 def test_who_may_still_be_counted(
     site: bytes, round_: int, base: str, open_round: int, staleness_max: int, late: int | None
 ) -> None:

@@ -33,11 +33,7 @@ class Bench:
 
     def forgotten(self) -> set[bytes]:
         """Blobs that may be removed."""
-        gone = {
-            f.digest
-            for f in of(self.outbox.take(), ForgetBlob)
-            if not self.blob_pins.needs(f.digest)
-        }
+        gone = {f.digest for f in of(self.outbox.take(), ForgetBlob) if not self.blob_pins.needs(f.digest)}
         self.around.held -= gone
         return set(gone)
 
@@ -151,11 +147,7 @@ def test_what_an_aggregator_had_kept_before_it_was_known_stays() -> None:
     kept = Keep(JOB, (digest("p1"), digest("c1")))
     bench.around.held |= set(kept.blobs)
     bench.blob_pins.keep(1, BERT, kept)
-    bench.move(
-        value(
-            round=1, epoch=2, aggregator=BERT, parameters=digest("p1"), contributions=digest("c1")
-        )
-    )
+    bench.move(value(round=1, epoch=2, aggregator=BERT, parameters=digest("p1"), contributions=digest("c1")))
     for call in range(2, 30):
         blobs = tuple(digest(f"junk {call} {n}") for n in range(8))
         bench.around.held |= set(blobs)

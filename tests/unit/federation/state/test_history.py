@@ -17,16 +17,7 @@ from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.code_report_filter import COMPUTED, RESERVED
 from agent.wire.catalog_documents import Region
-from tests.unit.federation.federated_site import (
-    ANNA,
-    ME,
-    Around,
-    contributions,
-    job,
-    new_outbox,
-    of,
-    value,
-)
+from tests.unit.federation.federated_site import ANNA, ME, Around, contributions, job, new_outbox, of, value
 
 FIRST = contributions(1)
 SECOND = contributions(2, FIRST[0])
@@ -39,9 +30,7 @@ class Bench:
         self.outbox, self.around = new_outbox(), Around(ANNA)
         self.settled: list[int] = []
         self.history = RoundHistory(
-            JobEnv(job(**terms), ME, self.outbox, self.around),
-            lambda: (ANNA,),
-            lambda c: self.settled.append(c.round),
+            JobEnv(job(**terms), ME, self.outbox, self.around), lambda: (ANNA,), lambda c: self.settled.append(c.round)
         )
         for digest, _, content in known:
             self.history.restore(CommittedRound(digest, content))
@@ -174,9 +163,7 @@ def test_who_was_counted_is_let_go_of_when_no_update_can_be_counted_late_any_mor
         assert one.contributions == digest
         assert one.previous == content.previous
         assert one.round_metrics == CommittedRound(digest, content).round_metrics
-        assert one.round_metrics == RoundMetrics(
-            1, 7, 2.0, (("accuracy", 0.5), ("loss", 2.0), ("holdout", 10.0))
-        )
+        assert one.round_metrics == RoundMetrics(1, 7, 2.0, (("accuracy", 0.5), ("loss", 2.0), ("holdout", 10.0)))
         assert bench.history.content(number) == (None if number in summarise else content)
     assert bench.history.sought() <= {digest for digest, _, _ in made}
 

@@ -7,13 +7,7 @@ from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.election.proposer import Refusal
 from agent.federation.state.effect_queue import Outbox
 from agent.federation.state.events import Ask, JobEffect, Persist
-from agent.federation.state.job_register import (
-    CONVERSATIONS_MAX,
-    Committed,
-    NoMajority,
-    Outcome,
-    Register,
-)
+from agent.federation.state.job_register import CONVERSATIONS_MAX, Committed, NoMajority, Outcome, Register
 from agent.federation.state.job_register_transitions import (
     Evaluation,
     Findings,
@@ -46,9 +40,7 @@ DORA = site_id("dora")
 class Bench:
     def __init__(self, *committee: bytes, barred_because: str = "") -> None:
         self.outbox: Outbox = new_outbox()
-        self.register = Register(
-            job(committee=committee), ME, 1, self.outbox, Random(1), None, barred_because
-        )
+        self.register = Register(job(committee=committee), ME, 1, self.outbox, Random(1), None, barred_because)
         self.outcomes: list[Outcome] = []
 
     def then(self, outcome: Outcome, _now: float) -> None:
@@ -274,9 +266,14 @@ def test_a_site_that_reaches_no_majority_hears_from_others_what_the_register_hol
     for teller, answers_needed in ((ANNA, 1), (CARL, 3)):  # a holder, and any other site
         heard: list[JobValue] = []
         site = Register(
-            job(committee=(ANNA, BERT)), ME, 1, outbox := new_outbox(), Random(1), None,
+            job(committee=(ANNA, BERT)),
+            ME,
+            1,
+            outbox := new_outbox(),
+            Random(1),
+            None,
             reported=lambda found, _, heard=heard: heard.append(found),
-        )  # fmt: skip
+        )
         for number in range(1, 4):
             site.ask_for_report(teller, float(number))
             (question,) = asked(outbox.take(), Read)
@@ -293,9 +290,7 @@ def test_a_member_gets_no_second_read_before_it_has_answered_the_first() -> None
     bench.register.read(2.5, bench.then)
     assert not bench.outbox.take()
     bench.outbox.replied(first.call, ReadReply(None, None), 3.0)
-    assert [type(one) for one in bench.outcomes] == [NoMajority], (
-        "that reply is older than the read"
-    )
+    assert [type(one) for one in bench.outcomes] == [NoMajority], "that reply is older than the read"
     (second,) = asked(bench.outbox.take(), Read)
     bench.outbox.replied(second.call, ReadReply(None, None), 4.0)
     assert bench.outcomes[1] == Committed(None, is_ours=True)
@@ -304,9 +299,8 @@ def test_a_member_gets_no_second_read_before_it_has_answered_the_first() -> None
 def test_a_single_reporter_of_the_end_is_believed_after_half_a_minute() -> None:
     told: list[float] = []
     register = Register(
-        job(committee=(ANNA,)), ME, 1, new_outbox(), Random(1), None,
-        reported=lambda _, at: told.append(at),
-    )  # fmt: skip
+        job(committee=(ANNA,)), ME, 1, new_outbox(), Random(1), None, reported=lambda _, at: told.append(at)
+    )
     for now in (0.0, 10.0, 20.0, 29.0, 31.0):
         register.hear(DORA, value(state="finished"), now, is_answer=True)
     assert told == [31.0]
@@ -315,9 +309,8 @@ def test_a_single_reporter_of_the_end_is_believed_after_half_a_minute() -> None:
 def test_an_end_that_an_older_member_reports_keeps_the_fields_that_it_does_not_know():
     told, outbox = [], new_outbox()
     register = Register(
-        job(committee=(ME, ANNA, BERT)), ME, 1, outbox, Random(1), None,
-        reported=lambda one, _now: told.append(one),
-    )  # fmt: skip
+        job(committee=(ME, ANNA, BERT)), ME, 1, outbox, Random(1), None, reported=lambda one, _now: told.append(one)
+    )
     final = Evaluation(1, digest("mean"), (("loss", 0.5),))
     shortened = replace(value(), state="finished", final=final)
     written = replace(shortened, final=replace(final, findings=Findings(checked_by=2)))

@@ -47,14 +47,7 @@ def refused(change: Change, before: JobValue | None) -> str:
 
 def commit(round_: int, epoch: int = 1, operation: bytes = b"c", **more: object) -> Change:
     options: dict[str, object] = {"rounds": 3, "has_end": True, "base": digest("p0")} | more
-    return commit_round(
-        round_,
-        digest("p"),
-        digest("c"),
-        epoch,
-        operation,
-        **options,
-    )
+    return commit_round(round_, digest("p"), digest("c"), epoch, operation, **options)
 
 
 def test_the_first_claim_opens_the_register_with_epoch_one() -> None:
@@ -80,10 +73,7 @@ def test_an_ended_job_cannot_be_claimed_or_failed(state: str) -> None:
 
 def test_every_change_but_a_claim_is_fenced_by_the_epoch() -> None:
     newer = value(epoch=2, aggregator=BERT, parameters=None)
-    for change in (
-        initialise(digest("p"), 1, b"a"), commit(1), finish(digest("m"), 1, 1, b"a"),
-        fail("x", 1, b"a"),
-    ):  # fmt: skip
+    for change in (initialise(digest("p"), 1, b"a"), commit(1), finish(digest("m"), 1, 1, b"a"), fail("x", 1, b"a")):
         assert "epoch is 2" in refused(change, newer)
 
 
@@ -135,9 +125,7 @@ def test_a_region_adopts_each_round_of_the_whole_job_once_and_only_forwards() ->
 
 
 def test_a_region_that_goes_on_alone_writes_down_what_may_have_been_counted() -> None:
-    done = a_region(
-        adopt_above(FIRST, 1, b"1"), commit(1, base=digest("g0"), rounds=9, operation=b"2")
-    )
+    done = a_region(adopt_above(FIRST, 1, b"1"), commit(1, base=digest("g0"), rounds=9, operation=b"2"))
     alone = applied(go_on_alone(1, 1, b"3"), done)
     assert alone.above is not None
     assert (alone.above.told, alone.above.told_round) == (digest("p"), 1)
@@ -149,9 +137,7 @@ def test_a_region_that_goes_on_alone_writes_down_what_may_have_been_counted() ->
     assert still.above is not None
     assert (still.above.told_round, still.above.alone_from) == (1, 2)
     assert {digest("g0"), digest("p"), digest("c")} == still.blobs
-    assert "committed round 0" in refused(
-        go_on_alone(0, 1, b"7"), a_region(adopt_above(FIRST, 1, b"1"))
-    )
+    assert "committed round 0" in refused(go_on_alone(0, 1, b"7"), a_region(adopt_above(FIRST, 1, b"1")))
     ordered = [done, alone, further, still]
     assert sorted(ordered, key=lambda one: one.progress) == ordered
 
@@ -176,9 +162,7 @@ def of(accuracy: float, loss: float = 1.0) -> tuple[tuple[str, float], ...]:
 def test_the_most_accurate_round_is_remembered_and_the_first_parameters_are_none() -> None:
     now = value()
     for round_, metrics in enumerate((of(0.9), of(0.5), of(0.7), of(0.7, 0.5), of(0.6)), 1):
-        change = commit(
-            round_, operation=b"%d" % round_, base=now.parameters, rounds=9, metrics=metrics
-        )
+        change = commit(round_, operation=b"%d" % round_, base=now.parameters, rounds=9, metrics=metrics)
         now = replace(applied(change, now), parameters=digest(f"p{round_}"))
     assert now.best is not None
     assert (now.best.round, now.best.parameters) == (3, digest("p3"))
@@ -189,12 +173,8 @@ def test_the_most_accurate_round_is_remembered_and_the_first_parameters_are_none
     assert last.best == last.final == Evaluation(5, digest("p5"), of(0.8))
 
 
-@pytest.mark.parametrize(
-    ("best_by", "best_round"), [("auc", 2), ("-mae", 3), ("mae", 1), ("", 0), ("auk", 0)]
-)
-def test_the_metric_that_the_job_names_selects_the_best_round(
-    best_by: str, best_round: int
-) -> None:
+@pytest.mark.parametrize(("best_by", "best_round"), [("auc", 2), ("-mae", 3), ("mae", 1), ("", 0), ("auk", 0)])
+def test_the_metric_that_the_job_names_selects_the_best_round(best_by: str, best_round: int) -> None:
     best = None
     made = (("auc", 0.6), ("mae", 9.0)), (("auc", 0.9), ("mae", 5.0)), (("auc", 0.7), ("mae", 1.0))
     for round_, metrics in enumerate((made[1], *made)):  # the first parameters are untrained
@@ -217,23 +197,24 @@ def test_two_rounds_with_as_many_metrics_as_may_be_fit_into_a_register() -> None
     metrics = combine_metrics([(1, dict.fromkeys([*names, "holdout"], 0.5), False)]).metrics
     four = digest("p")
     full = value(
-        job="j" * 80, epoch=2**60, round=10_000, contributions=four, exported=four,
-        exported_bytes=2**60, reason="\N{LATIN SMALL LETTER E WITH ACUTE}" * 400, carried=four,
-        operations=(b"o" * 48,) * OPERATIONS_KEPT, recoveries=99,
+        job="j" * 80,
+        epoch=2**60,
+        round=10_000,
+        contributions=four,
+        exported=four,
+        exported_bytes=2**60,
+        reason="\N{LATIN SMALL LETTER E WITH ACUTE}" * 400,
+        carried=four,
+        operations=(b"o" * 48,) * OPERATIONS_KEPT,
+        recoveries=99,
         roster=CommitteeRoster(2**60, (ME,) * 5, (ANNA,) * 5),
-    )  # fmt: skip
-    for one in (
-        metrics,
-        tuple((name.replace("1", "\N{KANGXI RADICAL ONE}"), 0.1) for name, _ in metrics),
-    ):
+    )
+    for one in (metrics, tuple((name.replace("1", "\N{KANGXI RADICAL ONE}"), 0.1) for name, _ in metrics)):
         judged = evaluation(9, four, (*one, ("sites", 4.0)))
         held = replace(full, best=judged, final=replace(judged, by_site=four))
         assert len(encode_value(held)) <= REGISTER_VALUE_BYTES_MAX
         assert decode(encode_value(held)) == held
-    assert dict(evaluation(9, four, metrics).all_metrics) == {
-        **dict.fromkeys(names, 0.5),
-        "holdout": 0.5,
-    }
+    assert dict(evaluation(9, four, metrics).all_metrics) == {**dict.fromkeys(names, 0.5), "holdout": 0.5}
 
 
 def test_the_released_version_reads_the_first_eight_metrics_of_an_evaluation() -> None:
@@ -247,11 +228,7 @@ def test_the_released_version_reads_the_first_eight_metrics_of_an_evaluation() -
 def test_a_model_that_cannot_be_exported_fails_the_job_and_keeps_its_parameters() -> None:
     ended = value(round=3, state="exporting", parameters=digest("p3"))
     failed = applied(finish(None, 0, 1, b"a", of(0.8), "export: no"), ended)
-    assert (failed.state, failed.reason, failed.parameters) == (
-        "failed",
-        "export: no",
-        digest("p3"),
-    )
+    assert (failed.state, failed.reason, failed.parameters) == ("failed", "export: no", digest("p3"))
     assert failed.final is not None
 
 
@@ -266,11 +243,14 @@ def test_the_released_version_reads_a_value_with_evaluations_and_passes_over_the
 def test_progress_grows_with_every_change() -> None:
     chain = [value(parameters=None)]
     for change in (
-        initialise(digest("p0"), 1, b"1"), claim(job(), ME, 1, b"2"), commit(1, 2, b"3"),
-        claim(job(), ANNA, 2, b"4"), commit(2, 3, b"5", base=digest("p")),
+        initialise(digest("p0"), 1, b"1"),
+        claim(job(), ME, 1, b"2"),
+        commit(1, 2, b"3"),
+        claim(job(), ANNA, 2, b"4"),
+        commit(2, 3, b"5", base=digest("p")),
         commit(3, 3, b"6", base=digest("p")),
         finish(digest("m"), 1, 3, b"7"),
-    ):  # fmt: skip
+    ):
         chain.append(applied(change, chain[-1]))
     progress = [one.progress for one in chain]
     assert progress == sorted(set(progress))
@@ -278,9 +258,11 @@ def test_progress_grows_with_every_change() -> None:
 
 def test_the_largest_value_fits_the_register() -> None:
     big = value(
-        contributions=digest("c"), exported=digest("e"), reason="x" * 400,
+        contributions=digest("c"),
+        exported=digest("e"),
+        reason="x" * 400,
         operations=tuple(bytes([n]) * 48 for n in range(OPERATIONS_KEPT)),
-    )  # fmt: skip
+    )
     assert len(pack(big)) < REGISTER_VALUE_BYTES_MAX
 
 

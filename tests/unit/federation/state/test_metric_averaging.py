@@ -12,9 +12,7 @@ def combined(*sites: dict[str, float]) -> dict[str, float]:
 
 
 def test_every_metric_is_weighted_by_the_samples_held_out() -> None:
-    found = combined(
-        {"auc": 0.9, "mae": 2.0, "holdout": 30}, {"auc": 0.5, "mae": 6.0, "holdout": 10}
-    )
+    found = combined({"auc": 0.9, "mae": 2.0, "holdout": 30}, {"auc": 0.5, "mae": 6.0, "holdout": 10})
     assert found == {"auc": 0.8, "mae": 3.0, "holdout": 40}
 
 
@@ -27,12 +25,7 @@ def test_a_metric_is_the_mean_of_the_sites_that_have_it() -> None:
 def test_what_is_no_number_harms_neither_other_sites_nor_other_metrics(wrong: float) -> None:
     sound = {"auc": 0.9, "loss": 1.0, "holdout": 30.0}
     found = combine_metrics(
-        (10, one, False)
-        for one in (
-            sound,
-            {"auc": wrong, "loss": wrong, "holdout": 10.0},
-            {**sound, "holdout": wrong},
-        )
+        (10, one, False) for one in (sound, {"auc": wrong, "loss": wrong, "holdout": 10.0}, {**sound, "holdout": wrong})
     )
     assert (found.participants, found.samples, found.loss) == (3, 30, 1.0)
     assert dict(found.metrics) == sound
@@ -47,10 +40,7 @@ def test_chance_is_told_only_if_every_site_with_an_accuracy_tells_it() -> None:
 
 
 def test_late_updates_and_sites_without_a_hold_out_tell_nothing_of_these_parameters() -> None:
-    late, without = (
-        (5, {"auc": 0.1, "holdout": 9.0}, True),
-        (5, {"auc": 0.1, "holdout": 0.0}, False),
-    )
+    late, without = ((5, {"auc": 0.1, "holdout": 9.0}, True), (5, {"auc": 0.1, "holdout": 0.0}, False))
     found = combine_metrics([late, without])
     assert (found.participants, found.metrics) == (2, ())
 

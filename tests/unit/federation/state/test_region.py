@@ -1,32 +1,14 @@
 """Regions: how they are derived, which sites they see, and which of their updates may count."""
 
 from agent.federation.state.job_register_transitions import Contribution, Contributions
-from agent.federation.state.region import (
-    RegionContext,
-    late_by,
-    overlaps,
-    region_id,
-    region_of,
-    regional,
-)
+from agent.federation.state.region import RegionContext, late_by, overlaps, region_id, region_of, regional
 from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import BODIES, Region
 from agent.wire.mesh_calls import Offer
-from tests.unit.federation.federated_site import (
-    ANNA,
-    BERT,
-    CARL,
-    ME,
-    Around,
-    contributions,
-    digest,
-    job,
-)
+from tests.unit.federation.federated_site import ANNA, BERT, CARL, ME, Around, contributions, digest, job
 
 NORTH, SOUTH = Region("north", (ANNA, BERT)), Region("south", (CARL,))
-WHOLE = job(
-    regions=(NORTH, SOUTH), publish="model", outer="adam", region_sites_min=2, residency=("DE",)
-)
+WHOLE = job(regions=(NORTH, SOUTH), publish="model", outer="adam", region_sites_min=2, residency=("DE",))
 
 
 def test_every_site_derives_the_same_job_of_a_region() -> None:
@@ -57,9 +39,7 @@ def test_a_region_sees_its_own_sites_only() -> None:
     assert within.substitute(WHOLE, (ANNA, ME), ANNA) is None
 
 
-def counted(
-    round_: int, after: int, until: int, update: str, site: SiteId = ANNA, made_for: int = 0
-) -> Contributions:
+def counted(round_: int, after: int, until: int, update: str, site: SiteId = ANNA, made_for: int = 0) -> Contributions:
     entry = Contribution(site, digest(update), 9, (), made_for, None, "north", after, until)
     return contributions(round_, None, entry)[2]
 
@@ -81,9 +61,7 @@ def test_a_region_that_was_away_counts_late_and_once() -> None:
     assert late_by("north", offer(2, 1, 4, "p1"), 4, 2, empty.get) == 2
     assert late_by("north", offer(2, 1, 4, "p1"), 4, 1, empty.get) is None, "too late"
     assert late_by("north", offer(2, 1, 4, "other"), 4, 2, empty.get) is None, "from elsewhere"
-    assert late_by("north", offer(2, 1, 4, "p1"), 4, 2, {3: empty[3]}.get) is None, (
-        "round 2 is unknown"
-    )
+    assert late_by("north", offer(2, 1, 4, "p1"), 4, 2, {3: empty[3]}.get) is None, "round 2 is unknown"
     partly = {2: counted(2, 1, 2, "n2"), 3: empty[3]}
     assert late_by("north", offer(2, 1, 4, "p1"), 4, 2, partly.get) is None, "some was counted"
     assert late_by("north", offer(2, 2, 4, "n2"), 4, 2, partly.get) == 2, "only what came after"

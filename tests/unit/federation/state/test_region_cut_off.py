@@ -20,18 +20,7 @@ from agent.federation.state.region import region_id
 from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Region
 from agent.wire.mesh_calls import Keep, Offer
-from tests.unit.federation.federated_site import (
-    ANNA,
-    BERT,
-    JOB,
-    ME,
-    Around,
-    digest,
-    job,
-    new_outbox,
-    of,
-    value,
-)
+from tests.unit.federation.federated_site import ANNA, BERT, JOB, ME, Around, digest, job, new_outbox, of, value
 from tests.unit.federation.rounds import test_region_job_bridge as ties
 
 
@@ -46,9 +35,16 @@ def applied(change, held: JobValue) -> JobValue:
 def committed(held: JobValue, round_: int, operation: bytes) -> JobValue:
     assert held.parameters is not None
     change = commit_round(
-        round_, digest(f"n{round_}"), digest(f"c{round_}"), 1, operation,
-        rounds=99, has_end=False, base=held.parameters, samples=70,
-    )  # fmt: skip
+        round_,
+        digest(f"n{round_}"),
+        digest(f"c{round_}"),
+        1,
+        operation,
+        rounds=99,
+        has_end=False,
+        base=held.parameters,
+        samples=70,
+    )
     return applied(change, held)
 
 
@@ -67,25 +63,19 @@ def test_a_region_counted_between_two_silences_offers_the_rest_or_starts_anew() 
     three = committed(again, 3, b"5")
     # Back: the whole job has counted what it was offered.
     entry = Contribution(ME, two.parameters, 70, (), region="north", after=0, until=2)
-    bench.rounds[1] = Contributions(
-        ties.WHOLE.id, 1, 1, ME, digest("p0"), digest("p1"), (entry,), None
-    )
+    bench.rounds[1] = Contributions(ties.WHOLE.id, 1, 1, ME, digest("p0"), digest("p1"), (entry,), None)
     bench.delegate.follow(ties.whole_value(1), 1.0)
     offers = bench.speak(three)
     region = ties.Region1()
     plan = region.plan(three, 1, settled=2)
-    assert offers or plan == "adopt", (
-        "it neither offers (2, 3] nor starts from the newest parameters"
-    )
+    assert offers or plan == "adopt", "it neither offers (2, 3] nor starts from the newest parameters"
 
 
 # --- what is kept on disk ------------------------------------------------------------------------
 def test_a_region_that_is_too_slow_keeps_no_more_than_a_few_parameters() -> None:
     """Each time its round would count no more it adopts newer parameters; its own round stays 0."""
     around, out = Around(ANNA), new_outbox()
-    held: list[JobValue] = [
-        value(round=0, parameters=digest("p0"), above=Above(0, 0, digest("p0"), 0))
-    ]
+    held: list[JobValue] = [value(round=0, parameters=digest("p0"), above=Above(0, 0, digest("p0"), 0))]
     blob_pins = BlobPins(JobEnv(job(), ME, out, around), lambda: held[0])
     for whole in range(3, 300, 3):
         blob = digest(f"p{whole}")
@@ -167,9 +157,7 @@ def test_an_update_that_is_here_is_not_displaced_by_one_that_never_comes() -> No
     offer(BERT, 0, 1, "older")
     around.living.pop(BERT)
     cohort.blob_missing(digest("older"), 3.0)
-    assert cohort.status().fetched == (region_id("north"),), (
-        "ANNA was told: collected; it offers no more"
-    )
+    assert cohort.status().fetched == (region_id("north"),), "ANNA was told: collected; it offers no more"
 
 
 def test_a_region_with_an_offer_under_way_goes_on_alone_in_time() -> None:

@@ -13,9 +13,12 @@ from tests.unit.federation.federated_site import JOB, ME, digest, value
 
 ENDS = st.sampled_from(("finished", "failed", "cancelled"))
 STONES = st.builds(
-    Tombstone, ENDS, st.integers(0, 10_000),
-    st.none() | st.binary(min_size=32, max_size=32).map(Digest), st.integers(0, 2**40),
-)  # fmt: skip
+    Tombstone,
+    ENDS,
+    st.integers(0, 10_000),
+    st.none() | st.binary(min_size=32, max_size=32).map(Digest),
+    st.integers(0, 2**40),
+)
 
 
 @given(STONES)
@@ -27,9 +30,7 @@ def test_a_tombstone_takes_at_most_64_bytes_and_says_what_was_written(stone: Tom
     assert REPLIES.unpack(REPLIES.pack(stone.reply(JOB))) == stone.reply(JOB)
 
 
-@pytest.mark.parametrize(
-    "content", [b"", b"\x93\x00\x01\x02", b"\x94\x09\x01\xc0\x00", b"\x94\x00\x01\xc4\x01x\x00"]
-)
+@pytest.mark.parametrize("content", [b"", b"\x93\x00\x01\x02", b"\x94\x09\x01\xc0\x00", b"\x94\x00\x01\xc4\x01x\x00"])
 def test_a_row_that_is_no_tombstone_is_refused(content: bytes) -> None:
     with pytest.raises(Malformed, match="tombstone"):
         read({"job": key_of(JOB), "content": content})
@@ -50,12 +51,7 @@ def test_who_was_away_learns_the_end() -> None:
     told = Buried(JOB, "finished", 3, digest("m"), 9)
     read_last = value(round=1, contributions=digest("c"))
     late = ended(told, read_last, JOB, ME, has_history=False)
-    assert (late.state, late.round, late.exported, late.exported_bytes) == (
-        "finished",
-        3,
-        digest("m"),
-        9,
-    )
+    assert (late.state, late.round, late.exported, late.exported_bytes) == ("finished", 3, digest("m"), 9)
     assert late.contributions is None, "those of an earlier round"
     assert ended(told, read_last, JOB, ME, has_history=True).contributions == digest("c")
     fresh = ended(Buried(JOB, "failed", 0, None, 0), None, JOB, ME, has_history=True)
@@ -67,6 +63,10 @@ def test_one_transaction_puts_the_tombstone_for_every_row() -> None:
     assert isinstance(made[0], Put)
     gone = {(one.table, one.key) for one in made[1:] if isinstance(one, Delete)}
     assert gone >= {
-        ("register", (JOB,)), ("jobs", (JOB,)), ("rounds", (JOB, 1)), ("rounds", (JOB, 2)),
-        ("updates", (JOB, 1)), ("updates", (JOB, 3)),
-    }  # fmt: skip
+        ("register", (JOB,)),
+        ("jobs", (JOB,)),
+        ("rounds", (JOB, 1)),
+        ("rounds", (JOB, 2)),
+        ("updates", (JOB, 1)),
+        ("updates", (JOB, 3)),
+    }

@@ -37,9 +37,8 @@ class Rig:
         return script
 
     def ask(
-        self, body: bytes, *, left_s: float = 5, priority: Priority = Priority.NORMAL, application=0,
-        **more: object,
-    ) -> "asyncio.Task[Reply]":  # fmt: skip
+        self, body: bytes, *, left_s: float = 5, priority: Priority = Priority.NORMAL, application=0, **more: object
+    ) -> "asyncio.Task[Reply]":
         deadline = time.monotonic() + left_s
         request = InferenceRequest("r", MODEL, None, body, deadline, priority=priority, **more)
         turn = QueueTurn(application, 1, priority, 1000)
@@ -110,9 +109,7 @@ async def test_one_in_eight_processes_is_for_urgent_requests(rig: Rig) -> None:
     await asyncio.gather(*asked, urgent)
 
 
-async def test_code_that_does_not_end_at_its_deadline_is_reported_once_and_gets_no_more(
-    rig: Rig,
-) -> None:
+async def test_code_that_does_not_end_at_its_deadline_is_reported_once_and_gets_no_more(rig: Rig) -> None:
     stuck = rig.start(grace_s=0.01)
     asked = rig.ask(b"loop", left_s=0.02)
     ring = await stuck.heard()
@@ -195,9 +192,7 @@ async def test_a_request_runs_again_only_if_others_ended_its_process(
             await asked
 
 
-async def test_without_a_process_requests_wait_for_the_next_one(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_without_a_process_requests_wait_for_the_next_one(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(code_worker_pool, "RESTART_S", 0.05)
     assert not rig.pool.is_up
     with pytest.raises(Unreachable):
@@ -260,9 +255,7 @@ async def test_a_model_that_is_loaded_again_has_no_metadata_for_a_while(rig: Rig
 
 async def test_code_that_is_at_work_gets_more_time_and_so_do_its_calls(rig: Rig) -> None:
     first, now = rig.start(), time.monotonic()
-    request = InferenceRequest(
-        "r", MODEL, None, b"x", now + 5, text_until=now + 900, wants_last_only=True
-    )
+    request = InferenceRequest("r", MODEL, None, b"x", now + 5, text_until=now + 900, wants_last_only=True)
     turn = QueueTurn(0, 1, Priority.NORMAL, 1000)
     replies = rig.pool.stream(request, None, turn)
     asked = asyncio.create_task(anext(replies))
@@ -344,8 +337,6 @@ async def test_a_text_for_which_there_is_no_memory_goes_to_another_site_first(ri
     await asyncio.sleep(0.01)
     for has_room, is_patient in ((0, True), (1, False)):
         script.slots.runners = has_room
-        asked = asyncio.create_task(
-            anext(rig.pool.stream(request, None, turn, is_patient=is_patient))
-        )
+        asked = asyncio.create_task(anext(rig.pool.stream(request, None, turn, is_patient=is_patient)))
         script.answer(await script.heard(), b"done")
         assert (await asked).body == b"done"

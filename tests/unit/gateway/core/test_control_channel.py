@@ -110,12 +110,9 @@ async def test_the_site_hears_which_models_the_gateway_answers_for(rig: Rig) -> 
 
 
 @pytest.mark.parametrize(
-    ("status", "kind"),
-    [(400, UsageError), (403, Refused), (404, NotFound), (503, Busy), (500, Unreachable)],
+    ("status", "kind"), [(400, UsageError), (403, Refused), (404, NotFound), (503, Busy), (500, Unreachable)]
 )
-async def test_what_came_of_a_load_keeps_its_status(
-    rig: Rig, status: int, kind: type[AtollError]
-) -> None:
+async def test_what_came_of_a_load_keeps_its_status(rig: Rig, status: int, kind: type[AtollError]) -> None:
     asking = asyncio.create_task(rig.control.repository("m", "me", is_load=True))
     asked = await rig.asked()
     assert asked == RepositoryAsked(asked.call, "m", True, "me")
@@ -125,9 +122,7 @@ async def test_what_came_of_a_load_keeps_its_status(
         await asking
 
 
-async def test_a_load_that_is_not_answered_ends_with_an_error(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_load_that_is_not_answered_ends_with_an_error(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control_module, "REPOSITORY_TIMEOUT_S", 0.01)
     with pytest.raises(Unreachable, match="does not answer"):
         await rig.control.repository("m", "me", is_load=False)
@@ -161,9 +156,7 @@ async def test_while_the_disk_does_not_answer_one_request_waits_for_it_and_the_o
     assert "full" in await following
 
 
-async def test_entries_go_to_the_journal_once_the_chain_has_all_earlier_ones(
-    tmp_path: Path,
-) -> None:
+async def test_entries_go_to_the_journal_once_the_chain_has_all_earlier_ones(tmp_path: Path) -> None:
     rig = Rig(tmp_path / "audit.journal")
 
     async def sent() -> tuple[asyncio.Task[str], Any]:
@@ -193,9 +186,7 @@ async def test_entries_go_to_the_journal_once_the_chain_has_all_earlier_ones(
     rig.control.close()
 
 
-async def test_a_process_with_code_has_two_connections_and_is_not_counted_among_the_workers(
-    rig: Rig,
-) -> None:
+async def test_a_process_with_code_has_two_connections_and_is_not_counted_among_the_workers(rig: Rig) -> None:
     state, key = rig.control._state, b"12345678"
     ends = [doorbell_pair() for _ in range(2)]
     slots = [SharedSlots.create(count, 4096) for count in (1, 8)]
@@ -219,9 +210,7 @@ async def test_a_process_with_code_has_two_connections_and_is_not_counted_among_
     state.code.pools[key]._restart.cancel()
 
 
-async def test_used_models_and_refusals_are_told_now_and_then(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_used_models_and_refusals_are_told_now_and_then(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control_module, "MODELS_EVERY_S", 0.01)
     state = rig.control._state
     state._view = Mock(site=SiteId(bytes(32)))

@@ -9,9 +9,7 @@ from agent.foundation.ids import SiteId
 from agent.gateway.core.dead_peer_cancellation import PeerFailures, PeerGone, PeerMoved
 from agent.wire.gateway_control_messages import RemoteSite
 
-ONE = RemoteSite(
-    SiteId(b"1" * 32), "rome", "eu", "edge", "IT", "10.0.0.1", 7412, "alive", False, 1.0, 0.0, ()
-)
+ONE = RemoteSite(SiteId(b"1" * 32), "rome", "eu", "edge", "IT", "10.0.0.1", 7412, "alive", False, 1.0, 0.0, ())
 
 
 @pytest.fixture
@@ -44,9 +42,7 @@ async def test_a_request_at_a_site_that_dies_ends(presence: PeerFailures) -> Non
             raise AssertionError("nothing is sent to a site that is gone")
 
 
-async def test_a_request_at_an_address_that_was_given_up_ends_if_it_may_be_repeated(
-    presence: PeerFailures,
-) -> None:
+async def test_a_request_at_an_address_that_was_given_up_ends_if_it_may_be_repeated(presence: PeerFailures) -> None:
     repeated, only_once = await waiting(presence), await waiting(presence, may_repeat=False)
     presence.follow({ONE.site: replace(ONE, host="10.0.0.2")})
     with pytest.raises(PeerMoved, match=r"10\.0\.0\.2"):

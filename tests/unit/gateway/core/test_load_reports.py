@@ -24,15 +24,10 @@ def heard(headers, in_flight: int = 0) -> set[LoadKnown]:
 
 
 async def test_a_sender_learns_load_and_wait_without_its_own_requests() -> None:
-    state = Mock(
-        slots=8, admission=Mock(in_flight=6), code=Mock(pools={KEY: Mock(wait_us=250_000)})
-    )
+    state = Mock(slots=8, admission=Mock(in_flight=6), code=Mock(pools={KEY: Mock(wait_us=250_000)}))
     response = web.Response()
     await add_load(state, SimpleNamespace(match_info={"model": "m", "version": "1"}), response)
-    assert heard(response.headers, in_flight=2) == {
-        LoadKnown(SITE, b"", 0.5, 2.0),
-        LoadKnown(SITE, KEY, 250.0, 2.0),
-    }
+    assert heard(response.headers, in_flight=2) == {LoadKnown(SITE, b"", 0.5, 2.0), LoadKnown(SITE, KEY, 250.0, 2.0)}
 
 
 @pytest.mark.parametrize("text", [None, "", "much", "-1", "nan", "inf", "1e10"])

@@ -3,13 +3,7 @@
 import pytest
 
 from agent.gateway.core import metrics as metrics_module
-from agent.gateway.core.metrics import (
-    BATCH_SIZES_MAX,
-    MODELS_MAX,
-    GatewayMetrics,
-    QueueMetrics,
-    VersionCounts,
-)
+from agent.gateway.core.metrics import BATCH_SIZES_MAX, MODELS_MAX, GatewayMetrics, QueueMetrics, VersionCounts
 from agent.serving.fair_queue import APPLICATIONS_MAX, Priority
 from agent.serving.shared_memory_doorbell import RunStats
 
@@ -40,9 +34,7 @@ def test_counters_are_rendered_with_their_labels() -> None:
 
 def test_statistics_have_the_fields_that_tritons_clients_read() -> None:
     model = GatewayMetrics().of("m", "1")
-    model.succeeded(
-        0.001, NOW_S, RunStats(10, 900, input_us=20, output_us=30, rows=4, rows_together=4)
-    )
+    model.succeeded(0.001, NOW_S, RunStats(10, 900, input_us=20, output_us=30, rows=4, rows_together=4))
     model.succeeded(0.002, NOW_S + 1, RunStats())  # by another site
     model.failed(503, 0.003, NOW_S + 2)
     steps = {"compute_input": 20_000, "compute_infer": 900_000, "compute_output": 30_000}
@@ -72,9 +64,7 @@ def test_a_run_that_several_shared_is_one_execution_of_all_their_rows() -> None:
         metrics.succeeded(0.001, NOW_S, ran)
     metrics.succeeded(0.001, NOW_S, RunStats(10, 500))
     assert (metrics.count, metrics.inferences, metrics.executions) == (4, 7, 2)
-    sizes = [
-        (one["batch_size"], one["compute_infer"]) for one in metrics.statistics()["batch_stats"]
-    ]
+    sizes = [(one["batch_size"], one["compute_infer"]) for one in metrics.statistics()["batch_stats"]]
     assert sizes == [(1, {"count": 1, "ns": 500_000}), (6, {"count": 1, "ns": 600_000})]
 
 
@@ -150,9 +140,7 @@ def test_counts_are_taken_once() -> None:
 
 
 def samples(queue_metrics: QueueMetrics) -> list[str]:
-    return [
-        line for line in "".join(queue_metrics.render()).splitlines() if not line.startswith("#")
-    ]
+    return [line for line in "".join(queue_metrics.render()).splitlines() if not line.startswith("#")]
 
 
 def test_each_flow_has_its_histogram_and_its_refusals() -> None:

@@ -22,13 +22,7 @@ from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core import peer_calls
 from agent.gateway.core.forwarded_answer_framing import CONTENT_TYPE, Frame, pack_frame
-from agent.gateway.core.peer_calls import (
-    Callers,
-    NoFreeConnection,
-    PeerClient,
-    PeerResponse,
-    RefusedByPeer,
-)
+from agent.gateway.core.peer_calls import Callers, NoFreeConnection, PeerClient, PeerResponse, RefusedByPeer
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.rest.http_listeners import open_members_listener
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
@@ -36,17 +30,21 @@ from agent.serving.error_responses import DeadlineExceeded
 from agent.serving.request import HEADER_NAME
 from agent.wire.gateway_control_messages import RemoteSite
 
-REMOTE = RemoteSite(
-    SiteId(b"r" * 32), "rome", "south", "edge", "IT", "127.0.0.1", 1, "alive", False, 1.0, 0.0, ()
-)
+REMOTE = RemoteSite(SiteId(b"r" * 32), "rome", "south", "edge", "IT", "127.0.0.1", 1, "alive", False, 1.0, 0.0, ())
 
 
 @pytest.fixture
 def keys(tmp_path: Path) -> SiteKeys:
     return found_cluster(
-        tmp_path / "hub", name="hub", region="north", tier="core", jurisdiction="DE", roles=(),
-        passphrase="correct horse", now=datetime.now(UTC),
-    ).keys  # fmt: skip
+        tmp_path / "hub",
+        name="hub",
+        region="north",
+        tier="core",
+        jurisdiction="DE",
+        roles=(),
+        passphrase="correct horse",
+        now=datetime.now(UTC),
+    ).keys
 
 
 @pytest.fixture
@@ -60,9 +58,7 @@ async def peers(keys: SiteKeys) -> AsyncIterator[PeerClient]:
 async def site_with(keys: SiteKeys, *routes, callers=None) -> AsyncIterator[RemoteSite]:
     """A site that answers these routes."""
     context = tls.server_context(keys)
-    listener = await open_members_listener(
-        "127.0.0.1", 0, routes, context, callers or Callers(keys), tuple, Shutdown()
-    )
+    listener = await open_members_listener("127.0.0.1", 0, routes, context, callers or Callers(keys), tuple, Shutdown())
     try:
         yield replace(REMOTE, site=keys.site, data_port=listener.port)
     finally:
@@ -79,9 +75,7 @@ async def raw_site(keys: SiteKeys, accept, *, has_tls=True) -> AsyncIterator[Rem
 
 async def call(peers, remote, path="/", *, body=None, within_s=5.0, **options) -> PeerResponse:
     method, deadline = "POST" if body else "GET", clock.monotonic_s() + within_s
-    return await peers.call(
-        remote, method, path, headers={}, body=body, deadline=deadline, **options
-    )
+    return await peers.call(remote, method, path, headers={}, body=body, deadline=deadline, **options)
 
 
 async def failure(peers: PeerClient) -> str:
@@ -120,9 +114,7 @@ async def test_nothing_is_sent_before_the_caller_allows_it(keys, peers) -> None:
     async with raw_site(keys, accept, has_tls=False) as remote:
         with pytest.raises(Busy, match="the disk is full"):
             await call(peers, remote, body=b"x", before_sending=refuse)
-        calling = asyncio.create_task(
-            call(peers, remote, body=b"x", before_sending=lambda _: allowed.wait())
-        )
+        calling = asyncio.create_task(call(peers, remote, body=b"x", before_sending=lambda _: allowed.wait()))
         await asyncio.sleep(0.05)
         assert connections == 0
         allowed.set()
@@ -154,9 +146,7 @@ async def test_before_its_certificate_begins_this_site_says_that_its_clock_is_wr
 
 
 @pytest.mark.parametrize("is_cut", [False, True])
-async def test_several_answers_arrive_one_by_one_and_are_never_asked_for_twice(
-    keys, peers, is_cut
-) -> None:
+async def test_several_answers_arrive_one_by_one_and_are_never_asked_for_twice(keys, peers, is_cut) -> None:
     may_go_on, asked, got, connections = asyncio.Event(), [], [], set()
 
     async def answer(request: web.Request) -> web.StreamResponse:
@@ -221,9 +211,7 @@ async def slow_site(keys, peers, monkeypatch, count, **options) -> AsyncIterator
         assert (await slow()).status == 200
 
 
-async def test_long_requests_wait_for_no_connection_and_leave_some_to_others(
-    keys, peers, monkeypatch
-) -> None:
+async def test_long_requests_wait_for_no_connection_and_leave_some_to_others(keys, peers, monkeypatch) -> None:
     many = peer_calls.CONNECTIONS_PER_SITE_MAX + 1
     monkeypatch.setattr(peer_calls, "LONG_PER_SITE_MAX", many)
     async with slow_site(keys, peers, monkeypatch, many, is_long=True) as remote:
@@ -232,9 +220,7 @@ async def test_long_requests_wait_for_no_connection_and_leave_some_to_others(
             await call(peers, remote, "/slow", is_long=True)
 
 
-async def test_a_site_whose_connections_are_all_in_use_is_busy_not_unreachable(
-    keys, peers, monkeypatch
-) -> None:
+async def test_a_site_whose_connections_are_all_in_use_is_busy_not_unreachable(keys, peers, monkeypatch) -> None:
     async with slow_site(keys, peers, monkeypatch, peer_calls.CONNECTIONS_PER_SITE_MAX) as remote:
         monkeypatch.setattr(peer_calls, "CONNECT_TIMEOUT_S", 0.02)
         with pytest.raises(NoFreeConnection, match="site rome is busy; all 16 connections"):
@@ -242,9 +228,7 @@ async def test_a_site_whose_connections_are_all_in_use_is_busy_not_unreachable(
         monkeypatch.setattr(peer_calls, "CONNECT_TIMEOUT_S", 30.0)
 
 
-async def test_a_site_that_completes_no_connection_cannot_be_reached_by_many_requests(
-    peers, monkeypatch
-) -> None:
+async def test_a_site_that_completes_no_connection_cannot_be_reached_by_many_requests(peers, monkeypatch) -> None:
     monkeypatch.setattr(peer_calls, "CONNECT_TIMEOUT_S", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as silent:
         remote = replace(REMOTE, data_port=silent.getsockname()[1])
@@ -256,9 +240,7 @@ async def test_a_site_that_completes_no_connection_cannot_be_reached_by_many_req
 async def test_long_requests_to_many_sites_do_not_fill_the_common_pool(peers) -> None:
     sites = [SiteId(number.to_bytes(32)) for number in range(peer_calls.CONNECTIONS_MAX)]
     with ExitStack() as stack:
-        pools = [
-            stack.enter_context(peers._long_request(replace(REMOTE, site=one))) for one in sites
-        ]
+        pools = [stack.enter_context(peers._long_request(replace(REMOTE, site=one))) for one in sites]
     assert 0 < pools.count(peers._pool) <= peer_calls.CONNECTIONS_MAX // 2
     assert not peers._long
 
@@ -273,9 +255,7 @@ async def test_a_site_that_does_not_answer_in_time_can_still_be_reached(keys, pe
             await call(peers, remote, within_s=1.0)
 
 
-async def test_a_connection_that_breaks_off_under_uvloop_makes_the_site_unreachable(
-    peers, monkeypatch
-):
+async def test_a_connection_that_breaks_off_under_uvloop_makes_the_site_unreachable(peers, monkeypatch):
     async def send(*_, **__):
         raise RuntimeError("unable to perform operation on <TCPTransport>; the handler is closed")
 
@@ -302,9 +282,7 @@ async def test_a_connection_that_uvloop_finds_closed_is_replaced(keys, peers, mo
 
 
 @pytest.mark.parametrize("may_repeat", [False, True])
-async def test_a_request_that_may_have_run_is_sent_again_only_if_it_may_run_twice(
-    keys, peers, may_repeat
-) -> None:
+async def test_a_request_that_may_have_run_is_sent_again_only_if_it_may_run_twice(keys, peers, may_repeat) -> None:
     heard = []
 
     async def close_after_reading(reader, writer) -> None:
@@ -333,8 +311,6 @@ async def test_a_connection_that_closes_before_the_request_leaves_is_replaced(ke
 
     async with site_with(keys, web.post("/", answer)) as remote:
         for _ in range(2):
-            found = await call(
-                peers, remote, body=b"x", may_repeat=False, before_sending=lose_connection
-            )
+            found = await call(peers, remote, body=b"x", may_repeat=False, before_sending=lose_connection)
             assert found.body == b"here"
     assert len(set(transports)) == 2

@@ -62,9 +62,7 @@ async def test_a_site_with_many_connections_gets_no_more_than_one_with_one(socke
     tasks = []
     for sender in (ONE, ONE, ONE, ONE, ONE, OTHER):
         here, there = relayed(copying, sockets, sender, THIRD)
-        tasks += map(
-            asyncio.create_task, (loop.sock_sendall(here, bytes(8 << 20)), receive(sender, there))
-        )
+        tasks += map(asyncio.create_task, (loop.sock_sendall(here, bytes(8 << 20)), receive(sender, there)))
     await enough.wait()
     assert loop.time() - began > 0.7, "the rate, less a burst of a quarter of a second"
     for task in tasks:

@@ -71,10 +71,7 @@ def test_a_server_error_gets_a_line_in_the_log_with_its_reason(
 
 
 def test_a_request_without_a_known_model_counts_only_for_the_site(state: SiteState) -> None:
-    with (
-        pytest.raises(Unreachable),
-        RequestRecorder(state, Mock()).request("r-1", "camera"),
-    ):
+    with pytest.raises(Unreachable), RequestRecorder(state, Mock()).request("r-1", "camera"):
         raise Unreachable("the site is starting")
     assert state.metrics.errors == 1
     assert not state.metrics.of("m", "1").failures

@@ -14,14 +14,7 @@ from agent.gateway.core import worker_link
 from agent.gateway.core.worker_link import WorkerGone, WorkerLink
 from agent.serving.error_responses import DeadlineExceeded, TooLarge
 from agent.serving.fair_queue import Priority, QueueTurn
-from agent.serving.shared_memory_doorbell import (
-    RING_BYTES_MAX,
-    AnswerRing,
-    InferRing,
-    MoreRing,
-    RunStats,
-    unpack_ring,
-)
+from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, MoreRing, RunStats, unpack_ring
 
 KEY = b"12345678"
 TURN = QueueTurn(0, 1, Priority.NORMAL, 1000)
@@ -53,13 +46,9 @@ class Script:
     def body(self, ring: InferRing) -> bytes:
         return bytes(self.slots.slot(ring.slot)[ring.offset : ring.offset + ring.body_bytes])
 
-    def answer(
-        self, ring: InferRing, body: bytes, status: int = 200, *, is_last: bool = True
-    ) -> None:
+    def answer(self, ring: InferRing, body: bytes, status: int = 200, *, is_last: bool = True) -> None:
         self.slots.slot(ring.slot)[: len(body)] = body
-        answer = AnswerRing(
-            ring.number, ring.slot, status, None, len(body), RunStats(5, 7), is_last=is_last
-        )
+        answer = AnswerRing(ring.number, ring.slot, status, None, len(body), RunStats(5, 7), is_last=is_last)
         self.doorbell.send(answer.pack())
 
     async def changed(self) -> None:
@@ -190,11 +179,7 @@ async def test_a_worker_that_rings_nonsense_does_not_cost_the_others_their_answe
         asked = script.infer(b"x")
         ring = await script.heard()
         assert isinstance(ring, InferRing)
-        for packet in (
-            b"junk",
-            AnswerRing(99, 0, 200, None, 0).pack(),
-            ring.pack(),
-        ):
+        for packet in (b"junk", AnswerRing(99, 0, 200, None, 0).pack(), ring.pack()):
             script.doorbell.send(packet)
         script.answer(ring, b"done")
         assert (await asked).body == b"done"  # type: ignore[attr-defined]
@@ -300,9 +285,7 @@ async def test_why_a_worker_ended_is_waited_for(*, is_blameless: bool) -> None:
         assert await script.link.is_blameless() is is_blameless, "the first word counts"
 
 
-async def test_without_a_word_what_a_worker_ran_may_be_why_it_ended(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_without_a_word_what_a_worker_ran_may_be_why_it_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(worker_link, "CAUSE_TIMEOUT_S", 0.0)
     async with Script() as script:
         assert not await script.link.is_blameless()
@@ -365,10 +348,7 @@ async def test_each_piece_of_a_text_extends_the_deadline() -> None:
 
 async def test_answers_end_with_an_error_if_the_worker_ends_or_is_late_between_two() -> None:
     async with Script(slots=3, grace_s=0.0) as script:
-        ended, late = (
-            script.link.stream(b"x", None, KEY, time.monotonic() + left_s, TURN)
-            for left_s in (5, 0.5)
-        )
+        ended, late = (script.link.stream(b"x", None, KEY, time.monotonic() + left_s, TURN) for left_s in (5, 0.5))
         for replies in (ended, late):
             first = asyncio.create_task(anext(replies))
             script.answer(await script.heard(), b"one", is_last=False)

@@ -91,7 +91,7 @@ async def test_answers_come_one_by_one_from_the_site_that_takes_over(world: Worl
     world.acts = {"s1": gone, "s2": three}
     found: list[InferenceResponse] = []
     await world.ask(found)
-    assert [(one.body, one.is_last) for one in found] == [(b"1", False), (b"2", False), (b"3", True)]  # fmt: skip
+    assert [(one.body, one.is_last) for one in found] == [(b"1", False), (b"2", False), (b"3", True)]
     assert {one.served_by for one in found} == {"there"}
     await asyncio.sleep(0)
     assert [text for _, text in world.outcomes] == ["it is gone", "200"]
@@ -118,9 +118,7 @@ async def test_after_the_first_answer_nobody_takes_over(world: World, error: Exc
     assert len(world.audited) == 1
 
 
-async def test_another_site_takes_over_until_the_only_answer_that_the_caller_wants(
-    world: World,
-) -> None:
+async def test_another_site_takes_over_until_the_only_answer_that_the_caller_wants(world: World) -> None:
     async def fail(on_answer: OnAnswer) -> PeerResponse:
         await on_answer(part(b"at work"))
         raise Unreachable("cut")

@@ -22,13 +22,7 @@ from agent.gateway.forwarding.forwarding import Forwarding
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local
 from agent.routing.site_selection import LATE_IN_A_ROW
 from agent.routing.text_length import TextLength
-from agent.wire.gateway_control_messages import (
-    KnownModel,
-    LocalModel,
-    RemoteSite,
-    ViewChange,
-    model_key,
-)
+from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served
 from tests.views import show
@@ -39,16 +33,32 @@ MODEL = KnownModel(KEY, "m", "1", True, ())
 
 def remote(number: int, law: str = "DE", rtt_ms: float = 1.0) -> RemoteSite:
     return RemoteSite(
-        SiteId(bytes([number]) * 32), f"s{number}", "eu", "edge", law, "127.0.0.1", 7412, "alive",
-        False, rtt_ms, 0.0, (Served(KEY, 1000),),
-    )  # fmt: skip
+        SiteId(bytes([number]) * 32),
+        f"s{number}",
+        "eu",
+        "edge",
+        law,
+        "127.0.0.1",
+        7412,
+        "alive",
+        False,
+        rtt_ms,
+        0.0,
+        (Served(KEY, 1000),),
+    )
 
 
 VIEW = ViewChange(
-    site=SiteId(bytes(32)), name="home", jurisdiction="DE", is_draining=False,
-    local=(LocalModel(KEY, "m", "1", True, "", (), "{}", 1000),), known=(MODEL,),
-    sites=(remote(1), remote(2, rtt_ms=50.0), remote(3, "US", 0.5)), blobs=(), revoked=(),
-)  # fmt: skip
+    site=SiteId(bytes(32)),
+    name="home",
+    jurisdiction="DE",
+    is_draining=False,
+    local=(LocalModel(KEY, "m", "1", True, "", (), "{}", 1000),),
+    known=(MODEL,),
+    sites=(remote(1), remote(2, rtt_ms=50.0), remote(3, "US", 0.5)),
+    blobs=(),
+    revoked=(),
+)
 IN_DE = RoutingRequest(MODEL, ("DE",))
 
 
@@ -111,9 +121,7 @@ async def test_after_a_failure_the_next_is_asked(world: World, act: Any) -> None
 
 
 async def test_the_reason_of_the_last_site_is_told_as_text(world: World) -> None:
-    world.acts = dict.fromkeys(
-        ("s1", "s2"), AsyncMock(return_value=said(503, b'{"error":"it is full"}'))
-    )
+    world.acts = dict.fromkeys(("s1", "s2"), AsyncMock(return_value=said(503, b'{"error":"it is full"}')))
     answer = await world.ask()
     assert isinstance(answer, AtollError)
     assert answer.why == "it is full"
@@ -141,9 +149,7 @@ async def refused() -> InferenceResponse:
 
 
 @pytest.mark.parametrize("act", [unconnected, dead, refused])
-async def test_no_budget_keeps_a_request_at_a_site_that_does_not_work(
-    world: World, act: Any
-) -> None:
+async def test_no_budget_keeps_a_request_at_a_site_that_does_not_work(world: World, act: Any) -> None:
     world.acts["s1"] = act
     for _ in range(100):
         assert await world.ask() == said(200, b"s2")
@@ -244,9 +250,7 @@ def member(**act: Any) -> Callable[..., Any]:
 
 
 async def call(world: World, verdict: Eligibility) -> PeerResponse:
-    return await world.forwarding.call(
-        verdict, KEY, "POST", "/", headers={}, body=b"", deadline=time.monotonic() + 1
-    )
+    return await world.forwarding.call(verdict, KEY, "POST", "/", headers={}, body=b"", deadline=time.monotonic() + 1)
 
 
 async def test_a_site_with_many_long_requests_does_not_count_as_broken(world: World) -> None:
@@ -290,9 +294,7 @@ async def test_the_time_that_a_new_connection_took_is_not_held_against_a_site(
 
     async def ask_often() -> str:
         for _ in range(LATE_IN_A_ROW):
-            await world.forwarding.call(
-                first, KEY, "POST", "/", headers={}, body=b"", deadline=60.0
-            )
+            await world.forwarding.call(first, KEY, "POST", "/", headers={}, body=b"", deadline=60.0)
         return world.forwarding.candidates(IN_DE)[0][0].name
 
     world.members.call = slow
@@ -310,6 +312,4 @@ async def test_a_request_leaves_home_only_for_a_clear_gain(world: World) -> None
     world.state.admission.wait_s = Mock(return_value=0.5)  # type: ignore[method-assign]
     assert world.forwarding.is_better(IN_DE, home)
     assert not world.forwarding.is_better(replace(IN_DE, hops=1), home), "it came from another site"
-    assert not world.forwarding.is_better(RoutingRequest(MODEL, ("FR",)), home), (
-        "the label forbids it"
-    )
+    assert not world.forwarding.is_better(RoutingRequest(MODEL, ("FR",)), home), "the label forbids it"

@@ -17,7 +17,7 @@ MODEL = KnownModel(model_key("m", "1"), "m", "1", True, ())
 SITES = tuple(
     RemoteSite(SiteId(bytes([n]) * 32), f"s{n}", "eu", "edge", "DE", "127.0.0.1", 1, "alive", False, 1.0, 0.0, ())
     for n in range(1, 30)
-)  # fmt: skip
+)
 
 
 async def test_only_sites_in_use_are_called_and_their_loads_are_noted(monkeypatch) -> None:
@@ -29,9 +29,7 @@ async def test_only_sites_in_use_are_called_and_their_loads_are_noted(monkeypatc
 
     async def call(remote, _method, path, **_):
         called.put_nowait((remote.name, path))
-        return PeerResponse(
-            200, {LOAD_HEADER: "0.5", WAIT_HEADER: "70"}, b"", begun_at=monotonic_s()
-        )
+        return PeerResponse(200, {LOAD_HEADER: "0.5", WAIT_HEADER: "70"}, b"", begun_at=monotonic_s())
 
     checker = peer_health_checks.HealthChecker(state, Mock(under_way={}, call=call))
     running = asyncio.create_task(checker.run())
@@ -41,5 +39,7 @@ async def test_only_sites_in_use_are_called_and_their_loads_are_noted(monkeypatc
     await asyncio.gather(running, return_exceptions=True)
     assert calls == {("s1", "/v2/health/live"), ("s2", "/v2/models/m/versions/1/ready")}
     assert {(one.site, one.key, one.amount) for one in state.site_latency.loads_known(monotonic_s())} == {
-        (SITES[0].site, b"", 0.5), (SITES[1].site, b"", 0.5), (SITES[1].site, MODEL.key, 70.0),
-    }  # fmt: skip
+        (SITES[0].site, b"", 0.5),
+        (SITES[1].site, b"", 0.5),
+        (SITES[1].site, MODEL.key, 70.0),
+    }

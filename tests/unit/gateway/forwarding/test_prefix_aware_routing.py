@@ -16,13 +16,7 @@ from agent.routing.site_eligibility import RoutingRequest, evaluate_local
 from agent.serving.admission import Admission
 from agent.serving.language.model_interface import language_signature
 from agent.serving.shared_memory_doorbell import NOT_RUN
-from agent.wire.gateway_control_messages import (
-    KnownModel,
-    LocalModel,
-    RemoteSite,
-    ViewChange,
-    model_key,
-)
+from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served
 from tests.views import show
@@ -34,13 +28,8 @@ METADATA = language_signature("smol", "1", ()).metadata().decode()
 
 
 def remote(number: int, *, times_faster: int) -> RemoteSite:
-    served = Served(
-        KEY, STANDARD_US // times_faster, False, 1000 // times_faster, 4000 // times_faster
-    )
-    return RemoteSite(
-        Mock(), f"s{number}", "eu", "edge", "DE", "127.0.0.1", 7412, "alive", False, 20.0, 0.0,
-        (served,),
-    )  # fmt: skip
+    served = Served(KEY, STANDARD_US // times_faster, False, 1000 // times_faster, 4000 // times_faster)
+    return RemoteSite(Mock(), f"s{number}", "eu", "edge", "DE", "127.0.0.1", 7412, "alive", False, 20.0, 0.0, (served,))
 
 
 LOCAL = LocalModel(KEY, "smol", "1", True, "", (), METADATA, STANDARD_US)
@@ -52,12 +41,8 @@ class Site:
 
     def __init__(self, *remotes: RemoteSite) -> None:
         self.state = SiteState(GatewayLimits())
-        self.state.code.pools[KEY] = CodeWorkerPool(
-            KEY, Admission(queue_max_s=1, waiting_max=9), {}
-        )
-        sites = tuple(
-            replace(one, site=bytes([number]) * 32) for number, one in enumerate(remotes, 1)
-        )
+        self.state.code.pools[KEY] = CodeWorkerPool(KEY, Admission(queue_max_s=1, waiting_max=9), {})
+        sites = tuple(replace(one, site=bytes([number]) * 32) for number, one in enumerate(remotes, 1))
         show(self.state, replace(VIEW, sites=sites))
         self.texts = PrefixAwareRouting(self.state)
         self.forwarding = Forwarding(self.state, Mock(under_way={}), Mock())

@@ -80,9 +80,7 @@ async def test_a_client_with_a_call_under_way_is_not_closed_to_make_room(
     assert await busy[0].read() == b""
 
 
-async def test_a_client_beyond_the_limit_is_closed(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_client_beyond_the_limit_is_closed(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client_proxy, "CONNECTIONS_MAX", 1)
     await rig.connect()
     reader, writer = await asyncio.open_connection("127.0.0.1", rig.port)
@@ -115,9 +113,7 @@ async def test_a_slow_reader_slows_the_sender_and_gets_everything(rig: Rig, send
     assert await reader.read() == piece * count
 
 
-async def test_a_restart_waits_until_its_clients_have_left(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_restart_waits_until_its_clients_have_left(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("SILENT_S", "LEAVE_S_MAX"):
         monkeypatch.setattr(client_proxy, name, 600.0)
     connections = [await rig.connect()]
@@ -133,9 +129,7 @@ async def test_a_restart_waits_until_its_clients_have_left(
     await stopped
 
 
-@pytest.mark.parametrize(
-    ("short", "long"), [("SILENT_S", "LEAVE_S_MAX"), ("LEAVE_S_MAX", "SILENT_S")]
-)
+@pytest.mark.parametrize(("short", "long"), [("SILENT_S", "LEAVE_S_MAX"), ("LEAVE_S_MAX", "SILENT_S")])
 async def test_a_client_that_stays_does_not_hold_up_a_restart(
     rig: Rig, monkeypatch: pytest.MonkeyPatch, short: str, long: str
 ) -> None:

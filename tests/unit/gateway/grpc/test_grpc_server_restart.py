@@ -93,9 +93,7 @@ def kept_socket(folder: Path, host: str) -> socket.socket:
 
 @pytest.mark.slow
 @BOTH
-def test_no_call_is_lost_in_restarts_under_load(
-    tmp_path: Path, host: str, *, has_tls: bool
-) -> None:
+def test_no_call_is_lost_in_restarts_under_load(tmp_path: Path, host: str, *, has_tls: bool) -> None:
     files = certificate(tmp_path) if has_tls else None
     kept, is_over = kept_socket(tmp_path, host), threading.Event()
     outcomes: list[object] = []
@@ -156,9 +154,7 @@ async def test_all_clients_that_are_accepted_before_a_restart_get_their_handshak
     context.set_alpn_protocols(["h2"])
     with kept_socket(tmp_path, "127.0.0.1") as kept:
         gateway = await Gateway().start(kept, "127.0.0.1", files)
-        clients = [
-            await asyncio.open_connection("127.0.0.1", kept.getsockname()[1]) for _ in range(3)
-        ]
+        clients = [await asyncio.open_connection("127.0.0.1", kept.getsockname()[1]) for _ in range(3)]
         while select.select([kept], [], [], 0)[0]:  # noqa: ASYNC110 - until they are accepted
             await asyncio.sleep(0.01)
         gateway.server.leave_connections()

@@ -18,11 +18,7 @@ def agrees(ours: Any, pool: Any) -> int:
     theirs = pool.FindMessageTypeByName(ours.full_name)
     for field in ours.fields:
         other = theirs.fields_by_number[field.number]
-        assert (other.name, other.type, other.is_repeated) == (
-            field.name,
-            field.type,
-            field.is_repeated,
-        )
+        assert (other.name, other.type, other.is_repeated) == (field.name, field.type, field.is_repeated)
     return len(ours.fields) + sum(agrees(inner, pool) for inner in ours.nested_types)
 
 

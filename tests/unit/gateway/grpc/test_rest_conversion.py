@@ -92,9 +92,7 @@ def test_contents_that_do_not_fit_are_refused_by_name(request_: Any, told: str) 
 def test_raw_and_typed_contents_are_not_mixed() -> None:
     request = request_of("FP32", [1], fp32_contents=[1.0])
     request.raw_input_contents.append(b"1234")
-    with pytest.raises(
-        UsageError, match=r"contents field must not be specified .* for .x. for model .m."
-    ):
+    with pytest.raises(UsageError, match=r"contents field must not be specified .* for .x. for model .m."):
         body_of(request)
     request = request_of("FP32", [1])
     request.raw_input_contents.extend([b"1234", b"5678"])
@@ -116,14 +114,9 @@ def test_an_answer_comes_back_with_its_outputs_raw() -> None:
     text = orjson.dumps(header)
     response = response_of(text + b"1234ab", len(text))
     assert (response.model_name, response.model_version, response.id) == ("m", "3", "r-7")
-    assert [(o.name, o.datatype, list(o.shape)) for o in response.outputs] == [
-        ("a", "FP32", [1]),
-        ("b", "UINT8", [2]),
-    ]
+    assert [(o.name, o.datatype, list(o.shape)) for o in response.outputs] == [("a", "FP32", [1]), ("b", "UINT8", [2])]
     assert list(response.raw_output_contents) == [b"1234", b"ab"]
-    found = {
-        k: getattr(v, v.WhichOneof("parameter_choice")) for k, v in response.parameters.items()
-    }
+    found = {k: getattr(v, v.WhichOneof("parameter_choice")) for k, v in response.parameters.items()}
     assert found == header["parameters"]
 
 
@@ -137,9 +130,7 @@ def test_an_answer_that_is_cut_off_is_malformed() -> None:
     header = {
         "model_name": "m",
         "model_version": "3",
-        "outputs": [
-            {"name": "a", "datatype": "FP32", "shape": [1], "parameters": {"binary_data_size": 4}}
-        ],
+        "outputs": [{"name": "a", "datatype": "FP32", "shape": [1], "parameters": {"binary_data_size": 4}}],
     }
     text = orjson.dumps(header)
     with pytest.raises(Malformed, match="'a'"):

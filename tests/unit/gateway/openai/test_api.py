@@ -33,9 +33,7 @@ class Site:
         self.pieces, self.status = pieces, status
         self.asked: list[InferenceRequest] = []
         self.key: str | None = None
-        state = SimpleNamespace(
-            view=View(ViewChange(bytes(32), "a", "DE", False, known=(MODEL, CODE)))
-        )
+        state = SimpleNamespace(view=View(ViewChange(bytes(32), "a", "DE", False, known=(MODEL, CODE))))
         self.api = OpenAiApi(state, self, self, AsyncMock(), self, Mock())
 
     @asynccontextmanager
@@ -43,9 +41,7 @@ class Site:
         yield request.content
 
     async def recorded(self, request: Any, answer: Any) -> Any:
-        asked = InferenceRequest(
-            "r", RoutingRequest(MODEL), None, b"", 0.0, idempotency_key=self.key
-        )
+        asked = InferenceRequest("r", RoutingRequest(MODEL), None, b"", 0.0, idempotency_key=self.key)
         return await answer(request, asked, RequestOutcome())
 
     async def stream(self, request: InferenceRequest) -> AsyncIterator[InferenceResponse]:
@@ -62,10 +58,7 @@ class Site:
         return await handler(request, Application("me"))
 
 
-QUESTIONS: dict[str, dict[str, Any]] = {
-    "/v1/embeddings": {"input": "a"},
-    "/v1/completions": {"prompt": "a"},
-}
+QUESTIONS: dict[str, dict[str, Any]] = {"/v1/embeddings": {"input": "a"}, "/v1/completions": {"prompt": "a"}}
 
 
 @pytest.fixture(params=QUESTIONS)

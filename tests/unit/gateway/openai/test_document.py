@@ -15,9 +15,7 @@ PATHS = openai_document()["paths"]
 def test_every_route_is_described() -> None:
     nobody: Any = None
     routes = OpenAiApi(nobody, nobody, nobody, nobody, nobody, nobody).routes()
-    served = {
-        (one.method.lower(), one.path.replace(":.+", "")) for one in routes if one.method != "*"
-    }
+    served = {(one.method.lower(), one.path.replace(":.+", "")) for one in routes if one.method != "*"}
     described = {(method, path) for path, item in PATHS.items() for method in item}
     assert served == described
 
@@ -29,7 +27,7 @@ def test_every_route_is_described() -> None:
         ("/v1/embeddings", read_embedding_request, {"input": [[1, 2], "b"], "encoding_format": "base64"}),
         ("/v1/rerank", read_rerank_request, {"query": "a", "documents": ["b"], "top_n": 1}),
     ],
-)  # fmt: skip
+)
 def test_requests_by_the_document_are_taken(path: str, read: Any, request_: Any) -> None:
     schema = PATHS[path]["post"]["requestBody"]["content"]["application/json"]["schema"]
     request_ = {"model": "m", **request_}

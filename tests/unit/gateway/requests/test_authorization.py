@@ -33,9 +33,7 @@ def test_a_gateway_that_was_told_nothing_demands_a_token() -> None:
 
 
 def test_before_the_tokens_are_known_nobody_is_judged_by_them() -> None:
-    strict, easy = (
-        Authorizer(SiteState(GatewayLimits(is_token_required=one))) for one in (True, False)
-    )
+    strict, easy = (Authorizer(SiteState(GatewayLimits(is_token_required=one))) for one in (True, False))
     for authorizer, given in ((strict, GIVEN), (easy, GIVEN), (strict, [])):
         with pytest.raises(Busy, match="starting"):
             authorizer.authenticate(given, None)
@@ -58,9 +56,7 @@ def test_who_is_turned_away_is_counted_by_reason_and_logged_once_a_minute(
         now = 161.0
         with pytest.raises(Unauthenticated):
             authorizer.admit([], needs("read", ""))
-    assert dict(site.metrics.turned_away) == {
-        "missing": 2, "malformed": 1, "unknown": 1, "scope": 1,
-    }  # fmt: skip
+    assert dict(site.metrics.turned_away) == {"missing": 2, "malformed": 1, "unknown": 1, "scope": 1}
     first, second = (record.getMessage() for record in caplog.records)
     assert first.startswith("turned away 1, the last from 192.0.2.7: this site requires")
     assert second.startswith("turned away 4, the last: this site requires")
@@ -77,11 +73,17 @@ def test_every_operation_says_what_a_token_must_be_for_alike_over_http_and_grpc(
     over_http = {one.handler: one.scope for one in OPERATIONS}
     assert set(METHODS) == set(server._SCOPES)
     alike = {
-        "ServerLive": "live", "ServerReady": "ready", "ServerMetadata": "server_metadata",
-        "ModelReady": "model_ready", "ModelMetadata": "model_metadata",
-        "ModelConfig": "model_config", "ModelStatistics": "statistics", "ModelInfer": "infer",
-        "ModelStreamInfer": "infer", "RepositoryIndex": "repository_index",
-    }  # fmt: skip
+        "ServerLive": "live",
+        "ServerReady": "ready",
+        "ServerMetadata": "server_metadata",
+        "ModelReady": "model_ready",
+        "ModelMetadata": "model_metadata",
+        "ModelConfig": "model_config",
+        "ModelStatistics": "statistics",
+        "ModelInfer": "infer",
+        "ModelStreamInfer": "infer",
+        "RepositoryIndex": "repository_index",
+    }
     for method, handler in alike.items():
         assert server._SCOPES[method] == over_http[handler], method
     for one in OPERATIONS:
@@ -91,9 +93,7 @@ def test_every_operation_says_what_a_token_must_be_for_alike_over_http_and_grpc(
 
 def test_who_loads_a_model_is_told_by_the_tokens_name() -> None:
     assert authorization.describe_caller("local", "127.0.0.1") == "an application at 127.0.0.1"
-    assert (
-        authorization.describe_caller("shop", "192.0.2.7") == "the application 'shop' at 192.0.2.7"
-    )
+    assert authorization.describe_caller("shop", "192.0.2.7") == "the application 'shop' at 192.0.2.7"
     assert authorization.describe_caller("shop", "") == "the application 'shop' at this machine"
 
 

@@ -140,9 +140,7 @@ async def test_a_door_full_of_requests_at_work_turns_away_with_a_short_answer(
 ) -> None:
     monkeypatch.setattr(connection_limits, "CONNECTIONS_MAX", 1)
     monkeypatch.setattr(connection_limits, "REPLACED_AFTER_S", 0.0)
-    working = await connect(
-        listener, b"POST /work HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n"
-    )
+    working = await connect(listener, b"POST /work HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
     await settle(listener, 1)
     await asyncio.sleep(0.05)
     reader, writer = await connect(listener, GET)
@@ -181,9 +179,7 @@ async def test_an_answer_that_is_read_steadily_may_take_long(
 
 
 @pytest.mark.slow
-async def test_a_stream_goes_on_while_its_client_reads(
-    listener: Listener, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_stream_goes_on_while_its_client_reads(listener: Listener, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its connection always has data that the client has not received yet."""
     now_s, connections = 0.0, listener._connections
     monkeypatch.setattr(connection_limits, "_now", lambda: now_s)

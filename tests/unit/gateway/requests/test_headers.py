@@ -5,13 +5,7 @@ import json
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.gateway.requests.headers import (
-    PARSED_BYTES_MAX,
-    application_of,
-    limited_deadline,
-    priority_of,
-    timeout_of,
-)
+from agent.gateway.requests.headers import PARSED_BYTES_MAX, application_of, limited_deadline, priority_of, timeout_of
 from agent.serving.fair_queue import Priority
 from agent.serving.token_authentication import LOCAL
 
@@ -48,9 +42,16 @@ def test_large_json_is_not_read_here() -> None:
 
 @pytest.mark.parametrize(
     "content",
-    [b'"priority"', b'{"priority": 1', b'{"a": "priority"}', b'{"parameters": "priority", "priority": 1}',
-     b'{"parameters": ["priority"]}', b'{"parameters": {"x": "priority"}}', b'[{"priority": 1}]'],
-)  # fmt: skip
+    [
+        b'"priority"',
+        b'{"priority": 1',
+        b'{"a": "priority"}',
+        b'{"parameters": "priority", "priority": 1}',
+        b'{"parameters": ["priority"]}',
+        b'{"parameters": {"x": "priority"}}',
+        b'[{"priority": 1}]',
+    ],
+)
 def test_what_is_no_request_is_left_to_the_worker(content: bytes) -> None:
     assert priority_of({}, None, content) is Priority.NORMAL
 

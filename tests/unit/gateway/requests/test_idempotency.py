@@ -21,17 +21,9 @@ MODEL = KnownModel(model_key("m", "1"), "m", "1", True, ())
 ANSWER = InferenceResponse(200, b"{}", None, "home", ran=RunStats(run_us=5))
 
 
-def asked(
-    key: str = "k", body: bytes = b"{}", application: str = "local", left_s: float = 5
-) -> InferenceRequest:
+def asked(key: str = "k", body: bytes = b"{}", application: str = "local", left_s: float = 5) -> InferenceRequest:
     return InferenceRequest(
-        "r",
-        RoutingRequest(MODEL, ()),
-        None,
-        body,
-        time.monotonic() + left_s,
-        application,
-        idempotency_key=key,
+        "r", RoutingRequest(MODEL, ()), None, body, time.monotonic() + left_s, application, idempotency_key=key
     )
 
 
@@ -132,9 +124,7 @@ async def test_a_key_is_for_one_request(world: World) -> None:
     assert world.runs == 1
 
 
-@pytest.mark.parametrize(
-    "error", [Busy("full"), Unreachable("no worker"), Refused("not here"), UsageError("wrong")]
-)
+@pytest.mark.parametrize("error", [Busy("full"), Unreachable("no worker"), Refused("not here"), UsageError("wrong")])
 async def test_what_did_not_run_may_be_asked_again(world: World, error: AtollError) -> None:
     world.fail(error)
     with pytest.raises(type(error)):
@@ -171,9 +161,7 @@ async def test_nothing_runs_for_a_key_that_is_not_on_disk(world: World) -> None:
     assert world.runs == 1
 
 
-@pytest.mark.parametrize(
-    ("bound", "value"), [("ANSWERS_BYTES_MAX", 3), ("ANSWER_LIFE_S", 0.0), ("ONCE_KEYS_MAX", 1)]
-)
+@pytest.mark.parametrize(("bound", "value"), [("ANSWERS_BYTES_MAX", 3), ("ANSWER_LIFE_S", 0.0), ("ONCE_KEYS_MAX", 1)])
 async def test_an_answer_that_is_not_kept_is_not_made_again(
     world: World, monkeypatch: pytest.MonkeyPatch, bound: str, value: Any
 ) -> None:
@@ -185,9 +173,7 @@ async def test_an_answer_that_is_not_kept_is_not_made_again(
     assert world.runs == 2
 
 
-async def test_requests_with_keys_are_bounded(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_requests_with_keys_are_bounded(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "RUNNING_MAX", 1)
     world.gate.clear()
     first = asyncio.create_task(world.ask())

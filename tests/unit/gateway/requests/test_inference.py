@@ -16,12 +16,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.peer_calls import PeerResponse
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.worker_link import Reply, WorkerGone
-from agent.gateway.requests.headers import (
-    read_deadline,
-    read_idempotency_key,
-    read_request_id,
-    read_routing,
-)
+from agent.gateway.requests.headers import read_deadline, read_idempotency_key, read_request_id, read_routing
 from agent.gateway.requests.inference import InferenceHandler
 from agent.routing.policy_residency_labels import PolicyLabel
 from agent.serving.admission import QueueTooLong, Ticket
@@ -29,13 +24,7 @@ from agent.serving.error_responses import RequestLost, status_of
 from agent.serving.fair_queue import Priority
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import (
-    KnownModel,
-    LocalModel,
-    RemoteSite,
-    ViewChange,
-    model_key,
-)
+from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served
 from tests.unit.gateway.code_process_script import CodeProcessScript
@@ -58,9 +47,8 @@ VIEW = ViewChange(
 
 
 REMOTE = RemoteSite(
-    OTHER, "other", "eu", "edge", "DE", "127.0.0.1", 7412, "alive", False, 1.0, 0.0,
-    (Served(KEY, 1000),),
-)  # fmt: skip
+    OTHER, "other", "eu", "edge", "DE", "127.0.0.1", 7412, "alive", False, 1.0, 0.0, (Served(KEY, 1000),)
+)
 
 
 class NoAudit:
@@ -98,9 +86,7 @@ class Keys(NoKeys):
 
 
 def handler(state: SiteState, peers: Any, audit: Any, keys: Any) -> InferenceHandler:
-    control = Mock(
-        forward=audit.forward, outcome=audit.outcome, claim=keys.claim, release=keys.release
-    )
+    control = Mock(forward=audit.forward, outcome=audit.outcome, claim=keys.claim, release=keys.release)
     return InferenceHandler(state, peers, control)
 
 
@@ -144,9 +130,7 @@ def test_a_site_that_was_ready_stays_so_while_its_first_model_loads() -> None:
 
 def test_a_site_whose_models_are_at_a_server_that_is_down_is_ready_to_forward() -> None:
     local = replace(VIEW.local[0], is_ready=False)
-    known = KnownModel(
-        local.key, "big", "1", True, (), kind_name="upstream", name_at_upstream="llama"
-    )
+    known = KnownModel(local.key, "big", "1", True, (), kind_name="upstream", name_at_upstream="llama")
     state = SiteState(GatewayLimits())
     state.workers[0] = Mock(is_up=True)
     show(state, replace(VIEW, local=(local,), known=(known,)))
@@ -173,9 +157,7 @@ def test_a_members_request_was_passed_on_and_does_not_go_back(state: SiteState) 
         read_routing(state, "n", None, {}, OTHER)
 
 
-def test_policies_bind_a_request_where_it_comes_in_and_again_where_it_is_received(
-    state: SiteState,
-) -> None:
+def test_policies_bind_a_request_where_it_comes_in_and_again_where_it_is_received(state: SiteState) -> None:
     places = Policy("policy", "places", ("FR",), ("m",), ("DE",), ("camera",))
     labelled = Policy("policy", "labelled", (), ("m",), needs_label=True)
     show(state, replace(VIEW, policies=(labelled, places)))
@@ -213,21 +195,19 @@ def test_a_request_id_is_kept_if_it_is_harmless() -> None:
         assert len(made) == 16
 
 
-async def test_a_version_that_has_given_way_meanwhile_is_answered_by_the_one_in_its_place(
-    state: SiteState,
-) -> None:
+async def test_a_version_that_has_given_way_meanwhile_is_answered_by_the_one_in_its_place(state: SiteState) -> None:
     """The view changes while the request's body comes; only who named a version is refused."""
     state.workers = {0: worker(0, ANSWER, ANSWER, models=frozenset({NEXT}))}
     inference = alone(state, Keys())
     routings = {version: read_routing(state, "m", version, {}, None) for version in (None, "1")}
-    show(state,
+    show(
+        state,
         replace(
-            VIEW, local=(LocalModel(NEXT, "m", "2", True, "", ("DE",), "{}", 1000),),
-            known=(
-                KnownModel(KEY, "m", "1", False, ()), KnownModel(NEXT, "m", "2", True, ("DE",)),
-            ),
-        )
-    )  # fmt: skip
+            VIEW,
+            local=(LocalModel(NEXT, "m", "2", True, "", ("DE",), "{}", 1000),),
+            known=(KnownModel(KEY, "m", "1", False, ()), KnownModel(NEXT, "m", "2", True, ("DE",))),
+        ),
+    )
     deadline = time.monotonic() + 1
     asked = InferenceRequest("r", routings[None], None, b"{}", deadline)
     assert (await inference.answer(replace(asked, is_default=True))).status == 200
@@ -267,17 +247,13 @@ class Willing:
     async def forward(self, *_: object) -> None:
         pass
 
-    def outcome(
-        self, _: str, receiver: SiteId, label: tuple[str, ...], size: int, text: str
-    ) -> None:
+    def outcome(self, _: str, receiver: SiteId, label: tuple[str, ...], size: int, text: str) -> None:
         assert (receiver, label) == (OTHER, ())
         self.outcomes.append((size, text))
 
 
 @pytest.mark.parametrize("length", ["\xb2", "-1", "3", "1e0"])
-async def test_a_member_that_lies_about_its_answer_has_not_answered(
-    state: SiteState, length: str
-) -> None:
+async def test_a_member_that_lies_about_its_answer_has_not_answered(state: SiteState, length: str) -> None:
     headers = {"Inference-Header-Content-Length": length}
     members = peers_that(return_value=PeerResponse(200, headers, b"{}"))
     show(state, replace(VIEW, local=(), sites=(REMOTE,)))
@@ -310,9 +286,7 @@ async def test_what_becomes_of_a_request_that_left_is_written_down(
     assert audit.outcomes == [outcome]
 
 
-async def test_what_has_ended_a_worker_of_another_site_is_given_to_no_third(
-    state: SiteState,
-) -> None:
+async def test_what_has_ended_a_worker_of_another_site_is_given_to_no_third(state: SiteState) -> None:
     lost = PeerResponse(503, {"Atoll-Request-Lost": "true"}, b'{"error":"it has stopped"}')
     members = peers_that(return_value=lost)
     third = replace(REMOTE, site=SiteId(b"3" * 32), name="third", rtt_ms=900.0)
@@ -326,9 +300,7 @@ async def test_what_has_ended_a_worker_of_another_site_is_given_to_no_third(
 
 
 @pytest.mark.parametrize("kind", [{}, {"kind_name": "language"}, {"kind_name": "code"}])
-async def test_requests_for_texts_and_code_are_sent_as_long_ones(
-    state: SiteState, kind: dict[str, bool]
-) -> None:
+async def test_requests_for_texts_and_code_are_sent_as_long_ones(state: SiteState, kind: dict[str, bool]) -> None:
     members = peers_that(return_value=PeerResponse(200, {}, b"{}"))
     known = (replace(VIEW.known[0], **kind),)
     show(state, replace(VIEW, local=(), known=known, sites=(REMOTE,)))
@@ -339,10 +311,7 @@ async def test_requests_for_texts_and_code_are_sent_as_long_ones(
 
 
 def worker(
-    index: int,
-    *answers: Reply | Exception,
-    models: frozenset[bytes] = frozenset({KEY}),
-    is_blameless: bool = True,
+    index: int, *answers: Reply | Exception, models: frozenset[bytes] = frozenset({KEY}), is_blameless: bool = True
 ) -> Any:
     """A link that gives one of ``answers`` after the other."""
     link = Mock(index=index, is_up=True, models=models, busy=index, runners=1, slots=1)
@@ -407,9 +376,7 @@ async def test_what_may_have_ended_its_worker_takes_no_other_along_and_what_wait
     assert other.infer.called is is_rerun
 
 
-async def test_with_an_idempotency_key_what_a_worker_had_begun_is_run_by_no_other(
-    state: SiteState,
-) -> None:
+async def test_with_an_idempotency_key_what_a_worker_had_begun_is_run_by_no_other(state: SiteState) -> None:
     state.workers = {0: worker(0, WorkerGone(was_running=False)), 1: worker(1, ANSWER)}
     assert (await answered(state, "k")).status == 200
     state.workers = {0: worker(0, WorkerGone(was_running=True)), 1: worker(1, ANSWER)}
@@ -418,8 +385,7 @@ async def test_with_an_idempotency_key_what_a_worker_had_begun_is_run_by_no_othe
 
 
 @pytest.mark.parametrize(
-    ("failure", "error"),
-    [(Unreachable("it is gone"), RequestLost), (NotConnected("it is gone"), Unreachable)],
+    ("failure", "error"), [(Unreachable("it is gone"), RequestLost), (NotConnected("it is gone"), Unreachable)]
 )
 async def test_with_an_idempotency_key_a_site_that_may_have_run_it_is_the_last(
     state: SiteState, failure: Unreachable, error: type[AtollError]
@@ -437,9 +403,7 @@ async def test_with_an_idempotency_key_a_site_that_may_have_run_it_is_the_last(
     assert claims.release.called is not is_run
 
 
-@pytest.mark.parametrize(
-    ("given", "key"), [(None, None), ("a-1", "a-1"), ('"a-1"', "a-1"), ("x" * 128, "x" * 128)]
-)
+@pytest.mark.parametrize(("given", "key"), [(None, None), ("a-1", "a-1"), ('"a-1"', "a-1"), ("x" * 128, "x" * 128)])
 def test_an_idempotency_key_is_read_plain_or_quoted(given: str | None, key: str | None) -> None:
     assert read_idempotency_key({} if given is None else {"Idempotency-Key": given}) == key
 
@@ -468,18 +432,14 @@ def occupy(state: SiteState, requests: int) -> None:
     """Fill the site with so many requests of two seconds each."""
 
     def admit() -> Ticket:
-        return state.admission.admit(
-            KEY, "x", Priority.NORMAL, runners=1, left_s=60, is_patient=True
-        )
+        return state.admission.admit(KEY, "x", Priority.NORMAL, runners=1, left_s=60, is_patient=True)
 
     state.admission.release(admit(), 2_000_000)
     for _ in range(requests):
         admit()
 
 
-async def test_a_long_queue_is_joined_where_no_other_site_takes_the_request(
-    state: SiteState,
-) -> None:
+async def test_a_long_queue_is_joined_where_no_other_site_takes_the_request(state: SiteState) -> None:
     """A request may wait as long as its answer still comes in time."""
     state.workers = {0: worker(0, *[ANSWER] * 3)}
     occupy(state, 2)
@@ -494,9 +454,7 @@ async def test_a_long_queue_is_joined_where_no_other_site_takes_the_request(
     assert state.admission.in_flight == 2
 
 
-async def test_a_site_that_can_answer_itself_asks_others_not_to_let_the_request_wait(
-    state: SiteState,
-) -> None:
+async def test_a_site_that_can_answer_itself_asks_others_not_to_let_the_request_wait(state: SiteState) -> None:
     members = peers_that(return_value=PeerResponse(503, {}, b'{"error": "busy"}'))
     show(state, replace(VIEW, sites=(REMOTE,)))
     state.workers = {0: worker(0, ANSWER)}
@@ -507,9 +465,7 @@ async def test_a_site_that_can_answer_itself_asks_others_not_to_let_the_request_
     assert members.answer.await_args.kwargs["headers"]["Atoll-Impatient"] == "true"
 
 
-async def test_a_text_goes_to_another_site_until_the_models_process_is_connected(
-    state: SiteState,
-) -> None:
+async def test_a_text_goes_to_another_site_until_the_models_process_is_connected(state: SiteState) -> None:
     model = replace(VIEW.known[0], kind_name="language")
     show(state, replace(VIEW, known=(model,), sites=(REMOTE,)))
     state.workers = {0: worker(0)}  # of other models

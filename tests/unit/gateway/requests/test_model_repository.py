@@ -36,9 +36,7 @@ def repository(control: Control) -> Repository:
     return Repository(state, control)
 
 
-async def test_a_load_and_an_unload_reach_the_control_process(
-    repository: Repository, control: Control
-) -> None:
+async def test_a_load_and_an_unload_reach_the_control_process(repository: Repository, control: Control) -> None:
     await repository.load("m", {}, "me")
     await repository.unload("m", {"unload_dependents": True}, "me")
     await repository.unload("m", {}, "me")
@@ -63,9 +61,7 @@ async def test_a_load_brings_no_model_and_no_other_settings(
     assert control.asked == []
 
 
-async def test_a_load_may_say_what_clients_are_to_send_at_once(
-    repository: Repository,
-) -> None:
+async def test_a_load_may_say_what_clients_are_to_send_at_once(repository: Repository) -> None:
     state = repository._state
     await repository.load("m", {"config": '{"max_batch_size": "16"}'}, "me")
     assert state.batch_max == {"m": 16}
@@ -91,9 +87,7 @@ async def test_a_model_outside_the_catalog_is_not_found_and_how_to_publish_it_is
     assert control.asked == []
 
 
-async def test_another_site_may_neither_load_nor_unload(
-    repository: Repository, control: Control
-) -> None:
+async def test_another_site_may_neither_load_nor_unload(repository: Repository, control: Control) -> None:
     for ask in (repository.load, repository.unload):
         with pytest.raises(Refused, match="at another"):
             await ask("m", {}, "me", SiteId(b"\2" * 32))

@@ -27,13 +27,7 @@ from agent.serving.fair_queue import Priority
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, InferRing, unpack_ring
 from agent.serving.trace_context import Trace
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import (
-    KnownModel,
-    LocalModel,
-    RemoteSite,
-    ViewChange,
-    model_key,
-)
+from agent.wire.gateway_control_messages import KnownModel, LocalModel, RemoteSite, ViewChange, model_key
 from agent.wire.gateway_settings import GatewayLimits
 from agent.wire.membership_records import Served
 from tests.unit.gateway.code_process_script import CodeProcessScript
@@ -41,9 +35,7 @@ from tests.views import show
 
 READER, DET = model_key("reader", "1"), model_key("det", "3")
 OTHER = SiteId(b"o" * 32)
-METADATA = orjson.dumps(
-    {"name": "m", "versions": ["3"], "platform": "python", "inputs": [], "outputs": []}
-).decode()
+METADATA = orjson.dumps({"name": "m", "versions": ["3"], "platform": "python", "inputs": [], "outputs": []}).decode()
 VIEW = ViewChange(
     site=SiteId(bytes(32)),
     name="home",
@@ -53,18 +45,14 @@ VIEW = ViewChange(
         LocalModel(READER, "reader", "1", True, "", ("DE", "FR"), METADATA, 1000),
         LocalModel(DET, "det", "3", True, "", (), METADATA, 1000),
     ),
-    known=(
-        KnownModel(READER, "reader", "1", True, ("DE", "FR")),
-        KnownModel(DET, "det", "3", True, ()),
-    ),
+    known=(KnownModel(READER, "reader", "1", True, ("DE", "FR")), KnownModel(DET, "det", "3", True, ())),
     sites=(),
     blobs=(),
     revoked=(),
 )
 REMOTE = RemoteSite(
-    OTHER, "other", "eu", "edge", "FR", "127.0.0.1", 7412, "alive", False, 1.0, 0.0,
-    (Served(DET, 1000),),
-)  # fmt: skip
+    OTHER, "other", "eu", "edge", "FR", "127.0.0.1", 7412, "alive", False, 1.0, 0.0, (Served(DET, 1000),)
+)
 
 
 class Audit:
@@ -87,9 +75,7 @@ class Site:
         self.sent: list[tuple[str, dict[str, str], bytes]] = []
         members = Mock(under_way={}, call=self._other_site)
         self.inference = InferenceHandler(self.state, members, self.audit)
-        calls = ModelCallServer(
-            self.state, self.inference, ServerMetadata(self.state, self.inference.forwarding)
-        )
+        calls = ModelCallServer(self.state, self.inference, ServerMetadata(self.state, self.inference.forwarding))
         self.code = CodeProcessScript(answer=calls.answer, residency=("DE",))
         self.state.code.attach(self.code.process)
         self.slots = SharedSlots.create(4, 8192)
@@ -104,10 +90,16 @@ class Site:
     def ask(self, *, left_s: float = 5, depth: int = 0, **headers: str) -> "asyncio.Task[Any]":
         given = {name.replace("_", "-"): value for name, value in headers.items()}
         request = InferenceRequest(
-            "r1", read_routing(self.state, "reader", None, given, None, "camera"), None, b"{}",
-            time.monotonic() + left_s, application="camera", priority=Priority.HIGH,
-            trace=Trace("a" * 32, "b" * 16, 1, ""), depth=depth,
-        )  # fmt: skip
+            "r1",
+            read_routing(self.state, "reader", None, given, None, "camera"),
+            None,
+            b"{}",
+            time.monotonic() + left_s,
+            application="camera",
+            priority=Priority.HIGH,
+            trace=Trace("a" * 32, "b" * 16, 1, ""),
+            depth=depth,
+        )
 
         async def answer() -> InferenceResponse:
             with self.inference.recorder.request("r1", "camera") as outcome:
@@ -303,9 +295,7 @@ async def test_a_call_without_a_body_asks_for_the_metadata(site: Site) -> None:
     assert b"unknown model 'nobody'" in text
 
 
-async def test_a_process_that_calls_nonsense_may_call_no_more(
-    site: Site, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_process_that_calls_nonsense_may_call_no_more(site: Site, caplog: pytest.LogCaptureFixture) -> None:
     site.loaded()
     site.code.calls_doorbell.send(AnswerRing(1, 0, 200, None, 0).pack())
     async with asyncio.timeout(5):

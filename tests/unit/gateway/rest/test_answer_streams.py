@@ -22,9 +22,13 @@ from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import PYTHON, Signature, TensorSpec
 
 SIGNATURE = Signature(
-    "m", "1", (), (TensorSpec("output", DATATYPES["BYTES"], (1,)),),
-    notes=(("outputs", '{"output": "text"}'), ("streams", "true")), platform=PYTHON,
-)  # fmt: skip
+    "m",
+    "1",
+    (),
+    (TensorSpec("output", DATATYPES["BYTES"], (1,)),),
+    notes=(("outputs", '{"output": "text"}'), ("streams", "true")),
+    platform=PYTHON,
+)
 Answers = Callable[[], AsyncGenerator[InferenceResponse, None]]
 
 
@@ -89,7 +93,7 @@ async def test_each_answer_is_an_event_as_soon_as_it_is_there() -> None:
 @pytest.mark.parametrize(
     ("error", "status", "told"),
     [(Busy("full"), 503, "full"), (ZeroDivisionError(), 500, "internal error of the gateway; see its log")],
-)  # fmt: skip
+)
 async def test_a_failure_after_the_first_answer_is_an_event_and_recorded(
     error: Exception, status: int, told: str
 ) -> None:
@@ -106,7 +110,7 @@ async def test_a_failure_after_the_first_answer_is_an_event_and_recorded(
     async with asked(fail, FRAMES, outcome) as response:
         assert (await read_frame(response.content, 1000)).is_last is False
         frame = await read_frame(response.content, 1000)
-    assert frame == Frame(status, None, json.dumps({"error": told}, separators=(",", ":")).encode(), True)  # fmt: skip
+    assert frame == Frame(status, None, json.dumps({"error": told}, separators=(",", ":")).encode(), True)
 
 
 async def test_a_model_that_takes_too_long_for_its_next_answer_ends_with_an_error() -> None:

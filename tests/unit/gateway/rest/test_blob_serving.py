@@ -36,9 +36,7 @@ async def test_who_would_wait_too_long_is_refused() -> None:
     long.cancel()
 
 
-def test_a_reader_counts_itself_whatever_was_forgotten_meanwhile(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_reader_counts_itself_whatever_was_forgotten_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slow disk, or many other blobs, between its question and the answer."""
     monkeypatch.setattr(module, "BLOBS_MAX", 1)
     readers = Readers()

@@ -33,9 +33,18 @@ def test_names_that_only_somebody_inside_can_choose_are_answered(host: str | Non
 
 @pytest.mark.parametrize(
     "host",
-    ["evil.com", "evil.com:8000", "127.0.0.1.evil.com", "127.0.0.1@evil.com", "", "localhost.evil.io",
-     "evil.com:8000:1", "[::1", "models.example.com.evil.com"],
-)  # fmt: skip
+    [
+        "evil.com",
+        "evil.com:8000",
+        "127.0.0.1.evil.com",
+        "127.0.0.1@evil.com",
+        "",
+        "localhost.evil.io",
+        "evil.com:8000:1",
+        "[::1",
+        "models.example.com.evil.com",
+    ],
+)
 def test_foreign_names_are_refused_and_told_how_to_be_allowed(host: str) -> None:
     with pytest.raises(Refused, match="http_names"):
         check_names(host, None, NAMES)

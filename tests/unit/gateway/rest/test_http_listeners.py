@@ -37,9 +37,7 @@ async def door(bodies: BodyReader, monkeypatch: pytest.MonkeyPatch) -> AsyncIter
     async def fail(_: web.Request) -> web.Response:
         raise RuntimeError("a secret of the inside")
 
-    opened = await open_listener(
-        "127.0.0.1", 0, [web.post("/count", count), web.get("/fail", fail)]
-    )
+    opened = await open_listener("127.0.0.1", 0, [web.post("/count", count), web.get("/fail", fail)])
     yield opened
     await opened.close()
 
@@ -104,9 +102,7 @@ async def begin(door: Listener, *headers: str) -> tuple[asyncio.StreamReader, as
     return reader, writer
 
 
-async def test_a_body_waits_while_others_fill_the_memory(
-    door: Listener, bodies: BodyReader
-) -> None:
+async def test_a_body_waits_while_others_fill_the_memory(door: Listener, bodies: BodyReader) -> None:
     with held(bodies, 4 * LIMIT):
         reader, writer = await begin(door)
         writer.write(bytes(LIMIT))
@@ -124,9 +120,7 @@ async def test_a_body_waits_while_others_fill_the_memory(
     assert (bodies._held, bodies._paused) == (0, 0)
 
 
-async def test_large_bodies_of_one_application_leave_room_for_another(
-    door: Listener, bodies: BodyReader
-) -> None:
+async def test_large_bodies_of_one_application_leave_room_for_another(door: Listener, bodies: BodyReader) -> None:
     with held(bodies, 3 * LIMIT):
         flood, flooding = await begin(door, "Name: flood")
         other, asking = await begin(door, "Name: other")
@@ -175,18 +169,14 @@ async def test_bytes_that_do_not_inflate_are_the_callers_mistake(
 ) -> None:
     status, body = await talk(door, post(b"not gzip at all", "Content-Encoding: gzip"))
     assert status == 400
-    assert json.loads(body)["error"] == (
-        "the body cannot be read; Can not decode content-encoding: gzip"
-    )
+    assert json.loads(body)["error"] == ("the body cannot be read; Can not decode content-encoding: gzip")
     assert (await talk(door, post(b"not gzip at all", "Content-Encoding: gzip")))[0] == 400
     assert (await talk(door, post(b"not Brotli", "Content-Encoding: br")))[0] == 415
     assert [one.message for one in caplog.records if one.levelno >= logging.WARNING] == []
 
 
 @pytest.mark.parametrize("encoding", ["br", "foo", "gzip, gzip", "x-gzip"])
-async def test_a_body_encoded_in_an_unknown_way_is_not_taken_for_plain_bytes(
-    door: Listener, encoding: str
-) -> None:
+async def test_a_body_encoded_in_an_unknown_way_is_not_taken_for_plain_bytes(door: Listener, encoding: str) -> None:
     status, body = await talk(door, post(b"{}", f"Content-Encoding: {encoding}"))
     assert status == 415
     assert json.loads(body)["error"] == (
@@ -201,9 +191,7 @@ async def test_a_body_that_never_ends_is_given_up(door: Listener, bodies: BodyRe
     assert bodies._held == 0
 
 
-async def test_a_body_that_comes_steadily_may_take_long(
-    door: Listener, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_body_that_comes_steadily_may_take_long(door: Listener, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bodies_module, "BODY_BYTES_PER_S_MIN", 1)
     reader, writer = await asyncio.open_connection("127.0.0.1", door.port)
     writer.write(post(b"12", length=8))
@@ -215,9 +203,7 @@ async def test_a_body_that_comes_steadily_may_take_long(
 
 
 @pytest.mark.parametrize("start", [b"POST /count HTTP/1.1\r\nHost:", b""])
-async def test_headers_that_never_come_or_never_end_are_given_up(
-    door: Listener, start: bytes
-) -> None:
+async def test_headers_that_never_come_or_never_end_are_given_up(door: Listener, start: bytes) -> None:
     assert await talk(door, start) == (0, b"")
 
 
@@ -231,9 +217,7 @@ async def test_a_connection_that_has_asked_once_may_stay(door: Listener) -> None
     writer.close()
 
 
-@pytest.mark.parametrize(
-    "header", ["Host: evil.com", "Host: x\r\nOrigin: https://evil.com", "Host: x\r\nOrigin: null"]
-)
+@pytest.mark.parametrize("header", ["Host: evil.com", "Host: x\r\nOrigin: https://evil.com", "Host: x\r\nOrigin: null"])
 async def test_a_browser_on_a_foreign_page_gets_nothing(door: Listener, header: str) -> None:
     request = f"POST /count HTTP/1.1\r\nContent-Length: 0\r\n{header}\r\n\r\n"
     status, body = await talk(door, request.encode())
@@ -241,9 +225,7 @@ async def test_a_browser_on_a_foreign_page_gets_nothing(door: Listener, header: 
     assert "http_names" in json.loads(body)["error"]
 
 
-@pytest.mark.parametrize(
-    ("request_line", "expected"), [("GET /nope", 404), ("GET /count", 405), ("GET /fail", 500)]
-)
+@pytest.mark.parametrize(("request_line", "expected"), [("GET /nope", 404), ("GET /count", 405), ("GET /fail", 500)])
 async def test_every_failure_is_the_protocols_error_and_tells_nothing_of_the_inside(
     door: Listener, request_line: str, expected: int
 ) -> None:
@@ -253,18 +235,12 @@ async def test_every_failure_is_the_protocols_error_and_tells_nothing_of_the_ins
 
 
 @pytest.mark.parametrize(
-    ("version", "expectation", "expected"),
-    [("1.1", "100-continue", 100), ("1.1", "pony", 417), ("1.0", "pony", 200)],
+    ("version", "expectation", "expected"), [("1.1", "100-continue", 100), ("1.1", "pony", 417), ("1.0", "pony", 200)]
 )
 async def test_an_expectation_is_met_or_refused_in_the_protocols_form(
     door: Listener, version: str, expectation: str, expected: int
 ) -> None:
-    lines = (
-        f"POST /count HTTP/{version}",
-        "Host: x",
-        f"Expect: {expectation}",
-        "Content-Length: 1",
-    )
+    lines = (f"POST /count HTTP/{version}", "Host: x", f"Expect: {expectation}", "Content-Length: 1")
     request = "\r\n".join((*lines, "", "")).encode()
     status, body = await talk(door, request + (b"" if expected == 100 else b"x"))
     assert status == expected
@@ -283,25 +259,19 @@ async def test_an_expectation_is_met_or_refused_in_the_protocols_form(
         ("http://printer.local", False),
     ],
 )
-async def test_pages_of_this_machine_may_read_answers(
-    door: Listener, origin: str, *, may_read: bool
-) -> None:
+async def test_pages_of_this_machine_may_read_answers(door: Listener, origin: str, *, may_read: bool) -> None:
     url = f"http://127.0.0.1:{door.port}/count"
     asked = {"Origin": origin, "Access-Control-Request-Method": "POST"}
     wanted = {"Access-Control-Request-Headers": "authorization,content-type"}
     async with aiohttp.ClientSession() as client:
         async with client.post(url, data=b"abc", headers={"Origin": origin}) as answer:
             assert (answer.status, await answer.text()) == (200, "3")
-            assert answer.headers.get("Access-Control-Allow-Origin") == (
-                origin if may_read else None
-            )
+            assert answer.headers.get("Access-Control-Allow-Origin") == (origin if may_read else None)
         async with client.options(url, headers=asked | wanted) as answer:
             assert answer.status == (204 if may_read else 405)
             allowed = answer.headers.get("Access-Control-Allow-Headers")
             assert allowed == ("authorization,content-type" if may_read else None)
-    assert (await talk(door, b"GET /count HTTP/1.1\r\nHost: a\r\nOrigin: http://a.com\r\n\r\n"))[
-        0
-    ] == 403
+    assert (await talk(door, b"GET /count HTTP/1.1\r\nHost: a\r\nOrigin: http://a.com\r\n\r\n"))[0] == 403
 
 
 async def test_clients_of_openais_api_hear_that_their_address_lacks_its_end(door: Listener) -> None:

@@ -16,9 +16,13 @@ def code(inputs: dict[str, str], outputs: dict[str, str], **more: Any) -> Signat
 
     notes = {"inputs": inputs, "outputs": outputs, **more}
     return Signature(
-        "reader", "1", specs(inputs), specs(outputs),
-        notes=tuple((key, json.dumps(value)) for key, value in notes.items()), platform=PYTHON,
-    )  # fmt: skip
+        "reader",
+        "1",
+        specs(inputs),
+        specs(outputs),
+        notes=tuple((key, json.dumps(value)) for key, value in notes.items()),
+        platform=PYTHON,
+    )
 
 
 def ask_of(signature: Signature) -> Any:
@@ -35,7 +39,7 @@ def test_files_are_shown_as_files_and_the_rest_as_json() -> None:
     form = content["multipart/form-data"]["schema"]
     assert form["required"] == ["image"]
     assert form["properties"]["image"]["format"] == "binary"
-    assert content["application/json"]["schema"]["properties"]["image"]["contentEncoding"] == "base64"  # fmt: skip
+    assert content["application/json"]["schema"]["properties"]["image"]["contentEncoding"] == "base64"
     assert "image/*" in content
     assert ask["responses"]["200"]["content"] == {"text/plain": {"schema": {"type": "string"}}}
     assert all(one["in"] == "header" for one in ask["parameters"])

@@ -25,9 +25,7 @@ def references(content: object) -> set[str]:
 def test_routes_and_document_agree() -> None:
     served = {(route.method, route.path) for route in routes()}
     described = {
-        (method.upper(), path)
-        for path, item in document(is_token_required=True)["paths"].items()
-        for method in item
+        (method.upper(), path) for path, item in document(is_token_required=True)["paths"].items() for method in item
     }
     assert served == described
     assert len(served) == len(OPERATIONS), "no route twice"
@@ -56,12 +54,7 @@ def test_every_failure_is_the_protocols_error() -> None:
 def test_all_but_health_needs_a_token_with_a_scope_and_the_document_names_it() -> None:
     made = document(is_token_required=True)
     assert made["components"]["securitySchemes"]["token"]["scheme"] == "bearer"
-    open_to_all = {
-        path
-        for path, item in made["paths"].items()
-        for one in item.values()
-        if "security" not in one
-    }
+    open_to_all = {path for path, item in made["paths"].items() for one in item.values() if "security" not in one}
     assert open_to_all == {"/v2/health/live", "/v2/health/ready"}
     item = made["paths"]["/v2/models/{model}/infer"]["post"]
     assert item["security"] == [{"token": ["infer:{model}"]}]

@@ -7,12 +7,7 @@ import pytest
 from agent.foundation.errors import Busy, NotFound
 from agent.foundation.ids import SiteId
 from agent.identity.enrolment.requests import MachineDescription
-from agent.identity.enrolment.waiting_machines import (
-    FORGET_S,
-    REQUESTS_PER_S,
-    WAITING_MACHINES_MAX,
-    WaitingMachines,
-)
+from agent.identity.enrolment.waiting_machines import FORGET_S, REQUESTS_PER_S, WAITING_MACHINES_MAX, WaitingMachines
 from tests.unit.identity.enrolment.test_admissions import TERMS
 from tests.unit.identity.enrolment.test_enrolment_requests import REQUEST
 

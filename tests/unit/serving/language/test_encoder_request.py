@@ -13,9 +13,7 @@ def test_texts_and_tokens_come_alone_or_in_lists() -> None:
         for given in ("a", ["a", "b"], [1, 2], [[1, 2], [3]], ["a", [3]], [])
     ]
     assert found == [("a",), ("a", "b"), ((1, 2),), ((1, 2), (3,)), ("a", (3,)), ()]
-    asked = read_embedding_request(
-        {"input": "a", "encoding_format": "base64", "dimensions": 8, "user": None}
-    )
+    asked = read_embedding_request({"input": "a", "encoding_format": "base64", "dimensions": 8, "user": None})
     assert (asked.is_base64, asked.dimensions) == (True, 8)
 
 

@@ -24,22 +24,23 @@ def test_it_has_the_values_and_tensors_of_the_file(tmp_path: Path) -> None:
         assert [*found.values] == [one for one in reference.fields if not one.startswith("GGUF.")]
         for name, value in found.values.items():
             if not name.endswith(("tokens", "merges")):
-                assert reference.fields[name].contents() == ([*value] if isinstance(value, tuple) else value)  # fmt: skip
+                assert reference.fields[name].contents() == ([*value] if isinstance(value, tuple) else value)
         assert found.is_projector == (path.stem == "p")
 
 
 def test_the_task_follows_from_pooling_and_tensors(tmp_path: Path) -> None:
-    paths = (
-        generator(tmp_path / "g"),
-        encoder(tmp_path / "e"),
-        encoder(tmp_path / "r", reranks=True),
-    )
+    paths = (generator(tmp_path / "g"), encoder(tmp_path / "e"), encoder(tmp_path / "r", reranks=True))
     assert [task_of([header_of(one)]) for one in paths] == ["generate", "embedding", "rerank"]
 
 
 def test_a_token_takes_keys_and_values_of_every_layer(tmp_path: Path) -> None:
     assert header_of(generator(tmp_path / "m")).token_bytes == LAYERS * 2 * WIDTH * 2
-    settings = {"block_count": 3, "attention.head_count": 8, "attention.head_count_kv": (0, 2, 0), "embedding_length": 80}  # fmt: skip
+    settings = {
+        "block_count": 3,
+        "attention.head_count": 8,
+        "attention.head_count_kv": (0, 2, 0),
+        "embedding_length": 80,
+    }
     values = {"general.architecture": "x"} | {f"x.{name}": one for name, one in settings.items()}
     assert GgufHeader(values, ()).token_bytes == 3 * 2 * (10 + 10) * 2
 

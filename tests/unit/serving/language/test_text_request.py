@@ -11,12 +11,27 @@ HELLO = [{"role": "user", "content": "Hello"}]
 
 def test_a_chat_as_the_official_client_sends_it() -> None:
     schema = {"type": "object", "properties": {"a": {"type": "integer"}}}
-    found = read_text_request({
-        "model": "smol", "messages": [{"role": "system", "content": [{"type": "text", "text": "Be "}, {"type": "text", "text": "kind."}]}, *HELLO],
-        "max_completion_tokens": 9, "temperature": 0, "top_p": 0.5, "seed": 3, "stop": "END", "stream": False,
-        "logprobs": True, "top_logprobs": 2, "n": 1, "tools": None, "frequency_penalty": 0.0,
-        "response_format": {"type": "json_schema", "json_schema": {"name": "x", "schema": schema}},
-    })  # fmt: skip
+    found = read_text_request(
+        {
+            "model": "smol",
+            "messages": [
+                {"role": "system", "content": [{"type": "text", "text": "Be "}, {"type": "text", "text": "kind."}]},
+                *HELLO,
+            ],
+            "max_completion_tokens": 9,
+            "temperature": 0,
+            "top_p": 0.5,
+            "seed": 3,
+            "stop": "END",
+            "stream": False,
+            "logprobs": True,
+            "top_logprobs": 2,
+            "n": 1,
+            "tools": None,
+            "frequency_penalty": 0.0,
+            "response_format": {"type": "json_schema", "json_schema": {"name": "x", "schema": schema}},
+        }
+    )
     assert found.messages == ({"role": "system", "content": "Be kind."}, *HELLO)
     assert (found.tokens_max, found.sampling, found.seed) == (9, Sampling(0, 0.5, min_p=0.05), 3)
     assert (found.stop, found.logprobs, found.is_stream) == (("END",), 2, False)
@@ -24,10 +39,13 @@ def test_a_chat_as_the_official_client_sends_it() -> None:
 
 
 def test_other_names_of_roles_and_empty_content_are_understood() -> None:
-    found = read_text_request({
-        "max_tokens": None, "n": 3,
-        "messages": [{"role": "developer", "content": "Be kind."}, *HELLO, {"role": "assistant", "content": None}],
-    })  # fmt: skip
+    found = read_text_request(
+        {
+            "max_tokens": None,
+            "n": 3,
+            "messages": [{"role": "developer", "content": "Be kind."}, *HELLO, {"role": "assistant", "content": None}],
+        }
+    )
     assert found.messages is not None
     assert [one["role"] for one in found.messages] == ["system", "user", "assistant"]
     assert found.messages[2]["content"] == ""
@@ -35,17 +53,22 @@ def test_other_names_of_roles_and_empty_content_are_understood() -> None:
 
 
 def test_what_langchain_and_others_send_is_understood() -> None:
-    found = read_text_request({
-        "messages": HELLO, "frequency_penalty": 0.5, "presence_penalty": -1, "logit_bias": {"50": -100},
-        "reasoning_effort": "none", "chat_template_kwargs": {"style": "short"}, "stream_options": {"include_usage": True},
-        "parallel_tool_calls": False, "store": False, "user": "u-1",
-    })  # fmt: skip
-    assert found.sampling == Sampling(
-        frequency_penalty=0.5, presence_penalty=-1, logit_bias=((50, -100),), min_p=0.05
+    found = read_text_request(
+        {
+            "messages": HELLO,
+            "frequency_penalty": 0.5,
+            "presence_penalty": -1,
+            "logit_bias": {"50": -100},
+            "reasoning_effort": "none",
+            "chat_template_kwargs": {"style": "short"},
+            "stream_options": {"include_usage": True},
+            "parallel_tool_calls": False,
+            "store": False,
+            "user": "u-1",
+        }
     )
-    assert found.template_options == {
-        "reasoning_effort": "none", "enable_thinking": False, "style": "short"
-    }  # fmt: skip
+    assert found.sampling == Sampling(frequency_penalty=0.5, presence_penalty=-1, logit_bias=((50, -100),), min_p=0.05)
+    assert found.template_options == {"reasoning_effort": "none", "enable_thinking": False, "style": "short"}
 
 
 def test_parts_of_a_message_may_be_plain_texts() -> None:
@@ -75,18 +98,14 @@ def test_a_plain_completion_is_told_what_only_others_take() -> None:
 
 
 def test_parameters_that_cannot_change_the_answer_are_taken() -> None:
-    more = {"prompt_cache_options": {"mode": "explicit"}, "prediction": {}, "verbosity": "medium", "ignore_eos": False}  # fmt: skip
+    more = {"prompt_cache_options": {"mode": "explicit"}, "prediction": {}, "verbosity": "medium", "ignore_eos": False}
     assert read_text_request({"messages": HELLO, **more}).messages == (*HELLO,)
 
 
 def test_a_plain_completion_has_the_apis_defaults() -> None:
     found = read_text_request({"prompt": "Once", "logprobs": 0})
     assert (found.messages, found.prompt, found.tokens_max) == (None, "Once", None)
-    assert (found.sampling, found.stop, found.schema) == (
-        Sampling(1, 1, 0, 1, min_p=0.05),
-        (),
-        None,
-    )
+    assert (found.sampling, found.stop, found.schema) == (Sampling(1, 1, 0, 1, min_p=0.05), (), None)
     assert (found.logprobs, found.is_stream) == (0, True)
 
 
@@ -125,7 +144,7 @@ def test_the_models_defaults_hold_where_the_request_says_nothing() -> None:
         ({"messages": [{"content": "x"}]}, r"messages\[0\] has no role"),
         ({"messages": [{"role": "user", "content": [{"type": "image_url"}]}]}, "a part that is not text"),
     ],
-)  # fmt: skip
+)
 def test_what_is_not_supported_is_refused_by_name(more: dict, text: str) -> None:
     with pytest.raises(UsageError, match=text):
         read_text_request({"messages": HELLO, **more})

@@ -42,11 +42,7 @@ def test_requests_that_run_together_take_longer_also_before_there_were_any() -> 
 
 
 def test_an_idle_site_forgets_that_it_was_slow_but_not_that_it_is_fast() -> None:
-    meter, slow, fast = (
-        TokenMeter(assumed_run_us := 768_000),
-        TokenTimes(5000, 20_000),
-        TokenTimes(500, 2000),
-    )
+    meter, slow, fast = (TokenMeter(assumed_run_us := 768_000), TokenTimes(5000, 20_000), TokenTimes(500, 2000))
     first = assumed_times(assumed_run_us)
     meter.add(ran(1000, 1000, slow))
     assert tuple(meter.times()) == pytest.approx(tuple(slow), rel=0.01)

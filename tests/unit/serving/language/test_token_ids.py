@@ -15,9 +15,7 @@ TEXTS = ["The truck brings the parcels on Thursday.", " Größe: 12 €\n\nin th
 def test_only_what_the_tokenizer_would_make_is_accepted(template):
     tokenizer = ByteLevelBPETokenizer()
     tokenizer.train_from_iterator(TEXTS, 300, 1, False, ["<s>", "</s>"])
-    tokenizer.post_processor = processors.TemplateProcessing(
-        template, special_tokens=[("<s>", 0), ("</s>", 1)]
-    )
+    tokenizer.post_processor = processors.TemplateProcessing(template, special_tokens=[("<s>", 0), ("</s>", 1)])
 
     def encode(text, *, has_marks):
         return tokenizer.encode(text, add_special_tokens=has_marks).ids

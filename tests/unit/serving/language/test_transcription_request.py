@@ -19,8 +19,7 @@ TYPE = "multipart/form-data; boundary=x"
 
 def form(**fields: str) -> bytes:
     parts = (
-        f'--x\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n'
-        for name, value in fields.items()
+        f'--x\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n' for name, value in fields.items()
     )
     return ("".join(parts) + "--x--\r\n").encode()
 
@@ -33,14 +32,9 @@ def hears(audio: Wave_read, models, language: str = "") -> str: ...
 
 
 def test_the_file_gets_the_name_that_the_code_has_for_it() -> None:
-    asked = read_transcription(
-        form(file="RIFF", model="m:1", language="de", temperature="0", stream="false"), TYPE
-    )
+    asked = read_transcription(form(file="RIFF", model="m:1", language="de", temperature="0", stream="false"), TYPE)
     assert asked.model == "m:1"
-    assert asked.fields(signature(hears)) == [
-        FormField("audio", b"RIFF"),
-        FormField("language", b"de"),
-    ]
+    assert asked.fields(signature(hears)) == [FormField("audio", b"RIFF"), FormField("language", b"de")]
     asked = read_transcription(form(file="RIFF", model="m", prompt="Atoll"), TYPE)
     with pytest.raises(UsageError, match="does not take prompt"):
         asked.fields(signature(hears))
@@ -88,12 +82,9 @@ def test_answers_have_the_form_that_the_client_wants(wanted: str, expected: Any)
 def test_subtitles_are_made_of_the_segments() -> None:
     def times(audio: bytes, *, verbose_json: bool = False) -> dict: ...
 
-    srt, vtt = (
-        read_transcription(form(file="a", model="m", response_format=one), TYPE)
-        for one in ("srt", "vtt")
-    )
+    srt, vtt = (read_transcription(form(file="a", model="m", response_format=one), TYPE) for one in ("srt", "vtt"))
     assert srt.fields(signature(times))[1:] == [FormField("verbose_json", b"true")]
-    segments = [{"start": 0, "end": 1.5, "text": " Hi"}, {"start": 3599.9996, "end": 3661.02, "text": "a\n\n--> b"}]  # fmt: skip
+    segments = [{"start": 0, "end": 1.5, "text": " Hi"}, {"start": 3599.9996, "end": 3661.02, "text": "a\n\n--> b"}]
     answer = Converted(JSON, json.dumps({"text": "", "segments": segments}).encode())
     assert srt.response(answer)[1] == (
         b"1\n00:00:00,000 --> 00:00:01,500\nHi\n\n2\n01:00:00,000 --> 01:01:01,020\na -> b\n\n"
@@ -104,9 +95,7 @@ def test_subtitles_are_made_of_the_segments() -> None:
 
 
 def test_times_of_segments_may_be_asked_for_and_those_of_words_not() -> None:
-    word, segment = (
-        form(file="a", model="m", **{"timestamp_granularities[]": one}) for one in ("word", "segment")
-    )  # fmt: skip
+    word, segment = (form(file="a", model="m", **{"timestamp_granularities[]": one}) for one in ("word", "segment"))
     assert not read_transcription(segment, TYPE).options
     with pytest.raises(UsageError, match="timestamp_granularities"):
         read_transcription(word.removesuffix(b"--x--\r\n") + segment, TYPE)
@@ -119,10 +108,7 @@ def test_times_of_segments_may_be_asked_for_and_those_of_words_not() -> None:
         ({"file": "a"}, "has no field model"),
         ({"file": "a", "model": "m", "response_format": "doc"}, "response_format is none of json"),
         ({"file": "a", "model": "m", "include[]": "logprobs"}, "is not supported"),
-        (
-            {"file": "a", "model": "m", "stream": "true", "response_format": "srt"},
-            "a stream has no",
-        ),
+        ({"file": "a", "model": "m", "stream": "true", "response_format": "srt"}, "a stream has no"),
     ],
 )
 def test_what_is_wrong_with_a_form_is_named(fields: dict[str, str], told: str) -> None:

@@ -20,21 +20,21 @@ from agent.serving.named.questions import read_question
 JSON, CURL = "application/json", "application/x-www-form-urlencoded"
 TABLE = ModelNames(
     (
-        Column("age", "number"), Column("bmi", "number", may_be_missing=True),
-        Column("ward", "class", classes=("1", "east")), Column("day", "date"),
+        Column("age", "number"),
+        Column("bmi", "number", may_be_missing=True),
+        Column("ward", "class", classes=("1", "east")),
+        Column("day", "date"),
     ),
     Prediction(0, ("no", "yes"), is_logits=True),
     {"x": (Term("bmi", 0.5, 1, missing=7), Term("age"), Term("ward", by_class=(10, 20)), Term("day"))},
     unused=((Column("ill", "integer"), 0),),
-)  # fmt: skip
+)
 TEXTS = ModelNames((Column("text", "text"),), code="ab")
 ROW = {"age": 61, "bmi": 27.5, "ward": "east", "day": "1970-01-03T14:00+02:00"}
 
 
 def model(names: ModelNames, name: str = "x") -> Signature:
-    inputs, outputs = (
-        (TensorSpec(one, DATATYPES["FP32"], (-1, size)),) for one, size in ((name, 4), ("y", 1))
-    )
+    inputs, outputs = ((TensorSpec(one, DATATYPES["FP32"], (-1, size)),) for one, size in ((name, 4), ("y", 1)))
     return Signature("m", "1", inputs, outputs, notes=((NOTE, names.written()),))
 
 
@@ -47,9 +47,7 @@ def test_a_row_may_be_json_a_list_or_a_form() -> None:
     right = (14.75, 61, 20, 2.5)
     assert numbers(json.dumps(ROW).encode()) == right
     assert numbers(json.dumps([ROW, ROW]).encode(), JSON) == right * 2
-    assert (
-        numbers(*encode_multipart_formdata({key: str(cell) for key, cell in ROW.items()})) == right
-    )
+    assert numbers(*encode_multipart_formdata({key: str(cell) for key, cell in ROW.items()})) == right
     assert numbers(b"Age=true&BMI=&ward=1.0&day=1970-01-02&ill=what") == (7, 1, 10, 1)
 
 
@@ -91,11 +89,8 @@ def test_tensors_stay_tensors(names, name) -> None:
         (body.encode(), kind)
         for body in ("[1, 2, 3, 4]", " [[-1, 2, 3, 4]]", "[[NaN, 1, 1, 1]]", "[true]", f'{{"{name}": [[1, 2, 3, 4]]}}')
         for kind in (JSON, CURL, "")
-    ]  # fmt: skip
-    bodies += [
-        (f"{name}=[1,2,3,4]".encode(), CURL),
-        encode_multipart_formdata({name: "[1, 2, 3, 4]"}),
     ]
+    bodies += [(f"{name}=[1,2,3,4]".encode(), CURL), encode_multipart_formdata({name: "[1, 2, 3, 4]"})]
     for body, kind in bodies:
         assert read_question(body, kind, model(names, name)) is None, body
 
@@ -103,11 +98,15 @@ def test_tensors_stay_tensors(names, name) -> None:
 @pytest.mark.parametrize(
     ("body", "kind", "texts"),
     [
-        (b"a=b & c", CURL, ["a=b & c"]), (b"42", CURL, ["42"]), (b"[1] is cited", "", ["[1] is cited"]),
-        (b'"hi"', JSON, ["hi"]), (b'["a", "b"]', CURL, ["a", "b"]), (b'{"text": " 42 "}', CURL, ["42"]),
+        (b"a=b & c", CURL, ["a=b & c"]),
+        (b"42", CURL, ["42"]),
+        (b"[1] is cited", "", ["[1] is cited"]),
+        (b'"hi"', JSON, ["hi"]),
+        (b'["a", "b"]', CURL, ["a", "b"]),
+        (b'{"text": " 42 "}', CURL, ["42"]),
         (b"text=42", CURL, ["42"]),
     ],
-)  # fmt: skip
+)
 def test_a_text_may_be_the_body(body, kind, texts) -> None:
     assert [row["text"] for row in read_question(body, kind, model(TEXTS, "text")).rows] == texts
 
@@ -140,10 +139,10 @@ VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=5),
     lambda inner: st.lists(inner, max_size=2) | st.dictionaries(st.sampled_from([*ROW, "x", "text"]), inner),
     max_leaves=6,
-)  # fmt: skip
+)
 
 
-@given(VALUES | st.fixed_dictionaries({key: st.just(ROW[key]) | VALUES for key in ROW}), st.sampled_from([JSON, CURL]))  # fmt: skip
+@given(VALUES | st.fixed_dictionaries({key: st.just(ROW[key]) | VALUES for key in ROW}), st.sampled_from([JSON, CURL]))
 def test_any_body_is_converted_or_refused(value, kind) -> None:
     for names in (TABLE, TEXTS):
         try:
@@ -161,9 +160,7 @@ def test_a_note_of_a_pushed_file_is_read_only_if_it_fits_together() -> None:
 
 
 def test_the_openapi_document_has_the_columns_and_classes() -> None:
-    post = model_document(model(TABLE), is_token_required=False)["paths"]["/v2/models/m/ask"][
-        "post"
-    ]
+    post = model_document(model(TABLE), is_token_required=False)["paths"]["/v2/models/m/ask"]["post"]
     row, rows, tensors = post["requestBody"]["content"][JSON]["schema"]["anyOf"]
     assert (row["required"], rows["items"], tensors["required"]) == ([*ROW], row, ["x"])
     answer = post["responses"]["200"]["content"][JSON]["schema"]["anyOf"][0]

@@ -14,8 +14,18 @@ from sklearn.multioutput import MultiOutputClassifier
 from sklearn.pipeline import make_pipeline
 
 __all__ = [
-    "FLOWERS", "KINDS", "CountVectorizer", "DictVectorizer", "LogisticRegression", "MultiOutputClassifier",
-    "data_types", "lightgbm", "make_pipeline", "onnxmltools", "onnxmltools_types", "skl2onnx",
-]  # fmt: skip
+    "FLOWERS",
+    "KINDS",
+    "CountVectorizer",
+    "DictVectorizer",
+    "LogisticRegression",
+    "MultiOutputClassifier",
+    "data_types",
+    "lightgbm",
+    "make_pipeline",
+    "onnxmltools",
+    "onnxmltools_types",
+    "skl2onnx",
+]
 FLOWERS, KINDS = load_iris(return_X_y=True)
 FLOWERS = FLOWERS.astype(np.float32)

@@ -79,9 +79,7 @@ def in_training() -> Any:
 
 def twice() -> bytes:
     """Protobuf merges a field that comes twice: the second graph adds to the first."""
-    return bytes(model(graph(tensor())).SerializeToString()) + bytes(
-        model(graph(outside())).SerializeToString()
-    )
+    return bytes(model(graph(tensor())).SerializeToString()) + bytes(model(graph(outside())).SerializeToString())
 
 
 HIDDEN: dict[str, Callable[[], Any]] = {
@@ -92,12 +90,7 @@ HIDDEN: dict[str, Callable[[], Any]] = {
     "sparse attribute": lambda: model(in_attribute(sparse_value=in_sparse(is_index=False))),
     "sparse initializer": in_sparse_initializer,
     "subgraph": lambda: model(
-        graph(
-            None,
-            helper.make_node(
-                "If", ["c"], ["y"], then_branch=graph(outside()), else_branch=graph(tensor())
-            ),
-        )
+        graph(None, helper.make_node("If", ["c"], ["y"], then_branch=graph(outside()), else_branch=graph(tensor())))
     ),
     "function": in_function,
     "training": in_training,
@@ -126,17 +119,13 @@ def test_the_second_file_is_named_with_the_size_that_it_needs() -> None:
     assert weights_file(made.SerializeToString()) == WeightsFile("m.onnx.data", 4100)
 
 
-@pytest.mark.parametrize(
-    "location", ["", ".", "..", "../m.data", "/m.data", "a/m.data", "a\\m.data", "m\0", "m" * 256]
-)
+@pytest.mark.parametrize("location", ["", ".", "..", "../m.data", "/m.data", "a/m.data", "a\\m.data", "m\0", "m" * 256])
 def test_only_a_plain_name_is_a_second_file(location: str) -> None:
     with pytest.raises(Refused, match="tensor 'w' has its data in another file"):
         weights_file(model(graph(outside(location=location))).SerializeToString())
 
 
-@pytest.mark.parametrize(
-    "entries", [{"location": "other"}, {"offset": "-1"}, {"length": "x"}, {"prepacked_0": "1"}]
-)
+@pytest.mark.parametrize("entries", [{"location": "other"}, {"offset": "-1"}, {"length": "x"}, {"prepacked_0": "1"}])
 def test_what_readers_could_understand_differently_is_refused(entries: dict[str, str]) -> None:
     with pytest.raises(Refused, match="tensor 'w' has its data in another file"):
         weights_file(model(graph(beside(**entries))).SerializeToString())
@@ -149,9 +138,7 @@ def test_what_readers_could_understand_differently_is_refused(entries: dict[str,
 def test_weights_in_several_files_are_refused_with_a_remedy() -> None:
     made = model(graph(outside("w", "one")))
     made.graph.initializer.append(outside("v", "two"))
-    with pytest.raises(
-        Refused, match=r"several files, such as 'one' and 'two'.*save_as_external_data"
-    ):
+    with pytest.raises(Refused, match=r"several files, such as 'one' and 'two'.*save_as_external_data"):
         weights_file(made.SerializeToString())
 
 

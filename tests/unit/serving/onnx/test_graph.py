@@ -22,9 +22,7 @@ def test_nodes_have_their_attributes_and_names() -> None:
     assert graph.opset == 18
     assert first.attributes == {"value_ints": (0, -1)}
     assert (special.domain, special.operator, special.inputs) == ("mine", "Special", ("x", "a"))
-    assert special.attributes == {
-        "scale": 0.5, "axis": -2, "mode": "up", "parts": (1.5, 2.5), "none": 0,
-    }  # fmt: skip
+    assert special.attributes == {"scale": 0.5, "axis": -2, "mode": "up", "parts": (1.5, 2.5), "none": 0}
     assert last.outputs == ("y", "")
 
 

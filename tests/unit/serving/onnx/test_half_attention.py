@@ -34,10 +34,7 @@ def test_only_attention_and_its_cache_change() -> None:
     model = parser.parse_model(TEXT).SerializeToString()
     half = with_half_attention(model)
     graph = onnx.load_from_string(half).graph
-    types = {
-        one.name: one.type.tensor_type.elem_type
-        for one in (*graph.input, *graph.output, *graph.value_info)
-    }
+    types = {one.name: one.type.tensor_type.elem_type for one in (*graph.input, *graph.output, *graph.value_info)}
     changed = {name for name, kind in types.items() if kind == onnx.TensorProto.FLOAT16}
     assert changed == {"past_key", "past_value", "key", "value"}
     # One input is query, key and value.

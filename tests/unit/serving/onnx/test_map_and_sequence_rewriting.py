@@ -27,9 +27,7 @@ def made():
 
 def run(content, **inputs):
     """Return the outputs by name, and the notes; they come from a session that has only tensors."""
-    session = onnxruntime.InferenceSession(
-        with_tensors_only(content), providers=["CPUExecutionProvider"]
-    )
+    session = onnxruntime.InferenceSession(with_tensors_only(content), providers=["CPUExecutionProvider"])
     ends = [*session.get_inputs(), *session.get_outputs()]
     assert all(one.type.startswith("tensor(") for one in ends)
     names = [one.name for one in session.get_outputs()]
@@ -50,9 +48,7 @@ def test_a_classifier_of_scikit_learn_gives_a_table_of_probabilities(made):
 @pytest.mark.filterwarnings("ignore:Option zipmap is ignored")
 def test_several_classifiers_in_one_model_have_an_output_each(made):
     both = np.stack([made.KINDS, made.KINDS == 1], axis=1)
-    model = made.MultiOutputClassifier(made.LogisticRegression(max_iter=500)).fit(
-        made.FLOWERS, both
-    )
+    model = made.MultiOutputClassifier(made.LogisticRegression(max_iter=500)).fit(made.FLOWERS, both)
     found, _ = run(made.skl2onnx.to_onnx(model, made.FLOWERS[:1]).SerializeToString(), X=THREE)
     for number, expected in enumerate(model.predict_proba(THREE)):
         np.testing.assert_allclose(found[f"probabilities_{number}"], expected, atol=1e-5)
@@ -61,9 +57,7 @@ def test_several_classifiers_in_one_model_have_an_output_each(made):
 @pytest.mark.slow
 def test_a_text_classifier_works_without_english_locales(made):
     texts = ["school closed", "museum open", "closed", "open"]
-    model = made.make_pipeline(made.CountVectorizer(), made.LogisticRegression()).fit(
-        texts, ["no", "yes"] * 2
-    )
+    model = made.make_pipeline(made.CountVectorizer(), made.LogisticRegression()).fit(texts, ["no", "yes"] * 2)
     types = [("text", made.data_types.StringTensorType([None, 1]))]
     content = made.skl2onnx.convert_sklearn(model, initial_types=types).SerializeToString()
     asked = ["SCHOOL Closed", "Museum"]
@@ -81,12 +75,8 @@ def test_all_letters_get_lower_case():
 
 def test_a_dictionary_as_input_becomes_a_table(made):
     rows = [{"age": 3.0, "size": 1.0}, {"size": 4.0, "weight": 2.0}]
-    model = made.make_pipeline(made.DictVectorizer(sparse=False), made.LogisticRegression()).fit(
-        rows, [7, 9]
-    )
-    types = made.data_types.DictionaryType(
-        made.data_types.StringTensorType([1]), made.data_types.FloatTensorType([1])
-    )
+    model = made.make_pipeline(made.DictVectorizer(sparse=False), made.LogisticRegression()).fit(rows, [7, 9])
+    types = made.data_types.DictionaryType(made.data_types.StringTensorType([1]), made.data_types.FloatTensorType([1]))
     converted = made.skl2onnx.convert_sklearn(model, initial_types=[("x", types)])
     table = np.array([[3, 1, 0], [0, 4, 2]], dtype=np.float32)
     found, notes = run(converted.SerializeToString(), x=table)
@@ -97,9 +87,7 @@ def test_a_dictionary_as_input_becomes_a_table(made):
 
 @pytest.mark.slow
 def test_a_classifier_of_lightgbm_gives_a_table_of_probabilities(made):
-    model = made.lightgbm.LGBMClassifier(n_estimators=3, verbose=-1, n_jobs=1).fit(
-        made.FLOWERS, made.KINDS
-    )
+    model = made.lightgbm.LGBMClassifier(n_estimators=3, verbose=-1, n_jobs=1).fit(made.FLOWERS, made.KINDS)
     types = [("x", made.onnxmltools_types.FloatTensorType([None, 4]))]
     converted = made.onnxmltools.convert_lightgbm(model, initial_types=types)
     found, notes = run(converted.SerializeToString(), x=THREE)
@@ -134,15 +122,11 @@ def test_a_classifier_of_xgboost_needs_no_change():
 
 
 def onnx_text(text):
-    return parser.parse_model(
-        f'<ir_version: 8, opset_import: ["" : 18]>\n{text}'
-    ).SerializeToString()
+    return parser.parse_model(f'<ir_version: 8, opset_import: ["" : 18]>\n{text}').SerializeToString()
 
 
 def test_a_sequence_of_unknown_length_is_stacked():
-    content = onnx_text(
-        "g (float[N, 2] x) => (seq(float[2]) y) { y = SplitToSequence<axis=0, keepdims=0>(x) }"
-    )
+    content = onnx_text("g (float[N, 2] x) => (seq(float[2]) y) { y = SplitToSequence<axis=0, keepdims=0>(x) }")
     given = np.arange(6, dtype=np.float32).reshape(3, 2)
     assert run(content, x=given)[0]["y"].tolist() == given.tolist()
 

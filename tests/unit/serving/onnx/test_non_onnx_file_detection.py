@@ -67,9 +67,7 @@ SAVED_MODEL = b"\x08\x01\x12\x20\x0a\x1e\x22\x05serve2\x062.16.1"
         (lambda: zipped("config.json", "model.weights.h5"), "a Keras file"),
         (arrays, "a file of NumPy arrays"),
         pytest.param(scikit_learn, "a scikit-learn model", marks=pytest.mark.slow),
-        pytest.param(
-            lambda: zlib.compress(scikit_learn()), "a scikit-learn model", marks=pytest.mark.slow
-        ),
+        pytest.param(lambda: zlib.compress(scikit_learn()), "a scikit-learn model", marks=pytest.mark.slow),
         (lambda: b"\x80\x04]\x94K\x01a.", "a Python pickle"),
         (lambda: b"(dp0\nVa\np1\nI1\ns.", "a Python pickle"),
         (lambda: b"cpathlib\nPosixPath\np0\n(Va\np1\ntp2\nRp3\n.", "a Python pickle"),
@@ -87,7 +85,7 @@ SAVED_MODEL = b"\x08\x01\x12\x20\x0a\x1e\x22\x05serve2\x062.16.1"
         (lambda: GRAPH_DEF, "a frozen TensorFlow graph"),
         (lambda: SAVED_MODEL, "the graph of a TensorFlow SavedModel"),
     ],
-)  # fmt: skip
+)
 def test_a_known_kind_is_named_with_a_way_out(make, kind):
     found = wrong_file_type(io.BytesIO(make()))
     assert found is not None
@@ -104,9 +102,12 @@ def test_an_onnx_file_whole_or_cut_off_and_bytes_of_no_known_kind_are_left_to_th
 def test_a_folder_is_named_by_what_is_in_it(tmp_path):
     assert wrong_folder_type(tmp_path) is None
     for file, kind in (
-        ("config.json", "Hugging Face"), ("1/model.onnx", "an ONNX file"), ("b.onnx", "an ONNX file"),
-        ("a.onnx", "2 ONNX files"), ("saved_model.pb", "SavedModel"),
-    ):  # fmt: skip
+        ("config.json", "Hugging Face"),
+        ("1/model.onnx", "an ONNX file"),
+        ("b.onnx", "an ONNX file"),
+        ("a.onnx", "2 ONNX files"),
+        ("saved_model.pb", "SavedModel"),
+    ):
         (tmp_path / file).parent.mkdir(exist_ok=True)
         (tmp_path / file).touch()
         found = wrong_folder_type(tmp_path)
@@ -127,14 +128,16 @@ def test_a_language_model_that_cannot_be_converted_is_told_why(tmp_path, archite
     ("refusal", "told"),
     [
         ("Unsupported model IR version: 99, max supported IR version: 13", "model.ir_version = 13"),
-        ("Opset 99 is under development and so on. Current official support for domain ai.onnx is till opset 26.",
-         "opset_version=26"),
+        (
+            "Opset 99 is under development and so on. Current official support for domain ai.onnx is till opset 26.",
+            "opset_version=26",
+        ),
         ("Fatal error: my.ops:MyOp(-1) is not a registered function/op", "custom operator"),
         ("Error No Op registered for Nope with domain_version of 17", "custom operator"),
         ("seq(tensor(float))", "ConcatFromSequence"),
         ("anything else", ""),
     ],
-)  # fmt: skip
+)
 def test_a_refusal_comes_with_what_helps(refusal, told):
     found = advice(refusal)
     assert told in found

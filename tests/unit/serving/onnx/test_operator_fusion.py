@@ -68,9 +68,7 @@ def answers(content: bytes) -> list[np.ndarray]:
         (WEIGHTED, ["GlobalAveragePool", "Add", "Mul"]),
     ],
 )
-def test_operators_on_numbers_are_joined_and_the_answer_is_the_same(
-    middle: str, joined: list[str]
-) -> None:
+def test_operators_on_numbers_are_joined_and_the_answer_is_the_same(middle: str, joined: list[str]) -> None:
     content = model(middle)
     new = with_fused_operators(content)
     scaling = "BatchNormalization"
@@ -90,9 +88,7 @@ def test_operators_on_numbers_are_joined_and_the_answer_is_the_same(
         ("product = Mul(z, z)\n swish = Add(z, product)", "float[N,3,H,W] y", "Add"),
     ],
 )
-def test_what_is_used_elsewhere_or_means_something_else_stays(
-    middle: str, outputs: str, kept: str
-) -> None:
+def test_what_is_used_elsewhere_or_means_something_else_stays(middle: str, outputs: str, kept: str) -> None:
     content = model(middle, outputs)
     new = with_fused_operators(content)
     assert kept in operators(new)

@@ -17,8 +17,7 @@ def test_each_field_is_told_with_its_place() -> None:
 
 
 @pytest.mark.parametrize(
-    ("content", "why"),
-    [(b"\x00", "no number"), (b"\x0a\x05a", "cut off"), (b"\x08" + b"\xff" * 11, "does not end")],
+    ("content", "why"), [(b"\x00", "no number"), (b"\x0a\x05a", "cut off"), (b"\x08" + b"\xff" * 11, "does not end")]
 )
 def test_what_is_no_message_is_broken(content: bytes, why: str) -> None:
     with pytest.raises(DecodeError, match=why):

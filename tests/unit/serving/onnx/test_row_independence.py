@@ -27,25 +27,49 @@ KEEPS = ""
         ("q, s, z = DynamicQuantizeLinear(x)\ny = DequantizeLinear(q, s, z)", "not known"),
         ("t = Transpose(x)\nm = MatMul(x, t)\ny = MatMul(m, x)", "rows"),
         ('y = Einsum<equation = "ij,kj->ij">(x, x)', "adds up the rows"),
-        (("a = Constant<value_ints = [-1]>()\ns = Reshape(x, a)\nf = Constant<value_ints = [4, -1]>()\n"
-         "r = Reshape(s, f)\ny = Transpose(r)"), "rows"),
-        (("f = Constant<value_ints = [1, -1, 4]>()\nr = Reshape(x, f)\nm = Softmax<axis = 1>(r)\n"
-         "b = Constant<value_ints = [-1, 4]>()\ny = Reshape(m, b)"), "across the rows"),
+        (
+            (
+                "a = Constant<value_ints = [-1]>()\ns = Reshape(x, a)\nf = Constant<value_ints = [4, -1]>()\n"
+                "r = Reshape(s, f)\ny = Transpose(r)"
+            ),
+            "rows",
+        ),
+        (
+            (
+                "f = Constant<value_ints = [1, -1, 4]>()\nr = Reshape(x, f)\nm = Softmax<axis = 1>(r)\n"
+                "b = Constant<value_ints = [-1, 4]>()\ny = Reshape(m, b)"
+            ),
+            "across the rows",
+        ),
         ("f = Constant<value_ints = [2, 4]>()\ny = Reshape(x, f)", "fixed shape"),
-        (("f = Constant<value_ints = [-1, 2]>()\nr = Reshape(x, f)\nk = Softmax<axis = 0>(r)\n"
-         "b = Constant<value_ints = [-1, 4]>()\ny = Reshape(k, b)"), "across the rows"),
+        (
+            (
+                "f = Constant<value_ints = [-1, 2]>()\nr = Reshape(x, f)\nk = Softmax<axis = 0>(r)\n"
+                "b = Constant<value_ints = [-1, 4]>()\ny = Reshape(k, b)"
+            ),
+            "across the rows",
+        ),
         ("r = RandomNormalLike(x)\ny = Add(x, r)", "random"),
         ("r = RandomUniform<shape = [1, 4]>()\ny = Add(x, r)", "random"),
         ("t = Constant<value = bool {1}>()\nr = Constant<value_float = 0.5>()\ny, m = Dropout(x, r, t)", "random"),
         ("s = Size(x)\nf = Cast<to = 1>(s)\ny = Div(x, f)", "number of rows"),
-        ("s = Shape(x)\ng = Constant<value_int = 0>()\nn = Gather(s, g)\nf = Cast<to = 1>(n)\ny = Div(x, f)",
-         "number of rows"),
+        (
+            "s = Shape(x)\ng = Constant<value_int = 0>()\nn = Gather(s, g)\nf = Cast<to = 1>(n)\ny = Div(x, f)",
+            "number of rows",
+        ),
         ("y = Concat<axis = 0>(x, x)", "concatenates along the batch"),
         ("i = Constant<value_ints = [0]>()\nf = Gather<axis = 0>(x, i)\ny = Add(x, f)", "across the rows"),
-        ("s = Constant<value_ints = [0]>()\ne = Constant<value_ints = [1]>()\nf = Slice(x, s, e, s)\ny = Add(x, f)",
-         "across the rows"),
-        (("s = Constant<value_ints = [-1]>()\ne = Constant<value_ints = [-9223372036854775807]>()\n"
-         "a = Constant<value_ints = [0]>()\ny = Slice(x, s, e, a, s)"), "across the rows"),
+        (
+            "s = Constant<value_ints = [0]>()\ne = Constant<value_ints = [1]>()\nf = Slice(x, s, e, s)\ny = Add(x, f)",
+            "across the rows",
+        ),
+        (
+            (
+                "s = Constant<value_ints = [-1]>()\ne = Constant<value_ints = [-9223372036854775807]>()\n"
+                "a = Constant<value_ints = [0]>()\ny = Slice(x, s, e, a, s)"
+            ),
+            "across the rows",
+        ),
         ("l = Constant<value_ints = [1]>()\ny = ReverseSequence<batch_axis = 1, time_axis = 0>(x, l)", "not known"),
         ("c = Constant<value = bool[4] {1, 0, 1, 0}>()\ny = Compress<axis = 1>(x, c)", "not known"),
         ("y = mine.Relu(x)", "not a standard ONNX operator"),
@@ -56,10 +80,12 @@ KEEPS = ""
         ("w = Constant<value_floats = [1.0, 2.0]>()\nm = MatMul(x, x)\ny = Add(m, w)", "adds up the rows"),
         ("y = Sub(x, t)\nt = Relu(x)", "before it is computed"),
         ("s = ReduceSum(x)\ny = Relu(x)", "across the rows"),
-        ("w = Constant<value = float[4,4] {1,2,3,4,5,6,7,8,9,1,2,3,4,5,6,7}>()\nm = MatMul(x, w)\ny = Floor(m)",
-         "last bit"),
+        (
+            "w = Constant<value = float[4,4] {1,2,3,4,5,6,7,8,9,1,2,3,4,5,6,7}>()\nm = MatMul(x, w)\ny = Floor(m)",
+            "last bit",
+        ),
     ],
-)  # fmt: skip
+)
 def test_operators_in_which_rows_may_meet(body: str, reason: str) -> None:
     found = why(body)
     assert found
@@ -82,10 +108,7 @@ def test_graphs_inside_of_graphs() -> None:
 
 
 def test_boxes_are_chosen_over_the_batch() -> None:
-    found = why(
-        "s = Transpose<perm = [0, 2, 1]>(b)\ny = NonMaxSuppression(b, s)",
-        "float[N,9,4] b", "int64[M,3] y",
-    )  # fmt: skip
+    found = why("s = Transpose<perm = [0, 2, 1]>(b)\ny = NonMaxSuppression(b, s)", "float[N,9,4] b", "int64[M,3] y")
     assert "NonMaxSuppression" in found
 
 
@@ -96,11 +119,7 @@ def test_texts_that_are_split_or_padded_to_the_longest() -> None:
 
 @pytest.mark.parametrize(
     ("given", "made"),
-    [
-        ("float[1,4] x", "float[1,4] y"),
-        ("float x", "float y"),
-        ("float[N,4] x, float[3] w", "float[N,4] y"),
-    ],
+    [("float[1,4] x", "float[1,4] y"), ("float x", "float y"), ("float[N,4] x, float[3] w", "float[N,4] y")],
 )
 def test_a_first_dimension_that_requests_do_not_choose_is_no_batch(given: str, made: str) -> None:
     assert "no common first dimension" in why("y = Relu(x)", given, made)
@@ -137,9 +156,7 @@ def test_an_output_without_one_row_for_each_is_no_batch() -> None:
     ],
 )
 def test_usual_layers_keep_rows_apart(body: str) -> None:
-    lines = sorted(
-        body.split("\n"), key=lambda line: "Constant<" not in line and "Split<" not in line
-    )
+    lines = sorted(body.split("\n"), key=lambda line: "Constant<" not in line and "Split<" not in line)
     assert why("\n".join(lines)) == KEEPS
 
 
@@ -201,9 +218,7 @@ def test_margins_that_are_computed_as_pytorch_does() -> None:
 
 def test_the_places_that_a_pool_tells_count_over_the_batch() -> None:
     body = "y, z = MaxPool<kernel_shape = [2, 2]>(x)"
-    assert "count from the start" in why(
-        body, "float[N,1,8,8] x", "float[N,1,7,7] y, int64[N,1,7,7] z"
-    )
+    assert "count from the start" in why(body, "float[N,1,8,8] x", "float[N,1,7,7] y, int64[N,1,7,7] z")
 
 
 def test_versions_of_operators_that_nobody_looked_at() -> None:

@@ -13,14 +13,20 @@ BY_TREE = (
 @pytest.mark.parametrize(
     "body",
     [
-        ('y, z = ai.onnx.ml.LinearClassifier<coefficients = [1.0, -1.0], intercepts = [0.0, 0.0], classlabels_ints = [0, 1],'
-        ' post_transform = "SOFTMAX">(x)'),
-        ("s = ai.onnx.ml.Scaler<offset = [1.0], scale = [2.0]>(x)\n"
-        "y, p = ai.onnx.ml.SVMClassifier<classlabels_ints = [0, 1]>(s)\nz = ai.onnx.ml.Normalizer(p)"),
-        (f"y, z = ai.onnx.ml.TreeEnsembleClassifier<{BY_TREE}, class_ids = [0, 1], class_nodeids = [1, 2],"
-        " class_treeids = [0, 0], class_weights = [1.0, 1.0], classlabels_int64s = [0, 1]>(x)"),
+        (
+            "y, z = ai.onnx.ml.LinearClassifier<coefficients = [1.0, -1.0], intercepts = [0.0, 0.0], classlabels_ints = [0, 1],"
+            ' post_transform = "SOFTMAX">(x)'
+        ),
+        (
+            "s = ai.onnx.ml.Scaler<offset = [1.0], scale = [2.0]>(x)\n"
+            "y, p = ai.onnx.ml.SVMClassifier<classlabels_ints = [0, 1]>(s)\nz = ai.onnx.ml.Normalizer(p)"
+        ),
+        (
+            f"y, z = ai.onnx.ml.TreeEnsembleClassifier<{BY_TREE}, class_ids = [0, 1], class_nodeids = [1, 2],"
+            " class_treeids = [0, 0], class_weights = [1.0, 1.0], classlabels_int64s = [0, 1]>(x)"
+        ),
     ],
-)  # fmt: skip
+)
 def test_classifiers_whose_label_has_no_shape(body: str) -> None:
     assert why(body, "float[N,4] x", "int64 y, float[N,2] z") == ""
 
@@ -58,9 +64,12 @@ def test_categories_and_numbers_stand_side_by_side() -> None:
         ("y = ai.onnx.ml.LinearRegressor<coefficients = [1.0], intercepts = [0.0]>(x)", "float[N] x"),
         ("t = Transpose(x)\nn = ai.onnx.ml.Normalizer(t)\ny = Transpose(n)", "float[N,4] x"),
         ("i = Constant<value_ints = [0]>()\ny = ai.onnx.ml.ArrayFeatureExtractor(x, i)", "float[N] x"),
-        ("t = Transpose(x)\ni = Constant<value_ints = [0]>()\ny = ai.onnx.ml.ArrayFeatureExtractor(t, i)", "float[N,4] x"),
+        (
+            "t = Transpose(x)\ni = Constant<value_ints = [0]>()\ny = ai.onnx.ml.ArrayFeatureExtractor(t, i)",
+            "float[N,4] x",
+        ),
         ("y = ai.onnx.ml.Unheard(x)", "float[N,4] x"),
     ],
-)  # fmt: skip
+)
 def test_a_list_is_one_example_and_no_batch(body: str, given: str) -> None:
     assert "ai.onnx.ml" in why(body, given)

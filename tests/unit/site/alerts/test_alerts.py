@@ -7,22 +7,9 @@ from typing import Any
 import pytest
 
 from agent.foundation.ids import SiteId
-from agent.site.alerts.alerts import (
-    ALERTS_MAX,
-    DAY_S,
-    ELSEWHERE,
-    MESH,
-    SETTLE_S,
-    Alerts,
-    Cause,
-    gone,
-    senders,
-)
+from agent.site.alerts.alerts import ALERTS_MAX, DAY_S, ELSEWHERE, MESH, SETTLE_S, Alerts, Cause, gone, senders
 
-DISK, CLOCK = (
-    Cause("disk", "the disk fills up", "free some"),
-    Cause("clock", "it is wrong", "set it"),
-)
+DISK, CLOCK = (Cause("disk", "the disk fills up", "free some"), Cause("clock", "it is wrong", "set it"))
 PARIS, ROME = SiteId(b"p" * 32), SiteId(b"r" * 32)
 SITES = (gone(PARIS, "paris"), gone(ROME, "rome"))
 
@@ -88,9 +75,7 @@ def test_after_a_restart_nothing_is_told_twice_and_nothing_is_lost() -> None:
 def test_sites_that_are_gone_together_share_a_message() -> None:
     site = Operator()
     site.wait(30, gone(PARIS, "paris"))
-    assert site.wait(40, gone(PARIS, "paris"), gone(ROME, "rome")) == [
-        (PARIS.hex(), True), (ROME.hex(), True)
-    ]  # fmt: skip
+    assert site.wait(40, gone(PARIS, "paris"), gone(ROME, "rome")) == [(PARIS.hex(), True), (ROME.hex(), True)]
     site = Operator()
     site.wait(60, gone(PARIS, "paris"))
     assert site.wait(10, gone(PARIS, "paris"), gone(ROME, "rome")) == [(PARIS.hex(), True)]
@@ -113,10 +98,14 @@ def test_only_the_first_site_tells_of_others_and_the_next_one_goes_on() -> None:
 @pytest.mark.parametrize(
     "told",
     [
-        {"disk": [True, 1.0]}, {"00" * 32: [True, 1.0]}, {PARIS.hex(): [True, 1e12]},
-        {PARIS.hex(): [True, float("nan")]}, {PARIS.hex(): ["yes", 1.0]}, {PARIS.hex(): None},
+        {"disk": [True, 1.0]},
+        {"00" * 32: [True, 1.0]},
+        {PARIS.hex(): [True, 1e12]},
+        {PARIS.hex(): [True, float("nan")]},
+        {PARIS.hex(): ["yes", 1.0]},
+        {PARIS.hex(): None},
     ],
-)  # fmt: skip
+)
 def test_nonsense_of_other_sites_is_ignored(told: Any) -> None:
     site = Operator()
     site.alerts.learn(told, (*SITES, DISK), 1e9)

@@ -36,7 +36,5 @@ def test_a_receiver_that_follows_each_cause_gets_all_and_a_chat_one_message() ->
     alerts = [alert(str(number)) for number in range(120)]
     messages = compose(alerts, "berlin", ["chat", "pager"], ["pager"])
     assert [one.more for one in messages if "chat" in one.to] == [70]
-    assert [
-        one for message in messages if "pager" in message.to for one in message.alerts
-    ] == alerts
+    assert [one for message in messages if "pager" in message.to for one in message.alerts] == alerts
     assert len({one.id for one in messages}) == 3

@@ -26,13 +26,9 @@ def test_a_message_has_cause_and_fix() -> None:
 
 
 def test_sites_that_are_gone_share_a_message() -> None:
-    sites = [
-        Cause(str(one), f"site {one} does not answer", "look there", SITES) for one in range(60)
-    ]
+    sites = [Cause(str(one), f"site {one} does not answer", "look there", SITES) for one in range(60)]
     found = compose([Alert(one, is_open=True, at_s=1.0) for one in (*sites, DISK)], "berlin", BOTH)
-    assert [one.title for one in found] == [
-        "berlin: site 0 does not answer, and 59 more", "berlin: the disk fills up"
-    ]  # fmt: skip
+    assert [one.title for one in found] == ["berlin: site 0 does not answer, and 59 more", "berlin: the disk fills up"]
     assert found[0].text.count("look there") == 1
     assert "and 10 more" in found[0].text
 
@@ -45,9 +41,9 @@ def test_each_channel_gets_each_message_also_after_a_restart() -> None:
     outbox.delivered(first, "mail")
     outbox = AlertOutbox(outbox.waiting, BOTH)
     assert outbox.next("mail", 0.0, 1e9) == message(2)
-    assert outbox.next("webhook", 0.0, 1e9) == first.__class__(**{
-        name: getattr(first, name) for name in first.__slots__ if name != "to"
-    }, to=("webhook",))  # fmt: skip
+    assert outbox.next("webhook", 0.0, 1e9) == first.__class__(
+        **{name: getattr(first, name) for name in first.__slots__ if name != "to"}, to=("webhook",)
+    )
     assert len(AlertOutbox(outbox.waiting, ["mail"]).waiting) == 1
 
 
@@ -67,9 +63,7 @@ def test_failures_are_tried_again_later_and_keep_no_other_message_back() -> None
 
 
 def test_a_receiver_that_was_away_hears_that_something_began_before_it_is_over() -> None:
-    begun, over = (
-        compose([Alert(DISK, is_open, at_s=1e9)], "berlin", BOTH)[0] for is_open in (True, False)
-    )
+    begun, over = (compose([Alert(DISK, is_open, at_s=1e9)], "berlin", BOTH)[0] for is_open in (True, False))
     outbox = AlertOutbox([begun], BOTH)
     outbox.failed(begun, "mail", "it is away", 0.0)
     outbox.add([over])

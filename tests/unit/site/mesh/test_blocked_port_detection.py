@@ -12,9 +12,7 @@ from agent.wire.limits import MEMBERS_MAX
 from agent.wire.membership_records import Endpoint, Signed, SiteRecord
 
 SITE = SiteId(b"\1" * 32)
-RECORD = SiteRecord(
-    SITE, 1, 1, 1, "alive", Endpoint("10.0.0.1", 7411, 7412), 0.0, 1.0, (), b"\0" * 8
-)
+RECORD = SiteRecord(SITE, 1, 1, 1, "alive", Endpoint("10.0.0.1", 7411, 7412), 0.0, 1.0, (), b"\0" * 8)
 MEMBER = Member(SITE, "alive", RECORD, Signed(b"", b"\0" * 64), 0.01, 0.0, is_relayed=False)
 
 
@@ -39,10 +37,7 @@ def test_datagrams_that_do_not_come_back_are_named() -> None:
 
 
 def test_calls_that_fail_while_datagrams_come_back_are_named() -> None:
-    assert (
-        reachability(UnreachableReason.TIMED_OUT).fault(MEMBER, 100.0)
-        is UnreachableReason.TLS_BLOCKED
-    )
+    assert reachability(UnreachableReason.TIMED_OUT).fault(MEMBER, 100.0) is UnreachableReason.TLS_BLOCKED
 
 
 def test_a_call_that_failed_while_a_member_was_down_is_forgotten_when_it_is_back() -> None:
@@ -71,9 +66,7 @@ def test_who_answers_and_refuses_is_no_firewall(cause: UnreachableReason) -> Non
 
 @pytest.mark.parametrize("state", ["dead", "left"])
 def test_of_the_dead_nothing_is_expected(state: State) -> None:
-    assert (
-        reachability(UnreachableReason.TIMED_OUT).fault(replace(MEMBER, state=state), 100.0) is None
-    )
+    assert reachability(UnreachableReason.TIMED_OUT).fault(replace(MEMBER, state=state), 100.0) is None
 
 
 def test_it_is_bounded() -> None:

@@ -18,9 +18,7 @@ EU = Group("EU", ("de", "FR"))
 def planner_of(own, *others, places=None, groups=(EU,), **states):
     def claims(one):
         place = (places or {}).get(NAMES[one], "DE")
-        return (
-            place and SimpleNamespace(name=NAMES[one], region="north", jurisdiction=place)
-        ) or None
+        return (place and SimpleNamespace(name=NAMES[one], region="north", jurisdiction=place)) or None
 
     known = members(*(one for one in others if one != own), **states)
     return ConnectionPlanner(lambda: own, known, claims, lambda: groups)
@@ -88,17 +86,11 @@ def test_private_addresses_of_a_hidden_site_are_tried_only_from_a_private_networ
     assert planner_of(shop("s", last=3), other).addresses(T) == ()
     assert planner_of(HUBS[0], other).addresses(T) == ()
     assert planner_of(HUBS[0], other).addresses(T, is_test=True) == in_lan
-    assert (
-        planner_of(shop("s"), shop("t", last=3, closed=HIDDEN | Closed.BY_CHOICE)).addresses(T)
-        == ()
-    )
+    assert planner_of(shop("s"), shop("t", last=3, closed=HIDDEN | Closed.BY_CHOICE)).addresses(T) == ()
 
 
 def test_the_address_of_a_seed_comes_before_a_private_one():
-    planner, seed = (
-        planner_of(shop("s"), shop("a", last=3, closed=0)),
-        Address("hub.example.org", 443),
-    )
+    planner, seed = (planner_of(shop("s"), shop("a", last=3, closed=0)), Address("hub.example.org", 443))
     assert not planner.is_public(A)
     planner.found_at = lambda _: [seed]
     assert planner.addresses(A) == (seed, Address("192.168.1.3", 7411))
@@ -109,8 +101,12 @@ def test_the_address_of_a_seed_comes_before_a_private_one():
 def test_ways_are_direct_then_reversed_then_relayed_and_suspects_come_last():
     other = hub("t", 9, closed=HIDDEN, homes=(A, B))
     assert ways(planner_of(HUBS[2], *HUBS, other, a="suspect"), T) == [
-        DIRECT, Way("reversed", B), Way("reversed", A), Way("relayed", B), Way("relayed", A),
-    ]  # fmt: skip
+        DIRECT,
+        Way("reversed", B),
+        Way("reversed", A),
+        Way("relayed", B),
+        Way("relayed", A),
+    ]
     at_home = planner_of(HUBS[0], *HUBS, other)
     assert ways(at_home, T, is_guest=True, may_relay=False) == [DIRECT, Way("reversed", A)]
 
@@ -136,11 +132,7 @@ def test_a_detour_that_worked_comes_first_for_a_while():
 
 def test_hole_punching_is_tried_rarely_and_used_once_it_has_worked():
     planner = planner_of(shop("s", "a"), HUBS[0], shop("t", "a"))
-    assert [planner.may_try_unrelayed(T, now) for now in (0, 1, module.RETRY_UNRELAYED_S)] == [
-        1,
-        0,
-        1,
-    ]
+    assert [planner.may_try_unrelayed(T, now) for now in (0, 1, module.RETRY_UNRELAYED_S)] == [1, 0, 1]
     planner.worked(T, Way("punched", A), 0.0)
     assert ways(planner, T) == [Way("punched", A), Way("relayed", A)]
     planner.forget()
@@ -175,9 +167,7 @@ def test_a_dead_hub_is_a_candidate_for_a_home_only_if_no_public_one_lives(states
 
 
 def test_candidates_say_whether_they_may_carry_this_sites_connections():
-    planner = planner_of(
-        shop("s", relay_in=("EU",)), *HUBS, places={"s": "CH", "b": "US", "c": "CH"}
-    )
+    planner = planner_of(shop("s", relay_in=("EU",)), *HUBS, places={"s": "CH", "b": "US", "c": "CH"})
     assert [one.may_carry for one in planner.home_candidates(lambda _: 0.01)] == [True, False, True]
 
 

@@ -21,13 +21,9 @@ ME, OTHER = SiteId(b"m" * 32), SiteId(b"o" * 32)
 HERE, THERE = Endpoint("10.0.0.1", 7411, 7412), Endpoint("10.0.0.2", 7411, 7412)
 
 
-def record(
-    site: SiteId = ME, boot_epoch: int = 5, mark: bytes = b"a" * 8, where: Endpoint = THERE
-) -> SiteRecord:
+def record(site: SiteId = ME, boot_epoch: int = 5, mark: bytes = b"a" * 8, where: Endpoint = THERE) -> SiteRecord:
     start = boot_epoch << 32
-    return SiteRecord(
-        site, start, boot_epoch, start, "alive", where, 0.0, 1.0, (), bytes(8), b"", mark
-    )
+    return SiteRecord(site, start, boot_epoch, start, "alive", where, 0.0, 1.0, (), bytes(8), b"", mark)
 
 
 def judged(verdict: DuplicateFinding | None) -> DuplicateFinding:
@@ -75,10 +71,7 @@ def test_the_other_copy_is_called_now_and_then_and_its_own_address_never() -> No
     calls = [judged(mine.check_own(theirs, now, HERE, is_live=False)).call for now in (0.0, 1.0)]
     assert calls == [THERE, None]
     assert judged(mine.check_own(theirs, CALL_AGAIN_S, HERE, is_live=False)).call == THERE
-    assert (
-        judged(mine.check_own(replace(theirs, endpoint=HERE), 99.0, HERE, is_live=False)).call
-        is None
-    )
+    assert judged(mine.check_own(replace(theirs, endpoint=HERE), 99.0, HERE, is_live=False)).call is None
 
 
 def test_what_was_found_of_a_living_copy_is_not_taken_back() -> None:
@@ -111,12 +104,7 @@ def test_a_third_site_tells_a_start_count_that_lies_behind_a_known_one() -> None
 
 def test_a_restart_a_move_and_an_older_version_are_no_duplicates() -> None:
     third = DuplicateIdentities(ME, 1, b"x" * 8)
-    for one in (
-        record(OTHER, 5),
-        record(OTHER, 5, where=HERE),
-        record(OTHER, 6, b"b" * 8),
-        record(OTHER, 6, b""),
-    ):
+    for one in (record(OTHER, 5), record(OTHER, 5, where=HERE), record(OTHER, 6, b"b" * 8), record(OTHER, 6, b"")):
         assert third.check_other(one, 0.0) == ""
 
 
@@ -150,9 +138,7 @@ def leaves(own: SiteRecord, other: SiteRecord, *, is_live: bool) -> bool:
         pytest.param(started(9, 0, 100), started(4, 0, 200), id="an old snapshot"),
         pytest.param(started(6, 0, 200), started(6, 1, 100), id="a copy that started first"),
         pytest.param(started(5, 1, 200), started(70_000, 2, 100), id="a torn copy of a moved disk"),
-        pytest.param(
-            started(70_000, 0, 200), started(5, 0, 100), id="the machine before a restore"
-        ),
+        pytest.param(started(70_000, 0, 200), started(5, 0, 100), id="the machine before a restore"),
         pytest.param(started(6, 1, 200), record(boot_epoch=5), id="an earlier release's rule"),
     ],
 )

@@ -10,11 +10,7 @@ import pytest
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.site.mesh import inbound_reachability as module
-from agent.site.mesh.inbound_reachability import (
-    InboundReachability,
-    closed_reason,
-    unreachable_reason,
-)
+from agent.site.mesh.inbound_reachability import InboundReachability, closed_reason, unreachable_reason
 from agent.site.site_events_and_effects import CallEnded, Then
 from agent.wire.membership_records import Closed, Endpoint, SiteRecord
 from agent.wire.mesh_calls import Declined, DialBack, DialedBack
@@ -39,13 +35,15 @@ class World:
     def __post_init__(self) -> None:
         self.known = members(*(hub(str(number)) for number in range(self.members)))
         self.sites_asked: list[SiteId] = []
-        swim: Any = SimpleNamespace(
-            members=lambda: self.known, is_metered=self.is_metered, record=self.own
-        )
+        swim: Any = SimpleNamespace(members=lambda: self.known, is_metered=self.is_metered, record=self.own)
         self.inbound = InboundReachability(
-            swim, Random(1), self.ask, lambda closed, _: self.told.append(closed),
-            lambda one: one in map(site, self.public), self.links,
-        )  # fmt: skip
+            swim,
+            Random(1),
+            self.ask,
+            lambda closed, _: self.told.append(closed),
+            lambda one: one in map(site, self.public),
+            self.links,
+        )
         self.inbound.ports_opened(0.0)
 
     def ask(self, who: SiteId, _: Endpoint, message: object, __: float, then: Then) -> None:

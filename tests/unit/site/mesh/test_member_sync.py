@@ -96,9 +96,7 @@ def test_sites_that_agree_exchange_a_few_hundred_bytes_and_read_no_members(monke
     read = []
     for node in (pair.one, pair.two):
         tree = node.site.state_sync.members._tree
-        monkeypatch.setattr(
-            tree, "_head_of", lambda site, real=tree._head_of: read.append(site) or real(site)
-        )
+        monkeypatch.setattr(tree, "_head_of", lambda site, real=tree._head_of: read.append(site) or real(site))
     size, statements = pair.sync()
     assert size < 350
     assert statements == []
@@ -137,9 +135,7 @@ def test_one_sync_brings_all_pages_of_minor_changes(monkeypatch, ahead: str) -> 
 
 def accusations(accusers: list[Node], subject: Node) -> list[Introduction]:
     record = subject.site.swim.record
-    return [
-        signed_by(one, Accusation(one.site.me, record.site, record.incarnation)) for one in accusers
-    ]
+    return [signed_by(one, Accusation(one.site.me, record.site, record.incarnation)) for one in accusers]
 
 
 @pytest.mark.parametrize("has_refuted", [False, True])

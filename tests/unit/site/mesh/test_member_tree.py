@@ -1,14 +1,7 @@
 from hashlib import sha256
 
 from agent.foundation.ids import SiteId
-from agent.site.mesh.member_tree import (
-    Head,
-    MemberTree,
-    mask_of,
-    pack_heads,
-    parts_in,
-    unpack_heads,
-)
+from agent.site.mesh.member_tree import Head, MemberTree, mask_of, pack_heads, parts_in, unpack_heads
 from agent.wire.limits import MEMBERS_MAX
 from agent.wire.mesh_calls import MEMBER_HEAD_BYTES, PARTS
 

@@ -54,9 +54,7 @@ def test_a_renewed_passport_reaches_every_member_and_its_peer_book(world: World)
         assert any(row["site"] == one.site.me for row in rows)
 
 
-def test_a_member_that_never_meets_the_renewed_site_learns_its_passport_from_others(
-    world: World,
-) -> None:
+def test_a_member_that_never_meets_the_renewed_site_learns_its_passport_from_others(world: World) -> None:
     one, other, third = trio(world)
     _, passport = certified(world, one)
     reply = Push((Introduction(passport, one.site.swim.signed),), ())
@@ -67,9 +65,7 @@ def test_a_member_that_never_meets_the_renewed_site_learns_its_passport_from_oth
     assert third.site.identities.passport(one.site.me) == passport
 
 
-def test_a_successor_retires_its_predecessor_at_every_site_and_leaves_no_ghost(
-    world: World,
-) -> None:
+def test_a_successor_retires_its_predecessor_at_every_site_and_leaves_no_ghost(world: World) -> None:
     old, other, third = trio(world)
     world.down.add(old.site.me)
     new = world.add()
@@ -104,9 +100,13 @@ def doubled(node: Node, *, boot_epochs: int, mark: bytes = b"b" * 8) -> SiteReco
     own = node.site.swim.record
     epoch = own.boot_epoch + boot_epochs
     return replace(
-        own, boot_epoch=epoch, sequence=max(0, epoch) << 32, incarnation=max(0, epoch) << 32,
-        endpoint=ELSEWHERE, mark=mark,
-    )  # fmt: skip
+        own,
+        boot_epoch=epoch,
+        sequence=max(0, epoch) << 32,
+        incarnation=max(0, epoch) << 32,
+        endpoint=ELSEWHERE,
+        mark=mark,
+    )
 
 
 def call_of(node: Node, record: SiteRecord) -> CallReceived:
@@ -176,9 +176,7 @@ def test_a_site_replaces_the_last_record_of_a_copy_that_never_called_it(world: W
 
     def tell(node: Node, record: SiteRecord) -> None:
         push = Push((call_of(one, record).message.me,), ())
-        world.feed(
-            node, CallReceived(900_005, third.site.me if node is other else other.site.me, push)
-        )
+        world.feed(node, CallReceived(900_005, third.site.me if node is other else other.site.me, push))
 
     first = doubled(one, boot_epochs=1)
     for node in (other, third):

@@ -24,9 +24,7 @@ SITE, OTHER = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
 
 
 def endpoint(number: int = 1, host: str = "") -> Endpoint:
-    return Endpoint(
-        host or f"10.{number // 62500}.{number // 250 % 250}.{number % 250}", 7411, 7412
-    )
+    return Endpoint(host or f"10.{number // 62500}.{number // 250 % 250}.{number % 250}", 7411, 7412)
 
 
 def site(number: int) -> SiteId:
@@ -49,19 +47,13 @@ def test_a_failed_greeting_is_repeated_ever_more_slowly_but_for_ever() -> None:
     for _ in range(20):
         assert [hint.endpoint for hint in hints.take_due(now, set())] == [endpoint()]
         assert hints.take_due(now, set()) == [], "one at a time"
-        hints.attempt_ended(
-            endpoint(), "Connection refused", None, now, cause=UnreachableReason.REFUSED
-        )
+        hints.attempt_ended(endpoint(), "Connection refused", None, now, cause=UnreachableReason.REFUSED)
         waits.append(hints.wake_at() - now)
         now = hints.wake_at()
     assert waits[0] < 1.1
     assert waits[-1] <= RETRY_MAX_S
     (hint,) = hints.hints
-    assert (hint.cause, hint.detail, hint.attempts) == (
-        UnreachableReason.REFUSED,
-        "Connection refused",
-        20,
-    )
+    assert (hint.cause, hint.detail, hint.attempts) == (UnreachableReason.REFUSED, "Connection refused", 20)
     assert hints.outcomes == {("seed", UnreachableReason.REFUSED): 20}
 
 
@@ -122,9 +114,7 @@ def test_one_address_by_several_mechanisms_is_one_hint_with_all_their_names() ->
 
 
 @pytest.mark.parametrize(("who", "sequence"), [(OTHER, 1), (SITE, 9)])
-def test_an_announcement_with_news_is_followed_soon_but_not_faster_than_it_should(
-    who: SiteId, sequence: int
-) -> None:
+def test_an_announcement_with_news_is_followed_soon_but_not_faster_than_it_should(who: SiteId, sequence: int) -> None:
     hints = discovery()
     hints.learn(endpoint(), "mdns", SITE, 0, sender="s", sequence=1)
     for now in (0.0, 1.0, 3.0, 7.0):
@@ -158,9 +148,7 @@ def loose(hints: Discovery) -> int:
 
 def fail_all(hints: Discovery, now: float) -> None:
     for hint in hints.take_due(now, set()):
-        hints.attempt_ended(
-            hint.endpoint, "no answer", None, now, cause=UnreachableReason.TIMED_OUT
-        )
+        hints.attempt_ended(hint.endpoint, "no answer", None, now, cause=UnreachableReason.TIMED_OUT)
 
 
 def test_ten_thousand_lies_of_one_host_leave_room_for_everybody_else() -> None:

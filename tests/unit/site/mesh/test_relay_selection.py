@@ -7,9 +7,7 @@ from tests.unit.membership.mesh_of_statements import site
 
 
 def ordered(target, records, places=None, **states):
-    return relays(
-        site(target), members(*records, **states), lambda one: (places or {}).get(one, "DE")
-    )
+    return relays(site(target), members(*records, **states), lambda one: (places or {}).get(one, "DE"))
 
 
 def test_their_order_depends_on_nothing_but_who_lives() -> None:

@@ -57,9 +57,7 @@ class Cluster:
 
     def restart(self, node):
         trust = node.site.trust
-        self.world.keys.trust = lambda: TrustLog.restore(
-            trust.cluster, enumerate(trust.entries(), 1)
-        )
+        self.world.keys.trust = lambda: TrustLog.restore(trust.cluster, enumerate(trust.entries(), 1))
         again = self.world.add(stored=remembered(node), again=node)
         again.persisted[:0] = node.persisted
         return again
@@ -104,9 +102,7 @@ def test_what_a_thief_signs_at_a_site_that_has_not_heard_of_the_removal_ends_the
     assert f"job {job.id}, model m:1, submitter anna, token kiosk:" in lost
 
 
-@pytest.mark.parametrize(
-    "change", [{"is_active": False}, {"tokens": (b"n" * 32,)}], ids=["revoked", "replaced"]
-)
+@pytest.mark.parametrize("change", [{"is_active": False}, {"tokens": (b"n" * 32,)}], ids=["revoked", "replaced"])
 def test_a_token_that_a_removed_admin_ended_does_not_return_with_a_site(cluster, change):
     cluster.sign(cluster.hub, cluster.world.keys.admin, 1, TOKEN)
     cluster.world.run(5)
@@ -168,9 +164,7 @@ def test_a_job_that_a_removed_submitter_cancelled_stays_cancelled(cluster):
     cluster.alone(cluster.hub)
     cluster.sign(cluster.hub, admin, 3, replace(anna, is_active=False))
     cluster.together()
-    assert [
-        one.is_cancelled for one in cluster.restart(cluster.shop).site.catalog.of_kind(Job)
-    ] == [True]
+    assert [one.is_cancelled for one in cluster.restart(cluster.shop).site.catalog.of_kind(Job)] == [True]
 
 
 def test_doctor_names_a_revocation_that_the_removal_did_not_know(cluster):

@@ -87,14 +87,7 @@ class Liar:
             rows = random.choice((1, 2, 2**30))
             classes = random.choice(((), (rows,), (rows, 0), (0, 0, rows)))
             histogram = random.randbytes(8 * random.randint(0, 3))
-            return kind(
-                rows,
-                1.0,
-                actual=classes,
-                predicted=classes[::-1],
-                correct=classes,
-                histogram=histogram,
-            )
+            return kind(rows, 1.0, actual=classes, predicted=classes[::-1], correct=classes, histogram=histogram)
         hints = get_type_hints(kind, include_extras=True)
         for _ in range(100):
             with suppress(ValueError):  # it would not decode

@@ -11,13 +11,7 @@ from agent.identity.trust_log_entries import AddIssuer, RemoveIssuer, RevokeSite
 from agent.identity.trust_log_signing import sign_entry, sign_mend, sign_revocation
 from agent.membership.events import Heard
 from agent.site.mesh.state_sync import TRUST_PER_MESSAGE_MAX, digest8
-from agent.site.site_events_and_effects import (
-    CallReceived,
-    SendReply,
-    TrustChanged,
-    TrustFetched,
-    TrustSubmitted,
-)
+from agent.site.site_events_and_effects import CallReceived, SendReply, TrustChanged, TrustFetched, TrustSubmitted
 from agent.wire.gossip import Ping
 from agent.wire.mesh_calls import Declined, IssuerKeyWanted, SyncReply, SyncRequest
 from tests.unit.site.sites_of_one_cluster import NOW, Node, World, remembered
@@ -44,9 +38,7 @@ def revoke(world: World, at: Node, site: SiteId, reason: str = "") -> str:
 
 
 def refuses(node: Node, other: Node) -> bool:
-    return other.site.me not in node.site.swim.members() and (
-        node.site.identities.gossip_key(other.site.me) is None
-    )
+    return other.site.me not in node.site.swim.members() and (node.site.identities.gossip_key(other.site.me) is None)
 
 
 def test_a_revocation_is_durable_before_it_is_answered_and_reaches_everybody() -> None:
@@ -138,8 +130,11 @@ def test_long_logs_travel_in_pages_both_ways() -> None:
     world.meet(one, three)
     world.run(2)
     assert three.site.trust.head == log.head
-    replies = [len(one.site.state_sync.answer(ask.message).trust_entries)
-               for ask in three.asked if isinstance(ask.message, SyncRequest)]  # fmt: skip
+    replies = [
+        len(one.site.state_sync.answer(ask.message).trust_entries)
+        for ask in three.asked
+        if isinstance(ask.message, SyncRequest)
+    ]
     assert all(count <= TRUST_PER_MESSAGE_MAX for count in replies)
 
 
@@ -157,9 +152,7 @@ def test_both_branches_of_a_fork_reach_everybody_and_the_root_mends_it() -> None
         assert node.site.trust.fork is not None
         assert node.site.trust.revoked() == {b"\1" * 32, b"\2" * 32}
         assert any("forked at height 2" in text for text in node.noted)
-    later = seal_entry(
-        3, three.site.trust.head, RevokeSite(SiteId(b"\3" * 32)), world.keys.admin, NOW
-    )
+    later = seal_entry(3, three.site.trust.head, RevokeSite(SiteId(b"\3" * 32)), world.keys.admin, NOW)
     assert "frozen" in submit(world, three, later)[0]
     log = three.site.trust
     assert log.fork is not None

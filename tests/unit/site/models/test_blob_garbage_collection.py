@@ -202,9 +202,7 @@ def test_a_running_job_keeps_all_it_names_and_an_ended_one_only_for_others() -> 
     assert machine.aggregation is not None
     made = Digest(b"p" * 32)
     world.feed(one, BlobStored(made))
-    world.feed(
-        one, JobEventReceived(machine.job.id, job.WorkDone(machine.aggregation._token, made, 9))
-    )
+    world.feed(one, JobEventReceived(machine.job.id, job.WorkDone(machine.aggregation._token, made, 9)))
     world.run(1)
     assert machine.value is not None
     assert made in machine.references().needed
@@ -218,9 +216,7 @@ def test_a_running_job_keeps_all_it_names_and_an_ended_one_only_for_others() -> 
 
 
 @pytest.mark.parametrize("is_readable", [True, False])
-def test_what_an_acceptor_has_accepted_is_kept_though_nobody_has_read_it(
-    *, is_readable: bool
-) -> None:
+def test_what_an_acceptor_has_accepted_is_kept_though_nobody_has_read_it(*, is_readable: bool) -> None:
     """All sites of a committee restart, and hear each other again only much later."""
     world = World(unnamed_s=2 * LOOK_S)
     one, other = world.add(), world.add()

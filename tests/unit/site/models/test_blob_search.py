@@ -40,10 +40,10 @@ class Crowd:
         if site not in self._searches:
             swim = SimpleNamespace(
                 members=lambda: self.members, record=SimpleNamespace(site=site), distance_s=lambda _: None
-            )  # fmt: skip
+            )
             self._searches[site] = BlobSearch(
                 swim, SimpleNamespace(issuer_sites=list), self.rng, partial(self._fetch, site), partial(self._ask, site)
-            )  # fmt: skip
+            )
         self._after(after_s, partial(self._searches[site].find, BLOB, leads, 1))
 
     def run(self) -> None:
@@ -61,11 +61,7 @@ class Crowd:
 
     def _fetch(self, me, effect) -> None:
         self.contacts[me] += len(effect.sources)
-        holders = [
-            site
-            for site, _ in effect.sources
-            if site in self.held_at and site not in self.sending_nothing
-        ]
+        holders = [site for site, _ in effect.sources if site in self.held_at and site not in self.sending_nothing]
         self.readers.update(holders)
         self._after(CALL_S, partial(self._stored if holders else self._failed, me))
 

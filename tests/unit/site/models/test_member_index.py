@@ -10,15 +10,7 @@ from agent.catalog.rollout import rollout_id
 from agent.site.site_events_and_effects import CallReceived
 from agent.wire.catalog_documents import Rollout
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.membership_records import (
-    STATEMENTS,
-    Endpoint,
-    RolloutProgress,
-    Served,
-    Signed,
-    SiteRecord,
-    Stage,
-)
+from agent.wire.membership_records import STATEMENTS, Endpoint, RolloutProgress, Served, Signed, SiteRecord, Stage
 from agent.wire.mesh_calls import Introduction, Push
 from tests.unit.site.sites_of_one_cluster import World, deployment, model
 
@@ -43,7 +35,7 @@ class Surrounded:
     def change(self, number: int, **fields: object) -> None:
         keys, self._sequence = self.keys[number], self._sequence + 1
         where = Endpoint(f"10.0.0.{number}", 7411, 7412)
-        record = SiteRecord(keys.site, self._sequence, 1, 1 << 32, "alive", where, 0.0, 1.0, (), bytes(8))  # fmt: skip
+        record = SiteRecord(keys.site, self._sequence, 1, 1 << 32, "alive", where, 0.0, 1.0, (), bytes(8))
         body = STATEMENTS.pack(replace(record, **fields))
         news = Introduction(keys.passport, Signed(body, keys.private.sign(body)))
         self.world.feed(self.node, CallReceived(0, keys.site, Push((news,), ())))
@@ -58,18 +50,22 @@ def test_replicas_served_models_and_rollouts_follow_every_change(seed: int) -> N
         for _ in range(rng.randint(1, 3)):
             stage = rng.choice([Stage.TRYING, Stage.PASSED, Stage.UNABLE])
             around.change(
-                rng.randrange(12), status=rng.choice(["alive", "alive", "draining", "left"]),
+                rng.randrange(12),
+                status=rng.choice(["alive", "alive", "draining", "left"]),
                 capacity=rng.choice([1.0, 1.0, 5.0]),
                 serving=rng.choice([(), (), (Served(key, 1),), (Served(key, 0, True),)]),
                 trials=rng.choice([(), (RolloutProgress(rollout_id(WAVES), stage),)]),
-            )  # fmt: skip
+            )
         everybody = [PlacementCandidate(site.me, place_of(site.identity.claims), 1.0, True)] + [
             PlacementCandidate(
-                one.site, place_of(site.identities.get(one.site).claims), one.record.capacity,
-                one.record.status == "alive", one.refused,
+                one.site,
+                place_of(site.identities.get(one.site).claims),
+                one.record.capacity,
+                one.record.status == "alive",
+                one.refused,
             )
             for one in members.values()
-        ]  # fmt: skip
+        ]
         expected = chosen_among(REPLICAS, model(name="r"), everybody, ())
         assert list(site.versions.placements()[1].holders) == expected
         alive = [one for one in members.values() if one.state == "alive"]

@@ -52,14 +52,9 @@ def test_no_call_of_a_member_opens_up_an_update() -> None:
         keep = Keep(JobId("open-00000001"), (update, left_over))
         world.feed(one, CallReceived(7, other.site.me, keep))
     call = CallReceived(8, other.site.me, LetFetch(JobId("open-00000001"), (other.site.me,)))
-    (reply,) = (
-        found.reply for found in one.site.step(call, world.now) if isinstance(found, SendReply)
-    )
+    (reply,) = (found.reply for found in one.site.step(call, world.now) if isinstance(found, SendReply))
     assert isinstance(reply, Declined)
-    assert [one.site.labels.readers(blob) for blob in (update, left_over)] == [
-        (aggregator.site.me,),
-        (),
-    ]
+    assert [one.site.labels.readers(blob) for blob in (update, left_over)] == [(aggregator.site.me,), ()]
 
 
 def test_an_update_that_is_also_the_jobs_parameters_is_open_in_either_order() -> None:

@@ -50,9 +50,7 @@ def test_a_model_is_fetched_once_and_loaded_when_it_is_here_and_a_worker_is() ->
 
 def test_over_a_paid_link_a_model_is_fetched_at_night_unless_the_operator_asks_for_it():
     held, fetched = set(), []
-    models = SiteModels(
-        held.__contains__, fetched.append, {}, transfers=TransferHours("22:00-06:00")
-    )
+    models = SiteModels(held.__contains__, fetched.append, {}, transfers=TransferHours("22:00-06:00"))
     noon, night = 12 * 3600, 22 * 3600
     models.want([version()], noon)
     assert not fetched
@@ -68,9 +66,7 @@ def test_over_a_paid_link_a_model_is_fetched_at_night_unless_the_operator_asks_f
     assert fetched == [version(), version("2", b"\2")]
 
 
-def test_a_model_of_two_files_is_loaded_when_both_are_here_and_is_another_with_other_weights() -> (
-    None
-):
+def test_a_model_of_two_files_is_loaded_when_both_are_here_and_is_another_with_other_weights() -> None:
     place, two = Place(), replace(version(), weights=b"\2" * 32)
     place.site_models.worker_up(0)
     place.held.add(two.manifest)
@@ -124,10 +120,7 @@ def test_a_worker_that_is_gone_takes_its_sessions_with_it() -> None:
     (noted,) = place.site_models.ready(KEY, ("CPU",), "{}", 5)
     assert isinstance(noted, Noted)
     assert place.site_models.worker_down("killed", {KEY}, 1, is_any_up=False) == []
-    assert (place.site_models.items[KEY].stage, place.site_models.items[KEY].reason) == (
-        "held",
-        "killed",
-    )
+    assert (place.site_models.items[KEY].stage, place.site_models.items[KEY].reason) == ("held", "killed")
     assert place.site_models.worker_up(1) == [LoadModel(KEY, version())]
 
 
@@ -136,9 +129,7 @@ def test_what_another_worker_holds_stays_ready_and_what_is_lost_goes_to_one_that
     place.site_models.ready(KEY, ("CPU",), "{}", 5)
     assert place.site_models.worker_down("killed", (), 1, is_any_up=True) == []
     assert place.site_models.items[KEY].stage == "ready"
-    assert place.site_models.worker_down("killed", {KEY}, 1, is_any_up=True) == [
-        LoadModel(KEY, version())
-    ]
+    assert place.site_models.worker_down("killed", {KEY}, 1, is_any_up=True) == [LoadModel(KEY, version())]
 
 
 def test_a_model_that_crashes_one_worker_after_the_other_is_taken_from_those_that_hold_it() -> None:
@@ -160,23 +151,16 @@ def test_what_is_no_longer_wanted_is_unloaded_even_if_it_became_ready_meanwhile(
     assert place.site_models.failed(KEY, "x", is_crash=True) == []
 
 
-def test_a_quarantined_model_that_is_released_is_tried_again_and_its_crashes_are_forgotten() -> (
-    None
-):
+def test_a_quarantined_model_that_is_released_is_tried_again_and_its_crashes_are_forgotten() -> None:
     place = Place({KEY: CRASHES_MAX})
     place.held.add(version().manifest)
     place.site_models.worker_up(0)
     assert place.site_models.want([version()], 0) == []
     assert "atoll model release m:1" in place.site_models.items[KEY].reason
-    assert place.site_models.release(KEY, 1) == [
-        Persist((Delete("models", (KEY,)),)),
-        LoadModel(KEY, version()),
-    ]
+    assert place.site_models.release(KEY, 1) == [Persist((Delete("models", (KEY,)),)), LoadModel(KEY, version())]
     for _ in range(CRASHES_MAX - 1):
         place.site_models.failed(KEY, "killed", is_crash=True)
-        assert place.site_models.worker_down("killed", {KEY}, 2, is_any_up=True) == [
-            LoadModel(KEY, version())
-        ]
+        assert place.site_models.worker_down("killed", {KEY}, 2, is_any_up=True) == [LoadModel(KEY, version())]
 
 
 def test_releasing_a_model_that_is_well_or_unknown_changes_nothing() -> None:
@@ -219,9 +203,7 @@ def test_a_model_that_a_worker_has_whole_goes_on_while_its_damaged_file_is_fetch
     place.site_models.advance(1)
     assert (place.site_models.items[KEY].stage, place.fetched) == ("ready", [version()])
     place.held.add(version().manifest)
-    assert place.site_models.advance(2) == [LoadModel(KEY, version())], (
-        "workers open the mended file"
-    )
+    assert place.site_models.advance(2) == [LoadModel(KEY, version())], "workers open the mended file"
     assert place.site_models.items[KEY].reason == ""
 
 
@@ -231,9 +213,7 @@ def test_others_are_told_once_that_a_model_does_not_come() -> None:
         one = replace(version(), weights=weights)
         place.site_models.want([one], 0)
         for _ in range(6):
-            told.append(
-                [place.site_models.fetch_failed(file, "the disk is full", 0) for file in one.blobs]
-            )
+            told.append([place.site_models.fetch_failed(file, "the disk is full", 0) for file in one.blobs])
             place.site_models.advance(place.site_models.wake_at())
         assert [any(some) for some in told] == [False, False, False, True, False, False]
         assert place.site_models.items[KEY].is_stuck
@@ -291,13 +271,14 @@ def test_the_packages_that_code_brings_are_fetched_only_where_they_are_missing()
     wheel = Wheel("tool-1.0-py3-none-any.whl", 1, bytes(32))
     content = CodeBundle("a.py", (SourceFile("a.py", b""),), ("tool==1.0",), wheels=(wheel,))
     for installed in ("1.0", "0.9"):
-        permission = CodePermission(
-            {code.manifest: 1.0}, {"tool": installed}.get, tags=[Tag("py3", "none", "any")]
-        )
+        permission = CodePermission({code.manifest: 1.0}, {"tool": installed}.get, tags=[Tag("py3", "none", "any")])
         held, fetched = set(), []
         models = SiteModels(
-            held.__contains__, lambda one: fetched.append(models.needed(one)), {}, permission=permission  # noqa: B023
-        )  # fmt: skip
+            held.__contains__,
+            lambda one: fetched.append(models.needed(one)),  # noqa: B023
+            {},
+            permission=permission,
+        )
         models.want([code], 0)
         held.add(code.manifest)
         assert models.advance(1) == [ReadBlob(code.manifest, is_start=True)]
@@ -315,11 +296,7 @@ def test_the_packages_that_code_brings_are_fetched_only_where_they_are_missing()
 def test_a_model_that_waits_for_another_one_says_so_while_it_is_being_loaded() -> None:
     models = loading().site_models
     models.delayed(KEY, "no site can answer for 'det'")
-    assert (models.items[KEY].stage, models.items[KEY].reason) == (
-        "loading", "no site can answer for 'det'",
-    )  # fmt: skip
+    assert (models.items[KEY].stage, models.items[KEY].reason) == ("loading", "no site can answer for 'det'")
     models.ready(KEY, ("python",), "{}", 5)
     models.delayed(KEY, "its server does not answer")
-    assert (models.items[KEY].stage, models.items[KEY].reason) == (
-        "loading", "its server does not answer",
-    )  # fmt: skip
+    assert (models.items[KEY].stage, models.items[KEY].reason) == ("loading", "its server does not answer")

@@ -8,13 +8,7 @@ from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.foundation.ids import SiteId
 from agent.site.gateway_view import view_of
-from agent.site.site_events_and_effects import (
-    DrainRequested,
-    Judged,
-    LoadMeasured,
-    ModelFailed,
-    ModelOverridden,
-)
+from agent.site.site_events_and_effects import DrainRequested, Judged, LoadMeasured, ModelFailed, ModelOverridden
 from agent.wire.catalog_documents import Deployment, Rollout
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
@@ -50,14 +44,10 @@ class Six:
         site = self.nodes[0].site
         (wanted,) = site.site_blobs.rollouts.running()
         by_id = {node.site.me: node for node in self.nodes}
-        return [
-            by_id[one] for wave in site.site_blobs.rollouts.planned_waves(wanted) for one in wave
-        ]
+        return [by_id[one] for wave in site.site_blobs.rollouts.planned_waves(wanted) for one in wave]
 
     def stages(self) -> list[str]:
-        return [
-            node.site.site_blobs.rollouts.parts["m"].state.stage.name for node in self.in_order()
-        ]
+        return [node.site.site_blobs.rollouts.parts["m"].state.stage.name for node in self.in_order()]
 
     def answering(self, version: str) -> int:
         return sum(default(node) == version for node in self.nodes)
@@ -97,9 +87,7 @@ def test_a_version_that_is_refused_goes_back_and_stays_away_from_the_others() ->
     six.world.run(5)
     assert six.stages() == ["FAILED", *["STOPPED"] * 5]
     first, other, *_ = six.in_order()
-    assert first.site.site_blobs.rollouts.rollback_reasons() == [
-        "the rollout of m:2 was taken back: it is broken"
-    ]
+    assert first.site.site_blobs.rollouts.rollback_reasons() == ["the rollout of m:2 was taken back: it is broken"]
     told = other.site.site_blobs.rollouts.parts["m"].state.reason
     assert (
         told

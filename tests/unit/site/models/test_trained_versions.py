@@ -17,9 +17,7 @@ def test_the_newest_job_counts_however_ids_sort() -> None:
     for name in ("job-z", "job-a"):
         job = a_job(name, one.site.me)
         world.submit(one, job)
-        value = SimpleNamespace(
-            exported=Digest(name.encode() * 6 + b"12"), exported_bytes=3, round=1
-        )
+        value = SimpleNamespace(exported=Digest(name.encode() * 6 + b"12"), exported_bytes=3, round=1)
         machines.append(SimpleNamespace(job=_publishing(job), value=value))
     every = published(machines, one.site.catalog, lambda _: None)
     assert [version.version for version, _ in every] == ["job-z", "job-a"]
@@ -39,14 +37,12 @@ def test_a_version_name_is_the_jobs_id() -> None:
 @pytest.mark.parametrize(
     ("wanted", "kind"),
     [("", "onnx"), ("language", "language"), ("pipeline", "pipeline"), ("code", "onnx"), ("gguf", "onnx")],
-)  # fmt: skip
+)
 def test_a_job_publishes_only_kinds_that_need_no_approval(wanted: str, kind: str) -> None:
     world = World()
     one = world.add()
     job = replace(a_job("job", one.site.me), publish="m", publish_as=wanted)
     world.submit(one, job)
     value = SimpleNamespace(exported=Digest(bytes(32)), exported_bytes=3, round=1)
-    ((version, _),) = published(
-        [SimpleNamespace(job=job, value=value)], one.site.catalog, lambda _: None
-    )
+    ((version, _),) = published([SimpleNamespace(job=job, value=value)], one.site.catalog, lambda _: None)
     assert version.kind.name == kind

@@ -32,9 +32,7 @@ class Six:
 
     def serving(self) -> set[SiteId]:
         return {
-            node.site.me
-            for node in self.world.nodes
-            if node.site.me not in self.world.down and node.stage() == "ready"
+            node.site.me for node in self.world.nodes if node.site.me not in self.world.down and node.stage() == "ready"
         }
 
     def of(self, site: SiteId) -> Node:
@@ -46,8 +44,7 @@ class Six:
             peers=tuple(
                 found
                 for other in self.world.nodes
-                if other is not node
-                and (found := other.site.state_sync.introduction(other.site.me))
+                if other is not node and (found := other.site.state_sync.introduction(other.site.me))
             ),
             documents=tuple(entry.document for entry in self.nodes[0].site.catalog),
             blobs=frozenset(node.site.held),
@@ -119,9 +116,7 @@ def test_what_a_draining_site_holds_moves() -> None:
 
 
 @pytest.mark.parametrize("inside", [1, 2, 4])
-def test_replicas_stay_where_the_models_label_allows_them_however_few_sites_that_are(
-    inside: int,
-) -> None:
+def test_replicas_stay_where_the_models_label_allows_them_however_few_sites_that_are(inside: int) -> None:
     six = Six(*["FR"] * inside, residency=("FR",))
     places = {six.of(site).site.identity.claims.jurisdiction for site in six.serving()}
     assert places == {"FR"}

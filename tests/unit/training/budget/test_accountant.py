@@ -4,23 +4,9 @@ import dp_accounting
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.training.budget.accountant import (
-    NOTHING,
-    ORDERS,
-    add,
-    epsilon_of,
-    gaussian,
-    noise_for,
-    times,
-)
+from agent.training.budget.accountant import NOTHING, ORDERS, add, epsilon_of, gaussian, noise_for, times
 
-MECHANISMS = [
-    (1.1, 256 / 60_000, 14_000),
-    (0.7, 0.033, 120),
-    (4.0, 0.5, 40),
-    (30.0, 0.001, 10),
-    (6.0, 1.0, 20),
-]
+MECHANISMS = [(1.1, 256 / 60_000, 14_000), (0.7, 0.033, 120), (4.0, 0.5, 40), (30.0, 0.001, 10), (6.0, 1.0, 20)]
 
 
 def event(noise: float, rate: float, steps: int) -> dp_accounting.DpEvent:
@@ -30,18 +16,14 @@ def event(noise: float, rate: float, steps: int) -> dp_accounting.DpEvent:
 
 @pytest.mark.parametrize("mechanism", MECHANISMS)
 @pytest.mark.parametrize("delta", [1e-5, 1e-9])
-def test_epsilon_is_that_of_dp_accounting_at_the_same_orders(
-    mechanism: tuple[float, float, int], delta: float
-) -> None:
+def test_epsilon_is_that_of_dp_accounting_at_the_same_orders(mechanism: tuple[float, float, int], delta: float) -> None:
     theirs = dp_accounting.rdp.RdpAccountant(ORDERS).compose(event(*mechanism)).get_epsilon(delta)
     assert epsilon_of(gaussian(*mechanism), delta) == pytest.approx(theirs, rel=1e-6)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("epsilon", [1, 3, 8])
-def test_training_and_counts_together_stay_within_epsilon_by_the_tight_accountant(
-    epsilon: float,
-) -> None:
+def test_training_and_counts_together_stay_within_epsilon_by_the_tight_accountant(epsilon: float) -> None:
     noise = noise_for(epsilon, 1e-5, 0.033, 120, gaussian(40.0, 1.0, 5))
     tight = dp_accounting.pld.PLDAccountant(value_discretization_interval=1e-3)
     tight.compose(event(noise, 0.033, 120)).compose(event(40.0, 1.0, 5))
@@ -50,9 +32,7 @@ def test_training_and_counts_together_stay_within_epsilon_by_the_tight_accountan
 
 @pytest.mark.parametrize("epsilon", [0.05, 1, 8, 50])
 @pytest.mark.parametrize(("rate", "steps"), [(1.0, 1), (1.0, 10_000), (0.01, 500)])
-def test_the_noise_for_an_epsilon_is_enough_and_hardly_more(
-    epsilon: float, rate: float, steps: int
-) -> None:
+def test_the_noise_for_an_epsilon_is_enough_and_hardly_more(epsilon: float, rate: float, steps: int) -> None:
     noise = noise_for(epsilon, 1e-5, rate, steps)
     assert epsilon_of(gaussian(noise, rate, steps), 1e-5) <= epsilon
     assert epsilon_of(gaussian(noise / 1.001, rate, steps), 1e-5) > epsilon

@@ -56,17 +56,17 @@ def test_the_metrics_of_two_classes_are_near_those_of_scikit_learn() -> None:
     labels = (rng.random(ROWS) < 0.3).astype(int)
     odds = rng.normal(2.0 * labels - 1.4, 1.4)
     logits = torch.tensor(np.stack([0 * odds, odds], 1))
-    sites = [count_classes([part])[1] for part in zip(logits.chunk(4), torch.tensor(labels).chunk(4), strict=True)]  # fmt: skip
+    sites = [count_classes([part])[1] for part in zip(logits.chunk(4), torch.tensor(labels).chunk(4), strict=True)]
     assert all(has_counts(one, 1000) for one in sites)
     true = {
-        "accuracy": metrics.accuracy_score(labels, odds > 0), "precision": metrics.precision_score(labels, odds > 0),
-        "recall": metrics.recall_score(labels, odds > 0), "f1": metrics.f1_score(labels, odds > 0),
+        "accuracy": metrics.accuracy_score(labels, odds > 0),
+        "precision": metrics.precision_score(labels, odds > 0),
+        "recall": metrics.recall_score(labels, odds > 0),
+        "f1": metrics.f1_score(labels, odds > 0),
         "auc": metrics.roc_auc_score(labels, odds),
-    }  # fmt: skip
+    }
     for noise, deviation, error in ((Recording(), 5.0, 0.015), (Random(0), 5.0, 0.04)):
-        sent = {
-            at: noisy_evaluation(one, 1000, deviation, noise).counts for at, one in enumerate(sites)
-        }
+        sent = {at: noisy_evaluation(one, 1000, deviation, noise).counts for at, one in enumerate(sites)}
         assert dict(metrics_from(pool.total(sent))) == pytest.approx(true, abs=error)
     noisy_evaluation(sites[0], 1000, 5.0, seen := Recording())
     assert seen.deviations == [5.0] * 16
@@ -74,9 +74,7 @@ def test_the_metrics_of_two_classes_are_near_those_of_scikit_learn() -> None:
 
 def test_a_perfect_count_shows_no_loss() -> None:
     counts = MetricCounts(30, 0.1, 0.0, (10,) * 3, (10,) * 3, (10,) * 3)
-    assert [*dict(metrics_from(noisy_evaluation(counts, 30, 1.0, Recording()).counts))] == [
-        "accuracy"
-    ]
+    assert [*dict(metrics_from(noisy_evaluation(counts, 30, 1.0, Recording()).counts))] == ["accuracy"]
 
 
 def test_counts_that_one_row_can_change_by_more_than_one_stay_here() -> None:
@@ -87,9 +85,12 @@ def test_counts_that_one_row_can_change_by_more_than_one_stay_here() -> None:
 
 def asked(**keys: object) -> StatisticsRequest:
     usual = {
-        "dataset": "d", "columns": ["age", "ward"], "classes": {"ward": ["north", "south"]}, "epsilon": 1.0,
+        "dataset": "d",
+        "columns": ["age", "ward"],
+        "classes": {"ward": ["north", "south"]},
+        "epsilon": 1.0,
         "ranges": {"Age": [0, 100]},
-    }  # fmt: skip
+    }
     return parse_request(json.dumps(usual | keys))
 
 
@@ -129,11 +130,7 @@ def test_the_noise_covers_all_that_emptying_a_row_changes(tmp_path: Path) -> Non
         sums = sums_of(LocalData(str(write_csv(tmp_path / "a.csv", table))), (ALL,), asked())
         told.append(noisy_sums(sums, asked(), 1.0, Summing(0)).columns)
     (age, ward), (no_age, no_ward) = told
-    moved = (
-        age.missing - no_age.missing,
-        ward.missing - no_ward.missing,
-        ward.classes[0] - no_ward.classes[0],
-    )
+    moved = (age.missing - no_age.missing, ward.missing - no_ward.missing, ward.classes[0] - no_ward.classes[0])
     assert moved == (-1, -1, 1)
     # The row also leaves its bar, the sum and the sum of squares.
     assert sorted(deviations) == pytest.approx([6**0.5, 6**0.5 * 1024])
@@ -148,7 +145,7 @@ def test_numbers_without_a_range_stay_here(visits: tuple[dict, DataSums]) -> Non
     "keys",
     [{"columns": ["*"]}, {"epsilon": 0.0}, {"epsilon": -1.0}]
     + [{"ranges": {"age": one}} for one in ([5, 5], [1], "ab", [0, "9"], [0, 10**400], [0, float("nan")], [0, 1e-300])],
-)  # fmt: skip
+)
 def test_a_wrong_request_for_noise_is_refused(keys: dict) -> None:
     with pytest.raises(UsageError, match="not valid"):
         asked(**keys)

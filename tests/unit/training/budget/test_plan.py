@@ -22,9 +22,7 @@ def accountant() -> pld.PLDAccountant:
 
 
 @pytest.mark.parametrize(("epsilon", "rows"), [(1, 7500), (3, 100), (8, 1001)])
-def test_all_steps_and_evaluations_of_a_job_stay_within_its_epsilon(
-    epsilon: float, rows: int
-) -> None:
+def test_all_steps_and_evaluations_of_a_job_stay_within_its_epsilon(epsilon: float, rows: int) -> None:
     job = private(epsilon, epochs=2)
     plan = plan_for(job, rows)
     assert plan.steps * plan.rate * rows >= 2 * rows

@@ -45,9 +45,7 @@ def check_cells(column: dict, cells: list[int | None]) -> None:
 @pytest.mark.parametrize("seed", range(40))
 def test_no_bar_or_quantile_tells_of_few_rows(seed: int) -> None:
     rng = Random(seed)
-    draw = rng.choice(
-        [lambda: rng.gauss(0, 1), lambda: rng.paretovariate(1), lambda: int(rng.expovariate(1))]
-    )
+    draw = rng.choice([lambda: rng.gauss(0, 1), lambda: rng.paretovariate(1), lambda: int(rng.expovariate(1))])
     values = sorted(draw() for _ in range(rng.choice([12, 25, 60, 300, 2000])))
     column = of_numbers(values, rng.choice([0, 0, 3, 40]))
     bars = column["histogram"]
@@ -80,15 +78,20 @@ def test_cells_that_are_small_at_each_site_are_shown_in_the_total() -> None:
 
 
 def test_the_answer_does_not_tell_whether_a_listed_name_occurs() -> None:
-    assert of_classes({"a": 50, "Anna": 1}, others=30) == of_classes(
-        {"a": 50, "Anna": 0}, others=31
-    )
+    assert of_classes({"a": 50, "Anna": 1}, others=30) == of_classes({"a": 50, "Anna": 0}, others=31)
 
 
 @pytest.mark.parametrize(
     ("counts", "is_told"),
-    [((97, 3), False), ((90, 10), True), ((50, 40, 4), False), ((50, 2, 2, 2), False), ((50,), True), ((3, 3, 2, 1), False)],
-)  # fmt: skip
+    [
+        ((97, 3), False),
+        ((90, 10), True),
+        ((50, 40, 4), False),
+        ((50, 2, 2, 2), False),
+        ((50,), True),
+        ((3, 3, 2, 1), False),
+    ],
+)
 def test_a_mean_that_gives_away_a_small_cell_is_hidden(counts: tuple, *, is_told: bool) -> None:
     column = of_numbers([value for value, rows in enumerate(counts) for _ in range(rows)], 20)
     assert (column["mean"] is not None, column["deviation"] is not None) == (is_told, is_told)
@@ -101,11 +104,14 @@ def test_values_beyond_the_buckets_have_no_quantile() -> None:
 @pytest.mark.parametrize(
     "column",
     [
-        ColumnSums("x", "text", 21), ColumnSums("x", "classes", 0, (5,)), ColumnSums("fine", "dates"),
-        ColumnSums("x", "numbers", buckets=b"1"), ColumnSums("x", "numbers", buckets=BUCKET.pack(5, 19)),
+        ColumnSums("x", "text", 21),
+        ColumnSums("x", "classes", 0, (5,)),
+        ColumnSums("fine", "dates"),
+        ColumnSums("x", "numbers", buckets=b"1"),
+        ColumnSums("x", "numbers", buckets=BUCKET.pack(5, 19)),
         ColumnSums("x", "dates", buckets=BUCKET.pack(60_000, 20)),
     ],
-)  # fmt: skip
+)
 def test_nothing_of_a_contribution_that_contradicts_itself_is_added(column: ColumnSums) -> None:
     totals = Totals(StatisticsRequest("d"))
     with pytest.raises(Malformed):
@@ -115,8 +121,14 @@ def test_nothing_of_a_contribution_that_contradicts_itself_is_added(column: Colu
 
 @pytest.mark.parametrize(
     "more",
-    ['"where": "age > 90"', '"classes": {"x": "a"}', '"types": {"x": []}', '"at": NaN', '"classes": {"x": ["\\ud800"]}'],
-)  # fmt: skip
+    [
+        '"where": "age > 90"',
+        '"classes": {"x": "a"}',
+        '"types": {"x": []}',
+        '"at": NaN',
+        '"classes": {"x": ["\\ud800"]}',
+    ],
+)
 def test_a_request_with_anything_unknown_is_refused(more: str) -> None:
     with pytest.raises(UsageError, match="not valid"):
         parse_request(f'{{"dataset": "d", {more}}}')

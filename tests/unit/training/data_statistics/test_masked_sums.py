@@ -31,8 +31,7 @@ TEXT = json.dumps({"dataset": "d", "classes": {"ward": ["north", "south", "nobod
 def sites_of(every: list[DataSums], sites_min: int = 1, text: str = TEXT) -> list[OwnSums]:
     ids = [bytes([at]) * 32 for at in range(len(every))]
     return [
-        OwnSums(site, PlayedSigner(site), text, sums, sites_min, site)
-        for site, sums in zip(ids, every, strict=True)
+        OwnSums(site, PlayedSigner(site), text, sums, sites_min, site) for site, sums in zip(ids, every, strict=True)
     ]
 
 
@@ -42,7 +41,7 @@ def summed(sites: list[OwnSums], text: str = TEXT, changed=lambda row: row) -> d
         wanted = CALLS.unpack(CALLS.pack(total.wanted))
         for one in sites:
             one.join(wanted.cohort)
-        rows = [REPLIES.unpack(REPLIES.pack(MaskedSums(one.masked_row(wanted)))).row for one in sites]  # fmt: skip
+        rows = [REPLIES.unpack(REPLIES.pack(MaskedSums(one.masked_row(wanted)))).row for one in sites]
         total.open(changed(reduce(added, rows)))
     totals = Totals(parse_request(text))
     totals.add_cohort(sum(one.offer.rows for one in sites), total.columns())
@@ -59,20 +58,23 @@ def plain(every: list[DataSums], text: str = TEXT) -> dict:
 def read(folder: Path, seed: int, text: str = TEXT) -> DataSums:
     rng, rows = np.random.default_rng(seed), 100 + 70 * seed
     columns = {
-        "age": rng.normal(50, 12, rows).round(), "huge": rng.normal(0, 1, rows) * 10.0 ** rng.integers(-30, 37, rows),
-        "seen": np.datetime64("2023-01-13") + rng.integers(0, 700, rows), "ward": rng.choice(["north", "south", "x", ""], rows),
-        "sparse": np.where(rng.random(rows) < 0.5 * seed, -1.5, np.nan), "rare": np.arange(rows) < 1, f"own {seed}": rng.random(rows),
-        "mixed": rng.choice(["a", "b"] if seed == 1 else [1, 2], rows), "unclear": ["about 5", *["5"] * (rows - 1)],
-    }  # fmt: skip
+        "age": rng.normal(50, 12, rows).round(),
+        "huge": rng.normal(0, 1, rows) * 10.0 ** rng.integers(-30, 37, rows),
+        "seen": np.datetime64("2023-01-13") + rng.integers(0, 700, rows),
+        "ward": rng.choice(["north", "south", "x", ""], rows),
+        "sparse": np.where(rng.random(rows) < 0.5 * seed, -1.5, np.nan),
+        "rare": np.arange(rows) < 1,
+        f"own {seed}": rng.random(rows),
+        "mixed": rng.choice(["a", "b"] if seed == 1 else [1, 2], rows),
+        "unclear": ["about 5", *["5"] * (rows - 1)],
+    }
     path = write_csv(folder / f"{seed}.csv", columns)
     return sums_of(LocalData(str(path)), ["*"], parse_request(text))
 
 
 def simple(value: int, *names: str) -> DataSums:
     moments, buckets = packed_moments(20, value, 0), BUCKET.pack(40_000 + value, 20)
-    return DataSums(
-        20, tuple(ColumnSums(one, "numbers", 0, (), *moments, buckets) for one in names)
-    )
+    return DataSums(20, tuple(ColumnSums(one, "numbers", 0, (), *moments, buckets) for one in names))
 
 
 @pytest.mark.parametrize("count", [1, 2, 4])
@@ -87,7 +89,7 @@ def test_the_total_is_that_of_plain_sums(count: int, tmp_path: Path) -> None:
 def test_sums_with_noise_are_added_alike(tmp_path: Path) -> None:
     noise = {"columns": ["age", "ward"], "epsilon": 1.0, "ranges": {"age": [0, 100]}}
     text = json.dumps(json.loads(TEXT) | noise)
-    every = [noisy_sums(read(tmp_path, at, text), parse_request(text), 5.0, Random(at)) for at in range(3)]  # fmt: skip
+    every = [noisy_sums(read(tmp_path, at, text), parse_request(text), 5.0, Random(at)) for at in range(3)]
     assert summed(sites_of(every, 3, text), text) == plain(every, text)
 
 
@@ -107,9 +109,13 @@ def test_a_site_joins_only_one_cohort_of_enough_real_sites() -> None:
     own, second, third, _ = whole.keys
     of_other_request = sites_of([simple(0, "x")] * 3, 3, "another")[2].offer.key
     for keys in (
-        (own, second), (own, second, second), whole.keys[1:], (own, second, of_other_request),
-        (own, second, replace(third, public=second.public)), (own, second, replace(third, sites_min=1)),
-    ):  # fmt: skip
+        (own, second),
+        (own, second, second),
+        whole.keys[1:],
+        (own, second, of_other_request),
+        (own, second, replace(third, public=second.public)),
+        (own, second, replace(third, sites_min=1)),
+    ):
         with pytest.raises(Refused):
             site.join(replace(whole, keys=keys))
     site.join(whole)
@@ -138,9 +144,7 @@ def test_buckets_that_only_some_sites_have_counted_are_in_no_sum() -> None:
         sites[0].masked_row(replace(wanted, level=2, parts=((0, 975),)))
 
 
-def test_the_widest_columns_give_way_but_none_whose_mean_could_betray(
-    tmp_path, monkeypatch
-) -> None:
+def test_the_widest_columns_give_way_but_none_whose_mean_could_betray(tmp_path, monkeypatch) -> None:
     every = [read(tmp_path, seed) for seed in range(3)]
     monkeypatch.setattr(masked_sums, "PARTS_MAX", 250)
     found, wanted = summed(sites_of(every))["columns"], plain(every)["columns"]

@@ -7,14 +7,7 @@ import pytest
 
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
-from agent.training.secure_sums.agreement import (
-    OTHER_TERMS,
-    REPEATED,
-    OwnVector,
-    SumMember,
-    SumMemory,
-    Terms,
-)
+from agent.training.secure_sums.agreement import OTHER_TERMS, REPEATED, OwnVector, SumMember, SumMemory, Terms
 from agent.training.secure_sums.cohort import threshold_of
 from agent.training.secure_sums.figures import RoundKey
 from agent.wire.mesh_calls import Declined
@@ -63,9 +56,7 @@ def test_only_signatures_of_different_sites_of_the_cohort_for_this_set_count() -
     three = signatures(members[:3], cohort, cohort.sites)
     (of_other_set,) = signatures(members[3:4], cohort, cohort.sites[:4])
     outsider = SiteId(b"x" * 32)
-    statement = (
-        b"atoll secure sum survivors 1\0" + members[0].memory.pledge.cohort + b"".join(cohort.sites)
-    )
+    statement = b"atoll secure sum survivors 1\0" + members[0].memory.pledge.cohort + b"".join(cohort.sites)
     assert Hashing(three[0].site).sign(statement) == three[0].signature
     of_outsider = SurvivorsSigned(outsider, Hashing(outsider).sign(statement))
     for fourth in (three[0], of_other_set, of_outsider, replace(three[0], site=cohort.sites[4])):
@@ -73,9 +64,7 @@ def test_only_signatures_of_different_sites_of_the_cohort_for_this_set_count() -
 
 
 @pytest.mark.parametrize(
-    "changes",
-    [{"name": "other"}, {"colluders": 2}, {"sites_min": 2}, {"round": 2}, {"base": b"b" * 32}],
-    ids=str,
+    "changes", [{"name": "other"}, {"colluders": 2}, {"sites_min": 2}, {"round": 2}, {"base": b"b" * 32}], ids=str
 )
 def test_a_cohort_with_other_terms_is_refused(changes: dict) -> None:
     members, cohort = sites(5)
@@ -84,9 +73,7 @@ def test_a_cohort_with_other_terms_is_refused(changes: dict) -> None:
 
 
 @pytest.mark.parametrize("changes", [{"key": b"the aggregator's"}, {"weight": 1}], ids=str)
-def test_a_cohort_in_which_another_sites_key_or_weight_was_changed_is_not_joined(
-    changes: dict,
-) -> None:
+def test_a_cohort_in_which_another_sites_key_or_weight_was_changed_is_not_joined(changes: dict) -> None:
     members, cohort = sites(4)
     keys = (*cohort.keys[:3], replace(cohort.keys[3], **changes))
     assert isinstance(members[0].join(replace(cohort, keys=keys)), Declined)
@@ -104,9 +91,7 @@ def test_a_dropout_signs_without_checking_the_keys_but_never_masks_for_them() ->
 def test_a_key_of_an_earlier_round_is_not_accepted() -> None:
     members, cohort = sites(4, round_=2)
     _, earlier = sites(4)
-    assert isinstance(
-        members[0].join(replace(cohort, keys=(*cohort.keys[:3], earlier.keys[3]))), Declined
-    )
+    assert isinstance(members[0].join(replace(cohort, keys=(*cohort.keys[:3], earlier.keys[3]))), Declined)
 
 
 def test_too_few_sites_are_refused_as_cohort_and_as_survivors() -> None:
@@ -129,20 +114,14 @@ def test_a_new_vector_does_not_free_a_site_for_a_second_cohort_of_the_round() ->
     site = members[0]
     assert site.join(cohort) is None
     site.keep(OwnVector(1, BASE, b"trained again", 10))
-    assert isinstance(
-        site.join(TERMS.cohort(1, BASE, (one.offer() for one in members))), SumRefused
-    )
+    assert isinstance(site.join(TERMS.cohort(1, BASE, (one.offer() for one in members))), SumRefused)
     assert (site.join(cohort), site.key) == (None, b"key 0")
     site.leave()
     assert isinstance(site.sign(cohort, cohort.sites), SumRefused)
 
 
-@pytest.mark.parametrize(
-    ("named", "objection"), [(b"ours", None), (b"", None), (b"other", SumRefused(OTHER_TERMS))]
-)
-def test_a_site_joins_no_key_that_names_other_terms(
-    named: bytes, objection: SumRefused | None
-) -> None:
+@pytest.mark.parametrize(("named", "objection"), [(b"ours", None), (b"", None), (b"other", SumRefused(OTHER_TERMS))])
+def test_a_site_joins_no_key_that_names_other_terms(named: bytes, objection: SumRefused | None) -> None:
     members, _ = sites(4, terms := replace(TERMS, digest=b"ours"))
     for one, digest in zip(members, (b"ours", b"ours", b"ours", named), strict=True):
         one.keep(OwnVector(1, BASE, pack(RoundKey(bytes(32), terms=digest)), 1))

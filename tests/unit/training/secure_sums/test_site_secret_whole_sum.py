@@ -9,13 +9,7 @@ import pytest
 from agent.foundation.errors import Malformed
 from agent.training.secure_sums import shamir
 from agent.training.secure_sums.cohort import Cohort, threshold_of
-from agent.training.secure_sums.envelopes import (
-    Envelope,
-    SitesAtFault,
-    Tally,
-    opening_masks,
-    tally_of,
-)
+from agent.training.secure_sums.envelopes import Envelope, SitesAtFault, Tally, opening_masks, tally_of
 from agent.training.secure_sums.masks import Stream, key_stream, masked, numbers_of, row_of
 from agent.training.secure_sums.site_secret import SiteSecret, public_key
 from agent.wire.messagepack_codec import pack, unpack
@@ -156,9 +150,7 @@ def test_any_threshold_of_shares_gives_the_seed_and_fewer_do_not():
 
 def test_the_key_stream_is_aes_256_and_each_purpose_has_its_own():
     # AES-256 of a block of zeros under a key of zeros.
-    assert key_stream(bytes(32), Stream.WORDS).update(bytes(16)).hex() == (
-        "dc95c078a2408989ad48a21492842087"
-    )
+    assert key_stream(bytes(32), Stream.WORDS).update(bytes(16)).hex() == ("dc95c078a2408989ad48a21492842087")
     assert len({key_stream(bytes(32), one).update(bytes(16)) for one in Stream}) == len(Stream)
 
 

@@ -50,22 +50,15 @@ def data(tmp_path: Path) -> LocalData:
 
 def test_inputs_get_the_columns_of_their_names_with_all_digits(data: LocalData):
     one = (-1, 1)
-    model = Recorder(
-        PATIENT=("INT64", one), dose=("FP32", one), age=("FP32", one), city=("BYTES", one)
-    )
+    model = Recorder(PATIENT=("INT64", one), dose=("FP32", one), age=("FP32", one), city=("BYTES", one))
     found = measure(data, Rollout(target="ILL"), [model])
-    assert model.given == {
-        "PATIENT": "[[123456789012]]", "dose": "[[1.5]]", "age": "[[NaN]]", "city": '[["Rome"]]',
-    }  # fmt: skip
+    assert model.given == {"PATIENT": "[[123456789012]]", "dose": "[[1.5]]", "age": "[[NaN]]", "city": '[["Rome"]]'}
     assert 30 < found.rows == found.right < 50, "rows without a target are left out"
 
 
 def test_codes_stay_texts_and_dates_are_days_in_a_tensor_and_iso_elsewhere(tmp_path: Path):
     (tmp_path / "rows.csv").write_text("icd,seen,ill\n" + "038.90,31.12.1970,1\n" * 4)
-    data, model = (
-        LocalData(str(tmp_path / "rows.csv")),
-        Recorder(icd=("BYTES", (-1,)), seen=("FP32", (-1,))),
-    )
+    data, model = (LocalData(str(tmp_path / "rows.csv")), Recorder(icd=("BYTES", (-1,)), seen=("FP32", (-1,))))
     measure(data, Rollout(target="ill"), [model])
     assert model.given == {"icd": '["038.90"]', "seen": "[364]"}
     assert HeldOutRows(data, "ill").cell("seen", 0) == "1970-12-31"
@@ -82,9 +75,10 @@ def test_one_tensor_gets_the_columns_in_the_order_given(data: LocalData, batch: 
 def test_a_trained_model_gets_the_columns_that_it_names(tmp_path: Path):
     (tmp_path / "rows.csv").write_text("day;dose;note;ill\n" + "14.01.1970;1,5;a;yes\n" * 40)
     names = ModelNames(
-        (Column("dose", "number"), Column("day", "date")), Prediction(0, ("no", "yes"), is_logits=True),
+        (Column("dose", "number"), Column("day", "date")),
+        Prediction(0, ("no", "yes"), is_logits=True),
         {"x": (Term("dose", 2), Term("day"))},
-    )  # fmt: skip
+    )
 
     class Trained(Recorder):
         def infer(self, body, json_bytes):
@@ -93,9 +87,7 @@ def test_a_trained_model_gets_the_columns_that_it_names(tmp_path: Path):
 
     model = Trained(x=("FP32", (-1, 2)))
     model.signature = replace(model.signature, notes=((NOTE, names.written()),))
-    found = measure(
-        LocalData(str(tmp_path / "rows.csv"), holdout=0.5), Rollout(target="ill"), [model]
-    )
+    found = measure(LocalData(str(tmp_path / "rows.csv"), holdout=0.5), Rollout(target="ill"), [model])
     assert found.rows == found.right > 0
 
 

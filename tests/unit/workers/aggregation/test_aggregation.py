@@ -58,10 +58,7 @@ def test_a_single_update_is_its_own_mean(threads: int) -> None:
 
 def test_the_mean_is_exact_to_float32_against_a_dumb_sum_in_fractions() -> None:
     random = np.random.default_rng(2)
-    updates = [
-        (made(*random.standard_normal(50) * 10.0**k), int(random.integers(1, 10_000)))
-        for k in range(-2, 3)
-    ]
+    updates = [(made(*random.standard_normal(50) * 10.0**k), int(random.integers(1, 10_000))) for k in range(-2, 3)]
     weight = sum(samples for _, samples in updates)
     averaged = mean_of(updates).tensors["w"]
     for place in range(50):
@@ -264,9 +261,7 @@ def test_the_process_answers_each_message(files: Files) -> None:
     for one in (first, bad, second):
         assert worker.answer(IncludeUpdate(1), [one]) == Included()
     spoilt = worker.answer(FinishMean(), [out])
-    assert spoilt == Averaged(
-        0, (1,), "tensor 'w' is not finite; training diverged, or the values were tampered with"
-    )
+    assert spoilt == Averaged(0, (1,), "tensor 'w' is not finite; training diverged, or the values were tampered with")
     with pytest.raises(UsageError, match="no mean was begun"):
         worker.answer(FinishMean(), [out])
     worker.answer(BeginMean(JOB), [first])

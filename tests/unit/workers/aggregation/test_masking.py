@@ -21,9 +21,10 @@ WEIGHTS = (60_000, 1, 2**33, 2**34, 2**34)
 def parameters(seed, *, has_controls=True):
     rng = np.random.default_rng(seed)
     tensors = {
-        "a.weight": rng.uniform(-4, 4, SIZE), "b.running_var": rng.uniform(1, 2, 3) * (1e-9, 1, 1e14),
+        "a.weight": rng.uniform(-4, 4, SIZE),
+        "b.running_var": rng.uniform(1, 2, 3) * (1e-9, 1, 1e14),
         "c.bias": rng.uniform(96, 104, 7),
-    }  # fmt: skip
+    }
     if has_controls:
         tensors["~control/a.weight"] = rng.uniform(-8, 8, 5)
     return stored(Parameters("m", {name: one.astype(np.float32) for name, one in tensors.items()}))

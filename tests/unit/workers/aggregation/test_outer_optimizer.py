@@ -11,16 +11,7 @@ import torch
 from agent.foundation.errors import Malformed
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.outer_optimizer import state_outline
-from agent.workers.aggregation.parameter_files import (
-    VALUE_MAX,
-    Floats,
-    Parameters,
-    Stored,
-    create,
-    parse,
-    read,
-    write,
-)
+from agent.workers.aggregation.parameter_files import VALUE_MAX, Floats, Parameters, Stored, create, parse, read, write
 from tests.unit.workers.stored_parameters import JOB, outer_step, stored
 
 RULES = ("momentum", "nesterov", "adam", "yogi")
@@ -52,9 +43,7 @@ def by_the_book(rule: Job, first: Floats, steps: list[Floats]) -> Floats:
     for d in steps:
         if rule.outer in ("momentum", "nesterov"):
             m = rule.outer_momentum * m + d
-            x = x + rule.outer_rate * (
-                d + rule.outer_momentum * m if rule.outer == "nesterov" else m
-            )
+            x = x + rule.outer_rate * (d + rule.outer_momentum * m if rule.outer == "nesterov" else m)
             continue
         m = rule.outer_momentum * m + (1 - rule.outer_momentum) * d
         sign = np.sign(v - d.astype(np.float64) ** 2)
@@ -89,9 +78,7 @@ def test_the_momenta_are_those_of_pytorch(*, is_nesterov: bool) -> None:
 
 
 @pytest.mark.parametrize("name", RULES)
-def test_a_successor_that_reads_what_was_left_makes_the_same_bytes(
-    name: str, tmp_path: Path
-) -> None:
+def test_a_successor_that_reads_what_was_left_makes_the_same_bytes(name: str, tmp_path: Path) -> None:
     rule, steps = outer(name), means(2)
     first, left = stepped(rule, steps[0] * 0, steps[0], None)
     with (tmp_path / "left").open("wb") as file:
@@ -148,14 +135,8 @@ def test_no_round_leaves_what_none_can_go_on_from(name: str) -> None:
 @pytest.mark.parametrize("name", RULES)
 def test_running_statistics_become_their_mean(name: str) -> None:
     """A step beyond it could make a variance negative."""
-    shapes = {
-        "norm.num_batches_tracked": (),
-        "norm.running_var": (80_000,),
-        "norm.weight": (40_000,),
-    }
-    base = stored(
-        Parameters("r/8", {one: np.ones(shape, np.float32) for one, shape in shapes.items()})
-    )
+    shapes = {"norm.num_batches_tracked": (), "norm.running_var": (80_000,), "norm.weight": (40_000,)}
+    base = stored(Parameters("r/8", {one: np.ones(shape, np.float32) for one, shape in shapes.items()}))
     mean, _ = outer_step(outer(name, rate=1.5), base, np.full(120_001, 0.01, np.float32), None)
     assert (mean[:80_001] == np.float32(0.01)).all()
     assert not (mean[80_001:] == np.float32(0.01)).any()

@@ -22,11 +22,10 @@ def data() -> list[Dataset]:
     parts = [slice(n * IMAGES, (n + 1) * IMAGES) for n in range(SITES)]
     return [
         Dataset(
-            whole.images[part], whole.labels[part], whole.holdout_images[:1000],
-            whole.holdout_labels[:1000], whole.side,
+            whole.images[part], whole.labels[part], whole.holdout_images[:1000], whole.holdout_labels[:1000], whole.side
         )
         for part in parts
-    ]  # fmt: skip
+    ]
 
 
 def stored(parameters: Parameters) -> Stored:

@@ -10,14 +10,7 @@ import numpy as np
 import pytest
 
 from agent.training.parameter_header import CONTROL
-from agent.training.trainer_messages import (
-    BeginMean,
-    FinishMean,
-    FinishRange,
-    IncludeRange,
-    IncludeUpdate,
-    JoinRanges,
-)
+from agent.training.trainer_messages import BeginMean, FinishMean, FinishRange, IncludeRange, IncludeUpdate, JoinRanges
 from agent.training.update_ranges import cut
 from agent.wire.catalog_documents import Job, OuterOptimizer
 from agent.wire.limits import CHUNK_BYTES
@@ -76,9 +69,7 @@ class Aggregator:
         with ExitStack() as files:
             for path, one in zip(paths, contents, strict=True):
                 path.write_bytes(one)
-            self._worker.answer(
-                message, [files.enter_context(one.open("r+b")).fileno() for one in paths]
-            )
+            self._worker.answer(message, [files.enter_context(one.open("r+b")).fileno() for one in paths])
         return [path.read_bytes() for path in paths]
 
 
@@ -107,21 +98,12 @@ def digest(folder: Path, job: Job, parts: int) -> str:
 
 @pytest.mark.parametrize("parts", [0, 2])
 @pytest.mark.parametrize("settings", RELEASED, ids=str)
-def test_a_rule_writes_the_bytes_of_its_release(
-    tmp_path: Path, settings: tuple, parts: int
-) -> None:
+def test_a_rule_writes_the_bytes_of_its_release(tmp_path: Path, settings: tuple, parts: int) -> None:
     is_float_mean, outer, correction = settings
-    job = replace(
-        JOB, is_float_mean=is_float_mean, outer=outer, outer_rate=0.3, correction=correction
-    )
+    job = replace(JOB, is_float_mean=is_float_mean, outer=outer, outer_rate=0.3, correction=correction)
     assert digest(tmp_path, job, parts) == RELEASED[settings]
 
 
 def test_every_outer_optimizer_that_a_job_may_name_has_a_file() -> None:
     assert {*get_args(OuterOptimizer)} - {"none"} <= RULES.keys()
-    assert [RULES[name] for name in ("momentum", "nesterov", "adam", "yogi")] == [
-        Momentum,
-        Nesterov,
-        Adam,
-        Yogi,
-    ]
+    assert [RULES[name] for name in ("momentum", "nesterov", "adam", "yogi")] == [Momentum, Nesterov, Adam, Yogi]

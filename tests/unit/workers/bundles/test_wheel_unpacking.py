@@ -30,9 +30,14 @@ def unpacked(tmp_path, files):
 
 def test_packages_are_unpacked_without_what_acts_by_itself(tmp_path):
     files = {
-        "a/__init__.py": "", "a/weights.pth": "", "start.pth": "import os", "a/__pycache__/x.pyc": "",
-        "a-1.data/purelib/b.py": "", "a-1.data/scripts/run": "", "a-1.data/data/etc/passwd": "",
-    }  # fmt: skip
+        "a/__init__.py": "",
+        "a/weights.pth": "",
+        "start.pth": "import os",
+        "a/__pycache__/x.pyc": "",
+        "a-1.data/purelib/b.py": "",
+        "a-1.data/scripts/run": "",
+        "a-1.data/data/etc/passwd": "",
+    }
     assert unpacked(tmp_path, files) == ("", {"a/__init__.py", "a/weights.pth", "b.py"})
 
 
@@ -42,9 +47,7 @@ def link():
     return found
 
 
-@pytest.mark.parametrize(
-    "name", ["../a.py", "/a.py", "a/../../b.py", "a\\b.py", "a-1.data/purelib/../../../b", link()]
-)
+@pytest.mark.parametrize("name", ["../a.py", "/a.py", "a/../../b.py", "a\\b.py", "a-1.data/purelib/../../../b", link()])
 def test_files_outside_the_folder_and_links_are_refused(tmp_path, name):
     fault, found = unpacked(tmp_path, {name: "/"})
     assert "brought-1.0-py3-none-any.whl has a " in fault

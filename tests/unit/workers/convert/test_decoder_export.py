@@ -37,27 +37,44 @@ pytestmark = pytest.mark.slow
 WINDOW = {"sliding_window": 20}
 SLIDING, FULL = "sliding_attention", "full_attention"
 SHORTER = {"original_max_position_embeddings": 64, "rope_theta": 500.0}
-LLAMA3 = {"rope_type": "llama3", "factor": 8.0, "low_freq_factor": 1.0, "high_freq_factor": 4.0, **SHORTER}  # fmt: skip
+LLAMA3 = {"rope_type": "llama3", "factor": 8.0, "low_freq_factor": 1.0, "high_freq_factor": 4.0, **SHORTER}
 YARN = {"rope_type": "yarn", "factor": 16.0, **SHORTER}
-LONGROPE = {"rope_type": "longrope", "short_factor": [1 + at / 4 for at in range(8)], "long_factor": [9.0] * 8}  # fmt: skip
+LONGROPE = {"rope_type": "longrope", "short_factor": [1 + at / 4 for at in range(8)], "long_factor": [9.0] * 8}
 GEMMA = {**WINDOW, "head_dim": 32, "query_pre_attn_scalar": 24}
 MODELS = {
     "llama": ("llama", {}),
     "llama, tied, with biases": ("llama", {"tie_word_embeddings": True, "attention_bias": True, "mlp_bias": True}),
     "llama 3": ("llama", {"rope_parameters": LLAMA3, "head_dim": 32}),
     "llama, linear, gelu": ("llama", {"rope_parameters": {"rope_type": "linear", "factor": 4.0}, "hidden_act": "gelu"}),
-    "llama, dynamic, relu": ("llama", {"rope_parameters": {"rope_type": "dynamic", "factor": 4.0}, "hidden_act": "relu"}),
+    "llama, dynamic, relu": (
+        "llama",
+        {"rope_parameters": {"rope_type": "dynamic", "factor": 4.0}, "hidden_act": "relu"},
+    ),
     "mistral": ("mistral", WINDOW),
     "ministral": ("ministral", {**WINDOW, "head_dim": 16, "layer_types": [FULL, SLIDING, FULL]}),
     "qwen2": ("qwen2", {**WINDOW, "use_sliding_window": True, "max_window_layers": 2}),
     "qwen2, yarn": ("qwen2", {"rope_parameters": YARN}),
     "qwen3": ("qwen3", {"head_dim": 32, "tie_word_embeddings": True}),
-    "qwen3, yarn": ("qwen3", {"head_dim": 16, "rope_parameters": YARN | {"mscale": 2.0, "mscale_all_dim": 1.0, "beta_fast": 4.0, "truncate": False}}),
+    "qwen3, yarn": (
+        "qwen3",
+        {
+            "head_dim": 16,
+            "rope_parameters": YARN | {"mscale": 2.0, "mscale_all_dim": 1.0, "beta_fast": 4.0, "truncate": False},
+        },
+    ),
     "phi3": ("phi3", {**WINDOW, "original_max_position_embeddings": 1024}),
-    "phi4": ("phi3", {"hidden_size": 128, "partial_rotary_factor": 0.5, "original_max_position_embeddings": 512, "rope_parameters": LONGROPE}),
+    "phi4": (
+        "phi3",
+        {
+            "hidden_size": 128,
+            "partial_rotary_factor": 0.5,
+            "original_max_position_embeddings": 512,
+            "rope_parameters": LONGROPE,
+        },
+    ),
     "gemma2": ("gemma2", {**GEMMA, "attn_logit_softcapping": 3.0, "final_logit_softcapping": 4.0}),
     "gemma3": ("gemma3_text", {**GEMMA, "layer_types": [SLIDING, FULL, SLIDING]}),
-}  # fmt: skip
+}
 TOKENS = np.random.default_rng(2).integers(3, 288, 150).tolist()
 
 
@@ -67,9 +84,15 @@ def load(folder: Path, *, is_exact: bool = True, **more) -> Decoder:
         data = mmap.mmap(file.fileno(), 0, prot=mmap.PROT_READ)
     graph = (folder / "model.onnx").read_bytes() + encoded_notes({BEYOND_WINDOW: "yes"})
     return Decoder(
-        in_float32(graph) if is_exact else graph, data, context_max=config["context_length"],
-        head_size=config["decoder"]["head_size"], rows=3, threads=1, cache_bytes=8 << 20, **more,
-    )  # fmt: skip
+        in_float32(graph) if is_exact else graph,
+        data,
+        context_max=config["context_length"],
+        head_size=config["decoder"]["head_size"],
+        rows=3,
+        threads=1,
+        cache_bytes=8 << 20,
+        **more,
+    )
 
 
 def check(decoder: Decoder, expected, distance_max: float = 1e-4) -> None:
@@ -112,16 +135,14 @@ def test_scores_are_those_of_transformers(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["llama, tied, with biases", "gemma3", "phi3"])
-def test_each_precision_is_larger_and_closer_to_the_original_than_the_one_before(
-    tmp_path: Path, name: str
-) -> None:
+def test_each_precision_is_larger_and_closer_to_the_original_than_the_one_before(tmp_path: Path, name: str) -> None:
     kind, settings = MODELS[name]
     tiny_generator(tmp_path, kind, is_rounded=False, **settings)
     expected, sizes, distances = scores_of(tmp_path)(TOKENS[:60])[2::3], [], []
     for precision in BITS:
         main(tmp_path, tmp_path / precision, precision)
         decoder = load(tmp_path / precision, is_exact=False)
-        found = [decoder.run(np.array([TOKENS[at : at + 3]]), 0, [at]).copy() for at in range(0, 60, 3)]  # fmt: skip
+        found = [decoder.run(np.array([TOKENS[at : at + 3]]), 0, [at]).copy() for at in range(0, 60, 3)]
         distances.append(distance(np.concatenate(found), expected))
         sizes.append((tmp_path / precision / "model.onnx.data").stat().st_size)
     assert (np.array(distances) < [0.7, 0.1, 0.004, 1e-4]).all(), distances
@@ -133,24 +154,51 @@ def test_each_precision_is_larger_and_closer_to_the_original_than_the_one_before
     ("name", "older"),
     [
         ("llama", {**WINDOW, "partial_rotary_factor": 0.5}),
-        ("llama 3", {"rope_theta": 300.0, "rope_scaling": {name: LLAMA3[name] for name in LLAMA3 if name != "rope_theta"}}),
+        (
+            "llama 3",
+            {"rope_theta": 300.0, "rope_scaling": {name: LLAMA3[name] for name in LLAMA3 if name != "rope_theta"}},
+        ),
         ("mistral", {"layer_types": [SLIDING, FULL, FULL]}),
         ("qwen2", {"use_sliding_window": True, "max_window_layers": 1}),
         ("qwen2, yarn", {**WINDOW, "max_window_layers": 0, "rope_scaling": {"type": "yarn", "factor": 4.0}}),
-        ("phi4", {"partial_rotary_factor": 0.5, "rope_scaling": {"type": "su", "short_factor": [2.0] * 8, "long_factor": [9.0] * 8, "original_max_position_embeddings": 512}}),
+        (
+            "phi4",
+            {
+                "partial_rotary_factor": 0.5,
+                "rope_scaling": {
+                    "type": "su",
+                    "short_factor": [2.0] * 8,
+                    "long_factor": [9.0] * 8,
+                    "original_max_position_embeddings": 512,
+                },
+            },
+        ),
         ("gemma2", {}),
-        ("gemma3", {"sliding_window_pattern": 2, "rope_local_base_freq": 50.0, "rope_scaling": {"rope_type": "linear", "factor": 8.0}}),
+        (
+            "gemma3",
+            {
+                "sliding_window_pattern": 2,
+                "rope_local_base_freq": 50.0,
+                "rope_scaling": {"rope_type": "linear", "factor": 8.0},
+            },
+        ),
     ],
-)  # fmt: skip
-def test_older_configurations_are_read_as_transformers_reads_them(
-    tmp_path: Path, name: str, older: dict
-) -> None:
+)
+def test_older_configurations_are_read_as_transformers_reads_them(tmp_path: Path, name: str, older: dict) -> None:
     kind, settings = MODELS[name]
     tiny_generator(tmp_path, kind, **settings)
     left_out = (
-        "rope_parameters", "layer_types", "rms_norm_eps", "hidden_act", "hidden_activation", "tie_word_embeddings",
-        "use_sliding_window", "attn_logit_softcapping", "final_logit_softcapping", "query_pre_attn_scalar",
-    )  # fmt: skip
+        "rope_parameters",
+        "layer_types",
+        "rms_norm_eps",
+        "hidden_act",
+        "hidden_activation",
+        "tie_word_embeddings",
+        "use_sliding_window",
+        "attn_logit_softcapping",
+        "final_logit_softcapping",
+        "query_pre_attn_scalar",
+    )
     change_config(tmp_path, *left_out, **older)
     check_folder(tmp_path)
 
@@ -165,7 +213,7 @@ def test_a_model_that_is_too_large_with_the_default_gets_four_bits(
     monkeypatch.setattr(language_conversion, "BLOB_BYTES_MAX", length)
     with language_conversion.converted(tmp_path) as (_, weights):
         assert weights.bytes == length
-    with pytest.raises(UsageError, match="too large with int8"), language_conversion.converted(tmp_path, None, "int8"):  # fmt: skip
+    with pytest.raises(UsageError, match="too large with int8"), language_conversion.converted(tmp_path, None, "int8"):
         pass
 
 
@@ -197,7 +245,7 @@ def test_only_the_shards_that_the_index_names_are_read(tmp_path: Path) -> None:
         ({"tie_word_embeddings": True}, {"tie_word_embeddings": False}, r"has no lm_head\.weight"),
         ({}, {"num_attention_heads": 5}, "does not have 5 heads of 16 numbers"),
     ],
-)  # fmt: skip
+)
 def test_weights_that_do_not_fit_the_configuration_are_refused(
     tmp_path: Path, saved: dict, claimed: dict, told: str
 ) -> None:
@@ -214,12 +262,18 @@ def test_weights_that_do_not_fit_the_configuration_are_refused(
         ("llama 3", {"rope.freq_base": 500.0}),
         ("llama", {"rope.scaling.type": "none", "rope.scaling.factor": 4.0}),
         ("qwen3", {}),
-        ("qwen2, yarn", {"rope.freq_base": 500.0, "rope.scaling.type": "yarn", "rope.scaling.factor": 16.0, "rope.scaling.original_context_length": 64}),
+        (
+            "qwen2, yarn",
+            {
+                "rope.freq_base": 500.0,
+                "rope.scaling.type": "yarn",
+                "rope.scaling.factor": 16.0,
+                "rope.scaling.original_context_length": 64,
+            },
+        ),
     ],
-)  # fmt: skip
-def test_a_gguf_file_gives_the_scores_of_its_original(
-    tmp_path: Path, name: str, settings: dict
-) -> None:
+)
+def test_a_gguf_file_gives_the_scores_of_its_original(tmp_path: Path, name: str, settings: dict) -> None:
     kind, original = MODELS[name]
     frequencies = tiny_generator(tmp_path, kind, **original).model.rotary_emb.inv_freq.numpy()
     divisors = 500.0 ** -(np.arange(16) / 16) / frequencies if name == "llama 3" else None
@@ -229,9 +283,7 @@ def test_a_gguf_file_gives_the_scores_of_its_original(
 
 
 @pytest.mark.parametrize("key", ["rope.scaling.factor", "rope.scale_linear"])
-def test_a_factor_in_a_gguf_file_scales_linearly_unless_it_names_another_way(
-    tmp_path: Path, key: str
-) -> None:
+def test_a_factor_in_a_gguf_file_scales_linearly_unless_it_names_another_way(tmp_path: Path, key: str) -> None:
     tiny_generator(tmp_path, rope_parameters={"rope_type": "linear", "factor": 4.0})
     write_decoder(read_gguf(as_gguf(tmp_path, tmp_path / "m.gguf", {key: 4.0}, {})), tmp_path)
     check(load(tmp_path), scores_of(tmp_path))
@@ -250,12 +302,10 @@ def test_a_factor_in_a_gguf_file_scales_linearly_unless_it_names_another_way(
         ({}, {"output.bias": [1] * 288}, r"has a tensor lm_head\.bias"),
     ],
 )
-def test_what_a_gguf_file_says_beyond_that_is_refused(
-    tmp_path: Path, settings: dict, tensors: dict, told: str
-) -> None:
+def test_what_a_gguf_file_says_beyond_that_is_refused(tmp_path: Path, settings: dict, tensors: dict, told: str) -> None:
     tiny_generator(tmp_path)
     with pytest.raises(NotSupported, match=told):
-        write_decoder(read_gguf(as_gguf(tmp_path, tmp_path / "m.gguf", settings, tensors)), tmp_path)  # fmt: skip
+        write_decoder(read_gguf(as_gguf(tmp_path, tmp_path / "m.gguf", settings, tensors)), tmp_path)
 
 
 def test_a_gguf_file_is_converted_with_its_tokenizer(tmp_path: Path) -> None:
@@ -277,7 +327,7 @@ def test_the_graph_for_a_gpu_multiplies_in_float16_and_reads_longer_pieces(
     halves = {one.outputs[0] for one in nodes if one.attributes.get("to") == 10}
     products = [one for one in nodes if "MatMul" in one.operator]
     assert len(products) == 13
-    assert all({one.inputs[0], one.inputs[-1]} <= halves or "attention" in one.inputs[0] for one in products)  # fmt: skip
+    assert all({one.inputs[0], one.inputs[-1]} <= halves or "attention" in one.inputs[0] for one in products)
     decoder = load(tmp_path / "made", gpu=HostMemory(), has_half_products=True)
     check(decoder, scores_of(tmp_path), 0.02)
     for model, longest in ((decoder, 512), (load(tmp_path / "made"), 128)):

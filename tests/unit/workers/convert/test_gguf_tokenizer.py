@@ -14,10 +14,8 @@ from tests.unit.workers.small_gguf import TOKENS, small_gguf
 @pytest.mark.parametrize(
     ("split", "numbers"),
     [("smollm", ["1", "2", "3"]), ("qwen2", ["1", "2", "3"]), ("llama-bpe", ["12", "3"]), ("gpt-2", ["12", "3"])],
-)  # fmt: skip
-def test_texts_are_split_as_the_model_has_learned_it(
-    tmp_path: Path, split: str, numbers: list[str]
-) -> None:
+)
+def test_texts_are_split_as_the_model_has_learned_it(tmp_path: Path, split: str, numbers: list[str]) -> None:
     write_tokenizer(small_gguf(tmp_path / "model.gguf", split=split), tmp_path)
     tokenizer = Tokenizer.from_file(str(tmp_path / "tokenizer.json"))
     found = tokenizer.encode("ab ab123<|end|>")
@@ -29,7 +27,7 @@ def test_texts_are_split_as_the_model_has_learned_it(
 
 
 def test_an_answer_ends_at_every_token_at_which_llama_cpp_ends_it(tmp_path: Path) -> None:
-    ends = ("<|endoftext|>", "<|eom_id|>", "<|im_end|>", "<|file_sep|>", "<|repo_name|>", "<stop>", "<next>")  # fmt: skip
+    ends = ("<|endoftext|>", "<|eom_id|>", "<|im_end|>", "<|file_sep|>", "<|repo_name|>", "<stop>", "<next>")
     more = (*ends, "<|im_start|>", "<|fim_pad|>")
     named = {"tokenizer.ggml.eom_token_id": "<stop>", "tokenizer.ggml.fim_pad_token_id": "<next>"}
     numbers = {key: [*TOKENS, *more].index(text) for key, text in named.items()}

@@ -14,25 +14,30 @@ from agent.workers.convert.weight_rounding import BITS
 from agent.workers.language.comparison.conversion_check import verdict
 from agent.workers.language.comparison.conversion_findings import Order
 from tests.unit.workers.convert.test_decoder_export import check, load
-from tests.unit.workers.tiny_generators import (
-    SIZES,
-    add_tokenizer,
-    scores_of,
-    tiny_generator,
-)
+from tests.unit.workers.tiny_generators import SIZES, add_tokenizer, scores_of, tiny_generator
 
 pytestmark = pytest.mark.slow
 
-SEEING = {"hidden_size": 32, "intermediate_size": 32, "num_hidden_layers": 1, "num_attention_heads": 2, "image_size": 28, "patch_size": 14}  # fmt: skip
+SEEING = {
+    "hidden_size": 32,
+    "intermediate_size": 32,
+    "num_hidden_layers": 1,
+    "num_attention_heads": 2,
+    "image_size": 28,
+    "patch_size": 14,
+}
 MODELS = {
     "granite": {"attention_multiplier": 0.2, "residual_multiplier": 0.5, "embedding_multiplier": 2.0},
-    "mistral3": {"text_config": SIZES | {"model_type": "mistral", "head_dim": 16, "sliding_window": None}, "vision_config": SEEING},
+    "mistral3": {
+        "text_config": SIZES | {"model_type": "mistral", "head_dim": 16, "sliding_window": None},
+        "vision_config": SEEING,
+    },
     "ernie4_5": {"head_dim": 16},
     "gemma": {"head_dim": 16},
     "hunyuan_v1_dense": {"head_dim": 16},
     "nemotron": {"hidden_size": 128},
     "phi": {"hidden_size": 128},
-}  # fmt: skip
+}
 
 
 def test_every_architecture_that_the_builder_lists_is_given_to_it(tmp_path: Path) -> None:
@@ -73,7 +78,7 @@ def test_the_comparison_finds_that_the_builder_computes_olmo_wrongly(tmp_path: P
     main(tmp_path, tmp_path / "made", "int8")
     with converted(tmp_path / "made") as (graph, _):
         notes = read_notes(graph.content.read())
-    order = Order(str(tmp_path), str(tmp_path / "made/model.onnx"), dict(notes), is_own_rounding=False)  # fmt: skip
+    order = Order(str(tmp_path), str(tmp_path / "made/model.onnx"), dict(notes), is_own_rounding=False)
     assert " ".join(verdict(order)).startswith("wrong its scores differ")
 
 

@@ -17,7 +17,7 @@ def by_llama_cpp(name: str) -> np.ndarray:
 
 @pytest.mark.parametrize(("bits", "name", "share"), [(4, "Q4_0", 0.78), (8, "Q8_0", 1.01)])
 def test_the_error_is_no_greater_than_that_of_llama_cpp(bits: int, name: str, share: float) -> None:
-    ours, theirs = (np.square(one - MATRIX).mean() for one in (rounded(MATRIX, bits).values(), by_llama_cpp(name)))  # fmt: skip
+    ours, theirs = (np.square(one - MATRIX).mean() for one in (rounded(MATRIX, bits).values(), by_llama_cpp(name)))
     assert ours < share * theirs
 
 
@@ -27,7 +27,7 @@ def test_weights_in_q4_0_lose_nothing() -> None:
 
 
 @pytest.mark.parametrize("bits", [4, 8, 16, 32])
-def test_rows_are_rounded_by_themselves_even_if_they_are_zero_tiny_or_of_one_sign(bits: int) -> None:  # fmt: skip
+def test_rows_are_rounded_by_themselves_even_if_they_are_zero_tiny_or_of_one_sign(bits: int) -> None:
     matrix = MATRIX.copy()
     matrix[7], matrix[8], matrix[9], matrix[10] = 0, 1e-38, 3, -np.abs(matrix[10])
     found = rounded(matrix, bits).values()

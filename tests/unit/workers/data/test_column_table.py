@@ -8,9 +8,7 @@ from agent.workers.data.column_table import ColumnTable
 
 
 def table() -> ColumnTable:
-    return ColumnTable(
-        {"Rebsorte": ["a", "b"], "Alkohol": torch.zeros(2), "STRASSE": torch.ones(2)}, 2
-    )
+    return ColumnTable({"Rebsorte": ["a", "b"], "Alkohol": torch.zeros(2), "STRASSE": torch.ones(2)}, 2)
 
 
 def test_names_compare_without_regard_to_letter_case() -> None:

@@ -48,9 +48,7 @@ def read(data: LocalData, wanted: str = "", classes=None) -> tuple[list, str]:
     tables = read_local_data(data, classes or {}, "row", types={"VALUE": wanted} if wanted else {})
     (info,) = (one for one in tables[0].infos if one.name != "row")
     parts = (table[info.name] for table in tables)
-    return [
-        cell for one in parts for cell in (one if isinstance(one, list) else one.tolist())
-    ], info.caveat
+    return [cell for one in parts for cell in (one if isinstance(one, list) else one.tolist())], info.caveat
 
 
 @pytest.mark.parametrize("form", FORMATS)
@@ -66,9 +64,7 @@ def read(data: LocalData, wanted: str = "", classes=None) -> tuple[list, str]:
         (["007", "7", "12"], "codes", "text"),
     ],
 )
-def test_merged_values_are_told_and_kept_by_a_type(
-    values, caveat, wanted, form, tmp_path: Path
-) -> None:
+def test_merged_values_are_told_and_kept_by_a_type(values, caveat, wanted, form, tmp_path: Path) -> None:
     data = save(tmp_path, values, form)
     default, found = read(data)
     assert (len(set(default)) < len(values), found) == (True, caveat)
@@ -80,10 +76,7 @@ def test_times_keep_their_seconds_as_dates(form: str, tmp_path: Path) -> None:
     data = save(tmp_path, SECONDS, form)
     assert read(data)[1] == "times"
     days, caveat = read(data, "date")
-    assert ([round(one * 86_400) for one in days], caveat) == (
-        [1_767_225_600 + n for n in range(40)],
-        "",
-    )
+    assert ([round(one * 86_400) for one in days], caveat) == ([1_767_225_600 + n for n in range(40)], "")
 
 
 @pytest.mark.parametrize(
@@ -107,10 +100,7 @@ def test_ordinary_columns_have_no_caveat(values, tmp_path: Path) -> None:
 def test_serial_dates_are_told_and_become_the_days_of_other_dates(tmp_path: Path) -> None:
     """Microsoft documents 39448 as 1 January 2008."""
     serials = [39448, 39448.5, 1, 61]
-    days = [
-        (one - date(1970, 1, 1)).days
-        for one in (date(2008, 1, 1), date(1900, 1, 1), date(1900, 3, 1))
-    ]
+    days = [(one - date(1970, 1, 1)).days for one in (date(2008, 1, 1), date(1900, 1, 1), date(1900, 3, 1))]
     assert read(save(tmp_path, serials), "excel_date")[0] == [days[0], days[0] + 0.5, *days[1:]]
     assert read(save(tmp_path, ["2008-01-01"] * 2), "excel_date")[0] == [days[0]] * 2
     assert read(save(tmp_path, [45_304, 45_323, 45_284, 45_356]))[1] == "serial dates"
@@ -122,12 +112,7 @@ def test_serial_dates_are_told_and_become_the_days_of_other_dates(tmp_path: Path
 
 @pytest.mark.parametrize("form", FORMATS)
 @pytest.mark.parametrize(
-    "times",
-    [
-        SECONDS,
-        [1_767_225_600 + n for n in range(40)],
-        [1_767_225_600 * 10**9 + n for n in range(40)],
-    ],
+    "times", [SECONDS, [1_767_225_600 + n for n in range(40)], [1_767_225_600 * 10**9 + n for n in range(40)]]
 )
 def test_rows_are_sorted_and_split_by_exact_times(times, form: str, tmp_path: Path) -> None:
     order = [n * 7 % 40 for n in range(40)]
@@ -168,9 +153,7 @@ def test_classes_are_told_apart_by_their_exact_values(tmp_path: Path) -> None:
     assert read(data, classes={"value": ["250.1", "250.10"]}) == ([0, 1], "")
 
 
-def test_whole_numbers_with_leading_zeros_are_their_class_unless_both_are_listed(
-    tmp_path: Path,
-) -> None:
+def test_whole_numbers_with_leading_zeros_are_their_class_unless_both_are_listed(tmp_path: Path) -> None:
     assert read(save(tmp_path, ["01", "02"]), classes={"value": ["1", "2", "*"]}) == ([0, 1], "")
     assert read(save(tmp_path, ["1", "2"]), classes={"value": ["01", "02"]}) == ([0, 1], "")
     data = save(tmp_path, ["038", "38"])
@@ -223,9 +206,7 @@ def test_read_leniently_a_cell_that_does_not_fit_is_missing_and_changes_nothing_
 
 
 @pytest.mark.parametrize("wanted", ["float32", "int64", "date", "excel_date"])
-def test_read_leniently_a_named_type_does_not_tell_whether_any_cell_has_it(
-    tmp_path: Path, wanted: str
-) -> None:
+def test_read_leniently_a_named_type_does_not_tell_whether_any_cell_has_it(tmp_path: Path, wanted: str) -> None:
     columns = ([""] * 30, ["Jane"] * 30, [*["Jane"] * 29, "7"], [*["Jane"] * 29, "2020-01-01"])
     assert len({read_leniently(save(tmp_path, one), wanted)[1] for one in columns}) == 1
 
@@ -238,21 +219,15 @@ def test_read_leniently_no_single_line_makes_a_table_unreadable(tmp_path: Path) 
     assert sum(len(one["group"]) for one in tables) == 32
     assert "line 31" in tables[0].skipped[0]
     path.write_bytes(b"\n".join([b"a,b", *[b"1,2"] * 9, b"9,18"]))
-    assert (
-        sum(one.count for one in read_local_data(LocalData(str(path)), {}, is_lenient=True)) == 10
-    )
+    assert sum(one.count for one in read_local_data(LocalData(str(path)), {}, is_lenient=True)) == 10
 
 
-def test_read_leniently_a_column_in_which_most_cells_have_two_meanings_is_still_unclear(
-    tmp_path: Path,
-) -> None:
+def test_read_leniently_a_column_in_which_most_cells_have_two_meanings_is_still_unclear(tmp_path: Path) -> None:
     with pytest.raises(ColumnUnclear, match="two meanings"):
         read_leniently(save(tmp_path, ["01/02/2020"] * 30))
 
 
-def test_read_leniently_a_line_of_json_or_an_image_that_does_not_fit_is_left_out(
-    tmp_path: Path,
-) -> None:
+def test_read_leniently_a_line_of_json_or_an_image_that_does_not_fit_is_left_out(tmp_path: Path) -> None:
     (lines := tmp_path / "rows.jsonl").write_text('{"a": 1}\n' * 10 + '{"a": \n7\n')
     (images := tmp_path / "images").mkdir()
     for n in range(12):

@@ -52,17 +52,12 @@ def padded(rows):
 
 
 def longest_last(t):
-    return [
-        f"{text} w1 w2 w3" if time > 1.7005e9 else text
-        for text, time in zip(t["text"], t["time"], strict=True)
-    ]
+    return [f"{text} w1 w2 w3" if time > 1.7005e9 else text for text, time in zip(t["text"], t["time"], strict=True)]
 
 
 def vocabulary(t):
     known = {}
-    return padded(
-        [[known.setdefault(word, len(known)) for word in one.split()] for one in t["text"]]
-    )
+    return padded([[known.setdefault(word, len(known)) for word in one.split()] for one in t["text"]])
 
 
 def filtered_with_noise(t, noise):
@@ -83,9 +78,7 @@ class Augmented(Dataset):
         return len(self.labels)
 
     def __getitem__(self, at):
-        return self.images[at].flip(-1) if torch.rand(()) < 0.5 else self.images[at], self.labels[
-            at
-        ]
+        return self.images[at].flip(-1) if torch.rand(()) < 0.5 else self.images[at], self.labels[at]
 
 
 ACROSS = {
@@ -114,7 +107,7 @@ ACROSS = {
     "scaled and filtered": lambda t: scaled(x(t)[t["age"] > 40]),
     "scaled windows": lambda t: scaled(t["bmi"]).unfold(0, 12, 1),
     "scaled in a loader": lambda t: DataLoader(list(zip(scaled(x(t)), t["label"], strict=True)), shuffle=True),
-}  # fmt: skip
+}
 BY_ROW = {
     "stacked": lambda t: (x(t), t["label"]),
     "the table": lambda t: t,
@@ -128,7 +121,9 @@ BY_ROW = {
     "noise": lambda t: (x(t) + torch.randn(ROWS, 2), t["label"]),
     "noise without a seed": lambda t: (x(t).numpy() + np.random.default_rng().random((ROWS, 2)), t["label"]),
     "filter and noise": lambda t: filtered_with_noise(t, torch.randn),
-    "filter and own noise": lambda t: filtered_with_noise(t, lambda shape: torch.tensor(np.random.default_rng(1).random(shape))),
+    "filter and own noise": lambda t: filtered_with_noise(
+        t, lambda shape: torch.tensor(np.random.default_rng(1).random(shape))
+    ),
     "dropped words": lambda t: [[one for one in hashed(text) if torch.rand(()) > 0.2] for text in t["text"]],
     "mirrored copies": lambda t: (torch.cat([t["image"], t["image"].flip(-1)]), t["label"].repeat(2)),
     "augmented": lambda t: Augmented(t["image"] / 255, t["label"]),
@@ -142,7 +137,7 @@ BY_ROW = {
     "windows": lambda t: (t["bmi"].unfold(0, 24, 1)[:-1], t["bmi"][24:]),
     "differences": lambda t: t["bmi"].diff(),
     "with class weights": lambda t: (x(t), t["label"], 1 / t["label"].bincount()),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("name", [*ACROSS, *BY_ROW])

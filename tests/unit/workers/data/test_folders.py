@@ -18,9 +18,7 @@ from agent.workers.data.local_data import read_local_data
 CLASSES = {"label": ("cat", "dog", "horse")}
 
 
-def save(
-    path: Path, value: int, size: tuple[int, int] = (4, 6), mode: str = "RGB", **options
-) -> None:
+def save(path: Path, value: int, size: tuple[int, int] = (4, 6), mode: str = "RGB", **options) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     pixels = np.full((*size, 3), value, np.uint8)
     Image.fromarray(pixels).convert(mode).save(path, **options)
@@ -66,7 +64,11 @@ def test_texts_and_their_labels(tmp_path: Path) -> None:
         for at in range(2):
             (tmp_path / label / f"{at}.txt").write_text(f"Ein {label} läuft", encoding="utf-16")
     tables = both(tmp_path)
-    found = {(text, CLASSES["label"][at]) for one in tables for text, at in zip(one["text"], one["label"].tolist(), strict=True)}  # fmt: skip
+    found = {
+        (text, CLASSES["label"][at])
+        for one in tables
+        for text, at in zip(one["text"], one["label"].tolist(), strict=True)
+    }
     assert found == {("Ein dog läuft", "dog"), ("Ein horse läuft", "horse")}
 
 
@@ -74,11 +76,7 @@ def test_other_files_are_paths_that_can_be_opened(tmp_path: Path) -> None:
     for at in range(3):
         (tmp_path / f"{at}.npy").write_bytes(bytes([at]))
     trained, held = both(tmp_path, {})
-    assert sorted(Path(path).read_bytes()[0] for path in trained["path"] + held["path"]) == [
-        0,
-        1,
-        2,
-    ]
+    assert sorted(Path(path).read_bytes()[0] for path in trained["path"] + held["path"]) == [0, 1, 2]
 
 
 def test_most_files_stay_on_their_side_when_others_are_added(tmp_path: Path) -> None:
@@ -106,24 +104,23 @@ def test_errors_name_the_folder_the_file_and_the_line_to_add(tmp_path: Path) -> 
 
 def values(folder: Path) -> list[tuple[int, int]]:
     """The label and the value of each image."""
-    pairs = (
-        zip(one["label"].tolist(), one["image"][:, 0, 0, 0].tolist(), strict=True)
-        for one in both(folder)
-    )
+    pairs = (zip(one["label"].tolist(), one["image"][:, 0, 0, 0].tolist(), strict=True) for one in both(folder))
     return sorted(pair for some in pairs for pair in some)
 
 
 def test_links_are_followed_and_loops_are_not(tmp_path: Path) -> None:
     """As in torchvision's ``ImageFolder``, a class has all images below its folder."""
     data = tmp_path / "data"
-    for value, name in enumerate(
-        ["data/cat/a.png", "data/cat/young/b.png", "dogs/c.png", "single.png"]
-    ):
+    for value, name in enumerate(["data/cat/a.png", "data/cat/young/b.png", "dogs/c.png", "single.png"]):
         save(tmp_path / name, value)
     links = {
-        "data/dog": "dogs", "data/cat/d.png": "single.png", "data/cat/again": "data/cat/young", "dogs/back": "data",
-        "dogs/itself": "dogs", "data/cat/up": ".",
-    }  # fmt: skip
+        "data/dog": "dogs",
+        "data/cat/d.png": "single.png",
+        "data/cat/again": "data/cat/young",
+        "dogs/back": "data",
+        "dogs/itself": "dogs",
+        "data/cat/up": ".",
+    }
     for link, target in links.items():
         (tmp_path / link).symlink_to(tmp_path / target)
     assert values(data) == [(0, 0), (0, 1), (0, 3), (1, 2)]
@@ -147,9 +144,7 @@ def test_other_files_among_images_are_left_out(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("suffix", ["txt", "json"])
-def test_a_file_beside_each_image_of_a_class_does_not_outvote_them(
-    suffix: str, tmp_path: Path
-) -> None:
+def test_a_file_beside_each_image_of_a_class_does_not_outvote_them(suffix: str, tmp_path: Path) -> None:
     for at in range(2):
         save(tmp_path / "cat" / f"{at}.png", at)
     for name in ("cat/0", "cat/1", "README"):
@@ -157,9 +152,7 @@ def test_a_file_beside_each_image_of_a_class_does_not_outvote_them(
     assert values(tmp_path) == [(0, 0), (0, 1)]
 
 
-@pytest.mark.parametrize(
-    ("suffix", "why"), [("txt", "not named like a text"), ("wav", "nothing outside")]
-)
+@pytest.mark.parametrize(("suffix", "why"), [("txt", "not named like a text"), ("wav", "nothing outside")])
 def test_a_link_shows_a_job_no_other_kind_of_file(suffix: str, why: str, tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     (tmp_path / "key.pem").write_text("secret")
@@ -172,9 +165,7 @@ def test_a_link_shows_a_job_no_other_kind_of_file(suffix: str, why: str, tmp_pat
 
 
 @pytest.mark.parametrize(("mode", "wanted", "channels"), [("L", "rgb", 3), ("RGB", "grey", 1)])
-def test_the_job_may_name_the_channels(
-    mode: str, wanted: str, channels: int, tmp_path: Path
-) -> None:
+def test_the_job_may_name_the_channels(mode: str, wanted: str, channels: int, tmp_path: Path) -> None:
     for at in range(2):
         save(tmp_path / f"{at}.png", 9, mode=mode)
     trained, _ = read_local_data(LocalData(str(tmp_path)), {}, types={"image": wanted})
@@ -200,9 +191,7 @@ def test_the_held_out_files_are_those_of_the_first_release(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("held", ["val", "Valid", "validation", "test"])
 def test_a_folder_for_validation_is_held_out(held: str, tmp_path: Path) -> None:
-    save_all(
-        tmp_path, "train/cat/a.png", "train/dog/a.png", f"{held}/dog/a.png", f"{held}/dog/b.png"
-    )
+    save_all(tmp_path, "train/cat/a.png", "train/dog/a.png", f"{held}/dog/a.png", f"{held}/dog/b.png")
     assert sides(tmp_path) == [[0, 1], [2, 3]]
     assert [one["label"].tolist() for one in both(tmp_path)] == [[0, 1], [1, 1]]
     assert check(LocalData(str(tmp_path)))["rows"] == 4
@@ -210,9 +199,7 @@ def test_a_folder_for_validation_is_held_out(held: str, tmp_path: Path) -> None:
     assert [[one.count for one in half] for half in halves] == [[1, 1], [1, 1]]
 
 
-def test_images_for_testing_are_not_used_beside_those_for_validation_or_without_labels(
-    tmp_path: Path,
-) -> None:
+def test_images_for_testing_are_not_used_beside_those_for_validation_or_without_labels(tmp_path: Path) -> None:
     save_all(tmp_path / "a", "train/cat/a.png", "val/cat/a.png", "test/cat/a.png")
     assert sides(tmp_path / "a") == [[0], [1]]
     save_all(tmp_path / "b", "train/cat/a.png", "train/dog/a.png", "test/a.png")
@@ -228,10 +215,7 @@ def test_train_may_be_a_class(tmp_path: Path) -> None:
 
 
 def test_the_files_of_a_group_stay_on_one_side(tmp_path: Path) -> None:
-    save_all(
-        tmp_path,
-        *(f"{label}/p{patient}/a.png" for patient in range(10) for label in ("cat", "dog")),
-    )
+    save_all(tmp_path, *(f"{label}/p{patient}/a.png" for patient in range(10) for label in ("cat", "dog")))
     trained, held = sides(tmp_path, group_column="folder")
     assert (len(trained), len(held)) == (14, 6)
     assert not {one // 2 for one in trained} & {one // 2 for one in held}
@@ -251,9 +235,7 @@ def test_a_group_on_both_sides_of_the_folders_own_split_is_refused(tmp_path: Pat
 @pytest.mark.parametrize("suffix", ["jpg", "png", "tif"])
 @pytest.mark.parametrize("kept", [0, 0.01, 0.7])
 @pytest.mark.filterwarnings("ignore::UserWarning")
-def test_a_damaged_image_is_left_out_and_named_at_the_site_only(
-    suffix: str, kept: float, tmp_path: Path
-) -> None:
+def test_a_damaged_image_is_left_out_and_named_at_the_site_only(suffix: str, kept: float, tmp_path: Path) -> None:
     save_all(tmp_path, "cat/a.png", "dog/b.png")
     damaged = tmp_path / f"cat/Miller.{suffix}"
     Image.fromarray(np.random.default_rng(0).integers(0, 256, (64, 64, 3), np.uint8)).save(damaged)
@@ -298,9 +280,7 @@ def test_an_image_and_its_mask_are_paths_on_one_side(source, image, mask, tmp_pa
     sides = [{*table["path"]} for table in tables_for(source, tmp_path)]
     assert [*map(len, sides)] == [28, 12]
     for number in range(20):
-        assert any(
-            {str(tmp_path / one.format(number)) for one in (image, mask)} <= side for side in sides
-        )
+        assert any({str(tmp_path / one.format(number)) for one in (image, mask)} <= side for side in sides)
 
 
 def test_advice_on_a_folder_with_masks_can_be_followed(tmp_path: Path) -> None:

@@ -45,9 +45,7 @@ def visits(numbers) -> list[tuple]:
 
 @pytest.mark.parametrize("name", ["t.csv", "t.sqlite"])
 @pytest.mark.parametrize("options", [{}, {"time_column": "id"}, {"group_column": "ward"}])
-def test_rows_keep_their_side_and_order_whatever_is_added_or_deleted(
-    name, options, tmp_path, monkeypatch
-):
+def test_rows_keep_their_side_and_order_whatever_is_added_or_deleted(name, options, tmp_path, monkeypatch):
     monkeypatch.setattr(column_buffer, "CELLS_UNPACKED_MAX", 21)  # many parts
     job, rows = Job(classes={"y": ["a", "b"]}, **options), visits(range(100))
     trained, held, change = job.read(data := write(tmp_path / name, rows))

@@ -85,31 +85,41 @@ FORMS = {
     "UTF-16": VISITS.encode("utf-16"),
     "tabs": VISITS.replace(",", "\t"),
     "bars and spaces": VISITS.replace(",", " | "),
-    "all in quotes": "\n".join(
-        ",".join(f'"{cell}"' for cell in line.split(",")) for line in VISITS.splitlines()
-    ),
+    "all in quotes": "\n".join(",".join(f'"{cell}"' for cell in line.split(",")) for line in VISITS.splitlines()),
     "a title, and no line end": f"Clinic of Berlin,,,,,\n\n{VISITS}".strip(),
     "Excel's hint": f"sep=;\n{semicolons(VISITS)}",
     "empty rows": VISITS.replace("\nZ", "\n,,,,,\n   \nZ") + ",-,,,,\n",
-    "numbers of rows": "\n".join(
-        f"{at or ''},{line}" for at, line in enumerate(VISITS.splitlines())
-    ),
+    "numbers of rows": "\n".join(f"{at or ''},{line}" for at, line in enumerate(VISITS.splitlines())),
     "another letter case and order": "\n".join(
         ",".join(reversed(line.split(","))) for line in VISITS.replace("Age", "AGE ").splitlines()
     ),
     "decimal commas": semicolons(VISITS).replace(".", ","),
     "German thousands, dates and truths": semicolons(VISITS)
-    .replace(".", ",").replace("61250", "61.250").replace("1093", "1.093").replace("1204", "1.204")
-    .replace("5070", "5.070").replace("12080", "12.080").replace("2024-01-13", "13.01.2024")
-    .replace("2024-02-01", "1.2.2024").replace("2023-12-24", "24.12.2023")
-    .replace("2024-03-05", "05.03.2024").replace("2024-11-30", "30.11.2024")
-    .replace("true", "WAHR").replace("false", "FALSCH"),
+    .replace(".", ",")
+    .replace("61250", "61.250")
+    .replace("1093", "1.093")
+    .replace("1204", "1.204")
+    .replace("5070", "5.070")
+    .replace("12080", "12.080")
+    .replace("2024-01-13", "13.01.2024")
+    .replace("2024-02-01", "1.2.2024")
+    .replace("2023-12-24", "24.12.2023")
+    .replace("2024-03-05", "05.03.2024")
+    .replace("2024-11-30", "30.11.2024")
+    .replace("true", "WAHR")
+    .replace("false", "FALSCH"),
     "American thousands and dates": semicolons(VISITS)
-    .replace("61250", "61,250").replace("1093", "1,093").replace("1204", "1,204")
-    .replace("5070", "5,070").replace("12080", "12,080").replace("2024-01-13", "1/13/2024")
-    .replace("2024-02-01", "2/1/2024").replace("2023-12-24", "Dec 24, 2023")
-    .replace("2024-03-05", "3/5/2024").replace("2024-11-30", "11/30/2024"),
-}  # fmt: skip
+    .replace("61250", "61,250")
+    .replace("1093", "1,093")
+    .replace("1204", "1,204")
+    .replace("5070", "5,070")
+    .replace("12080", "12,080")
+    .replace("2024-01-13", "1/13/2024")
+    .replace("2024-02-01", "2/1/2024")
+    .replace("2023-12-24", "Dec 24, 2023")
+    .replace("2024-03-05", "3/5/2024")
+    .replace("2024-11-30", "11/30/2024"),
+}
 
 
 @pytest.mark.parametrize("form", FORMS)
@@ -138,16 +148,14 @@ def json_list(path: Path) -> None:
 
 def sqlite(path: Path) -> None:
     with closing(sqlite3.connect(path)) as database, database:
-        database.execute(
-            "create table visits (Name, Age int, Weight real, Visited text, Smoker bool, Diagnosis)"
-        )
+        database.execute("create table visits (Name, Age int, Weight real, Visited text, Smoker bool, Diagnosis)")
         rows = [[value(cell) for cell in line.split(",")] for line in LINES]
         database.executemany("insert into visits values (?, ?, ?, ?, ?, ?)", rows)
 
 
 def parquet(path: Path) -> None:
     columns = zip(*([value(cell) for cell in line.split(",")] for line in LINES), strict=True)
-    types = (DataType.utf8(), DataType.int64(), DataType.float64(), DataType.utf8(), DataType.bool(), DataType.utf8())  # fmt: skip
+    types = (DataType.utf8(), DataType.int64(), DataType.float64(), DataType.utf8(), DataType.bool(), DataType.utf8())
     arrays = [Array(list(cells), kind) for cells, kind in zip(columns, types, strict=True)]
     arrays[3] = arrays[3].cast(DataType.date32())
     write_parquet(Table.from_arrays(arrays, names=NAMES), path)
@@ -175,7 +183,7 @@ def test_equal_data_give_equal_tensors_from_each_format(write, expected, tmp_pat
         ("13.01.24 01.02.24 05.03.24", "x", r"line 2; '13.01.24' has a year of two digits"),
         ("2024-02-28 2024-02-30 2024-03-01", "x", r"line 3; '2024-02-30' is a day that does not exist"),
     ],
-)  # fmt: skip
+)
 def test_unclear_columns_fail_when_they_are_used(cells, column, complaint, tmp_path: Path) -> None:
     path = tmp_path / "data.csv"
     path.write_text("x;y\n" + "".join(f"{cell};7\n" for cell in cells.split()))
@@ -246,9 +254,7 @@ def test_a_row_of_sums_is_no_sample(tmp_path: Path) -> None:
 def test_an_undeclared_class_is_an_error_with_the_line_to_add(tmp_path: Path) -> None:
     (tmp_path / "data.csv").write_text(VISITS)
     data = LocalData(str(tmp_path / "data.csv"))
-    with pytest.raises(
-        ClassUndeclared, match=r'line 3.*diagnosis = \["benign", "malignant"\]'
-    ) as caught:
+    with pytest.raises(ClassUndeclared, match=r'line 3.*diagnosis = \["benign", "malignant"\]') as caught:
         read_local_data(data, {"Diagnosis": ("benign",)})
     assert "malignant" not in summary_of(caught.value)
     assert "'diagnosis'" in summary_of(caught.value)
@@ -273,7 +279,7 @@ def test_missing_values_may_have_a_class_of_their_own(tmp_path: Path) -> None:
 
 def test_a_class_keeps_its_number_where_others_are_missing(tmp_path: Path) -> None:
     (tmp_path / "data.csv").write_text("x,stage\n1,III\n2,III\n")
-    table, held = read_local_data(LocalData(str(tmp_path / "data.csv")), {"stage": ("I", "II", "III")})  # fmt: skip
+    table, held = read_local_data(LocalData(str(tmp_path / "data.csv")), {"stage": ("I", "II", "III")})
     assert table["stage"].tolist() == held["stage"].tolist() == [2]
 
 
@@ -293,10 +299,7 @@ def test_a_real_table_gives_the_same_bits_from_five_programs(tmp_path: Path) -> 
 
     cancer = load_breast_cancer()
     names = [*map(str, cancer.feature_names), "target"]
-    rows = [
-        [*values, int(target)]
-        for values, target in zip(cancer.data.tolist(), cancer.target, strict=True)
-    ]
+    rows = [[*values, int(target)] for values, target in zip(cancer.data.tolist(), cancer.target, strict=True)]
     rounded = [[f"{value:.15g}" for value in row] for row in rows]  # spreadsheets save 15 digits
 
     def save(name: str, lines: list[list[object]], **options: object) -> None:
@@ -304,11 +307,7 @@ def test_a_real_table_gives_the_same_bits_from_five_programs(tmp_path: Path) -> 
             csv.writer(file, **options).writerows(lines)
 
     save("pandas.csv", [["", *names], *([at, *row] for at, row in enumerate(rows))])
-    save(
-        "excel.csv",
-        [names, *([cell.replace(".", ",") for cell in row] for row in rounded)],
-        delimiter=";",
-    )
+    save("excel.csv", [names, *([cell.replace(".", ",") for cell in row] for row in rounded)], delimiter=";")
     save(
         "r.csv",
         [names, *([str(at), *map(float, row)] for at, row in enumerate(rounded, 1))],
@@ -316,10 +315,7 @@ def test_a_real_table_gives_the_same_bits_from_five_programs(tmp_path: Path) -> 
         quoting=csv.QUOTE_NONNUMERIC,
     )
     write_parquet(
-        Table.from_arrays(
-            [Array(list(cells), DataType.float64()) for cells in zip(*rows, strict=True)],
-            names=names,
-        ),
+        Table.from_arrays([Array(list(cells), DataType.float64()) for cells in zip(*rows, strict=True)], names=names),
         tmp_path / "arrow.parquet",
     )
     with closing(sqlite3.connect(tmp_path / "clinic.sqlite")) as database, database:
@@ -426,11 +422,7 @@ def test_groups_are_held_out_also_from_rows_in_the_order_of_time(tmp_path: Path)
 def test_rows_cannot_be_grouped_by_any_column(tmp_path: Path) -> None:
     path = tmp_path / "visits.csv"
     path.write_text("patient,clinic\na,x\nb,x\nNA,x\n")
-    faults = {
-        "id": "columns are: patient",
-        "patient": "empty in visits.csv line 4",
-        "clinic": "fewer than 2 groups",
-    }
+    faults = {"id": "columns are: patient", "patient": "empty in visits.csv line 4", "clinic": "fewer than 2 groups"}
     for column, why in faults.items():
         with pytest.raises(ConfigError, match=f"{why}.*correct group_column"):
             read_local_data(LocalData(str(path)), {}, group_column=column)

@@ -87,15 +87,16 @@ def outcomes(tmp_path_factory) -> dict[str, list[object]]:
         done = subprocess.run(
             [sys.executable, "-c", READ_CONFINED, folder / "work", *(folder / name for name in names)],
             env={**os.environ, "PYTHONPATH": str(REPOSITORY), "OMP_NUM_THREADS": "1"},
-            capture_output=True, text=True, timeout=200, check=True,
-        )  # fmt: skip
+            capture_output=True,
+            text=True,
+            timeout=200,
+            check=True,
+        )
     assert done.stderr == ""
     return {name: told for name, *told in map(json.loads, done.stdout.splitlines())}
 
 
-@pytest.mark.parametrize(
-    "name", ["data.csv", "data.json", "data.parquet", "data.xlsx", "open.sqlite", "closed.sqlite"]
-)
+@pytest.mark.parametrize("name", ["data.csv", "data.json", "data.parquet", "data.xlsx", "open.sqlite", "closed.sqlite"])
 def test_tables_are_read_in_the_sandbox(name: str, outcomes) -> None:
     assert outcomes[name] == [10, ["age", "bmi"]]
 

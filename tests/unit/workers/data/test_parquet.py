@@ -46,7 +46,7 @@ CASES = [
     (pa.map_(pa.string(), pa.int8()), [("a", 1)], '{"a": 1}'),
     (pa.map_(pa.int8(), pa.list_(pa.string())), [(1, ["ä"])], '{"1": ["ä"]}'),
     (pa.map_(pa.string(), pa.int8()), [], "{}"),
-]  # fmt: skip
+]
 
 
 def read(path: Path, column: pa.Array, **options) -> list[object]:
@@ -57,9 +57,7 @@ def read(path: Path, column: pa.Array, **options) -> list[object]:
 
 
 @pytest.mark.parametrize(("kind", "value", "expected"), CASES, ids=str)
-def test_each_type_gives_its_value_and_null_is_missing(
-    kind, value, expected, tmp_path: Path
-) -> None:
+def test_each_type_gives_its_value_and_null_is_missing(kind, value, expected, tmp_path: Path) -> None:
     column = pa.array([value, None, value], getattr(kind, "storage_type", kind)).cast(kind)
     first, missing, last = read(tmp_path / "a.parquet", column)
     assert first == last == expected
@@ -78,9 +76,14 @@ def test_a_struct_becomes_json_whatever_it_holds(tmp_path: Path) -> None:
     }
     column = pa.StructArray.from_arrays(members.values(), list(members))
     assert json.loads(read(tmp_path / "a.parquet", column)[0]) == {
-        "at": "2024-01-02T12:00:00+00:00", "id": str(KEY), "raw": "ff", "price": 1.5, "took": "PT90S", "tags": {},
+        "at": "2024-01-02T12:00:00+00:00",
+        "id": str(KEY),
+        "raw": "ff",
+        "price": 1.5,
+        "took": "PT90S",
+        "tags": {},
         "parts": [{"n": 1}, None],
-    }  # fmt: skip
+    }
 
 
 def test_a_binary_column_is_text_only_if_all_its_cells_are(tmp_path: Path) -> None:

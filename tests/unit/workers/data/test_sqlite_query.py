@@ -15,7 +15,7 @@ def clinic(tmp_path: Path) -> Path:
     with closing(sqlite3.connect(path)) as database, database:
         database.execute("create table visits (patient, age, bmi)")
         database.execute("create table patients (name)")
-        database.executemany("insert into visits values (?, ?, ?)", [(at, 30 + at, at / 8) for at in range(10)])  # fmt: skip
+        database.executemany("insert into visits values (?, ?, ?)", [(at, 30 + at, at / 8) for at in range(10)])
     return path
 
 

@@ -23,7 +23,7 @@ ROWS = [
     ["José", "NA", 93.75, date(2024, 2, 1), datetime.fromisoformat("2024-02-01"), False, 38.9, 2],
     ["Zoë", None, 0.1, date(1965, 12, 24), datetime.fromisoformat("2023-12-24 23:59:59"), False, 250, 1],
     ["Søren", 67, "#N/A", date(2024, 3, 5), datetime.fromisoformat("2024-03-05 12:00"), True, "V10", 3],
-]  # fmt: skip
+]
 
 
 def saved(path: Path, rows=ROWS, *, top: int = 1, left: int = 1) -> openpyxl.Workbook:
@@ -39,11 +39,11 @@ def saved(path: Path, rows=ROWS, *, top: int = 1, left: int = 1) -> openpyxl.Wor
 def columns(path: Path, query: str = "") -> list[dict[str, object]]:
     tables = read_local_data(
         LocalData(str(path), query), {"grade": ["1", "2", "3"]}, types={"code": "text", "measured": "date"}
-    )  # fmt: skip
+    )
     return [
         {name: one if isinstance(one, list) else (one.dtype, one.numpy().tobytes()) for name, one in table.items()}
         for table in tables
-    ]  # fmt: skip
+    ]
 
 
 @pytest.fixture
@@ -53,8 +53,7 @@ def expected(tmp_path: Path) -> list[dict[str, object]]:
 
 
 @pytest.mark.parametrize(
-    ("rows", "top", "left"),
-    [(ROWS, 1, 1), (ROWS, 4, 3), ([["Visits of 2024"], [], *ROWS[:3], [], *ROWS[3:]], 2, 1)],
+    ("rows", "top", "left"), [(ROWS, 1, 1), (ROWS, 4, 3), ([["Visits of 2024"], [], *ROWS[:3], [], *ROWS[3:]], 2, 1)]
 )
 def test_a_sheet_gives_the_tensors_of_the_same_table_in_csv(
     rows, top: int, left: int, expected, tmp_path: Path

@@ -14,16 +14,11 @@ from tests.unit.workers import recipes_bench
 
 
 def job(sites_min: int = 2, **privacy: object) -> Job:
-    return replace(
-        recipes_bench.JOB, sites_min=sites_min, privacy=Privacy(epsilon=3.0, clip=0.5, **privacy)
-    )
+    return replace(recipes_bench.JOB, sites_min=sites_min, privacy=Privacy(epsilon=3.0, clip=0.5, **privacy))
 
 
 def stored(**tensors: object) -> Stored:
-    write(
-        Parameters("a", {name: np.float32(one) for name, one in tensors.items()}),
-        file := io.BytesIO(),
-    )
+    write(Parameters("a", {name: np.float32(one) for name, one in tensors.items()}), file := io.BytesIO())
     return parse(file.getvalue())
 
 
@@ -31,9 +26,7 @@ def joined(parts: object) -> memoryview:
     return memoryview(np.float32(parts).tobytes())
 
 
-def test_each_change_is_clipped_over_all_tensors_and_one_that_is_not_finite_counts_as_none() -> (
-    None
-):
+def test_each_change_is_clipped_over_all_tensors_and_one_that_is_not_finite_counts_as_none() -> None:
     parts = joined([[1.1, 2], [31, 42], [np.nan, 2], [1, -np.inf], [1, -3e38]])
     made = noised(job(unit="shard", shards=5), stored(a=[1], b=[[2]]), parts, is_noiseless=True)
     assert made.outline() == {"a": (1,), "b": (1, 1)}
@@ -50,9 +43,7 @@ def test_each_change_is_clipped_over_all_tensors_and_one_that_is_not_finite_coun
         (job(12, unit="site", secure_sum=True, colluders=3), 1 / 3),
     ],
 )
-def test_the_noise_covers_one_unit_and_is_shared_only_under_a_secure_sum(
-    given: Job, times_clip: float
-) -> None:
+def test_the_noise_covers_one_unit_and_is_shared_only_under_a_secure_sum(given: Job, times_clip: float) -> None:
     zeros = np.zeros(100_000)
     made = noised(given, stored(a=zeros), joined([zeros] * given.privacy.parts)).tensors["a"]
     assert made.std() == pytest.approx(plan_for(given, 1).noise * 0.5 * times_clip, rel=0.02)

@@ -12,13 +12,7 @@ from safetensors.numpy import save
 from agent.bundles.error_summary import summary_of
 from agent.foundation.errors import Malformed
 from agent.training.gate_messages import ReleaseUpdate
-from agent.training.trainer_messages import (
-    AttemptFailed,
-    Averaged,
-    BeginMean,
-    FinishMean,
-    IncludeUpdate,
-)
+from agent.training.trainer_messages import AttemptFailed, Averaged, BeginMean, FinishMean, IncludeUpdate
 from agent.wire.catalog_documents import Job
 from agent.workers.aggregation.aggregation import AggregationWorker
 from agent.workers.aggregation.parameter_files import Parameters, Stored, mapped, parse
@@ -50,13 +44,13 @@ def drawn(seed: int, around: Stored | None = None, scale: float = 1.0) -> Stored
     tensors = {
         name: np.asarray(scale * random.standard_normal(shape) + (around.tensors[name] if around else 0), np.float32)
         for name, shape in SHAPES.items()
-    }  # fmt: skip
+    }
     return parse(bytearray(content(Parameters("r/8", tensors))))  # type: ignore[arg-type]
 
 
 def released(
     file: File, job: Job, trained: bytes | memoryview, base: Stored, before: bytes = b"", round_: int = 1
-) -> tuple[bytes, bytes]:  # fmt: skip
+) -> tuple[bytes, bytes]:
     """The update and the remainder."""
     out, left = file(), file()
     more = [left, *([file(before)] if before else [])] if job.is_quantized else []
@@ -84,9 +78,7 @@ def test_only_values_pass_the_gate_and_no_other_byte_of_the_trainers_file(file: 
 
 
 @pytest.mark.parametrize("bits", [32, 8])
-def test_the_gate_refuses_other_tensors_and_tells_others_nothing_of_a_diverged_one(
-    file: File, bits: int
-) -> None:
+def test_the_gate_refuses_other_tensors_and_tells_others_nothing_of_a_diverged_one(file: File, bits: int) -> None:
     job, base, trained = replace(JOB, update_bits=bits), drawn(1), drawn(2)  # type: ignore[arg-type]
     more = stored(Parameters("r/8", {**trained.tensors, "Ada": np.zeros(1, np.float32)}))
     for wrong in (more.content, trained.content[:-4], bytes(trained.content) + b"Ada!", b""):
@@ -152,9 +144,7 @@ def test_a_damaged_remainder_is_ignored_and_each_round_has_other_bytes(file: Fil
     assert released(file, job, base.content, base, round_=2)[0] != update
 
 
-def test_a_late_quantized_update_counts_by_its_change_beside_the_mean_of_a_region(
-    file: File,
-) -> None:
+def test_a_late_quantized_update_counts_by_its_change_beside_the_mean_of_a_region(file: File) -> None:
     job, older, base = replace(JOB, update_bits=8), drawn(1), drawn(2)
     trained = drawn(3, older, 0.01)
     update, _ = released(file, job, trained.content, older)
@@ -167,8 +157,12 @@ def test_the_aggregation_refuses_quantized_updates_that_are_wrong(file: File) ->
     job, base = replace(JOB, update_bits=8), drawn(1)
     update, _ = released(file, job, drawn(2).content, base)
     for other_job, wrong in (
-        (JOB, update), (replace(job, update_bits=4), update), (job, update[:-4]), (job, update[:9]), (job, update + bytes(4)),
-    ):  # fmt: skip
+        (JOB, update),
+        (replace(job, update_bits=4), update),
+        (job, update[:-4]),
+        (job, update[:9]),
+        (job, update + bytes(4)),
+    ):
         with pytest.raises(Malformed):
             averaged(file, other_job, base, wrong)
     first_step = HEAD.size + 4 * 7

@@ -22,9 +22,7 @@ def test_texts_get_half_of_what_the_model_leaves() -> None:
         HostMemory(800 * MIB, bytes_max=400 * MIB).text_bytes(500 * MIB)
 
 
-def test_addresses_reach_cuda_whole_and_its_errors_are_told(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_addresses_reach_cuda_whole_and_its_errors_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
     calls, status = [], 0
 
     def call(*arguments: ctypes.c_size_t) -> int:

@@ -11,13 +11,7 @@ import psutil
 import pytest
 from onnx import TensorProto, helper
 
-from agent.workers.language.idle_cores import (
-    FORGET_S,
-    LOOKS,
-    IdleCores,
-    ThreadChoice,
-    runnable_threads,
-)
+from agent.workers.language.idle_cores import FORGET_S, LOOKS, IdleCores, ThreadChoice, runnable_threads
 
 
 def threads_beside(choice: ThreadChoice, others: list[int], now: float = 0.0) -> list[int]:
@@ -89,7 +83,9 @@ def cpu_times() -> np.ndarray:
 def test_onnx_runtime_does_without_parked_threads_and_uses_them_again() -> None:
     """In a process of its own, because the session must last as long as that."""
     program = f"from {MODULE} import helpers_work; helpers_work()"
-    done = subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[4], capture_output=True, text=True, check=False)  # fmt: skip
+    done = subprocess.run(
+        [sys.executable, "-c", program], cwd=Path(__file__).parents[4], capture_output=True, text=True, check=False
+    )
     assert done.returncode == 0, done.stderr
     parked, working = map(float, done.stdout.split())
     assert parked < 0.1 < working

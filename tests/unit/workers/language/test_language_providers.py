@@ -22,9 +22,7 @@ MODEL = small_decoder()
 
 
 def build(gpu: GpuMemory | None, model: bytes = MODEL, rows: int = 3) -> Decoder:
-    return Decoder(
-        model, None, context_max=1024, head_size=SIZE, rows=rows, threads=1, cache_bytes=16 << 20, gpu=gpu
-    )  # fmt: skip
+    return Decoder(model, None, context_max=1024, head_size=SIZE, rows=rows, threads=1, cache_bytes=16 << 20, gpu=gpu)
 
 
 def open_decoder(build, wanted, gpu):
@@ -53,26 +51,19 @@ def texts(model: Decoder) -> list[list[int]]:
 
 def test_a_model_says_the_same_on_the_gpu_as_on_the_cpu() -> None:
     for rows in (3, 1):
-        model, skipped = open_decoder(
-            lambda gpu, r=rows: build(gpu, rows=r), [CPU_PROVIDER], HostMemory()
-        )
+        model, skipped = open_decoder(lambda gpu, r=rows: build(gpu, rows=r), [CPU_PROVIDER], HostMemory())
         assert (type(model.cache), skipped, model.rows) == (GpuCache, (), rows)
         assert texts(model) == texts(build(None))
 
 
 def test_with_little_memory_fewer_texts_are_written_at_once() -> None:
     # A token takes 256 bytes, and half of the memory is for texts.
-    for mib, expected in (
-        (256, (8, 65_536)),
-        (128, (8, 32_768)),
-        (32, (4, 16_384)),
-        (4, (1, 8192)),
-    ):
+    for mib, expected in ((256, (8, 65_536)), (128, (8, 32_768)), (32, (4, 16_384)), (4, (1, 8192))):
         gpu = HostMemory(mib << 20)
         gpu.text_bytes = lambda _, gpu=gpu: gpu.free // 2
         model = Decoder(
             MODEL, None, context_max=65_536, head_size=SIZE, rows=8, threads=1, cache_bytes=1 << 30, gpu=gpu
-        )  # fmt: skip
+        )
         assert (model.rows, model.context) == expected
 
 
@@ -86,7 +77,7 @@ class Wrong(HostMemory):
 @pytest.mark.parametrize(
     ("gpu", "reason"),
     [(Wrong(), "its scores differ from the CPU's by"), (HostMemory(1 << 20), "the model leaves 1 MiB")],
-)  # fmt: skip
+)
 def test_a_gpu_that_errs_or_is_full_is_not_used(gpu: HostMemory, reason: str) -> None:
     model, (skipped,) = open_decoder(build, [CPU_PROVIDER], gpu)
     assert not isinstance(model.cache, GpuCache)
@@ -96,7 +87,7 @@ def test_a_gpu_that_errs_or_is_full_is_not_used(gpu: HostMemory, reason: str) ->
 def test_the_faster_way_is_used_only_if_its_scores_are_right() -> None:
     faster = build(HostMemory())
     for candidate, is_used in ((faster, True), (build(Wrong()), False)):
-        model, skipped = open_model(build, decoders_differ, [CPU_PROVIDER], HostMemory(), lambda _, c=candidate: c)  # fmt: skip
+        model, skipped = open_model(build, decoders_differ, [CPU_PROVIDER], HostMemory(), lambda _, c=candidate: c)
         assert (model is candidate, type(model.cache), skipped) == (is_used, GpuCache, ())
 
 
@@ -106,10 +97,7 @@ def test_without_a_gpu_the_model_runs_on_the_cpu_and_says_why(monkeypatch) -> No
     wanted = [CUDA_PROVIDER, CPU_PROVIDER]
     monkeypatch.setattr(onnxruntime, "get_available_providers", lambda: [CPU_PROVIDER])
     model, (skipped,) = open_decoder(build, wanted, GpuMemory())
-    assert (model.provider, skipped) == (
-        CPU_PROVIDER,
-        f"{CUDA_PROVIDER}: this build of ONNX Runtime has none",
-    )
+    assert (model.provider, skipped) == (CPU_PROVIDER, f"{CUDA_PROVIDER}: this build of ONNX Runtime has none")
     monkeypatch.setattr(onnxruntime, "get_available_providers", lambda: wanted)
     model, (skipped,) = open_decoder(build, wanted, GpuMemory())
     assert model.provider == CPU_PROVIDER
@@ -119,14 +107,10 @@ def test_without_a_gpu_the_model_runs_on_the_cpu_and_says_why(monkeypatch) -> No
 def test_a_gpu_without_the_models_operators_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
     gpu = HostMemory()
     part = SimpleNamespace(ep_name="other", get_nodes=lambda: [SimpleNamespace(op_type="MatMul")])
-    monkeypatch.setattr(
-        onnxruntime.InferenceSession, "get_provider_graph_assignment_info", lambda _: [part]
-    )
+    monkeypatch.setattr(onnxruntime.InferenceSession, "get_provider_graph_assignment_info", lambda _: [part])
     with pytest.raises(LoadRefused, match="it has no MatMul for this model"):
         build(gpu)
-    monkeypatch.delattr(
-        onnxruntime.InferenceSession.__base__, "create_ortvalue_from_shape_and_type"
-    )
+    monkeypatch.delattr(onnxruntime.InferenceSession.__base__, "create_ortvalue_from_shape_and_type")
     with pytest.raises(LoadRefused, match="is too old; install"):
         build(gpu)
     gpu.provider = CUDA_PROVIDER
@@ -136,19 +120,13 @@ def test_a_gpu_without_the_models_operators_is_not_used(monkeypatch: pytest.Monk
 
 def test_an_encoder_runs_on_the_gpu_if_its_answers_are_right() -> None:
     def build(gpu: GpuMemory | None, pooling: str = "mean") -> Encoder:
-        session = ModelSession(
-            small_encoder(), "small", "1", () if gpu is None else (gpu.provider,)
-        )
+        session = ModelSession(small_encoder(), "small", "1", () if gpu is None else (gpu.provider,))
         return Encoder(session, EncoderSettings("embedding", 12, 0, pooling=(pooling,)), gpu)
 
     gpu, built = HostMemory(), []
-    found, skipped = open_model(
-        lambda g: built.append(build(g)) or built[-1], encoders_differ, [CPU_PROVIDER], gpu
-    )
+    found, skipped = open_model(lambda g: built.append(build(g)) or built[-1], encoders_differ, [CPU_PROVIDER], gpu)
     assert (found, skipped) == (built[1], ())
-    _, (skipped,) = open_model(
-        lambda g: build(g, "max" if g else "mean"), encoders_differ, [CPU_PROVIDER], gpu
-    )
+    _, (skipped,) = open_model(lambda g: build(g, "max" if g else "mean"), encoders_differ, [CPU_PROVIDER], gpu)
     assert "its answers differ from the CPU's by" in skipped
     gpu.provider = CUDA_PROVIDER
     with pytest.raises(LoadRefused, match="fell back to CPUExecutionProvider silently"):

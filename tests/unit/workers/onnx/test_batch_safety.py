@@ -55,9 +55,7 @@ def test_what_the_runtime_makes_of_two_rows_is_tried_too(monkeypatch: pytest.Mon
 def asked(loaded: ModelSession, rows: int, first: float, **more: Any) -> tuple[InferRequest, Any]:
     content = {"name": "x", "datatype": "FP32", "shape": [rows, 4]}
     data = [first + index for index in range(4 * rows)]
-    body = memoryview(
-        bytearray(json.dumps({"inputs": [content | {"data": data}], **more}).encode())
-    )
+    body = memoryview(bytearray(json.dumps({"inputs": [content | {"data": data}], **more}).encode()))
     request = parse_request(body, None, loaded.signature)
     return request, [array_of(tensor, body) for tensor in request.inputs]
 

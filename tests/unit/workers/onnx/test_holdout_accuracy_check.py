@@ -55,9 +55,7 @@ def files(tmp_path: Path) -> Iterator[Files]:
 def test_enough_right_answers_pass_and_one_too_few_does_not(files: Files, shape: str) -> None:
     model = session(shape)
     check_accuracy(model, files.images, files.labels, 0.9)
-    with pytest.raises(
-        LoadRefused, match=r"on 100 images of this site's hold-out is 0\.900; 0\.91"
-    ):
+    with pytest.raises(LoadRefused, match=r"on 100 images of this site's hold-out is 0\.900; 0\.91"):
         check_accuracy(model, files.images, files.labels, 0.91)
 
 
@@ -73,16 +71,16 @@ def test_a_model_that_takes_something_else_is_refused(files: Files, shape: str) 
 
 
 def test_a_model_of_two_inputs_is_refused(files: Files) -> None:
-    text = '<ir_version: 8, opset_import: ["" : 13]> g (float[N, 4] x, float[N, 4] z) => (float[N, 4] y) { y = Add(x, z) }'
+    text = (
+        '<ir_version: 8, opset_import: ["" : 13]> g (float[N, 4] x, float[N, 4] z) => (float[N, 4] y) { y = Add(x, z) }'
+    )
     model = ModelSession(parser.parse_model(text).SerializeToString(), "m", "1", ())
     with pytest.raises(LoadRefused, match="cannot be judged"):
         check_accuracy(model, files.images, files.labels, 0.5)
 
 
 @pytest.mark.parametrize("content", [b"", b"short", bytes(100), b"\0\0\x08\x03" + b"\xff" * 40])
-def test_files_that_are_no_hold_out_are_refused(
-    files: Files, content: bytes, tmp_path: Path
-) -> None:
+def test_files_that_are_no_hold_out_are_refused(files: Files, content: bytes, tmp_path: Path) -> None:
     (tmp_path / "bad").write_bytes(content)
     bad = os.open(tmp_path / "bad", os.O_RDONLY)
     with pytest.raises(LoadRefused, match="hold-out"):

@@ -87,9 +87,7 @@ def source(folder: Path, name: str, body: str = "y = Neg(x)") -> Source:
     content = model(body)
     path = folder / name
     path.write_bytes(content)
-    return Source(
-        os.open(path, os.O_RDONLY), hashlib.sha256(content).digest(), name, "1", "berlin", ()
-    )
+    return Source(os.open(path, os.O_RDONLY), hashlib.sha256(content).digest(), name, "1", "berlin", ())
 
 
 def with_weights(folder: Path, content: bytes) -> Source:
@@ -165,18 +163,14 @@ def test_a_model_that_kills_the_process_when_it_comes_back_can_be_blamed(
     assert notes.running == {0: None}
 
 
-def test_what_is_larger_than_all_the_memory_set_aside_is_served_alone(
-    tape: Tape, tmp_path: Path
-) -> None:
+def test_what_is_larger_than_all_the_memory_set_aside_is_served_alone(tape: Tape, tmp_path: Path) -> None:
     models = ModelLoader(cast("Runner", tape), Gauge(), 1)
     for name in ("a", "b"):
         models.add(name.encode(), source(tmp_path, name))
     assert set(tape.models) == {b"b"}
 
 
-def test_an_unknown_model_is_not_waited_for(
-    models: ModelLoader, tape: Tape, tmp_path: Path
-) -> None:
+def test_an_unknown_model_is_not_waited_for(models: ModelLoader, tape: Tape, tmp_path: Path) -> None:
     assert not tape.on_evicted([work(b"never")])
     models.add(b"a", source(tmp_path, "a"))
     models.remove(b"a")
@@ -197,9 +191,7 @@ def test_a_cold_model_whose_file_was_spoilt_answers_that_it_cannot_be_loaded(
     assert "digest" in str(error)
 
 
-def test_a_refused_model_leaves_the_former_one_in_service(
-    models: ModelLoader, tape: Tape, tmp_path: Path
-) -> None:
+def test_a_refused_model_leaves_the_former_one_in_service(models: ModelLoader, tape: Tape, tmp_path: Path) -> None:
     models.add(b"a", source(tmp_path, "a"))
     former = tape.models[b"a"]
     broken = source(tmp_path, "broken")
@@ -245,9 +237,7 @@ def test_weights_in_a_second_file_are_loaded_again_after_an_eviction(
             os.fstat(descriptor)
 
 
-def test_weights_that_are_damaged_missing_or_too_short_are_refused(
-    models: ModelLoader, tmp_path: Path
-) -> None:
+def test_weights_that_are_damaged_missing_or_too_short_are_refused(models: ModelLoader, tmp_path: Path) -> None:
     given = with_weights(tmp_path, bytes(16))
     (tmp_path / "w").write_bytes(bytes(15) + b"x")
     with pytest.raises(Malformed, match="weights does not match its digest"):
@@ -259,9 +249,7 @@ def test_weights_that_are_damaged_missing_or_too_short_are_refused(
         models.add(b"a", replace(with_weights(tmp_path, bytes(16)), weights=None))
 
 
-def test_the_number_of_models_is_bounded(
-    models: ModelLoader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_number_of_models_is_bounded(models: ModelLoader, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(inference_models, "FILES_MAX", 1)
     models.add(b"a", source(tmp_path, "a"))
     with pytest.raises(AtollError, match="have 1 files"):
@@ -284,9 +272,7 @@ def test_idle_sessions_go_when_the_machine_is_short_of_memory(
     until(lambda: len(tape.given) == 1)
 
 
-def test_requests_are_joined_only_where_rows_stay_apart(
-    models: ModelLoader, tape: Tape, tmp_path: Path
-) -> None:
+def test_requests_are_joined_only_where_rows_stay_apart(models: ModelLoader, tape: Tape, tmp_path: Path) -> None:
     models.add(b"a", source(tmp_path, "a"))
     mixing = models.add(b"b", source(tmp_path, "b", "y = Softmax<axis = 0>(x)"))
     assert tape.models[b"a"].sizes.may_join
@@ -330,8 +316,7 @@ def answer_of(session: Any) -> float:
 
 
 @pytest.mark.parametrize(
-    ("has_fusion", "may_fuse", "expected"),
-    [(None, False, -1), (None, True, 1), (False, True, -1), (True, False, 1)],
+    ("has_fusion", "may_fuse", "expected"), [(None, False, -1), (None, True, 1), (False, True, -1), (True, False, 1)]
 )
 def test_operators_are_fused_as_the_operator_says_or_else_as_the_push_has_shown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_fusion: Any, may_fuse: Any, expected: int
@@ -373,9 +358,7 @@ SIZE = len(model("y = Neg(x)"))
 def with_cores(tape: Any, sessions: int = 100, parallel: int = 100, **more: Any) -> ModelLoader:
     """With room for so many sessions in all, and so many second ones."""
     opener = SessionOpener(quiet_threads=3, **more)
-    return ModelLoader(
-        tape, Gauge(), sessions * SIZE, opener=opener, parallel_bytes=parallel * SIZE
-    )
+    return ModelLoader(tape, Gauge(), sessions * SIZE, opener=opener, parallel_bytes=parallel * SIZE)
 
 
 def ask_for_parallel(models: ModelLoader, tape: Any, *keys: bytes) -> list[bytes]:
@@ -408,9 +391,7 @@ def test_a_second_session_is_made_when_it_is_asked_for_and_for_the_next_version_
     assert tape.models[b"a2"].choice.is_worthwhile(4, 0.0)
 
 
-def test_the_next_version_takes_the_place_of_a_second_session_if_there_is_only_one(
-    tape: Tape, tmp_path: Path
-) -> None:
+def test_the_next_version_takes_the_place_of_a_second_session_if_there_is_only_one(tape: Tape, tmp_path: Path) -> None:
     models = with_cores(tape, parallel=1)
     add_all(models, tmp_path, "a")
     assert ask_for_parallel(models, tape, b"a") == [b"a"]
@@ -418,9 +399,7 @@ def test_the_next_version_takes_the_place_of_a_second_session_if_there_is_only_o
     assert ask_for_parallel(models, tape, b"a") == [b"a2"]
 
 
-def test_a_second_session_with_other_answers_is_not_used_or_tried_again(
-    tape: Tape, tmp_path: Path
-) -> None:
+def test_a_second_session_with_other_answers_is_not_used_or_tried_again(tape: Tape, tmp_path: Path) -> None:
     models = with_cores(tape)
     session = models.add(b"a", source(tmp_path, "a", "y = RandomNormalLike(x)")).session
     for _ in range(10):  # both sessions begin with the same numbers
@@ -450,9 +429,7 @@ def test_a_second_session_replaces_only_one_that_is_idle(tape: Tape, tmp_path: P
     assert ask_for_parallel(models, tape, b"c") == [b"a", b"c"]
 
 
-def test_second_sessions_give_way_to_other_models_and_when_memory_is_short(
-    tape: Tape, tmp_path: Path
-) -> None:
+def test_second_sessions_give_way_to_other_models_and_when_memory_is_short(tape: Tape, tmp_path: Path) -> None:
     models = with_cores(tape, sessions=4)
     add_all(models, tmp_path, "ab")
     assert ask_for_parallel(models, tape, b"a", b"b") == [b"a", b"b"]

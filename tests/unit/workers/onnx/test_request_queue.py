@@ -199,9 +199,7 @@ def test_the_first_waits_for_company_until_there_is_enough(bell: Bell) -> None:
     assert sorted(taken.get(timeout=5) for _ in range(2)) == [[0, 1, 2], [3, 4, 5]]
 
 
-def test_the_first_waits_no_longer_than_it_may_and_a_model_that_gains_nothing_not_at_all(
-    bell: Bell,
-) -> None:
+def test_the_first_waits_no_longer_than_it_may_and_a_model_that_gains_nothing_not_at_all(bell: Bell) -> None:
     queue = WorkQueue(bell.link, 1, lambda key: 8 if key == b"a" * 8 else 1, PATIENT)
     bell.ring(0, b"a" * 8, received_at=time.monotonic() - 51)
     assert numbers(queue.take()) == [0]

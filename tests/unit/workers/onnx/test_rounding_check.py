@@ -32,9 +32,7 @@ def times(factor: float) -> str:
         ("y = Identity(x)", ONLY_THREE, None),
     ],
 )
-def test_numbers_may_differ_in_their_last_digits(
-    one: str, reference: str, *, expected: bool
-) -> None:
+def test_numbers_may_differ_in_their_last_digits(one: str, reference: str, *, expected: bool) -> None:
     assert agrees(session(one), session(reference)) is expected
 
 

@@ -35,9 +35,7 @@ class Gateway(FakeGateway):
         self.runner = runner
         runner.attach(self.link.doorbell, self.link.slots)
 
-    def ring(
-        self, rounds: int, *, left_s: float = 10.0, slot: int = 0, key: bytes = KEY, **more: Any
-    ) -> int:
+    def ring(self, rounds: int, *, left_s: float = 10.0, slot: int = 0, key: bytes = KEY, **more: Any) -> int:
         given = {"name": "n", "shape": [], "datatype": "INT64", "data": [rounds]}
         body = json.dumps({"inputs": [given], **more}).encode()
         return self.send(body, slot=slot, key=key, left_s=left_s)
@@ -236,9 +234,7 @@ def ring_rows(gateway: Gateway, slot: int, values: list[float], left_s: float = 
     gateway.slots.slot(slot)[: len(body)] = body
     gateway.number += 1
     now = time.monotonic()
-    gateway.doorbell.send(
-        InferRing(gateway.number, slot, 0, len(body), None, ROWS, now + left_s, now, TURN).pack()
-    )
+    gateway.doorbell.send(InferRing(gateway.number, slot, 0, len(body), None, ROWS, now + left_s, now, TURN).pack())
     return gateway.number
 
 
@@ -256,14 +252,9 @@ def wait_behind_one(gateway: Gateway, counting: Counting, *rings: Callable[[], i
     return [ring() for ring in rings]
 
 
-def test_what_waits_runs_together_and_each_gets_its_own_rows(
-    gateway: Gateway, counting: Counting
-) -> None:
+def test_what_waits_runs_together_and_each_gets_its_own_rows(gateway: Gateway, counting: Counting) -> None:
     first, second = wait_behind_one(
-        gateway,
-        counting,
-        lambda: ring_rows(gateway, 0, [1.0]),
-        lambda: ring_rows(gateway, 1, [2.0]),
+        gateway, counting, lambda: ring_rows(gateway, 0, [1.0]), lambda: ring_rows(gateway, 1, [2.0])
     )
     counting.passes.release(2)
     gateway.answer()
@@ -271,21 +262,13 @@ def test_what_waits_runs_together_and_each_gets_its_own_rows(
     assert counting.sizes == [1, 2]
     assert found[first][1]["outputs"][0]["data"] == [-1.0]
     assert found[second][1]["outputs"][0]["data"] == [-2.0]
-    assert [(found[n][0].ran.together, found[n][0].ran.is_first) for n in (first, second)] == [
-        (2, True),
-        (2, False),
-    ]
+    assert [(found[n][0].ran.together, found[n][0].ran.is_first) for n in (first, second)] == [(2, True), (2, False)]
 
 
-def test_a_request_that_the_model_refuses_costs_its_company_nothing(
-    gateway: Gateway, counting: Counting
-) -> None:
+def test_a_request_that_the_model_refuses_costs_its_company_nothing(gateway: Gateway, counting: Counting) -> None:
     counting.refused = 66.0
     good, bad = wait_behind_one(
-        gateway,
-        counting,
-        lambda: ring_rows(gateway, 0, [1.0]),
-        lambda: ring_rows(gateway, 1, [66.0]),
+        gateway, counting, lambda: ring_rows(gateway, 0, [1.0]), lambda: ring_rows(gateway, 1, [66.0])
     )
     counting.passes.release(4)
     found: dict[int, tuple[int, Any]] = {}
@@ -298,14 +281,9 @@ def test_a_request_that_the_model_refuses_costs_its_company_nothing(
     assert counting.sizes == [1, 2, 1, 1], "together once, then each alone"
 
 
-def test_who_is_over_time_in_company_is_told_at_once_and_the_others_go_on(
-    gateway: Gateway, counting: Counting
-) -> None:
+def test_who_is_over_time_in_company_is_told_at_once_and_the_others_go_on(gateway: Gateway, counting: Counting) -> None:
     hasty, patient = wait_behind_one(
-        gateway,
-        counting,
-        lambda: ring_rows(gateway, 0, [1.0], left_s=0.5),
-        lambda: ring_rows(gateway, 1, [2.0]),
+        gateway, counting, lambda: ring_rows(gateway, 0, [1.0], left_s=0.5), lambda: ring_rows(gateway, 1, [2.0])
     )
     counting.passes.release()
     gateway.answer()
@@ -323,10 +301,7 @@ def test_who_is_over_time_in_company_is_told_at_once_and_the_others_go_on(
 
 def test_when_nobody_of_a_run_waits_any_more_it_stops(gateway: Gateway, counting: Counting) -> None:
     numbers = wait_behind_one(
-        gateway,
-        counting,
-        lambda: ring_rows(gateway, 0, [1.0]),
-        lambda: ring_rows(gateway, 1, [2.0]),
+        gateway, counting, lambda: ring_rows(gateway, 0, [1.0]), lambda: ring_rows(gateway, 1, [2.0])
     )
     counting.passes.release()
     gateway.answer()
@@ -337,9 +312,7 @@ def test_when_nobody_of_a_run_waits_any_more_it_stops(gateway: Gateway, counting
     until(lambda: not gateway.slots.running())
 
 
-def test_an_idle_session_shrinks_once_after_large_inputs(
-    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_idle_session_shrinks_once_after_large_inputs(gateway: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
     shrunk = threading.Event()
     monkeypatch.setattr(scheduler, "LARGE_BYTES", 0)
     monkeypatch.setattr(scheduler, "IDLE_S", 0.01)

@@ -14,7 +14,9 @@ END, FORBIDDEN, TOKENS_MAX = 0, 3, 9
 @pytest.mark.parametrize("beams", [1, 2, 5])
 def test_the_best_sequence_is_that_of_transformers(beams: int) -> None:
     torch.manual_seed(7)
-    config = GPT2Config(vocab_size=14, n_embd=16, n_layer=1, n_head=2, initializer_range=0.4, bos_token_id=1, eos_token_id=END)  # fmt: skip
+    config = GPT2Config(
+        vocab_size=14, n_embd=16, n_layer=1, n_head=2, initializer_range=0.4, bos_token_id=1, eos_token_id=END
+    )
     model, texts, lengths = GPT2LMHeadModel(config).eval(), [], set()
 
     def step(tokens: list[int], rows: list[int]) -> np.ndarray:
@@ -27,10 +29,14 @@ def test_the_best_sequence_is_that_of_transformers(beams: int) -> None:
 
     for first in range(1, 14):
         texts[:] = [[]]
-        found = best_tokens(step([first], [0]), step, restrict, beams=beams, end=END, tokens_max=TOKENS_MAX)  # fmt: skip
+        found = best_tokens(step([first], [0]), step, restrict, beams=beams, end=END, tokens_max=TOKENS_MAX)
         wanted = model.generate(
-            torch.tensor([[first]]), num_beams=beams, max_new_tokens=TOKENS_MAX, suppress_tokens=[FORBIDDEN], pad_token_id=END
-        )  # fmt: skip
+            torch.tensor([[first]]),
+            num_beams=beams,
+            max_new_tokens=TOKENS_MAX,
+            suppress_tokens=[FORBIDDEN],
+            pad_token_id=END,
+        )
         assert found == [token for token in wanted[0, 1:].tolist() if token != END]
         lengths.add(len(found))
     assert len(lengths) > 1, "some end by themselves"

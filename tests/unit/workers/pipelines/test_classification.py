@@ -20,23 +20,20 @@ pytestmark = pytest.mark.slow
 def both(tmp_path_factory: pytest.TempPathFactory) -> tuple[Any, Any]:
     path: Path = tmp_path_factory.mktemp("mood")
     folder = text_folder(path, "BertForSequenceClassification", **labels("sad", "calm", "glad"))
-    return converted("text-classification", folder), transformers.pipeline("text-classification", str(folder))  # fmt: skip
+    return converted("text-classification", folder), transformers.pipeline("text-classification", str(folder))
 
 
 @pytest.mark.parametrize(
-    "options",
-    [{}, {"top_k": 2}, {"top_k": None}, {"function_to_apply": "sigmoid"}, {"function_to_apply": "none"}],
-)  # fmt: skip
+    "options", [{}, {"top_k": 2}, {"top_k": None}, {"function_to_apply": "sigmoid"}, {"function_to_apply": "none"}]
+)
 @pytest.mark.parametrize("text", [TEXT, ""])
 def test_a_text_is_classified_as_by_transformers(both: Any, text: str, options: dict) -> None:
     ours, theirs = both
     assert ours.answer(text, **options) == like(theirs(text, **options))
 
 
-@pytest.mark.parametrize(("first", "second"), [(1, 1), (9, 0), (30, 1), (1, 30), (20, 30), (30, 20)])  # fmt: skip
-def test_long_texts_and_pairs_are_truncated_as_by_transformers(
-    both: Any, first: int, second: int
-) -> None:
+@pytest.mark.parametrize(("first", "second"), [(1, 1), (9, 0), (30, 1), (1, 30), (20, 30), (30, 20)])
+def test_long_texts_and_pairs_are_truncated_as_by_transformers(both: Any, first: int, second: int) -> None:
     ours, theirs = both
     texts = {"text": TEXT * first} | ({"text_pair": f"Who? {TEXT}" * second} if second else {})
     options = {"truncation": True, "top_k": None}
@@ -58,8 +55,7 @@ def test_what_cannot_be_answered_is_refused(both: Any, given: dict, told: str) -
 
 
 @pytest.mark.parametrize(
-    ("problem", "score"),
-    [(None, 0.7311), ("multi_label_classification", 0.8808), ("regression", 2.0)],
+    ("problem", "score"), [(None, 0.7311), ("multi_label_classification", 0.8808), ("regression", 2.0)]
 )
 def test_scores_are_those_that_the_model_was_trained_for(problem: str | None, score: float) -> None:
     settings = label_settings(transformers.BertConfig(problem_type=problem))

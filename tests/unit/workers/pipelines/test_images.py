@@ -13,14 +13,7 @@ from agent.workers.pipelines.export.image_models import PROCESSORS, image_settin
 from agent.workers.pipelines.export.original import Unsupported
 from agent.workers.pipelines.images import pixel_values
 from tests.effort import PROVES
-from tests.unit.workers.small_pipelines import (
-    SIZES,
-    converted,
-    image_folder,
-    labels,
-    like,
-    photograph,
-)
+from tests.unit.workers.small_pipelines import SIZES, converted, image_folder, labels, like, photograph
 
 pytestmark = pytest.mark.slow
 
@@ -31,17 +24,30 @@ STEPS = [
     *((DETECT, name, BOUNDED) for name in PROCESSORS[DETECT]),
     (CLASSIFY, "ConvNext", {"size": {"shortest_edge": 224}, "crop_pct": 0.9}),
     (CLASSIFY, "ViT", {"size": {"height": 30, "width": 50}, "do_normalize": False, "resample": 0}),
-    (CLASSIFY, "DeiT", {"size": {"height": 21, "width": 50}, "crop_size": {"height": 32, "width": 35}, "do_rescale": False}),
+    (
+        CLASSIFY,
+        "DeiT",
+        {"size": {"height": 21, "width": 50}, "crop_size": {"height": 32, "width": 35}, "do_rescale": False},
+    ),
     (DETECT, "Detr", {"size": 64, "max_size": 100}),
-]  # fmt: skip
+]
 DETECTORS = {
     "Yolos": {**SIZES, "image_size": [64, 96], "num_detection_tokens": 12},
     "Detr": {
-        "d_model": 16, "encoder_layers": 1, "decoder_layers": 1, "encoder_attention_heads": 2, "decoder_attention_heads": 2,
-        "encoder_ffn_dim": 16, "decoder_ffn_dim": 16, "num_queries": 12, "init_std": 0.4,
-        "backbone_config": transformers.ResNetConfig(embedding_size=4, hidden_sizes=[8], depths=[1], layer_type="basic"),
+        "d_model": 16,
+        "encoder_layers": 1,
+        "decoder_layers": 1,
+        "encoder_attention_heads": 2,
+        "decoder_attention_heads": 2,
+        "encoder_ffn_dim": 16,
+        "decoder_ffn_dim": 16,
+        "num_queries": 12,
+        "init_std": 0.4,
+        "backbone_config": transformers.ResNetConfig(
+            embedding_size=4, hidden_sizes=[8], depths=[1], layer_type="basic"
+        ),
     },
-}  # fmt: skip
+}
 
 
 def processor(name: str, **options: Any) -> Any:
@@ -69,7 +75,7 @@ def test_the_pixels_are_those_of_the_image_processor(task: str, name: str, optio
         (CLASSIFY, "ViT", {"do_resize": False}, "has no do_resize"),
         (CLASSIFY, "CLIP", {"do_center_crop": False}, "neither crops"),
     ],
-)  # fmt: skip
+)
 def test_other_steps_are_refused(task: str, name: str, options: dict, told: str) -> None:
     with pytest.raises(Unsupported, match=told):
         image_settings(task, processor(name, **options))
@@ -83,9 +89,13 @@ def test_a_thread_of_an_image_is_refused(task: str, name: str) -> None:
 
 def test_an_image_is_classified_as_by_transformers(tmp_path: Path) -> None:
     folder = image_folder(
-        tmp_path, "ViTForImageClassification", processor("ViT", size={"height": 32, "width": 32}),
-        image_size=32, **SIZES, **labels(*"abcdefg"),
-    )  # fmt: skip
+        tmp_path,
+        "ViTForImageClassification",
+        processor("ViT", size={"height": 32, "width": 32}),
+        image_size=32,
+        **SIZES,
+        **labels(*"abcdefg"),
+    )
     ours, theirs = converted(CLASSIFY, folder), transformers.pipeline(CLASSIFY, str(folder))
     for mode, options in (("RGB", {}), ("P", {"top_k": 99}), ("LA", {"function_to_apply": "none"})):
         image = photograph().convert(mode)
@@ -96,7 +106,7 @@ def test_an_image_is_classified_as_by_transformers(tmp_path: Path) -> None:
 def test_objects_are_found_as_by_transformers(tmp_path: Path, name: str) -> None:
     folder = image_folder(
         tmp_path, f"{name}ForObjectDetection", processor(name, **BOUNDED), **DETECTORS[name], **labels(*"abc")
-    )  # fmt: skip
+    )
     ours, theirs = converted(DETECT, folder), transformers.pipeline(DETECT, str(folder))
     for image in (photograph(), photograph("flower.jpg").crop((0, 0, 200, 400))):
         every = theirs(image, threshold=0.0)

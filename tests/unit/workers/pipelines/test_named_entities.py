@@ -9,16 +9,17 @@ from agent.foundation.errors import UsageError
 from agent.workers.pipelines.named_entities import STRATEGIES
 from tests.unit.workers.small_pipelines import TEXT, converted, labels, like, text_folder
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Tokenizer does not support real words")]  # fmt: skip
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Tokenizer does not support real words")]
 
 
 @pytest.fixture(scope="module", params=["Bert", "Roberta"])
 def both(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Any:
     folder = text_folder(
-        tmp_path_factory.mktemp("names"), f"{request.param}ForTokenClassification",
+        tmp_path_factory.mktemp("names"),
+        f"{request.param}ForTokenClassification",
         **labels("O", "B-PER", "I-PER", "I-LOC", "DATE"),
-    )  # fmt: skip
-    return converted("token-classification", folder), transformers.pipeline("token-classification", str(folder))  # fmt: skip
+    )
+    return converted("token-classification", folder), transformers.pipeline("token-classification", str(folder))
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)

@@ -17,7 +17,7 @@ from agent.workers.runtime.exceptions import LoadRefused
         ("mind-reading", "does not have the task 'mind-reading'; upgrade it"),
         ("text-classification", "not that of a pipeline"),
     ],
-)  # fmt: skip
+)
 def test_what_a_site_lacks_is_named(monkeypatch: pytest.MonkeyPatch, task: str, told: str) -> None:
     for name in ("images", "recordings", "whisper"):
         monkeypatch.delitem(sys.modules, f"agent.workers.pipelines.{name}", raising=False)

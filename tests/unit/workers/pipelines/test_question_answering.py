@@ -33,7 +33,7 @@ def best_passages(folder: Any, context: str, top_k: int, length: int) -> tuple[l
     model = transformers.AutoModelForQuestionAnswering.from_pretrained(folder)
     parts = transformers.AutoTokenizer.from_pretrained(folder)(
         "Who?", context, truncation="only_second", stride=CONTEXT // 2, return_overflowing_tokens=True
-    )  # fmt: skip
+    )
     scores, impossible = Counter(), 1.0
     for part in parts.encodings:
         with torch.inference_mode():
@@ -41,7 +41,7 @@ def best_passages(folder: Any, context: str, top_k: int, length: int) -> tuple[l
         masked = np.array([[False, *(one != 1 for one in part.sequence_ids[1:])]], int)
         *spans, impossible = select_starts_ends(
             found.start_logits.numpy(), found.end_logits.numpy(), masked, None, impossible, 2 * top_k + 10, True, length
-        )  # fmt: skip
+        )
         for first, last, score in zip(*spans, strict=True):
             if not score:  # of the class token, if there are few passages
                 continue
@@ -51,9 +51,7 @@ def best_passages(folder: Any, context: str, top_k: int, length: int) -> tuple[l
 
 
 @pytest.mark.parametrize(("repeats", "top_k", "length"), [(1, 2, 15), (6, 5, 15), (6, 3, 2)])
-def test_the_best_passages_are_found(
-    folder: Any, ours: Any, repeats: int, top_k: int, length: int
-) -> None:
+def test_the_best_passages_are_found(folder: Any, ours: Any, repeats: int, top_k: int, length: int) -> None:
     context = f"{TEXT} " * repeats
     found = ours.answer("Who?", context, top_k=top_k, max_answer_len=length)
     wanted, _ = best_passages(folder, context, top_k, length)
@@ -71,10 +69,8 @@ def test_one_answer_is_no_list_and_no_answer_is_an_empty_one(folder: Any, ours: 
 @pytest.mark.parametrize(
     ("question", "context", "told"),
     [(" ", TEXT, "question is empty"), ("Who?", "", "context is empty"), (TEXT * 3, TEXT * 9, "the limit is 12")],
-)  # fmt: skip
-def test_what_cannot_be_answered_is_refused(
-    ours: Any, question: str, context: str, told: str
-) -> None:
+)
+def test_what_cannot_be_answered_is_refused(ours: Any, question: str, context: str, told: str) -> None:
     with pytest.raises(UsageError, match=told):
         ours.answer(question, context)
 

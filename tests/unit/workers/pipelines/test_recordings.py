@@ -19,9 +19,7 @@ pytestmark = pytest.mark.slow
 def go_on() -> None: ...
 
 
-def tone(
-    container: str, codec: str, seconds: float = 1, rate: int = 48_000, layout: str = "stereo"
-) -> bytes:
+def tone(container: str, codec: str, seconds: float = 1, rate: int = 48_000, layout: str = "stereo") -> bytes:
     """Return 440 Hz."""
     sine = (np.sin(np.arange(48_000 * seconds) * 2 * np.pi * 440 / 48_000) / 2).astype(np.float32)
     file = io.BytesIO()
@@ -36,7 +34,7 @@ def tone(
 @pytest.mark.parametrize(
     ("container", "codec"),
     [("wav", "pcm_s16le"), ("mp3", "mp3"), ("mp4", "aac"), ("flac", "flac"), ("ogg", "libopus"), ("webm", "libopus")],
-)  # fmt: skip
+)
 def test_the_usual_formats_are_read(container: str, codec: str) -> None:
     samples = read_recording(tone(container, codec), go_on)
     assert len(samples) == pytest.approx(RATE, rel=0.05)
@@ -44,9 +42,7 @@ def test_the_usual_formats_are_read(container: str, codec: str) -> None:
 
 
 @pytest.mark.parametrize(("container", "codec"), [("mp3", "mp3"), ("adts", "aac")])
-def test_joined_and_slightly_damaged_files_are_read_to_their_end(
-    container: str, codec: str
-) -> None:
+def test_joined_and_slightly_damaged_files_are_read_to_their_end(container: str, codec: str) -> None:
     whole = tone(container, codec, 4)
     middle, noise = len(whole) // 2, np.random.default_rng(1).bytes(300)
     for name, (file, least_s, most_s) in {
@@ -59,9 +55,7 @@ def test_joined_and_slightly_damaged_files_are_read_to_their_end(
     }.items():
         samples = read_recording(file, go_on)
         assert least_s < len(samples) / RATE < most_s, name
-        assert np.abs(np.fft.rfft(samples[-RATE:], RATE)).argmax() == pytest.approx(440, abs=1), (
-            name
-        )
+        assert np.abs(np.fft.rfft(samples[-RATE:], RATE)).argmax() == pytest.approx(440, abs=1), name
 
 
 def test_a_file_of_which_much_cannot_be_read_is_refused() -> None:

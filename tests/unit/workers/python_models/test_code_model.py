@@ -45,10 +45,7 @@ def load(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Load]:
 
 def ask(model: CodeModel, *outputs: dict[str, Any], **inputs: str) -> list[Any]:
     """Return the outputs, as they stand in JSON."""
-    items = [
-        {"name": name, "datatype": "BYTES", "shape": [1], "data": [text]}
-        for name, text in inputs.items()
-    ]
+    items = [{"name": name, "datatype": "BYTES", "shape": [1], "data": [text]} for name, text in inputs.items()]
     body = json.dumps({"inputs": items, "outputs": list(outputs)}).encode()
     request = parse_request(body, None, model.signature)
     (found,) = model.answers(model.arguments(request, memoryview(body)))
@@ -58,14 +55,10 @@ def ask(model: CodeModel, *outputs: dict[str, Any], **inputs: str) -> list[Any]:
 def test_classes_come_from_scores_by_label_or_in_rows(load: Load) -> None:
     """As ``ensemble_image_client.py`` of Triton's clients reads them: a row for each image."""
     wanted = {"name": "output", "parameters": {"classification": 2}}
-    model = load(
-        "def answer(text: str) -> dict[str, float]: return dict(cat=0.2, dog=0.5, eel=0.3)"
-    )
+    model = load("def answer(text: str) -> dict[str, float]: return dict(cat=0.2, dog=0.5, eel=0.3)")
     assert ask(model, wanted, text="a") == [[["0.500000:1:dog", "0.300000:2:eel"]]]
     assert json.loads(ask(model, text="a")[0][0])["cat"] == 0.2
-    model = load(
-        "import numpy as np\ndef answer(text: str) -> np.ndarray: return np.float32([1, 3])"
-    )
+    model = load("import numpy as np\ndef answer(text: str) -> np.ndarray: return np.float32([1, 3])")
     assert ask(model, wanted, text="a") == [[["3.000000:1", "1.000000:0"]]]
     with pytest.raises(UsageError, match="'output' has no classes"):
         ask(load("def answer(text: str) -> str: return text"), wanted, text="a")
@@ -84,9 +77,7 @@ def answer(text: str) -> Found:
 """)
     assert ask(model, text="one") == [["one"], ["3"]]
     assert ask(model, {"name": "size"}, text="one") == [["3"]]
-    with pytest.raises(
-        RunFailed, match="returned something other than it declares; it lacks 'size'"
-    ):
+    with pytest.raises(RunFailed, match="returned something other than it declares; it lacks 'size'"):
         ask(model, text="short")
 
 
@@ -101,7 +92,7 @@ def answer(x: np.ndarray) -> np.ndarray:
     return kept[0]
 """)
     for number, found in ((1.0, 2.0), (5.0, 2.0)):
-        header = {"name": "x", "datatype": "FP32", "shape": [1], "parameters": {"binary_data_size": 4}}  # fmt: skip
+        header = {"name": "x", "datatype": "FP32", "shape": [1], "parameters": {"binary_data_size": 4}}
         text = json.dumps({"inputs": [header]}).encode()
         text += b" " * (-len(text) % 4)
         body = text + np.float32(number).tobytes()
@@ -121,9 +112,7 @@ def answer(x: np.ndarray) -> np.ndarray:
         ("while True: pass", "does not end within 0.1 s"),
     ],
 )
-def test_code_that_cannot_serve_is_refused(
-    load: Load, monkeypatch: pytest.MonkeyPatch, source: str, text: str
-) -> None:
+def test_code_that_cannot_serve_is_refused(load: Load, monkeypatch: pytest.MonkeyPatch, source: str, text: str) -> None:
     monkeypatch.setattr(code_model, "LOAD_S_MAX", 0.1)
     with pytest.raises(LoadRefused, match=text):
         load(source)
@@ -201,9 +190,7 @@ def answer(text: str) -> str:
         ask(model, text="private")
 
 
-def test_the_log_shows_the_lines_of_the_code_only(
-    load: Load, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_the_log_shows_the_lines_of_the_code_only(load: Load, capsys: pytest.CaptureFixture[str]) -> None:
     model = load("""
 def answer(text: str, models) -> str:
     if text == "file":

@@ -53,10 +53,13 @@ def test_a_sound_travels_as_wav() -> None:
     [
         ("text", "für", "für"),
         ("file", b"\xff\x00", b"\xff\x00"),
-        ("json", {"a": np.float32(0.5), "b": np.arange(4).reshape(2, 2).T, 3: {"one"}},
-         '{"a":0.5,"b":[[0,2],[1,3]],"3":["one"]}'),
+        (
+            "json",
+            {"a": np.float32(0.5), "b": np.arange(4).reshape(2, 2).T, 3: {"one"}},
+            '{"a":0.5,"b":[[0,2],[1,3]],"3":["one"]}',
+        ),
     ],
-)  # fmt: skip
+)
 def test_other_values_are_written_as_they_are(kind: Any, value: Any, element: Any) -> None:
     assert write_value(kind, value) == element
 
@@ -74,7 +77,7 @@ def test_other_values_are_written_as_they_are(kind: Any, value: Any, element: An
         ("json", b"1.5", int, "'x' is not an integer"),
         ("json", b"{}", list, "'x' is not a list"),
     ],
-)  # fmt: skip
+)
 def test_other_input_is_refused_with_what_was_expected(
     kind: Any, content: bytes, json_type: type | None, text: str
 ) -> None:

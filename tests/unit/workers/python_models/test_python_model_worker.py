@@ -5,14 +5,7 @@ import threading
 from pathlib import Path
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
-from agent.wire.worker_messages import (
-    FROM_WORKER,
-    TO_WORKER,
-    LivenessCheck,
-    LoadModel,
-    ModelRefused,
-    Pong,
-)
+from agent.wire.worker_messages import FROM_WORKER, TO_WORKER, LivenessCheck, LoadModel, ModelRefused, Pong
 from agent.workers.python_models.python_model_worker import CodeWorker, make_folder
 from agent.workers.runtime.control_channel import ControlChannel
 

@@ -10,9 +10,7 @@ import pytest
 from agent.workers.runtime import engine_cache
 
 
-def test_each_model_has_a_folder_and_the_oldest_ones_go(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_each_model_has_a_folder_and_the_oldest_ones_go(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(engine_cache, "FOLDERS_MAX", 2)
     folders = []
     for age, model in enumerate(["a", "b", "a", "c"]):

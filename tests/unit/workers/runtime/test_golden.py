@@ -36,9 +36,7 @@ def test_no_question_is_no_condition(negative: ModelSession) -> None:
     check_golden(negative, "")
 
 
-def test_a_right_answer_passes_and_outputs_left_out_are_not_compared(
-    negative: ModelSession,
-) -> None:
+def test_a_right_answer_passes_and_outputs_left_out_are_not_compared(negative: ModelSession) -> None:
     check_golden(negative, golden(tensor("y", -1.0, -100.0)))
     shape = tensor("shape", 2, datatype="INT64")
     check_golden(negative, golden(shape, tensor("y", -1.0, -100.0)))
@@ -53,10 +51,7 @@ def test_floating_point_answers_may_differ_a_little(negative: ModelSession) -> N
 @pytest.mark.parametrize(
     ("outputs", "told"),
     [
-        (
-            [tensor("y", -1.0, 100.0)],
-            "output 'y' differs by 200, and its largest expected value is",
-        ),
+        ([tensor("y", -1.0, 100.0)], "output 'y' differs by 200, and its largest expected value is"),
         ([tensor("y", -1.0)], r"output 'y' has shape \[2\], not \[1\]"),
         ([tensor("shape", 3, datatype="INT64")], "output 'shape' has other values"),
     ],
@@ -99,19 +94,14 @@ def test_infinity_and_nan_may_be_expected() -> None:
         json.dumps({"inputs": [tensor("w", 1.0)], "outputs": [tensor("y", 1.0)]}),
     ],
 )
-def test_what_is_no_question_for_the_model_is_refused_in_words(
-    negative: ModelSession, text: str
-) -> None:
+def test_what_is_no_question_for_the_model_is_refused_in_words(negative: ModelSession, text: str) -> None:
     with pytest.raises(LoadRefused, match="its golden question does not fit this model"):
         check_golden(negative, text)
 
 
 def test_a_model_that_fails_on_its_question_is_refused() -> None:
     strict = session("float[N] x, int64[M] to) => (float[K] y", "y = Reshape(x, to)")
-    question = {
-        "inputs": [tensor("x", 1.0, 2.0), tensor("to", 7, datatype="INT64")],
-        "outputs": [tensor("y", 1.0)],
-    }
+    question = {"inputs": [tensor("x", 1.0, 2.0), tensor("to", 7, datatype="INT64")], "outputs": [tensor("y", 1.0)]}
     with pytest.raises(LoadRefused, match="it fails on its golden question"):
         check_golden(strict, json.dumps(question))
 

@@ -61,9 +61,7 @@ def test_every_numeric_datatype_passes_through_unchanged(name: str) -> None:
     assert loaded.signature.inputs[0].datatype is datatype
     content = bytes([1, 0] * 4 * datatype.element_bytes)[: 4 * datatype.element_bytes]
     entry = {"name": "x", "shape": [4], "datatype": name}
-    found = run(
-        loaded, {"inputs": [{**entry, "parameters": {"binary_data_size": len(content)}}]}, content
-    )
+    found = run(loaded, {"inputs": [{**entry, "parameters": {"binary_data_size": len(content)}}]}, content)
     assert found[0].tobytes() == content
 
 
@@ -78,24 +76,13 @@ def test_only_the_wanted_outputs_come_in_the_order_asked() -> None:
     given = {"name": "x", "shape": [1], "datatype": "FP32", "data": [2]}
     found = run(loaded, {"inputs": [given], "outputs": [{"name": "b"}, {"name": "a"}]})
     assert [array.tolist() for array in found] == [[2.0], [-2.0]]
-    assert [a.tolist() for a in run(loaded, {"inputs": [given], "outputs": [{"name": "a"}]})] == [
-        [-2.0]
-    ]
+    assert [a.tolist() for a in run(loaded, {"inputs": [given], "outputs": [{"name": "a"}]})] == [[-2.0]]
 
 
 def test_an_output_never_lies_in_the_requests_memory() -> None:
     loaded = session("g (float[N] x) => (float[N] y) { y = Identity(x) }")
     text = json.dumps(
-        {
-            "inputs": [
-                {
-                    "name": "x",
-                    "shape": [4],
-                    "datatype": "FP32",
-                    "parameters": {"binary_data_size": 16},
-                }
-            ]
-        }
+        {"inputs": [{"name": "x", "shape": [4], "datatype": "FP32", "parameters": {"binary_data_size": 16}}]}
     ).encode()
     text += b" " * (-len(text) % 64)
     body = memoryview(bytearray(text + bytes(16)))
@@ -121,7 +108,7 @@ def test_the_session_says_which_providers_it_really_has() -> None:
         (model("g (float[3] x) => (float[2] y) { s = Constant<value_ints=[2]>() y = Reshape(x, s) }"), "zeros"),
         (model("g (seq(float[N]) x) => (int64 y) { y = SequenceLength(x) }"), "no such type"),
     ],
-)  # fmt: skip
+)
 def test_what_cannot_be_served_is_refused_with_the_reason(content: bytes, named: str) -> None:
     with pytest.raises(LoadRefused) as caught:
         ModelSession(content, "m", "1", ())
@@ -163,8 +150,7 @@ def test_a_model_that_does_not_end_is_refused(monkeypatch: pytest.MonkeyPatch) -
 
 def test_a_model_that_only_takes_larger_images_is_warmed_up_with_those() -> None:
     loaded = session(
-        "g (float[N,1,H,W] x) => (float[N,1,h,w] y) {"
-        " y = MaxPool<kernel_shape=[20,20], strides=[20,20]>(x) }"
+        "g (float[N,1,H,W] x) => (float[N,1,h,w] y) { y = MaxPool<kernel_shape=[20,20], strides=[20,20]>(x) }"
     )
     assert loaded.service_us > 0
 
@@ -190,8 +176,7 @@ def test_an_input_that_no_node_can_take_is_the_callers_mistake() -> None:
 
 
 def test_a_model_that_never_ran_is_at_fault_itself() -> None:
-    never = session("g (float[N] x) => (float[A,B] y) { s = Constant<value_ints = [7, -1]>()\n"
-                    " y = Reshape(x, s) }")  # fmt: skip
+    never = session("g (float[N] x) => (float[A,B] y) { s = Constant<value_ints = [7, -1]>()\n y = Reshape(x, s) }")
     entry = {"name": "x", "datatype": "FP32", "shape": [3], "data": [1, 2, 3]}
     with pytest.raises(RunFailed, match="failed on this input"):
         run(never, {"inputs": [entry]})
@@ -211,9 +196,7 @@ def test_memory_that_is_not_there_is_not_the_callers_mistake() -> None:
 
 def test_a_run_stops_when_told() -> None:
     loaded = session(ENDLESS)
-    text = json.dumps(
-        {"inputs": [{"name": "n", "shape": [], "datatype": "INT64", "data": [10**9]}]}
-    ).encode()
+    text = json.dumps({"inputs": [{"name": "n", "shape": [], "datatype": "INT64", "data": [10**9]}]}).encode()
     request = parse_request(text, None, loaded.signature)
     inputs = [array_of(t, memoryview(text)) for t in request.inputs]
     options = run_options()
@@ -251,16 +234,12 @@ def test_a_model_that_runs_long_is_clocked_once(monkeypatch: pytest.MonkeyPatch)
     assert now == 0.5
 
 
-def test_the_gpus_memory_is_bounded_by_each_providers_own_option(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_the_gpus_memory_is_bounded_by_each_providers_own_option(monkeypatch: pytest.MonkeyPatch) -> None:
     """Which options a real GPU honours was never tried on one."""
     wanted = ["TensorrtExecutionProvider", "CUDAExecutionProvider", "CPUExecutionProvider"]
     monkeypatch.setattr("agent.workers.runtime.session.ort.get_available_providers", lambda: wanted)
     arena = {"arena_extend_strategy": "kSameAsRequested"}
-    assert inference_session.session_providers(wanted, 0, {}) == [
-        (wanted[0], {}), (wanted[1], arena), wanted[2],
-    ]  # fmt: skip
+    assert inference_session.session_providers(wanted, 0, {}) == [(wanted[0], {}), (wanted[1], arena), wanted[2]]
     assert inference_session.session_providers(wanted, 1024, {}) == [
         (wanted[0], {"trt_max_workspace_size": "1024"}),
         (wanted[1], {**arena, "gpu_mem_limit": "1024"}),

@@ -13,13 +13,7 @@ from agent.foundation.errors import UsageError
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.serving.request import InferRequest, InputTensor, WantedOutput, parse_request
-from agent.workers.runtime.tensors import (
-    AnswerTooLarge,
-    Array,
-    array_of,
-    numpy_type,
-    write_answer,
-)
+from agent.workers.runtime.tensors import AnswerTooLarge, Array, array_of, numpy_type, write_answer
 
 NUMBERS = [name for name, datatype in DATATYPES.items() if datatype.kind != "bytes"]
 
@@ -42,8 +36,7 @@ def answer(
 ) -> tuple[dict[str, Any], bytes]:
     slot = memoryview(bytearray(size))
     wanted = tuple(
-        WantedOutput(TensorSpec(f"y{n}", DATATYPES[name], (FREE,)), binary)
-        for n, (name, _) in enumerate(outputs)
+        WantedOutput(TensorSpec(f"y{n}", DATATYPES[name], (FREE,)), binary) for n, (name, _) in enumerate(outputs)
     )
     written = write_answer(
         slot,
@@ -156,10 +149,7 @@ def test_numbers_without_end_are_read_and_written_by_their_names() -> None:
     scores = np.array([[-np.inf, 0.25, np.nan], [np.inf, 0.0, -1.5]], np.float32)
     for array in (scores, scores.astype(np.float64), scores.T):
         written = rapidjson.dumps(array.ravel().tolist())
-        assert (
-            rapidjson.dumps(answer([("FP32", array)], binary=False)[0]["outputs"][0]["data"])
-            == written
-        )
+        assert rapidjson.dumps(answer([("FP32", array)], binary=False)[0]["outputs"][0]["data"]) == written
 
 
 def test_no_other_place_takes_a_number_without_end() -> None:
@@ -170,15 +160,7 @@ def test_no_other_place_takes_a_number_without_end() -> None:
     with pytest.raises(UsageError, match="BYTES does not take a number"):
         from_text("BYTES", "NaN")
     assert from_text("BYTES", '"NaN", "a\\"Inf"') == ["NaN", 'a"Inf']
-    for text in (
-        "1e999",
-        "NaN, 1e999",
-        "nan",
-        "1NaN",
-        "+Infinity",
-        'NaN, "\\ud800"',
-        "NaN, " + "[" * 2000,
-    ):
+    for text in ("1e999", "NaN, 1e999", "nan", "1NaN", "+Infinity", 'NaN, "\\ud800"', "NaN, " + "[" * 2000):
         with pytest.raises(UsageError, match="not JSON"):
             from_text("FP32", text)
 
@@ -205,9 +187,7 @@ def test_an_answer_names_model_site_and_request() -> None:
 
 
 def test_binary_outputs_follow_in_order() -> None:
-    head, tail = answer(
-        [("UINT8", np.array([1, 2], np.uint8)), ("INT16", np.array([[3]], np.int16).T)]
-    )
+    head, tail = answer([("UINT8", np.array([1, 2], np.uint8)), ("INT16", np.array([[3]], np.int16).T)])
     assert [o["parameters"]["binary_data_size"] for o in head["outputs"]] == [2, 2]
     assert tail == b"\1\2\3\0"
 

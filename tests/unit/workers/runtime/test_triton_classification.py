@@ -27,10 +27,7 @@ def test_what_is_no_list_of_labels_is_none(text: str) -> None:
 def test_each_row_of_a_batch_has_its_best_classes_first() -> None:
     scores = np.array([[0.25, 0.5, 0.25], [3, 1, 2]], np.float32)
     found = best_classes(scores, 2, {0: "cat", 1: "dog"}, is_batch=True)
-    assert found.tolist() == [
-        ["0.500000:1:dog", "0.250000:0:cat"],
-        ["3.000000:0:cat", "2.000000:2"],
-    ]
+    assert found.tolist() == [["0.500000:1:dog", "0.250000:0:cat"], ["3.000000:0:cat", "2.000000:2"]]
 
 
 def test_without_a_batch_all_numbers_are_one_list_and_whole_ones_stay_whole() -> None:

@@ -19,7 +19,7 @@ def test_a_command_reads_its_folder_and_not_the_site_s_files(tmp_path: Path) -> 
         command = module_command("agent.workers.sandbox.confined_command", "json.tool", name)
         done = subprocess.run(
             command, cwd=folder, env=without_python_settings(), capture_output=True, text=True, check=False
-        )  # fmt: skip
+        )
         return done.stdout + done.stderr
 
     assert "Anna" in output("rows.json")

@@ -21,9 +21,7 @@ def test_the_first_missing_library_is_named(monkeypatch: pytest.MonkeyPatch) -> 
     assert cuda_libraries.missing("tensorrt") == "libonnxruntime_providers_tensorrt.so"
 
 
-def test_a_library_that_is_there_and_cannot_be_loaded_alone_is_not_missing(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_library_that_is_there_and_cannot_be_loaded_alone_is_not_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     def load(name: str) -> None:
         raise OSError(f"{name}: undefined symbol: Provider_GetHost")
 

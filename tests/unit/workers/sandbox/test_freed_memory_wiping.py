@@ -47,8 +47,10 @@ def test_a_column_that_a_query_leaves_out_is_nowhere_in_memory(tmp_path: Path) -
     done = subprocess.run(
         [sys.executable, "-c", SEARCH, str(path)],
         env={"PYTHONPATH": str(Path(__file__).parents[4]), "OMP_NUM_THREADS": "1"},
-        capture_output=True, text=True, check=True,
-    )  # fmt: skip
+        capture_output=True,
+        text=True,
+        check=True,
+    )
     names, notes, names_as_it_is, notes_as_it_is = map(int, done.stdout.split())
     assert (names, notes) == (ROWS, 0)
     assert names_as_it_is == ROWS

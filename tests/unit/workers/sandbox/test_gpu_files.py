@@ -20,16 +20,7 @@ def test_a_worker_may_use_one_gpu_and_what_its_driver_needs(tmp_path: Path) -> N
 
 
 def test_the_gpu_of_a_jetson_has_files_of_its_own(tmp_path: Path) -> None:
-    devices(
-        tmp_path,
-        "nvmap",
-        "nvgpu/igpu0",
-        "nvhost-gpu",
-        "nvhost-ctrl",
-        "nvme0",
-        "dri/renderD128",
-        "dri/card0",
-    )
+    devices(tmp_path, "nvmap", "nvgpu/igpu0", "nvhost-gpu", "nvhost-ctrl", "nvme0", "dri/renderD128", "dri/card0")
     expected = ["nvmap", "nvgpu", "nvhost-ctrl", "nvhost-gpu", "renderD128"]
     assert [one.name for one in gpu_devices(None, tmp_path)] == expected
     assert [one.name for one in gpu_devices(0, tmp_path)] == expected

@@ -16,9 +16,7 @@ pytestmark = pytest.mark.process
 REPOSITORY = Path(__file__).parents[4]
 
 
-def confined(
-    code: str, folder: Path, *, before: str = "", descriptors: tuple[int, ...] = (), **limits: int
-) -> str:
+def confined(code: str, folder: Path, *, before: str = "", descriptors: tuple[int, ...] = (), **limits: int) -> str:
     """Run ``code`` in a process that may read ``folder/read`` and write ``folder/write``."""
     (folder / "read").mkdir(exist_ok=True)
     (folder / "write").mkdir(exist_ok=True)
@@ -31,11 +29,7 @@ folder = Path({str(folder)!r})
 held = confine(read=[folder / "read"], write=[folder / "write"], **{limits!r})
 {textwrap.dedent(code)}
 """
-    environment = {
-        "PYTHONPATH": str(REPOSITORY),
-        "OPENBLAS_NUM_THREADS": "1",
-        "OMP_NUM_THREADS": "1",
-    }
+    environment = {"PYTHONPATH": str(REPOSITORY), "OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
     done = subprocess.run(
         [sys.executable, "-c", program],
         env=environment,
@@ -128,13 +122,9 @@ def test_what_a_worker_does_not_need_is_refused(tmp_path: Path, version: int | N
     if version is not None:
         if version > landlock_abi():
             pytest.skip("this kernel is older")
-        before += (
-            f"import agent.workers.sandbox.sandbox as one; one.landlock_abi = lambda: {version}"
-        )
+        before += f"import agent.workers.sandbox.sandbox as one; one.landlock_abi = lambda: {version}"
     found = outcomes(REFUSED + MOVED, tmp_path, before)
-    assert {
-        name: found.pop(name) in ("OSError", "PermissionError") for name in MOVED
-    } == dict.fromkeys(MOVED, True)
+    assert {name: found.pop(name) in ("OSError", "PermissionError") for name in MOVED} == dict.fromkeys(MOVED, True)
     assert found == dict.fromkeys(REFUSED, "PermissionError")
     for name in ("secret", "read/data"):
         assert (tmp_path / name).read_text() == "patient 7"
@@ -254,7 +244,7 @@ def test_a_worker_with_a_gpu_may_listen_as_cuda_does_and_reaches_nobody(tmp_path
         "open('/proc/sys/vm/mmap_min_addr').read()",
         "open('/proc/devices').read()",
         *(f"os.close(os.open({path!r}, os.O_RDONLY))" for path in OF_HARDWARE if Path(path).exists()),
-    ]  # fmt: skip
+    ]
     refused = [
         "made().connect(name)",
         "own.accept()",
@@ -273,9 +263,7 @@ def test_a_worker_with_a_gpu_may_listen_as_cuda_does_and_reaches_nobody(tmp_path
     assert {*outcomes(without, tmp_path).values()} == {"PermissionError"}
 
 
-def test_a_process_that_may_connect_makes_no_unix_socket_after_cuda_has_started(
-    tmp_path: Path,
-) -> None:
+def test_a_process_that_may_connect_makes_no_unix_socket_after_cuda_has_started(tmp_path: Path) -> None:
     steps = [
         "own = made(); own.bind(name); own.listen(128)",
         "from agent.workers.sandbox.sandbox import refuse_cuda_socket; assert not refuse_cuda_socket()",
@@ -325,9 +313,7 @@ def test_a_path_that_is_missing_is_named(tmp_path: Path) -> None:
 
 
 def test_missing_kernel_features_are_never_passed_over() -> None:
-    assert Confinement(0, False, ("landlock: off", "seccomp: off")).describe() == (
-        "none: landlock: off; seccomp: off"
-    )
+    assert Confinement(0, False, ("landlock: off", "seccomp: off")).describe() == ("none: landlock: off; seccomp: off")
     assert Confinement(0, True, ("landlock: off",)).describe() == "seccomp (not: landlock: off)"
 
 
@@ -376,9 +362,7 @@ def test_nobody_gets_rid_of_the_signal_that_comes_when_its_parent_dies(tmp_path:
     said = ctypes.c_int()
     print([prctl(1, number) for number in (0, signal.SIGTERM)], prctl(2, ctypes.byref(said)), said.value)
     """
-    before = (
-        "from agent.drivers.processes.blocking_channel import exit_with_parent; exit_with_parent()"
-    )
+    before = "from agent.drivers.processes.blocking_channel import exit_with_parent; exit_with_parent()"
     assert confined(code, tmp_path, before=before) == "[-1, -1] 0 9"
 
 
@@ -411,12 +395,23 @@ for statement in sys.argv[1:]:
 os.execv("/bin/echo", ["echo", "it runs"])
 """
     refused = (
-        "socket.socket(socket.AF_UNIX).connect('own/server.sock')", "socket.socket(socket.AF_UNIX).bind('other.sock')",
-        "socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)", "socket.socket()", "socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)",
-        "open('own/secret')", "open('own/new', 'w')", "os.fork()", "os.execv('/bin/true', ['true'])",
-    )  # fmt: skip
+        "socket.socket(socket.AF_UNIX).connect('own/server.sock')",
+        "socket.socket(socket.AF_UNIX).bind('other.sock')",
+        "socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)",
+        "socket.socket()",
+        "socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)",
+        "open('own/secret')",
+        "open('own/new', 'w')",
+        "os.fork()",
+        "os.execv('/bin/true', ['true'])",
+    )
     done = subprocess.run(
-        [sys.executable, "-c", program, *refused], cwd=tmp_path, env={"PYTHONPATH": str(REPOSITORY)},
-        capture_output=True, text=True, timeout=50, check=False,
-    )  # fmt: skip
+        [sys.executable, "-c", program, *refused],
+        cwd=tmp_path,
+        env={"PYTHONPATH": str(REPOSITORY)},
+        capture_output=True,
+        text=True,
+        timeout=50,
+        check=False,
+    )
     assert (done.stdout, done.stderr) == ("it runs\n", "")

@@ -125,9 +125,7 @@ def test_a_worker_signals_and_limits_nobody_but_itself(machine: str, call: dict[
 
 @pytest.mark.parametrize("machine", MACHINES)
 @pytest.mark.parametrize("has_devices", [False, True])
-def test_nothing_is_typed_into_a_terminal_and_no_attribute_of_a_file_set(
-    machine: str, *, has_devices: bool
-) -> None:
+def test_nothing_is_typed_into_a_terminal_and_no_attribute_of_a_file_set(machine: str, *, has_devices: bool) -> None:
     for command in DENIED_IOCTLS.values():
         assert verdict(machine, IOCTL[machine], 0, command, has_devices=has_devices) == REFUSE
     assert verdict(machine, IOCTL[machine], 0, 0x5401, has_devices=has_devices) == ALLOW
@@ -143,12 +141,7 @@ def test_a_file_is_emptied_only_by_opening_it_for_writing(machine: str) -> None:
         before = [high | truncate] * index
         for flags in (read, write, both, write | truncate, both | truncate | os.O_CREAT, os.O_PATH):
             assert verdict(machine, number, *before, high | flags) == ALLOW, flags
-        for flags in (
-            read | truncate,
-            truncate | os.O_CREAT | os.O_CLOEXEC,
-            neither,
-            neither | truncate,
-        ):
+        for flags in (read | truncate, truncate | os.O_CREAT | os.O_CLOEXEC, neither, neither | truncate):
             assert verdict(machine, number, *before, high | flags) == REFUSE, flags
     assert verdict(machine, OPENAT2) == ABSENT
 

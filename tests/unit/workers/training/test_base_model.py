@@ -31,9 +31,11 @@ class Model(nn.Module):
 
 
 PUBLISHED = {
-    "words.weight": torch.arange(20.0).reshape(5, 4).bfloat16(), "norm.gamma": torch.full((4,), 3.0).half(),
-    "norm.beta": torch.full((4,), -1.0), "position_ids": torch.arange(512),
-}  # fmt: skip
+    "words.weight": torch.arange(20.0).reshape(5, 4).bfloat16(),
+    "norm.gamma": torch.full((4,), 3.0).half(),
+    "norm.beta": torch.full((4,), -1.0),
+    "position_ids": torch.arange(512),
+}
 
 
 def load(tensors, model=None, share=SHARE):
@@ -49,7 +51,7 @@ def test_a_published_file_fills_and_freezes_what_does_not_travel(start: str) -> 
     assert model.encoder.norm.weight.tolist() == [3.0] * 4
     assert model.encoder.norm.bias.tolist() == [-1.0] * 4
     trained = [name for name, one in model.named_parameters() if one.requires_grad]
-    assert trained == ["encoder.norm.lora.weight", "encoder.norm.lora.bias", "head.weight", "head.bias"]  # fmt: skip
+    assert trained == ["encoder.norm.lora.weight", "encoder.norm.lora.bias", "head.weight", "head.bias"]
 
 
 @pytest.mark.parametrize(
@@ -59,7 +61,7 @@ def test_a_published_file_fills_and_freezes_what_does_not_travel(start: str) -> 
         ({"norm.gamma": torch.ones(5)}, SHARE, r"'norm\.gamma' is F32 \[5\] in the base, and torch\.float32 \[4\]"),
         ({"norm.gamma": torch.ones(4, dtype=torch.int8)}, SHARE, r"is I8 \[4\] in the base"),
     ],
-)  # fmt: skip
+)
 def test_what_does_not_fit_is_named(changes, share, told) -> None:
     with pytest.raises(AttemptFailed, match=told):
         load(PUBLISHED | changes, share=share)

@@ -87,10 +87,7 @@ def test_parameters_without_a_finite_loss_are_told() -> None:
 
 def test_missing_values_are_named_as_the_reason() -> None:
     data = torch.tensor([[1.0], [float("nan")]]), torch.zeros(2)
-    with (
-        torch.no_grad(),
-        pytest.raises(AttemptFailed, match=r"missing values \(NaN\); replace them in load"),
-    ):
+    with torch.no_grad(), pytest.raises(AttemptFailed, match=r"missing values \(NaN\); replace them in load"):
         default_loop.evaluate(nn.Linear(1, 1).eval(), data)
 
 
@@ -164,7 +161,7 @@ def test_a_dataset_gives_the_result_of_the_same_tensors(kind: torch.dtype, targe
         ([(torch.zeros(2), {"boxes": torch.zeros(n, 4)}) for n in (1, 2)], AttemptFailed, "define train"),
         ([(torch.zeros(n), 0) for n in (1, 2)], ValueError, "resize the images"),
     ],
-)  # fmt: skip
+)
 def test_a_dataset_of_other_samples_is_refused(samples, error, text: str) -> None:
     with pytest.raises(error, match=text):
         default_loop.train_locally(nn.Linear(2, 2), Subset(samples, [0, 1]), JOB, 1)

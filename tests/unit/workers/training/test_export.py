@@ -43,9 +43,7 @@ def test_an_equal_model_passes_with_its_error(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize("error", [2e-4, float("nan")])
-def test_a_model_that_answers_differently_is_refused(
-    error: float, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_model_that_answers_differently_is_refused(error: float, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(export, "_exported", lambda layer, *_: by_hand(layer, error))
     with pytest.raises(AttemptFailed, match="differs from PyTorch"):
         export.to_onnx(model(), IMAGE, "logits")
@@ -68,9 +66,7 @@ def test_the_tolerance_follows_the_size_of_the_outputs(size, error, passes, monk
         RuntimeError("std::bad_alloc"),
     ],
 )
-def test_want_of_memory_is_told_apart_however_it_is_wrapped(
-    error: Exception, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_want_of_memory_is_told_apart_however_it_is_wrapped(error: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
     def failing(*_: object) -> bytes:
         raise ValueError("the exporter failed") from error
 

@@ -46,9 +46,7 @@ def test_children_are_bounded(fork_server: ForkServer, monkeypatch: pytest.Monke
         fork_server.answer(ForkRequest("aggregation", "/nowhere"), [0, 1])
 
 
-def test_a_library_that_is_not_installed_is_named(
-    fork_server: ForkServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_library_that_is_not_installed_is_named(fork_server: ForkServer, monkeypatch: pytest.MonkeyPatch) -> None:
     def fails(name: str) -> None:
         raise ImportError(f"No module named 'torch' ({name})")
 

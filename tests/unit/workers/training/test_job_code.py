@@ -89,22 +89,15 @@ def _threads_and_imports(monkeypatch: pytest.MonkeyPatch, tmp_path: Path):
 def data(tmp_path: Path) -> LocalData:
     random = np.random.default_rng(1)
     ages, weights = random.integers(20, 90, 200), random.normal(25, 4, 200).round(2)
-    rows = (
-        f"{age},{bmi},{'yes' if age + bmi > 80 else 'no'}"
-        for age, bmi in zip(ages, weights, strict=True)
-    )
+    rows = (f"{age},{bmi},{'yes' if age + bmi > 80 else 'no'}" for age, bmi in zip(ages, weights, strict=True))
     path = tmp_path / "patients.csv"
     path.write_text("\n".join(["Age,bmi,ill", *rows]))
     return LocalData(str(path), holdout=0.2)
 
 
-def prepared(
-    folder, data, main=MAIN, job=OWN, arguments="", share=(), threads=1, base=None, secret=b""
-) -> Trainer:
+def prepared(folder, data, main=MAIN, job=OWN, arguments="", share=(), threads=1, base=None, secret=b"") -> Trainer:
     files = SourceFile("job.py", main.encode()), SourceFile("layers.py", LAYERS.encode())
-    bundle = CodeBundle(
-        "job.py", files, classes=(Classes("ill", ("no", "yes")),), arguments=arguments, share=share
-    )
+    bundle = CodeBundle("job.py", files, classes=(Classes("ill", ("no", "yes")),), arguments=arguments, share=share)
     (folder / "bundle").write_bytes(bundle.packed())
     trainer = Trainer(folder, threads=threads)
     files = [os.open(one, os.O_RDONLY) for one in (folder / "bundle", base) if one]
@@ -193,13 +186,9 @@ def test_scaffold_needs_the_default_loop(data: LocalData, tmp_path: Path) -> Non
     assert "~control/body.1.weight" in names
 
 
-def test_without_data_the_model_is_built_and_an_error_has_its_place(
-    data: LocalData, tmp_path: Path
-) -> None:
+def test_without_data_the_model_is_built_and_an_error_has_its_place(data: LocalData, tmp_path: Path) -> None:
     prepared(tmp_path, None).answer(InitialiseRequest("0"), [])
-    with pytest.raises(
-        AttemptFailed, match=r"failed at job\.py:3; NameError: .*'Sequential'"
-    ) as raised:
+    with pytest.raises(AttemptFailed, match=r"failed at job\.py:3; NameError: .*'Sequential'") as raised:
         prepared(tmp_path, None, "from torch import nn\ndef model():\n  return Sequential()")
     assert (raised.value.fault.kind, raised.value.fault.name) == ("NameError", "Sequential")
     with pytest.raises(AttemptFailed, match="KeyError: 'height'") as raised:
@@ -291,29 +280,18 @@ def evaluate(model, data):
     assert any(one.shape in {(3, 2), (2, 3)} and (one == 7.0).all() for one in weights.values())
 
 
-def test_a_site_without_the_data_names_the_columns_that_others_have_reported(
-    tmp_path: Path, data: LocalData
-) -> None:
+def test_a_site_without_the_data_names_the_columns_that_others_have_reported(tmp_path: Path, data: LocalData) -> None:
     main = MAIN.replace(
         '"right": ((model(data[0]) > 0) == data[1].bool()).float().mean()',
         '"logits": model(data[0]), "targets": data[1]',
     )
     main += "\ndef example():\n    return torch.zeros(1, 2)"
     trained(tmp_path, data, main=main)
-    columns = (
-        ColumnInfo("age", "numbers"),
-        ColumnInfo("bmi", "numbers"),
-        ColumnInfo("ill", "classes"),
-    )
-    asked(
-        prepared(tmp_path, None, main), ExportRequest("model.onnx", columns=columns), tmp_path / "1"
-    )
+    columns = (ColumnInfo("age", "numbers"), ColumnInfo("bmi", "numbers"), ColumnInfo("ill", "classes"))
+    asked(prepared(tmp_path, None, main), ExportRequest("model.onnx", columns=columns), tmp_path / "1")
     (note,) = onnx.load(tmp_path / "model.onnx").metadata_props
     names = read_names(note.value)
-    assert (names.terms, names.prediction.classes) == (
-        {"rows": (Term("age"), Term("bmi"))},
-        ("no", "yes"),
-    )
+    assert (names.terms, names.prediction.classes) == ({"rows": (Term("age"), Term("bmi"))}, ("no", "yes"))
 
 
 def test_files_may_be_written_as_usual(tmp_path: Path) -> None:
@@ -386,9 +364,7 @@ def test_lazy_layers_get_their_shape_from_the_data(data: LocalData, tmp_path: Pa
     assert first["1.num_batches_tracked"] == 0, "the input for the shape does not count"
     with (tmp_path / "initial").open("rb") as start:
         trainer.answer(TrainRequest(1, 1, "update"), [start.fileno()])
-    assert (
-        parse((tmp_path / "update").read_bytes()).tensors["2.weight"] != first["2.weight"]
-    ).any()
+    assert (parse((tmp_path / "update").read_bytes()).tensors["2.weight"] != first["2.weight"]).any()
     with pytest.raises(AttemptFailed, match="depends on the data"):
         prepared(tmp_path, None, LAZY)
     with pytest.raises(AttemptFailed, match=r"lazy layers .* define example"):
@@ -453,9 +429,7 @@ def train(model, data):
 
 def asked(trainer: Trainer, request: object, *files: Path):
     with ExitStack() as stack:
-        return trainer.answer(
-            request, [stack.enter_context(one.open("rb")).fileno() for one in files]
-        )
+        return trainer.answer(request, [stack.enter_context(one.open("rb")).fileno() for one in files])
 
 
 @pytest.mark.parametrize("train", ["", OWN_LOOP], ids=["default", "own"])
@@ -477,9 +451,7 @@ def test_a_frozen_backbone_keeps_its_statistics(train, data, tmp_path) -> None:
     assert not found.is_personal
 
 
-def test_a_metric_that_varies_by_itself_does_not_make_frozen_statistics_personal(
-    data, tmp_path
-) -> None:
+def test_a_metric_that_varies_by_itself_does_not_make_frozen_statistics_personal(data, tmp_path) -> None:
     save_file(torch.nn.BatchNorm1d(2).state_dict(), tmp_path / "base")
     main = f"{BACKBONE}calls = []\ndef evaluate(model, data):\n    calls.append(1)\n    return {{'calls': len(calls)}}"
     job = {"main": main, "share": ("1.*",), "base": tmp_path / "base"}
@@ -515,15 +487,10 @@ def test_the_exported_file_is_evaluated_as_the_job_evaluates(data, tmp_path) -> 
 
     share = ("*.weight", "*.bias")  # without the statistics
     trainer = export(share=share)
-    evaluated, found = (
-        asked(trainer, EvaluateRequest(), tmp_path / "1"),
-        check("default", share=share),
-    )
+    evaluated, found = (asked(trainer, EvaluateRequest(), tmp_path / "1"), check("default", share=share))
     assert evaluated.is_personal
     inputs, labels = (one.numpy() for one in trainer._loaded[1])
-    session = onnxruntime.InferenceSession(
-        tmp_path / "model.onnx", providers=["CPUExecutionProvider"]
-    )
+    session = onnxruntime.InferenceSession(tmp_path / "model.onnx", providers=["CPUExecutionProvider"])
     real = (session.run(None, {"input": inputs})[0].argmax(1) == labels).mean()
     assert found == CheckReply(False, evaluated.metrics[:1], (("accuracy", real),))
     assert check("own", share=share).figure[0][0] == "error"
@@ -551,12 +518,7 @@ def evaluate(model, data):
 
 @pytest.mark.parametrize(
     ("taken", "arguments", "whole_round", "wanted"),
-    [
-        ("round", "", 0, 4),
-        ("*, round", "", 9, 9),
-        ("round=7", "", 0, 7),
-        ("round", '{"round": 7}', 0, 7),
-    ],
+    [("round", "", 0, 4), ("*, round", "", 9, 9), ("round=7", "", 0, 7), ("round", '{"round": 7}', 0, 7)],
 )
 def test_train_gets_the_rounds_number_unless_the_name_has_a_value(
     data: LocalData, tmp_path: Path, capsys, *, taken, arguments, whole_round, wanted

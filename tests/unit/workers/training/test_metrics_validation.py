@@ -13,9 +13,13 @@ from agent.workers.training.metrics_validation import numbers
 
 def test_numbers_of_every_library_pass_and_those_without_a_value_are_left_out():
     found = {
-        "auc": np.float64(0.5), "loss": torch.tensor(0.25), "hits": 7, "recall": math.nan,
-        "ratio": torch.tensor([math.inf]), "is_good": True,
-    }  # fmt: skip
+        "auc": np.float64(0.5),
+        "loss": torch.tensor(0.25),
+        "hits": 7,
+        "recall": math.nan,
+        "ratio": torch.tensor([math.inf]),
+        "is_good": True,
+    }
     assert numbers(found) == (("auc", 0.5), ("loss", 0.25), ("hits", 7.0), ("is_good", 1.0))
     assert numbers({}) == ()
 

@@ -68,36 +68,18 @@ def test_the_default_training_does_not_guess_among_names() -> None:
 def answers(content: bytes, **inputs: Tensor) -> dict[str, Tensor]:
     session = onnxruntime.InferenceSession(content, providers=["CPUExecutionProvider"])
     found = session.run(None, {name: one.numpy() for name, one in inputs.items()})
-    return {
-        one.name: torch.as_tensor(values)
-        for one, values in zip(session.get_outputs(), found, strict=True)
-    }
+    return {one.name: torch.as_tensor(values) for one, values in zip(session.get_outputs(), found, strict=True)}
 
 
 @pytest.mark.slow
 def test_each_tensor_becomes_an_output_whatever_its_name_and_size() -> None:
     def wrap(y, x):
-        return {
-            "x": y * 1e7,
-            "linear": y.sum(),
-            "same": (y, y, x),
-            "is": Answer(y > 0, y.argmax(1)),
-        }
+        return {"x": y * 1e7, "linear": y.sum(), "same": (y, y, x), "is": Answer(y > 0, y.argmax(1))}
 
     model, x = Model(wrap), torch.randn(5, 2)
     found = answers(to_onnx(model, {"x": x}, "output")[0], x=x)
-    assert list(found) == [
-        "x_out",
-        "linear",
-        "same_0",
-        "same_1",
-        "same_2",
-        "is_hidden",
-        "is_logits",
-    ]
-    torch.testing.assert_close(
-        list(found.values()), [one for _, one in named_tensors(model(x))], rtol=1e-4, atol=1e-5
-    )
+    assert list(found) == ["x_out", "linear", "same_0", "same_1", "same_2", "is_hidden", "is_logits"]
+    torch.testing.assert_close(list(found.values()), [one for _, one in named_tensors(model(x))], rtol=1e-4, atol=1e-5)
 
 
 @pytest.mark.slow
@@ -105,14 +87,15 @@ def test_a_model_of_transformers_is_exported_as_it_is() -> None:
     from transformers import BertConfig, BertForSequenceClassification  # noqa: PLC0415 - slow
 
     config = BertConfig(
-        vocab_size=20, hidden_size=8, num_hidden_layers=1, num_attention_heads=2, intermediate_size=8,
+        vocab_size=20,
+        hidden_size=8,
+        num_hidden_layers=1,
+        num_attention_heads=2,
+        intermediate_size=8,
         initializer_range=0.5,
-    )  # fmt: skip
+    )
     model = BertForSequenceClassification(config)
-    batch = {
-        "attention_mask": torch.ones(3, 6).tril(2).long(),
-        "input_ids": torch.randint(20, (3, 6)),
-    }
+    batch = {"attention_mask": torch.ones(3, 6).tril(2).long(), "input_ids": torch.randint(20, (3, 6))}
     example = named_inputs(model, {name: one[:1] for name, one in batch.items()})
     found = answers(to_onnx(model, example, "output")[0], **batch)
     torch.testing.assert_close(found, dict(model(**batch)), rtol=1e-4, atol=1e-5)

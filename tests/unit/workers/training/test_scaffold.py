@@ -24,13 +24,7 @@ from agent.training.trainer_messages import (
 from agent.training.update_ranges import cut
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.aggregation import AggregationWorker
-from agent.workers.aggregation.parameter_files import (
-    Floats,
-    Parameters,
-    Stored,
-    parse,
-    with_controls,
-)
+from agent.workers.aggregation.parameter_files import Floats, Parameters, Stored, parse, with_controls
 from agent.workers.training import scaffold
 from agent.workers.training.state_dicts import parameters_of, set_parameters
 from tests.unit.workers.recipes_bench import JOB, Dataset, bars, build, evaluate, train_locally
@@ -85,9 +79,7 @@ def test_control_variates_of_other_parameters_or_no_number_are_refused() -> None
         scaffold.correction(like, Parameters("r/8", bad), None)
 
 
-def test_those_of_two_rounds_are_kept_and_an_attempt_made_again_has_the_same(
-    tmp_path: Path,
-) -> None:
+def test_those_of_two_rounds_are_kept_and_an_attempt_made_again_has_the_same(tmp_path: Path) -> None:
     assert scaffold.newest(tmp_path, 1) is None
     for round_ in (1, 2, 5):
         scaffold.keep(tmp_path, round_, "r/8", {"w": torch.full((2,), float(round_))})
@@ -119,14 +111,10 @@ class Worker:
 
 
 @pytest.mark.parametrize("outer", ["none", "adam"])
-def test_a_round_leaves_the_mean_control_variate_and_the_optimizers_state(
-    tmp_path: Path, outer: str
-) -> None:
+def test_a_round_leaves_the_mean_control_variate_and_the_optimizers_state(tmp_path: Path, outer: str) -> None:
     bench = Worker(tmp_path, outer)
     for seed, samples in ((1, 30), (2, 10)):
-        bench.worker.answer(
-            IncludeUpdate(samples), [bench.file(f"u{seed}", bytes(update(seed).content))]
-        )
+        bench.worker.answer(IncludeUpdate(samples), [bench.file(f"u{seed}", bytes(update(seed).content))])
     bench.worker.answer(FinishMean(), [bench.file("out"), bench.file("left")])
     left, out = bench.read("left"), bench.read("out")
     for name in ("w", "x"):
@@ -170,10 +158,7 @@ def test_an_update_without_control_variates_is_refused(tmp_path: Path) -> None:
 
 
 def mean(of: Sequence[Parameters]) -> dict[str, Floats]:
-    return {
-        name: np.mean([one.tensors[name] for one in of], axis=0, dtype=np.float32)
-        for name in of[0].tensors
-    }
+    return {name: np.mean([one.tensors[name] for one in of], axis=0, dtype=np.float32) for name in of[0].tensors}
 
 
 # --- what it is for ------------------------------------------------------------------------------
@@ -212,10 +197,13 @@ def test_sites_with_different_classes_get_further_together() -> None:
     classes = everything.labels % 10
     parts = [
         Dataset(
-            everything.images[wanted], everything.labels[wanted],
-            everything.holdout_images, everything.holdout_labels, everything.side,
+            everything.images[wanted],
+            everything.labels[wanted],
+            everything.holdout_images,
+            everything.holdout_labels,
+            everything.side,
         )
         for wanted in (classes < 4, classes >= 4)
-    ]  # fmt: skip
+    ]
     plain, corrected = rounds_of("none", parts, 3), rounds_of("scaffold", parts, 3)
     assert corrected < 0.8 * plain, (plain, corrected)

@@ -5,12 +5,7 @@ import random
 import numpy as np
 import torch
 
-from agent.workers.training.seeding import (
-    STATE_WORDS,
-    TORCH_STATE_AT,
-    seed_everything,
-    seed_secretly,
-)
+from agent.workers.training.seeding import STATE_WORDS, TORCH_STATE_AT, seed_everything, seed_secretly
 
 
 def drawn() -> list[float]:

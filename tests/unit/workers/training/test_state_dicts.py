@@ -65,9 +65,7 @@ def test_integers_are_rounded_after_a_mean() -> None:
     assert model.get_buffer("mask").tolist() == [False, True]
 
 
-@pytest.mark.parametrize(
-    "tensor", [torch.tensor([2**24 + 1]), torch.zeros(1, dtype=torch.complex64)]
-)
+@pytest.mark.parametrize("tensor", [torch.tensor([2**24 + 1]), torch.zeros(1, dtype=torch.complex64)])
 def test_what_float32_cannot_hold_is_named(tensor: torch.Tensor) -> None:
     model = nn.Linear(1, 1)
     model.register_buffer("odd", tensor)

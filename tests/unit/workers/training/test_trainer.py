@@ -40,9 +40,7 @@ def data(tmp_path: Path) -> Path:
     (folder / "train-images-idx3-ubyte").write_bytes(
         struct.pack(">4I", 0x803, 40, 8, 8) + images.astype(np.uint8).tobytes()
     )
-    (folder / "train-labels-idx1-ubyte").write_bytes(
-        struct.pack(">2I", 0x801, 40) + labels.astype(np.uint8).tobytes()
-    )
+    (folder / "train-labels-idx1-ubyte").write_bytes(struct.pack(">2I", 0x801, 40) + labels.astype(np.uint8).tobytes())
     return folder
 
 
@@ -63,9 +61,7 @@ def base(data: Path, tmp_path: Path) -> Iterator[int]:
     os.close(descriptor)
 
 
-def test_an_attempt_leaves_an_update_and_tells_of_the_hold_out(
-    data: Path, base: int, tmp_path: Path
-) -> None:
+def test_an_attempt_leaves_an_update_and_tells_of_the_hold_out(data: Path, base: int, tmp_path: Path) -> None:
     trainer = Trainer(tmp_path)
     prepared = trainer.answer(PrepareRequest(JOB, LocalData(str(data))), [])
     assert (prepared.samples, prepared.holdout) == (36, 4)
@@ -78,21 +74,15 @@ def test_an_attempt_leaves_an_update_and_tells_of_the_hold_out(
     assert update != initial
 
 
-def test_an_attempt_says_how_far_it_is(
-    data: Path, base: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_attempt_says_how_far_it_is(data: Path, base: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.workers.training.trainer.PROGRESS_EVERY_S", 0.0)
     told: list[TrainProgress] = []
     trainer = loaded(tmp_path, data, replace(JOB, epochs=2), told.append)
     trainer.answer(TrainRequest(1, 5, "update-1"), [base])
-    assert told == [TrainProgress(step / 6, 36) for step in range(1, 7)], (
-        "36 samples are 3 batches of 16"
-    )
+    assert told == [TrainProgress(step / 6, 36) for step in range(1, 7)], "36 samples are 3 batches of 16"
 
 
-def test_without_data_a_trainer_initialises_for_mnist_and_does_not_train(
-    base: int, tmp_path: Path
-) -> None:
+def test_without_data_a_trainer_initialises_for_mnist_and_does_not_train(base: int, tmp_path: Path) -> None:
     trainer = loaded(tmp_path, None)
     trainer.answer(InitialiseRequest("bare"), [])
     assert parse((tmp_path / "bare").read_bytes()).label == "mnist-2nn/28"

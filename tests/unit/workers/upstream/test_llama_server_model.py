@@ -14,7 +14,7 @@ from tests.unit.workers.tiny_gguf_models import about, generator, picture, proje
 
 def model(context: int = 4096, *files: str) -> LlamaServerModel:
     """A token takes 1 KiB."""
-    settings = {"context_length": context, "block_count": 1, "attention.head_count": 1, "embedding_length": 256}  # fmt: skip
+    settings = {"context_length": context, "block_count": 1, "attention.head_count": 1, "embedding_length": 256}
     values = {"general.architecture": "x"} | {f"x.{name}": one for name, one in settings.items()}
     return LlamaServerModel(dict.fromkeys(("m", *files), 0), GgufHeader(values, ()), "generate")
 
@@ -23,7 +23,7 @@ def test_a_version_that_has_lost_a_part_is_refused(tmp_path: Path) -> None:
     generator(tmp_path / "m.gguf", part_tensors=30)
     projector(tmp_path / "p.gguf")
     with ExitStack() as stack:
-        one, two, three, seeing = (stack.enter_context(path.open("rb")).fileno() for path in sorted(tmp_path.iterdir()))  # fmt: skip
+        one, two, three, seeing = (stack.enter_context(path.open("rb")).fileno() for path in sorted(tmp_path.iterdir()))
         assert [*read_model([one, seeing, two, three]).files.values()] == [one, two, three, seeing]
         for files in ([one, seeing], [one], [one, two], [one, three, two], [seeing]):
             with pytest.raises(Malformed, match="does not name all parts"):
@@ -34,11 +34,9 @@ def test_a_version_that_has_lost_a_part_is_refused(tmp_path: Path) -> None:
     ("context", "mib", "tokens", "spare_mib"),
     [(4096, 100, 16_384, 84), (4096, 2, 2048, 0), (1 << 20, 100, 32_768, 68), (4096, 0, 512, 0)],
 )
-def test_the_caches_together_keep_to_the_memory_for_texts(
-    context: int, mib: int, tokens: int, spare_mib: int
-) -> None:
+def test_the_caches_together_keep_to_the_memory_for_texts(context: int, mib: int, tokens: int, spare_mib: int) -> None:
     found = model(context).environment("m", "/", LlamaServerSettings("x", mib << 20, requests=4))
-    assert (found["LLAMA_ARG_CTX_SIZE"], found["LLAMA_ARG_CACHE_RAM"]) == (f"{tokens}", f"{spare_mib}")  # fmt: skip
+    assert (found["LLAMA_ARG_CTX_SIZE"], found["LLAMA_ARG_CACHE_RAM"]) == (f"{tokens}", f"{spare_mib}")
 
 
 @pytest.mark.process

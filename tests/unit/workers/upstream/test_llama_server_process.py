@@ -42,9 +42,7 @@ def post(server: ModelServer, path: str, **request: Any) -> tuple[int, Any]:
 
 
 @pytest.mark.parametrize("architecture", ["gemma3", "qwen3moe", "phi3"])
-def test_a_model_in_parts_writes_what_llama_cpp_writes_with_the_whole_file(
-    architecture: str, tmp_path: Path
-) -> None:
+def test_a_model_in_parts_writes_what_llama_cpp_writes_with_the_whole_file(architecture: str, tmp_path: Path) -> None:
     whole = generator(tmp_path / "m.gguf", architecture)
     parts = split(whole, 6)
     assert len(parts) > 2
@@ -68,10 +66,13 @@ def test_it_reads_a_picture_in_the_request_and_neither_a_url_nor_a_file(tmp_path
     (tmp_path / "own.png").write_bytes(base64.b64decode(picture("red").partition(",")[2]))
 
     def look(url: str) -> tuple[int, Any]:
-        return post(server, "/chat/completions", messages=about(url), max_tokens=1, temperature=0, logprobs=True)  # fmt: skip
+        return post(server, "/chat/completions", messages=about(url), max_tokens=1, temperature=0, logprobs=True)
 
     # The option allows files, so that only the sandbox is in the way.
-    with serving(*files, options=("--media-path", str(tmp_path))) as server, socket.create_server(("127.0.0.1", 0)) as web:  # fmt: skip
+    with (
+        serving(*files, options=("--media-path", str(tmp_path))) as server,
+        socket.create_server(("127.0.0.1", 0)) as web,
+    ):
         red, blue = (look(picture(one))[1]["choices"][0]["logprobs"] for one in ("red", "blue"))
         assert red != blue
         assert look(f"http://127.0.0.1:{web.getsockname()[1]}/a.png")[0] != 200

@@ -15,14 +15,7 @@ from agent.drivers.processes.blocking_channel import BlockingChannel, pair
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.gateway.core.worker_link import WorkerLink
 from agent.serving.language.translation.routes import ROUTES, upstream_request
-from agent.wire.worker_messages import (
-    FROM_WORKER,
-    TO_WORKER,
-    AttachGateway,
-    LoadModel,
-    ModelLoaded,
-    ModelRefused,
-)
+from agent.wire.worker_messages import FROM_WORKER, TO_WORKER, AttachGateway, LoadModel, ModelLoaded, ModelRefused
 from agent.workers.runtime import request_state
 from agent.workers.runtime.control_channel import ControlChannel
 from agent.workers.upstream import model_server_proxy
@@ -118,10 +111,7 @@ async def test_requests_and_answers_pass_through_whole(small) -> None:
 
 async def test_a_stream_comes_piece_by_piece(small) -> None:
     small.pause.clear()
-    async with (
-        answering(small) as (worker, _),
-        aclosing(worker.ask(**QUESTION, stream=True)) as replies,
-    ):
+    async with answering(small) as (worker, _), aclosing(worker.ask(**QUESTION, stream=True)) as replies:
         first = await anext(replies)
         assert not first.is_last
         assert '"three "' in content(first)["written"]
@@ -131,10 +121,7 @@ async def test_a_stream_comes_piece_by_piece(small) -> None:
 
 @pytest.mark.parametrize("is_stream", [True, False])
 async def test_the_last_answer_has_the_numbers_of_tokens(small, is_stream) -> None:
-    async with (
-        answering(small) as (worker, _),
-        aclosing(worker.ask(**QUESTION, stream=is_stream)) as replies,
-    ):
+    async with answering(small) as (worker, _), aclosing(worker.ask(**QUESTION, stream=is_stream)) as replies:
         found = [one async for one in replies]
         ran = found[-1].ran
         assert (ran.prompt_tokens, ran.answer_tokens) == (26, 3)
@@ -197,9 +184,7 @@ async def test_its_errors_keep_status_and_text(small, status, told, text, has_ru
         assert bool(reply.ran.run_us) == has_run
 
 
-async def test_a_server_that_goes_away_is_told_and_asked_until_it_is_back(
-    small, monkeypatch
-) -> None:
+async def test_a_server_that_goes_away_is_told_and_asked_until_it_is_back(small, monkeypatch) -> None:
     monkeypatch.setattr(model_server_proxy, "RETRY_EVERY_S", 0.02)
     async with answering(small) as (worker, loaded):
         small.stop()
@@ -230,7 +215,7 @@ async def test_an_answer_that_is_cut_off_is_an_error(small) -> None:
 async def test_a_stream_that_is_cut_off_ends_with_an_error(small, monkeypatch, is_chunked) -> None:
     def stream(handler, *_):
         handler.send_response(200)
-        handler.send_header(*(("Transfer-Encoding", "chunked") if is_chunked else ("Connection", "close")))  # fmt: skip
+        handler.send_header(*(("Transfer-Encoding", "chunked") if is_chunked else ("Connection", "close")))
         handler.end_headers()
         if is_chunked:
             handler.event("{}")
@@ -262,18 +247,13 @@ async def test_a_stream_that_has_its_announced_length_needs_no_end_mark(small, m
 def translated(path="/messages", **more):
     asked = {"model": "llama", "messages": QUESTION["messages"], **more}
     is_stream = more.get("stream", False)
-    return upstream_request(ROUTES[path], asked, 1 << 20, is_stream=is_stream) | {
-        "stream": is_stream
-    }
+    return upstream_request(ROUTES[path], asked, 1 << 20, is_stream=is_stream) | {"stream": is_stream}
 
 
 async def test_a_server_that_has_the_client_s_api_gets_the_request_as_it_is(small) -> None:
     answer = {"type": "message", "usage": {"input_tokens": 7, "output_tokens": 2}}
     small.routes["/v1/messages"] = lambda handler: handler.answer(200, answer)
-    async with (
-        answering(small) as (worker, _),
-        aclosing(worker.ask(**translated(container="c"))) as replies,
-    ):
+    async with answering(small) as (worker, _), aclosing(worker.ask(**translated(container="c"))) as replies:
         reply = await anext(replies)
     assert content(reply) == {"written": json.dumps(answer), "is_native": True}
     assert (reply.ran.prompt_tokens, reply.ran.answer_tokens) == (7, 2)
@@ -292,10 +272,7 @@ async def test_a_stream_in_the_client_s_api_has_its_own_end_and_numbers(small) -
         )
 
     small.routes["/v1/messages"] = stream
-    async with (
-        answering(small) as (worker, _),
-        aclosing(worker.ask(**translated(stream=True))) as replies,
-    ):
+    async with answering(small) as (worker, _), aclosing(worker.ask(**translated(stream=True))) as replies:
         last = [one async for one in replies][-1]
     assert (last.status, last.ran.prompt_tokens, last.ran.answer_tokens) == (200, 7, 9)
 

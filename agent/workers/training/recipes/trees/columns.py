@@ -19,9 +19,13 @@ def bundle_of(trees: Trees) -> CodeBundle:
         classes[trees.target] += ("",)
     types = dict.fromkeys(trees.features if trees.has_fine_bins else (), EXACT) | dict(trees.types)
     return CodeBundle(
-        "", (), classes=tuple(Classes(*one) for one in classes.items()), types=tuple(types.items()),
-        time_column=trees.time_column, group_column=trees.group_column,
-    )  # fmt: skip
+        "",
+        (),
+        classes=tuple(Classes(*one) for one in classes.items()),
+        types=tuple(types.items()),
+        time_column=trees.time_column,
+        group_column=trees.group_column,
+    )
 
 
 def rows_of(table: ColumnTable, trees: Trees) -> Rows:
@@ -35,9 +39,12 @@ def rows_of(table: ColumnTable, trees: Trees) -> Rows:
     if missing := [name for name in names if name not in table]:
         what = f"the site's data set lacks the {listed_columns(missing)}"
         raise AttemptFailed(
-            what, why=f"it has {', '.join(table)}"[:500], summary=what, cause="code",
+            what,
+            why=f"it has {', '.join(table)}"[:500],
+            summary=what,
+            cause="code",
             mend="correct [trees] in the job file, or the data",
-        )  # fmt: skip
+        )
     columns = [table[name] for name in names]
     pairs = zip(names, columns, strict=True)
     if unfit := [name for name, one in pairs if not isinstance(one, Tensor) or one.dim() != 1]:

@@ -8,16 +8,7 @@ from typing import Any, Final
 import numpy as np
 from onnx import TensorProto, helper, numpy_helper
 
-from agent.serving.named.model_names import (
-    CLASS,
-    DATE,
-    NOTE,
-    NUMBER,
-    Column,
-    ModelNames,
-    Prediction,
-    Term,
-)
+from agent.serving.named.model_names import CLASS, DATE, NOTE, NUMBER, Column, ModelNames, Prediction, Term
 from agent.workers.trees.forest import Forest
 
 INPUT: Final = "features"
@@ -35,15 +26,16 @@ def to_onnx(forest: Forest) -> bytes:
     nodes = [
         helper.make_node("TreeEnsemble", [INPUT], ["leaves"], domain="ai.onnx.ml", **_Ensemble(forest).attributes()),
         helper.make_node("Add", ["leaves", "offset"], [output if is_float32 else "sum"]),
-    ]  # fmt: skip
+    ]
     if not is_float32:
         nodes.append(helper.make_node("Cast", ["sum"], [output], to=TensorProto.FLOAT))
     graph = helper.make_graph(
-        nodes, "trees",
+        nodes,
+        "trees",
         [helper.make_tensor_value_info(INPUT, taken, ["n", len(trees.features)])],
         [helper.make_tensor_value_info(output, TensorProto.FLOAT, ["n", trees.outputs])],
         [numpy_helper.from_array(forest.offset.astype(forest.input_type), "offset")],
-    )  # fmt: skip
+    )
     opsets = [helper.make_opsetid("", OPSET), helper.make_opsetid("ai.onnx.ml", ML_OPSET)]
     model = helper.make_model(graph, ir_version=IR_VERSION, opset_imports=opsets)
     helper.set_model_props(model, {NOTE: _names(forest).written()})
@@ -73,9 +65,7 @@ class _Ensemble:
     def __init__(self, forest: Forest) -> None:
         self._forest = forest
         cuts, real = forest.cuts, forest.input_type
-        with np.errstate(
-            over="ignore"
-        ):  # the unused keys of a column of classes are the lowest number
+        with np.errstate(over="ignore"):  # the unused keys of a column of classes are the lowest number
             below = np.nextafter(cuts.astype(real), real(-np.inf))
         below = np.where((cuts.astype(real) < cuts) | np.isinf(cuts), cuts.astype(real), below)
         self._highest = np.pad(below, ((0, 0), (0, 1)), constant_values=np.inf)
@@ -103,18 +93,29 @@ class _Ensemble:
         if self._members:
             tensors["membership_values"] = np.concatenate(self._members, dtype=real)
         return {
-            **lists, **{name: numpy_helper.from_array(one) for name, one in tensors.items()},
-            "leaf_targetids": outputs, "tree_roots": self._roots, "n_targets": self._forest.trees.outputs,
-        }  # fmt: skip
+            **lists,
+            **{name: numpy_helper.from_array(one) for name, one in tensors.items()},
+            "leaf_targetids": outputs,
+            "tree_roots": self._roots,
+            "n_targets": self._forest.trees.outputs,
+        }
 
     def _add_tree(self, output: int) -> None:
         self._roots.append(len(self._nodes))
         leaf, is_leaf = self._add(output, 0)
         if is_leaf:  # a root must be a node
-            self._nodes.append({
-                "featureids": 0, "modes": AT_MOST, "splits": 0.0, "missing_value_tracks_true": 0, "truenodeids": leaf,
-                "trueleafs": 1, "falsenodeids": leaf, "falseleafs": 1,
-            })  # fmt: skip
+            self._nodes.append(
+                {
+                    "featureids": 0,
+                    "modes": AT_MOST,
+                    "splits": 0.0,
+                    "missing_value_tracks_true": 0,
+                    "truenodeids": leaf,
+                    "trueleafs": 1,
+                    "falsenodeids": leaf,
+                    "falseleafs": 1,
+                }
+            )
 
     def _add(self, output: int, node: int) -> tuple[int, int]:
         """Add a node with all below it; return its number, and 1 if it is a leaf."""
@@ -126,7 +127,7 @@ class _Ensemble:
         if not right.any():
             return self._add(output, 2 * node + 1)
         number = len(self._nodes)
-        self._nodes.append(entry := {"featureids": feature, "missing_value_tracks_true": int(not right[-1])})  # fmt: skip
+        self._nodes.append(entry := {"featureids": feature, "missing_value_tracks_true": int(not right[-1])})
         if classes := trees.listed.get(trees.features[feature]):
             self._members.append([*np.flatnonzero(~right[: len(classes)]), np.nan])
             entry |= {"modes": MEMBER, "splits": 0}

@@ -49,9 +49,13 @@ class TreesTrainer:
     """One job at one site."""
 
     def __init__(
-        self, job: Job, trees: Trees, tables: Sequence[ColumnTable], place: Callable[[str], Path],
+        self,
+        job: Job,
+        trees: Trees,
+        tables: Sequence[ColumnTable],
+        place: Callable[[str], Path],
         advanced: Callable[[float], object],
-    ) -> None:  # fmt: skip
+    ) -> None:
         """``tables``: the rows to train on and those held out; none without data.
 
         ``place`` returns the path of a result. ``advanced`` is called with the progress of a round.
@@ -89,9 +93,11 @@ class TreesTrainer:
             return self._forest(start[0]).extended(self._job.rounds)
         except Malformed as error:
             raise AttemptFailed(
-                "start does not fit the model", why=error.what, summary=START_DIFFERS,
+                "start does not fit the model",
+                why=error.what,
+                summary=START_DIFFERS,
                 mend="name the result of a job with the same [trees] and classes",
-            ) from None  # fmt: skip
+            ) from None
 
     def _train(self, forest: Forest, file: str) -> TrainReply:
         found, began = self._evaluate(forest), time.monotonic()
@@ -111,9 +117,7 @@ class TreesTrainer:
         if self._trees.outputs == 1:
             outputs = torch.nn.functional.pad(outputs, (1, 0))
         metrics, counts = count_classes([(outputs, targets.long())] if len(targets) else [])
-        if (
-            self._trees.class_weights and counts.rows
-        ):  # ``best`` must judge by what the trees minimize
+        if self._trees.class_weights and counts.rows:  # ``best`` must judge by what the trees minimize
             weights = torch.tensor(self._trees.class_weights, dtype=torch.float64)
             loss = float(cross_entropy(outputs, targets.long(), weights, reduction="sum"))
             metrics = tuple((dict(metrics) | {"loss": loss / counts.rows}).items())
@@ -130,16 +134,12 @@ class TreesTrainer:
         if not (table := self._tables[1]).count:
             return CheckReply(agrees=True)
         served = served_rows(file, table, bundle_of(self._trees), Path(), is_pipeline=False)
-        cells = np.stack(
-            [np.asarray(table[name]) for name in self._trees.features], dtype=np.float64
-        )
+        cells = np.stack([np.asarray(table[name]) for name in self._trees.features], dtype=np.float64)
         outputs = torch.from_numpy(Rows(cells, np.zeros(table.count)).outputs(forest).T)
         wanted = as_logits(outputs, "logits").softmax(1) if self._trees.target_classes else outputs
         room = ERROR_MAX * max(1, float(outputs.abs().max()))
         is_infinite = np.isinf(cells).sum(0) > 0  # requests cannot have such a row
-        answers = zip(
-            unpacked(memoryview(served))[1][0], shortened(wanted), is_infinite, strict=True
-        )
+        answers = zip(unpacked(memoryview(served))[1][0], shortened(wanted), is_infinite, strict=True)
         agrees = all(
             is_left_out or (one.numbers is not None and np.allclose(one.numbers, right, 0, room))
             for one, right, is_left_out in answers

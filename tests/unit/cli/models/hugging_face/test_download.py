@@ -70,9 +70,7 @@ def test_no_part_is_downloaded_if_one_is_too_large(monkeypatch, tmp_path) -> Non
     class Hub(BaseHTTPRequestHandler):
         def do_GET(self) -> None:
             asked.append(self.path)
-            files = [
-                {"rfilename": f"m-0000{at}-of-00002.gguf", "size": at * 10**10} for at in (1, 2)
-            ]
+            files = [{"rfilename": f"m-0000{at}-of-00002.gguf", "size": at * 10**10} for at in (1, 2)]
             self.send_response(200)
             self.end_headers()
             self.wfile.write(json.dumps({"id": "a/b", "sha": "c" * 40, "siblings": files}).encode())
@@ -81,10 +79,7 @@ def test_no_part_is_downloaded_if_one_is_too_large(monkeypatch, tmp_path) -> Non
         threading.Thread(target=hub.serve_forever, args=(0.01,), daemon=True).start()
         monkeypatch.setattr(constants, "ENDPOINT", f"http://127.0.0.1:{hub.server_port}")
         monkeypatch.setattr(constants, "HF_HUB_CACHE", str(tmp_path))
-        with (
-            pytest.raises(UsageError, match=r"hf:a/b/m-00002-of-00002\.gguf is too large"),
-            downloaded("hf:a/b"),
-        ):
+        with pytest.raises(UsageError, match=r"hf:a/b/m-00002-of-00002\.gguf is too large"), downloaded("hf:a/b"):
             pass
         hub.shutdown()
     assert "/api/models/a/b?blobs=true" in [one.lower() for one in asked]

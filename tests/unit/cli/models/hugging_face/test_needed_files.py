@@ -10,10 +10,20 @@ import pytest
 from agent.cli.models.hugging_face.needed_files import fetch_base, fetch_needed, projector_for
 from agent.foundation.errors import UsageError
 
-BESIDES = dict.fromkeys((
-    "README.md", "pytorch_model.bin", "tf_model.h5", "modeling.py", "trainer_state.json", "onnx/model_O3.onnx",
-    "onnx/model_int8.onnx", "openvino/config.json", "consolidated.safetensors", "checkpoint-9/model.safetensors",
-))  # fmt: skip
+BESIDES = dict.fromkeys(
+    (
+        "README.md",
+        "pytorch_model.bin",
+        "tf_model.h5",
+        "modeling.py",
+        "trainer_state.json",
+        "onnx/model_O3.onnx",
+        "onnx/model_int8.onnx",
+        "openvino/config.json",
+        "consolidated.safetensors",
+        "checkpoint-9/model.safetensors",
+    )
+)
 PARTS = [f"Q8/m-0000{at}-of-00002.gguf" for at in (1, 2)]
 GGUF = dict.fromkeys(("m-Q4.gguf", *PARTS))
 
@@ -22,9 +32,7 @@ def model(architecture: str, *names: str, **config: Any) -> dict[str, Any]:
     return {"config.json": {"architectures": [architecture], **config}, **dict.fromkeys(names)}
 
 
-def fetched(
-    folder: Path, files: dict[str, Any], wanted: str = "", choose=fetch_needed
-) -> tuple[str, set[str]]:
+def fetched(folder: Path, files: dict[str, Any], wanted: str = "", choose=fetch_needed) -> tuple[str, set[str]]:
     def fetch(names: Iterable[str]) -> None:
         for name in names:
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
@@ -40,17 +48,32 @@ def fetched(
     [
         model("ViTForImageClassification", "model.safetensors", "preprocessor_config.json"),
         model("BertForTokenClassification", "model.safetensors", "vocab.txt", "tokenizer_config.json"),
-        model("LlamaForCausalLM", "a.safetensors", "b.safetensors", "chat_template.jinja", "additional_chat_templates/tool_use.jinja")
+        model(
+            "LlamaForCausalLM",
+            "a.safetensors",
+            "b.safetensors",
+            "chat_template.jinja",
+            "additional_chat_templates/tool_use.jinja",
+        )
         | {"model.safetensors.index.json": {"weight_map": {"x": "a.safetensors", "y": "b.safetensors"}}},
-        model("BertModel", "model.safetensors", "onnx/model.onnx", "onnx/model.onnx_data", "1_Pooling/config.json", "2_Dense/model.safetensors")
-        | {"modules.json": [
-            {"path": path, "type": f"sentence_transformers.models.{kind}"}
-            for path, kind in (("", "Transformer"), ("1_Pooling", "Pooling"), ("2_Dense", "Dense"))
-        ]},
+        model(
+            "BertModel",
+            "model.safetensors",
+            "onnx/model.onnx",
+            "onnx/model.onnx_data",
+            "1_Pooling/config.json",
+            "2_Dense/model.safetensors",
+        )
+        | {
+            "modules.json": [
+                {"path": path, "type": f"sentence_transformers.models.{kind}"}
+                for path, kind in (("", "Transformer"), ("1_Pooling", "Pooling"), ("2_Dense", "Dense"))
+            ]
+        },
         model("BertModel", "onnx/model.onnx", model_type="bert"),
         dict.fromkeys(("genai_config.json", "model.onnx", "model.onnx.data", "tokenizer.json")),
     ],
-)  # fmt: skip
+)
 def test_a_model_comes_in_one_format_and_without_code(tmp_path: Path, needed: dict) -> None:
     assert fetched(tmp_path / "a", needed | BESIDES) == (".", {*needed})
     below = {f"small/{name}": content for name, content in needed.items()}
@@ -66,9 +89,7 @@ def test_a_model_comes_in_one_format_and_without_code(tmp_path: Path, needed: di
         (dict.fromkeys(("README.md", "m.onnx", "m.onnx.data")), "", ["m.onnx", "m.onnx.data"]),
     ],
 )
-def test_a_single_file_comes_with_its_other_parts(
-    tmp_path: Path, files: dict, wanted: str, found: list[str]
-) -> None:
+def test_a_single_file_comes_with_its_other_parts(tmp_path: Path, files: dict, wanted: str, found: list[str]) -> None:
     assert fetched(tmp_path, files, wanted) == (found[0], {*found})
 
 
@@ -94,14 +115,16 @@ def test_one_projector_is_chosen_for_a_gguf_model(tmp_path: Path) -> None:
         (GGUF | model("LlamaForCausalLM"), "", f"several models; it has {PARTS[0]}, m-Q4.gguf; name one"),
         (GGUF, "m-Q5.gguf", "there is no .*m-Q5.gguf; it has Q8"),
         ({"serve.py": None}, "serve.py", "read it before you push it"),
-        (model("T5ForConditionalGeneration", "model.safetensors", is_encoder_decoder=True), "", "architecture T5ForConditionalGeneration is not converted"),
+        (
+            model("T5ForConditionalGeneration", "model.safetensors", is_encoder_decoder=True),
+            "",
+            "architecture T5ForConditionalGeneration is not converted",
+        ),
         ({"config.json": {"architecture": "resnet18"}, "model.safetensors": None}, "", "names no architecture"),
         (model("ViTForImageClassification", "pytorch_model.bin"), "", "no model.safetensors"),
     ],
-)  # fmt: skip
-def test_no_weights_are_fetched_for_what_cannot_be_pushed(
-    tmp_path: Path, files: dict, wanted: str, told: str
-) -> None:
+)
+def test_no_weights_are_fetched_for_what_cannot_be_pushed(tmp_path: Path, files: dict, wanted: str, told: str) -> None:
     with pytest.raises(UsageError, match=told):
         fetched(tmp_path, files, wanted)
     assert {one.name for one in tmp_path.iterdir()} <= {"config.json"}

@@ -44,9 +44,7 @@ def test_sites_have_every_task_that_is_converted() -> None:
     assert {task for task, _ in pipeline_conversion.TASKS.values()} == {*TASKS}
 
 
-def test_missing_weights_and_packages_are_named(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_missing_weights_and_packages_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = folder(tmp_path, "ViTForImageClassification")
     with pytest.raises(UsageError, match=r"no model\.safetensors"):
         converted_pipeline(path, "image-classification").__enter__()

@@ -13,15 +13,13 @@ from tests.unit.serving.language.makers_types import events_in, strictly
 
 pytestmark = pytest.mark.slow  # the makers' packages take seconds to import
 
-REQUEST = {
-    "model": "m",
-    "thinking": {"type": "adaptive"},
-    "tools": [{"type": "function", "name": "f"}],
-}
+REQUEST = {"model": "m", "thinking": {"type": "adaptive"}, "tools": [{"type": "function", "name": "f"}]}
 USAGE = {
-    "prompt_tokens": 9, "completion_tokens": 5, "prompt_tokens_details": {"cached_tokens": 4},
+    "prompt_tokens": 9,
+    "completion_tokens": 5,
+    "prompt_tokens_details": {"cached_tokens": 4},
     "completion_tokens_details": {"reasoning_tokens": 2},
-}  # fmt: skip
+}
 TOKEN = {"token": "a", "logprob": -0.5, "bytes": [97]}
 
 
@@ -38,9 +36,7 @@ PIECES = [
     {"text": "", "tool_calls": [call(0, ": 1}"), call(1, "{}", "g")]},
     {"text": "", "finish_reason": "tool_calls", "usage": USAGE},
 ]
-CUT = [
-    {"text": "", "tool_calls": [call(0, '{"k"', "f")], "finish_reason": "length", "usage": USAGE}
-]
+CUT = [{"text": "", "tool_calls": [call(0, '{"k"', "f")], "finish_reason": "length", "usage": USAGE}]
 EMPTY = [{"text": "", "finish_reason": "stop", "usage": USAGE}]
 
 
@@ -78,14 +74,9 @@ def message_of(pieces, request=REQUEST):
 
     stream, whole = written(MessagesAnswer, pieces, request)
     events, found = events_in(RawMessageStreamEvent, stream), strictly(Message, whole)
-    order = [(one.type, getattr(one, "index", None)) for one in events if one.type != "content_block_delta"]  # fmt: skip
-    blocks = [(f"content_block_{end}", at) for at in range(len(found.content)) for end in ("start", "stop")]  # fmt: skip
-    assert order == [
-        ("message_start", None),
-        *blocks,
-        ("message_delta", None),
-        ("message_stop", None),
-    ]
+    order = [(one.type, getattr(one, "index", None)) for one in events if one.type != "content_block_delta"]
+    blocks = [(f"content_block_{end}", at) for at in range(len(found.content)) for end in ("start", "stop")]
+    assert order == [("message_start", None), *blocks, ("message_delta", None), ("message_stop", None)]
     assert events[-2].delta.stop_reason == found.stop_reason
     assert events[-2].usage.input_tokens == found.usage.input_tokens
     return found
@@ -115,7 +106,7 @@ def test_a_message_has_a_block_for_thoughts_text_and_each_call() -> None:
 
 def test_an_answer_that_the_limit_has_cut_says_so() -> None:
     found = response_of(CUT)
-    assert (found.incomplete_details.reason, found.output[0].status) == ("max_output_tokens", "incomplete")  # fmt: skip
+    assert (found.incomplete_details.reason, found.output[0].status) == ("max_output_tokens", "incomplete")
     assert (message_of(CUT).stop_reason, message_of(CUT).content[0].input) == ("max_tokens", {})
 
 
@@ -129,12 +120,8 @@ def test_errors_have_the_makers_forms() -> None:
     from openai.types.responses import ResponseErrorEvent, ResponseFailedEvent  # noqa: PLC0415
 
     for status in (400, 401, 403, 404, 413, 429, 500, 503, 504):
-        assert (
-            strictly(ErrorResponse, anthropic_error(status, error_body("no"))).error.message == "no"
-        )
-    (event,) = events_in(
-        ErrorResponse, MessagesAnswer(REQUEST, "r", 7).failure(503, error_body("no"))
-    )
+        assert strictly(ErrorResponse, anthropic_error(status, error_body("no"))).error.message == "no"
+    (event,) = events_in(ErrorResponse, MessagesAnswer(REQUEST, "r", 7).failure(503, error_body("no")))
     assert event.error.type == "overloaded_error"
     answer = ResponsesAnswer(REQUEST, "r", 7)
     answer.add_piece({"text": ""})
@@ -148,10 +135,7 @@ def test_errors_have_the_makers_forms() -> None:
 
 def from_upstream(*deltas, finish="stop"):
     chunks = [{"choices": [{"delta": one}]} for one in deltas]
-    chunks += [
-        {"choices": [{"delta": {}, "finish_reason": finish}]},
-        {"choices": [], "usage": USAGE},
-    ]
+    chunks += [{"choices": [{"delta": {}, "finish_reason": finish}]}, {"choices": [], "usage": USAGE}]
     answer = MessagesAnswer(REQUEST, "r", 7)
     answer.add_events(": comment\n\n" + "".join(f"data: {json.dumps(one)}\n\n" for one in chunks))
     answer.add_events("data: [DONE]\n\n")
@@ -166,7 +150,7 @@ def test_calls_of_upstreams_are_told_apart_by_index_or_by_id() -> None:
         [call(None, {"k": 1}, "f"), call(None, "{}", "g")],
         [call(0, '{"k"', "f"), call(0, ": 1}", "f"), call(1, "{}", "g")],
     ):
-        found = from_upstream({"reasoning": "hm"}, *({"content": "", "tool_calls": [one]} for one in calls))  # fmt: skip
+        found = from_upstream({"reasoning": "hm"}, *({"content": "", "tool_calls": [one]} for one in calls))
         assert [one.get("input") for one in found["content"]] == [None, {"k": 1}, {}]
         assert (found["stop_reason"], found["usage"]["output_tokens"]) == ("tool_use", 5)
 
@@ -179,9 +163,7 @@ def test_an_upstream_s_answer_that_is_not_whole_is_an_error(monkeypatch) -> None
     with pytest.raises(AtollError, match="a call that it is not writing"):
         from_upstream({"tool_calls": [call(0, "{", "f"), call(1, "{", "g"), call(0, "}")]})
     with pytest.raises(AtollError, match="has failed; out of memory"):
-        MessagesAnswer(REQUEST, "r", 7).add_events(
-            'data: {"error": {"message": "out of memory"}}\n\n'
-        )
+        MessagesAnswer(REQUEST, "r", 7).add_events('data: {"error": {"message": "out of memory"}}\n\n')
     monkeypatch.setattr(answer_blocks, "ANSWER_CHARS_MAX", 1000)
     with pytest.raises(AtollError, match="too long"):
         from_upstream({"content": "a" * 600}, {"content": "a" * 600})

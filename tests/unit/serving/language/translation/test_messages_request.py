@@ -15,17 +15,28 @@ def chat(**content):
 
 
 def test_results_come_before_the_text_of_their_message() -> None:
-    found = chat(system=[{"type": "text", "text": "a"}, {"type": "text", "text": "b"}], messages=[
-        HI,
-        {"role": "assistant", "content": [
-            {"type": "thinking", "thinking": "hm", "signature": ""}, {"type": "redacted_thinking", "data": "x"},
-            {"type": "text", "text": "Wait."}, {"type": "tool_use", "id": "1", "name": "f", "input": {"k": "ü"}},
-        ]},
-        {"role": "user", "content": [
-            {"type": "text", "text": "Go on."},
-            {"type": "tool_result", "tool_use_id": "1", "content": "no such room", "is_error": True},
-        ]},
-    ])  # fmt: skip
+    found = chat(
+        system=[{"type": "text", "text": "a"}, {"type": "text", "text": "b"}],
+        messages=[
+            HI,
+            {
+                "role": "assistant",
+                "content": [
+                    {"type": "thinking", "thinking": "hm", "signature": ""},
+                    {"type": "redacted_thinking", "data": "x"},
+                    {"type": "text", "text": "Wait."},
+                    {"type": "tool_use", "id": "1", "name": "f", "input": {"k": "ü"}},
+                ],
+            },
+            {
+                "role": "user",
+                "content": [
+                    {"type": "text", "text": "Go on."},
+                    {"type": "tool_result", "tool_use_id": "1", "content": "no such room", "is_error": True},
+                ],
+            },
+        ],
+    )
     call = {"id": "1", "type": "function", "function": {"name": "f", "arguments": '{"k":"ü"}'}}
     assert found["messages"] == [
         {"role": "system", "content": "a\n\nb"},
@@ -37,28 +48,28 @@ def test_results_come_before_the_text_of_their_message() -> None:
 
 
 def test_parameters_reach_the_model() -> None:
-    found = read_text_request(chat(
-        max_tokens=7, top_k=3, stop_sequences=["END"], metadata={"user_id": "u"}, tools=[TOOL],
-        tool_choice={"type": "any", "disable_parallel_tool_use": True},
-        output_config={"format": {"type": "json_schema", "schema": {"required": ["a"]}}},
-        context_management={"edits": [{"type": "clear_thinking_20251015", "keep": "all"}]},
-    ))  # fmt: skip
+    found = read_text_request(
+        chat(
+            max_tokens=7,
+            top_k=3,
+            stop_sequences=["END"],
+            metadata={"user_id": "u"},
+            tools=[TOOL],
+            tool_choice={"type": "any", "disable_parallel_tool_use": True},
+            output_config={"format": {"type": "json_schema", "schema": {"required": ["a"]}}},
+            context_management={"edits": [{"type": "clear_thinking_20251015", "keep": "all"}]},
+        )
+    )
     assert (found.tokens_max, found.sampling.top_k, found.stop) == (7, 3, ("END",))
     assert (found.tools.is_required, found.tools.calls_max) == (True, 1)
     assert '"required":["a"]' in found.schema
     assert not read_text_request(chat(tools=[TOOL], tool_choice={"type": "none"})).tools.functions
-    assert read_text_request(
-        chat(messages=[HI, {"role": "assistant", "content": "Well"}])
-    ).continues
+    assert read_text_request(chat(messages=[HI, {"role": "assistant", "content": "Well"}])).continues
 
 
 @pytest.mark.parametrize(
     ("thinking", "is_wanted"),
-    [
-        (None, False),
-        ({"type": "disabled"}, False),
-        ({"type": "enabled", "budget_tokens": 1024}, True),
-    ],
+    [(None, False), ({"type": "disabled"}, False), ({"type": "enabled", "budget_tokens": 1024}, True)],
 )
 def test_a_model_thinks_only_if_it_is_asked_to(thinking, is_wanted) -> None:
     more = {"output_config": {"effort": "high"}, "chat_template_kwargs": {"style": "short"}}
@@ -84,7 +95,7 @@ def test_a_picture_becomes_a_data_url() -> None:
         ({"thinking": True}, "thinking is not supported"),
         ({"context_management": {"edits": [{"type": "compact"}]}}, r"context_management.edits\[0\]"),
     ],
-)  # fmt: skip
+)
 def test_what_is_not_supported_is_refused_by_name(more, text) -> None:
     with pytest.raises(UsageError, match=text):
         chat(**more)

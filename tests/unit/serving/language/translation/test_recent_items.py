@@ -5,12 +5,7 @@ import json
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.serving.language.translation.recent_items import (
-    UNUSED_S_MAX,
-    RecentItems,
-    items_of_body,
-    items_of_events,
-)
+from agent.serving.language.translation.recent_items import UNUSED_S_MAX, RecentItems, items_of_body, items_of_events
 
 
 def item(name, text="Hi"):
@@ -69,9 +64,4 @@ def test_only_complete_items_are_found_in_what_a_server_has_written():
     events = [{"type": f"response.output_item.{end}", "item": end} for end in ("added", "done")]
     written = "".join(f"event: {one['type']}\ndata: {json.dumps(one)}\n\n" for one in events)
     assert [*items_of_events(written.encode() + b"data: [DONE]\n\n")] == ["done"]
-    assert [[*items_of_body(one)] for one in (b'{"output": [1]}', b"{}", b"[]", b"?")] == [
-        [1],
-        [],
-        [],
-        [],
-    ]
+    assert [[*items_of_body(one)] for one in (b'{"output": [1]}', b"{}", b"[]", b"?")] == [[1], [], [], []]

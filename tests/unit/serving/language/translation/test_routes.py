@@ -7,12 +7,7 @@ import pytest
 
 from agent.foundation.errors import UsageError
 from agent.routing.text_length import outline
-from agent.serving.language.translation.routes import (
-    ROUTES,
-    read_original,
-    site_request,
-    upstream_request,
-)
+from agent.serving.language.translation.routes import ROUTES, read_original, site_request, upstream_request
 from tests.unit.workers.fake_gateway import text_request
 
 ASKED = {"model": "m", "input": "Hi", "max_output_tokens": 5}
@@ -54,7 +49,7 @@ def test_a_task_names_no_other_path_and_no_stored_state() -> None:
 def changed(value):
     """Yield the value with each of its parts replaced by values of other types."""
     yield from (None, True, 0, "", "a", [], [[]], {}, {"type": []})
-    for key in range(len(value)) if isinstance(value, list) else value if isinstance(value, dict) else ():  # fmt: skip
+    for key in range(len(value)) if isinstance(value, list) else value if isinstance(value, dict) else ():
         for other in changed(value[key]):
             found = copy.copy(value)
             found[key] = other
@@ -64,25 +59,32 @@ def changed(value):
 TEXT = [{"type": "text", "text": "a"}]
 FULL = {
     "/responses": {
-        "instructions": "a", "include": ["a"], "reasoning": {"effort": "low"},
+        "instructions": "a",
+        "include": ["a"],
+        "reasoning": {"effort": "low"},
         "input": [
-            {"role": "user", "content": TEXT}, {"type": "reasoning", "content": TEXT, "summary": TEXT},
+            {"role": "user", "content": TEXT},
+            {"type": "reasoning", "content": TEXT, "summary": TEXT},
             {"type": "function_call", "call_id": "1", "name": "f", "arguments": "{}"},
             {"type": "function_call_output", "call_id": "1", "output": TEXT},
         ],
-        "tools": [{"type": "function", "name": "f"}], "text": {"format": {"type": "json_schema", "schema": {}}},
+        "tools": [{"type": "function", "name": "f"}],
+        "text": {"format": {"type": "json_schema", "schema": {}}},
         "tool_choice": {"type": "allowed_tools", "mode": "auto", "tools": [{"name": "f"}]},
     },
     "/messages": {
-        "system": TEXT, "thinking": {"type": "adaptive"}, "context_management": {"edits": [{"keep": "all"}]},
+        "system": TEXT,
+        "thinking": {"type": "adaptive"},
+        "context_management": {"edits": [{"keep": "all"}]},
         "messages": [
             {"role": "assistant", "content": [{"type": "tool_use", "id": "1", "name": "f", "input": {}}]},
             {"role": "user", "content": [{"type": "tool_result", "tool_use_id": "1", "content": TEXT}]},
         ],
-        "tools": [{"name": "f", "input_schema": {}}], "tool_choice": {"type": "tool", "name": "f"},
+        "tools": [{"name": "f", "input_schema": {}}],
+        "tool_choice": {"type": "tool", "name": "f"},
         "output_config": {"format": {"type": "json_schema", "schema": {}}},
     },
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("path", FULL)

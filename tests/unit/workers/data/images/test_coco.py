@@ -11,13 +11,7 @@ from agent.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 
 CLASSES = {"labels": ["background", "bicycle", "car"]}
-CAR = {
-    "image_id": 7,
-    "category_id": 3,
-    "bbox": [10, 7.5, 20, 5],
-    "iscrowd": 0,
-    "segmentation": [[1, 2]],
-}
+CAR = {"image_id": 7, "category_id": 3, "bbox": [10, 7.5, 20, 5], "iscrowd": 0, "segmentation": [[1, 2]]}
 BICYCLE = {"image_id": 7, "category_id": 90, "bbox": [0, 0, 10, 10]}
 BOTH = [[(2, [10, 7.5, 30, 12.5])], [(1, [0, 0, 10, 10])]]
 
@@ -25,11 +19,7 @@ BOTH = [[(2, [10, 7.5, 30, 12.5])], [(1, [0, 0, 10, 10])]]
 def describe(path: Path, name: str, *boxes: dict, size=(40, 20), more=()) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
     images = [{"id": 7, "file_name": name, "width": size[0], "height": size[1]}, *more]
-    categories = [
-        {"id": 90, "name": "bicycle"},
-        {"id": 3, "name": "car"},
-        {"id": 0, "name": "unused"},
-    ]
+    categories = [{"id": 90, "name": "bicycle"}, {"id": 3, "name": "car"}, {"id": 0, "name": "unused"}]
     path.write_text(json.dumps({"images": images, "annotations": boxes, "categories": categories}))
 
 
@@ -44,7 +34,7 @@ def boxes(folder: Path) -> list[list[tuple[int, list[float]]]]:
     return [
         [pair for _, one in table.dataset() for pair in zip(one["labels"].tolist(), one["boxes"].tolist(), strict=True)]
         for table in read_local_data(LocalData(str(folder)), CLASSES)
-    ]  # fmt: skip
+    ]
 
 
 @pytest.mark.parametrize(
@@ -76,10 +66,7 @@ def test_photos_lie_as_they_did_when_the_boxes_were_drawn(size, tmp_path: Path) 
 
 
 def test_missing_and_resized_images_are_left_out(tmp_path: Path) -> None:
-    more = (
-        {"id": 1, "file_name": "gone.jpg"},
-        {"id": 2, "file_name": "b.jpg", "width": 80, "height": 40},
-    )
+    more = ({"id": 1, "file_name": "gone.jpg"}, {"id": 2, "file_name": "b.jpg", "width": 80, "height": 40})
     describe(tmp_path / "train/boxes.json", "a.jpg", CAR, more=more)
     describe(tmp_path / "val/boxes.json", "a.jpg", BICYCLE)
     for name in ("train/a.jpg", "train/b.jpg", "val/a.jpg"):
@@ -91,12 +78,7 @@ def test_missing_and_resized_images_are_left_out(tmp_path: Path) -> None:
 
 
 def test_numbers_may_be_texts_and_a_file_that_is_cut_off_is_refused(tmp_path: Path) -> None:
-    as_texts = {
-        "image_id": "7",
-        "category_id": "90",
-        "bbox": ["0", "0", "10", "10"],
-        "iscrowd": "0",
-    }
+    as_texts = {"image_id": "7", "category_id": "90", "bbox": ["0", "0", "10", "10"], "iscrowd": "0"}
     for split, box in (("train", CAR), ("val", as_texts)):
         describe(described := tmp_path / split / "boxes.json", "a.jpg", box)
         save(tmp_path / split / "a.jpg")
@@ -106,9 +88,7 @@ def test_numbers_may_be_texts_and_a_file_that_is_cut_off_is_refused(tmp_path: Pa
         boxes(tmp_path)
 
 
-def test_a_name_that_fits_two_images_is_refused_unless_the_job_classifies_them(
-    tmp_path: Path,
-) -> None:
+def test_a_name_that_fits_two_images_is_refused_unless_the_job_classifies_them(tmp_path: Path) -> None:
     describe(tmp_path / "boxes.json", "a.jpg", CAR)
     for name in ("day/a.jpg", "night/a.jpg"):
         save(tmp_path / name)

@@ -51,8 +51,7 @@ def test_the_released_rows_are_held_out_and_no_image_is_copied(tmp_path: Path) -
 
 
 @pytest.mark.parametrize(
-    "name",
-    ["{}-{}-idx{}-ubyte.gz", "{}-{}.idx{}-ubyte", "{}_{}_IDX{}_UBYTE.GZ", "{}-{}-idx{}-ubyte"],
+    "name", ["{}-{}-idx{}-ubyte.gz", "{}-{}.idx{}-ubyte", "{}_{}_IDX{}_UBYTE.GZ", "{}-{}-idx{}-ubyte"]
 )
 def test_sets_are_read_as_they_are_distributed(name: str, tmp_path: Path) -> None:
     write_pair(tmp_path, "train", 25)
@@ -130,11 +129,7 @@ def test_one_image_cannot_be_trained_on_and_held_out(tmp_path: Path) -> None:
     ("file", "content", "what"),
     [
         (IMAGES, b"", "shorter than an IDX header"),
-        (
-            IMAGES,
-            struct.pack(">4I", LABELS_MAGIC, 3, 8, 8) + bytes(192),
-            "have 1 dimensions, images have 3",
-        ),
+        (IMAGES, struct.pack(">4I", LABELS_MAGIC, 3, 8, 8) + bytes(192), "have 1 dimensions, images have 3"),
         (IMAGES, struct.pack(">4I", IMAGES_MAGIC, 3, 8, 8) + bytes(191), "191 bytes of data"),
         (IMAGES, struct.pack(">4I", IMAGES_MAGIC, 2**31, 2**31, 2**31), "header says"),
         (IMAGES, struct.pack(">4I", IMAGES_MAGIC, 3, 8, 4) + bytes(96), "8 x 4"),
@@ -143,9 +138,7 @@ def test_one_image_cannot_be_trained_on_and_held_out(tmp_path: Path) -> None:
         (LABELS, struct.pack(">2I", LABELS_MAGIC, 3) + bytes([0, 10, 1]), "label of 10"),
     ],
 )
-def test_a_damaged_file_is_named_with_the_reason(
-    file: str, content: bytes, what: str, tmp_path: Path
-) -> None:
+def test_a_damaged_file_is_named_with_the_reason(file: str, content: bytes, what: str, tmp_path: Path) -> None:
     write_pair(tmp_path, "train", 3)
     (tmp_path / file).write_bytes(content)
     with pytest.raises(ConfigError, match=what) as raised:

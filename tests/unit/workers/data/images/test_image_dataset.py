@@ -30,9 +30,7 @@ def animals(folder: Path, count: int = 3) -> None:
 
 @pytest.mark.parametrize("suffix", ["jpg", "png", "webp", "tif"])
 @pytest.mark.parametrize("orientation", range(1, 9))
-def test_photos_are_upright_as_pillow_turns_them(
-    orientation: int, suffix: str, tmp_path: Path
-) -> None:
+def test_photos_are_upright_as_pillow_turns_them(orientation: int, suffix: str, tmp_path: Path) -> None:
     exif = Image.Exif()
     exif[0x0112] = orientation
     for name in "ab":
@@ -50,9 +48,7 @@ def test_images_are_decoded_and_transformed_only_when_they_are_asked_for(
 ) -> None:
     animals(tmp_path)
     decoded, original = [], image_files._decoded
-    monkeypatch.setattr(
-        image_files, "_decoded", lambda *args, **more: decoded.append(1) or original(*args, **more)
-    )
+    monkeypatch.setattr(image_files, "_decoded", lambda *args, **more: decoded.append(1) or original(*args, **more))
     trained, held = tables(tmp_path)
     dataset = trained.dataset(lambda image: torch.rand(1) + image.width)
     assert (len(dataset), trained.is_training, held.is_training, decoded) == (5, True, False, [])

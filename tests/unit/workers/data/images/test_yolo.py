@@ -33,48 +33,65 @@ def boxes(folder: Path, classes=CLASSES) -> list[list[tuple[int, list[float]]]]:
     return [
         [pair for _, one in table.dataset() for pair in zip(one["labels"].tolist(), one["boxes"].tolist(), strict=True)]
         for table in read_local_data(LocalData(str(folder)), classes)
-    ]  # fmt: skip
+    ]
 
 
 LAYOUTS = {
     "ultralytics": {
         "data.yaml": "path: /home/anna/streets\ntrain: images/day\nval: [images/night]\nnames:\n  1: bicycle\n  0: car\n",
-        "images/day/a.1.jpg": None, "labels/day/a.1.txt": CAR, "images/night/a.jpg": None, "labels/night/a.txt": BICYCLE,
-        "images/unused/a.jpg": None, "labels/unused/a.txt": CAR, "labels/day.cache": "",
+        "images/day/a.1.jpg": None,
+        "labels/day/a.1.txt": CAR,
+        "images/night/a.jpg": None,
+        "labels/night/a.txt": BICYCLE,
+        "images/unused/a.jpg": None,
+        "labels/unused/a.txt": CAR,
+        "labels/day.cache": "",
     },
     "roboflow": {
         "data.yaml": "train: ../train/images\nval: ../valid/images\ntest: ../test/images\nnc: 2\nnames: ['car', 'bicycle']\n",
-        "train/images/a.jpg": None, "train/labels/a.txt": CAR, "valid/images/a.jpg": None, "valid/labels/a.txt": BICYCLE,
+        "train/images/a.jpg": None,
+        "train/labels/a.txt": CAR,
+        "valid/images/a.jpg": None,
+        "valid/labels/a.txt": BICYCLE,
         "README.roboflow.txt": "exported",
     },
     "lists": {
-        "set.yml": "train: a.lst.txt\nval: b.lst.txt\nnames: [car, bicycle]\n", "a.lst.txt": "./images/a.png\n",
+        "set.yml": "train: a.lst.txt\nval: b.lst.txt\nnames: [car, bicycle]\n",
+        "a.lst.txt": "./images/a.png\n",
         "b.lst.txt": "C:\\set\\images\\b.png\r\n",
-        "images/a.png": None, "labels/a.txt": CAR, "images/b.png": None, "labels/b.txt": BICYCLE,
+        "images/a.png": None,
+        "labels/a.txt": CAR,
+        "images/b.png": None,
+        "labels/b.txt": BICYCLE,
     },
     "beside": {
-        "obj.names": "car\r\nbicycle\r\n", "obj_train_data/a.jpg": None, "obj_train_data/a.txt": f"\ufeff{CAR}",
-        "obj_valid_data/a.jpg": None, "obj_valid_data/a.txt": BICYCLE, "drawn/a.jpg": None,
+        "obj.names": "car\r\nbicycle\r\n",
+        "obj_train_data/a.jpg": None,
+        "obj_train_data/a.txt": f"\ufeff{CAR}",
+        "obj_valid_data/a.jpg": None,
+        "obj_valid_data/a.txt": BICYCLE,
+        "drawn/a.jpg": None,
     },
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("name", LAYOUTS)
 def test_each_image_has_its_boxes_in_pixels(name: str, tmp_path: Path) -> None:
     assert boxes(write(tmp_path, LAYOUTS[name])) == BOTH
     found = check(LocalData(str(tmp_path)))
-    assert (found["rows"], found["columns"], found["warnings"]) == (
-        2,
-        ["boxes", "image", "labels"],
-        [],
-    )
+    assert (found["rows"], found["columns"], found["warnings"]) == (2, ["boxes", "image", "labels"], [])
 
 
 def test_polygons_repeated_boxes_and_images_without_any(tmp_path: Path) -> None:
     files = {
-        "train/a.png": None, "train/a.txt": f"{CAR}\n{CAR}", "train/b.png": None, "train/c.png": None, "train/c.txt": "",
-        "val/a.png": None, "val/a.txt": "1 0 0 0.25 0.1 0.1 0.5",
-    }  # fmt: skip
+        "train/a.png": None,
+        "train/a.txt": f"{CAR}\n{CAR}",
+        "train/b.png": None,
+        "train/c.png": None,
+        "train/c.txt": "",
+        "val/a.png": None,
+        "val/a.txt": "1 0 0 0.25 0.1 0.1 0.5",
+    }
     assert boxes(write(tmp_path, files), {"labels": ["x", "1", "0"]}) == BOTH
     trained, _ = read_local_data(LocalData(str(tmp_path)), {"labels": ["0", "1"]})
     assert [tuple(one.shape) for one in trained["boxes"]] == [(1, 4), (0, 4), (0, 4)]
@@ -83,15 +100,15 @@ def test_polygons_repeated_boxes_and_images_without_any(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        ("0 20 10 8 4", "not from 0 to 1"), ("0 nan 0.5 0.5 0.5", "not from 0 to 1"), ("2 0.5 0.5 0.5 0.5", "does not name"),
-        ("0 0.5 0.5 0.5 0.5 0.93", "four numbers"), ("0 0,5 0,5 0,5 0,5", "four numbers"),
+        ("0 20 10 8 4", "not from 0 to 1"),
+        ("0 nan 0.5 0.5 0.5", "not from 0 to 1"),
+        ("2 0.5 0.5 0.5 0.5", "does not name"),
+        ("0 0.5 0.5 0.5 0.5 0.93", "four numbers"),
+        ("0 0,5 0,5 0,5 0,5", "four numbers"),
     ],
-)  # fmt: skip
+)
 def test_an_image_with_a_wrong_line_is_left_out(line: str, why: str, tmp_path: Path) -> None:
-    write(
-        tmp_path,
-        LAYOUTS["roboflow"] | {"train/images/b.jpg": None, "train/labels/b.txt": CAR + line},
-    )
+    write(tmp_path, LAYOUTS["roboflow"] | {"train/images/b.jpg": None, "train/labels/b.txt": CAR + line})
     assert boxes(tmp_path) == BOTH
     (warning,) = check(LocalData(str(tmp_path)))["warnings"]
     assert warning.startswith("left out train/labels/b.txt: line 2")
@@ -109,9 +126,7 @@ def test_a_transform_gets_the_boxes_and_cannot_change_the_next_epochs(tmp_path: 
 
 
 def test_code_that_reads_the_files_itself_gets_their_paths(tmp_path: Path) -> None:
-    source = SourceFile(
-        "a.py", b'def load(table): return [{"image": one} for one in table["path"]]'
-    )
+    source = SourceFile("a.py", b'def load(table): return [{"image": one} for one in table["path"]]')
     data = LocalData(str(write(tmp_path, LAYOUTS["roboflow"])))
     tables = read_for_job(data, CodeBundle("a.py", (source,)), is_recipe=False)
     assert sum(len(one["path"]) for one in tables) == len(LAYOUTS["roboflow"])
@@ -123,9 +138,6 @@ def test_errors_say_what_to_correct(tmp_path: Path) -> None:
         boxes(tmp_path, {})
     with pytest.raises(ConfigError, match="name the folder"):
         boxes(tmp_path / "data.yaml")
-    for text, why in (
-        ("train: day\nnames: [a]", "no images at day"),
-        ("names: [a", "data.yaml; while parsing"),
-    ):
+    for text, why in (("train: day\nnames: [a]", "no images at day"), ("names: [a", "data.yaml; while parsing")):
         with pytest.raises(ConfigError, match=why):
             boxes(write(tmp_path, {"data.yaml": text}))

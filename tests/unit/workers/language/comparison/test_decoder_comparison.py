@@ -17,12 +17,7 @@ from agent.workers.convert.decoder_export import main
 from agent.workers.convert.weight_rounding import BITS
 from agent.workers.language.comparison.conversion_check import verdict
 from agent.workers.language.comparison.conversion_findings import Order
-from tests.unit.workers.tiny_generators import (
-    TEMPLATE,
-    add_tokenizer,
-    change_config,
-    tiny_generator,
-)
+from tests.unit.workers.tiny_generators import TEMPLATE, add_tokenizer, change_config, tiny_generator
 
 pytestmark = pytest.mark.slow
 
@@ -34,16 +29,20 @@ def order_of(folder: Path, precision: str = "int4", **notes: str) -> Order:
     special = {"bos_token": "<s>", "eos_token": "</s>"}
     given = {
         "settings": json.dumps({"context": 1024, "head_size": 16, "eos": [2], "special": special}),
-        "tokenizer": (folder / "tokenizer.json").read_text(), "chat_template": TEMPLATE, **notes,
-    }  # fmt: skip
+        "tokenizer": (folder / "tokenizer.json").read_text(),
+        "chat_template": TEMPLATE,
+        **notes,
+    }
     named = {f"atoll.language.{name}": text for name, text in given.items()}
-    return Order(str(folder), str(folder / "made/model.onnx"), named | {BEYOND_WINDOW: "yes"}, precision=precision)  # fmt: skip
+    return Order(str(folder), str(folder / "made/model.onnx"), named | {BEYOND_WINDOW: "yes"}, precision=precision)
 
 
 @pytest.mark.parametrize("dtype", [torch.float32, torch.bfloat16])
 @pytest.mark.parametrize("kind", ["llama", "gemma3_text"])
 def test_a_model_that_loses_much_by_rounding_is_right(tmp_path: Path, kind: str, dtype) -> None:
-    model = tiny_generator(tmp_path, kind, is_rounded=False, hidden_size=160, head_dim=16, sliding_window=20, tie_word_embeddings=False)  # fmt: skip
+    model = tiny_generator(
+        tmp_path, kind, is_rounded=False, hidden_size=160, head_dim=16, sliding_window=20, tie_word_embeddings=False
+    )
     model.to(dtype).save_pretrained(tmp_path)
     change_config(tmp_path, dtype="float16")  # which must not round the original
     order = order_of(tmp_path)
@@ -59,7 +58,7 @@ def test_each_precision_is_compared_with_its_own_rounding(tmp_path: Path, precis
     order = order_of(tmp_path, precision)
     word, text = verdict(order)
     assert (word, f"to {BITS[precision]} bits" in text) == ("right", precision != "fp32"), text
-    assert verdict(replace(order, precision="fp32" if precision == "int8" else "int8"))[0] == "wrong"  # fmt: skip
+    assert verdict(replace(order, precision="fp32" if precision == "int8" else "int8"))[0] == "wrong"
 
 
 @pytest.mark.parametrize(
@@ -71,9 +70,7 @@ def test_each_precision_is_compared_with_its_own_rounding(tmp_path: Path, precis
         ({"sliding_window": 2}, True),
     ],
 )
-def test_a_conversion_that_has_misread_a_setting_is_wrong(
-    tmp_path: Path, original: dict, *, is_gross: bool
-) -> None:
+def test_a_conversion_that_has_misread_a_setting_is_wrong(tmp_path: Path, original: dict, *, is_gross: bool) -> None:
     tiny_generator(tmp_path, "mistral", is_rounded=False, sliding_window=20)
     order = order_of(tmp_path)
     change_config(tmp_path, **original)
@@ -99,12 +96,10 @@ def test_a_checkpoint_without_any_bias_is_read_as_transformers_reads_it(tmp_path
     assert re.match(r"unknown .*another shape of .*k_proj", " ".join(verdict(order)))
 
 
-def test_the_original_is_not_loaded_if_memory_is_short(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_original_is_not_loaded_if_memory_is_short(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     tiny_generator(tmp_path)
     monkeypatch.setattr(psutil, "virtual_memory", lambda: SimpleNamespace(available=200 << 20))
-    assert verdict(order_of(tmp_path)) == ("unknown", "that takes 0.8 GiB of memory, and 0.2 GiB are free")  # fmt: skip
+    assert verdict(order_of(tmp_path)) == ("unknown", "that takes 0.8 GiB of memory, and 0.2 GiB are free")
 
 
 def test_a_push_compares_in_a_process_that_runs_no_code_of_the_folder(tmp_path: Path) -> None:
@@ -112,7 +107,7 @@ def test_a_push_compares_in_a_process_that_runs_no_code_of_the_folder(tmp_path: 
     add_tokenizer(tmp_path, is_sentencepiece=True)
     (tmp_path / "own.py").write_text("raise SystemExit('it ran')")
     (tmp_path / "pytorch_model.bin").write_text("no weights")
-    change_config(tmp_path, auto_map={"AutoConfig": "own.Config", "AutoModelForCausalLM": "own.Model"})  # fmt: skip
+    change_config(tmp_path, auto_map={"AutoConfig": "own.Config", "AutoModelForCausalLM": "own.Model"})
     said = []
     with converted(tmp_path, said.append) as (graph, _):
         notes = read_notes(graph.content.read())
@@ -120,6 +115,4 @@ def test_a_push_compares_in_a_process_that_runs_no_code_of_the_folder(tmp_path: 
     older = json.loads(notes["atoll.language.settings"])["head_size"]
     assert "needs a newer Atoll" in older, "older sites would drop the blank before the first word"
     (line,) = said
-    assert line.startswith(
-        "compared with transformers: the same token ids, and the same next token"
-    )
+    assert line.startswith("compared with transformers: the same token ids, and the same next token")

@@ -35,14 +35,22 @@ from agent.workers.runtime.session import ModelSession
 from tests.effort import PROVES
 
 # PyTorch's exporter warns about its own code.
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::UserWarning", "ignore::DeprecationWarning")]  # fmt: skip
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::UserWarning", "ignore::DeprecationWarning"),
+]
 
 LETTERS = "abcdefghijklmnopqrstuvwxyzTW:?"
 TEXTS = ["The truck brings parcels", "a", "Where [SEP] is it?"]
 SIZES = {
-    "vocab_size": 128, "hidden_size": 16, "intermediate_size": 32, "num_hidden_layers": 1, "num_attention_heads": 2,
-    "max_position_embeddings": 258, "initializer_range": 0.5,
-}  # fmt: skip
+    "vocab_size": 128,
+    "hidden_size": 16,
+    "intermediate_size": 32,
+    "num_hidden_layers": 1,
+    "num_attention_heads": 2,
+    "max_position_embeddings": 258,
+    "initializer_range": 0.5,
+}
 
 
 def tokenizer_of(kind: str):
@@ -90,7 +98,7 @@ def change(file: Path, **values) -> None:
 
 def order_of(folder: Path, tokenizer: str = "") -> Order:
     settings = encoder_settings(folder, encoder_task(folder), read_modules(folder))
-    notes = {NOTE: json.dumps(settings), TOKENIZER: tokenizer or (folder / "tokenizer.json").read_text()}  # fmt: skip
+    notes = {NOTE: json.dumps(settings), TOKENIZER: tokenizer or (folder / "tokenizer.json").read_text()}
     return Order(str(folder), str(folder / "onnx/model.onnx"), notes)
 
 
@@ -101,7 +109,7 @@ def check(folder: Path, tokenizer: str = "") -> Encoder:
     encoder = Encoder(ModelSession(Path(order.graph).read_bytes(), "", "", ()), settings)
     tokens = EncoderTokenizer(order.notes, settings)
     if settings.task == "embedding":
-        found, expected = encoder.run(tokens.texts(TEXTS)), SentenceTransformer(str(folder)).encode(TEXTS)  # fmt: skip
+        found, expected = encoder.run(tokens.texts(TEXTS)), SentenceTransformer(str(folder)).encode(TEXTS)
     else:
         found = encoder.run(tokens.pairs("What?", TEXTS))
         expected = CrossEncoder(str(folder)).predict([("What?", one) for one in TEXTS])[:, None]
@@ -111,7 +119,7 @@ def check(folder: Path, tokenizer: str = "") -> Encoder:
 
 
 OTHERS = [("xlm-roberta", "rerank"), ("mpnet", "embedding")]
-OTHERS += [(kind, "embedding") for kind in ("xlm-roberta", "distilbert", "electra", "albert") if PROVES]  # fmt: skip
+OTHERS += [(kind, "embedding") for kind in ("xlm-roberta", "distilbert", "electra", "albert") if PROVES]
 
 
 @pytest.mark.parametrize(("kind", "task"), OTHERS)
@@ -137,9 +145,13 @@ def test_all_ways_of_pooling_agree_with_and_without_the_prompt(
 
 def test_dense_layers_and_truncation_agree(bert: Path, tmp_path: Path) -> None:
     layers = [
-        Dense(16, 24), Dropout(0.5), Normalize(), Dense(24, 24, False, torch.nn.GELU(), use_residual=True),
-        Dense(24, 20, activation_function=torch.nn.ReLU(), use_residual=True), Dense(20, 12, activation_function=None),
-    ]  # fmt: skip
+        Dense(16, 24),
+        Dropout(0.5),
+        Normalize(),
+        Dense(24, 24, False, torch.nn.GELU(), use_residual=True),
+        Dense(24, 20, activation_function=torch.nn.ReLU(), use_residual=True),
+        Dense(20, 12, activation_function=None),
+    ]
     modules = [Transformer(str(bert)), Pooling(16, "cls"), *layers, Normalize()]
     encoder = check(saved(SentenceTransformer(modules=modules, truncate_dim=5), bert, tmp_path))
     vector = np.arange(12, dtype=np.float32)
@@ -148,7 +160,9 @@ def test_dense_layers_and_truncation_agree(bert: Path, tmp_path: Path) -> None:
 
 
 def test_a_cross_encoder_agrees_with_its_activation_and_prompt(rater: Path, tmp_path: Path) -> None:
-    model = CrossEncoder(str(rater), activation_fn=torch.nn.Identity(), prompts={"a": "find: "}, default_prompt_name="a")  # fmt: skip
+    model = CrossEncoder(
+        str(rater), activation_fn=torch.nn.Identity(), prompts={"a": "find: "}, default_prompt_name="a"
+    )
     check(saved(model, rater, tmp_path))
     change(tmp_path / "tokenizer_config.json", model_input_names=["input_ids", "attention_mask"])
     with pytest.raises(Wrong, match="its scores differ"):
@@ -156,9 +170,7 @@ def test_a_cross_encoder_agrees_with_its_activation_and_prompt(rater: Path, tmp_
     check(tmp_path, read_tokenizer(tmp_path).text)
 
 
-def test_a_checkpoint_without_its_head_is_not_exported_with_a_random_one(
-    bert: Path, tmp_path: Path
-) -> None:
+def test_a_checkpoint_without_its_head_is_not_exported_with_a_random_one(bert: Path, tmp_path: Path) -> None:
     with pytest.raises(SystemExit, match=r"it has no classifier\.bias"):
         export("rerank", bert, tmp_path / "model.onnx")
 
@@ -168,7 +180,10 @@ def test_a_push_refuses_an_onnx_file_of_other_weights(bert: Path, tmp_path: Path
     tensors = load_file(bert / "model.safetensors")
     tensors["encoder.layer.0.output.LayerNorm.bias"] += 0.1
     save_file(tensors, folder / "model.safetensors", {"format": "pt"})
-    with pytest.raises(UsageError, match=r"is wrong; its vectors differ .* remove it"), converted_encoder(folder, "embedding", print):  # fmt: skip
+    with (
+        pytest.raises(UsageError, match=r"is wrong; its vectors differ .* remove it"),
+        converted_encoder(folder, "embedding", print),
+    ):
         pass
     change(folder / "config.json", auto_map={"AutoModel": "own.Model"})
     with pytest.raises(NotCompared, match="would run code from its folder"):

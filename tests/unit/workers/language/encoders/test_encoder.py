@@ -6,14 +6,7 @@ import numpy as np
 import pytest
 
 from agent.foundation.errors import UsageError
-from agent.workers.language.encoders.encoder import (
-    NOTE,
-    POOLING,
-    Encoder,
-    EncoderSettings,
-    Tokens,
-    read_settings,
-)
+from agent.workers.language.encoders.encoder import NOTE, POOLING, Encoder, EncoderSettings, Tokens, read_settings
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.session import ModelSession
 from tests.unit.workers.small_encoder import WIDTH, small_encoder
@@ -32,9 +25,13 @@ def test_each_way_of_pooling_ignores_what_pads_a_text() -> None:
     found = random.normal(size=(2, 4, 3)).astype(np.float32)
     text = found[0, :2]
     expected = {
-        "cls": text[0], "lasttoken": text[1], "max": text.max(0), "mean": text.mean(0),
-        "mean_sqrt_len_tokens": text.sum(0) / np.sqrt(2), "weightedmean": (text[0] + 2 * text[1]) / 3,
-    }  # fmt: skip
+        "cls": text[0],
+        "lasttoken": text[1],
+        "max": text.max(0),
+        "mean": text.mean(0),
+        "mean_sqrt_len_tokens": text.sum(0) / np.sqrt(2),
+        "weightedmean": (text[0] + 2 * text[1]) / 3,
+    }
     mask = np.array([[1, 1, 0, 0], [1, 1, 1, 1]])
     for name, pool in POOLING.items():
         assert pool(found, mask)[0] == pytest.approx(expected.pop(name), rel=1e-5), name
@@ -77,11 +74,6 @@ def test_what_is_no_encoder_is_refused() -> None:
         Encoder(model, EncoderSettings("embedding", 12, 0))
     known = {"task": "rerank", "context": 12, "pad": 0}
     assert read_settings({NOTE: json.dumps(known)}) == EncoderSettings("rerank", 12, 0)
-    for wrong in (
-        {**known, "task": "sing"},
-        {**known, "later": 1},
-        {**known, "pooling": ["best"]},
-        [],
-    ):
+    for wrong in ({**known, "task": "sing"}, {**known, "later": 1}, {**known, "pooling": ["best"]}, []):
         with pytest.raises(LoadRefused, match="settings cannot be read"):
             read_settings({NOTE: json.dumps(wrong)})

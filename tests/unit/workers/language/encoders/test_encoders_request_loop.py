@@ -39,21 +39,17 @@ def test_who_sends_more_texts_than_can_be_read_in_time_is_told_how_many_were() -
     requests = SimpleNamespace(_questions=[question], _schedule=TextSchedule())
     EncoderRequests._end(requests, question, Terminated("the request is over"))
     EncoderRequests._send(requests, question)
-    assert [*map(str, errors)] == [
-        "the deadline passed after 1 of 3 texts; send fewer texts at once"
-    ]
+    assert [*map(str, errors)] == ["the deadline passed after 1 of 3 texts; send fewer texts at once"]
 
 
-def test_many_texts_get_more_time_while_the_model_reads_them(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_many_texts_get_more_time_while_the_model_reads_them(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_state, "SILENCE_S", -1.0)
     settings = EncoderSettings("embedding", 64, 0)
     encoder = Encoder(ModelSession(small_encoder(), "small", "1", ()), settings)
     notes = {NOTE: small_tokenizer().to_str()}
     requests = EncoderRequests(
         encoder, EncoderTokenizer(notes, settings), settings, language_signature("m", "1", (), "embedding"), "here"
-    )  # fmt: skip
+    )
     run, may_run = encoder.run, Semaphore(0)
 
     def slow_run(texts: list[Tokens]) -> list[object]:

@@ -28,9 +28,7 @@ def test_texts_pairs_and_tokens() -> None:
 
 def test_a_long_text_is_not_cut() -> None:
     assert len(tokenizer().texts(["truck " * 10])[0].ids) == 12
-    with pytest.raises(
-        PromptTooLong, match=r"^input has 13 tokens, and the model takes 12"
-    ) as refused:
+    with pytest.raises(PromptTooLong, match=r"^input has 13 tokens, and the model takes 12") as refused:
         tokenizer().texts(["truck " * 11])
     assert refused.value.code == "context_length_exceeded"
     with pytest.raises(PromptTooLong, match=r"input\[1\] has 13 tokens"):
@@ -88,10 +86,15 @@ def test_each_spelling_cuts_a_long_document(wanted, kept: list[int]) -> None:
 
 
 def test_only_a_request_to_cut_cuts() -> None:
-    for wanted in ({"truncate": False}, {"truncate": "NONE"}, {"truncation_side": "left"}, {"max_tokens_per_doc": 0}):  # fmt: skip
+    for wanted in ({"truncate": False}, {"truncate": "NONE"}, {"truncation_side": "left"}, {"max_tokens_per_doc": 0}):
         with pytest.raises(PromptTooLong, match='send "truncate": true'):
             pair("truck", "parcels " * 20, **wanted)
-    for name, value in {"truncate": 1, "truncation_side": "up", "truncate_prompt_tokens": 4, "max_tokens_per_doc": -1}.items():  # fmt: skip
+    for name, value in {
+        "truncate": 1,
+        "truncation_side": "up",
+        "truncate_prompt_tokens": 4,
+        "max_tokens_per_doc": -1,
+    }.items():
         with pytest.raises(UsageError, match=f"^{name} is "):
             pair("truck", "parcels", **{name: value})
     assert pair("the truck", "paid", max_tokens_per_query=1) == [2, 4, 3, 9, 3]

@@ -76,10 +76,7 @@ def test_a_call_comes_in_pieces_and_not_as_text(template: str, text: str) -> Non
 
 def test_text_before_calls_streams_and_several_calls_follow_one_another() -> None:
     call = "<tool_call>\n{}\n</tool_call>"
-    one, other = (
-        CALL.format(*given)
-        for given in (("time", "arguments", {}), ("weather", "arguments", PARIS))
-    )
+    one, other = (CALL.format(*given) for given in (("time", "arguments", {}), ("weather", "arguments", PARIS)))
     text = f"I <b>look</b> \n{call.format(one)}\n{call.format(other)}"
     found = pieces(text, tools=[*TOOLS, TIME])
     assert text_of(found) == "I <b>look</b>"
@@ -138,8 +135,11 @@ def test_thoughts_are_no_part_of_the_answer() -> None:
 def test_digits_end() -> None:
     """Weak models repeat them."""
     count = {
-        "type": "object", "properties": {"n": {"type": "integer"}}, "required": ["n"], "additionalProperties": False,
-    }  # fmt: skip
+        "type": "object",
+        "properties": {"n": {"type": "integer"}},
+        "required": ["n"],
+        "additionalProperties": False,
+    }
     tools = [{"type": "function", "function": {"name": "add", "parameters": count}}]
     wanted = {"type": "json_schema", "json_schema": {"name": "x", "schema": count}}
     ((_, arguments), *_) = calls_of(pieces("9" * 300, tools=tools, tool_choice="required"))
@@ -183,10 +183,7 @@ def test_a_sign_of_life_concerns_the_answer_that_is_being_written() -> None:
 
 
 def test_several_answers_may_be_written_at_the_same_time() -> None:
-    schema = {
-        "type": "json_schema",
-        "json_schema": {"name": "x", "schema": {"enum": ["a", "b", "c"]}},
-    }
+    schema = {"type": "json_schema", "json_schema": {"name": "x", "schema": {"enum": ["a", "b", "c"]}}}
     asked = read_text_request({"prompt": "?", "temperature": 0, "n": 3, "response_format": schema})
     completion = SeveralCompletions(Language(language_notes()), asked, 4096)
     writing = {TokenSequence(list(completion.prompt)): text for text in (b'"a"', b'"b"')}

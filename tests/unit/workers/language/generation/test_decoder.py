@@ -14,9 +14,7 @@ MODEL = small_decoder()
 
 
 def make(model: bytes = MODEL, cache_bytes: int = 16 << 20) -> Decoder:
-    return Decoder(
-        model, None, context_max=1024, head_size=SIZE, rows=3, threads=1, cache_bytes=cache_bytes
-    )
+    return Decoder(model, None, context_max=1024, head_size=SIZE, rows=3, threads=1, cache_bytes=cache_bytes)
 
 
 def test_a_decoder_with_half_the_precision_gives_about_the_same_scores() -> None:
@@ -35,16 +33,7 @@ def test_a_damaged_decoder_is_refused_before_it_reaches_a_gpu() -> None:
     damaged = MODEL + b"\x72\x01\xff"  # a note that is cut off
     gpu = SimpleNamespace(provider="CUDAExecutionProvider")
     with pytest.raises(LoadRefused, match="graph cannot be read"):
-        Decoder(
-            damaged,
-            None,
-            context_max=1024,
-            head_size=SIZE,
-            rows=1,
-            threads=1,
-            cache_bytes=1 << 20,
-            gpu=gpu,
-        )
+        Decoder(damaged, None, context_max=1024, head_size=SIZE, rows=1, threads=1, cache_bytes=1 << 20, gpu=gpu)
 
 
 def test_a_decoder_that_cannot_be_run_is_refused_with_the_reason() -> None:

@@ -6,11 +6,7 @@ from agent.workers.language.generation.generated_text import GeneratedText
 def test_a_character_of_several_tokens_comes_once_it_is_complete() -> None:
     text = GeneratedText(())
     smile = "😀".encode()
-    assert [text.add(smile[:1]), text.add(smile[1:3]), text.add(smile[3:] + b"a")] == [
-        "",
-        "",
-        "😀a",
-    ]
+    assert [text.add(smile[:1]), text.add(smile[1:3]), text.add(smile[3:] + b"a")] == ["", "", "😀a"]
     assert text.add(smile[:2]) == ""
     assert text.finish() == "\ufffd"
 

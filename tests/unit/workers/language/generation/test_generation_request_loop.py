@@ -12,10 +12,7 @@ import pytest
 from agent.foundation.errors import Busy
 from agent.serving.language.model_interface import language_signature
 from agent.serving.onnx.metadata_props import read_notes
-from agent.serving.shared_memory_doorbell import (
-    AnswerRing,
-    unpack_ring,
-)
+from agent.serving.shared_memory_doorbell import AnswerRing, unpack_ring
 from agent.workers.language.generation import request_loop
 from agent.workers.language.generation.decoder import Decoder
 from agent.workers.language.generation.text_generation import TextGeneration
@@ -61,13 +58,10 @@ class Gateway(FakeGateway):
 def running(notes: dict[str, str]) -> request_loop.LanguageRequests:
     """Return a worker's requests, of which one at a time has room."""
     model = small_decoder(notes=notes)
-    decoder = Decoder(
-        model, None, context_max=1024, head_size=SIZE, rows=1, threads=1, cache_bytes=16 << 20
-    )
+    decoder = Decoder(model, None, context_max=1024, head_size=SIZE, rows=1, threads=1, cache_bytes=16 << 20)
     requests = request_loop.LanguageRequests(
-        Language(read_notes(model)), TextGeneration(decoder), language_signature("m", "1", ()),
-        "here", 1024,
-    )  # fmt: skip
+        Language(read_notes(model)), TextGeneration(decoder), language_signature("m", "1", ()), "here", 1024
+    )
     Thread(target=requests.run, daemon=True).start()
     return requests
 
@@ -107,9 +101,7 @@ def test_a_token_that_only_the_tokenizer_knows_is_refused() -> None:
     """Some models had tokens added for their training, and were published without their vectors."""
     notes = language_notes()
     tokenizer = json.loads(notes["atoll.language.tokenizer"])
-    tokenizer["added_tokens"].append({
-        **tokenizer["added_tokens"][0], "id": TOKENS, "content": "<|pad|>",
-    })  # fmt: skip
+    tokenizer["added_tokens"].append({**tokenizer["added_tokens"][0], "id": TOKENS, "content": "<|pad|>"})
     notes["atoll.language.tokenizer"] = json.dumps(tokenizer)
     other = {"prompt": "a", "max_tokens": 3, "stream": False}
     ((status, refused),), ((_, answer),) = answers(notes, other | {"prompt": "a<|pad|>b"}, other)
@@ -125,9 +117,11 @@ def test_a_request_for_which_there_was_no_memory_in_time_is_refused_and_not_late
         completion: Any = SimpleNamespace(prompt=[1], finish="")
         wanted: Any = None
         requests: Any = SimpleNamespace(
-            _step_s=0.0, _waiting=[], _end=lambda _, error: ended.append(type(error)),
+            _step_s=0.0,
+            _waiting=[],
+            _end=lambda _, error: ended.append(type(error)),
             _answers=[request_loop._Answer(work, wanted, completion, has_waited=has_waited)],
-        )  # fmt: skip
+        )
         request_loop.LanguageRequests._end_unwanted(requests)
     assert ended == [Busy, Terminated, Terminated]
 

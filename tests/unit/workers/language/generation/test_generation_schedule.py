@@ -37,9 +37,7 @@ def test_a_long_prompt_lets_the_others_go_on_after_each_piece() -> None:
     assert len(long.tokens) == 3 * PIECE_BESIDE + 6
 
 
-def test_a_short_prompt_passes_a_long_one_that_has_just_begun_but_not_one_that_is_almost_read() -> (
-    None
-):
+def test_a_short_prompt_passes_a_long_one_that_has_just_begun_but_not_one_that_is_almost_read() -> None:
     schedule = Schedule(3)
     long = joined(schedule, 10 * PIECE_ALONE)
     assert advance(schedule) == Step(0, 1, PIECE_ALONE)

@@ -8,12 +8,14 @@ BOUNDS = {"minimum": -WHOLE_NUMBER_MAX, "maximum": WHOLE_NUMBER_MAX}
 def test_whole_numbers_without_bounds_get_them() -> None:
     year = {"type": "integer", "minimum": 1900, "exclusiveMaximum": 2100}
     schema = {
-        "type": "object", "$defs": {"id": {"type": ["integer", "null"]}}, "enum": [{"type": "integer"}],
+        "type": "object",
+        "$defs": {"id": {"type": ["integer", "null"]}},
+        "enum": [{"type": "integer"}],
         "properties": {"year": year, "type": {"type": "string"}, "some": {"items": {"type": "integer"}}},
-    }  # fmt: skip
+    }
     assert bounded(schema) == {
-        "type": "object", "$defs": {"id": {"type": ["integer", "null"], **BOUNDS}}, "enum": [{"type": "integer"}],
-        "properties": {
-            "year": year, "type": {"type": "string"}, "some": {"items": {"type": "integer", **BOUNDS}},
-        },
-    }  # fmt: skip
+        "type": "object",
+        "$defs": {"id": {"type": ["integer", "null"], **BOUNDS}},
+        "enum": [{"type": "integer"}],
+        "properties": {"year": year, "type": {"type": "string"}, "some": {"items": {"type": "integer", **BOUNDS}}},
+    }

@@ -37,10 +37,17 @@ def test_the_probabilities_are_those_of_transformers(tmp_path) -> None:
     main(tmp_path / "model", tmp_path / "made", "fp32")
     with (tmp_path / "made/model.onnx.data").open("rb") as file:
         weights = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY)
-    generation = TextGeneration(Decoder(
-        in_float32((tmp_path / "made/model.onnx").read_bytes()), weights,
-        context_max=1024, head_size=16, rows=2, threads=1, cache_bytes=16 << 20,
-    ))  # fmt: skip
+    generation = TextGeneration(
+        Decoder(
+            in_float32((tmp_path / "made/model.onnx").read_bytes()),
+            weights,
+            context_max=1024,
+            head_size=16,
+            rows=2,
+            threads=1,
+            cache_bytes=16 << 20,
+        )
+    )
     prompt = np.random.default_rng(3).integers(3, 256, 90).tolist()
     expected = np.array([log_probabilities(one) for one in scores_of(tmp_path / "model")(prompt)])
     for tokens_max in (0, 1):  # the second finds the prompt in the cache, which has no scores
@@ -80,22 +87,13 @@ def test_a_prompt_of_one_token_and_one_without_probabilities_are_repeated() -> N
 
 
 def test_a_token_of_another_model_is_refused() -> None:
-    assert (
-        f"has the token {TOKENS}, and the model's last one is"
-        in echoed(prompt=[1, TOKENS])["error"]
-    )
+    assert f"has the token {TOKENS}, and the model's last one is" in echoed(prompt=[1, TOKENS])["error"]
 
 
 def test_prompts_that_are_rated_together_get_what_each_gets_alone() -> None:
     def rated(*prompts):
         decoder = Decoder(
-            small_decoder(),
-            None,
-            context_max=1024,
-            head_size=SIZE,
-            rows=3,
-            threads=1,
-            cache_bytes=16 << 20,
+            small_decoder(), None, context_max=1024, head_size=SIZE, rows=3, threads=1, cache_bytes=16 << 20
         )
         generation, language = TextGeneration(decoder), Language(language_notes())
         requests = (read_text_request(ECHO | {"prompt": one, "max_tokens": 1}) for one in prompts)

@@ -11,12 +11,16 @@ from agent.serving.language.requested_tools import Function
 from agent.workers.language.generation.tagged_call_arguments import can_be_tagged
 
 PLACE = {
-    "type": "object", "required": ["city", "days"], "properties": {
-        "city": {"type": "string"}, "days": {"type": "integer"},
-        "unit": {"enum": ["celsius", "kelvin"]}, "near": {"type": "array", "items": {"type": "string"}},
+    "type": "object",
+    "required": ["city", "days"],
+    "properties": {
+        "city": {"type": "string"},
+        "days": {"type": "integer"},
+        "unit": {"enum": ["celsius", "kelvin"]},
+        "near": {"type": "array", "items": {"type": "string"}},
         "note": {"anyOf": [{"type": "string"}, {"type": "null"}]},
     },
-}  # fmt: skip
+}
 TOOLS = [
     {"type": "function", "function": {"name": "weather", "parameters": PLACE}},
     {"type": "function", "function": {"name": "time"}},
@@ -29,21 +33,13 @@ def coder(name: str, **arguments: str) -> str:
 
 
 def tags(name: str, **arguments: str) -> str:
-    given = "".join(f"<arg_key>{key}</arg_key>\n<arg_value>{one}</arg_value>\n" for key, one in arguments.items())  # fmt: skip
+    given = "".join(f"<arg_key>{key}</arg_key>\n<arg_value>{one}</arg_value>\n" for key, one in arguments.items())
     return f"<tool_call>{name}\n{given}</tool_call>"
 
 
-@pytest.mark.parametrize(
-    ("template", "written"), [(CODER, coder), (TAGS, tags)], ids=["coder", "tags"]
-)
+@pytest.mark.parametrize(("template", "written"), [(CODER, coder), (TAGS, tags)], ids=["coder", "tags"])
 def test_calls_come_in_pieces_and_as_json(template: str, written: Any) -> None:
-    arguments = {
-        "city": 'Köln "Mitte"\n</p',
-        "days": "7",
-        "unit": "kelvin",
-        "near": '["a", "<"]',
-        "note": "7",
-    }
+    arguments = {"city": 'Köln "Mitte"\n</p', "days": "7", "unit": "kelvin", "near": '["a", "<"]', "note": "7"}
     text = f"I look.\n{written('weather', **arguments)}\n{written('time')}"
     found = pieces(text, template, tools=TOOLS)
     assert text_of(found) == "I look."
@@ -60,25 +56,21 @@ def test_calls_come_in_pieces_and_as_json(template: str, written: Any) -> None:
 def test_a_model_that_wants_to_talk_is_held_to_the_form(template: str) -> None:
     size = {"type": "object", "properties": {"n": {"enum": [17, 18]}}, "required": ["n"]}
     tools = [{"type": "function", "function": {"name": "add", "parameters": size}}]
-    ((name, arguments), *_) = calls_of(
-        pieces("d" * 300, template, tools=tools, tool_choice="required")
-    )
+    ((name, arguments), *_) = calls_of(pieces("d" * 300, template, tools=tools, tool_choice="required"))
     assert (name, json.loads(arguments)) == ("add", {"n": 17})
     text = " 1 < 2 <tool_ca \n"
     assert text_of(pieces(text, template, tools=tools)) == text
 
 
 def test_arguments_that_tags_cannot_hold_are_written_as_json() -> None:
-    plain = {
-        "type": "object",
-        "additionalProperties": False,
-        "properties": {"a": {"type": "string"}},
-    }
+    plain = {"type": "object", "additionalProperties": False, "properties": {"a": {"type": "string"}}}
     assert can_be_tagged(Function("f", plain))
     for more in (
-        {"anyOf": [{"required": ["a"]}]}, {"additionalProperties": True}, {"properties": {"a b": {}}},
+        {"anyOf": [{"required": ["a"]}]},
+        {"additionalProperties": True},
+        {"properties": {"a b": {}}},
         {"properties": {"a": {"$ref": "#/$defs/x"}}},
-    ):  # fmt: skip
+    ):
         assert not can_be_tagged(Function("f", {**plain, **more}))
     limited = {**plain, "properties": {"a": {"type": "string", "pattern": "x+"}}}
     assert can_be_tagged(Function("f", limited))

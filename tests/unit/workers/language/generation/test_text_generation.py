@@ -14,9 +14,7 @@ MODEL = small_decoder()
 
 
 def make(rows: int = 3, model: bytes = MODEL, cache_bytes: int = 16 << 20) -> Decoder:
-    return Decoder(
-        model, None, context_max=1024, head_size=SIZE, rows=rows, threads=1, cache_bytes=cache_bytes
-    )
+    return Decoder(model, None, context_max=1024, head_size=SIZE, rows=rows, threads=1, cache_bytes=cache_bytes)
 
 
 def alone(decoder: Decoder, prompt: list[int], count: int) -> list[int]:
@@ -87,9 +85,7 @@ def test_requests_go_on_when_the_model_fails_on_another_one() -> None:
 
 
 @pytest.mark.slow
-def test_texts_that_outgrow_the_memory_take_turns_and_conversations_that_have_ended_make_room() -> (
-    None
-):
+def test_texts_that_outgrow_the_memory_take_turns_and_conversations_that_have_ended_make_room() -> None:
     token_bytes, prompts = make().token_bytes, [[1] * 300, [2] * 500, [3] * 400]
     decoder = make(cache_bytes=1152 * token_bytes)
     assert (decoder.rows, decoder.context) == (3, 1024)

@@ -17,9 +17,7 @@ from agent.workers.language.generation.thinking_text import ThinkingText
         (" ", False, ("", " ")),
     ],
 )
-def test_thoughts_are_separated(
-    written: str, size: int, expected: tuple[str, str], *, has_begun: bool
-) -> None:
+def test_thoughts_are_separated(written: str, size: int, expected: tuple[str, str], *, has_begun: bool) -> None:
     text = ThinkingText(b"<think>", b"</think>", "thoughts" if has_begun else "beginning")
     pieces = [text.add(written[at : at + size].encode()) for at in range(0, len(written), size)]
     pieces.append(text.add(b"", is_last=True))

@@ -4,11 +4,7 @@ import numpy as np
 import pytest
 
 from agent.serving.language.text_request import Sampling
-from agent.workers.language.generation.token_sampling import (
-    Sampler,
-    log_probabilities,
-    most_probable,
-)
+from agent.workers.language.generation.token_sampling import Sampler, log_probabilities, most_probable
 from agent.workers.runtime.exceptions import RunFailed
 
 SCORES = np.log(np.array([0.1, 0.5, 0.0625, 0.3, 0.0375], np.float32))
@@ -24,9 +20,7 @@ def make(temperature: float, top_p: float, seed: int | None, **more: float) -> S
 
 
 def shares(sampler: Sampler, scores: np.ndarray, count: int = 20_000) -> np.ndarray:
-    return (
-        np.bincount([choose(sampler, scores) for _ in range(count)], minlength=len(scores)) / count
-    )
+    return np.bincount([choose(sampler, scores) for _ in range(count)], minlength=len(scores)) / count
 
 
 def test_the_coldest_temperature_takes_the_most_probable_token() -> None:
@@ -44,7 +38,7 @@ def test_temperature_and_top_p_shape_the_probabilities() -> None:
 
 @pytest.mark.slow
 def test_only_the_most_probable_tokens_are_chosen_and_repeated_ones_less_often() -> None:
-    assert shares(make(1, 1, 1, top_k=2), SCORES) == pytest.approx([0, 0.625, 0, 0.375, 0], abs=0.015)  # fmt: skip
+    assert shares(make(1, 1, 1, top_k=2), SCORES) == pytest.approx([0, 0.625, 0, 0.375, 0], abs=0.015)
     assert shares(make(1, 0.6, 1, top_k=2), SCORES, 100)[1] == 1
     penalized = Sampler(Sampling(0, repetition_penalty=2), None, prompt=[1])
     assert [choose(penalized, SCORES) for _ in range(3)] == [3, 1, 1], "-1.4, -1.2; then -1.4, -2.4"
@@ -69,10 +63,7 @@ def test_the_nucleus_of_a_flat_distribution_is_found_beyond_the_first_tokens() -
 
 def test_a_seed_repeats_the_choices_and_excluded_tokens_never_come() -> None:
     flat = np.zeros(1000, np.float32)
-    one, other = (
-        [choose(sampler, flat) for _ in range(9)]
-        for sampler in (make(1, 0.9, -3), make(1, 0.9, -3))
-    )
+    one, other = ([choose(sampler, flat) for _ in range(9)] for sampler in (make(1, 0.9, -3), make(1, 0.9, -3)))
     assert one == other
     flat[::2] = -np.inf
     assert all(choose(make(1, top_p, None), flat) % 2 for top_p in (0.9, 1) for _ in range(50))

@@ -67,9 +67,7 @@ def confined(language: Language, schema: dict) -> Grammar | None:
 
 
 def test_an_answer_keeps_to_its_json_schema(language: Language) -> None:
-    grammar = confined(
-        language, {"type": "object", "properties": {"a": {"enum": [7]}}, "required": ["a"]}
-    )
+    grammar = confined(language, {"type": "object", "properties": {"a": {"enum": [7]}}, "required": ["a"]})
     assert grammar
     scores = np.zeros(TOKENS, np.float32)
     first = grammar.exclude(scores)

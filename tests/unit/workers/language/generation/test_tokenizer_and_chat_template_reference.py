@@ -10,16 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 import sentencepiece
-from tokenizers import (
-    AddedToken,
-    Tokenizer,
-    decoders,
-    models,
-    normalizers,
-    pre_tokenizers,
-    processors,
-    trainers,
-)
+from tokenizers import AddedToken, Tokenizer, decoders, models, normalizers, pre_tokenizers, processors, trainers
 from transformers import AutoTokenizer, PreTrainedTokenizerFast
 from transformers.cli.serving.utils import _RESPONSE_TEMPLATE_FALLBACKS
 from transformers.tokenization_utils_base import generate_merges
@@ -45,10 +36,17 @@ CORPUS = [
     "Where is my parcel? It's  at the station (platform 3).\n\nYes. No. Köln <b> [a] _ / = !",
 ] * 5
 TEXTS = [
-    "a", "The parcel", " The parcel", "  two  blanks ", "\nline\n\n\tTab", "It's 12345 THERE",
-    "Köln, Ko\u0308ln, ﬁ \uff12 東京 🚚", "<s>The</s> truck<|im_end|>\nbrings", "a <think> b</think>c",
+    "a",
+    "The parcel",
+    " The parcel",
+    "  two  blanks ",
+    "\nline\n\n\tTab",
+    "It's 12345 THERE",
+    "Köln, Ko\u0308ln, ﬁ \uff12 東京 🚚",
+    "<s>The</s> truck<|im_end|>\nbrings",
+    "a <think> b</think>c",
     "the parcel " * 40,
-]  # fmt: skip
+]
 MARKS = ["<unk>", "<s>", "</s>", "<|im_start|>", "<|im_end|>"]
 TAGS = ["<think>", "</think>", "<tool_call>", "</tool_call>"]
 
@@ -94,9 +92,10 @@ TAGGED_CALL = """<tool_call>
 TEMPLATE = CHAT.replace("CALL", JSON_CALL)
 
 PARAMETERS = {
-    "type": "object", "required": ["city"],
+    "type": "object",
+    "required": ["city"],
     "properties": {"city": {"type": "string", "description": "<Köln> & 'Co'"}, "days": {"type": "integer"}},
-}  # fmt: skip
+}
 TOOLS = [
     {"function": {"strict": True, "parameters": PARAMETERS, "name": "weather"}, "type": "function"},
     {"type": "function", "function": {"name": "time", "description": "The time"}},
@@ -113,7 +112,7 @@ CONVERSATIONS = [
     ([QUESTION, {"role": "assistant", "content": "No."}, QUESTION], None, {"documents": [{"text": "é"}]}),
     ([QUESTION, CALLING, {"role": "tool", "tool_call_id": "abcdefgh1", "content": "warm"}], TOOLS, {}),
     ([QUESTION, {"role": "assistant", "content": "It is "}], None, {}),
-]  # fmt: skip
+]
 
 
 def trained(model, trainer, pre_tokenizer, decoder, normalizer=None) -> Tokenizer:
@@ -137,18 +136,16 @@ def pieces(*, is_legacy: bool) -> Tokenizer:
     model = json.loads(plain.to_str())["model"]
     names = [*model["vocab"], *(f"<0x{byte:02X}>" for byte in range(256))]
     merges = [tuple(one) for one in model["merges"]]
-    found = Tokenizer(
-        models.BPE({one: at for at, one in enumerate(names)}, merges, byte_fallback=True)
-    )
+    found = Tokenizer(models.BPE({one: at for at, one in enumerate(names)}, merges, byte_fallback=True))
     found.add_special_tokens(MARKS)
     if is_legacy:
         steps = [normalizers.Prepend("▁"), normalizers.Replace(" ", "▁")]
         found.normalizer = normalizers.Sequence(steps)
     else:
         found.pre_tokenizer = pre_tokenizers.Metaspace(prepend_scheme="first", split=False)
-    found.decoder = decoders.Sequence([
-        decoders.Replace("▁", " "), decoders.ByteFallback(), decoders.Fuse(), decoders.Strip(" ", 1, 0),
-    ])  # fmt: skip
+    found.decoder = decoders.Sequence(
+        [decoders.Replace("▁", " "), decoders.ByteFallback(), decoders.Fuse(), decoders.Strip(" ", 1, 0)]
+    )
     found.post_processor = processors.TemplateProcessing("<s> $A", "<s> $A $B", [("<s>", 1)])
     return found
 
@@ -177,7 +174,7 @@ KINDS: dict[str, tuple[Callable[[], Tokenizer], dict]] = {
     "no blank": (lambda: pieces(is_legacy=True), LLAMA | {"add_prefix_space": False}),
     "unigram": (unigram, FAST | {"sep_token": "</s>"}),
     "word piece": (word_piece, {"tokenizer_class": "BertTokenizer", "do_lower_case": False, "unk_token": "<unk>"}),
-}  # fmt: skip
+}
 STORED = {
     "stored bytes": byte_level,
     "stored legacy": lambda: pieces(is_legacy=True),
@@ -198,11 +195,9 @@ def stored(tokenizer: Tokenizer, template: str = TEMPLATE):
     """Return our language and transformers' tokenizer."""
     special = {"bos_token": "<s>", "eos_token": "<|im_end|>"}
     settings = {"context": CONTEXT, "head_size": 1, "eos": [4], "special": special}
-    notes = {"settings": json.dumps(settings), "tokenizer": tokenizer.to_str(), "chat_template": template}  # fmt: skip
+    notes = {"settings": json.dumps(settings), "tokenizer": tokenizer.to_str(), "chat_template": template}
     language = Language({f"atoll.language.{name}": text for name, text in notes.items()})
-    return language, PreTrainedTokenizerFast(
-        tokenizer_object=tokenizer, chat_template=template, **special
-    )
+    return language, PreTrainedTokenizerFast(tokenizer_object=tokenizer, chat_template=template, **special)
 
 
 def pushed(folder: Path):
@@ -220,7 +215,7 @@ def load(tmp_path_factory: pytest.TempPathFactory):
         make, config = KINDS[kind]
         folder = language_folder(tmp_path_factory.mktemp("tokens") / "model")
         fine_tuned(make()).save(str(folder / "tokenizer.json"))
-        templates = [{"name": "default", "template": TEMPLATE}, {"name": "tool_use", "template": "Tools! " + TEMPLATE}]  # fmt: skip
+        templates = [{"name": "default", "template": TEMPLATE}, {"name": "tool_use", "template": "Tools! " + TEMPLATE}]
         config = {**config, "eos_token": "<|im_end|>", "chat_template": templates}
         (folder / "tokenizer_config.json").write_text(json.dumps(config))
         if kind == "qwen":  # it comes first
@@ -266,7 +261,7 @@ def test_prompts_and_conversations_get_the_tokens_of_transformers(load, kind: st
         continues = messages[-1]["role"] == "assistant"
         expected = reference.apply_chat_template(
             messages, tools, add_generation_prompt=not continues, continue_final_message=continues, **options
-        )  # fmt: skip
+        )
         request = {"messages": messages, "tools": tools, "chat_template_kwargs": options}
         assert language.prompt(read_text_request(request), CONTEXT) == expected["input_ids"]
 
@@ -279,7 +274,7 @@ def test_streamed_text_is_what_transformers_decodes(load, kind: str) -> None:
     for text in TEXTS:
         tokens = [one for one in tokens_of(reference, text) if one not in language.limits.eos]
         assert answer(language, tokens, messages=[QUESTION])["text"] == decode(tokens)
-        assert decode(prompt) + answer(language, tokens, prompt="the")["text"] == decode(prompt + tokens)  # fmt: skip
+        assert decode(prompt) + answer(language, tokens, prompt="the")["text"] == decode(prompt + tokens)
 
 
 def test_bytes_that_are_no_characters_are_replaced_as_by_transformers(load) -> None:
@@ -297,17 +292,13 @@ def check_calls(language: Language, reference, family: str) -> None:
         whole = reference.apply_chat_template([QUESTION, CALLING], **render).rstrip()
         before, tokens = tokens_of(reference, prompt), tokens_of(reference, whole)
         tokens = tokens[len(os.path.commonprefix([before, tokens])) :]  # noqa: RUF071 - of lists
-        expected = reference.parse_response(
-            whole[len(prompt) :], parser, prefix=prompt, tools=TOOLS
-        )
+        expected = reference.parse_response(whole[len(prompt) :], parser, prefix=prompt, tools=TOOLS)
         for choice in ("auto", "required"):
             options = {"enable_thinking": is_opened}
             found = answer(
                 language, tokens, messages=[QUESTION], tools=TOOLS, tool_choice=choice, chat_template_kwargs=options
-            )  # fmt: skip
-            calls = [
-                {**one, "arguments": json.loads(one["arguments"])} for one in found["tool_calls"]
-            ]
+            )
+            calls = [{**one, "arguments": json.loads(one["arguments"])} for one in found["tool_calls"]]
             assert len(calls) == 2
             assert calls == [one["function"] for one in expected["tool_calls"]]
             assert found["reasoning_content"].strip() == expected["reasoning_content"]
@@ -346,9 +337,7 @@ def test_a_grammar_lets_the_model_write_its_own_tokens(load, kind: str) -> None:
     language, reference, _ = load(kind)
     text = '{"city": "the <b> parcel 🚚", "days": 12}'
     wanted = {"type": "json_schema", "json_schema": {"schema": PARAMETERS}}
-    found = answer(
-        language, tokens_of(reference, text), messages=[QUESTION], response_format=wanted
-    )
+    found = answer(language, tokens_of(reference, text), messages=[QUESTION], response_format=wanted)
     assert found["text"] == text
     for value in ("Ko\u0308ln", "a <|im_end|> b"):  # the tokenizer would change them
         wanted = {"type": "json_schema", "json_schema": {"schema": {"const": value}}}
@@ -393,9 +382,15 @@ def test_an_encoder_that_lowers_its_texts_still_finds_special_tokens() -> None:
 def test_a_vocabulary_of_sentencepiece_gives_the_tokens_of_sentencepiece(tmp_path) -> None:
     with (tmp_path / "tokenizer.model").open("wb") as file:
         sentencepiece.SentencePieceTrainer.train(
-            sentence_iterator=iter(CORPUS), model_writer=file, model_type="bpe", vocab_size=360,
-            byte_fallback=True, normalization_rule_name="identity", remove_extra_whitespaces=False, minloglevel=2,
-        )  # fmt: skip
+            sentence_iterator=iter(CORPUS),
+            model_writer=file,
+            model_type="bpe",
+            vocab_size=360,
+            byte_fallback=True,
+            normalization_rule_name="identity",
+            remove_extra_whitespaces=False,
+            minloglevel=2,
+        )
     reference = sentencepiece.SentencePieceProcessor(str(tmp_path / "tokenizer.model"))
     vocabulary = {reference.id_to_piece(at): at for at in range(len(reference))}
     tokenizer = pieces(is_legacy=True)
@@ -406,9 +401,7 @@ def test_a_vocabulary_of_sentencepiece_gives_the_tokens_of_sentencepiece(tmp_pat
         assert found == reference.encode(text, add_bos=True)
 
 
-def test_a_tokenizer_that_transformers_cannot_build_is_used_with_a_warning(
-    tmp_path, capsys
-) -> None:
+def test_a_tokenizer_that_transformers_cannot_build_is_used_with_a_warning(tmp_path, capsys) -> None:
     byte_level().save(str(tmp_path / "tokenizer.json"))
     config = {"tokenizer_class": "Own", "auto_map": {"AutoTokenizer": ["own.Own", None]}}
     (tmp_path / "own.py").write_text(f"open({str(tmp_path / 'ran')!r}, 'w')")

@@ -18,14 +18,18 @@ from tests.unit.workers.small_pipelines import CONTEXT, converted, text_folder
 pytestmark = pytest.mark.slow
 
 WHISPER = {
-    "decoder_start_token_id": 10, "eos_token_id": 9, "no_timestamps_token_id": 20, "is_multilingual": True,
-    "lang_to_id": {"<|en|>": 11, "<|de|>": 12}, "task_to_id": {"transcribe": 13, "translate": 14},
-}  # fmt: skip
+    "decoder_start_token_id": 10,
+    "eos_token_id": 9,
+    "no_timestamps_token_id": 20,
+    "is_multilingual": True,
+    "lang_to_id": {"<|en|>": 11, "<|de|>": 12},
+    "task_to_id": {"transcribe": 13, "translate": 14},
+}
 
 
 def whisper_settings(**more: Any) -> dict[str, Any]:
     generation = transformers.GenerationConfig(**{**WHISPER, **more})
-    return generation_settings(SimpleNamespace(generation_config=generation, config=transformers.WhisperConfig()))  # fmt: skip
+    return generation_settings(SimpleNamespace(generation_config=generation, config=transformers.WhisperConfig()))
 
 
 def test_a_head_that_was_never_trained_is_refused(tmp_path: Path) -> None:

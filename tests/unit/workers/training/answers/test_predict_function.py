@@ -53,9 +53,7 @@ def held_out(job):
     """Return the held-out table, and its rows as requests."""
     table = read_for_job(job.data, job.bundle, is_recipe=False)[1]
     columns = {one.name: table[one.name] for one in job.names.columns}
-    cells = {
-        name: some if isinstance(some, list) else some.tolist() for name, some in columns.items()
-    }
+    cells = {name: some if isinstance(some, list) else some.tolist() for name, some in columns.items()}
     rows = [dict(zip(cells, row, strict=True)) for row in zip(*cells.values(), strict=True)]
     return table, [{name: None if one != one else one for name, one in row.items()} for row in rows]  # noqa: PLR0124
 
@@ -66,34 +64,20 @@ def published(tmp_path, source, data, classes=CLASSES):
     return job
 
 
-def test_tensor_operations_are_in_the_file_and_the_metrics_are_those_of_its_answers(
-    tmp_path, data
-) -> None:
+def test_tensor_operations_are_in_the_file_and_the_metrics_are_those_of_its_answers(tmp_path, data) -> None:
     answer = """{'cost': y[:, :1].exp() + inputs['age'][:, None] / 10, 'ill': y[:, 1].sigmoid() > 0.4, 'ward': y.softmax(1),
         'labels': {'cough': y[:, 0] > 0, 'fever': y[:, 2].sigmoid()}}"""
     job = published(tmp_path, TABLE.format(answer), data)
     assert not job.names.code
-    assert [(one.name, one.may_be_missing) for one in job.names.columns] == [
-        ("age", False),
-        ("sugar", True),
-    ]
+    assert [(one.name, one.may_be_missing) for one in job.names.columns] == [("age", False), ("sugar", True)]
     (table, rows), (code, model) = held_out(job), job.in_pytorch()
     answers, y = job.ask(rows), model(code["features"](table))
     known = ~table["cost"].isnan()
     costs = torch.tensor([one["cost"] for one in answers])
-    assert job.metrics["mae"] == pytest.approx(
-        metrics.mean_absolute_error(table["cost"][known], costs[known]), 1e-5
-    )
-    assert [one["ill"] for one in answers] == [
-        "yes" if one > 0.4 else "no" for one in y[:, 1].sigmoid()
-    ]
-    assert [one["ward"]["class"] for one in answers] == [
-        CLASSES["ward"][one] for one in y.argmax(1)
-    ]
-    assert answers[0]["labels"] == {
-        "cough": bool(y[0, 0] > 0),
-        "fever": pytest.approx(float(y[0, 2].sigmoid()), 1e-5),
-    }
+    assert job.metrics["mae"] == pytest.approx(metrics.mean_absolute_error(table["cost"][known], costs[known]), 1e-5)
+    assert [one["ill"] for one in answers] == ["yes" if one > 0.4 else "no" for one in y[:, 1].sigmoid()]
+    assert [one["ward"]["class"] for one in answers] == [CLASSES["ward"][one] for one in y.argmax(1)]
+    assert answers[0]["labels"] == {"cough": bool(y[0, 0] > 0), "fever": pytest.approx(float(y[0, 2].sigmoid()), 1e-5)}
     assert job.ask(rows[0] | {"cost": 3}) == answers[0]
     with pytest.raises(UsageError, match="'age': expected a number, given null"):
         job.ask({"age": None, "sugar": 1})
@@ -106,13 +90,9 @@ def test_python_runs_beside_the_file_and_may_call_it_several_times(tmp_path, dat
     assert job.names.code
     table, rows = held_out(job)
     answers = job.ask(rows)
-    assert answers == [
-        {"ill": "yes" if "pain" in one else "no", "words": one.split()} for one in table["note"]
-    ]
+    assert answers == [{"ill": "yes" if "pain" in one else "no", "words": one.split()} for one in table["note"]]
     found = [CLASSES["ill"].index(one["ill"]) for one in answers]
-    assert dict(all_metrics(job.evaluated))["f1"] == pytest.approx(
-        metrics.f1_score(table["ill"], found)
-    )
+    assert dict(all_metrics(job.evaluated))["f1"] == pytest.approx(metrics.f1_score(table["ill"], found))
 
 
 PICTURES = """
@@ -152,14 +132,10 @@ def png(height, width, seed=0) -> bytes:
 
 def test_boxes_and_masks_have_the_pixels_of_the_picture(tmp_path) -> None:
     for at in range(12):
-        (folder := tmp_path / "pictures" / ["cat", "dog"][at % 2]).mkdir(
-            parents=True, exist_ok=True
-        )
+        (folder := tmp_path / "pictures" / ["cat", "dog"][at % 2]).mkdir(parents=True, exist_ok=True)
         (folder / f"{at}.png").write_bytes(png(20 + at, 30, at))
     source = PICTURES.replace("'label'", "'labels'")
-    job = published(
-        tmp_path, source, tmp_path / "pictures", {"label": ["cat", "dog"], "labels": ["car", "bus"]}
-    )
+    job = published(tmp_path, source, tmp_path / "pictures", {"label": ["cat", "dog"], "labels": ["car", "bus"]})
     assert job.metrics == {"widest": 30}
     answer, (code, model) = job.ask(png(50, 70), ""), job.in_pytorch()
     pixels = torch.from_numpy(np.array(Image.open(io.BytesIO(png(50, 70))))).permute(2, 0, 1)

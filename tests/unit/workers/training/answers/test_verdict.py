@@ -93,18 +93,13 @@ def evaluate(m, data):
     return {{**answer(m, data[0], data[2]), 'targets': data[1]}}
 """
 ALL = [*itertools.product([*VALUES, *SCORES], INPUTS, ORDERS)]
-SOME = [
-    (part, *rest)
-    for part, rest in zip([*VALUES, *SCORES], itertools.cycle(itertools.product(INPUTS, ORDERS)))
-]
+SOME = [(part, *rest) for part, rest in zip([*VALUES, *SCORES], itertools.cycle(itertools.product(INPUTS, ORDERS)))]
 
 
 def program(part, inputs="linear", order="in order"):
     target, answer, _, _ = (VALUES | SCORES)[part]
     answer, width = (f"'values': {answer}", 1) if part in VALUES else (answer, 3)
-    return PROGRAM.format(
-        width=width, order=ORDERS[order], inputs=INPUTS[inputs], target=target, answer=answer
-    )
+    return PROGRAM.format(width=width, order=ORDERS[order], inputs=INPUTS[inputs], target=target, answer=answer)
 
 
 def check_answers(job, part, inputs):
@@ -118,17 +113,12 @@ def check_answers(job, part, inputs):
         return
     (evaluated,) = code["answer"](model, x, table).values()
     wanted = eval((VALUES | SCORES)[part][2], {"y": evaluated})
-    found = [
-        one["sales"] if part in VALUES else [one["probabilities"][name] for name in KINDS]
-        for one in answers
-    ]
+    found = [one["sales"] if part in VALUES else [one["probabilities"][name] for name in KINDS] for one in answers]
     torch.testing.assert_close(torch.tensor(found), wanted, atol=1e-3, rtol=1e-4)
 
 
 @pytest.mark.parametrize(("part", "inputs", "order"), ALL if PROVES else SOME)
-def test_requests_get_what_was_evaluated_or_raw_outputs(
-    tmp_path, data, part, inputs, order
-) -> None:
+def test_requests_get_what_was_evaluated_or_raw_outputs(tmp_path, data, part, inputs, order) -> None:
     job = Published(tmp_path, program(part, inputs, order), data, CLASSES)
     assert job.publish() == ("", "", HELD_OUT)
     assert job.written.answers == (NAMES if (VALUES | SCORES)[part][3] else OUTPUTS), job.names
@@ -183,25 +173,13 @@ def predict(model, inputs):
     ("answer", "logged"),
     [
         ("model(features(inputs))[:, 0] + STATE[0]", "row 1 gets another answer"),
-        (
-            "model(features(inputs))[:, 0] + inputs['last'].mean()",
-            "differently alone than among others",
-        ),
-        (
-            "model(features(inputs))[:, 0] + torch.rand(()).item()",
-            "differently alone than among others, or each time",
-        ),
+        ("model(features(inputs))[:, 0] + inputs['last'].mean()", "differently alone than among others"),
+        ("model(features(inputs))[:, 0] + torch.rand(()).item()", "differently alone than among others, or each time"),
     ][: None if PROVES else 2],
 )
-def test_a_predict_that_requests_would_not_get_is_not_published(
-    tmp_path, data, capsys, answer, logged
-) -> None:
+def test_a_predict_that_requests_would_not_get_is_not_published(tmp_path, data, capsys, answer, logged) -> None:
     job = Published(tmp_path, WITH_PREDICT.format(answer), data, CLASSES)
-    assert job.publish() == (
-        "other answers to requests than in the evaluation, for held-out rows",
-        "",
-        HELD_OUT,
-    )
+    assert job.publish() == ("other answers to requests than in the evaluation, for held-out rows", "", HELD_OUT)
     assert logged in capsys.readouterr().out
 
 

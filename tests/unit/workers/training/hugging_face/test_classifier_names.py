@@ -42,23 +42,15 @@ def evaluate(model, data):
 
 @pytest.mark.parametrize(
     ("named", "text", "fallback"),
-    [
-        ("", "text", ""),
-        ("id2label={0: 'worse', 1: 'fine'}", "text", OUTPUTS),
-        ("", "'review: ' + text", TENSORS),
-    ][: None if PROVES else 2],
+    [("", "text", ""), ("id2label={0: 'worse', 1: 'fine'}", "text", OUTPUTS), ("", "'review: ' + text", TENSORS)][
+        : None if PROVES else 2
+    ],
 )
-def test_a_classifier_keeps_its_labels_only_if_requests_get_what_was_evaluated(
-    tmp_path, named, text, fallback
-) -> None:
+def test_a_classifier_keeps_its_labels_only_if_requests_get_what_was_evaluated(tmp_path, named, text, fallback) -> None:
     tiny_base(tmp_path / "base", "bert")
     words = ["the", "cat", "sat", "on", "a", "mat", "and", "slept"] * 3
     rows = [
-        {
-            "text": " ".join(words[at % 7 :][: 2 + at % 13]),
-            "label": ["worse", "fine"][at % 3 > 0],
-            "n": 1,
-        }
+        {"text": " ".join(words[at % 7 :][: 2 + at % 13]), "label": ["worse", "fine"][at % 3 > 0], "n": 1}
         for at in range(40)
     ]
     source = SourceFile("job.py", CODE.format(named=named, text=text).encode())

@@ -23,9 +23,7 @@ from tests.unit.workers.tiny_bases import tiny_base
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::UserWarning:peft")]
 SHARE = ("*lora_*", "*modules_to_save*", "*trainable_tokens_*")
-BUNDLE = CodeBundle(
-    "a.py", (SourceFile("a.py", b""),), classes=(Classes("label", ("x", "y", "z")),)
-)
+BUNDLE = CodeBundle("a.py", (SourceFile("a.py", b""),), classes=(Classes("label", ("x", "y", "z")),))
 TOKENS = torch.arange(5, 25)[None]
 
 
@@ -44,12 +42,12 @@ def built(source, *, reads=True, share=SHARE, dtype=torch.float32, config=None, 
     torch.manual_seed(2)
     is_generator = source.name.startswith("llama")
     kind = AutoModelForCausalLM if is_generator else AutoModelForSequenceClassification
-    settings = AutoConfig.from_pretrained(source / "base", **{} if is_generator else {"num_labels": 3})  # fmt: skip
+    settings = AutoConfig.from_pretrained(source / "base", **{} if is_generator else {"num_labels": 3})
     if reads:
-        model = kind.from_pretrained(source / "base", config=settings, dtype=dtype, ignore_mismatched_sizes=True)  # fmt: skip
+        model = kind.from_pretrained(source / "base", config=settings, dtype=dtype, ignore_mismatched_sizes=True)
     else:
         model = kind.from_config(settings, dtype=dtype)
-    lora = {"target_modules": "all-linear", "task_type": "CAUSAL_LM" if is_generator else "SEQ_CLS", **lora}  # fmt: skip
+    lora = {"target_modules": "all-linear", "task_type": "CAUSAL_LM" if is_generator else "SEQ_CLS", **lora}
     model = peft.get_peft_model(model, config or peft.LoraConfig(**lora))
     BaseModel(memoryview((source / "packed").read_bytes()), is_folder=True).load(model, share)
     return model.eval()
@@ -71,11 +69,13 @@ def logits(model):
 @pytest.mark.parametrize(
     "lora",
     [
-        {"reads": False}, {"reads": False, "modules_to_save": ["lm_head"]}, {"use_dora": True},
+        {"reads": False},
+        {"reads": False, "modules_to_save": ["lm_head"]},
+        {"use_dora": True},
         {"init_lora_weights": "pissa"},
     ],
     ids=str,
-)  # fmt: skip
+)
 def test_a_job_starts_as_the_pretrained_model(sources, lora) -> None:
     original = AutoModelForCausalLM.from_pretrained(sources["llama"] / "base", dtype=torch.float32)
     assert torch.allclose(logits(built(sources["llama"], **lora)), logits(original), atol=1e-4)
@@ -105,7 +105,9 @@ def test_own_layers_beside_a_pretrained_body_are_filled_too(sources) -> None:
 
 
 def test_a_constant_that_equals_the_files_does_not_leave_the_model_random(tmp_path) -> None:
-    sizes = {f"{part}_{name}": 1 for part in ("encoder", "decoder") for name in ("layers", "attention_heads", "ffn_dim")}  # fmt: skip
+    sizes = {
+        f"{part}_{name}": 1 for part in ("encoder", "decoder") for name in ("layers", "attention_heads", "ffn_dim")
+    }
     config = transformers.BartConfig(vocab_size=16, d_model=8, **sizes)
     (saved := transformers.BartForConditionalGeneration(config)).save_pretrained(tmp_path)
     model = transformers.BartForConditionalGeneration(config)  # its final_logits_bias is zero, too
@@ -116,11 +118,7 @@ def test_a_constant_that_equals_the_files_does_not_leave_the_model_random(tmp_pa
 
 def test_tensors_that_transformers_renames_are_recognized(tmp_path) -> None:
     config = transformers.ViTConfig(
-        hidden_size=8,
-        num_hidden_layers=1,
-        num_attention_heads=2,
-        intermediate_size=8,
-        image_size=16,
+        hidden_size=8, num_hidden_layers=1, num_attention_heads=2, intermediate_size=8, image_size=16
     )
     transformers.ViTModel(config).save_pretrained(tmp_path)
     model = transformers.ViTForImageClassification.from_pretrained(tmp_path)
@@ -133,12 +131,17 @@ def test_tensors_that_transformers_renames_are_recognized(tmp_path) -> None:
 @pytest.mark.parametrize(
     "lora",
     [
-        {"use_rslora": True, "rank_pattern": {"q_proj": 2}}, {"use_dora": True}, {"modules_to_save": ["lm_head", "norm"]},
-        {"target_modules": ["embed_tokens", "v_proj"]}, {"target_modules": ["lm_head"]}, {"trainable_token_indices": [6, 7]},
-        {"target_modules": ["embed_tokens"], "ensure_weight_tying": True}, {"dtype": torch.bfloat16},
+        {"use_rslora": True, "rank_pattern": {"q_proj": 2}},
+        {"use_dora": True},
+        {"modules_to_save": ["lm_head", "norm"]},
+        {"target_modules": ["embed_tokens", "v_proj"]},
+        {"target_modules": ["lm_head"]},
+        {"trainable_token_indices": [6, 7]},
+        {"target_modules": ["embed_tokens"], "ensure_weight_tying": True},
+        {"dtype": torch.bfloat16},
     ],
     ids=str,
-)  # fmt: skip
+)
 def test_the_folder_answers_like_the_model_with_its_adapter(sources, tmp_path, lora) -> None:
     model = trained(built(sources["llama"], **lora))
     wanted = logits(model.float())
@@ -156,9 +159,7 @@ def test_the_folder_has_the_classes_of_the_job_and_the_tokenizer_of_the_code(sou
     own = transformers.AutoTokenizer.from_pretrained(sources["bert"] / "base", model_max_length=9)
     bundle = replace(BUNDLE, classes=(Classes("label", ("ham", "spam")),))
     for given, wanted in (({}, "spam"), ({"id2label": {0: "no", 1: "yes"}}, "yes")):
-        model = AutoModelForSequenceClassification.from_pretrained(
-            sources["bert"] / "base", **given
-        )
+        model = AutoModelForSequenceClassification.from_pretrained(sources["bert"] / "base", **given)
         fine_tuned = FineTuned(model, bundle, sources["bert"], (own, 1))
         fine_tuned.classes = ("ham", "spam")
         fine_tuned.save(tmp_path)
@@ -171,9 +172,13 @@ def test_the_folder_has_the_classes_of_the_job_and_the_tokenizer_of_the_code(sou
     [
         ("t5", "Seq2SeqLM", {"d_model": 8, "d_kv": 4, "d_ff": 8, "num_layers": 1, "num_heads": 2, "vocab_size": 20}),
         ("gpt2", "CausalLM", {"n_embd": 8, "n_layer": 1, "n_head": 2, "vocab_size": 20}),
-        ("vit", "ImageClassification", {"hidden_size": 8, "num_hidden_layers": 1, "num_attention_heads": 2, "image_size": 16}),
+        (
+            "vit",
+            "ImageClassification",
+            {"hidden_size": 8, "num_hidden_layers": 1, "num_attention_heads": 2, "image_size": 16},
+        ),
     ],
-)  # fmt: skip
+)
 def test_other_architectures_get_a_folder_too(tmp_path, kind, name, sizes) -> None:
     loader = getattr(transformers, f"AutoModelFor{name}")
     loader.from_config(AutoConfig.for_model(kind, **sizes)).save_pretrained(tmp_path / "base")
@@ -196,10 +201,14 @@ def test_what_cannot_be_published_is_refused_before_training(sources) -> None:
     prompts = peft.PromptTuningConfig(task_type="CAUSAL_LM", num_virtual_tokens=2)
     gpt2 = transformers.GPT2LMHeadModel(transformers.GPT2Config(n_layer=1, n_embd=8, n_head=2))
     for model, kind, told in (
-        (built(source, config=prompts, share=("prompt_encoder.*",)), "language", "cannot merge this PromptTuningConfig"),
+        (
+            built(source, config=prompts, share=("prompt_encoder.*",)),
+            "language",
+            "cannot merge this PromptTuningConfig",
+        ),
         (gpt2, published_kind(gpt2), r"GPT2LMHeadModel.*leave out publish"),
         (built(source), "pipeline", "the model is a LlamaForCausalLM"),
-    ):  # fmt: skip
+    ):
         with pytest.raises(AttemptFailed, match=told):
             FineTuned(model, BUNDLE, source, ()).check_publishable(kind)
 

@@ -41,18 +41,13 @@ class Site:
 
     async def begin(self, source: str, target: str = "ill", share: tuple = ()) -> dict:
         """Return the first parameters of a job without protection."""
-        files, classes = (
-            (SourceFile("main.py", (CODE + source).encode()),),
-            (Classes(target, ("0", "1", "2")),),
-        )
+        files, classes = ((SourceFile("main.py", (CODE + source).encode()),), (Classes(target, ("0", "1", "2")),))
         packed = CodeBundle("main.py", files, classes=classes, share=share).packed()
         self.code = JobFiles(self.folder / "code")
         self.code.code.write_bytes(packed)
         job = Job(JobId("job-00000001"), RECIPE, "rows", (), 2, 1, 20, 0.1, 1, 1, 60.0, "", ())
         self.job = replace(job, code=sha256(packed).digest())
-        self.first = (await self.trainers.initialise(self.job, self.data, self.code)).rename(
-            self.folder / "first"
-        )
+        self.first = (await self.trainers.initialise(self.job, self.data, self.code)).rename(self.folder / "first")
         return parse(self.first.read_bytes()).tensors
 
     async def export(self) -> tuple[bytes, str]:
@@ -70,12 +65,8 @@ async def site(tmp_path: Path, forks: None) -> AsyncIterator[Site]:  # noqa: ARG
     await made.trainers.close()
 
 
-async def test_a_model_still_takes_its_sizes_from_the_table_and_is_served_by_names(
-    site: Site,
-) -> None:
-    first = await site.begin(
-        'def model(table):\n    return nn.Linear(len(table) - 2, int(table["ill"].max()) + 1)'
-    )
+async def test_a_model_still_takes_its_sizes_from_the_table_and_is_served_by_names(site: Site) -> None:
+    first = await site.begin('def model(table):\n    return nn.Linear(len(table) - 2, int(table["ill"].max()) + 1)')
     assert first["weight"].shape == (3, 2)
     content, answers = await site.export()
     assert (answers, b"weight" in content) == (NAMES, True)
@@ -122,9 +113,7 @@ def model():
     assert first["seen"].tolist() == ([0.0, 0.0] if has_floor else [WEIGHT, WEIGHT])
 
 
-async def test_code_that_cannot_load_made_up_rows_still_gets_lazy_layers_and_an_export(
-    site: Site,
-) -> None:
+async def test_code_that_cannot_load_made_up_rows_still_gets_lazy_layers_and_an_export(site: Site) -> None:
     first = await site.begin("""
 def load(table):
     wards = torch.tensor([{"ward0": 0.0, "ward1": 1.0}[one] for one in table["ward"]])

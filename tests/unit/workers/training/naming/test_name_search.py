@@ -31,21 +31,23 @@ from agent.workers.training.naming.name_search import find_names
 from agent.workers.training.naming.preprocessing import Preprocessing
 from agent.workers.training.naming.row_tables import kept_rows, made_up_sample, real_sample
 
-CLASSES = {
-    "ill": ("no", "yes", "perhaps"),
-    "ward": ("", "east", "west", "*"),
-    "label": ("cat", "dog"),
-}
+CLASSES = {"ill": ("no", "yes", "perhaps"), "ward": ("", "east", "west", "*"), "label": ("cat", "dog")}
 HEAD = "import torch\nfrom torch import nn\nF = nn.functional\n"
 STACK = "torch.stack([t['bmi'], t['age']], 1)"
 ROWS = [
     {
-        "Age": 20 + 7 * at % 61, "BMI": 18.25 + at * 0.371, "sugar": None if at % 3 == 0 else 80.5 + at,
-        "ward": ["east", "West", None, "roof"][at % 4], "day": f"2024-03-{1 + at % 28:02}T06:00:00+02:00",
-        "note": f" pain level {at % 5} ", "ill": ["no", "yes", "perhaps"][at % 3], "grade": 1 + at % 3, "cost": 913.37 + at * at,
+        "Age": 20 + 7 * at % 61,
+        "BMI": 18.25 + at * 0.371,
+        "sugar": None if at % 3 == 0 else 80.5 + at,
+        "ward": ["east", "West", None, "roof"][at % 4],
+        "day": f"2024-03-{1 + at % 28:02}T06:00:00+02:00",
+        "note": f" pain level {at % 5} ",
+        "ill": ["no", "yes", "perhaps"][at % 3],
+        "grade": 1 + at % 3,
+        "cost": 913.37 + at * at,
     }
     for at in range(40)
-]  # fmt: skip
+]
 
 
 class Job:
@@ -77,15 +79,10 @@ class Job:
             if has_data
             else partial(made_up_sample, read, bundle, example[names[0]].shape)
         )
-        self.note = find_names(
-            self.model, example, code, bundle, self.folder, sample, b"\xab" * 32
-        ).written()
+        self.note = find_names(self.model, example, code, bundle, self.folder, sample, b"\xab" * 32).written()
         self.names = read_names(self.note)
         kinds = {dtype: DATATYPES[name] for name, dtype in DTYPES.items()}
-        specs = [
-            TensorSpec(name, kinds[one.dtype], (-1, *one.shape[1:]))
-            for name, one in example.items()
-        ]
+        specs = [TensorSpec(name, kinds[one.dtype], (-1, *one.shape[1:])) for name, one in example.items()]
         output = TensorSpec("output", DATATYPES["FP32"], (-1,))
         self.signature = Signature("m", "1", tuple(specs), (output,), notes=((NOTE, self.note),))
 
@@ -94,9 +91,7 @@ class Job:
         question, from_code = read_question(body, content_type, self.signature), b""
         if question.needs_code:
             fields = {one.name: one.content for one in question.for_code()}
-            code = LoadModel(
-                BundleModule(self.bundle, self.folder), "m", "1-load", None, NoDeadline()
-            )
+            code = LoadModel(BundleModule(self.bundle, self.folder), "m", "1-load", None, NoDeadline())
             from_code = next(code.answers(fields | {"task": json.loads(fields["task"])}))
         request, at = question.request(from_code)
         inputs = []
@@ -112,9 +107,7 @@ class Job:
     def answers(self):
         """Send all rows; the model must get what it has got in the evaluation."""
         wanted = {one.name for one in self.names.columns}
-        rows = [
-            {key: cell for key, cell in row.items() if key.lower() in wanted} for row in self.rows
-        ]
+        rows = [{key: cell for key, cell in row.items() if key.lower() in wanted} for row in self.rows]
         inputs, answers = self.ask(json.dumps(rows).encode())
         for found, right in zip(inputs, self.inputs.values(), strict=True):
             torch.testing.assert_close(found, right, atol=1e-4, rtol=1e-5, equal_nan=True)
@@ -151,18 +144,21 @@ LINEAR = {
     "in its own order": (STACK, 2, ["age", "bmi"]),
     "a loop": ("torch.stack([t[n] for n in t if n in ('age', 'cost', 'ill') and n != 'ill'], 1)", 2, ["age", "cost"]),
     "a loop that looks at types": (
-        "torch.stack([c for n, c in t.items() if torch.is_tensor(c) and c.is_floating_point() and n < 'd'], 1)", 3, ["age", "bmi", "cost"],
+        "torch.stack([c for n, c in t.items() if torch.is_tensor(c) and c.is_floating_point() and n < 'd'], 1)",
+        3,
+        ["age", "bmi", "cost"],
     ),
     "standardized": (f"({STACK} - torch.tensor([27., 55.])) / torch.tensor([4.1, 13.])", 2, ["age", "bmi"]),
     "a date": ("torch.stack([(t['day'] - 19800) / 30, 1 - t['age']], 1)", 2, ["age", "day"]),
     "missing cells": (
         "torch.stack([t['sugar'].nan_to_num(90), t['sugar'].isnan().float(), torch.where(t['bmi'].isnan(), 25, t['bmi'])], 1)",
-        3, ["bmi", "sugar"],
+        3,
+        ["bmi", "sugar"],
     ),
     "one-hot": ("torch.cat([F.one_hot(t['ward'], 4), t['age'][:, None]], 1)", 5, ["age", "ward"]),
     "a constant": ("torch.stack([t['age'], torch.ones(len(t['age']))], 1)", 2, ["age"]),
     "sliced from a matrix": ("torch.stack([t['age'], t['bmi'], t['ill']], 1)[:, :2]", 2, ["age", "bmi"]),
-}  # fmt: skip
+}
 OF_CODE = {
     "one odd value": (f"torch.where({STACK} == 999, 60, {STACK})", 2, ["age", "bmi"]),
     "a far limit": (f"{STACK}.clamp(max=1e9)", 2, ["age", "bmi"]),
@@ -173,7 +169,7 @@ OF_CODE = {
     "a column with a rare effect": ("torch.stack([t['bmi'], (t['cost'] == 7).float()], 1)", 2, ["bmi", "cost"]),
     "by class": ("(t['age'] * (t['ward'] == 2))[:, None]", 1, ["age", "ward"]),
     "text": ("torch.tensor([[len(s), float(s[-1])] for s in t['note']])", 2, ["note"]),
-}  # fmt: skip
+}
 
 
 @pytest.mark.parametrize("name", [*LINEAR, *OF_CODE])
@@ -184,9 +180,7 @@ def test_rows_reach_the_model_as_in_training(tmp_path, name) -> None:
     assert bool(job.names.code) == (name in OF_CODE), job.note
     right = job.model(*job.inputs.values()).softmax(1).tolist()
     for answer, wanted in zip(job.answers(), right, strict=True):
-        assert answer["probabilities"] == pytest.approx(
-            dict(zip(CLASSES["ill"], wanted, strict=True)), abs=2e-3
-        )
+        assert answer["probabilities"] == pytest.approx(dict(zip(CLASSES["ill"], wanted, strict=True)), abs=2e-3)
         assert answer["class"] == max(answer["probabilities"], key=answer["probabilities"].get)
 
 
@@ -197,7 +191,9 @@ def test_the_note_is_the_same_without_any_data(tmp_path, name) -> None:
     assert Job(tmp_path, text).note == Job(tmp_path, text, has_data=False).note
 
 
-FITTED = f"MEAN = []\ndef centred(x):\n    MEAN.append(x.mean(0))\n    return x - MEAN[0]\n{source(f'centred({STACK})')}"
+FITTED = (
+    f"MEAN = []\ndef centred(x):\n    MEAN.append(x.mean(0))\n    return x - MEAN[0]\n{source(f'centred({STACK})')}"
+)
 
 
 @pytest.mark.parametrize(
@@ -210,7 +206,7 @@ FITTED = f"MEAN = []\ndef centred(x):\n    MEAN.append(x.mean(0))\n    return x 
         (source("t['age'].unfold(0, 2, 1)", target="t['ill'][1:]"), name_search.NOT_ALONE),
         (source(STACK, target="torch.tensor([int(s[-1]) % 3 for s in t['note']])"), name_search.TEXT_TARGET),
     ],
-)  # fmt: skip
+)
 def test_what_cannot_be_shown_for_single_rows_gets_no_names(tmp_path, text, reason) -> None:
     job = Job(tmp_path, text)
     assert json.loads(job.note) == {"tensors_only": reason}
@@ -235,7 +231,9 @@ def test_what_evaluate_does_before_the_model_comes_along(tmp_path) -> None:
 
 
 def test_a_model_gets_several_inputs(tmp_path) -> None:
-    job = Job(tmp_path, f"""
+    job = Job(
+        tmp_path,
+        f"""
 class Model(nn.Module):
     def __init__(self):
         super().__init__()
@@ -244,7 +242,8 @@ class Model(nn.Module):
         return self.wards(ward) + self.numbers(numbers)
 def evaluate(model, t):
     return {{"logits": model(t["ward"], numbers={STACK}), "targets": t["ill"]}}
-""")  # fmt: skip
+""",
+    )
     assert not job.names.code
     assert set(job.answers()[0]["probabilities"]) == set(CLASSES["ill"])
 
@@ -267,26 +266,20 @@ def evaluate(returned):
         ("t['cost']", 3, evaluate("{'pinball': (y - d[1][:, None]).abs().mean()}"), None, None),
         ("t['cost'].log()", 1, "", None, None),
     ],
-)  # fmt: skip
-def test_classes_are_named_as_the_targets_number_them(tmp_path, target, outputs, more, classes, is_logits) -> None:  # fmt: skip
+)
+def test_classes_are_named_as_the_targets_number_them(tmp_path, target, outputs, more, classes, is_logits) -> None:
     job = Job(tmp_path, source(STACK, 2, target, outputs, more))
     assert job.columns == ["age", "bmi"], job.note
     if classes is None:
         assert job.names.prediction is None
         assert np.shape(job.answers()) == (len(job.rows), outputs)
     else:
-        assert (job.names.prediction.classes, job.names.prediction.is_logits) == (
-            classes,
-            is_logits,
-        )
+        assert (job.names.prediction.classes, job.names.prediction.is_logits) == (classes, is_logits)
 
 
 @pytest.mark.parametrize(
     ("target", "more"),
-    [
-        ("(t['cost'] - 900) / 100", ""),
-        ("t['cost']", evaluate("{'values': y * 100 + 900, 'targets': d[1]}")),
-    ],
+    [("(t['cost'] - 900) / 100", ""), ("t['cost']", evaluate("{'values': y * 100 + 900, 'targets': d[1]}"))],
 )
 def test_a_value_has_the_unit_of_its_column(tmp_path, target, more) -> None:
     job = Job(tmp_path, source(STACK, 2, target, 1, more))
@@ -304,9 +297,7 @@ def test_null_is_taken_only_where_something_replaces_it(tmp_path) -> None:
 def test_long_numbers_keep_their_digits(tmp_path) -> None:
     text = source("torch.stack([t['age'] % 10, t['age'] % 7], 1).float()")
     job = Job(tmp_path, text, types=(("age", "int64"),))
-    assert job.ask(b'{"age": %d}' % (2**60 + 1))[0][0].tolist() == [
-        [(2**60 + 1) % 10, (2**60 + 1) % 7]
-    ]
+    assert job.ask(b'{"age": %d}' % (2**60 + 1))[0][0].tolist() == [[(2**60 + 1) % 10, (2**60 + 1) % 7]]
 
 
 def png(size, seed=0, mode="RGB") -> bytes:
@@ -318,9 +309,7 @@ def png(size, seed=0, mode="RGB") -> bytes:
 @pytest.fixture
 def pictures(tmp_path) -> Path:
     for at in range(6):
-        (folder := tmp_path / "pictures" / CLASSES["label"][at // 3]).mkdir(
-            parents=True, exist_ok=True
-        )
+        (folder := tmp_path / "pictures" / CLASSES["label"][at // 3]).mkdir(parents=True, exist_ok=True)
         (folder / f"{at}.png").write_bytes(png((4, 4), at))
     return tmp_path / "pictures"
 
@@ -333,9 +322,7 @@ def pictures(tmp_path) -> Path:
         "t.dataset(lambda one: one.rotate(90 * t.is_training * torch.rand(()).item()).resize((4, 4)))",
     ],
 )
-def test_a_picture_reaches_the_model_as_a_held_out_one(
-    tmp_path, pictures, loaded, has_data
-) -> None:
+def test_a_picture_reaches_the_model_as_a_held_out_one(tmp_path, pictures, loaded, has_data) -> None:
     text = f"def model(): return nn.Sequential(nn.Flatten(), nn.Linear(48, 2))\ndef load(t): return {loaded}"
     job = Job(tmp_path, text, pictures, has_data=has_data)
     assert job.columns == ["image"], job.note

@@ -38,10 +38,8 @@ FAST = {
     "tied": lambda: nn.Sequential(*[linear()] * 2),
     "rows cut up": lambda: Wrapped(lambda x, one: one(x.view(-1, 4)).view(-1, 16), nn.Linear(4, 4)),
     "attention": lambda: Wrapped(lambda x, one: one(x, x, x)[0], nn.MultiheadAttention(16, 2)),
-    "lstm": lambda: Wrapped(
-        lambda x, one: one(x.view(-1, 4, 4))[0].flatten(1), nn.LSTM(4, 4, batch_first=True)
-    ),
-}  # fmt: skip
+    "lstm": lambda: Wrapped(lambda x, one: one(x.view(-1, 4, 4))[0].flatten(1), nn.LSTM(4, 4, batch_first=True)),
+}
 
 
 def holding_its_weight() -> nn.Module:
@@ -84,9 +82,7 @@ def test_usual_models_get_many_rows_at_once(name: str, capsys: pytest.CaptureFix
 
 
 @pytest.mark.parametrize("name", SLOW)
-def test_other_models_get_their_rows_one_by_one(
-    name: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_other_models_get_their_rows_one_by_one(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     clipped_sum(SLOW[name])
     assert capsys.readouterr().out.startswith(ONE_BY_ONE)
 

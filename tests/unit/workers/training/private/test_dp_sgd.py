@@ -49,10 +49,7 @@ def test_without_noise_it_trains_as_opacus_does() -> None:
     ours = nn.Sequential(nn.Linear(8, 5), nn.Tanh(), nn.Linear(5, 3))
     theirs = GradSampleModule(copy.deepcopy(ours))
     optimizer = DPOptimizer(
-        torch.optim.SGD(theirs.parameters(), 0.7),
-        noise_multiplier=0,
-        max_grad_norm=0.5,
-        expected_batch_size=ROWS,
+        torch.optim.SGD(theirs.parameters(), 0.7), noise_multiplier=0, max_grad_norm=0.5, expected_batch_size=ROWS
     )
     for _ in range(3):
         optimizer.zero_grad()
@@ -75,9 +72,7 @@ def test_every_step_has_the_planned_noise_also_if_it_draws_no_row() -> None:
 def test_a_step_draws_rows_at_the_planned_rate_and_divides_by_the_expected_number() -> None:
     model, job = nn.Linear(1, 1, bias=False), replace(JOB, epochs=30, batch=30)
     data = noiseless(model, (torch.ones(ROWS, 1), torch.ones(ROWS)), job, kept=ROWS // 2)
-    drawn = torch.tensor(
-        [float(model.weight.grad) * 30 / 0.5 for _ in data.gradients(lambda out, _: out)]
-    )
+    drawn = torch.tensor([float(model.weight.grad) * 30 / 0.5 for _ in data.gradients(lambda out, _: out)])
     assert torch.allclose(drawn, drawn.round(), atol=1e-3)
     assert float(drawn.mean()) == pytest.approx(15, abs=1.5)
     assert drawn.std() > 2
@@ -97,9 +92,7 @@ def test_a_loss_that_mixes_rows_cannot_give_one_row_more_weight() -> None:
 
 def test_the_proximal_term_is_added_once_a_step() -> None:
     model = nn.Linear(8, 3)
-    for step in noiseless(model, rows(), replace(JOB, proximal=0.25)).gradients(
-        lambda out, _: 0 * out
-    ):
+    for step in noiseless(model, rows(), replace(JOB, proximal=0.25)).gradients(lambda out, _: 0 * out):
         assert torch.allclose(model.bias.grad, torch.full((3,), 0.25 * step))
         model.bias.data += 1
 
@@ -148,9 +141,7 @@ class Remembering(nn.Linear):
 def test_a_model_that_keeps_something_of_its_inputs_is_refused(kind: str) -> None:
     _, targets = data = rows()
     model, data = (
-        (Remembering(8, 3), data)
-        if kind == "buffer"
-        else (nn.Embedding(3, 3, max_norm=0.1), (targets, targets))
+        (Remembering(8, 3), data) if kind == "buffer" else (nn.Embedding(3, 3, max_norm=0.1), (targets, targets))
     )
     with pytest.raises(AttemptFailed, match=CHANGES_BUFFERS):
         train_privately(model, noiseless(model, data), 0.1)

@@ -47,7 +47,7 @@ REFUSED = {
     "repeats a class": ("return x.repeat_interleave(1 + (y == 1), 0), y.repeat_interleave(1 + (y == 1))", MORE_SAMPLES),
     "squeezes": ("return x, y.squeeze()", ONE_ROW),
     "counts": ("return x, y\nNUMBERS = itertools.count()", KEEPS_ITERATOR),
-}  # fmt: skip
+}
 
 
 def samples(folder: Path, source: str, first: float = 0.0) -> RowSamples:
@@ -71,9 +71,7 @@ def test_an_outlier_changes_only_its_own_sample(tmp_path: Path, name: str) -> No
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_code_that_needs_other_rows_is_refused_although_these_have_one_class(
-    tmp_path: Path, name: str
-) -> None:
+def test_code_that_needs_other_rows_is_refused_although_these_have_one_class(tmp_path: Path, name: str) -> None:
     source, summary = REFUSED[name]
     with pytest.raises(AttemptFailed) as failed:
         samples(tmp_path, source)
@@ -86,8 +84,7 @@ def test_a_filter_may_draw_a_number_for_each_row(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("source", "error"),
-    [("table['z']", KeyError), ("table['ward'].long()", AttributeError), ("z", NameError)],
+    ("source", "error"), [("table['z']", KeyError), ("table['ward'].long()", AttributeError), ("z", NameError)]
 )
 def test_a_mistake_in_the_code_is_raised(tmp_path: Path, source: str, error: type) -> None:
     with pytest.raises(error):

@@ -65,9 +65,7 @@ def test_a_result_that_was_cached_before_is_not_computed_again(run) -> None:
     assert add() is first
 
 
-@pytest.mark.parametrize(
-    "made", ["random.Random(0)", "np.random.default_rng(0)", "random.seed(0) or random"]
-)
+@pytest.mark.parametrize("made", ["random.Random(0)", "np.random.default_rng(0)", "random.seed(0) or random"])
 def test_no_known_seed_decides_a_rows_random_numbers(run, made: str) -> None:
     drawn = set()
     for _ in range(2):

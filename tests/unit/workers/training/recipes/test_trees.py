@@ -32,9 +32,7 @@ def stored(path: Path, tensors: dict[str, np.ndarray]) -> Path:
     return path
 
 
-def sites_of(
-    folder: Path, columns: dict, cuts=(0.6, 0.9), holdout=0.0, trees=SMALL, **keys
-) -> Sites:
+def sites_of(folder: Path, columns: dict, cuts=(0.6, 0.9), holdout=0.0, trees=SMALL, **keys) -> Sites:
     """Sites with consecutive rows of the columns, of which ``y`` is the target."""
     folder.mkdir(exist_ok=True)
     count = len(columns["y"])
@@ -50,9 +48,7 @@ def slope(count: int = 300) -> dict:
     return {"x": x, "z": z, "y": (3 * x + z * z).round(3)}
 
 
-@pytest.mark.parametrize(
-    ("load", "classes"), [(load_breast_cancer, 2), (load_wine, 3), (load_diabetes, 0)]
-)
+@pytest.mark.parametrize(("load", "classes"), [(load_breast_cancer, 2), (load_wine, 3), (load_diabetes, 0)])
 def test_sites_with_different_targets_do_as_well_as_lightgbm_on_all_rows(load, classes, tmp_path):
     inputs, targets = load(return_X_y=True)
     is_new = np.arange(len(targets)) % 3 == 0
@@ -63,10 +59,8 @@ def test_sites_with_different_targets_do_as_well_as_lightgbm_on_all_rows(load, c
     ours = outputs_of(sites.export(sites.train()), inputs[is_new])
 
     kind = lightgbm.LGBMClassifier if classes else lightgbm.LGBMRegressor
-    other = kind(n_estimators=25, max_depth=3, learning_rate=0.2, min_child_samples=5, n_jobs=1, verbose=-1)  # fmt: skip
-    theirs = other.fit(inputs[order], targets[order]).booster_.predict(
-        inputs[is_new], raw_score=True
-    )
+    other = kind(n_estimators=25, max_depth=3, learning_rate=0.2, min_child_samples=5, n_jobs=1, verbose=-1)
+    theirs = other.fit(inputs[order], targets[order]).booster_.predict(inputs[is_new], raw_score=True)
     wanted = targets[is_new]
     if classes == 2:
         assert roc_auc_score(wanted, ours[:, 0]) > roc_auc_score(wanted, theirs) - 0.005
@@ -81,9 +75,13 @@ def test_one_split_separates_any_set_of_classes(tmp_path: Path) -> None:
     is_ill, wards = random.random(100) < 0.5, random.integers(0, 99, 2000)
     columns = {"ward": np.array(WARDS)[wards], "y": is_ill[wards] * 1}
     sites = sites_of(
-        tmp_path, columns, trees={"depth": 1, "bins": 100}, rounds=3, learning_rate=1,
+        tmp_path,
+        columns,
+        trees={"depth": 1, "bins": 100},
+        rounds=3,
+        learning_rate=1,
         classes={"Ward": WARDS, "y": ["0", "1"]},
-    )  # fmt: skip
+    )
     logits = outputs_of(sites.export(sites.train()), np.arange(100)[:, None])[:, 0]
     assert ((logits > 0) == is_ill)[:99].all()
     assert (logits[99] > 0) == (columns["y"].mean() > 0.5), "an unseen class goes with most rows"
@@ -98,15 +96,11 @@ def test_missing_values_go_where_they_fit(like: int, tmp_path: Path) -> None:
     assert found[:, 0] == pytest.approx([-1, -1, 1, 1, like], abs=0.02)
 
 
-@pytest.mark.parametrize(
-    ("low", "step"), [(1990, 1), (52.4, 0.01), (-3e-9, 2e-10), (1e20, 1e19), (-15, 1)]
-)
+@pytest.mark.parametrize(("low", "step"), [(1990, 1), (52.4, 0.01), (-3e-9, 2e-10), (1e20, 1e19), (-15, 1)])
 def test_bins_tell_apart_numbers_of_any_size(low: float, step: float, tmp_path: Path) -> None:
     values = low + step * np.arange(30)
     columns = {"x": np.tile(values, 10), "y": np.tile(values, 10)}
-    sites = sites_of(
-        tmp_path, columns, trees={"depth": 5, "bins": 32}, rounds=14, learning_rate=0.8
-    )
+    sites = sites_of(tmp_path, columns, trees={"depth": 5, "bins": 32}, rounds=14, learning_rate=0.8)
     found = outputs_of(sites.export(sites.train()), values[:, None])[:, 0]
     assert found == pytest.approx(values, abs=step / 2)
 
@@ -210,16 +204,20 @@ def test_an_evaluation_changes_nothing(tmp_path: Path) -> None:
 def test_the_model_names_its_columns_and_sites_confirm_only_the_right_file(tmp_path: Path) -> None:
     days = np.datetime64("2024-01-01") + np.arange(300)
     columns = {
-        "Day": days, "ward": np.tile(["a", "b", ""], 100), "x": np.full(300, np.nan),
+        "Day": days,
+        "ward": np.tile(["a", "b", ""], 100),
+        "x": np.full(300, np.nan),
         "y": np.where(np.arange(300) % 10, np.where(days > days[150], "late", "early"), ""),
-    }  # fmt: skip
+    }
     classes = {"ward": ["", "a", "*"], "y": ["early", "late"]}
     sites = sites_of(tmp_path, columns, (0.7,), holdout=0.3, classes=classes)
     untrained = sites.export(sites.first()).rename(tmp_path / "untrained.onnx")
     names = names_in(model := sites.export(final := sites.train()))
     assert [(one.name, one.type, one.may_be_missing) for one in names.columns] == [
-        ("day", "date", True), ("ward", "class", False), ("x", "number", True),
-    ]  # fmt: skip
+        ("day", "date", True),
+        ("ward", "class", False),
+        ("x", "number", True),
+    ]
     assert (names.prediction.classes, names.code) == (("early", "late"), "")
     site = sites.trainers[0]
     found = ask(site, EvaluateRequest(), final)
@@ -235,18 +233,13 @@ def test_a_constant_target_and_a_site_without_targets_do_no_harm(classes: dict, 
     sites = sites_of(tmp_path, columns, (0.5,), holdout=0.2, classes=classes)
     model = sites.export(final := sites.train())
     found = outputs_of(model, [[3]])[0]
-    assert (
-        found.max() == found[len(found) // 2] > 1
-        if classes
-        else found[0] == pytest.approx(1, abs=1e-3)
-    )
+    assert found.max() == found[len(found) // 2] > 1 if classes else found[0] == pytest.approx(1, abs=1e-3)
     assert ask(sites.trainers[1], EvaluateRequest(), final).metrics == ()
     assert ask(sites.trainers[1], CheckRequest(), final, model).agrees
 
 
 @pytest.mark.parametrize(
-    ("feature", "told"),
-    [("bni", "lacks the column 'bni'"), ("ward", "column 'ward'; list their values under classes")],
+    ("feature", "told"), [("bni", "lacks the column 'bni'"), ("ward", "column 'ward'; list their values under classes")]
 )
 def test_other_sites_hear_which_column_is_unfit_but_nothing_of_the_data(feature, told, tmp_path):
     file = write_table(tmp_path / "t.csv", {"secret": [1, 2], "ward": ["cell", "b"], "y": [1, 2]})
@@ -256,9 +249,7 @@ def test_other_sites_hear_which_column_is_unfit_but_nothing_of_the_data(feature,
     assert not {"secret", "cell"} & {*raised.value.summary.replace("'", " ").split()}
 
 
-@pytest.mark.parametrize(
-    ("name", "value"), [("features", 0.5), ("rounds", 0.5), ("leaves", np.nan), ("settings", 0)]
-)
+@pytest.mark.parametrize(("name", "value"), [("features", 0.5), ("rounds", 0.5), ("leaves", np.nan), ("settings", 0)])
 def test_damaged_parameters_are_refused(name: str, value: float, tmp_path: Path) -> None:
     sites = sites_of(tmp_path, slope(50))
     tensors = tensors_of(sites.first())

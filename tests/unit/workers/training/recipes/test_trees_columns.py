@@ -20,15 +20,11 @@ ROWS = 1500
 SHAPES = {
     "months": lambda random: random.integers(1, 13, ROWS),
     "two values": lambda random: random.integers(0, 2, ROWS),
-    "periods of years": lambda random: (
-        100 * random.integers(0, 5, ROWS) + random.integers(1, 13, ROWS)
-    ),
+    "periods of years": lambda random: 100 * random.integers(0, 5, ROWS) + random.integers(1, 13, ROWS),
     "uniform": lambda random: random.integers(0, 86_400, ROWS),
     "normal": lambda random: np.rint(random.normal(0, 1000, ROWS)),
     "heavy tail": lambda random: np.rint(np.exp(random.normal(8, 4, ROWS))),
-    "far clusters": lambda random: (
-        10**9 * random.integers(0, 4, ROWS) + random.integers(0, 6, ROWS)
-    ),
+    "far clusters": lambda random: 10**9 * random.integers(0, 4, ROWS) + random.integers(0, 6, ROWS),
 }
 """Whole numbers, so that an offset changes no order."""
 PLACES = [
@@ -59,9 +55,7 @@ def xgboost_outputs(
 
 
 @pytest.mark.parametrize(("shape", "offset", "step"), CASES if PROVES else CASES[::5])
-def test_a_column_is_fitted_as_xgboost_fits_its_ranks(
-    shape: str, offset: float, step: float, tmp_path: Path
-) -> None:
+def test_a_column_is_fitted_as_xgboost_fits_its_ranks(shape: str, offset: float, step: float, tmp_path: Path) -> None:
     """Ranks, because XGBoost rounds to float32. Some columns also have a filler for unknown values, or are sorted by site."""
     random = np.random.default_rng(CASES.index((shape, offset, step)))
     x = offset + step * SHAPES[shape](random).astype(np.float64)
@@ -70,30 +64,18 @@ def test_a_column_is_fitted_as_xgboost_fits_its_ranks(
         x[:1000].sort()
     ranks = np.unique(x, return_inverse=True)[1]
     y = np.sin(ranks * 9 / ranks.max()) * 100 + random.normal(0, 5, ROWS)
-    sites = sites_of(
-        tmp_path, {"x": x[:1000], "y": y[:1000]}, trees={"depth": 4}, rounds=24, learning_rate=0.5
-    )
+    sites = sites_of(tmp_path, {"x": x[:1000], "y": y[:1000]}, trees={"depth": 4}, rounds=24, learning_rate=0.5)
     model = sites.export(final := sites.train())
     theirs = xgboost_outputs(ranks[:1000, None], y[:1000], ranks[1000:, None], 22)
-    assert (
-        error_of(outputs_of(model, x[1000:, None]), y[1000:]) < 1.2 * error_of(theirs, y[1000:]) + 1
-    )
+    assert error_of(outputs_of(model, x[1000:, None]), y[1000:]) < 1.2 * error_of(theirs, y[1000:]) + 1
     assert all(ask(one, CheckRequest(), final, model).agrees for one in sites.trainers)
 
 
 @pytest.mark.parametrize(("offset", "step"), [(0, 1e-20), (1e6, 1), (-1.7e9, 3600), (0, 1e20)])
-def test_a_target_is_fitted_whatever_its_offset_and_scale(
-    offset: float, step: float, tmp_path: Path
-) -> None:
+def test_a_target_is_fitted_whatever_its_offset_and_scale(offset: float, step: float, tmp_path: Path) -> None:
     columns = slope(900)
     inputs, y = np.c_[columns["x"], columns["z"]], columns["y"]
-    sites = sites_of(
-        tmp_path,
-        columns | {"y": offset + step * y},
-        trees={"depth": 4},
-        rounds=14,
-        learning_rate=0.5,
-    )
+    sites = sites_of(tmp_path, columns | {"y": offset + step * y}, trees={"depth": 4}, rounds=14, learning_rate=0.5)
     ours = (outputs_of(sites.export(sites.train()), inputs).astype(np.float64) - offset) / step
     assert error_of(ours, y) < 1.5 * error_of(xgboost_outputs(inputs, y, inputs, 12), y)
 
@@ -108,9 +90,7 @@ def test_a_target_is_fitted_whatever_its_offset_and_scale(
         pytest.param(20_240_101 + np.arange(900) % 31, 4, np.float64, id="days of a month"),
     ],
 )
-def test_only_columns_that_need_them_cost_more_rounds_or_float64(
-    x, rounds: int, real: type, tmp_path: Path
-) -> None:
+def test_only_columns_that_need_them_cost_more_rounds_or_float64(x, rounds: int, real: type, tmp_path: Path) -> None:
     sites = sites_of(tmp_path, {"x": x, "y": np.arange(900)}, trees={}, rounds=10)
     forest = Forest(sites.job.trees, tensors_of(sites.train()))
     assert (10 - forest.count, forest.input_type) == (rounds, real)
@@ -137,20 +117,10 @@ def test_class_weights_act_as_xgboosts_weights_of_rows(classes: int, tmp_path: P
     finals, found = [], []
     for given in ({}, {"0": 20}):
         trees = {"depth": 2, "class_weights": given}
-        sites = sites_of(
-            tmp_path / f"{len(given)}",
-            {"x": x[old, 0], "y": y[old]},
-            holdout=0.1,
-            trees=trees,
-            **keys,
-        )
+        sites = sites_of(tmp_path / f"{len(given)}", {"x": x[old, 0], "y": y[old]}, holdout=0.1, trees=trees, **keys)
         finals.append(sites.train())
         found.append(weighted_loss(outputs_of(sites.export(finals[-1]), x[new])))
-    task = (
-        {"objective": "multi:softprob", "num_class": 3}
-        if classes > 2
-        else {"objective": "binary:logistic"}
-    )
+    task = {"objective": "multi:softprob", "num_class": 3} if classes > 2 else {"objective": "binary:logistic"}
     theirs = xgboost_outputs(x[old], y[old], x[new], 12, weights[old], max_depth=2, **task)
     assert found[1] < 1.02 * weighted_loss(theirs) < 0.8 * found[0]
     plain, weighted = (ask(sites.trainers[0], EvaluateRequest(), one).counts.loss for one in finals)
