@@ -39,7 +39,7 @@ _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
 """What each caveat means, and the types that avoid it."""
 GpuState = Literal["", "no cuda", "unavailable", "unused"]
 _IDLE_GPU: Final[Mapping[str, str]] = {
-    "no cuda": "its PyTorch is built without CUDA; see docs/install.md",
+    "no cuda": "its PyTorch is built without CUDA; see docs/operate/install.md",
     "unavailable": "CUDA does not start, or there is no GPU with the number in [training] gpu; run atoll doctor there",
     "unused": "the job's train does not move the model to it",
 }

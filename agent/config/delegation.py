@@ -198,7 +198,7 @@ def problems_of_fleet(settings: SiteSettings) -> Iterator[Problem]:
         if ANY in name[1:] or not (name in known or is_table):
             plain = [one for one in known if ANY not in one]
             near = get_close_matches(name, plain, n=1)
-            meant = f"did you mean {near[0]!r}?" if near else "see docs/fleet-settings.md"
+            meant = f"did you mean {near[0]!r}?" if near else "see docs/operate/fleet-settings.md"
             told = f"fleet.delegate has {name!r}, which cannot be delegated; {meant}"
             yield Problem(("fleet", "delegate"), told)
     for folder in settings.fleet.paths:

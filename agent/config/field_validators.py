@@ -165,7 +165,9 @@ def webhook_url(value: object) -> str | None:
     if not is_server or not is_host(parts.hostname or "") or not _URL.fullmatch(text):
         return wrong
     if "@" in parts.netloc:
-        return "has a user or password, which is not supported here; write the secret into a file (docs/alerts.md)"
+        return (
+            "has a user or password, which is not supported here; write the secret into a file (docs/operate/alerts.md)"
+        )
     return None
 
 

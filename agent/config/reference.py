@@ -18,7 +18,7 @@ _HEAD = """\
 # Configuration
 
 A site reads one TOML file when it starts: `/etc/atoll/atoll.toml`, or the file given with `--config`.
-What it leaves unset, admins can set [for the fleet](fleet-settings.md).
+What it leaves unset, admins can set [for the fleet](operate/fleet-settings.md).
 `atoll init` and `atoll join` write it. Every key has a default, so an empty file is a valid one. The file
 `agent/config/example.toml` holds every key with its meaning, ready to be copied.
 
@@ -29,7 +29,7 @@ of the file are told at once, each with its line and, for a mistyped key, the ne
       line 2: unknown key 'site.nme'; did you mean 'name'?
       line 6: listen.mesh_port is 70000; it must be from 1 to 65535
 
-Keys marked *Reloadable* change with `atoll reload`, the others at the next start ([how](reload.md)). Sizes are in bytes, times in seconds. The jurisdiction, region, tier and
+Keys marked *Reloadable* change with `atoll reload`, the others at the next start ([how](operate/reload.md)). Sizes are in bytes, times in seconds. The jurisdiction, region, tier and
 roles of a site are not here: they are in its certificate, which an issuer of the cluster signed.
 """
 

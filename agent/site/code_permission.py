@@ -180,7 +180,7 @@ class CodePermission:
         if self.why_no_models:
             return self.why_no_models
         if version.kind.needs_torch and self._version_of("torch") is None:
-            return "its code needs PyTorch, which comes with the packages for training; see docs/install.md"
+            return "its code needs PyTorch, which comes with the packages for training; see docs/operate/install.md"
         if self.model_lacks_approval(version):
             how = self._how_to_approve(version.manifest, "the operator")
             return f"its code is not approved here; {how}"

@@ -1,10 +1,10 @@
-"""The commands of the pages that ``docs/operate.md`` lists, for tests that do what an operator reads there."""
+"""The commands of the pages that ``docs/operate/index.md`` lists, for tests that do what an operator reads there."""
 
 import re
 
 from daemon_cluster import ROOT
 
-INDEX = ROOT / "docs/operate.md"
+INDEX = ROOT / "docs/operate/index.md"
 LISTED = re.compile(r"^\| \[.*?\]\((.*?)\)", re.MULTILINE)
 INLINE = re.compile(r"`((?:apt|atoll|install|journalctl|rm|systemctl) [^`]+)`")
 

@@ -27,7 +27,7 @@ CLIENT_HELLO, SERVER_HELLO = 1, 2
 RETRY = bytes.fromhex("cf21ad74e59a6111be1d8c021e65b891c2a211167abb8c5e079e09e2c8a8339c")
 """The random of a ServerHello that asks for another ClientHello (RFC 8446, 4.1.3)."""
 DETACHED = bytes.fromhex("170303000100")
-"""After this record of the client, the connection carries another TLS session (docs/protocol.md)."""
+"""After this record of the client, the connection carries another TLS session (docs/design/protocol.md)."""
 FORWARDED, FORWARD_BYTES = 0x80, 29
 EPOCHS = range(16)
 """Boots of a site in one test, 0: its sender knew none yet."""
@@ -277,7 +277,7 @@ class GossipKey:
 
 
 def read_datagram(one: Packet, sites: Mapping[str, GossipKey], into: Clear) -> None:
-    """Open a gossip packet (docs/protocol.md) between two sites, by their addresses."""
+    """Open a gossip packet (docs/design/protocol.md) between two sites, by their addresses."""
     sender, receiver = sites[one.source[0]], sites[one.target[0]]
     packet = one.payload
     if packet[:1] >= bytes((FORWARDED,)):

@@ -175,7 +175,7 @@ class Session:
                 files["policies.toml"] += one.text
             elif set(tables) <= {"datasets", "serving"}:
                 settings.setdefault(str([*tables.get("datasets", ())] or tables), one.text)
-            elif "recipe" in tables and one.page == "docs/train.md":
+            elif "recipe" in tables and one.page == "docs/train/index.md":
                 files["job.toml"] = one.text
         files["catalog.toml"] = files["policies.toml"]
         files["settings.toml"] = "".join(settings.values())

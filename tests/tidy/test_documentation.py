@@ -90,15 +90,15 @@ def test_links_lead_to_existing_pages_and_headings() -> None:
 
 
 def test_every_page_is_linked_from_an_index() -> None:
-    indexes = (ROOT / "README.md").read_text() + (ROOT / "docs/operate.md").read_text()
+    indexes = (ROOT / "README.md").read_text() + (ROOT / "docs/operate/index.md").read_text()
     assert [page.name for page in PAGES[1:] if not re.search(rf"[(/]{page.name}\)", indexes)] == []
 
 
 def test_pages_that_messages_and_settings_name_exist() -> None:
     sources = [*(ROOT / "agent").rglob("*.py"), ROOT / "agent/config/example.toml"]
     # Other projects' pages are cited in double backticks.
-    named = {page for source in sources for page in re.findall(r"(?<![`/])docs/[\w-]+\.md", source.read_text())}
-    assert "docs/install.md" in named
+    named = {page for source in sources for page in re.findall(r"(?<![`/])docs/[\w/-]+\.md", source.read_text())}
+    assert "docs/operate/install.md" in named
     assert [page for page in named if not (ROOT / page).exists()] == []
 
 

@@ -27,7 +27,7 @@ JOB = {"name": "digits", "recipe": "mnist-2nn", "dataset": "digits"}
 """The keys that every job file needs; examples leave them out."""
 SETTINGS = {section.name for section in fields(SiteSettings)}
 ROUTES = {**document(is_token_required=False)["paths"], **openai_document()["paths"]}
-BETWEEN_SITES = "docs/protocol.md"
+BETWEEN_SITES = "docs/design/protocol.md"
 """The page of the calls that sites make to each other, which have no OpenAPI document."""
 PARSER = build(is_asking=True)
 
@@ -105,6 +105,6 @@ def test_requests_have_a_route(example: Example) -> None:
 
 def test_the_first_model_of_the_page_is_the_example() -> None:
     """Its commands use the files."""
-    page = (ROOT / "docs/train.md").read_text()
+    page = (ROOT / "docs/train/index.md").read_text()
     for name in ("cancer.py", "job.toml"):
         assert (ROOT / "examples/breast_cancer" / name).read_text() in page

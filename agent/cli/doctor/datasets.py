@@ -43,7 +43,7 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
         return problem(
             f"{path} has no images that a recipe can read: {held}",
             "set `path` to a folder of IDX files, or set `code` to allow jobs with their own code:"
-            " see docs/datasets.md; `trees` opens a table to that recipe",
+            " see docs/train/datasets.md; `trees` opens a table to that recipe",
         )
     return _read(bound, format_of(path))
 
@@ -66,7 +66,9 @@ def _read(bound: DatasetPart, form: Format) -> Finding:
         return fine(evidence)
     if done.returncode:
         last = (done.stderr.strip().splitlines() or [f"exit code {done.returncode}"])[-1]
-        return problem(f"{bound.path} cannot be read: {last}", "install the packages for training: see docs/install.md")
+        return problem(
+            f"{bound.path} cannot be read: {last}", "install the packages for training: see docs/operate/install.md"
+        )
     found = json.loads(done.stdout)
     if error := found.get("error"):
         return problem(f"{error['what']}: {error['why']}", error["mend"])

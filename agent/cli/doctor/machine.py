@@ -143,7 +143,7 @@ def _gpu() -> Finding:
     )
     return fine(
         f"CUDA's {missing} is missing" if missing else "CUDA's libraries are installed",
-        f"models run on the CPU: install {what} (docs/install.md)" if missing else "",
+        f"models run on the CPU: install {what} (docs/operate/install.md)" if missing else "",
     )
 
 

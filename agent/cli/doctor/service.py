@@ -83,7 +83,7 @@ def _consent(settings: SiteSettings, floors: list[str]) -> Finding:
     where = "here" if not why_fixed(Path(sys.prefix)) else "once Atoll is installed from the Debian package"
     return fine(
         f"{where}, any admin can replace the agent, and so get around the privacy floor of {abridged(floors, FLOORS_SHOWN)}",
-        "set needs_consent = true in [upgrades], and run atoll reload: see docs/upgrade.md",
+        "set needs_consent = true in [upgrades], and run atoll reload: see docs/operate/upgrade.md",
     )
 
 

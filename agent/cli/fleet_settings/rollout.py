@@ -25,7 +25,7 @@ def status(args: argparse.Namespace) -> int:
         print_json({"documents": rows})
         return 0
     if not rows:
-        print("The catalog has no settings; see docs/fleet-settings.md.")
+        print("The catalog has no settings; see docs/operate/fleet-settings.md.")
     for row in rows:
         states = {
             "withdrawn": not row["is_active"],

@@ -61,7 +61,7 @@ def with_statistics_of_sites(
         raise UsageError(
             "the job needs statistics",
             why="\n".join(notes(found)),
-            mend="see docs/statistics.md, or remove statistics from the job file",
+            mend="see docs/train/statistics.md, or remove statistics from the job file",
         )
     for note in notes(found):
         _tell(f"statistics: {note}")

@@ -48,7 +48,7 @@ SERVED = {"language": "merged language model with 8 bits", "pipeline": "merged t
 ACROSS_ROWS = (
     "computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
     " cells, or codes for the values that occur. That differs at each site and on the held-out rows, and it is missing in"
-    " the model, which will do worse than reported. Instead, use the statistics of all sites (docs/statistics.md),"
+    " the model, which will do worse than reported. Instead, use the statistics of all sites (docs/train/statistics.md),"
     " nn.BatchNorm1d as the model's first layer or constants, list categories under classes in the job file, and give texts a fixed tokenizer."
 )
 MIXES_ROWS = (
@@ -58,11 +58,11 @@ MIXES_ROWS = (
 )
 REFUTED = (
     "requests would not get the answers that evaluate has, so the model is published without their names. Move what load and"
-    " evaluate do around the model into predict(model, inputs) (docs/trained-models.md)."
+    " evaluate do around the model into predict(model, inputs) (docs/call/trained-models.md)."
 )
 LOAD_UNCHECKED = (
     "could not find out whether load computes across rows; make sure that it converts each row by itself"
-    " (docs/datasets.md, Preprocessing)"
+    " (docs/train/datasets.md, Preprocessing)"
 )
 
 

@@ -14,7 +14,7 @@ from agent.foundation.errors import AtollError
 
 TRACEBACK = "ATOLL_TRACEBACK"
 """Environment variable: set to anything, it shows where in the program a defect is."""
-INSTALL_AGAIN = "install the agent again, with this Python: see docs/install.md"
+INSTALL_AGAIN = "install the agent again, with this Python: see docs/operate/install.md"
 
 _PERMISSION = "run the command as root (sudo) or as the user that runs the agent"
 _MENDS = {

@@ -195,4 +195,4 @@ def _print_result(
     print("then       atoll app token list: tokens revoked since the backup are valid again")
     print("           atoll token create: unused join tokens are no longer valid")
     print("           atoll audit report: nothing with epsilon leaves until you confirm the ledgers")
-    print("note       the site does not vote in training jobs until it joins again (docs/join.md)")
+    print("note       the site does not vote in training jobs until it joins again (docs/operate/join.md)")

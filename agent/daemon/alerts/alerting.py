@@ -386,7 +386,7 @@ class Alerting:
             raise Refused(
                 "this site has no [alerts]",
                 why=f"its settings name no receiver (alerts: {self.check()[2]})",
-                mend="name a webhook, a mail server or another receiver in [alerts] (docs/alerts.md), and run atoll reload",
+                mend="name a webhook, a mail server or another receiver in [alerts] (docs/operate/alerts.md), and run atoll reload",
             )
         name, at_s = self._site.identity.claims.name, wall_s()
         message = {

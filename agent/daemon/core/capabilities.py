@@ -26,7 +26,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
     elif too_small := TrainerMemoryLimits(settings.training.memory_bytes or None).too_small:
         why_not = too_small
     elif importlib.util.find_spec("torch") is None:
-        why_not = "PyTorch is not installed here (docs/install.md)"
+        why_not = "PyTorch is not installed here (docs/operate/install.md)"
     return SiteCapabilities(
         datasets={name: part.jobs for name, part in settings.datasets.items()},
         dataset_code={name: part.code for name, part in settings.datasets.items()},

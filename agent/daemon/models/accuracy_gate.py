@@ -180,7 +180,7 @@ class AccuracyGate:
     async def _measure(self, wanted: LoadModel, judged: Judged) -> AccuracyReply:
         version = wanted.version
         if find_spec("torch") is None:
-            raise UsageError("the data are read with the packages for training; see docs/install.md")
+            raise UsageError("the data are read with the packages for training; see docs/operate/install.md")
         async with AsyncExitStack() as stack:
             workers = [await self._start(version, stack)]
             metadata = workers[0].loaded.metadata

@@ -23,7 +23,7 @@ SOLVED_VALUES_MAX: Final = 3
 
 
 def describe(totals: Totals) -> dict[str, Any]:
-    """Return ``rows`` and ``columns``, as docs/statistics.md lists their keys."""
+    """Return ``rows`` and ``columns``, as docs/train/statistics.md lists their keys."""
     kinds: dict[str, dict[str, ColumnTotal]] = {}
     for (name, kind), total in sorted(totals.columns.items()):
         kinds.setdefault(name, {})[kind] = total

@@ -146,7 +146,7 @@ def read_local_data(
         raise DatasetUnreadable(
             f"cannot read {data.path}",
             why=str(error),
-            mend="install the packages for training again: see docs/install.md",
+            mend="install the packages for training again: see docs/operate/install.md",
         ) from None
     except (MemoryError, RuntimeError) as error:
         if not is_out_of_memory(error):

@@ -72,7 +72,7 @@ def missing_library(provider: str) -> str:
     library = cuda_libraries.missing(name) if name else ""
     if not library:
         return ""
-    return f"{library} is missing; docs/install.md says how to install NVIDIA's libraries"
+    return f"{library} is missing; docs/operate/install.md says how to install NVIDIA's libraries"
 
 
 def _differ(session: ModelSession, reference: ModelSession) -> str:

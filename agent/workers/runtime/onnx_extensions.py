@@ -47,5 +47,5 @@ def extensions_library() -> str:
             return str(path)
     raise LoadRefused(
         "the model uses operators of onnxruntime-extensions, which is not installed here",
-        mend="install the `extensions` extra (docs/install.md)",
+        mend="install the `extensions` extra (docs/operate/install.md)",
     )

@@ -132,7 +132,7 @@ def _imported(kind: str) -> Run:
         module = importlib.import_module(_MODULES[kind])
     except ImportError as error:
         raise UsageError(
-            f"a {kind} cannot start", why=str(error), mend="install PyTorch for this site: see docs/install.md"
+            f"a {kind} cannot start", why=str(error), mend="install PyTorch for this site: see docs/operate/install.md"
         ) from None
     gc.freeze()  # the garbage collector would touch, and so copy, shared pages
     return cast("Run", module.run)

@@ -37,7 +37,7 @@ def prepare_rank(rank: Rank, channel: int) -> None:
         raise AttemptFailed(
             "the system lets the agent make no network namespace",
             why=error.strerror or str(error),
-            mend="see docs/approvals.md, or set [training.code] processes to 1",
+            mend="see docs/compliance/approvals.md, or set [training.code] processes to 1",
         ) from None
     with socket.socket(fileno=os.dup(channel)) as inherited:
         # To a name that the kernel chooses; it can take no other from now on (unix(7), autobind).

@@ -199,7 +199,7 @@ class Trainer:
             return self._answer(message, descriptors)
         except BaseException as error:
             if self._outline is not None:
-                print("this step has had made-up rows instead of the site's; see docs/privacy.md")  # noqa: T201 - into the job's log
+                print("this step has had made-up rows instead of the site's; see docs/compliance/privacy.md")  # noqa: T201 - into the job's log
             if self._code is not None and self._prepared_job().code:
                 with self._code.reported():  # also methods of the model run anywhere
                     raise

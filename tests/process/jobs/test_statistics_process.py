@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 PLACES = {"hub": "DE", "berlin": "DE", "paris": "FR", "oslo": "NO"}
 ROWS = {"hub": 400, "berlin": 250, "paris": 150, "oslo": 100}
-PAGE = (ROOT / "docs/statistics.md").read_text()
+PAGE = (ROOT / "docs/train/statistics.md").read_text()
 SOURCE = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)[0]
 JOB = re.findall(r"```toml\n(name.*?)```", PAGE, re.DOTALL)[0] + "rounds = 2\nepochs = 5\nlearning_rate = 0.5\n"
 

@@ -77,7 +77,9 @@ def fetch_needed(names: Collection[str], wanted: str, fetch: Callable[[Iterable[
             if architecture
             else "its config.json names no architecture"
         )
-    raise UsageError(f"{folder / wanted} has no model that can be pushed", why=why, mend="docs/serve.md lists what can")
+    raise UsageError(
+        f"{folder / wanted} has no model that can be pushed", why=why, mend="docs/call/index.md lists what can"
+    )
 
 
 def _fetch_folder(names: Collection[str], wanted: str, fetch: Callable[[Iterable[str]], None], folder: Path) -> bool:

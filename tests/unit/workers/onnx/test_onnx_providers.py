@@ -98,7 +98,7 @@ def test_one_that_is_wrong_is_passed_over_and_the_reason_is_told(
 def test_a_missing_library_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cuda_libraries, "missing", lambda name: f"lib{name}.so.13")
     _, (reason,) = Machine(**{CUDA: "falls back"}).open(CUDA)
-    assert reason.startswith(f"{CUDA}: libcuda.so.13 is missing; docs/install.md")
+    assert reason.startswith(f"{CUDA}: libcuda.so.13 is missing; docs/operate/install.md")
 
 
 def test_the_next_one_in_the_profiles_order_gets_its_turn() -> None:

@@ -13,5 +13,5 @@ def test_a_system_without_namespaces_is_named_with_the_remedy(monkeypatch):
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
     monkeypatch.setattr(torch_distributed_setup, "make_network", refuses)
-    with pytest.raises(AttemptFailed, match=r"no network namespace; Operation not.*docs/approvals.md"):
+    with pytest.raises(AttemptFailed, match=r"no network namespace; Operation not.*docs/compliance/approvals.md"):
         torch_distributed_setup.prepare_rank(Rank(0, 2), -1)
