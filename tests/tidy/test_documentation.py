@@ -89,9 +89,9 @@ def test_links_lead_to_existing_pages_and_headings() -> None:
     assert broken == []
 
 
-def test_every_page_is_linked_from_an_index() -> None:
-    indexes = (ROOT / "README.md").read_text() + (ROOT / "docs/operate/index.md").read_text()
-    assert [page.name for page in PAGES[1:] if not re.search(rf"[(/]{page.name}\)", indexes)] == []
+def test_every_page_is_in_the_navigation() -> None:
+    listed = re.findall(r"(?m)^ +- (?:.*: )?(\S+\.md)$", (ROOT / "mkdocs.yml").read_text())
+    assert [page.name for page in PAGES[1:] if str(page.relative_to(ROOT / "docs")) not in listed] == []
 
 
 def test_pages_that_messages_and_settings_name_exist() -> None:

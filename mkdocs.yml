@@ -1,0 +1,72 @@
+# The manual as a site: `make docs`. Every page of docs/ stands in `nav`, under the title of its first heading.
+site_name: Atoll
+
+nav:
+  - Start:
+      - start/comparison.md
+      - start/limits.md
+
+  - Operate:
+      - operate/index.md
+      - operate/install.md
+      - operate/join.md
+      - operate/enrol.md
+      - operate/removing-keys.md
+      - operate/networks.md
+      - operate/scaling.md
+      - operate/fleet-settings.md
+      - operate/reload.md
+      - operate/upgrade.md
+      - operate/backup.md
+      - operate/web-ui.md
+      - operate/history.md
+      - operate/metrics.md
+      - operate/alerts.md
+      - operate/overload.md
+      - operate/troubleshooting.md
+
+  - Call models:
+      - call/index.md
+      - call/clients.md
+      - call/hugging-face.md
+      - call/trained-models.md
+
+  - Publish models:
+      - publish/index.md
+      - publish/gguf.md
+      - publish/upstreams.md
+      - publish/rollouts.md
+      - publish/precision.md
+      - publish/speed.md
+
+  - Train:
+      - train/index.md
+      - train/datasets.md
+      - train/statistics.md
+      - train/experiments.md
+      - train/fine-tuning.md
+      - train/trees.md
+      - train/private-training.md
+      - train/secure-sums.md
+      - train/differential-privacy.md
+      - train/robust-training.md
+
+  - Compliance:
+      - compliance/privacy.md
+      - compliance/approvals.md
+      - compliance/residency.md
+      - compliance/audit.md
+
+  - Reference:
+      - commands.md
+      - configuration.md
+      - reference/mixed-versions.md
+      - reference/glossary.md
+
+  - Contribute:
+      - contribute.md
+
+  - Design:
+      - design/architecture.md
+      - design/decisions.md
+      - design/protocol.md
