@@ -13,7 +13,7 @@ class Manual:
     """What the pages tell to type, in the order of their index."""
 
     def __init__(self) -> None:
-        pages = [INDEX, *(INDEX.with_name(name) for name in LISTED.findall(INDEX.read_text()))]
+        pages = [INDEX, *(INDEX.parent / name for name in LISTED.findall(INDEX.read_text()))]
         self.text = "".join(page.read_text() for page in pages)
         self._commands: list[str] = []
         self._steps: set[str] = set()
