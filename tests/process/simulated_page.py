@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import ssl
+from importlib import import_module
 from pathlib import Path
 from typing import Self
 
@@ -13,6 +14,7 @@ from simulated_history import history_routes
 from simulated_sites import SimulatedSites
 from simulated_views import SimulatedViews
 
+from agent import daemon
 from agent.daemon.page import questions
 from agent.daemon.page.access import PageAuthentication
 from agent.daemon.page.server import PageServer
@@ -22,6 +24,11 @@ from agent.identity.certificates import key_id
 
 HOST = "127.0.21.1"
 """Not 127.0.0.1, where a connection of another process may take the port of a server that restarts."""
+VIEWS = [
+    view
+    for path in Path(daemon.__file__).parent.glob("*/feature.py")
+    for view in getattr(import_module(f"agent.daemon.{path.parent.name}.feature"), "VIEWS", ())
+]
 
 
 class SimulatedPage:
@@ -80,7 +87,7 @@ class SimulatedPage:
             routes = [*own, *(one for one in routes if one.path not in {it.path for it in own})]
         about = {"name": self.sites.rows[0]["name"], "signs": self.signs}
         self.access = access
-        self.server = await PageServer.start(access, HOST, port, routes, about=about, context=context)
+        self.server = await PageServer.start(access, HOST, port, routes, about=about, views=VIEWS, context=context)
         self._servers.append(self.server)
         self.url = f"{'https' if context else 'http'}://{HOST}:{self.server.port}/"
 

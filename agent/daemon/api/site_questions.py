@@ -22,6 +22,7 @@ from agent.daemon.api.error_responses import late_failure
 from agent.daemon.api.http_server import ended_at_stop
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.valid_name_patterns import NAME
 from agent.wire.limits import MEMBERS_MAX, QUESTION_BYTES_MAX
@@ -68,7 +69,10 @@ def routes(operations: SiteQuestionOperations) -> list[web.RouteDef]:
             request, body.get("sites"), lambda name: operations.ask(name, question, arguments, proofs.get(name))
         )
 
-    return [web.post("/1/sites/{name}/{question}", ask), web.post("/1/questions/{question}", ask_many)]
+    return [
+        PageRoute("admin", web.post("/1/sites/{name}/{question}", ask)),
+        PageRoute("admin", web.post("/1/questions/{question}", ask_many)),
+    ]
 
 
 async def stream_answers(

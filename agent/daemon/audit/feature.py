@@ -4,12 +4,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from agent.daemon.api.roles import View
 from agent.daemon.audit.egress import AdminEgressAudit, described
 from agent.daemon.audit.routes import routes
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.keystore import SiteKeys
+
+VIEWS = [View("flows", "Data flows", "flows.js", "viewer", position=70)]
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -35,6 +38,7 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
     witnessing = await AuditWitnessing.open(site, log, core.store, core.mesh, core.signer)
     egress = AdminEgressAudit(site, log, witnessing, keys)
     return AuditFeature(
+        views=VIEWS,
         routes=routes(egress),
         questions={"data-flows": egress.answer, "accept-audit-log": witnessing.accept},
         calls=[witnessing.wrap],

@@ -19,6 +19,7 @@ from aiohttp import web
 from agent.audit.data_flows import Selection
 from agent.daemon.api.json_bodies import Json, answer, read_hex
 from agent.daemon.api.response_keepalive import answer_slowly
+from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, SiteId
 from agent.foundation.valid_name_patterns import JURISDICTION
@@ -109,8 +110,11 @@ def routes(operations: AuditOperations) -> list[web.RouteDef]:
         site = SiteId(read_hex(request.query.get("site"), ID_BYTES, "site"))
         return answer(await operations.witnessed(site))
 
-    handlers = (verify, report, flows, entries, proof, witnessed)
-    return [web.get(f"/1/audit/{handler.__name__}", handler) for handler in handlers]
+    handlers = (verify, report, entries, proof, witnessed)
+    return [
+        PageRoute("viewer", web.get("/1/audit/flows", flows)),
+        *(web.get(f"/1/audit/{handler.__name__}", handler) for handler in handlers),
+    ]
 
 
 def _number(request: web.Request, name: str, default: float) -> float:

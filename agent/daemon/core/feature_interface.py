@@ -4,7 +4,7 @@ Each feature's folder has a ``feature.py`` with one function that takes the ``Co
 ``agent.daemon.run`` lists these functions.
 """
 
-from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TypeVar
@@ -13,9 +13,12 @@ from aiohttp import web
 
 from agent.config.announced_addresses import Location
 from agent.config.settings import SiteSettings
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.roles import View
 from agent.daemon.core.addresses import Addresses
 from agent.daemon.core.capabilities import capabilities_after
 from agent.daemon.core.effect_runner import EffectRunner
+from agent.daemon.core.findings import Check, Finding, Reader
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.reloading import Reconfigure, Reloading
@@ -48,13 +51,21 @@ class Feature:
     """What a feature adds to the site. A subclass also has the parts that later features use."""
 
     routes: Sequence[web.RouteDef] = ()
-    """Of the admin API."""
+    """Of the admin API. The web UI also serves those that are a ``PageRoute``."""
+    views: Sequence[View] = ()
+    """Of the web UI."""
     questions: Mapping[str, QuestionHandler] = field(default_factory=dict)
     """What admins may ask from other sites, by name."""
     member_questions: Mapping[str, QuestionHandler] = field(default_factory=dict)
     """What every member may ask."""
     calls: Sequence[Callable[[Handle], Handle]] = ()
     """Each answers some calls of other sites, and passes the rest to the handler that it is given."""
+    checks: Sequence[Check] = ()
+    """What they find is shown by the doctor, the status and the web UI, and is sent as alerts."""
+    slow_checks: Sequence[Check] = ()
+    """For the doctor and alerts only, because the status may be read every second."""
+    status: Callable[[], Awaitable[Json]] | None = None
+    """Returns the feature's keys of ``atoll status --json``."""
     tasks: Sequence[Task] = ()
     """They run from when the admin socket is open until the site stops; an exception stops the site."""
     metrics: Sequence[Callable[[], str]] = ()
@@ -134,6 +145,13 @@ class Core:
     def routes(self) -> list[web.RouteDef]:
         """The routes of the features added so far."""
         return [route for feature in self.features for route in feature.routes]
+
+    def findings(self, reader: Reader) -> list[Finding]:
+        """What the checks of all features find now for this reader."""
+        checks = [check for feature in self.features for check in feature.checks]
+        if Reader.STATUS not in reader:
+            checks += [check for feature in self.features for check in feature.slow_checks]
+        return [finding for check in checks for finding in check() if finding.readers & reader]
 
     def metrics(self) -> str:
         """The metrics of all features."""

@@ -5,12 +5,15 @@ from dataclasses import dataclass
 import orjson
 
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.enrolment import overview
 from agent.daemon.enrolment.copied_state import CopiedState
 from agent.daemon.enrolment.issuer import EnrolmentIssuer
 from agent.daemon.trust.join_server import JoinServer
 from agent.site.site_events_and_effects import MeshLeft
+
+VIEWS = [View("add", "Add a site", "enrolment.js", position=90)]
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -37,6 +40,7 @@ async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) ->
     issuer = EnrolmentIssuer(core.site, joining, core.store, ask)
     await issuer.load()
     return EnrolmentFeature(
+        views=VIEWS,
         routes=overview.routes(core.site, issuer, ask),
         questions=issuer.questions(),
         member_questions=issuer.member_questions(),

@@ -6,6 +6,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import answer_of
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.enrolment.issuer import Ask, EnrolmentIssuer
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError
@@ -36,7 +37,7 @@ def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
             }
         )
 
-    return [web.get("/1/enrolment", show)]
+    return [PageRoute("admin", web.get("/1/enrolment", show))]
 
 
 def _row(key: EnrolmentKey, counts: list[object], *, has_admin: bool) -> Json:

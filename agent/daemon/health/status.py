@@ -7,6 +7,7 @@ from aiohttp import web
 import agent
 from agent.daemon.admin_context import AdminContext
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.reachability import own_reasons
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.health.reload_and_restart import waiting_for_restart
@@ -164,4 +165,4 @@ class AdminStatus:
         async def show(_: web.Request) -> web.Response:
             return answer(await self.status())
 
-        return [web.get("/1/status", show)]
+        return [PageRoute("viewer", web.get("/1/status", show))]

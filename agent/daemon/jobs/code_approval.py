@@ -11,6 +11,7 @@ from aiohttp import web
 
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.models.loading import shown
@@ -253,7 +254,7 @@ class AdminCode:
 
         return [
             web.get("/1/code", listed),
-            web.get("/1/code/{digest}", bundle),
+            PageRoute("reviewer", web.get("/1/code/{digest}", bundle)),
             web.post("/1/code/approve", partial(decide, is_approved=True)),
             web.post("/1/code/revoke", partial(decide, is_approved=False)),
         ]

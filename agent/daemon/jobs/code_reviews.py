@@ -20,6 +20,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer, read_digest, read_hex, read_object
 from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.site_names import living_names
 from agent.daemon.core.site_questions import SiteQuestions
@@ -252,7 +253,11 @@ class AdminReviews:
             author = read_hex(body.get("key"), ID_BYTES, "key")
             return answer(self.draft(digest, author, is_approved=is_approved))
 
-        return [web.get("/1/reviews", overview), web.get("/1/reviews/{digest}", show), web.post("/1/reviews", draft)]
+        return [
+            PageRoute("viewer", web.get("/1/reviews", overview)),
+            PageRoute("viewer", web.get("/1/reviews/{digest}", show)),
+            PageRoute("reviewer", web.post("/1/reviews", draft)),
+        ]
 
 
 def _drafted(body: Review) -> Json:

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from agent.config.settings import SiteSettings
+from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
@@ -18,6 +19,12 @@ from agent.daemon.jobs.statistics_collection import AdminStatistics
 from agent.daemon.jobs.statistics_contribution import StatisticsContribution
 from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
+
+VIEWS = [
+    View("datasets", "Data sets", "datasets.js", position=40),
+    View("training", "Training", "training.js", "viewer", position=50),
+    View("code", "Code", "code.js", "viewer", position=60),
+]
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -52,6 +59,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         limit_trainers(core.trainers, settings.training)
 
     return JobsFeature(
+        views=VIEWS,
         routes=[
             *jobs.routes(),
             *code.routes(),

@@ -15,6 +15,7 @@ from aiohttp import web
 
 from agent.daemon.api.http_server import stream_json
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.core.store_queries import read_rows
@@ -468,7 +469,7 @@ class AdminJobs:
             )
 
         return [
-            web.get("/1/jobs", jobs),
+            PageRoute("viewer", web.get("/1/jobs", jobs)),
             web.post("/1/jobs/draft", draft),
             web.get("/1/jobs/{job}", show),
             web.get("/1/jobs/{job}/watch", watch),

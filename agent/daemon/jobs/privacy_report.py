@@ -21,6 +21,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.reachability import Check
 from agent.daemon.core.site_names import name_of
@@ -179,7 +180,7 @@ class AdminPrivacy:
             await self._ledgers.confirm(dataset, spent)
             return answer(self._described(self._ledgers.ledger(dataset)))
 
-        return [web.get("/1/privacy", ledgers), web.post("/1/privacy/confirm", confirm)]
+        return [PageRoute("viewer", web.get("/1/privacy", ledgers)), web.post("/1/privacy/confirm", confirm)]
 
 
 def _cost(job: Job, delta: float) -> float:

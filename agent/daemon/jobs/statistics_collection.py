@@ -18,6 +18,7 @@ from agent.bundles.column_kinds import listed_columns
 from agent.daemon.api.json_bodies import Json, read_hex, read_object
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.response_keepalive import answer_slowly
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.statistics_contribution import WAIT_S, StatisticsContribution
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.training.dataset_sums_process import READ_S_MAX
@@ -71,7 +72,7 @@ class AdminStatistics:
             wanted = StatisticsWanted(text, author, signature)
             return await answer_slowly(request, self.statistics(wanted))
 
-        return [web.post("/1/statistics", statistics)]
+        return [PageRoute("admin", web.post("/1/statistics", statistics))]
 
     async def statistics(self, wanted: StatisticsWanted) -> Json:
         """Return what may be shown of the total, and which sites are in it.

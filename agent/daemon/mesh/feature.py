@@ -6,6 +6,7 @@ from random import SystemRandom
 from typing import Protocol
 
 from agent.config.announced_addresses import Location
+from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.startup_state_loading import token_seeds
 from agent.daemon.mesh.dial_back_server import DialBackServer
@@ -19,6 +20,8 @@ from agent.drivers.mesh.server import Enrol, Join, MeshServer
 from agent.drivers.mesh.traffic import MeshTraffic, TrafficBytes
 from agent.site.site_events_and_effects import Discovered
 from agent.wire.membership_records import Endpoint
+
+VIEWS = [View("sites", "Sites", "sites.js", "viewer", position=10)]
 
 
 class Admission(Protocol):
@@ -80,6 +83,7 @@ async def wire_mesh(core: Core, network: MeshNetwork, joining: Admission, renew:
         _announce(core, network, joining, mdns)
 
     return MeshFeature(
+        views=VIEWS,
         routes=members.routes(),
         tasks=[lambda: traffic.keep(core.store)],
         metrics=[status.metrics, traffic.metrics],

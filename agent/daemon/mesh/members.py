@@ -7,6 +7,7 @@ from operator import itemgetter
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import SiteFilter, by_region
 from agent.daemon.core.listen_checks import host_port
 from agent.daemon.mesh.network_status import NO_CONNECTION, AdminNetwork
@@ -205,7 +206,7 @@ class AdminMembers:
         async def peers(_: web.Request) -> web.Response:
             return answer({"peers": self.peers()})
 
-        return [web.get("/1/members", members), web.get("/1/peers", peers)]
+        return [PageRoute("viewer", web.get("/1/members", members)), web.get("/1/peers", peers)]
 
 
 def _state(brief: Json) -> str:

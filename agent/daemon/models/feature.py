@@ -6,6 +6,7 @@ import logging
 from dataclasses import dataclass, replace
 
 from agent.config.settings import SiteSettings
+from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.core.lifecycle import Lifecycle
@@ -21,6 +22,8 @@ from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.drivers.database.audit_log import AuditLog
 from agent.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_settings import GatewaySettings
+
+VIEWS = [View("models", "Models", "models.js", "viewer", position=20)]
 
 GATEWAY_CHECK_S = 20.0
 """How often a starting gateway is checked; one that has failed is reported, and started again and again."""
@@ -79,6 +82,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     requests = ClusterModelRequests(site, core.questions, inference.model_requests)
     with_routes = (inference.workers, admin, tokens, rollouts, publishing)
     return ModelsFeature(
+        views=VIEWS,
         routes=[route for part in with_routes for route in part.routes()],
         member_questions={QUESTION: requests.answer},
         metrics=[inference.workers.render, rollouts.metrics],

@@ -9,6 +9,7 @@ from aiohttp import web
 
 from agent.catalog.deployment_site_matching import NO_LLAMA_SERVER
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.reachability import Check, obstacles
 from agent.daemon.core.state_machine_driver import Driver
@@ -335,8 +336,8 @@ class AdminModels:
             return answer({})
 
         return [
-            web.get("/1/models", models),
-            web.get("/1/route/explain", route),
+            PageRoute("viewer", web.get("/1/models", models)),
+            PageRoute("viewer", web.get("/1/route/explain", route)),
             web.post("/1/models/release", release),
             web.post("/1/models/load", partial(control, is_load=True)),
             web.post("/1/models/unload", partial(control, is_load=False)),

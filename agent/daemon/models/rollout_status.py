@@ -7,6 +7,7 @@ from aiohttp import web
 from agent.catalog.rollout import GONE_BACK, RolloutPeer, SiteRollout, late_sites
 from agent.catalog.toml_format import RolloutTable
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import PageRoute
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.site.site import Site
@@ -79,7 +80,7 @@ class AdminRollouts:
         async def show(request: web.Request) -> web.Response:
             return answer({"rollouts": self.rollouts(request.query.get("model", ""))})
 
-        return [web.get("/1/rollouts", show)]
+        return [PageRoute("viewer", web.get("/1/rollouts", show))]
 
 
 def _progress_row(name: str, presence: str, trial: RolloutProgress | None) -> Json:

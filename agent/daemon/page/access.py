@@ -15,7 +15,7 @@ from typing import TypeVar
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.daemon.page.roles import Role
+from agent.daemon.api.roles import Role
 from agent.foundation.errors import Refused
 from agent.foundation.ids import short
 

@@ -20,6 +20,7 @@ from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.daemon.api.json_bodies import Json, answer, read_hex, read_object
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.page.server import SESSION
 from agent.drivers.system import keystore
 from agent.foundation.errors import Refused, UsageError
@@ -96,7 +97,11 @@ def routes(operations: DocumentOperations, admin_key: Path) -> list[web.RouteDef
                 )
         return answer({"results": results})
 
-    return [web.post("/sign", sign), web.post("/sign/prepare", prepare), web.post("/sign/submit", submit)]
+    return [
+        web.post("/sign", sign),
+        PageRoute("reviewer", web.post("/sign/prepare", prepare)),
+        PageRoute("reviewer", web.post("/sign/submit", submit)),
+    ]
 
 
 def _listed(body: Mapping[str, Any], key: str, read: Callable[[object], T]) -> list[T]:

@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.daemon.admin_context import AdminContext
+from agent.daemon.api.roles import Role
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.page.deployment import PageDeployments
 from agent.daemon.page.on_demand_server import AdminPage
-from agent.daemon.page.roles import Role
 from agent.daemon.page.routes import view_routes
 from agent.identity.certificates import key_id
 from agent.wire.catalog_documents import Reviewer
@@ -25,7 +25,7 @@ class PageFeature(Feature):
 
 
 def wire_page(core: Core, parts: AdminContext, commands: AdminCommands) -> PageFeature:
-    """The web UI can use the routes of the features that were added before it."""
+    """The web UI has the routes and views of the features that were added before it."""
     deployments = PageDeployments(lambda: core.settings)
     core.lifecycle.close_later(deployments.close)
     page = AdminPage(
@@ -36,7 +36,8 @@ def wire_page(core: Core, parts: AdminContext, commands: AdminCommands) -> PageF
         commands=commands,
         members=parts.members,
         admin_routes=core.routes(),
-        views=lambda: [*view_routes(parts, core.questions), *deployments.routes()],
+        views=[view for feature in core.features for view in feature.views],
+        view_routes=lambda: [*view_routes(parts, core.questions), *deployments.routes()],
         others=lambda: _others(core),
     )
     core.lifecycle.close_later(page.stop)

@@ -1,16 +1,9 @@
-"""What the web UI shows of the audit log.
-
-======  ===================  ==========================================================================
-GET     /1/audit/flows       as over the admin socket
-GET     /data/flows/export   the whole log as ``atoll audit export`` writes it, to be verified anywhere
-======  ===================  ==========================================================================
-"""
+"""``GET /data/flows/export``: the whole audit log as ``atoll audit export`` writes it, to be verified anywhere."""
 
 import orjson
 from aiohttp import web
 
 from agent.audit.export_verification import first_line
-from agent.daemon.audit import routes as audit_log
 from agent.daemon.audit.routes import AuditOperations
 
 
@@ -33,7 +26,4 @@ def routes(audit: AuditOperations, cluster: bytes, site: str) -> list[web.RouteD
         await response.write_eof()
         return response
 
-    return [
-        *(one for one in audit_log.routes(audit) if one.path == "/1/audit/flows"),
-        web.get("/data/flows/export", export),
-    ]
+    return [web.get("/data/flows/export", export)]

@@ -20,6 +20,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.history.curves import Curves
 from agent.daemon.history.site_history import QUESTION, read_selection
@@ -72,7 +73,7 @@ class PageHistory:
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of this module."""
-        return [web.get("/data/history", self._history)]
+        return [PageRoute("viewer", web.get("/data/history", self._history))]
 
     async def _history(self, request: web.Request) -> web.Response:
         (period, model), site = read_selection(request.query), request.query.get("site", "")

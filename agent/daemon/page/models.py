@@ -13,6 +13,7 @@ from typing import Literal, Protocol, TypeAlias, cast, get_args
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.roles import PageRoute
 from agent.foundation.errors import NotFound
 
 Change: TypeAlias = Literal["pause", "resume", "again", "back"]
@@ -83,8 +84,8 @@ def routes(views: ModelViews) -> list[web.RouteDef]:
         return answer(await views.draft(str(name), cast("Change", change)))
 
     return [
-        web.get("/data/models", models),
-        web.get("/data/models/requests", requests),
-        web.get("/data/model", model),
+        PageRoute("viewer", web.get("/data/models", models)),
+        PageRoute("viewer", web.get("/data/models/requests", requests)),
+        PageRoute("viewer", web.get("/data/model", model)),
         web.post("/data/rollout/{change}", draft),
     ]

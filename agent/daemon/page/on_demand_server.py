@@ -14,10 +14,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import PageRoute, Role, View
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.daemon.core.store_queries import read_meta
 from agent.daemon.health.commands import AdminCommands
-from agent.daemon.page.roles import Role
 from agent.daemon.upgrades.status import AdminUpgrade
 from agent.drivers.database.store import Store
 from agent.drivers.network.gateway_certificate import ServedCertificate
@@ -53,17 +53,19 @@ class AdminPage:
         commands: AdminCommands,
         members: "Members",
         admin_routes: Sequence[web.RouteDef],
-        views: Callable[[], Sequence[web.RouteDef]],
+        views: Sequence[View],
+        view_routes: Callable[[], Sequence[web.RouteDef]],
         others: Callable[[], Mapping[bytes, tuple[Ed25519PublicKey, Role]]] = dict,
     ) -> None:
         """``questions``: asks other sites how they are.
 
-        ``views`` returns the routes of single views; it is called in a thread when the web UI is first used.
+        ``view_routes`` returns the routes of single views; it is called in a thread when the web UI is first used.
         ``others``: see ``PageAuthentication``.
         """
         self._settings, self._site, self._questions = settings, site, questions
         self._store, self._commands, self._members = store, commands, members
-        self._admin_routes, self._views, self._others = admin_routes, views, others
+        self._admin_routes, self._others = admin_routes, others
+        self._views, self._view_routes = views, view_routes
         self._access: PageAuthentication | None = None
         self._local: PageServer | None = None
         self._servers: list[PageServer] = []
@@ -165,23 +167,24 @@ class AdminPage:
         self, access: "PageAuthentication", host: str, port: int, certificate: ServedCertificate | None = None
     ) -> "PageServer":
         from agent.daemon.page import document_signing, questions  # noqa: PLC0415 - loaded by now
-        from agent.daemon.page.server import PageServer, page_routes  # noqa: PLC0415
+        from agent.daemon.page.server import PageServer  # noqa: PLC0415
 
         admin_key = self._settings.identity_dir / "admin.key"
         about: Json = {"name": self._site.identity.claims.name, "signs": admin_key.exists()}
-        views = await asyncio.to_thread(self._views)
+        view_routes = await asyncio.to_thread(self._view_routes)
         server = await PageServer.start(
             access,
             host,
             port,
             [
-                *page_routes(self._admin_routes),
+                *(one for one in self._admin_routes if isinstance(one, PageRoute)),
                 *self._site_routes(),
-                *views,
+                *view_routes,
                 *document_signing.routes(self._commands, admin_key),
                 *questions.routes(self._questions, admin_key),
             ],
             about=about,
+            views=self._views,
             names=self._settings.listen.http_names,
             context=certificate.context if certificate else None,
         )

@@ -3,16 +3,16 @@
 ======  ====================  ==========================================================
 GET     /                     the page, for everyone: it holds nothing of the site
 GET     /static/FILE          its modules, styles and data
-GET     /session              who is signed in, in which role, at which site, and a hash of the page's files
+GET     /session              who is signed in, in which role, at which site, the views, and a hash of the page's files
 POST    /session              ``{"link"}`` or ``{"challenge", "admin", "signature"}``; sets the cookie
 POST    /session/challenge    what an admin signs to sign in
 DELETE  /session              signs out
 GET     /events               see ``agent.daemon.page.shared_answers``
-        /1/...                routes of the admin API, as in ``ADMIN_ROUTES``
+        /1/...                those routes of the admin API that are a ``PageRoute``
         /data/...             further routes of the views
 ======  ====================  ==========================================================
 
-``agent.daemon.page.roles`` says who may use which.
+A route is for admins only unless it states another role (``agent.daemon.api.roles``).
 
 A foreign web page cannot use the session of an operator's browser: the cookie is ``SameSite=Strict``, changes need
 the page's own Origin, reads are refused unless the browser calls them same-origin (Fetch Metadata), and the Host header
@@ -36,39 +36,18 @@ from aiohttp.typedefs import Handler
 
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.roles import PageRoute, Role, View, may_use
 from agent.daemon.page.access import SESSION_S, PageAuthentication, Session
 from agent.daemon.page.compression import packed
 from agent.daemon.page.compression import response as compressed_response
 from agent.daemon.page.connection_owner import browser_address
 from agent.daemon.page.loop_share import LoopShare
-from agent.daemon.page.roles import may_use
 from agent.daemon.page.shared_answers import SharedAnswers
 from agent.drivers.network.tls_handshake_limits import HandshakeGate
 from agent.foundation.errors import AtollError, Refused, UsageError
 from agent.gateway.requests.connection_limits import Connection, ConnectionLimits
 from agent.gateway.rest.cross_origin_protection import check_names
 
-ADMIN_ROUTES = frozenset(
-    {
-        "GET /1/status",
-        "GET /1/members",
-        "GET /1/models",
-        "GET /1/jobs",
-        "GET /1/privacy",
-        "GET /1/rollouts",
-        "GET /1/route/explain",
-        "GET /1/upgrade",
-        "GET /1/enrolment",
-        "GET /1/code/{digest}",
-        "GET /1/reviews",
-        "GET /1/reviews/{digest}",
-        "POST /1/reviews",
-        "POST /1/sites/{name}/{question}",
-        "POST /1/questions/{question}",
-        "POST /1/statistics",
-    }
-)
-"""Routes of the admin API that the page may use. None gives out keys or data of applications; the question ``token`` makes a join token."""
 CONNECTIONS_MAX = 256
 """A browser opens up to six."""
 BODY_BYTES_MAX = 960 << 10
@@ -95,6 +74,8 @@ HEADERS = {
     "Cache-Control": "no-store",
 }
 SESSION: web.RequestKey[Session] = web.RequestKey("session", Session)
+_LINKS = {".css": "stylesheet", ".js": "modulepreload"}
+"""The page names all modules, so that a browser fetches them at once and not one import after the other."""
 _PUBLIC = ("/", "/session", "/session/challenge")
 
 _log = logging.getLogger("atoll.page")
@@ -109,19 +90,19 @@ class _File:
 
 
 def _read_files() -> dict[str, _File]:
+    paths = sorted(path for path in STATIC.iterdir() if path.suffix in TYPES)
+    bodies = {path: path.read_bytes() for path in paths}
+    index = bodies[STATIC / "index.html"].decode()
+    links = "".join(
+        f'<link rel="{_LINKS[path.suffix]}" href="/static/{path.name}" />'
+        for path in paths
+        if path.suffix in _LINKS and f'"/static/{path.name}"' not in index
+    )
+    bodies[STATIC / "index.html"] = index.replace("</head>", f"{links}</head>").encode()
     return {
         path.name: _File(body, packed(body), TYPES[path.suffix], hashlib.sha256(body).hexdigest()[:16])
-        for path in STATIC.iterdir()
-        if path.suffix in TYPES
-        for body in (path.read_bytes(),)
+        for path, body in bodies.items()
     }
-
-
-def page_routes(routes: Sequence[web.AbstractRouteDef]) -> list[web.RouteDef]:
-    """Those of the admin API's ``routes`` that the page may use."""
-    return [
-        route for route in routes if isinstance(route, web.RouteDef) and f"{route.method} {route.path}" in ADMIN_ROUTES
-    ]
 
 
 class BrowserConnection(Connection):
@@ -139,13 +120,21 @@ class PageServer:
     """A listening port with the page."""
 
     def __init__(
-        self, access: PageAuthentication, files: Mapping[str, _File], about: Json, names: Collection[str]
+        self,
+        access: PageAuthentication,
+        files: Mapping[str, _File],
+        about: Json,
+        names: Collection[str],
+        views: Sequence[View],
     ) -> None:
         """Use ``start``."""
         etags = "".join(file.etag for _, file in sorted(files.items()))
         self._access, self._files = access, files
         self._about = {**about, "page": hashlib.sha256(etags.encode()).hexdigest()[:16]}
         self._names = frozenset(name.lower() for name in names)
+        self._views = sorted(views, key=lambda view: view.position)
+        self._roles: dict[str, Role] = {}
+        """The lowest role that may use a route, by its method and its path as it was registered."""
         self._share = LoopShare()
         self._answers = SharedAnswers(self._share)
         self._connections = ConnectionLimits(CONNECTIONS_MAX)
@@ -162,6 +151,7 @@ class PageServer:
         routes: Sequence[web.RouteDef],
         *,
         about: Json,
+        views: Sequence[View] = (),
         names: Collection[str] = (),
         context: ssl.SSLContext | None = None,
     ) -> Self:
@@ -174,13 +164,14 @@ class PageServer:
             routes: reads and changes for people who are signed in. What a GET handler answers is shared by all viewers,
                 so it depends on path and query only.
             about: what the page is told of the site once somebody has signed in.
+            views: the entries of the navigation.
             names: host names that browsers may use, besides addresses and local names.
             context: settings and certificate for TLS; None on loopback.
 
         Raises:
             OSError: the address cannot be bound.
         """
-        self = cls(access, await asyncio.to_thread(_read_files), about, names)
+        self = cls(access, await asyncio.to_thread(_read_files), about, names, views)
         self._scheme = "http" if context is None else "https"
         self._runner = web.AppRunner(
             self._application(routes), access_log=None, handle_signals=False, shutdown_timeout=1.0
@@ -228,18 +219,18 @@ class PageServer:
             middlewares=[self._connections.middleware(), self._guard], client_max_size=BODY_BYTES_MAX
         )
         application.on_response_prepare.append(_add_headers)
-        application.add_routes(
-            [
-                web.get("/", self._file),
-                web.get("/static/{file}", self._file),
-                web.get("/session", self._show_session),
-                web.post("/session", self._sign_in),
-                web.post("/session/challenge", self._challenge),
-                web.delete("/session", self._sign_out),
-                web.get("/events", self._events),
-                *routes,
-            ]
-        )
+        routes = [
+            web.get("/", self._file),
+            web.get("/static/{file}", self._file),
+            web.get("/session", self._show_session),
+            web.post("/session", self._sign_in),
+            web.post("/session/challenge", self._challenge),
+            web.delete("/session", self._sign_out),
+            PageRoute("viewer", web.get("/events", self._events)),
+            *routes,
+        ]
+        self._roles = {f"{one.method} {one.path}": one.role for one in routes if isinstance(one, PageRoute)}
+        application.add_routes(routes)
         return application
 
     # --- requests --------------------------------------------------------------------------------
@@ -285,7 +276,7 @@ class PageServer:
             return _error(401, "nobody is signed in", mend=mend)
         role, resource = self._access.role(session), request.match_info.route.resource
         route = f"{request.method} {resource.canonical if resource else ''}"
-        if role is None or not may_use(role, route):
+        if role is None or not may_use(role, self._roles.get(route, "admin")):
             raise Refused(
                 "only admins may do this",
                 why=f"you are signed in as a {role}",
@@ -320,10 +311,10 @@ class PageServer:
     # --- sessions --------------------------------------------------------------------------------
     async def _show_session(self, request: web.Request) -> web.Response:
         session = self._session(request)
-        if session is None:
+        if session is None or (role := self._access.role(session)) is None:
             return answer({"signed_in": False})
-        who = {"is_local": session.is_local, "role": self._access.role(session)}
-        return answer({"signed_in": True, **who, **self._about})
+        views = [view for view in self._views if may_use(role, view.role)]
+        return answer({"signed_in": True, "is_local": session.is_local, "role": role, "views": views, **self._about})
 
     async def _challenge(self, _: web.Request) -> web.Response:
         return answer({"challenge": self._access.make_challenge(_now())})

@@ -23,6 +23,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import answer_of, ask_sites
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import LISTED_MAX, SiteFilter, by_region
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, UsageError
@@ -312,7 +313,11 @@ def routes(views: SiteViews) -> list[web.RouteDef]:
     async def site(request: web.Request) -> web.Response:
         return answer(await views.site(request.match_info["name"]))
 
-    return [web.get("/data/sites", sites), web.get("/data/sites/{name}", site), web.get("/data/site-names", names)]
+    return [
+        PageRoute("viewer", web.get("/data/sites", sites)),
+        PageRoute("viewer", web.get("/data/sites/{name}", site)),
+        PageRoute("viewer", web.get("/data/site-names", names)),
+    ]
 
 
 def _rounded(value: float | None) -> float | None:

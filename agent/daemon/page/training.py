@@ -18,6 +18,7 @@ from aiohttp import web
 
 from agent.catalog.catalog import Catalog
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.result_routes import Part, ResultOperations
 from agent.foundation.errors import NotFound
 from agent.wire.catalog_documents import BODIES, Job, Key
@@ -77,7 +78,7 @@ def routes(
     return [
         web.get("/1/jobs/{job}", whole),
         web.get("/data/job", show),
-        web.get("/data/job/summary", summary),
+        PageRoute("viewer", web.get("/data/job/summary", summary)),
         web.get("/data/job/result/{part}", result),
         web.post("/data/job/cancel", cancel),
     ]

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.api.site_listing import SiteFilter, by_attention, shortened
 from agent.daemon.page.sites import SiteViews
 
@@ -31,4 +32,7 @@ def routes(upgrade: Callable[[], Json], views: SiteViews) -> list[web.RouteDef]:
         release = upgrade()["release"]
         return answer({"release": release and shortened(release, [request.query.get("site", "")])})
 
-    return [web.get("/data/upgrade", show), web.get("/data/upgrade/release", at_site)]
+    return [
+        PageRoute("viewer", web.get("/data/upgrade", show)),
+        PageRoute("viewer", web.get("/data/upgrade/release", at_site)),
+    ]

@@ -1,13 +1,18 @@
 """Wires the link to the installer, and the status of an upgrade."""
 
+from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.upgrades.installer_link import InstallerLink
 from agent.daemon.upgrades.status import AdminUpgrade
+
+VIEWS = [View("upgrades", "Upgrades", "upgrades.js", "viewer", position=80)]
 
 
 def wire_upgrades(core: Core) -> Feature:
     """Pass orders to the installer, and its journal to the site."""
     installer = InstallerLink(core.settings.runtime_dir, core.blobs, core.site.trust)
     return Feature(
-        routes=AdminUpgrade(core.site).routes(), tasks=[lambda: installer.run(core.effect_runner, core.driver.feed)]
+        views=VIEWS,
+        routes=AdminUpgrade(core.site).routes(),
+        tasks=[lambda: installer.run(core.effect_runner, core.driver.feed)],
     )

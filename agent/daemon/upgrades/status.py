@@ -4,6 +4,7 @@ from aiohttp import web
 
 from agent.catalog.rollout import late_sites
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import PageRoute
 from agent.drivers.system.clock import monotonic_s
 from agent.site.site import Site
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
@@ -65,7 +66,7 @@ class AdminUpgrade:
         async def show(_: web.Request) -> web.Response:
             return answer(self.upgrade())
 
-        return [web.get("/1/upgrade", show)]
+        return [PageRoute("viewer", web.get("/1/upgrade", show))]
 
 
 def _row(name: str, presence: str, trial: RolloutProgress | None) -> Json:

@@ -10,8 +10,8 @@ from page_client import page_data, viewer
 from safetensors.numpy import load_file, save_file
 from wheel_files import OWN_TAG, compiled_module, make_wheel
 
-from agent.daemon.page.roles import FOR_VIEWERS
 from agent.drivers.system import keystore
+from tests.unit.daemon.api.stated_roles import stated_roles
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -149,7 +149,7 @@ def check_that_viewers_get_no_message(berlin: Daemon, rome: Daemon) -> None:
 def seen_by_viewers(site: Daemon, job: str) -> str:
     """The answers of all routes that the web UI's read-only role may use; those that need more arguments refuse."""
     get, answers = viewer(site), []
-    for route in sorted(FOR_VIEWERS - {"GET /events"}):
+    for route in sorted({route for route, role in stated_roles().items() if role == "viewer"} - {"GET /events"}):
         path = route.split()[1].format(name=site.name, digest=site.get(f"/1/jobs/{job}")["code"])
         try:
             answers.append(get(f"{path}?job={job}"))

@@ -1,6 +1,7 @@
 // The frame: sign-in, navigation, messages, and the `site` that each view gets.
 //
 // A view is a module with `export function mount(root, site)`, which fills `root` and returns a function that ends it.
+// A feature names its views (`View` in agent/daemon/api/roles.py), and the session lists those of its role.
 // `site` offers:
 //   name                        the site that serves the page
 //   signsHere()                 whether this site's own admin key signs, which somebody at this machine could use anyway
@@ -23,30 +24,9 @@
 //   open(title, read, isLog)    a window with the text that the async function read() returns
 
 import { fromBase64, keyId, readKey, signBytes } from "./admin_key.js";
-import * as code from "./code.js";
 import { SiteError, connect, request, requestLines } from "./connection.js";
-import * as datasets from "./datasets.js";
-import * as enrolment from "./enrolment.js";
-import * as flows from "./flows.js";
-import * as curves from "./history.js";
-import * as models from "./models.js";
-import * as sites from "./sites.js";
-import * as training from "./training.js";
-import * as upgrades from "./upgrades.js";
 import { clock, element, explanation, setAttribute, setText } from "./elements.js";
 
-const VIEWS = [
-  ["sites", "Sites", sites],
-  ["models", "Models", models],
-  ["history", "History", curves],
-  ["datasets", "Data sets", datasets],
-  ["training", "Training", training],
-  ["code", "Code", code],
-  ["flows", "Data flows", flows],
-  ["upgrades", "Upgrades", upgrades],
-  ["add", "Add a site", enrolment],
-];
-const FOR_ADMINS = ["datasets", "add"]; // views of which nothing is left for others
 const ROLES = { admin: "", reviewer: "reviewer ", viewer: "read-only " };
 const MESSAGE_MS = 8_000;
 const RETRY_MS = 3_000;
@@ -59,6 +39,7 @@ const state = document.getElementById("connection");
 
 let session = null;
 let connection = null;
+let views = [];
 let view = { name: null, end: null, onItem: null };
 
 // --- sign-in -----------------------------------------------------------------------------------
@@ -125,11 +106,12 @@ async function signIn(file) {
   await request("POST", "/session", { challenge, admin, signature: await signBytes(signed) });
 }
 
-function open() {
+async function open() {
+  views = await Promise.all(session.views.map(loadView));
   top.hidden = false;
   document.body.dataset.role = session.role;
   setText(document.getElementById("whereabouts"), `${ROLES[session.role]}at ${session.name}`);
-  navigation.replaceChildren(...views().map(([name, title]) => element("a", { href: `#/${name}` }, title)));
+  navigation.replaceChildren(...views.map(({ name, title }) => element("a", { href: `#/${name}` }, title)));
   connection = connect({ told: tellConnection, signedOut: signInAgain });
   navigate();
 }
@@ -191,11 +173,18 @@ document.getElementById("sign-out").addEventListener("click", async () => {
 });
 
 // --- views -------------------------------------------------------------------------------------
-const views = () => VIEWS.filter(([name]) => isAdmin() || !FOR_ADMINS.includes(name));
+/** A module that cannot be loaded costs only its own view. */
+async function loadView({ name, title, module }) {
+  try {
+    return { name, title, mount: (await import(`./${module}`)).mount };
+  } catch (error) {
+    return { name, title, mount() { throw error; } };
+  }
+}
 
 function address() {
   const [name, ...rest] = location.hash.replace(/^#\//, "").split("/");
-  const known = views().some(([one]) => one === name) ? name : VIEWS[0][0];
+  const known = views.some((one) => one.name === name) ? name : views[0].name;
   let item = rest.join("/");
   try {
     item = decodeURIComponent(item);
@@ -208,7 +197,7 @@ function address() {
 function navigate() {
   if (!connection) return;
   const { name, item } = address();
-  const [, title, module] = VIEWS.find(([one]) => one === name);
+  const { title, mount } = views.find((one) => one.name === name);
   document.title = [item, title, session.name, "Atoll"].filter(Boolean).join(" · ");
   for (const link of navigation.children) {
     if (link.getAttribute("href") === `#/${name}`) setAttribute(link, "aria-current", "page");
@@ -226,7 +215,7 @@ function navigate() {
   try {
     const { site, stop } = siteFor(mine);
     mine.end = stop; // also if the view fails halfway
-    const end = module.mount(root, site);
+    const end = mount(root, site);
     mine.end = () => {
       end?.();
       stop();

@@ -47,7 +47,15 @@ def made(folder, store: Store, *, port: int, is_local: bool = True) -> AdminPage
         swim=SimpleNamespace(members=dict),
     )
     return AdminPage(
-        settings, site, SimpleNamespace(), store, commands=None, members=list, admin_routes=(), views=tuple
+        settings,
+        site,
+        SimpleNamespace(),
+        store,
+        commands=None,
+        members=list,
+        admin_routes=(),
+        views=(),
+        view_routes=tuple,
     )
 
 

@@ -11,7 +11,8 @@ import pytest
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer, read_object
-from agent.daemon.page import models, roles, server, shared_answers, training
+from agent.daemon.api.roles import PageRoute, View
+from agent.daemon.page import models, server, shared_answers, training
 from agent.daemon.page.access import PageAuthentication
 from agent.daemon.page.loop_share import LoopShare
 from agent.daemon.page.server import PageServer
@@ -29,6 +30,7 @@ class Site:
     def __init__(self) -> None:
         self.computed = 0
         self.state = "ready"
+        self.views: list[View] = []
         self.routes = [
             web.get("/data/state", self.show),
             web.get("/data/missing", self.miss),
@@ -69,7 +71,7 @@ class Browser:
 async def opened(site: Site):
     secrets = count(1)
     access = PageAuthentication(lambda size: next(secrets).to_bytes(size, "big"), dict)
-    page = await PageServer.start(access, HOST, 0, site.routes, about={"name": "tower-1"})
+    page = await PageServer.start(access, HOST, 0, site.routes, about={"name": "tower-1"}, views=site.views)
     origin = f"http://{HOST}:{page.port}"
     try:
         async with aiohttp.ClientSession(
@@ -94,14 +96,18 @@ async def test_data_is_for_people_who_are_signed_in() -> None:
         assert await (await browser.get("/data/state")).json() == {"state": "ready"}
         session = await (await browser.get("/session")).json()
         assert len(session.pop("page")) == 16
-        assert session == {"signed_in": True, "is_local": True, "role": "admin", "name": "tower-1"}
+        assert session == {"signed_in": True, "is_local": True, "role": "admin", "views": [], "name": "tower-1"}
         await browser.ask("DELETE", "/session")
         assert (await browser.get("/data/state")).status == 401
 
 
-async def test_a_viewer_can_use_only_the_listed_routes() -> None:
+async def test_a_viewer_can_use_only_the_routes_that_state_its_role() -> None:
     site = Site()
-    site.routes += [web.get("/data/sites/{name}", site.show), web.post("/data/sites/{name}", site.change)]
+    site.routes += [
+        PageRoute("viewer", web.get("/data/sites/{name}", site.show)),
+        PageRoute("reviewer", web.get("/data/code", site.show)),
+        web.post("/data/sites/{name}", site.change),
+    ]
     async with opened(site) as (browser, access):
         await sign_in(browser, access)
         assert (await browser.get("/data/state")).status == 200  # now among the shared answers
@@ -115,14 +121,25 @@ async def test_a_viewer_can_use_only_the_listed_routes() -> None:
             ("HEAD", "/data/state"),
             ("POST", "/data/state"),
             ("POST", "/data/sites/shop-7"),
+            ("GET", "/data/code"),
             ("GET", "/data/unknown"),
         ):
             assert (await browser.ask(method, path, json={"state": "x"})).status == 403
         assert site.state == "ready"
 
 
-def test_viewers_have_only_reads() -> None:
-    assert all(route.startswith("GET ") for route in roles.FOR_VIEWERS)
+async def test_a_session_lists_the_views_of_its_role_in_order() -> None:
+    site = Site()
+    site.views = [
+        View("cameras", "Cameras", "cameras.js", "viewer"),
+        View("add", "Add a site", "enrolment.js", position=90),
+        View("sites", "Sites", "sites.js", "viewer", position=10),
+    ]
+    async with opened(site) as (browser, access):
+        for is_read_only, expected in ((False, ["sites", "add", "cameras"]), (True, ["sites", "cameras"])):
+            link = access.make_link(asyncio.get_running_loop().time(), is_read_only=is_read_only)
+            await browser.post("/session", json={"link": link})
+            assert [one["name"] for one in (await (await browser.get("/session")).json())["views"]] == expected
 
 
 @pytest.mark.parametrize(
@@ -184,7 +201,10 @@ async def test_the_page_has_its_files_and_a_strict_policy() -> None:
         paths = re.findall(r'(?:src|href)="(/[^"]+)"', text)
         for path in paths:
             assert (await browser.get(path)).status == 200, path
-        assert {f"/static/{path.name}" for path in server.STATIC.glob("*.js")} <= {*paths}
+        assert {f"/static/{path.name}" for path in server.STATIC.iterdir() if path.suffix in (".css", ".js")} <= {
+            *paths
+        }
+        assert next(path for path in paths if path.endswith(".css")) == "/static/style.css", "the others override it"
         script = await browser.get("/static/page.js")
         assert script.headers["Content-Type"] == "text/javascript; charset=utf-8"
         again = await browser.get("/static/page.js", headers={"If-None-Match": script.headers["ETag"]})

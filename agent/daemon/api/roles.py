@@ -1,0 +1,48 @@
+"""The roles of the web UI, and how a route or a view states the lowest role that may use it."""
+
+from dataclasses import dataclass
+from typing import Literal, TypeAlias, get_args
+
+from aiohttp import hdrs, web
+
+Role: TypeAlias = Literal["viewer", "reviewer", "admin"]
+"""Each role may do all that the roles before it may.
+
+A viewer changes nothing, runs no model, and gets no secret, log, setting, code or trained parameter. A reviewer also
+reads code and signs it; the site takes only the documents that the browser's key may sign.
+"""
+
+
+def may_use(role: Role, needed: Role) -> bool:
+    """Whether ``role`` is ``needed`` or a higher one."""
+    return get_args(Role).index(role) >= get_args(Role).index(needed)
+
+
+class PageRoute(web.RouteDef):
+    """A route that the web UI serves to ``role`` and the roles above it.
+
+    The web UI does not serve other routes of the admin API at all, and serves its own other routes to admins only.
+    No route that gives out keys or the data of applications may be a ``PageRoute``.
+    """
+
+    role: Role
+
+    def __init__(self, role: Role, route: web.RouteDef) -> None:
+        assert role != "viewer" or route.method == hdrs.METH_GET, "viewers change nothing"
+        super().__init__(route.method, route.path, route.handler, route.kwargs)
+        object.__setattr__(self, "role", role)  # the base class is frozen
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """An entry in the navigation of the web UI."""
+
+    name: str
+    """Its address is ``#/NAME``."""
+    title: str
+    module: str
+    """The file in ``agent/daemon/page/static`` that exports ``mount``."""
+    role: Role = "admin"
+    """The lowest role that is offered the view. This protects no data; the roles of its routes do."""
+    position: int = 100
+    """Views with lower positions come first."""

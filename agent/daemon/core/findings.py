@@ -1,0 +1,77 @@
+"""What a feature says about its own health. ``atoll doctor``, ``atoll status``, the web UI and alerts all read it."""
+
+import re
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from enum import Flag, auto
+from typing import Any, Literal, TypeAlias
+
+Severity: TypeAlias = Literal["ok", "advice", "problem"]
+"""Advice is about something that works, but not as the operator intended."""
+Scope: TypeAlias = Literal["site", "models", "cluster", "elsewhere"]
+"""Who sends the alert. ``site``: this site. ``models``: this site, in one message for all its models. ``cluster``:
+all sites find the same, and one of them sends it. ``elsewhere``: another site that finds the same."""
+
+_CLAUSE_END = re.compile(r"[:;,] ")
+
+
+class Reader(Flag):
+    """Where a finding appears. Only the doctor shows findings that are ok."""
+
+    DOCTOR = auto()
+    STATUS = auto()
+    """The reasons in ``atoll status``, and in the site's report, which the web UI shows to every member."""
+    ALERTS = auto()
+    ALL = DOCTOR | STATUS | ALERTS
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """The result of one check."""
+
+    code: str
+    """Names the check, in lower case with hyphens, and never changes."""
+    severity: Severity
+    evidence: str
+    """What was seen, so that a person can judge it too."""
+    remedy: str = ""
+    """Not shown if the finding is ok."""
+    scope: Scope = "site"
+    readers: Reader = Reader.ALL
+    title: str = ""
+    """What the doctor calls the check, if not by its code."""
+    reasons: Sequence[str] = ()
+    """What the status says, if not the evidence."""
+    needs_ready: bool = False
+    """The status leaves it out while the site is starting, isolated or draining."""
+    alert_key: str = ""
+    """Tells apart findings of one name; the alert's text is then the evidence alone. Empty: the name is the key."""
+
+    @property
+    def name(self) -> str:
+        """What the doctor prints."""
+        return self.title or self.code.replace("-", " ")
+
+
+Check: TypeAlias = Callable[[], Iterable[Finding]]
+"""Returns what it finds now, from memory."""
+
+
+def problem_if(condition: object) -> Severity:
+    """The severity of a check that either passes or fails."""
+    return "problem" if condition else "ok"
+
+
+def for_each(code: str, severity: Severity, sentences: Iterable[str], remedy: str = "", **more: Any) -> list[Finding]:
+    """One finding, and one alert, for each sentence. Its first clause must stay the same while the trouble lasts."""
+    name = code.replace("-", " ")
+    return [
+        Finding(code, severity, text, remedy, alert_key=f"{name} {_CLAUSE_END.split(text)[0]}", **more)
+        for text in sentences
+    ]
+
+
+def in_order(findings: Iterable[Finding], codes: Sequence[str]) -> list[Finding]:
+    """Sort by ``codes``; findings with other codes follow in the order in which they came."""
+    places = {code: place for place, code in enumerate(codes)}
+    return sorted(findings, key=lambda one: places.get(one.code, len(places)))
