@@ -60,7 +60,7 @@ test: $(MNIST) ## all checks and all tests, real processes included
 	@$(MAKE) --jobs=2 lint all-tests
 
 all-tests: $(MNIST)
-	$(BIN)/python tests/run_all.py
+	$(BIN)/python -m tests.cpu_time $(BIN)/python tests/run_all.py
 
 prove: export ATOLL_PROVE = 1
 prove: all-tests ## all tests, the random ones with all their cases, seeds and faults

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from tests import cpu_time
 from tests.effort import PROVES, portion
 from tests.process import forked_children
 
@@ -29,6 +30,11 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    cpu_time.begin_file(item.nodeid.partition("::")[0])
 
 
 @pytest.fixture

@@ -23,6 +23,7 @@ from daemon_cluster import ROOT, patient, wait_for
 from namespaces import Machine, tool
 
 from agent.cli.shared.client import AdminClient
+from tests.cpu_time import own_group
 
 TOOLS = ("mmdebstrap", "systemd-nspawn")
 """For ``namespaces.why_not``."""
@@ -31,8 +32,8 @@ PACKAGES = "systemd-sysv,dbus,iproute2,procps"
 MIRROR = "http://deb.debian.org/debian"
 MEMORY = Path("/dev/shm")
 """A file system in memory: package managers wait for the disk after every file."""
-CGROUPS = ("/sys/fs/cgroup/systemd", "/sys/fs/cgroup/unified")
-"""Where version 1 is in use as well. Two containers must not share a group."""
+OLD_CGROUPS = Path("/sys/fs/cgroup/systemd")
+"""Exists where version 1 is in use as well. Two containers must not share a group."""
 LANDLOCK = "landlock_create_ruleset landlock_add_rule landlock_restrict_self"
 """A real machine has these calls; systemd-nspawn 252 allows them only if they are named."""
 BOOT_S, STOP_S = 30.0, 20.0
@@ -75,7 +76,7 @@ class System:
 
     def boot(self, *kernel_arguments: str) -> None:
         """Start it and wait until systemd has started everything."""
-        roots = [Path(path) for path in CGROUPS if Path(path).is_dir()] or [Path("/sys/fs/cgroup")]
+        roots = [OLD_CGROUPS, own_group()] if OLD_CGROUPS.is_dir() else [own_group()]
         for number, root in enumerate(roots):
             group = root / self.name
             group.mkdir(exist_ok=True)

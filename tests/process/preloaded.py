@@ -205,6 +205,7 @@ def become(words: list[str], space: str, folder: str, environment: dict[str, str
     With a fourth stream, ``words`` are a module of a site's process and its arguments; the stream is its channel.
     """
     from agent.cli.main import main  # noqa: PLC0415 - loaded by the server
+    from tests import cpu_time  # noqa: PLC0415
 
     os.setsid()
     standard, channel = streams[:3], streams[3:]
@@ -214,6 +215,7 @@ def become(words: list[str], space: str, folder: str, environment: dict[str, str
     forked_children.open_streams()
     os.environ.clear()
     os.environ.update(environment)
+    cpu_time.join_file()
     os.chdir(folder)
     sys.argv = ["atoll", *words]
     if space:
@@ -253,6 +255,7 @@ def load(*, has_children: bool) -> None:
     with memory_tuning.importing():
         import agent.cli.main  # noqa: PLC0415
         import agent.daemon.run  # noqa: PLC0415
+        import tests.cpu_time  # noqa: F401, PLC0415
         from agent.drivers.system import keystore  # noqa: PLC0415
         from agent.hardware import machine_type_profiles  # noqa: PLC0415
 
