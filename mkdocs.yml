@@ -27,22 +27,29 @@ nav:
 
   - Call models:
       - call/index.md
+      - call/requests.md
+      - call/language-models.md
       - call/clients.md
+      - call/embeddings.md
       - call/hugging-face.md
       - call/trained-models.md
 
   - Publish models:
       - publish/index.md
+      - publish/formats.md
+      - publish/language-models.md
+      - publish/precision.md
       - publish/gguf.md
       - publish/upstreams.md
+      - publish/python-models.md
       - publish/rollouts.md
-      - publish/precision.md
       - publish/speed.md
 
   - Train:
       - train/index.md
       - train/datasets.md
       - train/statistics.md
+      - train/predict.md
       - train/experiments.md
       - train/fine-tuning.md
       - train/trees.md
@@ -70,3 +77,5 @@ nav:
       - design/architecture.md
       - design/decisions.md
       - design/protocol.md
+      - design/serving.md
+      - design/trained-models.md

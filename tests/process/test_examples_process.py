@@ -5,6 +5,7 @@ test's own; ``atoll`` means this checkout, and ``systemctl`` the second site. Wh
 """
 
 import contextlib
+import itertools
 import json
 import os
 import re
@@ -37,6 +38,12 @@ FOR_CONTRIBUTORS = "docs/contribute.md"
 BLOCKS = [one for one in EXAMPLES if one.language == "sh" and one.is_whole and one.page != FOR_CONTRIBUTORS]
 PROGRAMS = [one for one in EXAMPLES if one.language == "python" and "torchvision" not in one.text]
 """torchvision comes only with a job: ``jobs/test_image_folders_process.py`` trains with that example."""
+ANSWERS = {
+    block: shown.text.strip()
+    for block, shown in itertools.pairwise(EXAMPLES)
+    if shown.language == "text" and shown.page in ("docs/call/index.md", "docs/publish/index.md")
+}
+"""What these pages show as the output of the block before. curl ends with 0 even if a request fails."""
 ATOLL = f"{sys.executable} -S -E {ROOT}/tests/process/preloaded_command.py"
 PROLOGUE = """
 set -eu
@@ -230,7 +237,7 @@ def test_a_block_of_commands_does_what_it_says(session: Session, example: Exampl
     text = filled(session.own(example.text))
     for words in MAY_REFUSE:
         text = re.sub(rf"(?m)^(atoll {words} [^#\n]*)", r"\1 || [ $? = 1 ] ", text)
-    session.type(text)
+    assert ANSWERS.get(example, "") in session.type(text)
 
 
 def test_the_reader_of_the_training_page_has_a_model(session: Session) -> None:

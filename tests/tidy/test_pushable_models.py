@@ -28,7 +28,7 @@ TESTS = {
 
 
 def test_every_row_has_a_test() -> None:
-    table = (ROOT / "docs/call/index.md").read_text().partition("| what you have | what to push |\n")[2]
+    table = (ROOT / "docs/publish/formats.md").read_text().partition("| what you have | what to push |\n")[2]
     rows = re.findall(r"^\| (.*?) \|", table.partition("\n\n")[0], re.MULTILINE)
     assert [next(filter(row.startswith, TESTS), row) for row in rows] == [*TESTS]
     for test in TESTS.values():

@@ -12,7 +12,7 @@ UNNAMED = {
     OUTPUTS: "RAW OUTPUTS: the answers have no names, because it could not be confirmed what the model's outputs mean",
     TENSORS: "RAW INPUTS AND OUTPUTS: applications must prepare the model's inputs as the job's code does, and get no names",
 }
-REMEDY = "define predict(model, inputs) to say what an answer is (docs/call/trained-models.md)"
+REMEDY = "define predict(model, inputs) to say what an answer is (docs/train/predict.md)"
 
 
 def names_in(model: Path) -> ModelNames | None:

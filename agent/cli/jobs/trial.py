@@ -58,7 +58,7 @@ MIXES_ROWS = (
 )
 REFUTED = (
     "requests would not get the answers that evaluate has, so the model is published without their names. Move what load and"
-    " evaluate do around the model into predict(model, inputs) (docs/call/trained-models.md)."
+    " evaluate do around the model into predict(model, inputs) (docs/train/predict.md)."
 )
 LOAD_UNCHECKED = (
     "could not find out whether load computes across rows; make sure that it converts each row by itself"

@@ -78,7 +78,7 @@ def fetch_needed(names: Collection[str], wanted: str, fetch: Callable[[Iterable[
             else "its config.json names no architecture"
         )
     raise UsageError(
-        f"{folder / wanted} has no model that can be pushed", why=why, mend="docs/call/index.md lists what can"
+        f"{folder / wanted} has no model that can be pushed", why=why, mend="docs/publish/formats.md lists what can"
     )
 
 
