@@ -91,8 +91,9 @@ def syntax(action: argparse.Action) -> str:
 
 def help_text(action: argparse.Action) -> str:
     """Return an argument's help, or else its choices."""
-    choices = f"one of {', '.join(map(str, action.choices))}" if action.choices else ""
-    return (action.help or choices).replace("%(default)s", str(action.default))
+    text = action.help or ("one of %(choices)s" if action.choices else "")
+    choices = ", ".join(map(str, action.choices or ()))
+    return text.replace("%(default)s", str(action.default)).replace("%(choices)s", choices)
 
 
 if __name__ == "__main__":

@@ -2,7 +2,8 @@
 
 from agent.catalog.settings_documents import with_attempt
 from agent.catalog.toml_format import read
-from agent.wire.catalog_documents import BODIES, Document, FleetSettings, Stamp
+from agent.wire.catalog_documents import Document, FleetSettings, Stamp
+from agent.wire.documents.kinds import BODIES
 
 ADMIN = b"a" * 32
 

@@ -14,33 +14,16 @@ import re
 from collections import deque
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeAlias, TypeVar, assert_never
+from typing import Any, Final, TypeAlias, TypeVar
 
 from agent.catalog.document_lifetime import KEPT_DAYS, is_forgotten, is_in_use
 from agent.catalog.immutable_versions import rank
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Busy, Malformed
-from agent.wire.catalog_documents import (
-    Body,
-    Deployment,
-    Document,
-    EnrolmentKey,
-    FleetSettings,
-    Job,
-    Key,
-    ModelVersion,
-    Policy,
-    Release,
-    Review,
-    Reviewer,
-    Scope,
-    Stamp,
-    Submitter,
-    UnknownDocument,
-    is_long,
-    key_of,
-)
+from agent.wire.catalog_documents import Body, Document, Key, ModelVersion, Scope, Stamp, is_long
+from agent.wire.documents.kinds import key_of, kind_of
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX, DOCUMENTS_MAX, FLEET_TOKENS_MAX, MESH_BODY_BYTES_MAX
+from agent.wire.membership_records import Feature
 from agent.wire.mesh_calls import PARTS, PRINT_BYTES, DocumentHead
 from agent.wire.messagepack_codec import pack
 
@@ -101,10 +84,8 @@ class Catalog:
         self._signatures: set[bytes] = set()
         self.long: dict[bytes, Key] = {}
         """Documents that older sites cannot read, by signature."""
-        self.reviews: set[bytes] = set()
-        """Signatures of the reviews, which older sites refuse unless they are an admin's."""
-        self.protected: set[bytes] = set()
-        """Signatures of the jobs that only sites with ``Feature.PRIVACY`` can read."""
+        self.needs: dict[bytes, Feature] = {}
+        """The features that a site needs to be sent a document, by signature; most documents are not listed."""
         self._sum = 0
         self._changes: deque[tuple[bytes, tuple[str, str]]] = deque(maxlen=CHANGES_KEPT)
         """The latest changes: the digest before each, and its key."""
@@ -159,10 +140,8 @@ class Catalog:
         self._signatures.add(document.signature)
         if is_long(document, body):
             self.long[document.signature] = head.key
-        if isinstance(body, Review):
-            self.reviews.add(document.signature)
-        if _is_protected(body):
-            self.protected.add(document.signature)
+        if needs := _needs(entry):
+            self.needs[document.signature] = needs
         self._sum = (self._sum + int.from_bytes(hashed, "big")) % _SUM_LIMIT
         return True
 
@@ -221,8 +200,7 @@ class Catalog:
         self._sum = (self._sum - _weight(entry.head)) % _SUM_LIMIT
         self._signatures.discard(entry.document.signature)
         self.long.pop(entry.document.signature, None)
-        self.reviews.discard(entry.document.signature)
-        self.protected.discard(entry.document.signature)
+        self.needs.pop(entry.document.signature, None)
         self.in_use -= is_in_use(entry.body)
 
     def may_hold(self, document: Document) -> bool:
@@ -400,23 +378,19 @@ def _may_win(mine: CatalogEntry, theirs: Order) -> bool:
     return mine.order < theirs and rank(mine.body) > rank(None)
 
 
-def _is_protected(body: Body) -> bool:
-    return isinstance(body, Job) and body.is_protected
+def _needs(entry: CatalogEntry) -> Feature:
+    needs = kind_of(entry.body).needs(entry.body)
+    return needs | Feature.LONG_LISTS if is_long(entry.document, entry.body) else needs
 
 
 def _oldest_that_fit(entries: list[CatalogEntry]) -> tuple[Document, ...]:
     """Return the oldest documents that fit into one reply, since newer ones may build on them.
 
-    Long ones, reviews and protected jobs come last: they are withheld from older sites, and must not take the room of the others.
+    Documents that are withheld from older sites come last, so that they do not take the room of the others.
     """
-
-    def place(one: CatalogEntry) -> tuple[bool, Order]:
-        is_new = isinstance(one.body, Review) or _is_protected(one.body)
-        return is_new or is_long(one.document, one.body), one.order
-
     chosen: list[Document] = []
     room = SYNC_BYTES_MAX
-    for entry in sorted(entries, key=place):
+    for entry in sorted(entries, key=lambda one: (bool(_needs(one)), one.order)):
         room -= len(entry.document.body) + 256  # stamp, author, signature and framing
         if room < 0:
             break
@@ -425,27 +399,7 @@ def _oldest_that_fit(entries: list[CatalogEntry]) -> tuple[Document, ...]:
 
 
 def _require_names(body: Body) -> None:
-    match body:
-        case ModelVersion():
-            names = [body.name, body.version]
-        case Deployment():
-            names = [body.model, body.version]
-        case Job():
-            names = [body.id, body.recipe, body.dataset, *([body.publish] if body.publish else [])]
-        case (
-            Policy()
-            | Scope()
-            | Submitter()
-            | Release()
-            | Reviewer()
-            | Review()
-            | EnrolmentKey()
-            | FleetSettings()
-            | UnknownDocument()
-        ):
-            names = [body.kind, body.name]
-        case _:
-            assert_never(body)
-    for name in names:
+    kind = kind_of(body)
+    for name in (*(getattr(body, part) for part in kind.key), *kind.names(body), *kind.models(body)):
         if not _NAME.fullmatch(name):
             raise Malformed(f"{name!r} is not a name", why="letters, digits and . _ - only")

@@ -6,22 +6,11 @@ days at most, and later it has to join again. Then ended models and jobs are rem
 thousands. The other kinds are kept for ever, so that a revoked token can never become valid again.
 """
 
+from dataclasses import replace
 from typing import Final
 
-from agent.wire.catalog_documents import (
-    Body,
-    Deployment,
-    Document,
-    EnrolmentKey,
-    FleetSettings,
-    Job,
-    ModelVersion,
-    Policy,
-    Review,
-    Reviewer,
-    Scope,
-    Submitter,
-)
+from agent.wire.catalog_documents import Body, Document
+from agent.wire.documents.kinds import kind_of
 
 KEPT_DAYS: Final = 400
 _DAY_MS: Final = 86_400_000
@@ -29,20 +18,20 @@ _DAY_MS: Final = 86_400_000
 
 def is_in_use(body: Body) -> bool:
     """Whether a document counts against ``DOCUMENTS_IN_USE_MAX``."""
-    match body:
-        case ModelVersion():
-            return not body.is_retired
-        case Deployment() | Policy() | Scope() | Submitter() | Reviewer() | EnrolmentKey() | FleetSettings():
-            return body.is_active
-        case Review():
-            return body.is_approved
-        case Job():
-            return False  # jobs end by themselves
-        case _:
-            return True
+    return kind_of(body).is_in_use(body)
+
+
+def withdrawn(body: Body) -> Body:
+    """Return the document that ends this one."""
+    return replace(body, **kind_of(body).ending)
+
+
+def is_withdrawn(body: Body) -> bool:
+    """Whether the document ends an earlier one."""
+    ending = kind_of(body).ending
+    return bool(ending) and all(getattr(body, name) == value for name, value in ending.items())
 
 
 def is_forgotten(document: Document, body: Body, wall_ms: int) -> bool:
     """Whether the document is obsolete: all sites remove it, and none accepts it again."""
-    is_over = (isinstance(body, ModelVersion) and body.is_retired) or (isinstance(body, Job) and body.is_cancelled)
-    return is_over and document.stamp.wall_ms < wall_ms - KEPT_DAYS * _DAY_MS
+    return document.stamp.wall_ms < wall_ms - KEPT_DAYS * _DAY_MS and kind_of(body).expires and is_withdrawn(body)

@@ -8,7 +8,8 @@ from collections.abc import Iterable
 
 from agent.catalog.catalog import CatalogEntry
 from agent.foundation.database_write_requests import Delete, Put
-from agent.wire.catalog_documents import Key, Stamp, key_of
+from agent.wire.catalog_documents import Key, Stamp
+from agent.wire.documents.kinds import key_of
 from agent.wire.messagepack_codec import pack
 
 TABLE = "former_documents"

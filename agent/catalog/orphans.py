@@ -5,55 +5,15 @@ grants is void. What it forbids stays forbidden at this site, until an admin sig
 """
 
 from collections.abc import Iterator
-from dataclasses import replace
 from typing import TypeVar
 
+from agent.catalog.document_lifetime import is_withdrawn, withdrawn
 from agent.foundation.database_write_requests import Delete, Put
-from agent.wire.catalog_documents import (
-    Body,
-    Deployment,
-    Document,
-    EnrolmentKey,
-    FleetSettings,
-    Job,
-    Key,
-    ModelVersion,
-    Policy,
-    Release,
-    Review,
-    Reviewer,
-    Scope,
-    Submitter,
-    UnknownDocument,
-    key_of,
-)
+from agent.wire.catalog_documents import Body, Document, Key
+from agent.wire.documents.kinds import key_of, kind_of
 from agent.wire.messagepack_codec import pack
 
 B = TypeVar("B", bound=Body)
-Grant = Scope | Submitter | Reviewer | EnrolmentKey
-"""The kinds that let in whoever has a secret."""
-
-
-def withdrawn(body: Body) -> Body:
-    """Return the document that ends this one."""
-    match body:
-        case ModelVersion():
-            return replace(body, is_retired=True)
-        case Job():
-            return replace(body, is_cancelled=True)
-        case Release():
-            return replace(body, is_withdrawn=True)
-        case Reviewer():
-            return replace(body, is_active=False, kept=())
-        case Review() | UnknownDocument():
-            return body
-        case Deployment() | Policy() | Scope() | Submitter() | EnrolmentKey() | FleetSettings():
-            return replace(body, is_active=False)
-
-
-def is_withdrawn(body: Body) -> bool:
-    """Whether the document ends an earlier one."""
-    return not isinstance(body, Review | UnknownDocument) and body == withdrawn(body)
 
 
 class Orphans:
@@ -83,9 +43,8 @@ class Orphans:
         if known is None or known[0].stamp <= document.stamp or known[1] == body:
             return body
         # A new token in the place of an old one revokes that, too.
-        is_ended = isinstance(body, Grant) or (
-            isinstance(body, Deployment | Job | ModelVersion) and is_withdrawn(known[1])
-        )
+        effect = kind_of(body).effect
+        is_ended = effect == "grants" or (effect == "runs" and is_withdrawn(known[1]))
         return withdrawn(body) if is_ended else body
 
     def valid_arrived(self, document: Document, body: Body) -> list[Put | Delete]:

@@ -7,7 +7,7 @@ Functions are named as ``module:function`` of ``agent.cli`` and imported only wh
 
 import argparse
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from gettext import gettext
 from pathlib import Path
@@ -25,8 +25,8 @@ _TYPES = {"int": int, **vars(argument_types)}
 # An argument, indented below its command, has its name with what stands for its value in the help (and ``?``, ``*`` or ``+``,
 # as in ``argparse``), its type, and what it means.
 #
-# The type is ``flag`` for an option without a value, ``text``, ``int``, ``Path`` or a function of ``argument_types``.
-# Besides it or in its place:
+# The type is ``flag`` for an option without a value, ``text``, ``int``, ``Path``, ``document_kind`` or a function of
+# ``argument_types``. Besides it or in its place:
 #     =5m           the default, as it would be typed; ``()``, ``[]`` and ``0`` are meant literally
 #     choices=a,b   the only values
 #     append=roles  repeated ones are collected in this attribute
@@ -37,7 +37,6 @@ _TYPES = {"int": int, **vars(argument_types)}
 # ``@name`` stands for the arguments below that name, at the top of the same table or in that of ``shared``.
 TABLE = "commands.txt"
 """Text, so that no command imports the packages of the others."""
-FOLDERS = ("shared", "bundles", "cluster", "doctor", "fleet_settings", "jobs", "models", "site", "trust", "upgrades")
 ORDER = """
 init token enrol join run renew drain undrain leave stop status members peers doctor hw logs ui version model infer chat
 route policy dataset job apply diff get history rollback rollout settings code blobs alert app audit backup restore support-bundle
@@ -88,6 +87,15 @@ class Parser(argparse.ArgumentParser):
             self._is_in_steps = False
 
 
+class _DocumentKinds:
+    """The choices of ``document_kind``. Their table is loaded only by the commands that have such an argument."""
+
+    def __iter__(self) -> Iterator[str]:
+        from agent.wire.documents.kinds import FILE_KINDS  # noqa: PLC0415 - see above
+
+        return iter(FILE_KINDS)
+
+
 @cache
 def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
     """Build the parser of all commands, once per process.
@@ -133,9 +141,10 @@ def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
 def _commands() -> list[tuple[str, list[str]]]:
     """The line of each command with the lines of its arguments, in the order of the help."""
     shared: dict[str, list[str]] = {}
-    commands, package = [], Path(__file__).parent
-    for folder in FOLDERS:
-        table = (package / folder / TABLE).read_text(encoding="utf-8")
+    commands = []
+    # The table of ``shared`` comes first, because the others use its arguments.
+    for path in sorted(Path(__file__).parent.glob(f"*/{TABLE}"), key=lambda one: (one.parent.name != "shared", one)):
+        table = path.read_text(encoding="utf-8")
         for block in table.replace("\n  ", "\0").splitlines():
             head, *lines = block.split("\0")
             if head.startswith("@"):
@@ -161,6 +170,8 @@ def _argument(spec: str, kind: str, *, is_asking: bool) -> tuple[list[str], dict
             options["required"] = word == "required" or not is_asking
         elif key == "append":
             options |= {"action": "append", "dest": value}
+        elif word == "document_kind":
+            options["choices"] = _DocumentKinds()
         elif key == "choices":
             options["choices"] = tuple(value.split(","))
         elif is_set:

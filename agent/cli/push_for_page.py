@@ -16,7 +16,8 @@ from agent.cli.models.push import push
 from agent.cli.shared import unexpected_errors
 from agent.foundation.errors import AtollError
 from agent.identity.document_signing import check_names
-from agent.wire.catalog_documents import BODIES, Body
+from agent.wire.catalog_documents import Body
+from agent.wire.documents.kinds import BODIES
 
 
 def main(arguments: Sequence[str]) -> int:

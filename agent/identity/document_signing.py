@@ -4,39 +4,28 @@ A document is valid because an admin's key signed it, whoever delivered it.
 """
 
 from collections.abc import Iterable, Mapping
-from typing import assert_never
+from typing import cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
 from agent.foundation.errors import Malformed, Refused
-from agent.foundation.ids import short
+from agent.foundation.ids import JobId, short
 from agent.identity.certificates import is_signed_with, key_id
 from agent.identity.claims import is_job_id, is_jurisdiction, is_model_name, is_name
 from agent.identity.reviews import check_name, check_review
 from agent.identity.submitters import is_own, key_of_submitter
 from agent.wire.catalog_documents import (
-    BODIES,
-    ENROLMENT,
-    KINDS,
-    RELEASE,
-    REVIEW_KINDS,
     Body,
-    Deployment,
     Document,
-    EnrolmentKey,
-    FleetSettings,
     Job,
-    ModelVersion,
-    Policy,
-    Release,
     Review,
     Reviewer,
-    Scope,
     Stamp,
     Submitter,
     UnknownDocument,
     Unsigned,
 )
+from agent.wire.documents.kinds import BODIES, KINDS, key_of, kind_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX
 from agent.wire.messagepack_codec import pack
 
@@ -87,9 +76,9 @@ def check_document(
         raise Refused(f"document is not signed by {short(document.author)}")
     body: Body = BODIES.unpack(document.body, DOCUMENT_BYTES_MAX)
     check_names(body)
-    if isinstance(body, Review):
-        check_review(document, body)  # an admin cannot sign for a reviewer
-    if not is_admin and not (isinstance(body, Job) and is_own(body.id, document.author)):
+    if (signer := kind_of(body).signer) == "reviewer":
+        check_review(document, cast("Review", body))  # an admin cannot sign for a reviewer
+    if not is_admin and not (signer == "admin or submitter" and is_own(JobId(key_of(body).name), document.author)):
         raise Refused(
             f"{short(document.author)} may sign its own training jobs only",
             why="an admin has let this key submit jobs, and do nothing else",
@@ -104,62 +93,30 @@ def check_names(body: Body) -> None:
     Raises:
         Malformed: a name or jurisdiction is invalid.
     """
-    names, models, labels = _names_of(body)
-    for model in models:
+    if isinstance(body, Job) and not is_job_id(body.id):
+        raise Malformed(f"{body.id[:80]!r} is not a job id")
+    if isinstance(body, Reviewer | Review):
+        check_name(body)
+    if isinstance(body, UnknownDocument) and body.kind in KINDS:
+        raise Malformed(f"a document of an unknown kind calls itself a {body.kind}")
+    kind = kind_of(body)
+    for model in kind.models(body):
         if not is_model_name(model):
             raise Malformed(
                 f"{model[:80]!r} is not a name",
                 why="a model's name is 1 to 64 of A-Z a-z 0-9 . _ - and starts with a letter or digit",
             )
-    for name in names:
+    for name in kind.names(body):
         if not is_name(name):
             raise Malformed(
                 f"{name[:80]!r} is not a name",
                 why="a name is 1 to 64 of a-z 0-9 . _ - and starts with a letter or digit",
             )
-    for label in labels:
+    for label in kind.jurisdictions(body):
         if not is_jurisdiction(label):
             raise Malformed(f"{label[:80]!r} is not a jurisdiction")
 
 
 def labels_of(body: Body) -> tuple[str, ...]:
     """The jurisdictions in a document."""
-    return _names_of(body)[2]
-
-
-def _names_of(  # noqa: C901, PLR0911, PLR0912 - one case for each kind
-    body: Body,
-) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
-    """Names, names of models and versions, and jurisdictions."""
-    match body:
-        case ModelVersion():
-            return (), (body.name, body.version), body.residency
-        case Deployment():
-            return (*body.sites, *body.regions), (body.model, body.version), body.jurisdictions
-        case Job():
-            if not is_job_id(body.id):
-                raise Malformed(f"{body.id[:80]!r} is not a job id")
-            names = (body.recipe, body.dataset, *body.deploy_sites)
-            return names, tuple(filter(None, [body.publish])), body.residency
-        case Policy():
-            # Check a pattern as if its ``*`` were one letter.
-            patterns = tuple(one.replace("*", "x") for one in (*body.models, *body.applications))
-            return (body.name,), patterns, (*body.answer_in, *body.origins)
-        case Scope():
-            return (body.name,), (), body.jurisdictions
-        case EnrolmentKey():
-            example = body.names.replace("*", "x")
-            return (body.name, example, body.region, *body.roles), (), (body.jurisdiction,)
-        case Release():
-            return (body.kind, body.name, *body.sites), (body.version,), ()
-        case FleetSettings():
-            return (body.name, *body.sites, *body.regions, *body.labels), (), body.jurisdictions
-        case Reviewer() | Review():
-            check_name(body)
-            return (body.owner,) if isinstance(body, Reviewer) else (), (), ()
-        case Submitter() | UnknownDocument():
-            if isinstance(body, UnknownDocument) and body.kind in (*KINDS, RELEASE, ENROLMENT, *REVIEW_KINDS):
-                raise Malformed(f"a document of an unknown kind calls itself a {body.kind}")
-            return (body.kind, body.name), (), ()
-        case _:
-            assert_never(body)
+    return kind_of(body).jurisdictions(body)

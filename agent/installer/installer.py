@@ -42,7 +42,8 @@ from agent.upgrades.version_switch import (
     Unpacked,
     VersionSwitch,
 )
-from agent.wire.catalog_documents import BODIES, Release
+from agent.wire.catalog_documents import Release
+from agent.wire.documents.kinds import BODIES
 from agent.wire.installer_messages import ORDER_BYTES_MAX, ORDER_S_MAX, REASON_CHARS_MAX, InstallerOrder, Phase
 from agent.wire.membership_records import Passport
 from agent.wire.messagepack_codec import unpack

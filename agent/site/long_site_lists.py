@@ -11,16 +11,12 @@ from agent.foundation.errors import Refused
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.member import REACHABLE
 from agent.membership.swim import Swim
-from agent.wire.catalog_documents import Body, Document, is_long, key_of
+from agent.wire.catalog_documents import Body, Document, is_long
+from agent.wire.documents.kinds import key_of
 from agent.wire.limits import OLDER_DOCUMENT_BYTES_MAX, OLDER_SITES_MAX
-from agent.wire.membership_records import Feature, SiteRecord
+from agent.wire.membership_records import Feature
 
 NAMES_SHOWN = 5
-
-
-def reads_long_lists(record: SiteRecord) -> bool:
-    """Whether a site has ``Feature.LONG_LISTS``."""
-    return bool(record.features & Feature.LONG_LISTS)
 
 
 def require_readable(documents: Iterable[tuple[Document, Body]], swim: Swim, identities: KnownIdentities) -> None:
@@ -52,7 +48,9 @@ def _older(swim: Swim, identities: KnownIdentities) -> str:
         [
             identity.claims.name
             for site, one in swim.members().items()
-            if one.state in REACHABLE and not reads_long_lists(one.record) and (identity := identities.get(site))
+            if one.state in REACHABLE
+            and not one.record.features & Feature.LONG_LISTS
+            and (identity := identities.get(site))
         ]
     )
 

@@ -55,6 +55,7 @@ from agent.site.site_events_and_effects import (
     CodeDecided,
     CollectRequested,
     Discovered,
+    DocumentsChanged,
     DrainRequested,
     GatewayChanged,
     GatewayViewInUse,
@@ -76,7 +77,6 @@ from agent.site.site_events_and_effects import (
     Resolved,
     ReviewsChanged,
     SendReply,
-    SettingsArrived,
     SettingsProgressed,
     SettingsRead,
     SiteEffect,
@@ -94,25 +94,8 @@ from agent.site.site_events_and_effects import (
 from agent.site.transfer_hours import TransferHours
 from agent.site.upgrade import SiteUpgrade
 from agent.training.job_terms import require_same_terms
-from agent.wire.catalog_documents import (
-    BODIES,
-    Body,
-    Deployment,
-    Document,
-    EnrolmentKey,
-    FleetSettings,
-    Job,
-    ModelVersion,
-    Policy,
-    Release,
-    Review,
-    Reviewer,
-    Scope,
-    Stamp,
-    Submitter,
-    UnknownDocument,
-    key_of,
-)
+from agent.wire.catalog_documents import Body, Document, FleetSettings, Job, Release, Review, Reviewer, Stamp, Submitter
+from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.membership_records import Address, Endpoint, Feature, Passport, SiteRecord
 from agent.wire.mesh_calls import (
     Call,
@@ -667,16 +650,21 @@ class Site:
         """See ``MembersHost``; ``is_submitted``: they come from an admin at this site."""
         changed, effects, errors = self.state_sync.merge(documents, self.wall_s(now), is_submitted=is_submitted)
         self._outbox += effects
-        if any(isinstance(body, Review | Reviewer) for _, body in changed):
+        kinds = frozenset(type(body) for _, body in changed)
+        if kinds & {Review, Reviewer}:
             self._reviews_changed(now)
-        if any(isinstance(body, FleetSettings) for _, body in changed):
+        if FleetSettings in kinds:  # before any job sees the change
             self._has_unread_settings = self._job_context.is_behind = True
-            self._outbox.append(SettingsArrived())
-        if any(isinstance(body, Submitter) for _, body in changed):
+        if kinds:
+            self._outbox.append(DocumentsChanged(kinds))
+        if Release in kinds:
+            self.upgrade.schedule_check(now)
+        if Submitter in kinds:
             self.removed_keys.keys_changed(now)
         for document, body in changed:
-            age_s = self.wall_s(now) - document.stamp.wall_ms / 1000
-            self._body_changed(body, now, is_new=age_s < min(NEW_JOB_S, now - self._began_at))
+            if isinstance(body, Job):
+                age_s = self.wall_s(now) - document.stamp.wall_ms / 1000
+                self._job_changed(body, now, is_new=age_s < min(NEW_JOB_S, now - self._began_at))
         if changed:
             self._announce_digest(now)
             if has_more:
@@ -687,30 +675,16 @@ class Site:
                 self.site_blobs.update_models(now)
         return errors
 
-    def _body_changed(self, body: Body, now: float, *, is_new: bool) -> None:
-        match body:
-            case Job():
-                self.site_jobs.open(body, now, is_new=is_new)
-                if (row := self.site_jobs.keep_terms(body)) is not None:
-                    self._outbox.insert(0, Persist((row,)))  # on disk before the document is
-                    text = f"job {body.id} was signed again with other terms; this site keeps the first"
-                    self._outbox.append(Noted(text, is_warning=True))
-                if body.is_cancelled:
-                    self._job_effects(self.site_jobs.step(body.id, job.Cancelled(), now), now)
-                else:
-                    self._job_effects(self.site_jobs.pause(body, now), now)
-            case ModelVersion() | Deployment() | Policy() | Scope() | Submitter() | UnknownDocument():
-                pass  # ``take_documents`` updates the models once, after all changes
-            case EnrolmentKey():
-                pass  # issuers look it up when a machine asks
-            case Reviewer() | Review():
-                pass  # ``take_documents`` counts them once
-            case Release():
-                self.upgrade.schedule_check(now)
-            case FleetSettings():
-                pass  # ``take_documents`` reports them before any job sees the change
-            case _:
-                assert_never(body)
+    def _job_changed(self, body: Job, now: float, *, is_new: bool) -> None:
+        self.site_jobs.open(body, now, is_new=is_new)
+        if (row := self.site_jobs.keep_terms(body)) is not None:
+            self._outbox.insert(0, Persist((row,)))  # on disk before the document is
+            text = f"job {body.id} was signed again with other terms; this site keeps the first"
+            self._outbox.append(Noted(text, is_warning=True))
+        if body.is_cancelled:
+            self._job_effects(self.site_jobs.step(body.id, job.Cancelled(), now), now)
+        else:
+            self._job_effects(self.site_jobs.pause(body, now), now)
 
     def catalog_changed(self, now: float) -> None:
         """See ``MembersHost``."""
@@ -722,7 +696,8 @@ class Site:
     def _expel_orphans(self, now: float) -> None:
         """End what a removed key has signed and nobody has taken over."""
         expelled = self.removed_keys.expel()
-        self._outbox.append(SettingsArrived())
+        # Settings always, because they also depend on whose takeover is awaited.
+        self._outbox.append(DocumentsChanged(frozenset({FleetSettings, *map(type, expelled)})))
         if not expelled:
             return
         text = f"{len(expelled)} documents of a removed key were not taken over; see atoll doctor"

@@ -16,7 +16,7 @@ from agent.identity.certificates import Identity
 from agent.membership import events as swim
 from agent.site.restored_state import SiteCapabilities
 from agent.site.unreachable_reason_codes import UnreachableReason
-from agent.wire.catalog_documents import Document, ModelVersion
+from agent.wire.catalog_documents import Body, Document, ModelVersion
 from agent.wire.installer_messages import Journal
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Address, Endpoint, Passport
@@ -270,7 +270,7 @@ class InstallerReported:
 
 @dataclass(frozen=True, slots=True)
 class SettingsRead:
-    """This site runs with all that the catalog's settings tighten; the answer to ``SettingsArrived``."""
+    """This site runs with all that the catalog's settings tighten; the answer to ``DocumentsChanged``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -447,8 +447,10 @@ class TrustChanged:
 
 
 @dataclass(frozen=True, slots=True)
-class SettingsArrived:
-    """A new document with settings is on disk."""
+class DocumentsChanged:
+    """New documents are on disk, or those of a removed key have ended; for ``Feature.documents``."""
+
+    kinds: frozenset[type[Body]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -508,7 +510,7 @@ SiteEffect = (
     | MeshLeft
     | OrderInstaller
     | ReportHealth
-    | SettingsArrived
+    | DocumentsChanged
     | job.ReadBlob
     | job.StoreBytes
     | job.ForgetBlob

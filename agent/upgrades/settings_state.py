@@ -12,7 +12,8 @@ from typing import Annotated
 from agent.catalog.rollout import REASON_CHARS_MAX, RolloutState
 from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.foundation.errors import Malformed
-from agent.wire.catalog_documents import BODIES, Document, FleetSettings
+from agent.wire.catalog_documents import Document, FleetSettings
+from agent.wire.documents.kinds import BODIES
 from agent.wire.limits import SETTINGS_PER_SITE_MAX, SETTINGS_PROGRESS_BYTES
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import AtMost

@@ -5,15 +5,14 @@ logical clock, Kulkarni et al. 2014), ties go to the larger author, so all sites
 same documents hold the same catalog.
 
 To extend a document, add fields with defaults (``wire/messagepack_codec.py``). Sites pass on the signed bytes
-unchanged, so fields that a site does not know are not lost. A new kind gets a tag from 4 on, and
-its first two fields are ``kind`` and ``name``: older sites keep it and pass it on as ``UnknownDocument``. A
+unchanged, so fields that a site does not know are not lost. The first two fields of a new
+kind are ``kind`` and ``name``: older sites keep it and pass it on as ``UnknownDocument``. A
 new value in a ``Literal`` needs a new kind, because older sites refuse the document.
 """
 
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Any, Literal, Self, cast
+from typing import Annotated, Literal, Self
 
-from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, JobId
 from agent.wire.boosted_trees import Trees
 from agent.wire.limits import (
@@ -28,7 +27,7 @@ from agent.wire.limits import (
     UPSTREAM_CHARS_MAX,
 )
 from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name, Site
-from agent.wire.messagepack_codec import AtMost, Length, Range, Tagged, omitted
+from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
 from agent.wire.model_kinds import ModelKind, stored_kind
 
 KIND_CHARS_MAX = 16
@@ -41,7 +40,12 @@ Pattern = Annotated[str, AtMost(64)]
 
 
 @dataclass(frozen=True, slots=True)
-class ModelVersion:
+class Body:
+    """The content of a document. Each subclass has a row in ``wire/documents/kinds.py``."""
+
+
+@dataclass(frozen=True, slots=True)
+class ModelVersion(Body):
     """One version of a model and its file."""
 
     name: Name
@@ -84,6 +88,11 @@ class ModelVersion:
     """Whether its push has shown that fused operators change its answers only by rounding. Older sites run it as it is."""
     more_files: Annotated[tuple[BlobDigest, ...], AtMost(MODEL_FILES_MAX - 2)] = omitted(())
     """Manifest digests of its third and further files, for a GGUF model in parts. Older sites do not serve that kind."""
+
+    @property
+    def digest(self) -> Digest:
+        """``manifest``, as catalog files call it."""
+        return self.manifest
 
     @property
     def kind(self) -> ModelKind:
@@ -163,7 +172,7 @@ class Rollout:
 
 
 @dataclass(frozen=True, slots=True)
-class Deployment:
+class Deployment(Body):
     """Where a model is served: at each site that matches all non-empty lists."""
 
     model: Name
@@ -258,7 +267,7 @@ NO_PRIVACY = Privacy()
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class Job(Body):
     """One federated training job, with a fixed committee."""
 
     id: Annotated[JobId, AtMost(80)]
@@ -394,7 +403,7 @@ class ProtectedJob:
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class Policy(Body):
     """Restricts where requests may be answered, in addition to residency labels.
 
     It applies to a request that matches all non-empty lists. A new kind of restriction needs a new
@@ -419,7 +428,7 @@ class Policy:
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class Scope(Body):
     """What an application may do at all sites, and the tokens that prove who it is.
 
     See ``serving/token_authentication.py``.
@@ -440,7 +449,7 @@ class Scope:
 
 
 @dataclass(frozen=True, slots=True)
-class Submitter:
+class Submitter(Body):
     """A person whose key may sign training jobs only (``identity/submitters.py``)."""
 
     kind: Literal["submitter"]
@@ -452,7 +461,7 @@ class Submitter:
 
 
 @dataclass(frozen=True, slots=True)
-class Reviewer:
+class Reviewer(Body):
     """A person whose key may sign reviews only (``identity/reviews.py``)."""
 
     kind: Literal["reviewer"]
@@ -469,7 +478,7 @@ class Reviewer:
 
 
 @dataclass(frozen=True, slots=True)
-class Review:
+class Review(Body):
     """One key's approval of one digest of code, signed with that key."""
 
     kind: Literal["review"]
@@ -493,7 +502,7 @@ class Build:
 
 
 @dataclass(frozen=True, slots=True)
-class Release:
+class Release(Body):
     """A version of the agent that sites install by themselves (``upgrades/release_rollout.py``)."""
 
     kind: Literal["release"]
@@ -516,7 +525,7 @@ PRIORITY_MAX = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class FleetSettings:
+class FleetSettings(Body):
     """Settings for each site that matches all non-empty lists (``upgrades/settings_rollout.py``).
 
     A new way to select sites needs a new kind of document, or older sites would apply the settings without it.
@@ -542,7 +551,7 @@ class FleetSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class EnrolmentKey:
+class EnrolmentKey(Body):
     """The terms on which machines that hold one key become sites (``identity/enrolment``)."""
 
     kind: Literal["enrolment"]
@@ -568,60 +577,11 @@ class EnrolmentKey:
 
 
 @dataclass(frozen=True, slots=True)
-class UnknownDocument:
+class UnknownDocument(Body):
     """A document of a kind that only newer versions know; it is kept and passed on."""
 
     kind: Annotated[str, AtMost(KIND_CHARS_MAX)]
     name: Name
-
-
-Body = (
-    ModelVersion
-    | Deployment
-    | Job
-    | Policy
-    | Scope
-    | Submitter
-    | Release
-    | Reviewer
-    | Review
-    | EnrolmentKey
-    | FleetSettings
-    | UnknownDocument
-)
-
-
-class _Bodies(Tagged):
-    """Gives a job the one form that it may have; to callers, both forms are a ``Job``."""
-
-    def pack(self, message: object) -> bytes:
-        is_protected = isinstance(message, Job) and message.is_protected
-        return super().pack(ProtectedJob(cast("Job", message)) if is_protected else message)
-
-    def _decode(self, plain: Any) -> Any:
-        body = super()._decode(plain)
-        if isinstance(body, Job) and body.is_protected:
-            raise Malformed("a job's protection is in a form that older sites would ignore")
-        return body.job if isinstance(body, ProtectedJob) else body
-
-
-BODIES = _Bodies(
-    {
-        1: ModelVersion,
-        2: Deployment,
-        3: Job,
-        4: Policy,
-        5: Scope,
-        6: Submitter,
-        7: Release,
-        8: FleetSettings,
-        9: Reviewer,
-        10: Review,
-        11: EnrolmentKey,
-        12: ProtectedJob,
-    },
-    others=UnknownDocument,
-)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -653,14 +613,10 @@ class Unsigned:
     body: Annotated[bytes, AtMost(DOCUMENT_BYTES_MAX)]
 
 
-KINDS = ("model", "deployment", "job", "policy", "scope", "submitter", "settings")
-"""The kinds that catalog files can hold."""
 RELEASE: Literal["release"] = "release"
 """The kind that only ``atoll upgrade`` writes."""
 ENROLMENT: Literal["enrolment"] = "enrolment"
 """The kind that only ``atoll enrol key`` writes."""
-REVIEW_KINDS = ("reviewer", "review")
-"""The kinds that only ``atoll reviewer`` and ``atoll code`` write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -668,10 +624,9 @@ class Key:
     """Identifies a document; of two with the same key only the newer one counts."""
 
     kind: Annotated[str, AtMost(KIND_CHARS_MAX)]
-    """One of ``KINDS``, or a kind of a newer version."""
+    """The name of a ``DocumentKind``, or of a kind of a newer version."""
     name: Annotated[str, AtMost(160)]
-    """``model:version`` for a ModelVersion, ``model`` for a Deployment, ``id`` for a Job, else
-    ``name``."""
+    """See ``DocumentKind.key``."""
 
 
 def is_long(document: Document, body: Body) -> bool:
@@ -679,26 +634,3 @@ def is_long(document: Document, body: Body) -> bool:
     names = body.sites if isinstance(body, Deployment | Release) else ()
     names = body.deploy_sites if isinstance(body, Job) else names
     return len(names) > OLDER_SITES_MAX or len(document.body) > OLDER_DOCUMENT_BYTES_MAX
-
-
-def key_of(body: Body) -> Key:
-    """The key of a document with this body."""
-    match body:
-        case ModelVersion():
-            return Key("model", f"{body.name}:{body.version}")
-        case Deployment():
-            return Key("deployment", body.model)
-        case Job():
-            return Key("job", body.id)
-        case (
-            Policy()
-            | Scope()
-            | Submitter()
-            | Release()
-            | Reviewer()
-            | Review()
-            | EnrolmentKey()
-            | FleetSettings()
-            | UnknownDocument()
-        ):
-            return Key(body.kind, body.name)

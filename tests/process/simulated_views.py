@@ -13,7 +13,8 @@ from agent.daemon.api.site_listing import in_short
 from agent.daemon.models.recent_requests import SAMPLE_S, SAMPLES
 from agent.daemon.page import models
 from agent.foundation.ids import JobId
-from agent.wire.catalog_documents import BODIES, Body, Deployment, Job, Rollout
+from agent.wire.catalog_documents import Body, Deployment, Job, Rollout
+from agent.wire.documents.kinds import BODIES
 
 MARKUP = "<img src=x onerror=alert(1)><b>bold</b>"
 """Stays text everywhere."""

@@ -3,7 +3,8 @@ from hypothesis import strategies as st
 
 from agent.catalog.catalog import Catalog
 from agent.foundation.ids import Digest
-from agent.wire.catalog_documents import BODIES, Body, Document, ModelVersion, Stamp
+from agent.wire.catalog_documents import Body, Document, ModelVersion, Stamp
+from agent.wire.documents.kinds import BODIES
 
 documents = st.lists(
     st.builds(

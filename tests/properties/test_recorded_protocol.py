@@ -17,7 +17,7 @@ from agent.identity.gossip_encryption import Sealer
 from agent.identity.join_tokens import JoinRequest, TokenRow, decode_token, redeem
 from agent.identity.known_identities import KnownIdentities, SiteSigner
 from agent.identity.trust_log import TrustLog
-from agent.wire.catalog_documents import BODIES
+from agent.wire.documents.kinds import BODIES
 from agent.wire.gossip import GOSSIP
 from agent.wire.limits import PACKET_BYTES_MAX, PROTOCOL_VERSION, RUMOR_BYTES_MAX
 from agent.wire.membership_records import STATEMENTS, Passport

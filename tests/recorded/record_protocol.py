@@ -28,7 +28,7 @@ from agent.identity.join_tokens import create_token, decode_token, make_request
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import Genesis
 from agent.identity.trust_log_signing import sign_entry, sign_revocation
-from agent.wire.catalog_documents import BODIES
+from agent.wire.documents.kinds import BODIES
 from agent.wire.gossip import GOSSIP, Ack, Gossip, Nack, Ping, PingRequest
 from agent.wire.limits import PROTOCOL_VERSION
 from agent.wire.membership_records import STATEMENTS, Accusation, Endpoint, Passport, Served, Signed, SiteRecord

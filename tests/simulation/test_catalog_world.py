@@ -7,7 +7,8 @@ import pytest
 
 from agent.catalog.catalog import Catalog
 from agent.foundation.ids import Digest
-from agent.wire.catalog_documents import BODIES, Deployment, Document, ModelVersion, Stamp, key_of
+from agent.wire.catalog_documents import Deployment, Document, ModelVersion, Stamp
+from agent.wire.documents.kinds import BODIES, key_of
 
 SEEDS = 500
 SITES = 5

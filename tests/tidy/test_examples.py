@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from agent.catalog.toml_format import golden_question
 from agent.catalog.toml_format import read as read_catalog
 from agent.cli.parser import build
 from agent.config.read import parse
@@ -20,6 +19,7 @@ from agent.gateway.openai.document import openai_document
 from agent.gateway.rest.openapi import document
 from agent.hardware.machine_type_profiles import parse_profile
 from agent.routing.policy_test_cases import read as read_cases
+from agent.wire.documents.file_tables import golden_question
 from tests.tidy.examples import ROOT, SHOWN, Example, commands, examples
 
 EXAMPLES = examples()

@@ -16,7 +16,7 @@ from agent.config.live_settings import is_live
 from agent.config.read import text_of
 from agent.config.stored_documents import read_state
 from agent.foundation.errors import Malformed
-from agent.foundation.toml_reading import keys_of, parse_toml
+from agent.foundation.toml_reading import parse_toml
 from agent.wire.catalog_documents import FleetSettings
 
 _NOTES = {
@@ -31,7 +31,7 @@ def check(args: argparse.Namespace) -> int:
     path = args.file or config_path(args)
     text = text_of(path) if args.file is None else read_text(path, FILE_BYTES_MAX)
     tables = parse_toml(text, path)
-    is_catalog = not tables.keys().isdisjoint(keys_of(toml_format.CatalogFile))
+    is_catalog = not tables.keys().isdisjoint(toml_format.SECTIONS)
     found = _documents(text, str(path)) if is_catalog else _own_file(text, str(path))
     if args.json:
         print_json({"file": str(path), **found})

@@ -27,20 +27,14 @@ from agent.wire.catalog_documents import (
     ATTEMPT_BITS,
     Body,
     Deployment,
-    EnrolmentKey,
     FleetSettings,
-    Job,
     Key,
     ModelVersion,
     Policy,
-    Release,
-    Review,
-    Reviewer,
     Rollout,
     Stamp,
-    UnknownDocument,
-    key_of,
 )
+from agent.wire.documents.kinds import key_of, kind_of
 
 DIFFERS = 3
 """Exit code of ``diff``: neither a failure (1) nor wrong usage (2)."""
@@ -108,20 +102,10 @@ def get(args: argparse.Namespace) -> int:
         return 0
     texts = []
     for _, body in rows:
-        text = "" if isinstance(body, Release | EnrolmentKey | UnknownDocument) else write(body)
-        if isinstance(body, Job):  # jobs are submitted, not applied
-            text = "".join(f"# {line}\n" for line in text.splitlines())
-        elif isinstance(body, Release):
-            text = f"# {body.name} {body.version}: atoll upgrade status\n"
-        elif isinstance(body, EnrolmentKey):
-            text = f"# enrolment key {body.name}: atoll enrol key list\n"
-        elif isinstance(body, Reviewer):
-            text = f"# reviewer {body.owner}: atoll reviewer list\n"
-        elif isinstance(body, Review):
-            text = f"# review of code {body.code.hex()[:12]}: atoll code list\n"
-        elif isinstance(body, UnknownDocument):
-            text = f"# {body.kind} {body.name}: made by a newer version of Atoll\n"
-        texts.append(text)
+        kind = kind_of(body)
+        text = write(body) if kind.summary is None else f"{kind.summary(body)}\n"
+        # What ``apply`` does not take, such as a job, is a comment.
+        texts.append(text if kind.table else "".join(f"# {line}\n" for line in text.splitlines()))
     print("\n".join(texts) or "# The catalog is empty.\n", end="")
     return 0
 

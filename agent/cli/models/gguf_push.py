@@ -18,7 +18,8 @@ from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest
-from agent.wire.catalog_documents import BODIES, ModelVersion
+from agent.wire.catalog_documents import ModelVersion
+from agent.wire.documents.kinds import BODIES
 from agent.wire.model_kinds import GGUF, LANGUAGE, ModelKind
 
 Files = tuple[ModelFile, ...]

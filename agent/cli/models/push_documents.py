@@ -11,14 +11,15 @@ from pathlib import Path
 from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
-from agent.catalog.toml_format import golden_question
 from agent.cli.models.rollout import continue_rollouts
 from agent.cli.shared.catalog_document_submission import find_body, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest
-from agent.wire.catalog_documents import Body, Deployment, ModelVersion, key_of
+from agent.wire.catalog_documents import Body, Deployment, ModelVersion
+from agent.wire.documents.file_tables import golden_question
+from agent.wire.documents.kinds import key_of
 from agent.wire.limits import GOLDEN_CHARS_MAX
 from agent.wire.model_kinds import ModelKind
 

@@ -10,7 +10,8 @@ from agent.cli.shared.catalog_document_submission import requests_of
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.output import abridged, clean
 from agent.foundation.errors import UsageError
-from agent.wire.catalog_documents import BODIES, Body, Deployment, ModelVersion
+from agent.wire.catalog_documents import Body, Deployment, ModelVersion
+from agent.wire.documents.kinds import BODIES
 
 NAMES_SHOWN_MAX = 8
 _KEEP = "; to keep it there, name those sites too or leave out the placement options"

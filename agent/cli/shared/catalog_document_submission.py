@@ -18,7 +18,8 @@ from agent.cli.shared.config_lookup import settings
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
 from agent.identity.document_signing import check_names, sign_packed
-from agent.wire.catalog_documents import BODIES, Body, Document, Stamp
+from agent.wire.catalog_documents import Body, Document, Stamp
+from agent.wire.documents.kinds import BODIES
 from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX, REQUEST_DOCUMENTS_BYTES_MAX
 from agent.wire.messagepack_codec import pack
 

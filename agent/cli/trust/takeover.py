@@ -13,9 +13,8 @@ from itertools import groupby
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 
-from agent.catalog.document_lifetime import is_forgotten
+from agent.catalog.document_lifetime import is_forgotten, is_withdrawn, withdrawn
 from agent.catalog.hybrid_clock import HybridClock
-from agent.catalog.orphans import is_withdrawn, withdrawn
 from agent.cli.shared.catalog_document_submission import find_bodies, requests_of, submit_signed
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.output import abridged
@@ -25,7 +24,6 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.identity.document_signing import check_document, sign_packed
 from agent.identity.reviews import id_of
 from agent.wire.catalog_documents import (
-    BODIES,
     Deployment,
     Document,
     EnrolmentKey,
@@ -35,8 +33,8 @@ from agent.wire.catalog_documents import (
     Scope,
     Stamp,
     Submitter,
-    key_of,
 )
+from agent.wire.documents.kinds import BODIES, key_of
 
 NAMES_SHOWN_MAX = 20
 

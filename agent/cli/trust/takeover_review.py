@@ -9,7 +9,8 @@ from typing import NamedTuple
 from agent.cli.shared.output import clean, utc
 from agent.cli.shared.text_files import read_text, unwritable
 from agent.foundation.errors import UsageError
-from agent.wire.catalog_documents import Body, Document, Review, key_of
+from agent.wire.catalog_documents import Body, Document, Review
+from agent.wire.documents.kinds import key_of
 from agent.wire.messagepack_codec import pack
 
 FILE_BYTES_MAX = 256 << 20

@@ -30,6 +30,7 @@ from agent.site.site_events_and_effects import (
     BlobStored,
     CallEnded,
     CallReceived,
+    DocumentsChanged,
     FetchBlob,
     GatewayChanged,
     JobEventReceived,
@@ -43,7 +44,6 @@ from agent.site.site_events_and_effects import (
     Resolved,
     ReviewsChanged,
     SendReply,
-    SettingsArrived,
     SiteEffect,
     SiteEvent,
     TrustChanged,
@@ -53,7 +53,7 @@ from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.training.egress_policy import full_text
 from agent.training.trainer_messages import AttemptFailed, LocalData, TrainProgress, UpdatesRejected
 from agent.training.update_ranges import cut, parts_of
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import Body, Job
 from agent.wire.gateway_control_messages import Traffic
 from agent.wire.mesh_calls import Call, Declined, Reply, Summand, UpdateParts
 from agent.wire.messagepack_codec import pack
@@ -125,8 +125,8 @@ class EffectRunner:
         """``Site.permissions``, set later."""
         self.tell_installer: Callable[[OrderInstaller | ReportHealth], None] = lambda _: None
         """``InstallerLink.tell``, set later."""
-        self.on_settings: Callable[[], None] = lambda: None
-        """Called when a new document with settings is on disk; set later."""
+        self.on_documents: list[tuple[type[Body], Callable[[], object]]] = []
+        """See ``Feature.documents``."""
         self.on_reviews: Callable[[], None] = lambda: None
         self.on_trust: list[Callable[[], object]] = []
         """Called when new trust log entries are on disk."""
@@ -218,8 +218,10 @@ class EffectRunner:
                 self.has_left.set()
             case OrderInstaller() | ReportHealth():
                 self.tell_installer(effect)
-            case SettingsArrived():
-                self.on_settings()
+            case DocumentsChanged(kinds):
+                for kind, changed in self.on_documents:
+                    if kind in kinds:
+                        changed()
             case TrustChanged():
                 for trusted in self.on_trust:
                     trusted()

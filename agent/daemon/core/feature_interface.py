@@ -40,6 +40,7 @@ from agent.identity.known_identities import KnownIdentities, SiteSigner
 from agent.membership.member import Member
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Reconfigured
+from agent.wire.catalog_documents import Body
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Reply
 
@@ -66,6 +67,9 @@ class Feature:
     """For the doctor and alerts only, because the status may be read every second."""
     status: Callable[[], Awaitable[Json]] | None = None
     """Returns the feature's keys of ``atoll status --json``."""
+    documents: Mapping[type[Body], Callable[[], object]] = field(default_factory=dict)
+    """For each kind of document that it follows, what to call when such documents have changed in ``site.catalog``.
+    The call must not block. It is not made for the documents that the catalog has at the start."""
     tasks: Sequence[Task] = ()
     """They run from when the admin socket is open until the site stops; an exception stops the site."""
     metrics: Sequence[Callable[[], str]] = ()
@@ -124,6 +128,7 @@ class Core:
             self.questions.register(name, answer)
         for name, answer in feature.member_questions.items():
             self.questions.register(name, answer, is_for_members=True)
+        self.effect_runner.on_documents += feature.documents.items()
         for wrap in feature.calls:
             self._handle = wrap(self._handle)
         return feature

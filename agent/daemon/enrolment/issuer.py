@@ -28,7 +28,8 @@ from agent.identity.enrolment.requests import ADDRESSES_MAX, EnrolReply, EnrolRe
 from agent.identity.enrolment.waiting_machines import WaitingMachines
 from agent.membership.member_addresses import addresses_of, is_hidden
 from agent.site.site import Site
-from agent.wire.catalog_documents import EnrolmentKey, key_of
+from agent.wire.catalog_documents import EnrolmentKey
+from agent.wire.documents.kinds import key_of
 from agent.wire.messagepack_codec import pack, unpack
 
 ROWS = "enrolled "

@@ -6,6 +6,7 @@ from agent.daemon.fleet_settings.health import SiteHealth
 from agent.daemon.fleet_settings.status import LABELS_QUESTION, AdminSettings
 from agent.daemon.fleet_settings.trials import SettingsTrials
 from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.wire.catalog_documents import FleetSettings
 
 
 def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayProcess) -> Feature:
@@ -14,13 +15,13 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     admin = AdminSettings(core, trials)
     core.reloading.read = trials.read
     core.settings_reasons = admin.reasons
-    core.effect_runner.on_settings = trials.protect
     core.effect_runner.on_trust.append(trials.wake)
     trials.protect()
     return Feature(
         routes=admin.routes(),
         questions={"settings-origins": admin.origins},
         member_questions={"settings-reasons": admin.own_reasons, LABELS_QUESTION: admin.own_labels},
+        documents={FleetSettings: trials.protect},
         tasks=[trials.run],
         reconfigure=[lambda _: trials.wake()],
     )

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from aiohttp import web
 
-from agent.catalog.orphans import is_withdrawn
+from agent.catalog.document_lifetime import is_withdrawn
 from agent.catalog.settings_documents import values_of
 from agent.config.layers import problems_of_document
 from agent.daemon.admin_context import AdminContext
@@ -17,7 +17,8 @@ from agent.identity.document_signing import labels_of
 from agent.identity.jurisdiction_parsing import check_labels, zones_of
 from agent.site.long_site_lists import require_readable
 from agent.site.site_events_and_effects import DrainRequested, LeaveRequested, Submitted
-from agent.wire.catalog_documents import Document, FleetSettings, Stamp, key_of
+from agent.wire.catalog_documents import Document, FleetSettings, Stamp
+from agent.wire.documents.kinds import key_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX, DOCUMENTS_PER_REQUEST_MAX
 from agent.wire.messagepack_codec import unpack
 

@@ -2,13 +2,13 @@
 
 from collections.abc import Iterable
 
-from agent.catalog.document_lifetime import is_forgotten
-from agent.catalog.orphans import Grant, is_withdrawn
+from agent.catalog.document_lifetime import is_forgotten, is_withdrawn
 from agent.daemon.core.reachability import Check
 from agent.drivers.system.clock import wall_s
 from agent.foundation.ids import short
 from agent.site.site import Site
-from agent.wire.catalog_documents import Body, FleetSettings, Key, Policy, key_of
+from agent.wire.catalog_documents import Body, Key
+from agent.wire.documents.kinds import key_of, kind_of
 
 NAMED_MAX = 20
 _ADOPT = "run `atoll admin adopt` here: it lists them, and keeps or withdraws them for all sites"
@@ -64,9 +64,8 @@ def advice(site: Site) -> list[tuple[str, str, str]]:
 
 
 def _restricts(body: Body) -> bool:
-    if isinstance(body, Policy | FleetSettings):
-        return body.is_active
-    return is_withdrawn(body) if isinstance(body, Grant) else False
+    effect = kind_of(body).effect
+    return is_withdrawn(body) if effect == "grants" else effect == "restricts" and not is_withdrawn(body)
 
 
 def _named(keys: Iterable[Key]) -> str:

@@ -31,7 +31,8 @@ from agent.foundation.ids import ID_BYTES, Digest
 from agent.identity.reviews import id_of, review
 from agent.site.code_permission import SHOWN_CHARS
 from agent.site.site import Site
-from agent.wire.catalog_documents import BODIES, Job, Key, ModelVersion, Review, Reviewer
+from agent.wire.catalog_documents import Job, Key, ModelVersion, Review, Reviewer
+from agent.wire.documents.kinds import BODIES
 
 QUESTION = "code-waiting"
 DIGESTS_MAX = 100

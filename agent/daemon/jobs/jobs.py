@@ -46,7 +46,8 @@ from agent.membership.member_addresses import is_hidden, is_reachable
 from agent.site.jobs import without_data
 from agent.site.site import Site
 from agent.training.privacy_floor import floor_refusal
-from agent.wire.catalog_documents import BODIES, Job
+from agent.wire.catalog_documents import Job
+from agent.wire.documents.kinds import BODIES
 from agent.wire.membership_records import Feature
 from agent.wire.residency_matching import is_within
 

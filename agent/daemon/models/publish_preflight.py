@@ -20,7 +20,8 @@ from agent.foundation.errors import Busy, NotFound, Unreachable, UsageError
 from agent.foundation.valid_name_patterns import MODEL
 from agent.site.models.trained_versions import newest
 from agent.site.site import Site
-from agent.wire.catalog_documents import BODIES, Body, Deployment, Key, ModelVersion
+from agent.wire.catalog_documents import Body, Deployment, Key, ModelVersion
+from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import GOLDEN_CHARS_MAX, MODEL_FILES_MAX, UPSTREAM_CHARS_MAX
 from agent.wire.mesh_calls import Declined, ModelReasonWanted

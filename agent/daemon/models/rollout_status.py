@@ -5,13 +5,13 @@ from dataclasses import fields
 from aiohttp import web
 
 from agent.catalog.rollout import GONE_BACK, RolloutPeer, SiteRollout, late_sites
-from agent.catalog.toml_format import RolloutTable
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
+from agent.wire.documents.file_tables import RolloutTable
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
 
 METRICS_MAX = 32

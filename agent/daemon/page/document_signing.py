@@ -6,7 +6,7 @@ POST    /sign/prepare   ``{"bodies", "admin": hex}`` -> ``{"unsigned": [base64]}
 POST    /sign/submit    ``{"documents": [{"unsigned", "signature": hex}]}`` -> ``{"results"}``
 ======  ==============  =====================================================================
 
-A body is ``wire.catalog_documents.BODIES.pack(...)``. Whatever the browser sends, the site checks the signature as
+A body is ``wire.documents.kinds.BODIES.pack(...)``. Whatever the browser sends, the site checks the signature as
 it does for every document. The browser signs no version of the agent: every site installs that for root, and a page is
 only as honest as the site that serves it. So the page names the command, which checks what it signs.
 """
@@ -26,7 +26,8 @@ from agent.drivers.system import keystore
 from agent.foundation.errors import Refused, UsageError
 from agent.foundation.ids import ID_BYTES
 from agent.identity.document_signing import sign_packed
-from agent.wire.catalog_documents import BODIES, Document, Release, Stamp, Unsigned
+from agent.wire.catalog_documents import Document, Stamp, Unsigned
+from agent.wire.documents.kinds import BODIES, kind_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -123,7 +124,7 @@ def _decoded(given: object) -> bytes:
 
 def _for_browser(given: object) -> bytes:
     body = _decoded(given)
-    if isinstance(BODIES.unpack(body, DOCUMENT_BYTES_MAX), Release):
+    if kind_of(BODIES.unpack(body, DOCUMENT_BYTES_MAX)).signer == "admin without browser":
         raise Refused(
             "browsers do not sign versions of the agent",
             why="a page cannot prove which version it shows",

@@ -24,7 +24,8 @@ from agent.membership.member import Member
 from agent.site.gateway_view import known_models
 from agent.site.models.lifecycle import ModelState
 from agent.site.site import Site
-from agent.wire.catalog_documents import ATTEMPT_BITS, BODIES, Deployment, Key
+from agent.wire.catalog_documents import ATTEMPT_BITS, Deployment, Key
+from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
 
 if TYPE_CHECKING:

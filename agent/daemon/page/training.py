@@ -21,7 +21,8 @@ from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.jobs.result_routes import Part, ResultOperations
 from agent.foundation.errors import NotFound
-from agent.wire.catalog_documents import BODIES, Job, Key
+from agent.wire.catalog_documents import Job, Key
+from agent.wire.documents.kinds import BODIES
 
 ROUNDS_MAX = 100
 """More would not fit a screen, and a round may have hundreds of updates."""

@@ -11,7 +11,8 @@ from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.foundation.errors import NotFound, UsageError
 from agent.site.mesh.removed_keys import RemovedKeys
-from agent.wire.catalog_documents import ENROLMENT, KINDS, RELEASE, REVIEW_KINDS, Document, Key, key_of
+from agent.wire.catalog_documents import Document, Key
+from agent.wire.documents.kinds import FILE_KINDS, KINDS, key_of
 from agent.wire.messagepack_codec import unpack
 
 
@@ -46,12 +47,12 @@ class AdminCatalog:
 
         async def show(request: web.Request) -> web.Response:
             kind = request.query.get("kind", "")
-            _check_kind(kind, "", *KINDS, RELEASE, ENROLMENT, *REVIEW_KINDS)
+            _check_kind(kind, "", *KINDS)
             return answer({"documents": self.documents(kind, request.query.get("name", ""))})
 
         async def history(request: web.Request) -> web.Response:
             kind, name = request.query.get("kind", ""), request.query.get("name", "")
-            _check_kind(kind, *KINDS, RELEASE, ENROLMENT, *REVIEW_KINDS)
+            _check_kind(kind, *KINDS)
             return answer({"history": await self.history(Key(kind, name))})
 
         return [web.get("/1/documents", show), web.get("/1/documents/history", history)]
@@ -81,4 +82,4 @@ def _row(key: Key, document: Document) -> Json:
 
 def _check_kind(kind: str, *known: str) -> None:
     if kind not in known:
-        raise UsageError(f"kind: {kind!r:.80} is unknown", why=f"known: {', '.join(KINDS)}")
+        raise UsageError(f"kind: {kind!r:.80} is unknown", why=f"known: {', '.join(FILE_KINDS)}")

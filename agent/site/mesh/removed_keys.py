@@ -13,7 +13,8 @@ from agent.foundation.state_machine_interface import NEVER
 from agent.identity.document_signing import check_document
 from agent.identity.submitters import author_of
 from agent.identity.trust_log import TrustLog
-from agent.wire.catalog_documents import Body, Document, Review, Submitter, key_of
+from agent.wire.catalog_documents import Body, Document, Review, Submitter
+from agent.wire.documents.kinds import key_of
 
 TAKEOVER_S = 15.0
 """A removal may arrive before the documents that were signed again; so long a site waits for the next page of them."""

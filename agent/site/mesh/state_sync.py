@@ -27,13 +27,13 @@ from agent.identity.reviews import ReviewKeys, check_review
 from agent.identity.trust_log import TrustLog
 from agent.membership.events import CATALOG_DIFFERS, PERIODIC, VIEWS_DIFFER
 from agent.membership.swim import Swim
-from agent.site.long_site_lists import reads_long_lists
 from agent.site.mesh.member_sync import MemberSync
 from agent.site.mesh.removed_keys import RemovedKeys
 from agent.site.site_events_and_effects import Noted, Persist, SiteEffect
-from agent.wire.catalog_documents import BODIES, Body, Document, Key, ModelVersion, Review, Reviewer, Submitter, key_of
+from agent.wire.catalog_documents import Body, Document, Key, ModelVersion, Review, Reviewer, Submitter
+from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.limits import HEADS_MAX
-from agent.wire.membership_records import Feature, Passport
+from agent.wire.membership_records import Passport
 from agent.wire.mesh_calls import PRINT_BYTES, Introduction, Push, SyncReply, SyncRequest, TrustHeads
 
 DOCUMENTS_PER_MESSAGE_MAX = 128
@@ -211,17 +211,17 @@ class StateSync:
     def _readable(self, documents: tuple[Document, ...], site: SiteId | None) -> tuple[Document, ...]:
         """Leave out what an older site cannot read, for which it would drop the whole message, and what it would refuse."""
         member = None if site is None else self._swim.members().get(site)
-        catalog = self._catalog
-        if member is None or not member.record.features & Feature.PRIVACY:
-            documents = tuple(one for one in documents if one.signature not in catalog.protected)
-        if member is not None and reads_long_lists(member.record):
-            return documents
-        admins = self._trust.admins()
-        return tuple(
-            one
-            for one in documents
-            if one.signature not in catalog.long and (one.signature not in catalog.reviews or one.author in admins)
-        )
+        catalog, features = self._catalog, 0 if member is None else member.record.features
+
+        def is_readable(one: Document) -> bool:
+            needs = catalog.needs.get(one.signature, 0)
+            if needs & features == needs:
+                return True
+            # Older sites take the reviews of admins.
+            is_short_review = BODIES.has_tag(one.body, Review) and one.signature not in catalog.long
+            return is_short_review and one.author in self._trust.admins()
+
+        return tuple(filter(is_readable, documents))
 
     def _trust_lacking(self, theirs: TrustHeads | None) -> tuple[tuple[bytes, ...], bool]:
         if theirs is None:

@@ -8,7 +8,8 @@ from agent.catalog.catalog import Catalog, Difference, row_of
 from agent.catalog.document_lifetime import KEPT_DAYS, is_forgotten
 from agent.foundation.errors import Busy, Malformed
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.wire.catalog_documents import BODIES, Body, Deployment, Document, Job, Key, ModelVersion, Scope, Stamp
+from agent.wire.catalog_documents import Body, Deployment, Document, Job, Key, ModelVersion, Scope, Stamp
+from agent.wire.documents.kinds import BODIES
 from agent.wire.mesh_calls import PRINT_BYTES
 from agent.wire.messagepack_codec import unpack
 

@@ -2,7 +2,8 @@
 
 from agent.catalog.catalog import Catalog, CatalogEntry
 from agent.catalog.history import FORMER_MAX, DocumentHistory
-from agent.wire.catalog_documents import BODIES, Deployment, Document, Key, Stamp, key_of
+from agent.wire.catalog_documents import Deployment, Document, Key, Stamp
+from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.messagepack_codec import unpack
 
 

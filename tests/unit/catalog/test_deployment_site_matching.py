@@ -14,7 +14,8 @@ from agent.catalog.deployment_site_matching import (
     unable,
 )
 from agent.foundation.ids import Digest, SiteId
-from agent.wire.catalog_documents import BODIES, Body, Deployment, Document, ModelVersion, Stamp
+from agent.wire.catalog_documents import Body, Deployment, Document, ModelVersion, Stamp
+from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import Group
 

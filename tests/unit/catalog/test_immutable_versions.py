@@ -8,7 +8,8 @@ from agent.catalog.catalog import Catalog
 from agent.catalog.immutable_versions import displaced, next_free, require_same_content
 from agent.foundation.errors import Refused
 from agent.foundation.ids import Digest
-from agent.wire.catalog_documents import BODIES, Body, Deployment, Document, ModelVersion, Stamp
+from agent.wire.catalog_documents import Body, Deployment, Document, ModelVersion, Stamp
+from agent.wire.documents.kinds import BODIES
 
 
 def model(content: int, published_ms: int = 0, version: str = "1", **more):

@@ -10,17 +10,8 @@ from agent.catalog.toml_format import changes, read, table_of, write
 from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import ConfigError
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.wire.catalog_documents import (
-    Deployment,
-    Job,
-    ModelVersion,
-    Policy,
-    Region,
-    Rollout,
-    Scope,
-    Submitter,
-    key_of,
-)
+from agent.wire.catalog_documents import Deployment, Job, ModelVersion, Policy, Region, Rollout, Scope, Submitter
+from agent.wire.documents.kinds import key_of
 
 MODEL = ModelVersion("m", "1.2", Digest(b"\7" * 32), 10, "onnx", ("DE", "FR"), 'a "file"\x7f')
 DEPLOYMENT = Deployment(

@@ -34,18 +34,8 @@ from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.identity.certificates import key_id
 from agent.identity.document_signing import check_document, sign_packed
-from agent.wire.catalog_documents import (
-    BODIES,
-    Body,
-    Deployment,
-    Document,
-    Job,
-    Key,
-    ModelVersion,
-    Stamp,
-    Submitter,
-    key_of,
-)
+from agent.wire.catalog_documents import Body, Deployment, Document, Job, Key, ModelVersion, Stamp, Submitter
+from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.messagepack_codec import unpack
 from tests.unit.cli.fake_trust import PASS, FakeTrust

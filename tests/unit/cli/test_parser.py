@@ -4,7 +4,6 @@ import argparse
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -35,11 +34,6 @@ def test_every_verb_names_a_function_that_exists() -> None:
     assert len(runs) == len(set(runs)) >= 21
     for run in runs:
         assert callable(verb_of(run)), run
-
-
-def test_the_table_of_every_folder_is_read() -> None:
-    tables = Path(parser.__file__).parent.glob(f"*/{parser.TABLE}")
-    assert sorted(one.parent.name for one in tables) == sorted(parser.FOLDERS)
 
 
 def test_the_order_of_the_help_names_only_commands() -> None:

@@ -6,12 +6,12 @@ import pytest
 
 from agent.cli.parser import parse
 from agent.cli.shared.argument_types import stamp
-from agent.wire import catalog_documents
 from agent.wire.catalog_documents import Stamp
+from agent.wire.documents.kinds import FILE_KINDS
 
 
 def test_the_kinds_are_those_of_the_documents() -> None:
-    for kind in catalog_documents.KINDS:
+    for kind in FILE_KINDS:
         for verb in ("get", "history", "rollback"):
             assert parse([verb, kind, "magika"]).kind == kind
 

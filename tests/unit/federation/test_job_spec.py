@@ -9,7 +9,8 @@ from hypothesis import strategies as st
 from agent.federation.job_spec import JobSpec, parse_job_spec
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import Digest, JobId, SiteId
-from agent.wire.catalog_documents import BODIES, Job, Region
+from agent.wire.catalog_documents import Job, Region
+from agent.wire.documents.kinds import BODIES
 
 LEAST = {"name": "digits", "recipe": "mnist-2nn", "dataset": "mnist"}
 FULL: dict[str, Any] = {

@@ -9,7 +9,8 @@ from agent.catalog.toml_format import write
 from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import JobId
-from agent.wire.catalog_documents import BODIES, Job, Privacy, UnknownDocument
+from agent.wire.catalog_documents import Job, Privacy, UnknownDocument
+from agent.wire.documents.kinds import BODIES
 from agent.wire.messagepack_codec import Tagged, pack
 
 SECURE = {"privacy": {"secure_sum": True}}

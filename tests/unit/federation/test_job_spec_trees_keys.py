@@ -8,7 +8,8 @@ from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId
 from agent.training.trees_permission import trees_refusal
-from agent.wire.catalog_documents import BODIES, Job, Privacy
+from agent.wire.catalog_documents import Job, Privacy
+from agent.wire.documents.kinds import BODIES
 
 TABLE = {"target": "Risk", "features": ["Age", "ward"]}
 CLASSES = {"risk": ["low", "high"], "WARD": ["a", "b"], "unused": ["c"]}

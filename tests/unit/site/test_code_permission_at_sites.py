@@ -21,7 +21,8 @@ from agent.site.site_events_and_effects import (
     ReviewsChanged,
     Submitted,
 )
-from agent.wire.catalog_documents import BODIES, Rollout
+from agent.wire.catalog_documents import Rollout
+from agent.wire.documents.kinds import BODIES
 from agent.wire.mesh_calls import Push
 from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model, remembered
 

@@ -1,7 +1,8 @@
 """A site gives nothing of its data while the catalog may have stricter settings than it runs with."""
 
 from agent.site.jobs import BEHIND
-from agent.site.site_events_and_effects import CallReceived, SendReply, SettingsArrived, SettingsRead
+from agent.site.site_events_and_effects import CallReceived, DocumentsChanged, SendReply, SettingsRead
+from agent.wire.catalog_documents import FleetSettings
 from agent.wire.mesh_calls import Notice
 from tests.settings_documents import settings
 from tests.unit.site.sites_of_one_cluster import World, a_job, remembered
@@ -32,7 +33,7 @@ def test_a_returning_site_answers_an_invitation_only_after_it_has_read_the_new_s
         assert not isinstance(effect, SendReply)
         world._carry_out(shop, effect)
     world.run(5)
-    assert SettingsArrived() in shop.others
+    assert DocumentsChanged(frozenset({FleetSettings})) in shop.others
     assert shop.site.site_jobs.refusal(job) == BEHIND
     effects = shop.site.step(SettingsRead(), world.now)
     assert 7 in [one.call for one in effects if isinstance(one, SendReply)]

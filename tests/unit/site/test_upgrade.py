@@ -33,7 +33,8 @@ from agent.upgrades.version_switch import (
     Unpacked,
     VersionSwitch,
 )
-from agent.wire.catalog_documents import BODIES, Build, Release, Rollout
+from agent.wire.catalog_documents import Build, Release, Rollout
+from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.installer_messages import Journal, Phase
 from tests.effort import portion

@@ -5,7 +5,8 @@ from dataclasses import dataclass
 import pytest
 
 from agent.foundation.errors import Malformed
-from agent.wire.catalog_documents import BODIES, KINDS, Deployment, Key, UnknownDocument, key_of
+from agent.wire.catalog_documents import Deployment, Key, UnknownDocument
+from agent.wire.documents.kinds import BODIES, KINDS, key_of
 from agent.wire.messagepack_codec import Tagged, pack
 
 

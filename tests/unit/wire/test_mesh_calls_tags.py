@@ -4,6 +4,7 @@ import pytest
 
 from agent.foundation.ids import Digest, SiteId
 from agent.wire import catalog_documents, gossip, membership_records, mesh_calls
+from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.gateway_control_messages import FROM_GATEWAY, TO_GATEWAY, model_key
 from agent.wire.limits import PACKET_BYTES_MAX, RUMOR_BYTES_MAX, SERVING_PER_RECORD_MAX, TRIALS_PER_RECORD_MAX
 from agent.wire.messagepack_codec import Tagged
@@ -49,7 +50,7 @@ def names(union: Tagged) -> list[str]:
         (mesh_calls.REPLIES, REPLIES),
         (gossip.GOSSIP, ["Ping", "Ack", "Nack", "PingRequest", "Gossip"]),
         (membership_records.STATEMENTS, ["SiteRecord", "Accusation"]),
-        (catalog_documents.BODIES, ["ModelVersion", "Deployment", "Job"]),
+        (BODIES, ["ModelVersion", "Deployment", "Job"]),
     ],
     ids=["calls", "replies", "gossip", "statements", "documents"],
 )
@@ -107,5 +108,5 @@ def test_documents_are_told_apart_by_what_they_are_about() -> None:
     digest = Digest(b"d" * 32)
     model = catalog_documents.ModelVersion("m", "1", digest, 1, "onnx", ())
     deployment = catalog_documents.Deployment("m", "1", ())
-    assert catalog_documents.key_of(model) == catalog_documents.Key("model", "m:1")
-    assert catalog_documents.key_of(deployment) == catalog_documents.Key("deployment", "m")
+    assert key_of(model) == catalog_documents.Key("model", "m:1")
+    assert key_of(deployment) == catalog_documents.Key("deployment", "m")

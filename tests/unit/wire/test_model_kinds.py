@@ -5,7 +5,8 @@ from importlib.util import find_spec
 
 import pytest
 
-from agent.wire.catalog_documents import BODIES, ModelVersion
+from agent.wire.catalog_documents import ModelVersion
+from agent.wire.documents.kinds import BODIES
 from agent.wire.model_kinds import KINDS, ModelKind
 
 VERSION = ModelVersion("m", "1", bytes(32), 1, "onnx", ())

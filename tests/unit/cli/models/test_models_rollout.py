@@ -11,7 +11,8 @@ import pytest
 
 from agent.cli.shared.wave_tables import print_progress
 from agent.foundation.ids import Digest
-from agent.wire.catalog_documents import BODIES, Deployment, Key, ModelVersion, Release, Rollout
+from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Release, Rollout
+from agent.wire.documents.kinds import BODIES
 
 if TYPE_CHECKING:
     from conftest import Atoll, CannedSite, Outcome

@@ -36,7 +36,8 @@ from agent.foundation.errors import (
     UsageError,
 )
 from agent.foundation.ids import JobId, SiteId
-from agent.wire.catalog_documents import BODIES, Job, Stamp
+from agent.wire.catalog_documents import Job, Stamp
+from agent.wire.documents.kinds import BODIES
 from tests.unit.daemon.fake_admin_routes import basic_routes
 
 JOB = {"name": "digits", "recipe": "mnist-2nn", "dataset": "mnist"}

@@ -15,7 +15,8 @@ from agent.drivers.database.store import Store
 from agent.foundation.errors import StoreFault, UsageError
 from agent.serving.token_authentication import TokenAuthenticator, mint
 from agent.site.site import Site
-from agent.wire.catalog_documents import BODIES, Document, Scope, Stamp
+from agent.wire.catalog_documents import Document, Scope, Stamp
+from agent.wire.documents.kinds import BODIES
 
 LOCAL, OPEN = ListenPart(), ListenPart(http_host="0.0.0.0")
 

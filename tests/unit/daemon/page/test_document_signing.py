@@ -11,7 +11,8 @@ import pytest
 
 from agent.daemon.page.document_signing import routes
 from agent.foundation.errors import Refused
-from agent.wire.catalog_documents import BODIES, Deployment, Release, Rollout, Stamp, Unsigned
+from agent.wire.catalog_documents import Deployment, Release, Rollout, Stamp, Unsigned
+from agent.wire.documents.kinds import BODIES
 from agent.wire.messagepack_codec import unpack
 
 RELEASE = Release("release", "atoll", "0.2.0", (), (), Rollout())

@@ -11,7 +11,8 @@ from agent.daemon.page import model_views
 from agent.daemon.page.model_views import PageModels
 from agent.foundation.errors import NotFound, UsageError
 from agent.site.site_events_and_effects import BlobStored
-from agent.wire.catalog_documents import BODIES, Body, Deployment, ModelVersion, Rollout
+from agent.wire.catalog_documents import Body, Deployment, ModelVersion, Rollout
+from agent.wire.documents.kinds import BODIES
 from tests.unit.site.sites_of_one_cluster import World, deployment, model
 
 

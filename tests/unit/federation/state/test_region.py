@@ -3,7 +3,8 @@
 from agent.federation.state.job_register_transitions import Contribution, Contributions
 from agent.federation.state.region import RegionContext, late_by, overlaps, region_id, region_of, regional
 from agent.foundation.ids import SiteId
-from agent.wire.catalog_documents import BODIES, Region
+from agent.wire.catalog_documents import Region
+from agent.wire.documents.kinds import BODIES
 from agent.wire.mesh_calls import Offer
 from tests.unit.federation.federated_site import ANNA, BERT, CARL, ME, Around, contributions, digest, job
 

@@ -1,0 +1,224 @@
+"""The kinds of catalog documents: one row says how a kind is packed, named, checked, ended and written in files."""
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from operator import attrgetter
+from typing import Any, Final, Generic, Literal, TypeVar
+
+from agent.foundation.errors import Malformed
+from agent.foundation.toml_reading import Rule
+from agent.wire import catalog_documents as bodies
+from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, UnknownDocument
+from agent.wire.documents import file_tables as tables
+from agent.wire.membership_records import Feature
+from agent.wire.messagepack_codec import Tagged
+
+B = TypeVar("B", bound=Body)
+Texts = Callable[[B], tuple[str, ...]]
+NO_FEATURE: Final = Feature(0)
+
+
+@dataclass(frozen=True)
+class DocumentKind(Generic[B]):
+    """One row of ``KINDS``. The defaults suit a body with the fields ``kind``, ``name`` and ``is_active``."""
+
+    tag: int
+    """Part of the signed bytes, so it never changes and is never reused."""
+    name: str
+    """As in keys, commands and catalog files."""
+    body: type[B]
+    key: tuple[str, ...] = ("name",)
+    """The fields that identify a document; ``Key.name`` joins them with ``:``."""
+
+    # Every site checks these texts before it takes a document, because they become file names and database keys.
+    names: Texts[B] = lambda _: ()
+    """Names of sites, regions and the like, in lower case."""
+    models: Texts[B] = lambda _: ()
+    """Names of models and versions, which may have capitals."""
+    jurisdictions: Texts[B] = lambda _: ()
+
+    ending: Mapping[str, object] = field(default_factory=lambda: {"is_active": False})
+    """The fields that withdraw a document; empty: an admin cannot withdraw it."""
+    is_in_use: Callable[[B], bool] = field(default=attrgetter("is_active"))
+    """Whether it counts against ``DOCUMENTS_IN_USE_MAX``."""
+    expires: bool = False
+    """Withdrawn documents are removed in the end (``catalog/document_lifetime.py``); otherwise they stay for ever."""
+
+    signer: Literal["admin", "admin without browser", "admin or submitter", "reviewer"] = "admin"
+    effect: Literal["runs", "grants", "restricts", "other"] = "runs"
+    """Whether it starts work, lets in the holder of a secret, or forbids something. This decides what remains of it
+    when its signer is removed (``catalog/orphans.py``)."""
+    needs: Callable[[B], Feature] = lambda _: NO_FEATURE
+    """Only sites with this feature are sent the document. A new kind needs none: older sites just pass it on."""
+
+    table: type | None = None
+    """The keys of ``[KIND.NAME]`` in catalog files, each named as a field of the body; None: files cannot hold it."""
+    table_name: Rule = tables.IS_NAME
+    """What NAME must look like there."""
+    summary: Callable[[B], str] | None = None
+    """The comment that ``atoll get`` prints for a kind that a command of its own writes."""
+
+
+def _examples(*patterns: str) -> tuple[str, ...]:
+    """Return names that match the patterns, so that a pattern can be checked like a name."""
+    return tuple(one.replace("*", "x") for one in patterns)
+
+
+_ROWS: Final[tuple[DocumentKind[Any], ...]] = (
+    DocumentKind[bodies.ModelVersion](
+        1,
+        "model",
+        bodies.ModelVersion,
+        key=("name", "version"),
+        models=lambda one: (one.name, one.version),
+        jurisdictions=lambda one: one.residency,
+        ending={"is_retired": True},
+        is_in_use=lambda one: not one.is_retired,
+        expires=True,
+        table=tables.ModelTable,
+        table_name=tables.IS_VERSION,
+    ),
+    DocumentKind[bodies.Deployment](
+        2,
+        "deployment",
+        bodies.Deployment,
+        key=("model",),
+        names=lambda one: (*one.sites, *one.regions),
+        models=lambda one: (one.model, one.version),
+        jurisdictions=lambda one: one.jurisdictions,
+        table=tables.DeploymentTable,
+        table_name=tables.IS_MODEL,
+    ),
+    DocumentKind[Job](
+        3,
+        "job",
+        Job,
+        key=("id",),
+        names=lambda one: (one.recipe, one.dataset, *one.deploy_sites),
+        models=lambda one: (one.publish,) if one.publish else (),
+        jurisdictions=lambda one: one.residency,
+        ending={"is_cancelled": True},
+        is_in_use=lambda _: False,  # jobs end by themselves
+        expires=True,
+        signer="admin or submitter",
+        needs=lambda one: Feature.PRIVACY if one.is_protected else NO_FEATURE,
+    ),
+    DocumentKind[bodies.Policy](
+        4,
+        "policy",
+        bodies.Policy,
+        names=lambda one: (one.name,),
+        models=lambda one: _examples(*one.models, *one.applications),
+        jurisdictions=lambda one: (*one.answer_in, *one.origins),
+        effect="restricts",
+        table=tables.PolicyTable,
+    ),
+    DocumentKind[bodies.Scope](
+        5,
+        "scope",
+        bodies.Scope,
+        names=lambda one: (one.name,),
+        jurisdictions=lambda one: one.jurisdictions,
+        effect="grants",
+        table=tables.ScopeTable,
+    ),
+    DocumentKind[bodies.Submitter](
+        6, "submitter", bodies.Submitter, names=lambda one: (one.name,), effect="grants", table=tables.SubmitterTable
+    ),
+    DocumentKind[bodies.Release](
+        7,
+        bodies.RELEASE,
+        bodies.Release,
+        names=lambda one: (one.name, *one.sites),
+        models=lambda one: (one.version,),
+        ending={"is_withdrawn": True},
+        is_in_use=lambda _: True,
+        signer="admin without browser",
+        effect="other",
+        summary=lambda one: f"{one.name} {one.version}: atoll upgrade status",
+    ),
+    DocumentKind[bodies.FleetSettings](
+        8,
+        "settings",
+        bodies.FleetSettings,
+        names=lambda one: (one.name, *one.sites, *one.regions, *one.labels),
+        jurisdictions=lambda one: one.jurisdictions,
+        effect="restricts",
+        table=tables.SettingsTable,
+    ),
+    DocumentKind[bodies.Reviewer](
+        9,
+        "reviewer",
+        bodies.Reviewer,
+        names=lambda one: (one.owner,),
+        ending={"is_active": False, "kept": ()},
+        effect="grants",
+        summary=lambda one: f"reviewer {one.owner}: atoll reviewer list",
+    ),
+    DocumentKind[bodies.Review](
+        10,
+        "review",
+        bodies.Review,
+        ending={},
+        is_in_use=lambda one: one.is_approved,
+        signer="reviewer",
+        effect="other",
+        needs=lambda _: Feature.LONG_LISTS,
+        summary=lambda one: f"review of code {one.code.hex()[:12]}: atoll code list",
+    ),
+    DocumentKind[bodies.EnrolmentKey](
+        11,
+        bodies.ENROLMENT,
+        bodies.EnrolmentKey,
+        names=lambda one: (one.name, *_examples(one.names), one.region, *one.roles),
+        jurisdictions=lambda one: (one.jurisdiction,),
+        effect="grants",
+        summary=lambda one: f"enrolment key {one.name}: atoll enrol key list",
+    ),
+    # Tag 12 is ``PROTECTED_JOB_TAG``.
+)
+PROTECTED_JOB_TAG: Final = 12
+_UNKNOWN: Final = DocumentKind[UnknownDocument](
+    0,
+    "",
+    UnknownDocument,
+    names=lambda one: (one.kind, one.name),
+    ending={},
+    is_in_use=lambda _: True,
+    effect="other",
+    summary=lambda one: f"{one.kind} {one.name}: made by a newer version of Atoll",
+)
+
+KINDS: Final = {kind.name: kind for kind in _ROWS}
+FILE_KINDS: Final = tuple(kind.name for kind in _ROWS if kind.summary is None)
+"""The kinds that ``atoll get`` prints as TOML, and that it and ``atoll history`` take as an argument."""
+_BY_BODY: Final = {kind.body: kind for kind in (*_ROWS, _UNKNOWN)}
+
+
+def kind_of(body: B) -> DocumentKind[B]:
+    """Return the row for a body."""
+    return _BY_BODY[type(body)]
+
+
+def key_of(body: Body) -> Key:
+    """Return the key of a document with this body."""
+    if isinstance(body, UnknownDocument):
+        return Key(body.kind, body.name)
+    kind = kind_of(body)
+    return Key(kind.name, ":".join([getattr(body, name) for name in kind.key]))
+
+
+class _Bodies(Tagged):
+    """Gives a job the one form that it may have; to callers, both forms are a ``Job``."""
+
+    def pack(self, message: object) -> bytes:
+        return super().pack(ProtectedJob(message) if isinstance(message, Job) and message.is_protected else message)
+
+    def _decode(self, plain: Any) -> Any:
+        body = super()._decode(plain)
+        if isinstance(body, Job) and body.is_protected:
+            raise Malformed("a job's protection is in a form that older sites would ignore")
+        return body.job if isinstance(body, ProtectedJob) else body
+
+
+BODIES: Final = _Bodies({kind.tag: kind.body for kind in _ROWS} | {PROTECTED_JOB_TAG: ProtectedJob}, UnknownDocument)
