@@ -1,20 +1,28 @@
 """Older sites pass on documents of a newer version unchanged; wrong clocks are reported."""
 
 from dataclasses import dataclass, replace
+from types import SimpleNamespace
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.catalog.deployment_site_matching import Placement
 from agent.catalog.document_lifetime import KEPT_DAYS
 from agent.foundation.errors import Refused
-from agent.identity.document_signing import sign_packed
+from agent.foundation.ids import Digest
+from agent.identity.document_signing import sign_document, sign_packed
+from agent.identity.reviews import review, reviewer
 from agent.membership import member_addresses
+from agent.site import site as site_module
 from agent.site.mesh.state_sync import DOCUMENTS_PER_MESSAGE_MAX, LISTED_MAX
 from agent.site.site_events_and_effects import WallClock
 from agent.wire.catalog_documents import Key, Stamp, UnknownDocument
+from agent.wire.documents.kinds import key_of
+from agent.wire.limits import OLDER_SITES_MAX
+from agent.wire.membership_records import Feature
 from agent.wire.mesh_calls import SyncRequest
 from agent.wire.messagepack_codec import Tagged
-from tests.unit.site.sites_of_one_cluster import OFFSET_S, Node, World, model, remembered
+from tests.unit.site.sites_of_one_cluster import OFFSET_S, Node, World, a_job, deployment, model, remembered
 
 
 @dataclass(frozen=True)
@@ -52,6 +60,34 @@ def test_what_an_older_site_does_not_understand_it_keeps_and_passes_on_as_it_was
     entry = three.site.catalog.get(KEY)
     assert entry is not None, "over a restarted site that never understood it"
     assert entry.document == newer
+
+
+@pytest.mark.parametrize("lacking", ["", "PRIVACY", "LONG_LISTS"])
+def test_a_site_is_sent_only_the_documents_whose_features_it_has(lacking: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World()
+    newer = world.add()
+    reviewer_key = Ed25519PrivateKey.from_private_bytes(bytes(32))
+    public, admin = reviewer_key.public_key().public_bytes_raw(), world.keys.admin.public_key().public_bytes_raw()
+    signed = review(Digest(bytes(32)), public, is_approved=True)
+    needed = {
+        model(): "",
+        reviewer("ann", public): "",
+        review(Digest(bytes(32)), admin, is_approved=True): "",
+        replace(a_job("median-00000001", newer.site.me), robust_rule="median"): "PRIVACY",
+        deployment(sites=tuple(f"shop-{number}" for number in range(OLDER_SITES_MAX + 1))): "LONG_LISTS",
+    }
+    assert not any(world.submit(newer, *needed))
+    stamp = newer.site.next_stamp(int(newer.site.wall_s(world.now) * 1000))
+    assert newer.site.take_documents((sign_document(reviewer_key, stamp, signed),), world.now) == [""]
+    needed[signed] = "LONG_LISTS"
+    world.run(10.0)  # new documents also travel as gossip, which withholds none
+    with monkeypatch.context() as patch:
+        patch.setattr(site_module, "Feature", SimpleNamespace(**{**Feature.__members__, lacking: 0}))
+        older = world.add()
+    world.meet(older, newer)
+    world.run(60.0)
+    missing = [body for body in needed if older.site.catalog.get(key_of(body)) is None]
+    assert missing == [body for body, feature in needed.items() if feature and feature == lacking]
 
 
 def test_an_unknown_kind_cannot_take_the_place_of_a_known_one() -> None:
