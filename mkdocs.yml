@@ -47,12 +47,16 @@ nav:
 
   - Train:
       - train/index.md
+      - train/your-code.md
       - train/datasets.md
       - train/statistics.md
       - train/predict.md
+      - train/running-jobs.md
       - train/experiments.md
+      - train/large-jobs.md
       - train/fine-tuning.md
       - train/trees.md
+      - train/recipes.md
       - train/private-training.md
       - train/secure-sums.md
       - train/differential-privacy.md
@@ -67,6 +71,7 @@ nav:
   - Reference:
       - commands.md
       - configuration.md
+      - reference/job-file.md
       - reference/mixed-versions.md
       - reference/glossary.md
 
@@ -79,3 +84,7 @@ nav:
       - design/protocol.md
       - design/serving.md
       - design/trained-models.md
+      - design/training.md
+      - design/secure-sums.md
+      - design/differential-privacy.md
+      - design/statistics.md

@@ -21,7 +21,7 @@ from pathlib import Path
 
 import psutil
 import pytest
-from daemon_cluster import ROOT, new_address, scratch, wait_for, write_digits
+from daemon_cluster import ROOT, new_address, scratch, write_digits
 from preloaded import preloaded
 
 from agent.cli.jobs.code_bundling import make_bundle
@@ -182,7 +182,7 @@ class Session:
                 files["policies.toml"] += one.text
             elif set(tables) <= {"datasets", "serving"}:
                 settings.setdefault(str([*tables.get("datasets", ())] or tables), one.text)
-            elif "recipe" in tables and one.page == "docs/train/index.md":
+            elif "recipe" in tables and one.page == "docs/train/recipes.md":
                 files["job.toml"] = one.text
         files["catalog.toml"] = files["policies.toml"]
         files["settings.toml"] = "".join(settings.values())
@@ -234,20 +234,21 @@ def test_the_first_session_ends_with_a_model_that_was_trained(session: Session) 
     "example", [one for one in BLOCKS if one.page != "README.md" and not OF_PACKAGES.search(one.text)], ids=str
 )
 def test_a_block_of_commands_does_what_it_says(session: Session, example: Example) -> None:
-    text = filled(session.own(example.text))
+    text = example.text
+    if example.page == "docs/train/index.md" and " ID " in text:  # this page has sites of its own
+        (job,) = json.loads(session.type("atoll job list --json --config ../clinic1.toml"))["jobs"]
+        text = text.replace(" ID ", f" {job['id']} ")
+    text = filled(session.own(text))
     for words in MAY_REFUSE:
         text = re.sub(rf"(?m)^(atoll {words} [^#\n]*)", r"\1 || [ $? = 1 ] ", text)
     assert ANSWERS.get(example, "") in session.type(text)
 
 
 def test_the_reader_of_the_training_page_has_a_model(session: Session) -> None:
-    """The blocks of that page have submitted the job, and approved its code at both sites."""
-
-    def trained() -> dict[str, float] | None:
-        (job,) = json.loads(session.type("atoll job list --json --config ../clinic1.toml"))["jobs"]
-        return job["metrics"] if job["state"] == "finished" else None
-
-    assert wait_for(trained, 60, "its job is finished")["auc"] > 0.9
+    """The blocks of that page have trained it at two sites, and downloaded the result."""
+    result = session.folder / "cancer-model"
+    assert (result / "model.onnx").exists()
+    assert json.loads((result / "job.json").read_text())["final"]["metrics"]["auc"] > 0.9
 
 
 @pytest.mark.parametrize("example", PROGRAMS, ids=str)

@@ -14,7 +14,9 @@ from agent.catalog.toml_format import read as read_catalog
 from agent.cli.parser import build
 from agent.config.read import parse
 from agent.config.settings import SiteSettings
-from agent.federation.job_spec import parse_job_spec
+from agent.federation.job_spec import JobSpec, parse_job_spec
+from agent.federation.job_spec_privacy_keys import PrivacyTable
+from agent.federation.job_spec_trees_keys import TreesTable
 from agent.gateway.openai.document import openai_document
 from agent.gateway.rest.openapi import document
 from agent.hardware.machine_type_profiles import parse_profile
@@ -101,6 +103,13 @@ def test_requests_have_a_route(example: Example) -> None:
         return
     patterns = [re.sub(r"\{\w+\}", "[^/]+", one) for one, known in ROUTES.items() if method.lower() in known]
     assert any(re.fullmatch(one, path.partition("?")[0]) for one in patterns), example.text
+
+
+def test_the_page_of_the_job_file_has_every_key() -> None:
+    page = (ROOT / "docs/reference/job-file.md").read_text()
+    keys = {key.name for table in (JobSpec, PrivacyTable, TreesTable) for key in fields(table)} - {"privacy", "trees"}
+    first_cells = "".join(re.findall(r"(?m)^\|[^|]*", page.partition("## Keys that exclude")[0]))
+    assert set(re.findall(r"`(\w+)`", first_cells)) == keys
 
 
 def test_the_first_model_of_the_page_is_the_example() -> None:

@@ -15,7 +15,7 @@ OPERATOR_CHECKS = ("_assert_has_ops", "_assert_has_image_ops")
 """The functions of torchvision that raise that error."""
 NO_OPERATORS = (
     "this torchvision was built for another PyTorch, so nms, roi_align and torchvision.io are missing: bring the wheel"
-    " that fits the sites' PyTorch, see docs/train/index.md (Packages)"
+    " that fits the sites' PyTorch, see docs/train/your-code.md (Packages)"
 )
 
 

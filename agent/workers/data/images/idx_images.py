@@ -117,7 +117,7 @@ def _place(folder: Path, prefixes: Iterable[str], kind: Kind) -> Path:
         DatasetUnreadable,
         missing,
         f"No such file: {what}",
-        "the recipes read images and labels as IDX files: docs/train/index.md (Images in IDX files) shows how to write them",
+        "the recipes read images and labels as IDX files: docs/train/recipes.md shows how to write them",
     )
 
 
