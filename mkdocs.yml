@@ -82,6 +82,11 @@ nav:
       - design/architecture.md
       - design/decisions.md
       - design/protocol.md
+      - design/nat.md
+      - design/enrolment.md
+      - design/site-changes.md
+      - design/cpu-shortage.md
+      - design/scaling.md
       - design/serving.md
       - design/trained-models.md
       - design/training.md

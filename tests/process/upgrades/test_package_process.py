@@ -52,17 +52,8 @@ FOUNDING = {
     "Again": SECRET,
 }
 """Answers to the questions of ``atoll init``."""
-ELSEWHERE = (
-    "python3 -m venv",
-    "/opt/atoll/bin/pip",
-    "install -D -m 644 systemd/",
-    "systemd-sysusers",
-    "ln -s /opt",
-    "podman",
-    "atoll model push reader/",
-    "atoll model push llama3.2:3b",
-)
-"""Beginnings of steps that are not for such systems, or that other tests type."""
+ELSEWHERE = ("python3 -m venv", "/opt/atoll/bin/pip", "install -D -m 644 systemd/", "systemd-sysusers", "ln -s /opt")
+"""Beginnings of steps that are not for such systems."""
 DEPLOYING = """
 import json, sys, time, urllib.request
 page, link = sys.argv[1].split("/#link=")
@@ -206,10 +197,10 @@ def answer_each_other(berlin: System, shop: System, package: Path) -> float:
     with ThreadPoolExecutor() as pool:
         list(pool.map(install, (berlin, shop), [package] * 2))
     berlin.type(MANUAL.step("atoll init"), FOUNDING)
-    shop.type(MANUAL.step("atoll join", TOKEN=token(berlin, "shop-7")))
+    created = berlin.run(*MANUAL.step("atoll token create --name shop-7").split()).strip()
+    shop.type(MANUAL.step("atoll join", TOKEN=created))
     for site in ("berlin", "shop-7"):
-        command = MANUAL.step("atoll model push examples/").replace("--name double", f"--name at-{site}")
-        berlin.type(command.replace("--everywhere", f"--sites {site}"))
+        berlin.type(f"atoll model push examples/double.onnx --name at-{site} --version 1 --sites {site}")
     wait_for(lambda: serves(shop, "at-berlin") and serves(berlin, "at-shop-7"), 30, "both answer")
     return time.monotonic() - begin
 
@@ -223,6 +214,15 @@ def test_the_package_has_no_simulator(packages):
 def test_two_new_machines_answer_each_other_after_two_commands_each(systems, packages):
     assert answer_each_other(*systems, packages[OLDER]) < ANSWERING_S * PATIENCE
     assert "not: landlock" not in systems[0].run("atoll", "status"), "the unit allows the sandbox"
+
+
+def test_the_first_page_ends_with_two_sites_and_no_problem(systems):
+    _, shop = systems
+    listed = shop.type(MANUAL.step("atoll members"))
+    assert "berlin" in listed
+    assert "shop-7" in listed
+    doctor = MANUAL.step("atoll doctor").split()
+    wait_for(lambda: " 0 problems" in shop.attempt(*doctor).stdout, 60, "the doctor finds no problem")
 
 
 def test_only_the_control_process_may_listen_at_port_443(systems):
