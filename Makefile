@@ -11,7 +11,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help venv mnist demo package check quick-tests lint test all-tests prove bench gpu format clean
+.PHONY: help venv mnist demo docs package check quick-tests lint test all-tests prove bench gpu format clean
 
 help: ## this list
 	@sed -n 's/^\([a-z%-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
@@ -32,6 +32,10 @@ demo: ## several sites on this machine: they meet, serve, train and survive; ins
 	@packaging/setup.sh --demo
 	@$(BIN)/python -m compileall -q agent
 	$(BIN)/atoll demo
+
+docs: $(READY) ## the manual as a site, which the web UI then serves, too
+	$(BIN)/python -m mkdocs build
+	@echo "open $(CURDIR)/$(VENV)/share/atoll/docs/index.html"
 
 package: $(READY) ## the Debian packages and the container image, into dist
 	$(BIN)/python packaging/debian_package.py

@@ -1,8 +1,35 @@
 # The manual as a site: `make docs`. Every page of docs/ stands in `nav`, under the title of its first heading.
-site_name: Atoll
+site_name: Atoll manual
+site_dir: .venv/share/atoll/docs # where the web UI of a checkout looks for it
+use_directory_urls: false # so that it also opens as files
+strict: true
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+hooks:
+  - packaging/manual/hooks.py
+# Our own theme: the usual ones need inline scripts and HTML made of text, which the web UI's security policy forbids.
+theme:
+  name: null
+  custom_dir: packaging/manual/theme
+  static_templates: [search.html]
+  search_index_only: true
+markdown_extensions:
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - tables:
+      use_align_attribute: true # instead of inline styles
+  - toc:
+      permalink: "#"
+      slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}} # the anchors that GitHub makes
 
 nav:
+  - index.md
+
   - Start:
+      - start/index.md
       - start/comparison.md
       - start/limits.md
 
@@ -72,6 +99,9 @@ nav:
       - commands.md
       - configuration.md
       - reference/job-file.md
+      - reference/capacity.md
+      - Measurements: benchmarks/results/README.md
+      - CHANGELOG.md
       - reference/mixed-versions.md
       - reference/glossary.md
 

@@ -18,7 +18,11 @@ _COMPLETIONS = {
     "zsh": "usr/share/zsh/vendor-completions/_atoll",
     "fish": "usr/share/fish/vendor_completions.d/atoll.fish",
 }
-_FILES = {"/etc/atoll/atoll.toml": "settings", "/var/lib/atoll": "keys, database and models"}
+_FILES = {
+    "/etc/atoll/atoll.toml": "settings",
+    "/var/lib/atoll": "keys, database and models",
+    "/usr/share/doc/atoll/docs": "the manual; index.html is its first page",
+}
 _NO_WRAPPING = partial(argparse.HelpFormatter, width=10_000)
 """Otherwise the package would depend on the width of the terminal in which it was built."""
 

@@ -13,7 +13,7 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-from python_environment import BUILD, MADE_AT, ROOT, VERSIONS, build, version
+from python_environment import BUILD, CURRENT, MADE_AT, MANUAL, ROOT, VERSIONS, build, version
 
 LIBRARIES = (
     "libbz2-1.0",
@@ -37,6 +37,7 @@ LINKS = {
     "opt/atoll/current": f"versions/{version()}",
     "opt/atoll/bin": "current/bin",
     "usr/bin/atoll": "/opt/atoll/bin/atoll",
+    "usr/share/doc/atoll/docs": str(CURRENT / MANUAL),
     "bin/sh": "busybox",
 }
 CONFIG = {

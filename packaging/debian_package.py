@@ -18,9 +18,11 @@ import command_line_files
 from python_environment import (
     AUDIO,
     BUILD,
+    CURRENT,
     GPU,
     HERE,
     MADE_AT,
+    MANUAL,
     PACKAGES,
     ROOT,
     TRAINING,
@@ -86,7 +88,11 @@ NOT_NEEDED = (
 """Parts of libraries for people who develop them or with them."""
 NO_COMPILER = ("triton",)
 """PyTorch's compiler for graphics cards starts a C compiler, which the sandbox of jobs forbids."""
-LINKS = {"opt/atoll/bin": "current/bin", "usr/bin/atoll": "/opt/atoll/bin/atoll"}
+LINKS = {
+    "opt/atoll/bin": "current/bin",
+    "usr/bin/atoll": "/opt/atoll/bin/atoll",
+    "usr/share/doc/atoll/docs": str(CURRENT / MANUAL),
+}
 
 
 def site_package(folder: Path = DIST, *, is_quick: bool = False) -> Path:

@@ -35,6 +35,8 @@ BASE = "python"
 PACKAGES = Path("lib", PYTHON, "site-packages")
 CPU_RUNTIME = PACKAGES / "onnxruntime-cpu"
 """ONNX Runtime without graphics cards. Of the two builds, Python's path may have only one."""
+MANUAL = Path("share/atoll/docs")
+"""The manual as a site and as Markdown. It is part of a version, so that an upgrade brings its own."""
 SMALL_EXTRAS = ("extensions", "images", "tracing")
 """Extras of ``pyproject.toml`` that are worth their few megabytes."""
 MADE_AT = 315_532_800
@@ -100,10 +102,18 @@ def build() -> Path:
         compile_modules(folder, folder, folder, CURRENT)
         mark.write_text(made_of)
     _install_agent(folder)
+    build_manual(folder / MANUAL)
     _set_home(folder, VERSIONS / version())
     for path in (*folder.rglob("*"), folder):
         os.utime(path, (MADE_AT, MADE_AT), follow_symlinks=False)
     return folder
+
+
+def build_manual(folder: Path) -> None:
+    """Write the manual into ``folder``; a broken link, or a page that the navigation lacks, is an error."""
+    shutil.rmtree(folder, ignore_errors=True)
+    # Not --quiet, which would hide the warnings from the strict mode, too.
+    _run(sys.executable, "-m", "mkdocs", "build", f"--config-file={ROOT}/mkdocs.yml", f"--site-dir={folder}")
 
 
 def install(folder: Path, requirements: Iterable[str], *options: str, without: Iterable[str] = ()) -> None:

@@ -108,6 +108,8 @@ def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
         allow_abbrev=False,
         parents=[common()],
         description="Join many small sites into one decentralized AI cluster.",
+        epilog="Messages cite pages of the manual by paths that begin with docs/. The packages have them in /usr/share/doc/atoll,"
+        " and the web UI (atoll ui) shows them under Manual.",
     )
     top.add_argument("--version", action="version", version=f"atoll {__version__}")
     parsers = {"": top}

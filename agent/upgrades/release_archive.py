@@ -26,7 +26,7 @@ UNPACKED_BYTES_MAX = 4 << 30
 PIECE_BYTES = 1 << 20
 LINKS_OUT = ("/usr/bin/python3", "/opt/atoll/extras/")
 """Where symbolic links may point outside of the version: to the interpreter and to what all versions share."""
-OWN = ("/site-packages/agent/", "/site-packages/atoll_agent-", "bin/", "pyvenv.cfg")
+OWN = ("/site-packages/agent/", "/site-packages/atoll_agent-", "share/atoll/", "bin/", "pyvenv.cfg")
 """Parts of the names of files that differ between versions."""
 GROUPS = 16
 """Groups of libraries. Each wastes half a chunk on average."""

@@ -1,6 +1,6 @@
 """The examples of README.md and docs/ do what their pages say: typed at real sites, in the order of the pages.
 
-README's first session makes the two sites. Addresses, ``/tmp``, ``/srv/digits`` and ``/var/lib/atoll`` are the
+The manual's first page makes the two sites. Addresses, ``/tmp``, ``/srv/digits`` and ``/var/lib/atoll`` are the
 test's own; ``atoll`` means this checkout, and ``systemctl`` the second site. What is found: ``tests/tidy/examples.py``.
 """
 
@@ -33,6 +33,7 @@ from tests.unit.workers.small_decoder import language_folder
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 EXAMPLES = examples()
+FIRST_PAGE = "docs/start/index.md"
 FOR_CONTRIBUTORS = "docs/contribute.md"
 """Its commands test and rewrite a checkout, not a site."""
 BLOCKS = [one for one in EXAMPLES if one.language == "sh" and one.is_whole and one.page != FOR_CONTRIBUTORS]
@@ -108,13 +109,13 @@ for words in json.load(sys.stdin):
 
 
 class Session:
-    """Two sites, as README makes them, and a shell beside them."""
+    """Two sites, as the first page makes them, and a shell beside them."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.work, self.job = folder, folder / "work", ""
         self.work.mkdir()
         self.host = new_address().rpartition(".")[0] + ".24"
-        """And one more digit: README's sites differ in the last."""
+        """And one more digit: the first page's sites differ in the last."""
         text = (ROOT / OWN_CODE).read_text()
         code = make_bundle(parse_job_spec(tomllib.loads(text), text), ROOT / OWN_CODE)
         self.digest = blob_digest(code.packed()).hex()
@@ -217,8 +218,9 @@ def session() -> Iterator[Session]:
         session = Session(folder)
         session.write_files()
         try:
-            first = (one.text for one in BLOCKS if one.page == "README.md")
-            session.type(session.own("\n".join(first)))
+            first = (one.text for one in BLOCKS if one.page == FIRST_PAGE)
+            assert "[2.0,4.0]" in session.type(session.own("\n".join(first)))
+            session.type("atoll job submit job.toml --watch")
             listed = session.type("atoll job list --json")
             session.job = json.loads(listed)["jobs"][0]["id"]
             yield session
@@ -231,7 +233,7 @@ def test_the_first_session_ends_with_a_model_that_was_trained(session: Session) 
 
 
 @pytest.mark.parametrize(
-    "example", [one for one in BLOCKS if one.page != "README.md" and not OF_PACKAGES.search(one.text)], ids=str
+    "example", [one for one in BLOCKS if one.page != FIRST_PAGE and not OF_PACKAGES.search(one.text)], ids=str
 )
 def test_a_block_of_commands_does_what_it_says(session: Session, example: Example) -> None:
     text = example.text

@@ -13,8 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-PAGES = [ROOT / "README.md", *sorted(page for page in (ROOT / "docs").rglob("*.md") if not page.is_symlink())]
-"""Symbolic links are names that pages had in the first release: installed settings files mention them."""
+PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 SHOWN = {"text", "mermaid"}
 """Languages of blocks that are read by people only: diagrams, messages, layouts of bytes."""
 COMMANDS = re.compile(r"^((atoll|curl|make|systemctl|pip|python|git|export) |[A-Z]+=)", re.MULTILINE)

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from agent import __version__
 from agent.cli.main import INTERRUPTED
 from agent.cli.models.catalog_file_commands import DIFFERS
 from agent.cli.site.join import NOT_ADMITTED, WRONG_USAGE
@@ -80,7 +81,7 @@ def anchors(page: Path) -> set[str]:
 
 def test_links_lead_to_existing_pages_and_headings() -> None:
     broken = []
-    for page in PAGES:
+    for page in (*PAGES, ROOT / "CHANGELOG.md"):
         for link in re.findall(r"\]\((?!\w+://)([^)\s]+)\)", page.read_text()):
             path, _, anchor = link.partition("#")
             target = page.parent / path if path else page
@@ -92,6 +93,26 @@ def test_links_lead_to_existing_pages_and_headings() -> None:
 def test_every_page_is_in_the_navigation() -> None:
     listed = re.findall(r"(?m)^ +- (?:.*: )?(\S+\.md)$", (ROOT / "mkdocs.yml").read_text())
     assert [page.name for page in PAGES[1:] if str(page.relative_to(ROOT / "docs")) not in listed] == []
+
+
+def test_old_addresses_lead_to_existing_pages() -> None:
+    moved = (ROOT / "packaging/manual/moved_pages.txt").read_text().splitlines()[1:]
+    assert [line for line in moved if not (ROOT / "docs" / line.split()[1]).is_file()] == []
+
+
+def test_the_changelog_and_the_names_of_packages_have_this_version() -> None:
+    assert re.findall(r"(?m)^## (.*)", (ROOT / "CHANGELOG.md").read_text())[0] == __version__
+    # The page on upgrades makes up a version from 1 on.
+    named = {one for page in PAGES for one in re.findall(r"\batoll[a-z-]*[_:](0\.\d+\.\d+)", page.read_text())}
+    assert named == {__version__}
+
+
+def test_the_figures_of_the_readme_are_those_that_were_measured() -> None:
+    figure = r"[\d,.]+ (?:/s|tokens/s|s)\b"
+    told = re.findall(figure, (ROOT / "README.md").read_text())
+    headlines = (ROOT / "benchmarks/results/README.md").read_text().partition("\n## ")[0]
+    assert told
+    assert set(told) - set(re.findall(figure, headlines)) == set()
 
 
 def test_pages_that_messages_and_settings_name_exist() -> None:

@@ -11,7 +11,7 @@ OPERATORS = {ast.LShift: operator.lshift, ast.Mult: operator.mul}
 
 
 def test_constants_have_the_values_that_the_page_of_limits_tells() -> None:
-    rows = ROW.findall((ROOT / "docs/start/limits.md").read_text())
+    rows = ROW.findall((ROOT / "docs/reference/capacity.md").read_text())
     assert len(rows) > 10
     defined = _constants({name for _, _, name in rows})
     wrong = [

@@ -3,6 +3,7 @@
 ======  ====================  ==========================================================
 GET     /                     the page, for everyone: it holds nothing of the site
 GET     /static/FILE          its modules, styles and data
+GET     /docs/FILE            the manual, for everyone
 GET     /session              who is signed in, in which role, at which site, the views, and a hash of the page's files
 POST    /session              ``{"link"}`` or ``{"challenge", "admin", "signature"}``; sets the cookie
 POST    /session/challenge    what an admin signs to sign in
@@ -25,6 +26,7 @@ import asyncio
 import hashlib
 import logging
 import ssl
+import sys
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -55,6 +57,8 @@ BODY_BYTES_MAX = 960 << 10
 IDLE_TIMEOUT_S = 30.0
 BACKLOG = 64
 STATIC = Path(__file__).parent / "static"
+MANUAL = Path(sys.prefix, "share/atoll/docs")
+"""The packages have it there, and ``make docs`` puts it there."""
 TYPES = {
     ".css": "text/css",
     ".html": "text/html",
@@ -218,6 +222,7 @@ class PageServer:
         application = web.Application(
             middlewares=[self._connections.middleware(), self._guard], client_max_size=BODY_BYTES_MAX
         )
+        application.add_routes([_manual()])
         application.on_response_prepare.append(_add_headers)
         routes = [
             web.get("/", self._file),
@@ -268,7 +273,7 @@ class PageServer:
             raise Refused("the request comes from another web page", why=f"Sec-Fetch-Site is {fetch_site!r:.20}")
 
     async def _answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if request.path in _PUBLIC or request.path.startswith("/static/"):
+        if request.path in _PUBLIC or request.path.startswith(("/static/", "/docs/")):
             return await handler(request)
         session = self._session(request)
         if session is None:
@@ -348,6 +353,14 @@ class PageServer:
         response = answer({})
         response.del_cookie(self._cookie)
         return response
+
+
+def _manual() -> web.AbstractRouteDef:
+    async def missing(_: web.Request) -> web.Response:
+        mend = "run `make docs` in the checkout and restart the site, or install the Debian package"
+        return _error(404, "the manual is not installed", why=f"{MANUAL} is missing", mend=mend)
+
+    return web.static("/docs", MANUAL) if MANUAL.is_dir() else web.get("/docs/{file:.*}", missing)
 
 
 def _error(status: int, what: str, why: str = "", mend: str = "") -> web.Response:

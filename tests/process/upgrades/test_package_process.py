@@ -63,6 +63,7 @@ def ask(path, body=None, method=None):
     data = json.dumps(body).encode() if isinstance(body, dict) else body
     return json.load(browser.open(urllib.request.Request(page + path, data, method=method)))
 ask("/session", {"link": link})
+assert b"<h1" in browser.open(page + "/docs/index.html").read()
 model = open("examples/double.onnx", "rb").read()
 id = ask("/data/deploy", {"name": "uploaded", "files": {"m.onnx": len(model)}, "sites": ["shop-7"]})["id"]
 ask(f"/data/deploy/file?id={id}&path=m.onnx", model, "PUT")
@@ -75,7 +76,7 @@ while (shown := ask("/data/deploy")["deployment"])["state"] != "done":
         is_signed = True
     time.sleep(0.2)
 """
-"""The requests of "Deploy a model"; these systems have no browser."""
+"""The requests of "Manual" and "Deploy a model"; these systems have no browser."""
 
 
 def for_gpus(folder: Path) -> Path:
@@ -209,6 +210,13 @@ def test_the_package_has_no_simulator(packages):
     files = subprocess.check_output(["dpkg-deb", "--contents", packages[OLDER]], text=True)
     assert "/agent/membership/swim.py" in files
     assert "agent/simulation" not in files
+
+
+def test_the_package_has_the_manual_where_its_help_says(packages):
+    files = subprocess.check_output(["dpkg-deb", "--contents", packages[OLDER]], text=True)
+    assert "./usr/share/doc/atoll/docs -> /opt/atoll/current/share/atoll/docs\n" in files
+    for name in ("index.html", "operate/install.md", "install.md -> operate/install.md"):
+        assert f"./opt/atoll/versions/{OLDER}/share/atoll/docs/{name}\n" in files
 
 
 def test_two_new_machines_answer_each_other_after_two_commands_each(systems, packages):

@@ -1,0 +1,117 @@
+"""The manual as a site: it builds without a warning, needs no internet, and works in the web UI and as files."""
+
+import os
+import re
+import sys
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import aiohttp
+import pytest
+from chromium import Chromium
+from simulated_page import SimulatedPage
+from yarl import URL
+
+from agent.daemon.page import server
+from agent.daemon.page.access import PageAuthentication
+
+ROOT = Path(__file__).parents[3]
+sys.path.append(str(ROOT / "packaging"))
+from python_environment import MANUAL, build_manual  # noqa: E402
+
+pytestmark = pytest.mark.process
+
+FOUND = "#search-results a[href^='configuration.html#']"
+
+
+@pytest.fixture(scope="module")
+def manual(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    folder = tmp_path_factory.mktemp("manual") / "docs"
+    build_manual(folder)
+    (folder.parent / "beside.txt").touch()
+    return folder
+
+
+@pytest.fixture
+async def browser(tmp_path: Path) -> AsyncIterator[Chromium]:
+    async with aiohttp.ClientSession() as http:
+        browser = await Chromium.start(http, tmp_path / "profile")
+        yield browser
+        await browser.close()
+
+
+def test_the_web_ui_looks_where_the_packages_and_make_docs_put_it() -> None:
+    assert Path(sys.prefix, MANUAL) == server.MANUAL
+    assert f"site_dir: .venv/{MANUAL} " in (ROOT / "mkdocs.yml").read_text()
+
+
+def test_all_that_pages_load_or_link_to_is_in_the_folder(manual: Path) -> None:
+    """Except for links to other projects, which load nothing until somebody follows them."""
+    named = {
+        (page.parent, address)
+        for page in manual.rglob("*.html")
+        for tag, address in re.findall(r'<(\w+) [^>]*?\b(?:href|src)="([^"#]+)', page.read_text())
+        if not (tag == "a" and address.startswith("https://"))
+    }
+    assert len(named) > 100
+    targets = {(folder / address).resolve() for folder, address in named}
+    assert [path for path in targets if not (path.is_file() and path.is_relative_to(manual))] == []
+    assert not re.search(r"url\(|@import", (manual / "manual.css").read_text())
+
+
+def test_it_has_the_markdown_under_new_and_old_names(manual: Path) -> None:
+    for page in (ROOT / "docs").rglob("*.md"):
+        assert (manual / page.relative_to(ROOT / "docs")).read_text() == page.read_text()
+    assert (manual / "install.md").read_text() == (ROOT / "docs/operate/install.md").read_text()
+
+
+async def search(browser: Chromium) -> None:
+    """Look for a setting from the page that is open, and go to it."""
+    await browser.until("document.readyState === 'complete'")
+    await browser.run("document.getElementById('search-words').focus()")
+    await browser.press("Needs_Consent [upgrades]", "Enter")
+    await browser.until(f'document.querySelector("{FOUND}").parentNode.querySelector("mark") !== null')
+    await browser.run(f'document.querySelector("{FOUND}").click()')
+    await browser.until("document.querySelector(':target').textContent.startsWith('[upgrades]')")
+
+
+async def test_a_reader_finds_a_setting_in_the_web_ui_and_in_the_files(
+    manual: Path, browser: Chromium, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server, "MANUAL", manual)
+    page = await SimulatedPage.start(browser, tmp_path, site_count=3)
+    try:
+        await browser.go(page.url)
+        link = await browser.until("!document.getElementById('top').hidden && document.getElementById('manual').href")
+        await browser.go(link)
+        await browser.until("document.querySelector('main img').naturalWidth > 0")
+        await search(browser)
+        await browser.go((manual / "install.html").as_uri())
+        await browser.until("location.pathname.endsWith('/operate/install.html')")
+        await search(browser)
+        assert browser.errors == []
+    finally:
+        await page.close()
+
+
+@pytest.mark.parametrize(
+    ("folder", "path", "status", "text"),
+    [
+        ("docs", "index.html", 200, "<h1"),
+        ("docs", "nothing.html", 404, ""),
+        ("docs", "..%2Fbeside.txt", 404, "Not Found"),
+        ("missing", "index.html", 404, "make docs"),
+    ],
+)
+async def test_it_is_served_without_a_sign_in_under_the_web_uis_policy(
+    manual: Path, monkeypatch: pytest.MonkeyPatch, folder: str, path: str, status: int, text: str
+) -> None:
+    monkeypatch.setattr(server, "MANUAL", manual.with_name(folder))
+    page = await server.PageServer.start(PageAuthentication(os.urandom, dict), "127.0.0.1", 0, [], about={})
+    try:
+        url = URL(f"http://127.0.0.1:{page.port}/docs/{path}", encoded=True)
+        async with aiohttp.ClientSession() as http, http.get(url) as response:
+            assert (response.status, text in await response.text()) == (status, True)
+            assert response.headers["Content-Security-Policy"] == server.HEADERS["Content-Security-Policy"]
+    finally:
+        await page.close()
