@@ -35,9 +35,13 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 EXAMPLES = examples()
 FIRST_PAGE = "docs/start/index.md"
 FOR_CONTRIBUTORS = "docs/contribute.md"
-"""Its commands test and rewrite a checkout, not a site."""
+"""Its commands test and rewrite a checkout, not a site, and its Python is part of the agent."""
 BLOCKS = [one for one in EXAMPLES if one.language == "sh" and one.is_whole and one.page != FOR_CONTRIBUTORS]
-PROGRAMS = [one for one in EXAMPLES if one.language == "python" and "torchvision" not in one.text]
+PROGRAMS = [
+    one
+    for one in EXAMPLES
+    if one.language == "python" and one.page != FOR_CONTRIBUTORS and "torchvision" not in one.text
+]
 """torchvision comes only with a job: ``jobs/test_image_folders_process.py`` trains with that example."""
 ANSWERS = {
     block: shown.text.strip()
