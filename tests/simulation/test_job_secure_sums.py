@@ -1,7 +1,7 @@
 """Simulated jobs with secure sums, under faults and lying aggregators; each mutant must break a rule."""
 
 import re
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import replace
 from random import Random
@@ -10,9 +10,10 @@ import job_scenarios
 import pytest
 
 from agent.federation.committee_repair import CommitteeChange
-from agent.federation.rounds.aggregator import Aggregator
+from agent.federation.rounds.aggregator import EMPTY_SAMPLED_ROUNDS_MAX, Aggregator
 from agent.federation.rounds.participant import Participant
 from agent.federation.rounds.participant_count import ParticipantCount
+from agent.federation.rounds.sampling import Seats
 from agent.federation.rounds.sum_collection import SumCollection
 from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.state import events
@@ -343,6 +344,42 @@ def test_an_aggregator_cannot_open_a_sum_of_fewer_than_the_threshold_of_all_site
     assert re.search("needs (at least )?6", last_value(report.evidence).reason)
     monkeypatch.setattr(ParticipantCount, "survivors_min", lambda *_: 0)
     assert survivors in sizes_of_opened_sums(simulate(1, NINE))
+
+
+SAMPLED = replace(NINE, sites=12, sites_per_round=5)
+
+
+def test_an_aggregator_cannot_choose_the_sites_of_a_sampled_round(monkeypatch: pytest.MonkeyPatch) -> None:
+    line_up = Seats.line_up
+
+    def from_the_back(self: Seats, sites) -> None:
+        line_up(self, sites)
+        self._queue.reverse()
+
+    monkeypatch.setattr(Seats, "line_up", from_the_back)
+    monkeypatch.setattr(Aggregator, "_lacks_sites_for_sum", lambda *_: False)
+    for rounds, empty in ((2, 1), (9, EMPTY_SAMPLED_ROUNDS_MAX)):
+        report = simulate(1, replace(SAMPLED, rounds=rounds, patience_s=600.0))
+        assert sizes_of_opened_sums(report) == []
+        assert (last_value(report.evidence).state, len(rounds_of(report))) == ("failed", empty)
+    monkeypatch.setattr(ParticipantCount, "survivors_min", lambda *_: 0)
+    assert 5 in sizes_of_opened_sums(simulate(1, SAMPLED))
+
+
+def test_an_honest_aggregator_gives_their_seats_back_to_sites_that_it_took_for_dead(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    line_up = Seats.line_up
+
+    def without_the_first(self: Seats, sites) -> None:
+        line_up(self, sites)
+        self._queue = deque([*self._queue][3:])
+
+    monkeypatch.setattr(Seats, "line_up", without_the_first)
+    report = simulate(1, replace(SAMPLED, rounds=3))
+    assert report.violations == []
+    assert [len(one.entries) for one in rounds_of(report)] == [5, 5, 5]
+    assert last_value(report.evidence).final is not None
 
 
 def test_an_honest_aggregator_waits_for_the_threshold_beyond_its_deadline(monkeypatch: pytest.MonkeyPatch) -> None:

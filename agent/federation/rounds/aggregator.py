@@ -54,6 +54,7 @@ from agent.federation.rounds.evaluation import (
 from agent.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
 from agent.federation.rounds.participant_count import ParticipantCount
 from agent.federation.rounds.region_job_bridge import Plan, WholeJobLink
+from agent.federation.rounds.sampling import sum_order
 from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
 from agent.federation.rounds.sum_collection import SumCollection
 from agent.federation.rounds.sum_contribution import SumContribution, terms_of
@@ -108,6 +109,7 @@ from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.training.built_in_metrics import metrics_from
 from agent.wire import mesh_calls
+from agent.wire.catalog_documents import SUM_SITES_MAX
 from agent.wire.limits import CHUNK_BYTES, MESH_BODY_BYTES_MAX
 from agent.wire.mesh_calls import Notice, NoticeReply, Offer, OfferReply, Reply
 from agent.wire.messagepack_codec import pack
@@ -135,6 +137,8 @@ Phase = Literal[
     "waiting", "initialising", "collecting", "averaging", "exporting", "securing", "committing", "resigned", "summing"
 ]
 Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "export"]
+EMPTY_SAMPLED_ROUNDS_MAX = 3
+"""Secure sums of a sampled job that may fail in a row: while sites come and go, they disagree about the sample."""
 Timer = Literal["invite", "consider", "base", "adopt", "alone", "work", "begin", "commit", "date", "view"]
 _WORST_FIRST = ("withdrawn", "training", "offered", "invited", "fetched", "out")
 """States of participants; those that a person has to look at come first."""
@@ -584,10 +588,13 @@ class Aggregator:
 
     def _lacks_sites_for_sum(self, sites: tuple[SiteId, ...], now: float) -> bool:
         """Whether the sites would refuse a cohort of these, because it leaves out too many that take part."""
-        base, here = self._value.parameters, len(sites)
+        base, round_ = self._value.parameters, self._value.round + 1
+        cohort = sum_order(self._job, round_, sites)[:SUM_SITES_MAX]
+        here = len(cohort)
         assert base is not None, "a round has parameters to start from"
-        least = self._participants.survivors_min(sites, base, here, now)
+        least = self._participants.survivors_min(cohort, round_, base, here, now)
         if least is not None and least > here:
+            self._cohort.give_seats_back(self._participants.passed_over(), now, partial(self._notify, now))
             why = "a secure sum holds most of the sites that take part"
             self._waiting_for = f"at least {least} updates ({why}), {here} here so far"
             self._timers["invite"] = now + INVITE_TIMEOUT_S
@@ -925,15 +932,14 @@ class Aggregator:
         """Commit an empty round, since its sites join no second cohort; else wait, or fail the job.
 
         Once survivors are named, some aggregator may have opened their sum, and the difference to a new one from the
-        same parameters would be the updates of the missing sites. Two empty rounds in a row are no accident.
+        same parameters would be the updates of the missing sites. Many empty rounds in a row are no accident.
         """
         value = self._value
-        last = self._history.content(value.round)
-        is_first = stall.is_unopened and (last is None or bool(last.entries))
-        may_be_empty = is_first and not stall.is_repeated
         # A job of empty rounds would publish its first parameters as a result.
-        has_other_round = value.round > 0 or self._job.rounds > 1
-        if value.state == "exporting" or (may_be_empty and has_other_round):
+        most = min(EMPTY_SAMPLED_ROUNDS_MAX if self._job.sites_per_round else 1, self._job.rounds - 1)
+        earlier = (self._history.content(value.round - back) for back in range(most))
+        is_accident = any(one is None or one.entries for one in earlier)
+        if value.state == "exporting" or (is_accident and stall.is_unopened and not stall.is_repeated):
             self.sum_ended(stall.given_up, now)
         elif stall.is_hopeless and self._whole_job is None:
             self._fail_job(f"round {value.round + 1}: {stall.reason}", now)

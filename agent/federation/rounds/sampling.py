@@ -23,6 +23,14 @@ def sampling_order(job: Job, round_: int, sites: Iterable[SiteId]) -> list[SiteI
     return sorted(sites, key=lambda site: sha256(start + site).digest())
 
 
+def sum_order(job: Job, round_: int, sites: Iterable[SiteId]) -> list[SiteId]:
+    """``sites`` in the order in which they get into the round's secure sum, if it cannot hold them all."""
+    if job.sites_per_round:
+        return sampling_order(job, round_, sites)
+    number = (round_ - 1).to_bytes(8, "big")  # as aggregators of earlier releases draw them
+    return sorted(sites, key=lambda site: sha256(number + site).digest())
+
+
 class Seats:
     """The seats of one round."""
 
@@ -36,6 +44,10 @@ class Seats:
         """Have ``sites`` wait for a seat, unless others still do; only then are they looked at."""
         if not self._queue:
             self._queue = deque(sampling_order(self._job, self._round, sites))
+
+    def give_back(self, site: SiteId) -> None:
+        """Give ``site`` its place in the order, ahead of any site that has replaced it."""
+        self.drawn = dict.fromkeys(sampling_order(self._job, self._round, {*self.drawn, site}))
 
     def draw(self, is_seated: Callable[[SiteId], bool]) -> Iterator[SiteId]:
         """Yield the next sites while a seat is free; ``is_seated`` then tells whether each has taken it."""

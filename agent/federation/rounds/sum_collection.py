@@ -13,9 +13,9 @@ are named, no masked vector is needed any more, and no particular site: any thre
 from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
-from hashlib import sha256
 from typing import Literal, Protocol
 
+from agent.federation.rounds.sampling import sum_order
 from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
 from agent.federation.rounds.sum_contribution import SumContribution, terms_of
 from agent.federation.rounds.sum_outcome import CohortRecord, Stall, SumOutcome
@@ -168,8 +168,8 @@ class SumCollection:
     ) -> None:
         """Commit the cohort of the sum that follows ``value``; the other arguments as in ``CohortRecord``."""
         assert value.parameters is not None, "a sum has parameters to start from"
-        number = value.round.to_bytes(8, "big")  # each round leaves out others
-        drawn = sorted(keys, key=lambda one: sha256(number + one.site).digest())
+        by_site = {one.site: one for one in keys}
+        drawn = [by_site[site] for site in sum_order(self._job, value.round + 1, by_site)]
         cohort = terms_of(self._job).cohort(value.round + 1, value.parameters, drawn[:SUM_SITES_MAX])
         why = f"a secure sum has at most {SUM_SITES_MAX} sites"
         left_out += tuple(LeftOut(one.site, why) for one in drawn[SUM_SITES_MAX:])

@@ -164,6 +164,7 @@ class SumContribution:
             self._outbox.emit(ForgetSecrets(self._job, vector.round))
         else:
             self._member.keep(vector)
+            self._count.ignore_latecomers()
             self._save()
 
     def keeps(self, round_: int, base: Digest) -> bool:
@@ -236,7 +237,10 @@ class SumContribution:
             return
         least: int | None = 0
         if not self._member.has_joined(cohort):
-            least = self._count.survivors_min(cohort.sites, Digest(cohort.base), cohort.survivors_min, now)
+            # The last metrics come from the sample of the last round.
+            is_last = self._job.sites_per_round and self._value is not None and self._value.state != "running"
+            round_ = cohort.round - 1 if is_last else cohort.round
+            least = self._count.survivors_min(cohort.sites, round_, Digest(cohort.base), cohort.survivors_min, now)
         if least is None:
             self._uncounted = [*self._uncounted[-1:], (sender, call, then)]  # as ``_Work.wait``
             return

@@ -207,16 +207,32 @@ class Cohort:
             known = self.entries.get(site)
             if site not in alive or (known is not None and known.state != "out"):
                 continue
-            entry = self._enter(site, now)
-            entry.after_s = now - self.opened_at
-            if entry.state == "out":
-                continue
-            if (offer := self._spare.pop(site, None)) is not None:
-                self._take(site, entry, offer, 0, now)
-            else:
+            if self._seat(site, now):
                 invited.append(site)
         for site in invited:
             notify(site)
+
+    def give_seats_back(self, sites: Iterable[SiteId], now: float, notify: Callable[[SiteId], None]) -> None:
+        """Call ``notify`` for sites of the sample that were replaced because they were away or had declined."""
+        if self._seats is None:
+            return
+        for site in sites:
+            known = self.entries.get(site)
+            if known is None or (known.state == "out" and now - known.asked_at > INVITE_TIMEOUT_S):
+                self._declined.pop(site, None)
+                self._seats.give_back(site)
+                if self._seat(site, now):
+                    notify(site)
+
+    def _seat(self, site: SiteId, now: float) -> bool:
+        """Enter a sampled site; return whether it has to be invited."""
+        entry = self._enter(site, now)
+        entry.after_s = now - self.opened_at
+        if entry.state == "out":
+            return False
+        if (offer := self._spare.pop(site, None)) is not None:
+            self._take(site, entry, offer, 0, now)
+        return offer is None
 
     @property
     def drawn(self) -> int:

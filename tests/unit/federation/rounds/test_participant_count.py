@@ -4,6 +4,7 @@ import pytest
 
 from agent.federation.rounds.aggregator_watch import ENDED_HERE
 from agent.federation.rounds.participant_count import ASKED_AT_ONCE_MAX, FRESH_S, ParticipantCount
+from agent.federation.rounds.sampling import sum_order
 from agent.federation.state.effect_queue import JobEnv
 from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Privacy
@@ -15,18 +16,19 @@ BASE, COHORT = digest("p0"), (ME, ANNA, BERT)
 
 class Asking:
     def __init__(self, others: int, **keys: int) -> None:
-        sites = (SiteId(b"%032d" % number) for number in range(others))
+        sites = [SiteId(b"%032d" % number) for number in range(others)]
         self.outbox, self.calls = new_outbox(), []
         env = JobEnv(job(privacy=Privacy(secure_sum=True), **keys), ME, self.outbox, Around(ANNA, BERT, *sites))
         self.count = ParticipantCount(env, lambda: None, lambda _: None)
+        self.cohort, self.order = COHORT, sum_order(env.job, 1, [*COHORT, *sites])
 
     def result(self, reply: Reply | None, now: float = 0.0, enough: int = 3) -> int | None:
-        self.count.survivors_min(COHORT, BASE, enough, now)
+        self.count.survivors_min(self.cohort, 1, BASE, enough, now)
         while asks := self.outbox.take():
             self.calls.append(len(asks))
             for one in asks:
                 self.outbox.replied(one.call, reply, now)
-        return self.count.survivors_min(COHORT, BASE, enough, now)
+        return self.count.survivors_min(self.cohort, 1, BASE, enough, now)
 
 
 @pytest.mark.parametrize(
@@ -47,11 +49,20 @@ def test_a_site_counts_unless_it_declines_is_silent_or_fails_on_these_parameters
     assert Asking(13).result(reply) == least
 
 
-def test_a_large_job_needs_the_threshold_of_its_seats_and_asks_few_sites() -> None:
-    assert Asking(500, sites_per_round=10).result(NoticeReply(True)) == 6
-    asking = Asking(500)
-    assert asking.result(NoticeReply(True)) == 33
-    assert sum(asking.calls) < 2 * ASKED_AT_ONCE_MAX
+@pytest.mark.parametrize(("keys", "seats", "threshold"), [({"sites_per_round": 10}, 10, 6), ({}, 64, 33)])
+@pytest.mark.parametrize("replaced", [0, 1, 4, 10])
+def test_only_the_first_sites_in_the_rounds_order_count_towards_the_threshold(keys, seats, threshold, replaced) -> None:
+    asking = Asking(500, **keys)
+    asking.cohort = [*asking.order[replaced:seats], *asking.order[200 : 200 + replaced]]
+    assert asking.result(NoticeReply(True), enough=threshold) == threshold + replaced
+    assert sum(asking.calls) <= (2 * ASKED_AT_ONCE_MAX if replaced else 0)
+    assert len({*asking.count.passed_over()} - {*asking.cohort}) == replaced
+
+
+def test_a_cohort_may_replace_any_number_of_sites_that_decline() -> None:
+    asking = Asking(500, sites_per_round=10)
+    asking.cohort = [ME, *[site for site in asking.order[100:] if site != ME][:9]]
+    assert asking.result(NoticeReply(False), enough=6) == 6
 
 
 def test_sites_without_the_data_are_not_asked_in_every_round() -> None:
@@ -60,7 +71,7 @@ def test_sites_without_the_data_are_not_asked_in_every_round() -> None:
         assert asking.result(NoticeReply(False), now) == 3
     assert max(asking.calls) == ASKED_AT_ONCE_MAX
     assert sum(asking.calls) < 500 + ASKED_AT_ONCE_MAX
-    assert asking.result(NoticeReply(True), 300.0) == 33
+    assert asking.result(NoticeReply(True), 300.0) >= 33
 
 
 def test_a_count_that_was_cut_short_is_not_used_for_a_cohort_with_a_lower_minimum() -> None:
