@@ -90,10 +90,12 @@ nav:
       - train/robust-training.md
 
   - Compliance:
-      - compliance/privacy.md
-      - compliance/approvals.md
+      - compliance/index.md
       - compliance/residency.md
       - compliance/audit.md
+      - compliance/privacy.md
+      - compliance/budgets.md
+      - compliance/approvals.md
 
   - Reference:
       - commands.md
@@ -112,6 +114,7 @@ nav:
       - design/architecture.md
       - design/decisions.md
       - design/protocol.md
+      - design/egress.md
       - design/nat.md
       - design/enrolment.md
       - design/site-changes.md
