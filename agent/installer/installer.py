@@ -9,7 +9,6 @@ import logging
 import os
 import platform
 import stat
-import subprocess
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -24,6 +23,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, load_pem_priv
 from agent.config.settings import SiteSettings
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.drivers.system.installer_files import HEALTH, ORDER, folder_of_orders
+from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import AtollError, Corruption, Refused
 from agent.foundation.text_file_encoding import plain_pem
 from agent.identity.certificates import read_passport, site_id
@@ -49,6 +49,9 @@ from agent.wire.membership_records import Passport
 from agent.wire.messagepack_codec import unpack
 
 UNIT = "atoll.service"
+SYSTEMCTL = "/usr/bin/systemctl"
+SYSTEMCTL_S_MAX = 300.0
+"""None of the calls waits for the agent, and systemctl itself gives up on systemd sooner."""
 LOOK_S = 1.0
 HEALTH_BYTES_MAX = 4096
 IDENTITY_BYTES_MAX = 64 << 10
@@ -76,13 +79,13 @@ class SystemdUnit:
 
     def restart(self) -> None:
         """See ``Service``."""
-        subprocess.run(["/usr/bin/systemctl", "reset-failed", UNIT], check=False)
-        subprocess.run(["/usr/bin/systemctl", "--no-block", "restart", UNIT], check=True)
+        run_process([SYSTEMCTL, "reset-failed", UNIT], SYSTEMCTL_S_MAX)
+        if reason := run_process([SYSTEMCTL, "--no-block", "restart", UNIT], SYSTEMCTL_S_MAX).reason:
+            raise AtollError(f"systemd does not restart {UNIT}", why=reason, mend=f"see systemctl status {UNIT}")
 
     def crashes(self) -> int:
         """See ``Service``."""
-        asked = ["/usr/bin/systemctl", "show", "--property=NRestarts", "--value", UNIT]
-        text = subprocess.run(asked, check=False, capture_output=True, text=True).stdout.strip()
+        text = run_process([SYSTEMCTL, "show", "--property=NRestarts", "--value", UNIT], SYSTEMCTL_S_MAX).text.strip()
         return int(text) if text.isdigit() else 0
 
 

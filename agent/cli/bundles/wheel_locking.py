@@ -8,7 +8,6 @@ fetches the wheels, from the index that its own settings name. Nothing is built,
 import json
 import os
 import re
-import subprocess
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -32,12 +31,15 @@ from agent.bundles.missing_packages import lacking
 from agent.cli.shared.text_files import unreadable
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.installed_packages import version_of, wheel_tags
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
 
 AT_EVERY_SITE = ("atoll-agent[train]", "torch", "numpy", "safetensors")
 ONLY_WHEELS = ("--only-binary", ":all:", "--no-input", "--disable-pip-version-check", "--retries", "1")
+PIP_S_MAX = 6 * 3600.0
+"""Enough to download ``WHEELS_BYTES_MAX`` at half a megabit per second."""
 LINES_SHOWN = 8
 CACHED_S = 30 * 86_400.0
 """Wheels that were not needed for so long are deleted from the cache."""
@@ -301,17 +303,11 @@ def _pip(arguments: Sequence[str], scratch: Path) -> None:
     """
     log = scratch / "pip.log"
     command = module_command("pip", *arguments[:1], *ONLY_WHEELS, "--log", str(log), *arguments[1:])
-    done = subprocess.run(
-        command,
-        env=without_python_settings(),
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        errors="replace",
-        check=False,
-    )
-    if done.returncode != 0:
-        raise _explained(done.stderr, done.stdout, log.read_text(errors="replace") if log.exists() else "")
+    done = run_process(command, PIP_S_MAX)
+    if done.status is None or done.status < 0:
+        raise UsageError("pip cannot fetch the packages", why=done.failure, mend=f"try again, or {BRING}")
+    if done.failure:
+        raise _explained(done.errors, done.text, log.read_text(errors="replace") if log.exists() else "")
 
 
 def _explained(errors: str, output: str, log: str) -> UsageError:

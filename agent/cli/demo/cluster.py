@@ -16,6 +16,7 @@ from typing import TypeVar
 from agent.cli.shared.client import AdminClient
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import AtollError
 
 T = TypeVar("T")
@@ -119,18 +120,10 @@ class DemoSite:
             DemoFailed: the command failed; with what it said.
         """
         verb = module_command("agent", *arguments, "--config", str(self.config))
-        done = subprocess.run(
-            verb,
-            capture_output=True,
-            text=True,
-            timeout=COMMAND_TIMEOUT_S,
-            check=False,
-            stdin=subprocess.DEVNULL,
-            env=without_python_settings(),
-        )
-        if done.returncode != 0:
-            raise DemoFailed(f"atoll {' '.join(arguments[:2])} at {self.name}: {done.stderr.strip()}")
-        return done.stdout.strip()
+        done = run_process(verb, COMMAND_TIMEOUT_S)
+        if done.failure:
+            raise DemoFailed(f"atoll {' '.join(arguments[:2])} at {self.name}: {done.errors.strip() or done.failure}")
+        return done.text.strip()
 
     def has_mesh_port(self) -> bool:
         """Whether a TCP or UDP port for other sites is bound at this site's address."""

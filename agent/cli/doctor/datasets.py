@@ -2,13 +2,13 @@
 
 import json
 import os
-import subprocess
 from itertools import islice
 
 from agent.cli.doctor.findings import Finding, fine, problem
 from agent.cli.shared.output import abridged
 from agent.config.settings import DatasetPart
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process
 from agent.identity.jurisdiction_parsing import check_labels
 from agent.training.data_format_detection import Format, format_of
 from agent.training.idx_file_names import HELD_OUT, TRAINED_ON, find, instead
@@ -51,25 +51,15 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
 def _read(bound: DatasetPart, form: Format) -> Finding:
     """Read the data in a process of its own, because the readers need large libraries."""
     command = module_command("agent.workers.data.dataset_summary", str(bound.path), bound.query)
-    try:
-        done = subprocess.run(
-            command,
-            env=without_python_settings(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            timeout=READ_TIMEOUT_S,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        evidence = f"{bound.path}, {form}; not read to the end within {READ_TIMEOUT_S:.0f} s"
-        return fine(evidence)
-    if done.returncode:
-        last = (done.stderr.strip().splitlines() or [f"exit code {done.returncode}"])[-1]
+    done = run_process(command, READ_TIMEOUT_S)
+    if done.is_late:
+        return fine(f"{bound.path}, {form}; not read to the end within {READ_TIMEOUT_S:.0f} s")
+    if done.failure:
         return problem(
-            f"{bound.path} cannot be read: {last}", "install the packages for training: see docs/operate/install.md"
+            f"{bound.path} cannot be read: {done.reason}",
+            "install the packages for training: see docs/operate/install.md",
         )
-    found = json.loads(done.stdout)
+    found = json.loads(done.output)
     if error := found.get("error"):
         return problem(f"{error['what']}: {error['why']}", error["mend"])
     columns = abridged(found["columns"], NAMES_SHOWN)

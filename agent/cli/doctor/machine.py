@@ -5,7 +5,6 @@ import os
 import platform
 import resource
 import sqlite3
-import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -15,7 +14,8 @@ from pathlib import Path
 from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.drivers.processes.landlock_version import landlock_abi
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process
 
 PYTHON_MIN = (3, 11)
 SQLITE_MIN = (3, 37, 0)
@@ -128,16 +128,12 @@ def _gpu() -> Finding:
             "`atoll-gpu` is installed, but this machine has no NVIDIA GPU, or no driver for it",
             "models run on the CPU: install NVIDIA's driver and restart the agent, or remove `atoll-gpu`",
         )
-    command = module_command("agent.workers.sandbox.cuda_libraries")
-    try:
-        done = subprocess.run(
-            command, env=without_python_settings(), capture_output=True, text=True, timeout=GPU_S_MAX, check=False
-        )
-    except subprocess.TimeoutExpired:
+    done = run_process(module_command("agent.workers.sandbox.cuda_libraries"), GPU_S_MAX)
+    if done.is_late:
         return fine(f"CUDA's libraries did not load within {GPU_S_MAX:.0f} s", "check NVIDIA's driver with nvidia-smi")
-    if done.returncode:
+    if done.failure:
         return fine("there is a GPU, but ONNX Runtime does not start")
-    missing = done.stdout.strip()
+    missing = done.text.strip()
     what = (
         "NVIDIA's driver" if missing == "libcuda.so.1" else "`atoll-gpu` beside the Debian package, or the extra `gpu`"
     )
@@ -166,22 +162,10 @@ def _cuda_in_sandbox() -> Finding:
 
 def _cuda_failure(*options: str) -> str:
     """Why CUDA does not start in a new process; empty if it does."""
-    try:
-        done = subprocess.run(
-            module_command(CUDA_START, *options),
-            env=without_python_settings(),
-            capture_output=True,
-            text=True,
-            timeout=GPU_S_MAX,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        return f"no answer within {GPU_S_MAX:.0f} s"
-    if done.returncode:
-        return f"its process ends with status {done.returncode}"
-    if not done.stdout:
-        return "libcuda.so.1 is missing"
-    return "" if done.stdout == "0" else f"cuInit returns error {done.stdout}"
+    done = run_process(module_command(CUDA_START, *options), GPU_S_MAX)
+    if done.failure or not done.text:
+        return done.failure or "libcuda.so.1 is missing"
+    return "" if done.text == "0" else f"cuInit returns error {done.text}"
 
 
 def _training_packages(*, has_data: bool) -> Finding:

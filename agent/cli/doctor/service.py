@@ -7,8 +7,6 @@ import filecmp
 import importlib
 import json
 import os
-import shutil
-import subprocess
 import sys
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -23,7 +21,8 @@ from agent.cli.shared.service_user import account_of, service_user
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.config.settings import SiteSettings
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE, why_fixed
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process
 from agent.training.privacy_floor import PrivacyFloor
 
 UNIT = "atoll.service"
@@ -101,26 +100,15 @@ def as_service_user(settings: SiteSettings, config: Path) -> tuple[list[Finding]
     program = unit.program if unit is not None else None
     start = module_command("agent.cli") if program is None else (str(program),)
     command = [*start, "doctor", "--json", "--config", str(config.absolute())]
+    done = run_process(command, DOCTOR_TIMEOUT_S, user=uid, group=gid, extra_groups=groups, cwd="/")
     try:
-        done = subprocess.run(
-            command,
-            user=uid,
-            group=gid,
-            extra_groups=groups,
-            cwd="/",
-            env=without_python_settings(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=DOCTOR_TIMEOUT_S,
-            check=False,
-        )
-        found = read_findings(json.loads(done.stdout))
-    except (OSError, subprocess.SubprocessError, ValueError, KeyError, TypeError) as error:
+        found = read_findings(json.loads(done.output))
+    except (ValueError, KeyError, TypeError) as error:
         return [
             Finding(
                 "user",
                 ok=False,
-                evidence=f"{name}, who runs the agent, cannot run {start[0]}: {error}",
+                evidence=f"{name}, who runs the agent, cannot run {start[0]}: {done.reason or error}",
                 mend="install the agent where that user may read it, such as /opt/atoll",
             )
         ], False
@@ -200,19 +188,5 @@ def _journal() -> str:
 
 
 def _output(program: str, *arguments: str) -> str:
-    path = shutil.which(program)
-    if path is None:
-        return ""
-    try:
-        done = subprocess.run(
-            [path, *arguments],
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=COMMAND_TIMEOUT_S,
-            check=False,
-        )
-    except (OSError, subprocess.SubprocessError):
-        return ""
-    return done.stdout if done.returncode == 0 else ""
+    done = run_process([program, *arguments], COMMAND_TIMEOUT_S)
+    return "" if done.failure else done.text

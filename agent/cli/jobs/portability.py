@@ -4,26 +4,27 @@ Sites may not have the packages that she has, and their data may not have all th
 """
 
 import ast
-import asyncio
 import json
 import re
 import sys
 from collections.abc import Collection, Iterator, Mapping
 from importlib.metadata import packages_distributions, version
-from subprocess import DEVNULL, PIPE
 from typing import Any
 
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from agent.bundles.code_bundle import CodeBundle, declaration, words
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process_async
 from agent.training.trainer_messages import LocalData
 
 AT_EVERY_SITE = {"torch", "numpy", "safetensors", "PIL"}
 """Modules of every site that trains."""
 OF_SERIES = ("LSTM", "GRU", "RNN", "unfold")
 """Words in code that learns from consecutive rows."""
+READ_S_MAX = 600.0
+"""Three times what a trainer has to read the same data."""
 
 
 def unnamed_packages(bundle: CodeBundle) -> Iterator[str]:
@@ -68,15 +69,8 @@ def _names_in_sets(bundle: CodeBundle, columns: Collection[str]) -> Iterator[str
 async def read_columns(sample: LocalData) -> Mapping[str, Any]:
     """Return what ``agent.workers.data.dataset_summary`` tells of the sample; empty if it cannot be read."""
     command = module_command("agent.workers.data.dataset_summary", sample.path, sample.query)
-    reading = await asyncio.create_subprocess_exec(
-        *command, env=without_python_settings(), stdin=DEVNULL, stdout=PIPE, stderr=DEVNULL
-    )
-    try:
-        output, _ = await reading.communicate()
-    finally:
-        if reading.returncode is None:
-            reading.kill()
-    found: Mapping[str, Any] = json.loads(output or b"{}")
+    done = await run_process_async(command, READ_S_MAX)
+    found: Mapping[str, Any] = {} if done.failure else json.loads(done.output)
     return found
 
 

@@ -1,22 +1,18 @@
 """Compares a converted model with its original, where transformers is installed; ``agent.workers.language.comparison.conversion_check`` does the work."""
 
 import json
-import signal
-import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping
 from importlib.util import find_spec
 from pathlib import Path
 
-from agent.cli.shared.output import clean, span
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.cli.models.hugging_face.converter_process import run_converter
+from agent.cli.shared.output import clean
 from agent.foundation.errors import UsageError
 
 CHECKER = "agent.workers.language.comparison.conversion_check"
 PACKAGES = ("transformers", "torch")
-ENVIRONMENT = {"HF_HUB_OFFLINE": "1", "USE_HUB_KERNELS": "NO", "ORT_DISABLE_TELEMETRY": "1"}
-"""Everything is in the folder: nothing is downloaded or reported."""
 TIMEOUT_S = 1800.0
 """A small model takes half a minute; a chat template may loop for ever."""
 
@@ -45,24 +41,10 @@ def compare(source: Path, graph: Path, notes: Mapping[str, str], *, mend: str, *
         print("atoll: comparing the model with its original", file=sys.stderr)
     order = {"source": str(source.resolve()), "graph": str(graph.absolute()), "notes": notes, **more}
     with tempfile.TemporaryDirectory(prefix="atoll-") as folder:
-        try:
-            done = subprocess.run(
-                module_command(CHECKER),
-                input=json.dumps(order).encode(),
-                cwd=folder,
-                capture_output=True,
-                env={**without_python_settings(), **ENVIRONMENT, "TMPDIR": folder},
-                timeout=TIMEOUT_S,
-                check=False,
-            )
-        except subprocess.TimeoutExpired:
-            return not_compared(f"that takes longer than {span(TIMEOUT_S)}")
-    if done.returncode == -signal.SIGKILL:
-        return not_compared("the process was killed, probably for lack of memory")
-    if done.returncode:
-        last = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        return not_compared(last or f"the process ended with status {done.returncode}")
-    verdict, text = json.loads(done.stdout)
+        done = run_converter(CHECKER, folder=folder, limit_s=TIMEOUT_S, stdin=json.dumps(order).encode())
+    if done.failure:
+        return not_compared(done.reason)
+    verdict, text = json.loads(done.output)
     if verdict == "wrong":
         raise UsageError(f"the conversion of {source} is wrong", why=clean(text), mend=mend)
     return clean(text) if verdict == "right" else not_compared(text)

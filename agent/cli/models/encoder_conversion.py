@@ -7,7 +7,6 @@ to the graph's file, so that a site needs nothing else (``agent.workers.language
 import contextlib
 import io
 import json
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -15,13 +14,13 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
-from agent.cli.models.conversion_check import ENVIRONMENT, compare, not_compared
+from agent.cli.models.conversion_check import compare, not_compared
 from agent.cli.models.encoder_settings import encoder_settings, read_modules
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any, read_json
+from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
-from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.foundation.errors import UsageError
 from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.onnx.editable_model import EditableModel
@@ -162,20 +161,10 @@ def _export(path: Path, task: str, file: Path, reason: str) -> None:
         )
     if sys.stderr.isatty():
         print(f"atoll: converting {path}, which takes up to a minute", file=sys.stderr)
-    done = subprocess.run(
-        module_command(EXPORTER, task, str(path.resolve()), str(file)),
-        check=False,
-        env={**without_python_settings(), **ENVIRONMENT},
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.DEVNULL,
-        stderr=subprocess.PIPE,
-        text=True,
-        errors="replace",
-    )
-    if done.returncode:
-        lines = [line for line in done.stderr.splitlines() if line.strip()]
+    done = run_converter(EXPORTER, task, path, file, folder=file.parent)
+    if done.failure:
         raise UsageError(
             f"{path} cannot be converted",
-            why=clean(lines[-1]) if lines else f"the exporter ended with status {done.returncode}",
+            why=clean(done.reason),
             mend="use a model like BERT, RoBERTa or MPNet, with its parameters as safetensors",
         )

@@ -11,21 +11,20 @@ import json
 import os
 import re
 import shutil
-import subprocess
 import sys
 import tempfile
-from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-from agent.cli.models.conversion_check import ENVIRONMENT, compare, not_compared
+from agent.cli.models.conversion_check import compare, not_compared
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any, read_json
+from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.models.model_files import GRAPH_BYTES_MAX, ModelFile
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.short_process import Outcome
 from agent.foundation.errors import UsageError
 from agent.serving.language.decoder_notes import decoder_notes
 from agent.serving.onnx.metadata_props import encoded_notes
@@ -40,7 +39,6 @@ PRECISION = "int8"
 OTHER_ARCHITECTURE = 3
 """Exit status with which the exporter leaves a model to the model builder."""
 _ELSEWHERE = "run it in vLLM, Ollama or llama.cpp, and push it with --upstream"
-ERROR_LINES = 3
 BAR_CHARS = 20
 _GOLDEN_REQUEST = {
     "prompt": "Is it so?",
@@ -149,25 +147,24 @@ def _convert(path: Path, folder: Path, precision: str) -> bool:
     if path.is_dir():
         checked_weights(path)
     _require(path, ("onnx", "gguf") if path.is_file() else ("onnx",))
-    arguments = str(path.resolve()), str(folder / "model"), precision
-    status, reason = _run(module_command(EXPORTER, *arguments), path, folder)
-    if not status:
+    done = _run(EXPORTER, path, folder, precision)
+    if not done.failure:
         return True
-    if path.is_file() or status != OTHER_ARCHITECTURE:
+    if path.is_file() or done.status != OTHER_ARCHITECTURE:
         first = (
             "push the original model's Hugging Face folder"
             if path.is_file()
             else "check that its files belong together"
         )
-        raise UsageError(f"{path} cannot be converted", why=reason, mend=f"{first}; or {_ELSEWHERE}")
-    _require(path, PACKAGES, reason)
+        raise UsageError(f"{path} cannot be converted", why=clean(done.reason), mend=f"{first}; or {_ELSEWHERE}")
+    _require(path, PACKAGES, clean(done.reason))
     shutil.rmtree(folder / "model", ignore_errors=True)
-    status, reason = _run(module_command(BUILDER, *arguments), path, folder)
-    if status:
+    done = _run(BUILDER, path, folder, precision)
+    if done.failure:
         architecture = clean(architecture_of(config_if_any(path)))
         raise UsageError(
             f"{path} cannot be converted",
-            why=f"onnxruntime-genai's model builder fails on its architecture {architecture}: {reason}",
+            why=f"onnxruntime-genai's model builder fails on its architecture {architecture}: {clean(done.reason)}",
             mend=f"use a model like Llama, Mistral, Qwen, Phi-3 or Gemma; or {_ELSEWHERE}",
         )
     return False
@@ -184,35 +181,23 @@ def _require(path: Path, packages: Sequence[str], reason: str = "") -> None:
         )
 
 
-def _run(command: Sequence[str], path: Path, folder: Path) -> tuple[int, str]:
-    """Run a converter and show its progress; return its exit status, and why it has failed if it has."""
+def _run(module: str, path: Path, folder: Path, precision: str) -> Outcome:
+    """Run a converter and show its progress."""
     layers = config_if_any(path).get("num_hidden_layers") or 0
-    environment = {**without_python_settings(), **ENVIRONMENT, "PYTHONUNBUFFERED": "1"}
-    last: deque[str] = deque(maxlen=ERROR_LINES)
-    with subprocess.Popen(
-        command,
-        cwd=folder,
-        env=environment,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        errors="replace",
-    ) as converter:
-        assert converter.stdout is not None
-        _show_progress(0, "")
-        for line in converter.stdout:  # universal newlines: also where it overwrites a line
+
+    def watch(printed: bytes) -> None:
+        for line in printed.decode(errors="replace").splitlines():
             if found := _LAYER.match(line):
                 done, total = int(found[1]), int(found[2] or layers)
                 _show_progress(done / max(total, 1), f"layer {done + 1} of {total}")
             elif found := _SHARE.match(line):
                 _show_progress(int(found[1]) / 100, f"{found[1]} % of the weights are quantized")
-            elif line.strip():
-                last.append(clean(line.strip()))
+
+    _show_progress(0, "")
+    outcome = run_converter(module, path, folder / "model", precision, folder=folder, watch=watch)
     if sys.stderr.isatty():
         print("\r\033[K", end="", file=sys.stderr, flush=True)
-    status = converter.returncode
-    return status, last[-1] if last and status > 0 else f"the converter ended with status {status}"
+    return outcome
 
 
 def _show_progress(share: float, text: str) -> None:

@@ -1,6 +1,5 @@
 """Reads a model's tokenizer and chat templates for its converted file, as transformers reads them."""
 
-import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping
@@ -9,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.models.folder_files import read_json
+from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.shared.output import clean
-from agent.drivers.system.python_command import module_command, without_python_settings
 from agent.foundation.errors import UsageError
 from agent.serving.language.decoder_notes import TokenizerFiles
 
@@ -49,17 +48,8 @@ def _export(folder: Path, target: Path) -> str:
     """Return why it has failed; empty if it has not."""
     if find_spec("transformers") is None:
         return "transformers is not installed"
-    done = subprocess.run(
-        module_command(EXPORTER, str(folder.resolve()), str(target)),
-        check=False,
-        env={**without_python_settings(), "HF_HUB_OFFLINE": "1"},
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        errors="replace",
-    )
-    last = done.stderr.strip().rpartition("\n")[2] or f"status {done.returncode}"
-    return clean(last)[:300] if done.returncode else ""
+    done = run_converter(EXPORTER, folder, target, folder=target)
+    return clean(done.reason) if done.failure else ""
 
 
 def _read(folder: Path, reason: str = "") -> TokenizerFiles:

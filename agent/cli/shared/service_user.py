@@ -7,7 +7,6 @@ owner, and ``atoll run`` as root becomes that user before it opens anything.
 import argparse
 import os
 import pwd
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -16,7 +15,7 @@ from typing import NamedTuple
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.config_lookup import config_path
 from agent.config.settings import STATE_DIR, SiteSettings
-from agent.drivers.system.python_command import without_python_settings
+from agent.drivers.system.short_process import run_process
 
 SERVICE_USER = "atoll"
 """The packaged unit's user."""
@@ -101,24 +100,13 @@ def become(args: argparse.Namespace, settings: SiteSettings) -> None:
 
 def _why_not(uid: int, gid: int, groups: list[int], state_dir: Path) -> str:
     """Why that user cannot run this program; empty if it can."""
-    try:
-        done = subprocess.run(
-            [sys.executable, "-P", "-c", _TRIAL, str(state_dir.absolute())],
-            user=uid,
-            group=gid,
-            extra_groups=groups,
-            cwd="/",
-            env=without_python_settings(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=TRIAL_TIMEOUT_S,
-            check=False,
-        )
-    except (OSError, subprocess.SubprocessError) as error:
-        return f"that user cannot start {sys.executable} ({error})"
-    if done.returncode == _NO_WAY:
+    command = [sys.executable, "-P", "-c", _TRIAL, str(state_dir.absolute())]
+    done = run_process(command, TRIAL_TIMEOUT_S, user=uid, group=gid, extra_groups=groups, cwd="/")
+    if done.status is None:
+        return f"that user cannot start {sys.executable} ({done.failure})"
+    if done.status == _NO_WAY:
         return "that user may not enter one of its parent folders"
-    return f"that user cannot run {sys.executable}" if done.returncode else ""
+    return f"that user cannot run {sys.executable}" if done.failure else ""
 
 
 def _files(settings: SiteSettings) -> Iterator[Path]:

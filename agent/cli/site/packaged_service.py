@@ -5,15 +5,17 @@ settings first.
 """
 
 import os
-import subprocess
 from pathlib import Path
 
 from agent.cli.doctor.service import SYSTEMD, UNIT
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
+from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import AtollError
 
 PACKAGED = (Path("/usr/lib/systemd/system"), Path("/lib/systemd/system"))
 OWN = Path("/etc/systemd/system")
+SYSTEMCTL_S_MAX = 3600.0
+"""systemd gives up on the agent after two minutes, but first waits for the network and the other units."""
 
 
 def is_packaged(config: Path) -> bool:
@@ -29,12 +31,7 @@ def is_packaged(config: Path) -> bool:
 
 def stop_service() -> None:
     """Stop the unit of a machine that is no site yet: if it has settings, its agent fails and restarts every second."""
-    subprocess.run(
-        ["systemctl", "stop", "--no-block", UNIT],  # noqa: S607 - systemd runs this machine
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        check=False,
-    )
+    run_process(["systemctl", "stop", "--no-block", UNIT], SYSTEMCTL_S_MAX)
 
 
 def start_service() -> None:
@@ -43,17 +40,10 @@ def start_service() -> None:
     Raises:
         AtollError: it does not start.
     """
-    done = subprocess.run(
-        ["systemctl", "enable", "--now", UNIT],  # noqa: S607 - systemd runs this machine
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        errors="replace",
-        check=False,
-    )
-    if done.returncode:
+    done = run_process(["systemctl", "enable", "--now", UNIT], SYSTEMCTL_S_MAX)
+    if done.failure:
         raise AtollError(
             "the site was created, but its agent does not start",
-            why=done.stderr.strip()[-400:],
+            why=done.errors.strip()[-400:] or done.failure,
             mend="`atoll doctor` says what is wrong; then run systemctl start atoll",
         )

@@ -1,7 +1,5 @@
 """The channels of a site's alerts, and the process that sends one message (``agent.workers.alert_delivery``)."""
 
-import asyncio
-import contextlib
 import json
 from collections.abc import Sequence
 from dataclasses import asdict
@@ -10,13 +8,13 @@ from urllib.parse import urlsplit
 
 from agent.config.settings import AlertsPart, ReceiverPart
 from agent.daemon.api.json_bodies import Json
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process_async
 from agent.site.alerts.alerts import SHARED, Alert
 from agent.site.alerts.messages import Message
 
 DELIVERY_S_MAX: Final = 60.0
 """A mail takes a dozen answers, which come within a second or so; PagerDuty takes up to 50."""
-ANSWER_BYTES_MAX: Final = 64 << 10
 _RECEIVER: Final = "receiver "
 """How the channel of ``[alerts.receivers.NAME]`` begins."""
 
@@ -68,31 +66,14 @@ def as_event(cluster: str, site: str, alert: Alert) -> Json:
 async def send(settings: AlertsPart, channel: str, message: Json, events: Sequence[Json]) -> Json:
     """Send a message in a process of its own; the keys of ``agent.workers.alert_delivery.DeliveryResult``."""
     order = {"channel": channel, "settings": _settings_of(settings, channel), "message": message, "events": events}
-    pipe = asyncio.subprocess.PIPE
-    try:
-        process = await asyncio.create_subprocess_exec(
-            *module_command("agent.workers.alert_delivery"),
-            env=without_python_settings(),
-            stdin=pipe,
-            stdout=pipe,
-            stderr=asyncio.subprocess.DEVNULL,
-            limit=ANSWER_BYTES_MAX,
-        )
-    except OSError as error:
-        return failed(f"no process can be started: {error.strerror}")
-    try:
-        async with asyncio.timeout(DELIVERY_S_MAX):
-            answer, _ = await process.communicate(json.dumps(order, default=str).encode())
-        return dict(json.loads(answer))
-    except TimeoutError:
+    command = module_command("agent.workers.alert_delivery")
+    done = await run_process_async(command, DELIVERY_S_MAX, stdin=json.dumps(order, default=str).encode())
+    if done.is_late:
         return failed(f"the server is too slow: nothing was sent within {DELIVERY_S_MAX:.0f} s")
+    try:
+        return dict(json.loads(done.output))
     except ValueError:
-        return failed(f"the process that sends alerts ended with {process.returncode}")
-    finally:
-        if process.returncode is None:
-            with contextlib.suppress(ProcessLookupError):
-                process.kill()
-            await process.wait()
+        return failed(f"nothing was sent: {done.failure or 'the process gave no answer'}")
 
 
 def _settings_of(settings: AlertsPart, channel: str) -> Json:

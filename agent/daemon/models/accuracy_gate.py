@@ -9,7 +9,7 @@ import asyncio
 import logging
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack
 from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
@@ -22,6 +22,7 @@ from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Supervision
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process_async
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import AtollError, Busy, Corruption, NotFound, UsageError
 from agent.serving.named.model_names import needs_code
@@ -259,25 +260,18 @@ def _request(bound: Holdout, judged: Judged, workers: tuple[AskedWorker, ...]) -
 
 async def _run(request: AccuracyRequest, log: Path) -> AccuracyReply:
     with await asyncio.to_thread(log.open, "ab") as output:
-        process = await asyncio.create_subprocess_exec(
-            *module_command("agent.workers.accuracy.measurement"),
+        done = await run_process_async(
+            module_command("agent.workers.accuracy.measurement"),
+            MEASURING_S_MAX,
             pass_fds=[fd for one in request.workers for fd in (one.doorbell, one.memory)],
             cwd="/",
             env=bare_environment(),
             process_group=0,
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
+            stdin=pack(request),
             stderr=output,
         )
-    try:
-        async with asyncio.timeout(MEASURING_S_MAX):
-            reply, _ = await process.communicate(pack(request))
-    except TimeoutError:
+    if done.is_late:
         return AccuracyReply(problem=f"it takes more than {MEASURING_S_MAX / 3600:g} hours")
-    finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
-    if process.returncode:
-        raise Busy(f"the process that reads the data has ended with status {process.returncode}")
-    return unpack(AccuracyReply, reply)
+    if done.failure:
+        raise Busy(f"the data cannot be read: {done.failure}")
+    return unpack(AccuracyReply, done.output)

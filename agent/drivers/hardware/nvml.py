@@ -5,12 +5,12 @@ NVML is a native library of the driver that can crash, or hang on a lost GPU. So
 """
 
 import json
-import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process
 from agent.hardware.facts import Fact
 
 GPUS_MAX = 64
@@ -40,22 +40,10 @@ class NvmlReading:
 
 def read_nvml(timeout_s: float = TIMEOUT_S, python: str = sys.executable) -> NvmlReading:
     """Query NVML in a separate process; blocks up to ``timeout_s`` seconds, never raises."""
-    try:
-        done = subprocess.run(
-            module_command("agent.drivers.hardware.nvml", python=python),
-            env=without_python_settings(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            timeout=timeout_s,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
+    done = run_process(module_command("agent.drivers.hardware.nvml", python=python), timeout_s)
+    if done.is_late:
         return NvmlReading(problem=f"NVML did not answer within {timeout_s:g} s")
-    except OSError as error:
-        return NvmlReading(problem=f"the NVML reader did not start: {error.strerror}")
-    if done.returncode != 0:
-        return NvmlReading(problem=f"the NVML reader ended with {done.returncode}")
-    return decode(done.stdout)
+    return NvmlReading(problem=f"NVML cannot be read: {done.failure}") if done.failure else decode(done.output)
 
 
 def decode(data: bytes) -> NvmlReading:

@@ -17,15 +17,14 @@ import shutil
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
-from subprocess import DEVNULL, PIPE
 
 from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.locked_wheels import Wheel, wheels_needed
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.system.clock import wall_s
-from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.drivers.system.python_command import code_path, module_command
+from agent.drivers.system.short_process import run_process_async
 from agent.foundation.errors import AtollError
 from agent.training.trainer_messages import AttemptFailed
 
@@ -137,21 +136,9 @@ def _places(wheels: Sequence[Wheel], chosen: Sequence[Wheel]) -> list[Place]:
 
 async def _run(folder: Path, places: Sequence[Place], source: int) -> None:
     command = module_command("agent.workers.bundles.wheel_unpacking", str(folder), json.dumps(places))
-    unpacking = await asyncio.create_subprocess_exec(
-        *command, env=dict(code_path()), stdin=source, stdout=PIPE, stderr=DEVNULL
-    )
-    try:
-        async with patient_timeout(UNPACK_S_MAX, unpacking.pid):
-            output, _ = await unpacking.communicate()
-    except TimeoutError:
-        raise _failed(f"it takes longer than {UNPACK_S_MAX:g} s") from None
-    finally:
-        with contextlib.suppress(ProcessLookupError):
-            if unpacking.returncode is None:
-                unpacking.kill()
-    if unpacking.returncode != 0:
-        status = f"the process that unpacks them ended with {unpacking.returncode}"
-        raise _failed(output.decode(errors="replace")[:1000] or status)
+    done = await run_process_async(command, UNPACK_S_MAX, env=code_path(), stdin=source)
+    if done.failure:
+        raise _failed(done.text[:1000] or done.failure)
 
 
 def _failed(why: str) -> AtollError:

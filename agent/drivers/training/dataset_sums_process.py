@@ -1,10 +1,7 @@
 """Runs the process that reads a data set for its statistics (``agent.workers.dataset_sums``)."""
 
-import asyncio
-from asyncio.subprocess import PIPE
-from contextlib import suppress
-
 from agent.drivers.system.python_command import code_path, module_command
+from agent.drivers.system.short_process import run_process_async
 from agent.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
 from agent.wire.limits import MESH_BODY_BYTES_MAX
 from agent.wire.messagepack_codec import pack
@@ -24,33 +21,12 @@ _ENVIRONMENT = {
 
 async def read_sums(request: SumsRequest) -> DataSums | SumsFailed:
     """Return the sums, or why there are none. Cancelling this ends the process."""
-    try:
-        process = await asyncio.create_subprocess_exec(
-            *module_command("agent.workers.dataset_sums"),
-            stdin=PIPE,
-            stdout=PIPE,
-            stderr=PIPE,
-            cwd="/",
-            env={**_ENVIRONMENT, **code_path()},
-        )
-    except OSError as error:
-        return SumsFailed(str(error), "it cannot start a process to read its data")
-    try:
-        async with asyncio.timeout(READ_S_MAX):
-            output, errors = await process.communicate(pack(request))
-    except TimeoutError:
-        what = f"it takes more than {READ_S_MAX:.0f} s to read its data"
-        return SumsFailed(what, what)
-    finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
-    if process.returncode:
-        what = f"the process that reads its data ended with status {process.returncode}"
-        last = errors.decode(errors="replace").strip().rpartition("\n")[2]
-        return SumsFailed(f"{what}: {last[:500]}", what)
-    if len(output) > SUMS_BYTES_MAX:
+    command, environment = module_command("agent.workers.dataset_sums"), {**_ENVIRONMENT, **code_path()}
+    done = await run_process_async(command, READ_S_MAX, stdin=pack(request), cwd="/", env=environment)
+    if done.failure:  # other sites get only the second text, because what the process wrote may show data
+        return SumsFailed(f"it cannot read its data: {done.reason}", f"it cannot read its data: {done.failure}")
+    if len(done.output) > SUMS_BYTES_MAX:
         what = "its sums do not fit into a message; ask for fewer columns"
         return SumsFailed(what, what)
-    found: DataSums | SumsFailed = FROM_SUMS.unpack(output, SUMS_BYTES_MAX)
+    found: DataSums | SumsFailed = FROM_SUMS.unpack(done.output, SUMS_BYTES_MAX)
     return found

@@ -1,7 +1,6 @@
 """Converts a text generator into the decoder that sites run.
 
-``python -m agent.workers.convert.decoder_export SOURCE FOLDER PRECISION`` runs in a process of its own, where a model is pushed. ``FOLDER`` gets
-the same files as from onnxruntime-genai's model builder, which would take a minute and need gigabytes of packages.
+It writes the same files as onnxruntime-genai's model builder, which would take a minute and need gigabytes of packages.
 
 Source: ONNX Runtime ``docs/ContribOperators.md``: ``GroupQueryAttention``.
 """
@@ -260,9 +259,10 @@ def main(source: Path, folder: Path, precision: str = "int8") -> None:
     write_decoder(weights, folder, precision)
 
 
-if __name__ == "__main__":
+def run(source: str, folder: str, precision: str) -> None:
+    """Convert, for ``confined_converter``."""
     try:
-        main(Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3])
+        main(Path(source), Path(folder), precision)
     except NotSupported as reason:
         sys.stdout.write(f"{reason}\n")
         sys.exit(OTHER_ARCHITECTURE if isinstance(reason, OtherArchitecture) else 1)

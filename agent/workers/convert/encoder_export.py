@@ -1,12 +1,9 @@
-"""Exports an encoder of Hugging Face to ONNX: ``python -m agent.workers.convert.encoder_export TASK FOLDER FILE``.
+"""Exports an encoder of Hugging Face to ONNX.
 
-``atoll model push`` runs it in a process of its own. It reads safetensors only, and runs no code from the folder. Large models
-get an external data file for their parameters.
+It reads safetensors only, and runs no code from the folder. Large models get an external data file for their weights.
 """
 
-import logging
 import sys
-import warnings
 from pathlib import Path
 from typing import Any
 
@@ -101,7 +98,6 @@ def strip_debug_information(model: Any) -> None:
                 part.metadata_props.clear()
 
 
-if __name__ == "__main__":
-    logging.getLogger("torch.onnx").setLevel(logging.ERROR)
-    warnings.simplefilter("ignore")  # the exporter warns about its own code
-    export(sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3]))
+def run(task: str, folder: str, file: str) -> None:
+    """Export, for ``confined_converter``."""
+    export(task, Path(folder), Path(file))

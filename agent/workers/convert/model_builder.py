@@ -1,7 +1,5 @@
 """Has onnxruntime-genai's model builder convert a text generator, and rounds what it leaves in float32.
 
-``python -m agent.workers.convert.model_builder SOURCE FOLDER PRECISION`` runs in a process of its own, where a model is pushed.
-
 The builder does not round embeddings, and has no float16 for the CPU.
 
 Source: microsoft/onnxruntime-genai ``src/python/py/models/builder.py``.
@@ -91,8 +89,9 @@ def _round_rest(folder: Path, bits: int) -> None:
     (folder / "model.onnx").write_bytes(model.SerializeToString())
 
 
-if __name__ == "__main__":
+def run(source: str, folder: str, precision: str) -> None:
+    """Convert, for ``confined_converter``."""
     try:
-        main(Path(sys.argv[1]), Path(sys.argv[2]), sys.argv[3])
+        main(Path(source), Path(folder), precision)
     except NotSupported as reason:
         sys.exit(str(reason))

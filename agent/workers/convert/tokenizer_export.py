@@ -1,4 +1,4 @@
-"""Saves the tokenizer that transformers builds from a folder: ``python -m agent.workers.convert.tokenizer_export FOLDER TARGET``.
+"""Saves the tokenizer that transformers builds from a folder.
 
 That is often not the one in ``tokenizer.json``. A class such as ``LlamaTokenizer`` or ``BertTokenizer`` takes only the
 vocabulary from there, and builds the other steps by ``tokenizer_config.json``, which may also add tokens.
@@ -18,7 +18,7 @@ def export(folder: Path, target: Path) -> None:
     Raises:
         ValueError: the tokenizer needs code, from the folder or of transformers.
     """
-    from transformers import AutoTokenizer  # noqa: PLC0415 - after ``main`` has hidden PyTorch
+    from transformers import AutoTokenizer  # noqa: PLC0415 - after ``run`` has hidden PyTorch
 
     found: Any = AutoTokenizer.from_pretrained(folder, local_files_only=True, trust_remote_code=False)
     if not isinstance(getattr(found, "backend_tokenizer", None), Tokenizer):
@@ -32,11 +32,7 @@ def export(folder: Path, target: Path) -> None:
         file.write_bytes(re.sub(rb'(?<=\s"type_id": )\d+', b"0", file.read_bytes()))
 
 
-def main() -> None:
-    """Run in a process of its own."""
+def run(folder: str, target: str) -> None:
+    """Export, for ``confined_converter``."""
     sys.modules["torch"] = None  # type: ignore[assignment] # its import would take seconds
-    export(*map(Path, sys.argv[1:]))
-
-
-if __name__ == "__main__":
-    main()
+    export(Path(folder), Path(target))

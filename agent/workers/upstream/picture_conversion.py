@@ -5,7 +5,6 @@ base64 from each line, and writes a line with a ``data:`` URL for it.
 """
 
 import io
-import subprocess
 import sys
 from base64 import b64decode, b64encode
 from collections.abc import Sequence
@@ -34,19 +33,17 @@ def converted(urls: Sequence[str]) -> Sequence[str]:
     """
     if not urls or find_spec("PIL") is None:
         return urls
+    from agent.drivers.system.short_process import run_process  # noqa: PLC0415 - the child starts sooner without it
+
     lines = "".join("".join(one.rpartition(",")[2].split()) + "\n" for one in urls)
-    try:
-        done = subprocess.run(
-            module_command(__name__), input=lines.encode(), capture_output=True, timeout=TIMEOUT_S, check=False
-        )
-    except subprocess.TimeoutExpired:
-        raise UsageError(f"decoding the pictures takes more than {TIMEOUT_S:g} s", mend="send fewer") from None
-    found = done.stdout.decode().split()
-    if done.returncode:
-        why = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+    done = run_process(module_command(__name__), TIMEOUT_S, stdin=lines.encode())
+    if done.is_late:
+        raise UsageError(f"decoding the pictures takes more than {TIMEOUT_S:g} s", mend="send fewer")
+    found = done.text.split()
+    if done.failure:
         raise UsageError(
             f"picture {len(found) + 1} cannot be read",
-            why=why[:300] or "it has crashed the decoder",
+            why=done.reason,
             mend="send a file such as JPEG or PNG: data:image/png;base64,...",
         )
     return found

@@ -1,8 +1,6 @@
 """Recognizes the folder of a model for one of transformers' pipelines; ``agent.workers.pipelines.export`` converts it."""
 
 import contextlib
-import signal
-import subprocess
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
@@ -11,15 +9,14 @@ from pathlib import Path
 from typing import Final
 
 from agent.cli.models.code_bundling import is_code
-from agent.cli.models.conversion_check import ENVIRONMENT, TIMEOUT_S
 from agent.cli.models.encoder_conversion import encoder_task
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any
+from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.models.model_files import ModelFile, opened
-from agent.cli.shared.output import clean, span
-from agent.drivers.system.python_command import module_command, without_python_settings
+from agent.cli.shared.output import clean
 from agent.foundation.errors import UsageError
 
-EXPORTER: Final = "agent.workers.pipelines.export"
+EXPORTER: Final = "agent.workers.pipelines.export.conversion"
 TASKS: Final = {
     "ForSequenceClassification": ("text-classification", ()),
     "ForTokenClassification": ("token-classification", ()),
@@ -72,36 +69,14 @@ def converted_pipeline(
     if sys.stderr.isatty():
         print(f"atoll: converting the model for {task}, which takes about a minute", file=sys.stderr)
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
-        is_done, line = _export(made, task, str(path.resolve()), *(["compare"] if report else []))
-        if not is_done:
+        done = run_converter(EXPORTER, task, path, "compare" if report else "", folder=made)
+        if done.failure:
             raise UsageError(
                 f"{path} cannot be converted for {task}",
-                why=clean(line),
+                why=clean(done.reason),
                 mend="export it to ONNX yourself, and prepare its input in a Python model",
             )
         if report is not None:
-            report(clean(line))
+            report(clean(done.text))
         with opened(Path(made, "model.onnx")) as files:
             yield files
-
-
-def _export(folder: str, *arguments: str) -> tuple[bool, str]:
-    """Run the exporter in ``folder``; return whether it has succeeded, and what it says."""
-    try:
-        done = subprocess.run(
-            module_command(EXPORTER, *arguments),
-            cwd=folder,
-            timeout=TIMEOUT_S,
-            check=False,
-            env={**without_python_settings(), **ENVIRONMENT, "TMPDIR": folder},
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-        )
-    except subprocess.TimeoutExpired:
-        return False, f"that takes longer than {span(TIMEOUT_S)}"
-    if done.returncode == -signal.SIGKILL:
-        return False, "the exporter was killed, probably for lack of memory"
-    last = done.stderr.strip().rpartition("\n")[2] if done.returncode > 0 else ""
-    return not done.returncode, done.stdout or last or f"the exporter ended with status {done.returncode}"

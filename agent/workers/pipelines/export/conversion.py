@@ -1,8 +1,12 @@
-"""Writes the files of a pipeline, and compares them with the original."""
+"""Writes the files of a pipeline, and compares them with the original.
+
+It reads only safetensors, and runs no code from the model's folder.
+"""
 
 import importlib
 import json
 import mmap
+import sys
 from base64 import b64encode
 from pathlib import Path
 from typing import Any, Final
@@ -82,3 +86,12 @@ def compare(original: Original, pipeline: Pipeline) -> str:
         errors[what] = max(error, errors.get(what, 0))
     inputs = next(iter(errors))
     return f"compared with transformers: the same {inputs}, and scores that differ by {errors['scores']:.4%}"
+
+
+def run(task: str, source: str, compares: str) -> str:
+    """Convert into the working folder, for ``confined_converter``; return the result of the comparison, if any."""
+    try:
+        original = convert(task, Path(source), Path.cwd())
+        return compare(original, load_converted(Path.cwd())) if compares else ""
+    except Unsupported as error:
+        sys.exit(str(error))

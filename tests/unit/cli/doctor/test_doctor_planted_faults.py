@@ -8,7 +8,6 @@ import os
 import resource
 import shutil
 import socket
-import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass, field
@@ -214,8 +213,7 @@ def missing_package(bench: Bench) -> None:
 
 def wrong_cuda(bench: Bench) -> None:
     bench.patch.setattr(machine, "_has_gpu", lambda: True)
-    done = subprocess.CompletedProcess([], 0, stdout="libcublasLt.so.13")
-    bench.patch.setattr(subprocess, "run", lambda *_, **__: done)
+    bench.patch.setattr(machine, "module_command", lambda *_: ["printf", "libcublasLt.so.13"])
 
 
 def settings(bench: Bench, text: str) -> None:

@@ -13,6 +13,7 @@ import pytest
 
 from agent.cli.doctor import machine
 from agent.cli.doctor.findings import Finding
+from agent.drivers.system.short_process import Outcome
 
 
 def findings(*, has_data: bool = False) -> dict[str, Finding]:
@@ -72,19 +73,16 @@ def test_a_site_without_data_needs_no_packages_for_training(monkeypatch: pytest.
 def test_a_missing_library_of_cuda_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "_has_gpu", lambda: True)
     assert "CUDA's lib" in findings()["gpu"].evidence
-    done = subprocess.CompletedProcess([], 0, stdout="libcublas.so.13")
-    monkeypatch.setattr(subprocess, "run", lambda *_, **__: done)
+    monkeypatch.setattr(machine, "run_process", lambda *_: Outcome("", 0, output=b"libcublas.so.13"))
     found = findings()["gpu"]
     assert found.evidence == "CUDA's libcublas.so.13 is missing"
     assert "`atoll-gpu`" in found.mend
 
 
 def test_a_driver_that_hangs_does_not_end_the_doctor(monkeypatch: pytest.MonkeyPatch) -> None:
-    def hang(command: list[str], **_: object) -> None:
-        raise subprocess.TimeoutExpired(command, machine.GPU_S_MAX)
-
     monkeypatch.setattr(machine, "_has_gpu", lambda: True)
-    monkeypatch.setattr(subprocess, "run", hang)
+    monkeypatch.setattr(machine, "module_command", lambda *_: ["sleep", "1000"])
+    monkeypatch.setattr(machine, "GPU_S_MAX", 0.01)
     assert "nvidia-smi" in findings()["gpu"].mend
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from agent.cli.models import conversion_check
 from agent.cli.models.conversion_check import compare
+from agent.cli.models.hugging_face import converter_process
 
 
 @pytest.mark.parametrize(
@@ -18,7 +19,7 @@ from agent.cli.models.conversion_check import compare
     ],
 )
 def test_the_reason_is_said(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str, why: str) -> None:
-    monkeypatch.setattr(conversion_check, "module_command", lambda _: [sys.executable, "-c", program])
+    monkeypatch.setattr(converter_process, "module_command", lambda *_: [sys.executable, "-c", program])
     assert compare(tmp_path, tmp_path, {}, mend="") == f"the model is not compared with its original: {why}"
     monkeypatch.setattr(conversion_check, "PACKAGES", ("no_such_package",))
     assert "no_such_package is missing" in compare(tmp_path, tmp_path, {}, mend="")

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from agent.cli.models import language_conversion
+from agent.cli.models.hugging_face import converter_process
 from agent.cli.models.language_conversion import converted, is_language_model
 from agent.foundation.errors import UsageError
 from agent.serving.onnx.attention_window import BEYOND_WINDOW
@@ -145,8 +146,8 @@ def test_an_unfinished_download_is_not_taken_for_another_architecture(
 def test_progress_is_a_bar_in_a_terminal(
     original: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    said = ["printf", "Reading layer 1\\nProgress: [===] 100%%\\n"]
-    monkeypatch.setattr(language_conversion, "module_command", lambda *_: said)
+    said = ["sh", "-c", "printf 'Reading layer 1\\rProgress: [===] 100%%\\n' >&2"]
+    monkeypatch.setattr(converter_process, "module_command", lambda *_: said)
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     with pytest.raises(UsageError, match=r"no model\.onnx"), converted(original):
         pass

@@ -70,7 +70,7 @@ def test_a_mismatched_driver_is_told(stub: Path, monkeypatch: pytest.MonkeyPatch
 
 
 def test_a_crash_inside_the_library_is_told(stub: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert ask(stub, "crash", monkeypatch).problem == "the NVML reader ended with -6"
+    assert ask(stub, "crash", monkeypatch).problem == "NVML cannot be read: the process ended with status -6"
 
 
 def test_a_library_that_hangs_is_left(stub: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -91,7 +91,7 @@ def test_a_wrong_answer_is_a_problem_and_no_error(answer: bytes) -> None:
 
 
 def test_a_missing_interpreter_is_a_problem_and_no_error() -> None:
-    assert "did not start" in read_nvml(python="/nonexistent/python").problem
+    assert "cannot be started" in read_nvml(python="/nonexistent/python").problem
 
 
 def test_importing_the_reader_loads_no_binding() -> None:
