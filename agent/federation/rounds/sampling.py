@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
 
+from agent.federation.state.job_register_transitions import JobValue
 from agent.foundation.ids import SiteId
 from agent.wire.catalog_documents import Job
 
@@ -21,6 +22,11 @@ def sampling_order(job: Job, round_: int, sites: Iterable[SiteId]) -> list[SiteI
     source = f"seed {job.seed}" if job.seed or job.has_seed_zero else f"job {job.id}"
     start = f"atoll cohort\0{source}\0{round_}\0".encode()
     return sorted(sites, key=lambda site: sha256(start + site).digest())
+
+
+def sample_round(job: Job, value: JobValue) -> int:
+    """The round whose order counts for the next secure sum; the last metrics come from the last round's sample."""
+    return value.round if job.sites_per_round and value.state != "running" else value.round + 1
 
 
 def sum_order(job: Job, round_: int, sites: Iterable[SiteId]) -> list[SiteId]:

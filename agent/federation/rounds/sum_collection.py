@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Literal, Protocol
 
-from agent.federation.rounds.sampling import sum_order
+from agent.federation.rounds.sampling import sample_round, sum_order
 from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded, RangeWorker
 from agent.federation.rounds.sum_contribution import SumContribution, terms_of
 from agent.federation.rounds.sum_outcome import CohortRecord, Stall, SumOutcome
@@ -169,7 +169,7 @@ class SumCollection:
         """Commit the cohort of the sum that follows ``value``; the other arguments as in ``CohortRecord``."""
         assert value.parameters is not None, "a sum has parameters to start from"
         by_site = {one.site: one for one in keys}
-        drawn = [by_site[site] for site in sum_order(self._job, value.round + 1, by_site)]
+        drawn = [by_site[site] for site in sum_order(self._job, sample_round(self._job, value), by_site)]
         cohort = terms_of(self._job).cohort(value.round + 1, value.parameters, drawn[:SUM_SITES_MAX])
         why = f"a secure sum has at most {SUM_SITES_MAX} sites"
         left_out += tuple(LeftOut(one.site, why) for one in drawn[SUM_SITES_MAX:])

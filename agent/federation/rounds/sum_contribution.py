@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
 from agent.federation.rounds.participant_count import ParticipantCount
+from agent.federation.rounds.sampling import sample_round
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import (
     FetchBlob,
@@ -237,9 +238,8 @@ class SumContribution:
             return
         least: int | None = 0
         if not self._member.has_joined(cohort):
-            # The last metrics come from the sample of the last round.
-            is_last = self._job.sites_per_round and self._value is not None and self._value.state != "running"
-            round_ = cohort.round - 1 if is_last else cohort.round
+            assert self._value is not None, "the sum is open"
+            round_ = sample_round(self._job, self._value)
             least = self._count.survivors_min(cohort.sites, round_, Digest(cohort.base), cohort.survivors_min, now)
         if least is None:
             self._uncounted = [*self._uncounted[-1:], (sender, call, then)]  # as ``_Work.wait``
