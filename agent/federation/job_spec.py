@@ -40,7 +40,7 @@ from agent.training.budget.noise_shares import range_problem
 from agent.training.data_statistics.request import Columns
 from agent.wire import messagepack_codec
 from agent.wire.boosted_trees import Trees
-from agent.wire.catalog_documents import Correction, Job, OuterOptimizer, Precision, Region
+from agent.wire.catalog_documents import Correction, Job, OuterOptimizer, Precision, Region, RobustRule
 
 OUTER_RATES = {"adam": 0.02, "yogi": 0.02}
 """Default of ``outer_rate`` where it is not 1. Adam and Yogi divide each parameter's step by its usual length, so that what is left is about
@@ -159,7 +159,7 @@ class JobSpec:
     """A job without a committed round by then fails, so that no forgotten job starts."""
     end_within_days: Annotated[float, Between(0.0, DAYS_MAX)] = 0.0
     """A job that is not over by then fails; 0 = it may take as long as it needs."""
-    rule: Literal["mean", "median", "trimmed"] = "mean"
+    rule: Literal["mean", RobustRule] = "mean"
     """How a round's updates are combined; the last two withstand bad sites."""
     bad_sites_max: int = 0
     """Bad sites that ``rule`` withstands; 0 = a third of a round's."""

@@ -215,7 +215,8 @@ Precision = Literal["float32", "bf16"]
 RANGES_MAX = 64
 """The network links of 64 sites together are faster than any committee's disks."""
 PrivacyUnit = Literal["record", "shard", "site"]
-RobustRule = Literal["", "median", "trimmed"]
+RobustRule = Literal["median", "trimmed"]
+"""What a job file may name as its ``rule`` besides the mean; each is a file of ``agent.workers.aggregation.rules``."""
 UPDATE_BITS = (32, 8, 4)
 SUM_SITES_MAX = 64
 """Sites in one secure sum. Their shares grow with the square of this number: 148 kB for each site."""
@@ -358,7 +359,7 @@ class Job(Body):
     """For display: the job whose result that file is."""
     privacy: Privacy = omitted(NO_PRIVACY)
     """For this field and the next four see ``is_protected``."""
-    robust_rule: RobustRule = omitted("")
+    robust_rule: Literal["", RobustRule] = omitted("")
     """The job file's ``rule``; empty: the mean."""
     bad_sites_max: Annotated[int, Range(0, 4_999)] = omitted(0)
     """Bad updates that ``robust_rule`` withstands; 0: a third of a round's."""

@@ -12,7 +12,7 @@ import pytest
 from agent.training.parameter_header import CONTROL
 from agent.training.trainer_messages import BeginMean, FinishMean, FinishRange, IncludeRange, IncludeUpdate, JoinRanges
 from agent.training.update_ranges import cut
-from agent.wire.catalog_documents import Job, OuterOptimizer
+from agent.wire.catalog_documents import Job, OuterOptimizer, RobustRule
 from agent.wire.limits import CHUNK_BYTES
 from agent.workers.aggregation.aggregation import RULES, AggregationWorker
 from agent.workers.aggregation.parameter_files import Parameters
@@ -104,6 +104,6 @@ def test_a_rule_writes_the_bytes_of_its_release(tmp_path: Path, settings: tuple,
     assert digest(tmp_path, job, parts) == RELEASED[settings]
 
 
-def test_every_outer_optimizer_that_a_job_may_name_has_a_file() -> None:
-    assert {*get_args(OuterOptimizer)} - {"none"} <= RULES.keys()
+def test_every_rule_that_a_job_may_name_has_a_file() -> None:
+    assert {*get_args(OuterOptimizer), *get_args(RobustRule), "mean", "float_mean"} - {"none"} == RULES.keys()
     assert [RULES[name] for name in ("momentum", "nesterov", "adam", "yogi")] == [Momentum, Nesterov, Adam, Yogi]
