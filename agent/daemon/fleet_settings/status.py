@@ -8,22 +8,22 @@ from typing import Any
 from aiohttp import web
 
 from agent.catalog.deployment_site_matching import place_of
-from agent.catalog.rollout import RolloutPeer, late_sites, waves
+from agent.catalog.rollout import RolloutPeer
 from agent.catalog.settings_documents import attempt_id, selects_labels, selects_place, unmatched, unmatched_places
 from agent.config.layers import overridden
 from agent.config.origins import with_origins
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.wave_report import own_progress, wave_report
 from agent.daemon.fleet_settings.trials import SettingsTrials, stage_word
-from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError
 from agent.foundation.secret_redaction import redacted
 from agent.upgrades.settings_rollout import SiteView, order_of, peers_of
 from agent.upgrades.settings_state import reported
 from agent.wire.catalog_documents import FleetSettings
 from agent.wire.limits import SETTINGS_PER_SITE_MAX
-from agent.wire.membership_records import Feature, Gate, Stage
+from agent.wire.membership_records import Feature, RolloutProgress, Stage
 
 ASKED_MAX = 16
 """Sites that are asked for their reasons, all at once; more mostly have the same."""
@@ -102,31 +102,21 @@ class AdminSettings:
     def _rollout(self, body: FleetSettings, view: SiteView) -> Json:
         id_, me, machine = attempt_id(body), self._core.site.me, self._trials.machine
         peers = peers_of(body, view, is_new=False)
-        here: Json = {"stage": "outside", "reason": "", "waiting": "", "patience_left_s": None}
+        here = own_progress(None)
         if (part := machine.part(id_)) and (trial := reported(machine.progress, id_)):
             peers[me] = RolloutPeer(me, view.claims.name, "alive", trial)
-            here = {
+            here = own_progress(part) | {
                 "stage": stage_word(trial.stage, trial.gate),
-                "reason": part.state.reason,
                 "waiting": machine.why_waiting(id_) if trial.stage in (Stage.WAITING, Stage.PASSED) else "",
-                "patience_left_s": part.patience_left_s(monotonic_s()),
             }
-        able = [site for site, one in peers.items() if one.stage is not Stage.UNABLE]
-        planned = [[peers[site] for site in wave] for wave in waves(body.rollout, order_of(body), able)]
-        rows = [[_row(one) for one in wave] for wave in planned]
-        others = [_row(one) for one in peers.values() if one.stage is Stage.UNABLE]
-        if others := sorted(others + _silent(body, view), key=lambda row: row["name"]):
-            rows = [*rows[:-1], [*(rows[-1] if rows else ()), *others]]
         return {
             "name": body.name,
             "is_active": body.is_active,
             "is_paused": body.rollout.is_paused,
-            "is_stopped": any(one.stage in (Stage.FAILED, Stage.STOPPED) for one in peers.values()),
             "observe_s": body.rollout.observe_s,
             "healthy_s": body.healthy_s,
-            "waves": rows,
             "here": here,
-            "late": [one.name for one in late_sites(planned)],
+            **wave_report(body.rollout, order_of(body), peers, _details, others=_silent(body, view)),
         }
 
     async def _warnings(self, body: FleetSettings, view: SiteView, told: dict[str, list[str] | None]) -> list[str]:
@@ -211,15 +201,8 @@ class AdminSettings:
         return [web.get("/1/settings", show), web.get("/1/settings/rollouts", rollouts)]
 
 
-def _row(peer: RolloutPeer) -> Json:
-    gate = Gate.NONE if peer.trial is None else peer.trial.gate
-    return {
-        "name": peer.name,
-        "presence": peer.presence,
-        "stage": stage_word(peer.stage, gate),
-        "gate": "" if gate is Gate.NONE else gate.name.lower(),
-        "reason": "",
-    }
+def _details(told: RolloutProgress) -> Json:
+    return {"stage": stage_word(told.stage, told.gate), "reason": ""}
 
 
 def _silent(body: FleetSettings, view: SiteView) -> list[Json]:

@@ -4,15 +4,16 @@ from dataclasses import fields
 
 from aiohttp import web
 
-from agent.catalog.rollout import GONE_BACK, RolloutPeer, SiteRollout, late_sites
+from agent.catalog.rollout import GONE_BACK, has_ended_elsewhere
+from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
-from agent.drivers.system.clock import monotonic_s
+from agent.daemon.core.wave_report import own_progress, wave_report
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.file_tables import RolloutTable
-from agent.wire.membership_records import Gate, RolloutProgress, Stage
+from agent.wire.membership_records import RolloutProgress
 
 METRICS_MAX = 32
 """Rollouts with a metric of their own, because the message to the gateway is bounded."""
@@ -47,32 +48,23 @@ class AdminRollouts:
     def _row(self, deployment: Deployment) -> Json:
         rollouts, terms = self._site.site_blobs.rollouts, deployment.rollout
         assert terms is not None
-        part, others = rollouts.parts.get(deployment.model), rollouts.peers(deployment)
-        stages = {one.stage for one in others.values()}
+        part, sites = rollouts.part_in(deployment), rollouts.peers(deployment)
         if part is not None:
-            stages.add(part.state.stage)
-        is_stopped = bool(stages & {Stage.FAILED, Stage.STOPPED})
-        has_ended = Stage.ENDED in stages and not is_stopped
-        planned = rollouts.planned_waves(deployment)
-        own = {} if part is None else {part.me: part.as_peer(self._site.identity.claims.name)}
-        sites = others | own
-        return {
-            "late": [one.name for one in late_sites([[sites[s] for s in wave] for wave in planned])],
+            sites = sites | {part.me: part.as_peer(self._site.identity.claims.name)}
+        order = f"{deployment.model}:{deployment.version}"
+        report = wave_report(terms, order, sites, _counts, me=None if part is None else part.me)
+        here = own_progress(part, "it is not meant by the deployment")
+        if part is not None and part.state.stage in GONE_BACK:
+            here["waiting"] = ""
+        has_ended = has_ended_elsewhere({one.stage for one in sites.values()})
+        return report | {
             "model": deployment.model,
             "version": deployment.version,
             "previous": terms.previous,
             "established": deployment.version if has_ended else terms.previous,
-            "is_stopped": is_stopped,
             "terms": {one.name: getattr(terms, one.name) for one in fields(RolloutTable)},
-            "waves": [[self._site_row(part, others.get(site)) for site in wave] for wave in planned],
-            "here": _own_row(part),
+            "here": here | _counts(NO_COUNTS if part is None else part.counts),
         }
-
-    def _site_row(self, part: SiteRollout | None, peer: RolloutPeer | None) -> Json:
-        if peer is None:
-            assert part is not None
-            return _progress_row(self._site.identity.claims.name, "this site", part.trial)
-        return _progress_row(peer.name, peer.presence, peer.trial)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
@@ -83,39 +75,5 @@ class AdminRollouts:
         return [PageRoute("viewer", web.get("/1/rollouts", show))]
 
 
-def _progress_row(name: str, presence: str, trial: RolloutProgress | None) -> Json:
-    progress = RolloutProgress(b"", Stage.WAITING) if trial is None else trial
-    gate = "" if progress.gate is Gate.NONE else progress.gate.name.lower()
-    return {
-        "name": name,
-        "presence": presence,
-        "stage": progress.stage.name.lower(),
-        "requests": progress.requests,
-        "errors": progress.errors,
-        "p99_ms": progress.p99_ms,
-        "gate": gate,
-    }
-
-
-def _own_row(part: SiteRollout | None) -> Json:
-    if part is None:
-        return {
-            "stage": "outside",
-            "reason": "",
-            "waiting": "it is not meant by the deployment",
-            "requests": 0,
-            "errors": 0,
-            "p99_ms": 0.0,
-            "patience_left_s": None,
-        }
-    state, counts = part.state, part.counts
-    waiting = "" if state.stage in GONE_BACK else part.why_waiting
-    return {
-        "stage": state.stage.name.lower(),
-        "reason": state.reason,
-        "waiting": waiting,
-        "requests": counts.requests,
-        "errors": counts.errors,
-        "p99_ms": counts.p99_ms,
-        "patience_left_s": part.patience_left_s(monotonic_s()),
-    }
+def _counts(of: RolloutProgress | RequestCounts) -> Json:
+    return {"requests": of.requests, "errors": of.errors, "p99_ms": of.p99_ms}

@@ -25,7 +25,6 @@ from agent.catalog.rollout import (
     is_rollout,
     restored,
     rollout_id,
-    waves,
 )
 from agent.catalog.rollout_gates import NO_COUNTS, Meter, RequestCounts
 from agent.foundation.database_write_requests import Delete, Write
@@ -119,7 +118,7 @@ class Rollouts:
         if not is_rollout(deployment):
             return deployment.version
         assert deployment.rollout is not None
-        part = self._part(deployment)
+        part = self.part_in(deployment)
         if part is not None:
             is_new = part.serves_new
         else:
@@ -128,12 +127,12 @@ class Rollouts:
 
     def has_passed(self, deployment: Deployment) -> bool:
         """Whether the deployment's version has passed all gates at this site."""
-        part = self._part(deployment) if is_rollout(deployment) else None
+        part = self.part_in(deployment) if is_rollout(deployment) else None
         return part is not None and part.state.stage in GONE_ON
 
     def default_version(self, deployment: Deployment) -> str:
         """The version that answers by default here: the new one as soon as it is ready."""
-        version, part = self.version_here(deployment), self._part(deployment)
+        version, part = self.version_here(deployment), self.part_in(deployment)
         if part is None or not part.keeps_previous or deployment.rollout is None:
             return version
         item = self._site_models.items.get(model_key(deployment.model, version))
@@ -144,7 +143,7 @@ class Rollouts:
         """Previous versions that stay loaded beside the new ones."""
         found = []
         for one in self.running():
-            part = self._part(one)
+            part = self.part_in(one)
             if part is not None and part.keeps_previous and one.rollout is not None:
                 version = self._catalog.model(one.model, one.rollout.previous)
                 if version is not None:
@@ -156,7 +155,7 @@ class Rollouts:
         is_all = self.counts_all or self.counts_for_settings
         found = set(self._site_models.items) if is_all else set()
         for one in self.running():
-            part = self._part(one)
+            part = self.part_in(one)
             if part is not None and part.state.stage not in _SETTLED:
                 assert one.rollout is not None
                 found |= {model_key(one.model, v) for v in (one.version, one.rollout.previous)}
@@ -191,18 +190,10 @@ class Rollouts:
             pause_s = LOOK_INTERVAL_S
         return max(now, self._checked_at + pause_s)
 
-    def planned_waves(self, deployment: Deployment) -> list[list[SiteId]]:
-        """The waves for display. Sites that cannot serve the version stand at the end of the last one."""
-        assert deployment.rollout is not None
-        part = self._part(deployment)
-        stages = {site: one.stage for site, one in self.peers(deployment).items()}
-        if part is not None:
-            stages[part.me] = part.state.stage
-        unable = sorted(site for site, stage in stages.items() if stage is Stage.UNABLE)
-        found = waves(deployment.rollout, f"{deployment.model}:{deployment.version}", stages.keys() - set(unable))
-        if unable:
-            found = [*found[:-1], [*(found[-1] if found else ()), *unable]]
-        return found
+    def part_in(self, deployment: Deployment) -> SiteRollout | None:
+        """This site's machine for the deployment's current rollout; None if it takes no part."""
+        part = self.parts.get(deployment.model)
+        return part if part is not None and part.id == rollout_id(deployment) else None
 
     def peers(self, deployment: Deployment) -> dict[SiteId, RolloutPeer]:
         """The other sites in a rollout."""
@@ -239,7 +230,7 @@ class Rollouts:
             if not is_rollout(deployment):
                 continue
             assert deployment.rollout is not None
-            part = self._part(deployment) or self._begin(deployment)
+            part = self.part_in(deployment) or self._begin(deployment)
             if not self._is_included(one):
                 if part.state.stage in GONE_BACK:  # keep the result after a replica moved away
                     present[deployment.model] = part
@@ -285,10 +276,6 @@ class Rollouts:
         self._crashed = {key: one for key, one in self._crashed.items() if key in watched}
 
     # --- what a part sees ------------------------------------------------------------------------
-    def _part(self, deployment: Deployment) -> SiteRollout | None:
-        part = self.parts.get(deployment.model)
-        return part if part is not None and part.id == rollout_id(deployment) else None
-
     def _is_included(self, placed: Placement) -> bool:
         """Whether this site is among the sites of a rollout."""
         if placed.deployment.replicas:

@@ -29,8 +29,8 @@ class Known:
     def peers(self, _: Deployment) -> dict[SiteId, RolloutPeer]:
         return self.others
 
-    def planned_waves(self, _: Deployment) -> list[list[SiteId]]:
-        return [[OTHER], [ME]] if self.parts else [[OTHER]]
+    def part_in(self, deployment: Deployment) -> SiteRollout | None:
+        return self.parts.get(deployment.model)
 
 
 def admin(stage: Stage | None, told: RolloutProgress | None, reason: str = "") -> AdminRollouts:

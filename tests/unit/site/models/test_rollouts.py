@@ -6,7 +6,6 @@ import pytest
 
 from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.models.rollout_status import AdminRollouts
-from agent.foundation.ids import SiteId
 from agent.site.gateway_view import view_of
 from agent.site.site_events_and_effects import DrainRequested, Judged, LoadMeasured, ModelFailed, ModelOverridden
 from agent.wire.catalog_documents import Deployment, Rollout
@@ -16,6 +15,12 @@ from tests.unit.site.sites_of_one_cluster import Node, World, deployment, model,
 
 TERMS = Rollout("1", 1, (10.0, 50.0), observe_s=20.0)
 NEW = model_key("m", "2")
+
+
+def plan_at(node: Node) -> tuple[tuple[str, ...], ...]:
+    """The names of the sites in each wave, as this site reports them."""
+    (rollout,) = AdminRollouts(node.site).rollouts("m")
+    return tuple(tuple(one["name"] for one in wave) for wave in rollout["waves"])
 
 
 class Six:
@@ -41,10 +46,8 @@ class Six:
         self.submit(replace(deployment("2"), rollout=terms))
 
     def in_order(self) -> list[Node]:
-        site = self.nodes[0].site
-        (wanted,) = site.site_blobs.rollouts.running()
-        by_id = {node.site.me: node for node in self.nodes}
-        return [by_id[one] for wave in site.site_blobs.rollouts.planned_waves(wanted) for one in wave]
+        by_name = {node.site.identity.claims.name: node for node in self.nodes}
+        return [by_name[name] for wave in plan_at(self.nodes[0]) for name in wave]
 
     def stages(self) -> list[str]:
         return [node.site.site_blobs.rollouts.parts["m"].state.stage.name for node in self.in_order()]
@@ -258,15 +261,9 @@ def test_every_site_knows_alike_who_is_first() -> None:
     six = Six()
     six.begin()
     six.world.run(3)
-    plans = set()
-    for node in six.nodes:
-        rollouts = node.site.site_blobs.rollouts
-        (wanted,) = rollouts.running()
-        plans.add(tuple(tuple(wave) for wave in rollouts.planned_waves(wanted)))
-    (plan,) = plans
+    (plan,) = {plan_at(node) for node in six.nodes}
     assert [len(wave) for wave in plan] == [1, 2, 3]
-    assert isinstance(plan[0][0], bytes)
-    assert SiteId(plan[0][0]) in {node.site.me for node in six.nodes}
+    assert {name for wave in plan for name in wave} == {node.site.identity.claims.name for node in six.nodes}
 
 
 def test_a_failure_that_a_start_finds_in_the_peer_book_is_durable_at_once() -> None:
