@@ -18,7 +18,8 @@ from report import Row, publish, row
 
 from agent.federation.state import events as job_events
 from agent.foundation.ids import Digest
-from agent.simulation.job_fleet import JobScenario, JobsUnderTest
+from agent.simulation.job_fleet import JobsUnderTest
+from agent.simulation.job_site import JobScenario
 from agent.simulation.job_site_effects import PART, RANGE, SimulatedEffects
 from agent.simulation.job_world import JobWorld
 from agent.training.update_ranges import cut, parts_of

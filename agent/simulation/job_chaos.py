@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from random import Random
 
 from agent.federation.state.job_register_transitions import EPOCH_JUMP
-from agent.simulation.job_fleet import JobScenario
+from agent.simulation.job_site import JobScenario
 from agent.simulation.job_world import simulate
 
 

@@ -3,7 +3,7 @@
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from agent.federation.state import events as job_events
 from agent.federation.state.events import JobEffect
@@ -12,11 +12,8 @@ from agent.federation.state.tombstone import TABLE
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.simulation.job_checks import ASKS_PER_SECOND_MAX, Dropped
-from agent.simulation.job_site import JobSite, whole
+from agent.simulation.job_site import FleetAccess, JobSite, whole
 from agent.wire.messagepack_codec import unpack
-
-if TYPE_CHECKING:
-    from agent.simulation.job_fleet import Fleet
 
 ALL_ROUNDS = 1_000_000
 """Stands for all rounds of a job that is over."""
@@ -44,7 +41,7 @@ def named_by(value: JobValue) -> set[Digest]:
 class JobRecorder:
     """Records the effects of all sites of ``fleet``."""
 
-    def __init__(self, fleet: "Fleet") -> None:
+    def __init__(self, fleet: FleetAccess) -> None:
         self._fleet = fleet
         self.trace = sha256()
         """Hash of everything that happened, in order."""

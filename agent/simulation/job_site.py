@@ -1,9 +1,12 @@
-"""One simulated site of a job: what survives a crash, what does not, and how its machines are fed."""
+"""One simulated site of a job: its scenario, what survives a crash, and how its machines are fed."""
 
 from collections import Counter, deque
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any
+from random import Random
+from typing import Any, Literal, Protocol
 
+from agent.bundles.error_summary import Cause
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.state import events as job_events
 from agent.federation.state.events import JobEffect, JobEvent
@@ -11,14 +14,94 @@ from agent.federation.state.tombstone import TABLE, Tombstone, read
 from agent.foundation.database_write_requests import Delete
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.foundation.state_machine_interface import NEVER, Woke
+from agent.simulation.job_checks import JobRecording
+from agent.simulation.network import Faults, Network
 from agent.site.jobs import SiteJobs
 from agent.site.models.blob_labels import BlobLabels
+from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Declined
 
 JOB = JobId("simulated-00000001")
 AGAIN = JobId("simulated-00000002")
 """The same job, submitted once more."""
 Row = dict[str, Any]
+Lie = Literal["", "cohort", "split", "few", "restart", "backup"]
+"""What the aggregator tries: a second cohort after a restart of all sites; other survivors for half of the sites; too
+few survivors; other survivors once the sum is open, after all sites were restarted, or restored from a backup."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobScenario:
+    """Size, duration and faults of a run."""
+
+    sites: int = 8
+    committee: int = 3
+    rounds: int = 4
+    seconds: float = 60.0
+    """Virtual time with faults."""
+    patience_s: float = 400.0
+    """Time after the last fault in which the job has to end on all sites."""
+    loss: float = 0.03
+    """Probability that a request or reply is lost: the call breaks, and the other site may have acted."""
+    duplicate: float = 0.03
+    delay_mean_s: float = 0.02
+    commit_mean_s: float = 0.005
+    fault_every_s: float = 4.0
+    kills: int = 3
+    """Times the aggregator is killed a few effects after some random moment."""
+    gone: int = 1
+    """Sites whose disks are lost for ever; never a majority of the committee."""
+    train_mean_s: float = 2.0
+    fetch_failure: float = 0.1
+    attempt_failure: float = 0.05
+    poison: float = 0.03
+    """Updates that make the aggregation fail, naming them."""
+    work_failure: float = 0.05
+    idle_sites: float = 0.15
+    """Share of sites that neither train nor aggregate."""
+    publish: str = "model"
+    cancel: bool = False
+    recover: bool = False
+    """A majority of the committee is lost for ever at once; an operator revokes it and takes over."""
+    turnover: int = 0
+    """Committee members whose disks are lost for ever and which are then revoked, each when the one
+    before it has been replaced."""
+    sites_min: int = 2
+    sites_per_round: int = 0
+    patience: int = 0
+    evaluate_only: bool = False
+    """The job starts from a file that comes with its code; it needs ``has_code``, one round and no ``publish``."""
+    staleness_max: int = 0
+    regions: int = 0
+    """If there are any, one more region holds sites that take part by themselves."""
+    local_rounds_max: int = 0
+    has_loners: bool = True
+    hub: Literal["none", "committee", "other"] = "none"
+    """If set, one site reaches all others, which do not reach each other; the value says whether it is on the
+    committee."""
+    late: float = 0.3
+    """Share of sites that start in the middle of the job."""
+    work_s: tuple[float, float] = (0.05, 1.0)
+    """Least and greatest time of a mean, of first parameters and of an export."""
+    jobs_kept: int = 500
+    """0: a job is replaced by its tombstone as soon as it is over and its history known."""
+    link_bytes_per_s: float = 0.0
+    """Rate of each site's link, which carries one blob at a time; 0: fetches take a random time."""
+    outer: Literal["none", "momentum"] = "none"
+    ranges: int = 1
+    correction: Literal["none", "scaffold"] = "none"
+    has_code: bool = False
+    """The job has its own code: one site has it at first, and each operator approves it some time later."""
+    faulty_code: int = 0
+    """Number of sites, from the first, at which the job's code fails whenever it runs."""
+    fault: Cause = "code"
+    """Why it fails: ``site`` if the data there cannot be read."""
+    again: bool = False
+    """The same job is submitted once more while the first one runs: both make the same bytes."""
+    secure_sum: bool = False
+    """It needs a ``sites_min`` of at least 3, or regions of at least 3 sites and no loners."""
+    lie: Lie = ""
+    """A job whose aggregator lies may fail, or never end."""
 
 
 @dataclass(slots=True)
@@ -87,6 +170,44 @@ class JobSite:
         found = sorted(self.disk.get(table, {}).items())
         gone = self.buried if table == "rounds" else []
         return [row for row in (*gone, *(row for _, row in found)) if row["job"] == job]
+
+
+class FleetAccess(Protocol):
+    """What the parts that act for a site may use of ``job_fleet.Fleet``, which builds them."""
+
+    rng: Random
+    scenario: JobScenario
+    faults: Faults
+    network: Network[int]
+    sites: list[JobSite]
+    by_id: list[int]
+    index: dict[SiteId, int]
+    job: Job
+    evidence: JobRecording
+    books: dict[JobId, JobRecording]
+    is_calm: bool
+    revoked: set[SiteId]
+
+    def start(self, site: JobSite) -> None:
+        """Start a new process of the site."""
+
+    def crash(self, site: JobSite) -> None:
+        """Kill the site's process."""
+
+    def region(self, number: int) -> str:
+        """Return the region of the site with that number."""
+
+    def lives(self, site: JobSite, boot: int) -> bool:
+        """Whether the process of that boot still runs."""
+
+    def later(self, site: JobSite, at: float, event: JobEvent) -> None:
+        """Feed the event at that time."""
+
+    def when_running(self, site: JobSite, boot: int, action: Callable[..., None], *arguments: object) -> None:
+        """Run the action once the site is not paused."""
+
+    def feed(self, site: JobSite, event: JobEvent, job: JobId = JOB) -> None:
+        """Give the site's machines one event, and carry out their effects."""
 
 
 def whole(job: JobId) -> JobId:

@@ -4,20 +4,16 @@ from ast import literal_eval
 from collections.abc import Callable, Mapping, Sequence
 from hashlib import sha512
 from itertools import count
-from typing import TYPE_CHECKING
 
 from agent.federation.state import events as job_events
 from agent.federation.state.events import JobEvent, Work
 from agent.foundation.ids import Digest, SiteId
 from agent.simulation.job_checks import carried_of, mean_of, metrics_of, named
+from agent.simulation.job_site import FleetAccess, JobSite
 from agent.training.update_ranges import parts_of
 from agent.wire.catalog_documents import Job
 from agent.wire.mesh_calls import Summand, UpdateParts
 from agent.wire.messagepack_codec import pack, unpack
-
-if TYPE_CHECKING:
-    from agent.simulation.job_fleet import Fleet
-    from agent.simulation.job_site import JobSite
 
 PART = b"part\0"
 ONNX = b"onnx\0"
@@ -38,7 +34,7 @@ def parts_named(data: bytes) -> tuple[Digest, ...]:
 class SimulatedContext:
     """``JobContext`` of one site."""
 
-    def __init__(self, world: "Fleet", site: "JobSite") -> None:
+    def __init__(self, world: FleetAccess, site: JobSite) -> None:
         self._world, self._site = world, site
         self._view: set[int] | None = None
         self._alive: dict[SiteId, float] = {}
@@ -137,7 +133,7 @@ class SimulatedEffects:
     blob_bytes = 1_000_000
     """Size of each blob, if links have a rate."""
 
-    def __init__(self, fleet: "Fleet") -> None:
+    def __init__(self, fleet: FleetAccess) -> None:
         """``fleet`` gives the time, the random numbers and the other sites."""
         self._fleet = fleet
         self._nonces = count(1)
@@ -146,13 +142,13 @@ class SimulatedEffects:
         """The update of each part."""
         self._link_free_at: dict[int, float] = {}
 
-    def hold(self, site: "JobSite", digest: Digest, data: bytes) -> None:
+    def hold(self, site: JobSite, digest: Digest, data: bytes) -> None:
         """The blob is on the disk of ``site``."""
         self._fleet.evidence.blobs[digest] = data
         site.blobs.add(digest)
         site.forgotten.discard(digest)
 
-    def fetch(self, site: "JobSite", digest: Digest, sources: Sequence[SiteId]) -> None:
+    def fetch(self, site: JobSite, digest: Digest, sources: Sequence[SiteId]) -> None:
         """Fetch the blob from any source that is connected, has it, and may share it."""
         takes_s = self._takes_s(site, digest)
         boot = site.boot_epoch
@@ -182,7 +178,7 @@ class SimulatedEffects:
         """Bytes of a blob, if links have a rate."""
         return self.blob_bytes
 
-    def _takes_s(self, site: "JobSite", digest: Digest) -> float:
+    def _takes_s(self, site: JobSite, digest: Digest) -> float:
         """Duration of a fetch; on a link with a rate, blobs come one after the other."""
         rate = self._fleet.scenario.link_bytes_per_s
         if not rate:
@@ -192,14 +188,14 @@ class SimulatedEffects:
         self._link_free_at[site.index] = begins_at + self.size(digest) / rate
         return self._link_free_at[site.index] - now + 2 * self._fleet.faults.delay_mean_s
 
-    def read(self, site: "JobSite", digest: Digest) -> None:
+    def read(self, site: JobSite, digest: Digest) -> None:
         """Read a small blob, if it is here."""
         event: JobEvent = job_events.BlobFailed(digest, "not held")
         if digest in site.blobs:
             event = job_events.BlobLoaded(digest, self._fleet.evidence.blobs[digest])
         self._fleet.later(site, self._fleet.network.now + 0.001, event)
 
-    def train(self, site: "JobSite", effect: job_events.Train) -> None:
+    def train(self, site: JobSite, effect: job_events.Train) -> None:
         """Train for a random time; the attempt may fail, or make an update that spoils every mean."""
         takes_s = self._fleet.rng.expovariate(1 / self._fleet.scenario.train_mean_s)
         if self._fleet.rng.random() < 0.03:  # noqa: PLR2004 - now and then a straggler
@@ -245,7 +241,7 @@ class SimulatedEffects:
 
         self.after(takes_s, site, end)
 
-    def _keep(self, site: "JobSite", job: Job, round_: int, key: bytes) -> None:
+    def _keep(self, site: JobSite, job: Job, round_: int, key: bytes) -> None:
         """Keep a vector for a secure sum."""
         if any(name == job.id and number < round_ for name, number, _ in site.secrets):
             self._fleet.evidence.leftovers.append(f"site {site.index} keeps an old round's secret")
@@ -255,7 +251,7 @@ class SimulatedEffects:
         """Whether the update spoils every mean."""
         return update in self._poisoned.values()
 
-    def after(self, takes_s: float, site: "JobSite", action: Callable[[], None]) -> None:
+    def after(self, takes_s: float, site: JobSite, action: Callable[[], None]) -> None:
         """Run ``action`` after that time, or after a pause of the site; not if its process has died."""
         fleet = self._fleet
         at = fleet.network.now + takes_s
@@ -265,10 +261,10 @@ class SimulatedEffects:
         """Whether something fails that does so with this probability while there are faults."""
         return self._fleet.rng.random() < probability and not self._fleet.is_calm
 
-    def _has_faulty_code(self, site: "JobSite") -> bool:
+    def _has_faulty_code(self, site: JobSite) -> bool:
         return site.index < self._fleet.scenario.faulty_code
 
-    def _is_wrong_start(self, site: "JobSite", effect: job_events.Train) -> bool:
+    def _is_wrong_start(self, site: JobSite, effect: job_events.Train) -> bool:
         """Whether an attempt starts from blobs that are not here or belong to different rounds; note it."""
         evidence = self._fleet.evidence
         self._check_code(site, effect.job)
@@ -284,7 +280,7 @@ class SimulatedEffects:
             evidence.unheld.append(f"site {site.index} trains on parameters it does not hold")
         return not is_here
 
-    def _check_code(self, site: "JobSite", job: Job) -> None:
+    def _check_code(self, site: JobSite, job: Job) -> None:
         """Note it if the job's code runs where it is missing or not approved."""
         context = SimulatedContext(self._fleet, site)
         if not context.may_run(job):
@@ -292,7 +288,7 @@ class SimulatedEffects:
         if not context.has_base(job):
             self._fleet.evidence.unheld.append(f"site {site.index} trains without the base")
 
-    def _cut(self, site: "JobSite", update: bytes, job: Job) -> tuple[Digest, ...]:
+    def _cut(self, site: JobSite, update: bytes, job: Job) -> tuple[Digest, ...]:
         """Store the parts of an update, if the job cuts updates."""
         count = parts_of(job)
         pieces = [PART + b"%d " % n + named(update) for n in range(count)] if count > 1 else []
@@ -301,7 +297,7 @@ class SimulatedEffects:
             self._fleet.feed(site, job_events.BlobStored(named(piece)))
         return tuple(named(piece) for piece in pieces)
 
-    def evaluate(self, site: "JobSite", effect: job_events.Evaluate | job_events.Check) -> None:
+    def evaluate(self, site: JobSite, effect: job_events.Evaluate | job_events.Check) -> None:
         """Evaluate parameters, or their export, on the site's hold-out."""
         boot = site.boot_epoch
 
@@ -323,7 +319,7 @@ class SimulatedEffects:
         takes_s = self._fleet.rng.uniform(*self._fleet.scenario.work_s)
         self._fleet.network.call_at(self._fleet.network.now + takes_s, end)
 
-    def work(self, site: "JobSite", effect: Work) -> None:
+    def work(self, site: JobSite, effect: Work) -> None:
         """Do a piece of work; the result names exactly what went into it."""
         data, culprits = self._result(effect)
         if isinstance(effect, (job_events.Initialise, job_events.Export)):

@@ -15,8 +15,8 @@ from agent.federation.state.events import LookAgain, Observed, RecoverRegister, 
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.simulation.job_checks import JobRecording, NetworkCut, named, rounds_due, violations
-from agent.simulation.job_fleet import BASE, CODE, START, Fleet, JobScenario, JobsUnderTest, TightLoop
-from agent.simulation.job_site import JobSite
+from agent.simulation.job_fleet import BASE, CODE, START, Fleet, JobsUnderTest, TightLoop
+from agent.simulation.job_site import JobScenario, JobSite
 from agent.simulation.secure_sums.effects import MASKED
 
 JUMP_S = 1e7

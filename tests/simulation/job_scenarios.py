@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import replace
 
-from agent.simulation.job_fleet import JobScenario
+from agent.simulation.job_site import JobScenario
 from agent.simulation.job_world import simulate
 
 CALM = JobScenario(

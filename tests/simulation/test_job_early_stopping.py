@@ -9,8 +9,8 @@ import pytest
 from agent.federation.rounds import aggregator
 from agent.federation.state import events
 from agent.simulation.job_checks import chain
-from agent.simulation.job_fleet import JobScenario, JobsUnderTest
-from agent.simulation.job_site import JobSite
+from agent.simulation.job_fleet import JobsUnderTest
+from agent.simulation.job_site import JobScenario, JobSite
 from agent.simulation.job_site_effects import SimulatedEffects
 from agent.simulation.job_world import JobReport, JobWorld, simulate
 from tests.effort import portion

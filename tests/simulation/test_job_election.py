@@ -13,8 +13,8 @@ from agent.federation.end_announcement import EndAnnouncement
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.rounds.aggregator_nomination import Nominations
 from agent.federation.state import events
-from agent.simulation.job_fleet import JobScenario, JobsUnderTest
-from agent.simulation.job_site import JobSite
+from agent.simulation.job_fleet import JobsUnderTest
+from agent.simulation.job_site import JobScenario, JobSite
 from agent.simulation.job_world import JobWorld
 from tests.effort import portion
 

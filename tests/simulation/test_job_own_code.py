@@ -5,7 +5,8 @@ from random import Random
 
 import pytest
 
-from agent.simulation.job_fleet import JobScenario, JobsUnderTest
+from agent.simulation.job_fleet import JobsUnderTest
+from agent.simulation.job_site import JobScenario
 from agent.simulation.job_world import JobWorld, simulate
 from tests.effort import portion
 

@@ -8,7 +8,7 @@ import pytest
 from agent.federation.rounds.aggregator import Aggregator
 from agent.federation.rounds.sharded_averaging import RangeCoordinator, RangesEnded
 from agent.simulation.job_checks import contents
-from agent.simulation.job_fleet import JobScenario
+from agent.simulation.job_site import JobScenario
 from agent.simulation.job_world import simulate
 from agent.wire.mesh_calls import RangeNotSummed, SumRange
 from tests.effort import portion

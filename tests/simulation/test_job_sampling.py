@@ -14,8 +14,8 @@ from agent.federation.rounds.volunteering import Volunteering
 from agent.federation.state import events
 from agent.federation.state.job_register_transitions import Contributions
 from agent.simulation.job_checks import chain
-from agent.simulation.job_fleet import JobScenario, JobsUnderTest
-from agent.simulation.job_site import JobSite
+from agent.simulation.job_fleet import JobsUnderTest
+from agent.simulation.job_site import JobScenario, JobSite
 from agent.simulation.job_site_effects import SimulatedEffects
 from agent.simulation.job_world import JobReport, JobWorld, simulate
 from agent.wire.mesh_calls import Notice

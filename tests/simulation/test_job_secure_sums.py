@@ -21,10 +21,9 @@ from agent.federation.state.events import JobEffect
 from agent.federation.state.job_register_transitions import Contributions, JobValue
 from agent.simulation.job_chaos import scenario_of
 from agent.simulation.job_checks import JobRecording, chain, secrecy
-from agent.simulation.job_fleet import JobScenario, JobsUnderTest
-from agent.simulation.job_site import JobSite
+from agent.simulation.job_fleet import JobsUnderTest
+from agent.simulation.job_site import JobScenario, JobSite, Lie
 from agent.simulation.job_world import JobReport, JobWorld, simulate
-from agent.simulation.secure_sums.liar import Lie
 from agent.training.secure_sums import agreement
 from agent.training.secure_sums.agreement import SumMember
 from agent.wire.mesh_calls import Declined

@@ -31,7 +31,8 @@ from agent.foundation.ids import Digest, SiteId
 from agent.simulation import job_site as job_site_module
 from agent.simulation.job_chaos import scenario_of
 from agent.simulation.job_checks import contents
-from agent.simulation.job_fleet import JobScenario, JobsUnderTest
+from agent.simulation.job_fleet import JobsUnderTest
+from agent.simulation.job_site import JobScenario
 from agent.simulation.job_world import add_arguments, run, simulate
 from agent.wire.mesh_calls import Done
 from tests.effort import portion

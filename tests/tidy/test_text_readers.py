@@ -122,7 +122,7 @@ MACHINES = {
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
     "cli/jobs/trial_runner.py": {"JobTrial.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
-    "workers/data/images/idx_images.py": {"_read"},
+    "workers/data/idx_images.py": {"_read"},
     "workers/data/workbook.py": {"read_workbook"},
     "drivers/training/row_files.py": {"RowFiles.opened", "RowFiles.keep"},
     "workers/data/sqlite_query.py": {"_address"},

@@ -6,22 +6,19 @@ that they are for, so it shows exactly whether masks would cancel and what an ag
 
 from ast import literal_eval
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from agent.federation.state import events as job_events
 from agent.federation.state.events import JobEffect, JobEvent, SumEffect
 from agent.foundation.ids import Digest, SiteId
 from agent.simulation.job_checks import carried_of, mean_of, named, summed_metrics
-from agent.simulation.job_site import JobSite
+from agent.simulation.job_site import FleetAccess, JobSite
 from agent.simulation.job_site_effects import SimulatedEffects, carries
 from agent.simulation.secure_sums.liar import Liar
 from agent.training.update_ranges import parts_of
 from agent.wire.mesh_calls import NoticeReply, Offer
 from agent.wire.messagepack_codec import pack
 from agent.wire.secure_sum_messages import MaskedVector, SumCohort
-
-if TYPE_CHECKING:
-    from agent.simulation.job_fleet import Fleet
 
 MASKED = b"masked\0"
 
@@ -33,7 +30,7 @@ def _name(cohort: SumCohort) -> bytes:
 class SimulatedSums:
     """Carries out the effects of secure sums, and records what leaves the sites."""
 
-    def __init__(self, fleet: "Fleet", effects: SimulatedEffects) -> None:
+    def __init__(self, fleet: FleetAccess, effects: SimulatedEffects) -> None:
         """``effects`` holds the blobs."""
         self._fleet, self._effects = fleet, effects
         self._liar = Liar(fleet)

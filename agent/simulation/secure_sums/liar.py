@@ -2,12 +2,12 @@
 
 from collections import deque
 from itertools import count
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any
 
 from agent.federation.rounds.sum_contribution import SUM_KEY, terms_of
 from agent.federation.state import events as job_events
 from agent.foundation.ids import BOOT_EPOCH_JUMP, JobId, SiteId
-from agent.simulation.job_site import JOB, JobSite
+from agent.simulation.job_site import JOB, FleetAccess, JobSite
 from agent.simulation.job_site_effects import SimulatedContext
 from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory, signers
 from agent.wire.secure_sum_messages import (
@@ -21,12 +21,6 @@ from agent.wire.secure_sum_messages import (
     SurvivorsSigned,
 )
 
-if TYPE_CHECKING:
-    from agent.simulation.job_fleet import Fleet
-
-Lie = Literal["", "cohort", "split", "few", "restart", "backup"]
-"""What the aggregator tries: a second cohort after a restart of all sites; other survivors for half of the sites; too few survivors; other
-survivors once the sum is open, after all sites were restarted, or restored from a backup."""
 _WAITS_FOR = {
     "cohort": SignatureWanted,
     "split": SignatureWanted,
@@ -45,7 +39,7 @@ class Liar:
     It sees every message, and has the key of one site of the cohort, which signs anything.
     """
 
-    def __init__(self, fleet: "Fleet") -> None:
+    def __init__(self, fleet: FleetAccess) -> None:
         self._fleet = fleet
         self._signatures: deque[SurvivorsSigned] = deque(maxlen=SIGNATURES_KEPT)
         self._lied: set[SumCohort] = set()

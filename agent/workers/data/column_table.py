@@ -1,6 +1,5 @@
 """The table that a job's code gets: a site's samples by column."""
 
-from abc import ABC, abstractmethod
 from collections.abc import (
     Callable,
     Collection,
@@ -12,7 +11,6 @@ from collections.abc import (
     MutableMapping,
     Sequence,
 )
-from pathlib import Path
 from typing import Any, NoReturn
 
 import torch
@@ -22,8 +20,8 @@ from agent.foundation.errors import ConfigError
 from agent.training.code_report_filter import COLUMN_UNCLEAR
 from agent.training.data_format_detection import BOXES, IMAGE, LABEL, LABELS, PATH
 from agent.wire.data_report import ColumnInfo
+from agent.workers.data.images.lazy_images import Column, LazyImages
 
-Column = torch.Tensor | list[str] | list[torch.Tensor]
 NOTE_CHARS_MAX = 600
 """Length of the list of columns in an error; the whole text has at most 1000."""
 
@@ -32,34 +30,6 @@ class ColumnUnclear(ConfigError):
     """The cells of a column allow several meanings, or some do not fit the others."""
 
     summary = COLUMN_UNCLEAR
-
-
-class LazyImages(ABC):
-    """A column of images that are still in their files."""
-
-    __slots__ = ()
-    outside: Sequence[Path]
-    """Those of the site's images to which links lead out of the data set's folder."""
-
-    @abstractmethod
-    def pixels(self, row: int) -> torch.Tensor:
-        """Return one image with the shape (channels, height, width)."""
-
-    @abstractmethod
-    def picture(self, row: int) -> object:
-        """Return one image as a transform gets it."""
-
-    @abstractmethod
-    def column(self) -> Column:
-        """Return all images."""
-
-    @abstractmethod
-    def take(self, rows: Sequence[int]) -> "LazyImages":
-        """Return some of the images, still in their files."""
-
-    @abstractmethod
-    def sample(self, rows: Sequence[int], bytes_max: int) -> Column:
-        """Return some images; of one that has more than ``bytes_max``, only every nth row and column of pixels."""
 
 
 Stored = Column | ColumnUnclear | LazyImages

@@ -41,8 +41,9 @@ from agent.bundles.column_kinds import (
 )
 from agent.workers.data.column_buffer import END, EXACT_MAX, Cells, Part, written
 from agent.workers.data.column_caveats import are_merged, differ_in_zeros, may_be_serial_dates
-from agent.workers.data.column_table import Column, ColumnUnclear
+from agent.workers.data.column_table import ColumnUnclear
 from agent.workers.data.errors import DatasetUnreadable
+from agent.workers.data.images.lazy_images import Column
 from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.data.number_and_date_parsing import (
     DATE_READINGS,

@@ -18,13 +18,14 @@ from agent.training.folder_layouts import TEST, TRAIN, VAL
 from agent.training.trainer_messages import LocalData
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_buffer import Cells
-from agent.workers.data.column_table import Column, ColumnTable, ColumnUnclear
+from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import Typed, columns_of, written_cells
 from agent.workers.data.delimited_text import read_delimited
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.holdout import ROWS_MIN, split_as_given, split_by_chance, split_by_group, split_by_time
+from agent.workers.data.idx_images import read_idx_images
 from agent.workers.data.images.folder_samples import Sample
-from agent.workers.data.images.idx_images import read_idx_images
+from agent.workers.data.images.lazy_images import Column
 from agent.workers.data.job_rows import JobRows, Rows
 from agent.workers.data.json_lines import read_json
 from agent.workers.data.number_and_date_parsing import is_value

@@ -12,7 +12,7 @@ from torch import Tensor, nn
 from agent.foundation.ids import JobId
 from agent.training.trainer_messages import LocalData
 from agent.wire.catalog_documents import Job
-from agent.workers.data.images.idx_images import read_idx_images
+from agent.workers.data.idx_images import read_idx_images
 from agent.workers.training import default_loop
 from agent.workers.training.job_code import JobCode
 from agent.workers.training.recipes import shipped as recipes

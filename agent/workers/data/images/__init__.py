@@ -1,1 +1,1 @@
-"""Images in IDX files, images in files of their own that are decoded on demand, and the boxes that YOLO and COCO give them."""
+"""The format of IDX files, images that are decoded on demand, and the boxes that YOLO and COCO give them."""

@@ -8,9 +8,9 @@ from PIL import Image
 from torch import Tensor
 from torch.utils.data import Dataset
 
-from agent.workers.data.column_table import LazyImages
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.images.image_files import for_transforms, pixels_of
+from agent.workers.data.images.lazy_images import LazyImages
 
 STAND_INS_MAX = 10
 """Rows that are tried for a file that was deleted or damaged while the job runs. If all fail, the disk is gone."""

@@ -14,8 +14,8 @@ from PIL import Image, UnidentifiedImageError
 from torch import Tensor
 
 from agent.workers import pictures
-from agent.workers.data.column_table import Column, LazyImages
 from agent.workers.data.errors import DatasetUnreadable, ImagesUnsuitable
+from agent.workers.data.images.lazy_images import Column, LazyImages
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 
 Size = tuple[int, int]

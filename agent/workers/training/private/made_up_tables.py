@@ -12,7 +12,8 @@ from torch import Tensor
 from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import AtollError
-from agent.workers.data.column_table import ColumnTable, ColumnUnclear, LazyImages, Stored
+from agent.workers.data.column_table import ColumnTable, ColumnUnclear, Stored
+from agent.workers.data.images.lazy_images import LazyImages
 
 ROWS, IMAGE_ROWS = 96, 12
 SIDE, SIDE_MAX = 64, 512

@@ -12,7 +12,7 @@ from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.foundation.errors import Malformed, UsageError
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.errors import ImagesUnsuitable
-from agent.workers.data.images.idx_images import SIDE_MAX
+from agent.workers.data.idx_images import SIDE_MAX
 
 RECIPES = ("mnist-2nn", "mnist-cnn")
 DEFAULT_SIDE = 28

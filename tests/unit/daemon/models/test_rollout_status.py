@@ -4,14 +4,14 @@ from dataclasses import dataclass, field
 from types import SimpleNamespace
 from typing import Any, cast
 
-from agent.catalog.rollout import RolloutPeer, RolloutState, SiteRollout, rollout_id
+from agent.catalog.rollout import RolloutPeer, RolloutState, SiteRollout, in_order, rollout_id
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment, Rollout
 from agent.wire.membership_records import Gate, RolloutProgress, Stage
 
-ME, OTHER = SiteId(b"m" * 32), SiteId(b"o" * 32)
+OTHER, ME = in_order("m:2", [SiteId(b"a" * 32), SiteId(b"b" * 32)])
 WANTED = Deployment("m", "2", (), rollout=Rollout("1", 1, (50.0,), observe_s=5.0))
 ID = rollout_id(WANTED)
 

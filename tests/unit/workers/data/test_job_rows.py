@@ -13,7 +13,7 @@ from agent.training.trainer_messages import LocalData
 from agent.workers.data import column_buffer
 from agent.workers.data.job_rows import JobRows, RowsGone
 from agent.workers.data.local_data import read_local_data
-from tests.unit.workers.data.images.test_idx_images import write_pair
+from tests.unit.workers.data.test_idx_images import write_pair
 
 
 class Job:

@@ -10,8 +10,8 @@ import pytest
 from agent.foundation.errors import ConfigError
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.errors import DatasetUnreadable, HoldoutEmpty
+from agent.workers.data.idx_images import LabelUnknown
 from agent.workers.data.images.idx_file import IMAGES_MAGIC, LABELS_MAGIC
-from agent.workers.data.images.idx_images import LabelUnknown
 from agent.workers.data.local_data import read_local_data
 from tests.unit.workers.recipes_bench import load
 
@@ -188,7 +188,7 @@ def test_images_written_otherwise_are_told_apart(header: bytes, why: str, tmp_pa
 
 
 def test_the_example_of_the_manual_writes_what_is_read(tmp_path: Path) -> None:
-    page = (Path(__file__).parents[5] / "docs/train/recipes.md").read_text()
+    page = (Path(__file__).parents[4] / "docs/train/recipes.md").read_text()
     blocks = page.split("```python\n")[1:]
     example = next(one for one in blocks if "def write_idx" in one).partition("from sklearn")[0]
     names: dict[str, Any] = {}
