@@ -7,7 +7,6 @@ import sys
 from pathlib import Path
 
 from agent.config.stored_documents import StoredDocuments
-from agent.daemon.admin_context import AdminContext
 from agent.daemon.alerts.feature import wire_alerts
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.audit.feature import wire_audit
@@ -97,7 +96,9 @@ async def _start(
     trust = core.add(wire_trust(core, book))
     audit = core.add(await wire_audit(core, lambda: trust.renewing.keys))
     enrol = core.add(await wire_enrolment(core, trust.joining, state)).issuer.answer
-    mesh = core.add(await wire_mesh(core, network, trust.joining, trust.renewing.answer, enrol))
+    mesh = core.add(
+        await wire_mesh(core, network, trust.joining, trust.renewing.answer, enrol, trust.certificate_checks)
+    )
     jobs = core.add(await wire_jobs(core, audit.log))
     models = core.add(await wire_models(core, audit.log, network.gateway))
     hardware = core.add(wire_hardware(core))
@@ -111,12 +112,10 @@ async def _start(
     mesh.start()
 
     # These features show all others to the operator.
-    parts = AdminContext.of(core, trust, audit, mesh, jobs, models, hardware)
-    health = core.add(wire_health(core, parts))
-    health.doctor.more_checks.append(jobs.privacy.check)
-    core.add(await wire_alerts(core, parts, health.doctor))
-    core.add(wire_history(core, parts, health.doctor))
-    page = core.add(wire_page(core, parts, health.commands))
+    health = core.add(wire_health(core, audit.log, models))
+    core.add(await wire_alerts(core, hardware.sensors))
+    core.add(wire_history(core, models.inference, mesh.traffic, hardware.sensors))
+    page = core.add(wire_page(core, audit, mesh, jobs, models, health.commands))
 
     admin_api = await AdminServer.start(settings.admin_socket, core.routes())
     lifecycle.close_later(admin_api.close)

@@ -21,7 +21,7 @@ from aiohttp import web
 from agent.config.settings import AlertsPart
 from agent.daemon.alerts.delivery import as_event, as_json, channels, failed, receiver, send
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.core.reachability import Check
+from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import QuestionHandler, SiteQuestions
 from agent.daemon.core.store_queries import read_meta
@@ -385,7 +385,7 @@ class Alerting:
         if not self._is_sender:
             raise Refused(
                 "this site has no [alerts]",
-                why=f"its settings name no receiver (alerts: {self.check()[2]})",
+                why=f"its settings name no receiver (alerts: {self.check().evidence})",
                 mend="name a webhook, a mail server or another receiver in [alerts] (docs/operate/alerts.md), and run atoll reload",
             )
         name, at_s = self._site.identity.claims.name, wall_s()
@@ -407,8 +407,8 @@ class Alerting:
             for channel, outcome in zip(names, outcomes, strict=True)
         ]
 
-    def check(self) -> Check:
-        """For ``atoll doctor``."""
+    def check(self) -> Finding:
+        """Whether alerts are delivered; they cannot tell that themselves."""
         problems = self._outbox.problems()
         to = ", ".join(receiver(self._settings, one) for one in channels(self._settings))
         if not self._is_sender:
@@ -419,7 +419,8 @@ class Alerting:
             evidence = f"{len(self._outbox.waiting)} wait: {'; '.join(problems.values())}"
         elif problems := self._repeat_problems:
             evidence = f"open alerts cannot be repeated: {'; '.join(problems.values())}"
-        return "alerts", not problems, evidence, "atoll alert test says what helps"
+        remedy = "atoll alert test says what helps"
+        return Finding("alerts", problem_if(problems), evidence, remedy, readers=Reader.DOCTOR)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -1,21 +1,20 @@
 """Collects what is wrong at this site, and which others are gone, for ``agent.site.alerts.alerts``.
 
-Most of it is what ``atoll doctor`` finds in the agent.
+Most causes are findings of the features. The rest need the disk or the GPU's driver, so they are looked for only here.
 """
 
 import asyncio
-import re
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from cryptography import x509
 
-from agent.config.settings import SiteSettings
-from agent.daemon.admin_context import AdminContext
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.findings import Finding, Reader, Scope
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.store_queries import read_meta
-from agent.daemon.health.doctor import AdminDoctor
+from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.drivers.hardware.nvml import read_nvml
 from agent.drivers.network.gateway_certificate import SERVED_DAYS_MIN
 from agent.drivers.system.clock import monotonic_s, wall, wall_s
@@ -27,30 +26,8 @@ from agent.hardware.expected_gpu_count import KnownGpus
 from agent.hardware.undervoltage import is_undervolted
 from agent.site.alerts.alerts import ELSEWHERE, MESH, Cause, gone
 from agent.site.site import Site
-from agent.wire.gateway_control_messages import model_key
-from agent.wire.membership_records import Stage
 
-APART: Final = frozenset({"models", "alerts", "outbound calls", "restart", "rollout"})
-"""Checks that are not causes: each model is one of its own, alerts cannot tell that they fail, a site that cannot be
-called says so itself, a restart is the operator's own plan, and a rollout is told where it failed."""
-NORMAL: Final = frozenset({"inbound calls", "gossip", "homes", "older sites"})
-"""Checks whose advice is no cause: a site behind NAT has it for good."""
-OF_ALL: Final = (
-    "identity",
-    "issuer ",
-    "limit of catalog",
-    "limit of groups",
-    "limit of sites",
-    "limit of tokens for",
-    "limit of trust",
-    "trust log fork",
-)
-"""How checks begin that fail at all sites at once."""
-SEVERAL: Final = frozenset(
-    {"audit log", "code of models", "fallback", "fleet settings", "model servers", "trainers", "upgrade"}
-)
-"""Checks that may fail for several reasons at once; each is a cause."""
-_HEAD: Final = re.compile(r"[:;,] ")
+GROUPS: Final[Mapping[Scope, str]] = {"site": "", "models": "models", "cluster": MESH, "elsewhere": ELSEWHERE}
 HOT_C: Final = 95.0
 """For machines whose hardware profile has no limits; processors slow down at about 100 °C."""
 REBOOT_S: Final = 240.0
@@ -66,29 +43,16 @@ GPUS_KEY: Final = "gpus"
 class Causes:
     """What is wrong, as one site sees it."""
 
-    def __init__(self, settings: SiteSettings, parts: AdminContext, doctor: AdminDoctor) -> None:
-        self._settings, self._parts, self._doctor = settings, parts, doctor
+    def __init__(self, core: Core, sensors: MachineSensors) -> None:
+        self._settings, self._core, self._sensors = core.settings, core, sensors
         self._gpus: KnownGpus | None = None
         self._gpu_problem, self._gpus_at = "", float("-inf")
         self._dipped_at = float("-inf")
 
     async def find(self) -> list[Cause]:
         """Everything that is wrong now."""
-        parts = self._parts
-        found = from_checks(await self._doctor.doctor())
-        failed = parts.site.site_blobs.rollouts.rollback_reasons((Stage.FAILED, Stage.ALONE))
-        troubles = parts.models.troubles().items()
-        found += refused_models(
-            parts.site, {name: why for name, why in troubles if not any(f" {name} " in text for text in failed)}
-        )
-        found += [
-            Cause.of(
-                f"rollout {text.partition(': ')[0]}", text, "atoll rollout status says more; publish a better version"
-            )
-            for text in failed
-        ]
-        away = [one.site for one, _ in parts.renewing.away()]
-        found += gone_sites(parts.site, away, monotonic_s())
+        found = [cause_of(one) for one in self._core.findings(Reader.ALERTS) if one.severity != "ok"]
+        found += gone_sites(self._core.site, [one.site for one, _ in self._core.away()], monotonic_s())
         await self._look_at_gpus()
         if self._gpu_problem:
             fix = "look at `nvidia-smi` and `dmesg`; a lost GPU comes back with a restart of the machine, if it is not broken"
@@ -102,9 +66,8 @@ class Causes:
             text = f"the disk fills up: {usage.free / 1e9:.1f} of {usage.total / 1e9:.0f} GB are free at {folder}"
             fix = "`atoll blobs list` shows what models take, and `atoll model retire MODEL:VERSION` lets old ones go"
             yield Cause.of("disk", text, fix)
-        sensors = self._parts.sensors
-        hottest_c = sensors.temperature_c
-        if sensors.limited_c is None and hottest_c is not None and hottest_c >= HOT_C:
+        hottest_c = self._sensors.temperature_c
+        if self._sensors.limited_c is None and hottest_c is not None and hottest_c >= HOT_C:
             fix = "clean fans and filters, and cool the room"
             yield Cause.of("heat", f"the machine is too hot: {hottest_c:.0f} °C", fix)
         if is_undervolted():
@@ -123,11 +86,11 @@ class Causes:
 
     async def _look_at_gpus(self) -> None:
         """Count the GPUs now and then, and at once again when one is missing."""
-        store = self._parts.store
+        store = self._core.store
         if self._gpus is None:
             count, since_s = str(await read_meta(store, GPUS_KEY) or "0 0").split()
             self._gpus = KnownGpus(int(count), float(since_s))
-        if not (self._gpus.count or self._parts.hardware.gpus):
+        if not (self._gpus.count or self._core.hardware.gpus):
             self._gpu_problem = ""  # a GPU that was taken out is forgotten after a while
             return
         if not self._gpu_problem and monotonic_s() - self._gpus_at < GPUS_EVERY_S:
@@ -148,36 +111,10 @@ class Causes:
                 return  # the disk has a cause of its own
 
 
-def from_checks(rows: Sequence[Mapping[str, Any]]) -> list[Cause]:
-    """A cause for each problem, and each piece of advice, of the doctor."""
-    found = []
-    for row in rows:
-        check, evidence = row["check"], row["evidence"]
-        if check in APART or (row["ok"] and (check in NORMAL or not row["mend"])):
-            continue
-        key = f"{check} {_HEAD.split(evidence)[0]}" if check in SEVERAL else check
-        text = evidence if check in SEVERAL or check.startswith("hardware: ") else f"{check}: {evidence}"
-        found.append(Cause.of(key, text, row["mend"], MESH if check.startswith(OF_ALL) else ""))
-    return found
-
-
-def refused_models(site: Site, troubles: Mapping[str, str]) -> list[Cause]:
-    """Models that are not served, by ``name:version``; one that several sites refuse is told by the first of them."""
-    before = {
-        key
-        for one in site.swim.members().values()
-        if one.state == "alive" and one.site < site.me
-        for key in one.refused
-    }
-    return [
-        Cause.of(
-            f"model {name}",
-            f"the model {name} is not served here: {why}",
-            "atoll model list",
-            ELSEWHERE if before and model_key(*name.split(":", 1)) in before else "models",
-        )
-        for name, why in troubles.items()
-    ]
+def cause_of(finding: Finding) -> Cause:
+    """The cause of an alert about this finding."""
+    text = finding.evidence if finding.alert_key else f"{finding.name}: {finding.evidence}"
+    return Cause.of(finding.alert_key or finding.name, text, finding.remedy, GROUPS[finding.scope])
 
 
 def gone_sites(site: Site, away: Sequence[Any], now: float) -> list[Cause]:

@@ -1,20 +1,19 @@
 """Wires the alerts."""
 
-from agent.daemon.admin_context import AdminContext
 from agent.daemon.alerts.alerting import Alerting
 from agent.daemon.alerts.causes import Causes
 from agent.daemon.core.feature_interface import Core, Feature
-from agent.daemon.health.doctor import AdminDoctor
+from agent.daemon.hardware.machine_sensors import MachineSensors
 
 
-async def wire_alerts(core: Core, parts: AdminContext, doctor: AdminDoctor) -> Feature:
-    """What ``doctor`` finds is a cause of alerts, and it also checks that they are delivered."""
-    causes = Causes(core.settings, parts, doctor)
+async def wire_alerts(core: Core, sensors: MachineSensors) -> Feature:
+    """The findings of all features are causes of alerts."""
+    causes = Causes(core, sensors)
     alerting = await Alerting.open(core.settings.alerts, core.site, core.store, core.questions, causes.find)
-    doctor.more_checks.append(alerting.check)
     return Feature(
         routes=alerting.routes(),
         member_questions=alerting.questions(),
+        slow_checks=[lambda: [alerting.check()]],
         tasks=[alerting.run],
         reconfigure=[lambda settings: alerting.reconfigure(settings.alerts)],
     )

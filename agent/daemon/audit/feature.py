@@ -9,6 +9,7 @@ from agent.daemon.audit.egress import AdminEgressAudit, described
 from agent.daemon.audit.routes import routes
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import for_each
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.keystore import SiteKeys
 
@@ -20,7 +21,6 @@ class AuditFeature(Feature):
     """With the parts that other features use."""
 
     log: AuditLog
-    witnessing: AuditWitnessing
     egress: AdminEgressAudit
 
 
@@ -37,13 +37,17 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
     core.lifecycle.close_later(log.close)
     witnessing = await AuditWitnessing.open(site, log, core.store, core.mesh, core.signer)
     egress = AdminEgressAudit(site, log, witnessing, keys)
+    remedy = (
+        "keep both logs (atoll audit export), and ask who had access to that machine; if it was restored"
+        " from a backup, `atoll audit accept NAME` ends this"
+    )
     return AuditFeature(
         views=VIEWS,
         routes=routes(egress),
         questions={"data-flows": egress.answer, "accept-audit-log": witnessing.accept},
         calls=[witnessing.wrap],
+        checks=[lambda: for_each("audit-log", "problem", witnessing.reasons(), remedy)],
         tasks=[witnessing.run],
         log=log,
-        witnessing=witnessing,
         egress=egress,
     )

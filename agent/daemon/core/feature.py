@@ -5,6 +5,7 @@ import logging
 
 from agent.daemon.api import site_questions
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.reachability import clock_check
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.site.site_events_and_effects import WallClock
@@ -20,6 +21,7 @@ def wire_core(core: Core) -> Feature:
     """The core's own routes, tasks and metrics."""
     return Feature(
         routes=site_questions.routes(core.questions),
+        checks=[lambda: [clock_check(core.site)]],
         tasks=[lambda: _follow_clocks(core.driver), core.lifecycle.watchdog],
         metrics=[core.driver.lag.render],
         reconfigure=[lambda settings: logging.getLogger().setLevel(settings.log.level.upper())],

@@ -114,8 +114,6 @@ class Core:
         self.reloading = Reloading(self.settings, self.config, self._reconfigure)
         self.away: Callable[[], list[tuple[Identity, Endpoint]]] = list
         """Sites that are no members now because their certificates have expired; set by the feature ``trust``."""
-        self.settings_reasons: Callable[[], list[str]] = list
-        """Why settings of the catalog are not in effect here; set by the feature ``fleet_settings``."""
         self.questions = SiteQuestions(
             self.site, self.mesh, lambda: (identity.claims.name for identity, _ in self.away())
         )

@@ -7,7 +7,7 @@ says.
 from collections.abc import Iterable
 
 from agent.catalog.hybrid_clock import DIFFERS_MS
-from agent.daemon.core.site_names import name_of
+from agent.daemon.core.findings import Finding
 from agent.foundation.ids import SiteId
 from agent.membership.member import Member
 from agent.site.mesh.connection_planning import DIRECT
@@ -15,10 +15,6 @@ from agent.site.mesh.inbound_reachability import unreachable_reason
 from agent.site.site import Site
 from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.gateway_control_messages import Traffic
-
-Check = tuple[str, bool, str, str]
-"""A check of ``atoll doctor``: its name, whether it passed, evidence, remedy."""
-NAMED_MAX = 5
 
 
 def obstacles(
@@ -46,23 +42,25 @@ def obstacles(
 
 
 def own_reasons(site: Site) -> list[str]:
-    """For ``atoll status``: why others cannot call this site, and whether its clock is wrong."""
+    """Why others cannot call this site, and whether its clock is wrong."""
+    return [*inbound_reasons(site), *clock_check(site).reasons]
+
+
+def inbound_reasons(site: Site) -> list[str]:
+    """Why others cannot call this site."""
     reason = unreachable_reason(site.swim.record)
-    found = [f"other sites do not use this one: {reason}"] if reason else []
+    return [f"other sites do not use this one: {reason}"] if reason else []
+
+
+def clock_check(site: Site) -> Finding:
+    """Whether this site's clock agrees with the members'."""
     ahead_s, heard = site.clock_ahead_s, site.clocks_heard
-    if abs(ahead_s) >= DIFFERS_MS / 1000:
-        where = "ahead of" if ahead_s > 0 else "behind"
-        found.append(
-            f"the clock here is {abs(ahead_s):.0f} s {where} the median of {heard} other sites:"
-            " set it (timedatectl status), or theirs"
-        )
-    return found
-
-
-def outbound_check(site: Site, found: dict[SiteId, str]) -> Check:
-    """For ``atoll doctor``; ``found``: the result of ``obstacles``."""
-    named = [f"{name_of(site, member)}: {why}" for member, why in list(found.items())[:NAMED_MAX]]
-    if len(found) > NAMED_MAX:
-        named.append(f"and {len(found) - NAMED_MAX} more")
-    outbound = "; ".join(named) or "every living member can be called"
-    return ("outbound calls", not found, outbound, "see atoll peers --why here, and atoll doctor there")
+    evidence = f"{ahead_s:+.0f} s from the median of {heard} members"
+    if abs(ahead_s) < DIFFERS_MS / 1000:
+        return Finding("clock", "ok", evidence)
+    remedy = "set it here or there: documents stamped 300 s ahead are refused; timedatectl status"
+    reason = (
+        f"the clock here is {abs(ahead_s):.0f} s {'ahead of' if ahead_s > 0 else 'behind'} the median of {heard} other"
+        " sites: set it (timedatectl status), or theirs"
+    )
+    return Finding("clock", "problem", evidence, remedy, reasons=[reason])

@@ -3,6 +3,9 @@
 from agent.foundation.ids import SiteId, short
 from agent.site.site import Site
 
+NAMED_MAX = 5
+"""Sites that one message names; it only counts the rest."""
+
 
 def name_of(site: Site, other: SiteId) -> str:
     """Return the name of ``other`` as ``site`` knows it, also if it is revoked; else the beginning of its id."""

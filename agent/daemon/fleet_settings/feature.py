@@ -2,6 +2,7 @@
 
 from agent.config.stored_documents import StoredDocuments
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import for_each
 from agent.daemon.fleet_settings.health import SiteHealth
 from agent.daemon.fleet_settings.status import LABELS_QUESTION, AdminSettings
 from agent.daemon.fleet_settings.trials import SettingsTrials
@@ -14,14 +15,15 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     trials = SettingsTrials(core, stored, SiteHealth(core, inference))
     admin = AdminSettings(core, trials)
     core.reloading.read = trials.read
-    core.settings_reasons = admin.reasons
     core.effect_runner.on_trust.append(trials.wake)
     trials.protect()
+    remedy = "an admin changes the document, or the operator here [fleet]: atoll settings status"
     return Feature(
         routes=admin.routes(),
         questions={"settings-origins": admin.origins},
         member_questions={"settings-reasons": admin.own_reasons, LABELS_QUESTION: admin.own_labels},
         documents={FleetSettings: trials.protect},
+        checks=[lambda: for_each("fleet-settings", "advice", admin.reasons(), remedy)],
         tasks=[trials.run],
         reconfigure=[lambda _: trials.wake()],
     )

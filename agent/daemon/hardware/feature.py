@@ -1,9 +1,12 @@
 """Wires the machine's sensors."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
 from agent.config.settings import HardwarePart
+from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import Finding
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.daemon.hardware.power_headroom import follow_power
 from agent.drivers.hardware.detect import detect_hardware
@@ -22,7 +25,20 @@ def wire_hardware(core: Core) -> HardwareFeature:
     """Follow temperature and power."""
     part, feed = core.settings.hardware, core.driver.feed
     sensors = MachineSensors(core.hardware.thermal, part.power_budget_w, feed)
+
+    def checks() -> Iterator[Finding]:
+        remedy = "clean fans and filters, cool the room, or give the machine a larger power budget"
+        yield from (Finding("heat-or-power", "advice", text, remedy) for text in sensors.reasons())
+        for text in core.hardware.findings:
+            name = f"hardware: {text[:40]}"
+            yield Finding("hardware", "problem", text, title=name, alert_key=name)
+
+    async def status() -> Json:
+        return {"hardware": core.hardware.summary(), **sensors.summary()}
+
     return HardwareFeature(
+        checks=[checks],
+        status=status,
         tasks=[
             lambda: follow_power(part.power_supply_w, feed, gpus_w=sensors.gpus.power_w),
             sensors.run,

@@ -8,9 +8,9 @@ from aiohttp import web
 from agent.catalog.document_lifetime import is_withdrawn
 from agent.catalog.settings_documents import values_of
 from agent.config.layers import problems_of_document
-from agent.daemon.admin_context import AdminContext
 from agent.daemon.api.http_server import read_base64_list
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.identity.document_signing import labels_of
@@ -28,8 +28,8 @@ STOP_GRACE_S = 0.2
 class AdminCommands:
     """Carries out the operator's commands at one site."""
 
-    def __init__(self, parts: AdminContext) -> None:
-        self._parts = parts
+    def __init__(self, core: Core) -> None:
+        self._core = core
 
     def stamp(self) -> Stamp:
         """A stamp newer than every document seen here, for the next document an admin signs.
@@ -37,7 +37,7 @@ class AdminCommands:
         Raises:
             Refused: this site's clock is too far from the members': they would refuse the document.
         """
-        return self._parts.site.next_stamp(int(wall_s() * 1000))
+        return self._core.site.next_stamp(int(wall_s() * 1000))
 
     def clock(self) -> Json:
         """This site's clock beside the members'.
@@ -45,7 +45,7 @@ class AdminCommands:
         Keys: clock_ahead_s (of the median member; negative: behind), clocks_heard (how many members
         have told theirs lately).
         """
-        site = self._parts.site
+        site = self._core.site
         return {"clock_ahead_s": round(site.clock_ahead_s, 1), "clocks_heard": site.clocks_heard}
 
     async def submit(self, documents: Sequence[bytes]) -> list[Json]:
@@ -61,10 +61,10 @@ class AdminCommands:
                 read it. None is taken.
         """
         decoded = [unpack(Document, data, 2 * DOCUMENT_BYTES_MAX) for data in documents]
-        bodies = [self._parts.site.state_sync.check(document) for document in decoded]
-        trust = self._parts.trust
+        bodies = [self._core.site.state_sync.check(document) for document in decoded]
+        trust = self._core.site.trust
         zones = {*zones_of(trust.jurisdictions, trust.groups), *self._places()}
-        site = self._parts.site
+        site = self._core.site
         # What is only signed again, or withdrawn, must not fail because the cluster has changed since.
         orphans = {one.body for one, _ in site.removed_keys.orphans}
         new = [
@@ -79,8 +79,8 @@ class AdminCommands:
                 for problem in problems_of_document(values_of(body)):
                     raise UsageError(f"settings.{body.name} cannot be published", why=problem.told)
         require_readable(new, site.swim, site.identities)
-        token, future = self._parts.effect_runner.expect()
-        self._parts.driver.feed(Submitted(token, tuple(decoded)))
+        token, future = self._core.effect_runner.expect()
+        self._core.driver.feed(Submitted(token, tuple(decoded)))
         errors = await future
         return [
             {"kind": key_of(body).kind, "name": key_of(body).name, "accepted": not error, "reason": error}
@@ -89,23 +89,23 @@ class AdminCommands:
 
     def _places(self) -> set[str]:
         """Jurisdictions of the members, because sites admitted by earlier versions may have any."""
-        site = self._parts.site
+        site = self._core.site
         known = (site.identities.get(member) for member in site.swim.members())
         return {site.identity.claims.jurisdiction} | {one.claims.jurisdiction for one in known if one is not None}
 
     async def set_draining(self, draining: bool) -> None:  # noqa: FBT001 - the one thing it sets
         """Stop (or resume) taking forwarded requests and training rounds; local requests go on."""
-        self._parts.driver.feed(DrainRequested(draining))
+        self._core.driver.feed(DrainRequested(draining))
 
     async def leave(self) -> None:
         """Say goodbye to the members, then stop. Returns when the goodbye is sent."""
-        self._parts.driver.feed(LeaveRequested())
+        self._core.driver.feed(LeaveRequested())
         await asyncio.sleep(STOP_GRACE_S)
-        self._parts.stop()
+        self._core.lifecycle.stop()
 
     async def stop(self) -> None:
         """Begin to stop; returns at once, so that the answer reaches the operator."""
-        asyncio.get_running_loop().call_later(STOP_GRACE_S, self._parts.stop)
+        asyncio.get_running_loop().call_later(STOP_GRACE_S, self._core.lifecycle.stop)
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -2,8 +2,8 @@
 
 from dataclasses import dataclass
 
-from agent.daemon.admin_context import AdminContext
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.health import limit_usage
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.reload_and_restart import ReloadAndRestart
@@ -11,6 +11,8 @@ from agent.daemon.health.remote_admin_handlers import AdminQuestions
 from agent.daemon.health.site_metrics import render_site
 from agent.daemon.health.site_report import SiteReport
 from agent.daemon.health.status import AdminStatus
+from agent.daemon.models.feature import ModelsFeature
+from agent.drivers.database.audit_log import AuditLog
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -18,14 +20,13 @@ class HealthFeature(Feature):
     """With the parts that other features use."""
 
     commands: AdminCommands
-    doctor: AdminDoctor
 
 
-def wire_health(core: Core, parts: AdminContext) -> HealthFeature:
-    """``parts``: those of the other features."""
+def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFeature:
+    """The status and the doctor also show the features that are added later."""
     settings, site = core.settings, core.site
-    commands, doctor = AdminCommands(parts), AdminDoctor(parts)
-    status = AdminStatus(parts, commands)
+    commands, doctor = AdminCommands(core), AdminDoctor(core.findings)
+    status = AdminStatus(core, models.inference, commands)
     report = SiteReport(status.status, lambda: site.swim.load, settings.state_dir)
     asked = AdminQuestions(settings, core.driver, status, doctor)
     restarting = ReloadAndRestart(site, core.reloading, core.lifecycle)
@@ -33,8 +34,9 @@ def wire_health(core: Core, parts: AdminContext) -> HealthFeature:
         routes=[*status.routes(), *commands.routes(), *doctor.routes()],
         questions={**asked.questions(), **restarting.questions()},
         member_questions={"report": report.answer},
+        checks=[restarting.checks],
+        slow_checks=[lambda: limit_usage.checks(limit_usage.uses(site, audit, models.applications.here))],
         metrics=[lambda: render_site(site, settings.state_dir)],
         reconfigure=[asked.reconfigure],
         commands=commands,
-        doctor=doctor,
     )

@@ -3,6 +3,8 @@
 from typing import NamedTuple
 
 from agent.audit.hash_chain import ENTRIES_MAX
+from agent.daemon.core.findings import Finding
+from agent.daemon.core.findings import Scope as FindingScope
 from agent.drivers.database.audit_log import AuditLog
 from agent.serving.token_store import TOKENS_MAX
 from agent.site.model_load_overrides import OVERRIDES_MAX
@@ -24,6 +26,7 @@ class LimitUsage(NamedTuple):
     used: int
     most: int
     mend: str
+    scope: FindingScope = "cluster"
     is_rolling: bool = False
     """At the limit the oldest are replaced, so nothing is refused."""
 
@@ -56,37 +59,43 @@ def uses(site: Site, audit: AuditLog, tokens_here: int) -> list[LimitUsage]:
         ),
         LimitUsage("groups of jurisdictions", len(site.trust.groups), GROUPS_MAX, "atoll trust lists them"),
         LimitUsage("tokens for the fleet", fleet, FLEET_TOKENS_MAX, "atoll app token revoke NAME --fleet"),
-        LimitUsage("tokens of this site", tokens_here, TOKENS_MAX, "atoll app token revoke NAME, or use --fleet"),
+        LimitUsage(
+            "tokens of this site", tokens_here, TOKENS_MAX, "atoll app token revoke NAME, or use --fleet", "site"
+        ),
         LimitUsage(
             "loads and unloads",
             len(site.site_blobs.overrides),
             OVERRIDES_MAX,
             "atoll model load NAME forgets all that unload versions of that model",
+            "site",
         ),
         LimitUsage(
             "audit log entries",
             min(audit.head.sequence, ENTRIES_MAX),
             ENTRIES_MAX,
             "atoll audit export FILE, now and then: the oldest entries make room for new ones",
+            "site",
             is_rolling=True,
         ),
     ]
 
 
-def checks(found: list[LimitUsage]) -> list[dict[str, object]]:
-    """Rows for ``atoll doctor``: one for each limit that is nearly reached, else one for all."""
+def checks(found: list[LimitUsage]) -> list[Finding]:
+    """One finding for each limit that is nearly reached, else one for all."""
     near = [one for one in found if one.used >= ADVICE_SHARE * one.most]
     if not near:
         top = max(found, key=lambda one: one.used / one.most)
         evidence = f"none of {len(found)} limits is near; the nearest: {_use_text(top)}"
-        return [{"check": "limits", "ok": True, "evidence": evidence, "mend": ""}]
+        return [Finding("limits", "ok", evidence)]
     return [
-        {
-            "check": f"limit of {one.what}",
-            "ok": one.is_rolling or one.used < PROBLEM_SHARE * one.most,
-            "evidence": _use_text(one),
-            "mend": one.mend,
-        }
+        Finding(
+            "limits",
+            "advice" if one.is_rolling or one.used < PROBLEM_SHARE * one.most else "problem",
+            _use_text(one),
+            one.mend,
+            one.scope,
+            title=f"limit of {one.what}",
+        )
         for one in near
     ]
 

@@ -2,15 +2,16 @@
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict
 from typing import Any
 
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.lifecycle import Lifecycle
-from agent.daemon.core.reachability import NAMED_MAX
 from agent.daemon.core.reloading import Reloading
 from agent.daemon.core.restart import require_startable
+from agent.daemon.core.site_names import NAMED_MAX
 from agent.daemon.core.site_questions import QuestionHandler
 from agent.daemon.health.commands import STOP_GRACE_S
 from agent.foundation.errors import Busy, ConfigError, Refused, UsageError
@@ -24,6 +25,12 @@ class ReloadAndRestart:
 
     def __init__(self, site: Site, reloading: Reloading, lifecycle: Lifecycle) -> None:
         self._site, self._reloading, self._lifecycle = site, reloading, lifecycle
+
+    def checks(self) -> Iterator[Finding]:
+        """Settings that wait for a restart are no alert, because the restart is the operator's own plan."""
+        if waiting := waiting_for_restart(self._reloading.needs_restart):
+            remedy = f"atoll restart {self._site.identity.claims.name}"
+            yield Finding("restart", "advice", waiting, remedy, readers=~Reader.ALERTS)
 
     def questions(self) -> dict[str, QuestionHandler]:
         """The questions of this module, by name."""

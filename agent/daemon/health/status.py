@@ -1,24 +1,27 @@
 """The answer to ``atoll status``."""
 
 import os
+from collections.abc import Iterable
 
 from aiohttp import web
 
 import agent
-from agent.daemon.admin_context import AdminContext
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
-from agent.daemon.core.reachability import own_reasons
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.findings import Finding, Reader, in_order
 from agent.daemon.health.commands import AdminCommands
-from agent.daemon.health.reload_and_restart import waiting_for_restart
-from agent.daemon.mesh.peer_listing import counters
+from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.foundation.countries import folded
-from agent.site.long_site_lists import unread
 
-JOBS_AGE_S = 10.0
-"""Monitoring may ask for the status at every site; one that does not follow a job reads it at most this often."""
+RELEASED_ORDER = """
+    heat-or-power hardware database revoked removed-issuer trust-log trust-log-fork tokens audit-log renewal refusals
+    inbound-calls clock identity rollout upgrade fleet-settings unread-documents blobs recovered-job restart voting
+    model-worker sandbox code-of-models fallback model-servers trainers
+"""
+"""The order in which the status has always given these codes' reasons. A new code needs no entry, and comes last."""
 _RELEASED_NAMES = {"fork-server": "nursery"}
 """What ``atoll status --json`` has called processes since the first release."""
 
@@ -26,8 +29,8 @@ _RELEASED_NAMES = {"fork-server": "nursery"}
 class AdminStatus:
     """Collects the state of one site from memory."""
 
-    def __init__(self, parts: AdminContext, commands: AdminCommands) -> None:
-        self._parts, self._commands = parts, commands
+    def __init__(self, core: Core, inference: GatewayProcess, commands: AdminCommands) -> None:
+        self._core, self._inference, self._commands = core, inference, commands
 
     async def status(self) -> Json:
         """State of this site.
@@ -51,11 +54,12 @@ class AdminStatus:
         gossip {sent, received, dropped (not authentic, not new, or not a message), limited (of
         members that send too many), malformed, forged} (datagrams; the last two are statements).
         """
-        jobs = await self._parts.jobs.jobs(JOBS_AGE_S)
-        parts, site = self._parts, self._parts.site
+        core, site = self._core, self._core.site
+        of_features = [await feature.status() for feature in core.features if feature.status]
         claims = site.identity.claims
         states = [member.state for member in site.swim.members().values()]
-        state, reasons = self._state()
+        state, why = self._state()
+        findings = [one for one in core.findings(Reader.STATUS) if state == "ready" or not one.needs_ready]
         return {
             "site": site.me.hex(),
             "name": claims.name,
@@ -64,78 +68,36 @@ class AdminStatus:
             "tier": claims.tier,
             "jurisdiction": folded(claims.jurisdiction),
             "version": agent.__version__,
-            "uptime_s": monotonic_s() - parts.started_at,
+            "uptime_s": monotonic_s() - core.lifecycle.started_at,
             "boot_epoch": site.swim.record.boot_epoch,
-            "needs_restart": parts.needs_restart(),
+            "needs_restart": core.reloading.needs_restart,
             "state": state,
-            "reasons": reasons,
+            "reasons": [*why, *reasons_of(findings)],
             "members": {
                 **{name: states.count(name) for name in ("suspect", "left")},
-                "dead": states.count("dead") + len(parts.renewing.away()),
+                "dead": states.count("dead") + len(core.away()),
                 "alive": states.count("alive") + 1,
             },
             "processes": self._processes(),
-            "hardware": parts.hardware.summary(),
-            "models": parts.models.status(),
-            "jobs": jobs,
-            "certificate": parts.renewing.summary(),
-            "trust": parts.admin_trust.summary(),
-            "loop_lag": parts.driver.lag.summary(),
-            "network": parts.network.summary(),
-            "http": parts.http,
-            "http_certificate": parts.applications.certificate,
-            "store": parts.store_troubles(),
-            **parts.sensors.summary(),
-            **parts.traffic.summary(),
+            **{key: value for keys in of_features for key, value in keys.items()},
+            "loop_lag": core.driver.lag.summary(),
             **self._commands.clock(),
-            "gossip": {
-                **parts.effect_runner.gossip_counts(),
-                "malformed": site.swim.malformed,
-                "forged": site.swim.forged,
-            },
-            "discovery": counters(parts.site, parts.mdns),
         }
 
     def _state(self) -> tuple[str, list[str]]:
-        parts = self._parts
-        reasons = [*parts.sensors.reasons(), *parts.hardware.findings]
-        if parts.driver.fault:
-            reasons.append(f"the disk refuses writes: {parts.driver.fault}")
-        reasons += [*parts.admin_trust.reasons(), *parts.applications.reasons(), *parts.witnessing.reasons()]
-        reasons += parts.renewing.reasons(parts.site.swim.members())
-        reasons += own_reasons(parts.site)
-        reasons += parts.site.duplicates.reports(monotonic_s())
-        reasons += parts.site.site_blobs.rollouts.rollback_reasons()
-        reasons += [*parts.site.upgrade.reasons(), *parts.settings_reasons()]
-        reasons += unread(parts.site.catalog, parts.site.swim, parts.site.identities)
-        reasons += parts.site.blob_retention.damaged()
-        reasons += self._recovered()
-        reasons += filter(None, [waiting_for_restart(parts.needs_restart())])
-        if parts.site.site_jobs.barred_because not in ("", *reasons):
-            reasons.append(parts.site.site_jobs.barred_because)
-        if starting := parts.why_not_ready():
-            return "starting", [starting, *reasons]
-        if not parts.inference.gateway_ready.is_set():
-            return "starting", [f"gateway: {parts.inference.gateway.state}", *reasons]
-        if parts.site.is_isolated:
-            return "isolated", ["no other site is heard; see atoll peers --why", *reasons]
-        if parts.site.is_draining:
-            return "draining", ["drained by the operator; atoll undrain ends it", *reasons]
-        reasons += parts.inference.workers.troubles(monotonic_s())
-        reasons += parts.trainers.memory.reports()
-        return "ready", reasons
-
-    def _recovered(self) -> list[str]:
-        """Jobs that an operator took over by force; rounds known to the lost members only are lost."""
-        return [
-            f"job {machine.job.id} was taken over by an operator after its committee had lost its"
-            f" majority ({machine.value.recoveries} times)"
-            for machine in self._parts.site.site_jobs.machines.values()
-            if machine.value is not None and machine.value.recoveries and not machine.is_over
-        ]
+        """The state, and the reason for it."""
+        if starting := self._core.lifecycle.why_not_ready:
+            return "starting", [starting]
+        if not self._inference.gateway_ready.is_set():
+            return "starting", [f"gateway: {self._inference.gateway.state}"]
+        if self._core.site.is_isolated:
+            return "isolated", ["no other site is heard; see atoll peers --why"]
+        if self._core.site.is_draining:
+            return "draining", ["drained by the operator; atoll undrain ends it"]
+        return "ready", []
 
     def _processes(self) -> list[Json]:
-        inference = self._parts.inference
+        inference = self._inference
         found: list[Json] = [
             {
                 "name": "control",
@@ -155,7 +117,7 @@ class AdminStatus:
                 "rss_bytes": resident_bytes(trainer.pid),
                 "sandbox": trainer.sandbox,
             }
-            for trainer in self._parts.trainers.processes()
+            for trainer in self._core.trainers.processes()
         ]
         return found + inference.workers.dedicated_rows()
 
@@ -166,3 +128,9 @@ class AdminStatus:
             return answer(await self.status())
 
         return [PageRoute("viewer", web.get("/1/status", show))]
+
+
+def reasons_of(findings: Iterable[Finding]) -> list[str]:
+    """What the status says of these findings. Each sentence stands once, even if two checks find it."""
+    found = in_order((one for one in findings if one.severity != "ok"), RELEASED_ORDER.split())
+    return [*dict.fromkeys(text for one in found for text in one.reasons or [one.evidence])]

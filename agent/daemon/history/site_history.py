@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from agent.daemon.api.json_bodies import Json
-from agent.daemon.core.reachability import Check
+from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.history.machine_readings import Reading
 from agent.drivers.database.history_file import PERIODS, HistoryFile, Period, Steps
 from agent.drivers.system.clock import wall_s
@@ -139,8 +139,8 @@ class SiteHistory:
         self._waiting.discard(done)
         done.exception()  # one that nobody takes would reach the loop, whose handler stops the site
 
-    def check(self) -> Check:
-        """For ``atoll doctor``."""
+    def check(self) -> Finding:
+        """Whether the history is written."""
         if (fault := self._fault) is None:
-            return "history", True, f"written every {WRITE_EVERY_S / 60:.0f} minutes", ""
-        return "history", False, f"{fault.what}: {fault.why}", fault.mend
+            return Finding("history", "ok", f"written every {WRITE_EVERY_S / 60:.0f} minutes")
+        return Finding("history", "problem", f"{fault.what}: {fault.why}", fault.mend, readers=~Reader.STATUS)

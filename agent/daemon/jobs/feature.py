@@ -1,10 +1,13 @@
 """Wires the operator's routes for training jobs and the statistics of data sets."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from agent.config.settings import SiteSettings
+from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_reviews import QUESTION, AdminReviews
@@ -20,6 +23,8 @@ from agent.daemon.jobs.statistics_contribution import StatisticsContribution
 from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
 
+JOBS_AGE_S = 10.0
+"""Monitoring may ask for the status at every site; one that does not follow a job reads it at most this often."""
 VIEWS = [
     View("datasets", "Data sets", "datasets.js", position=40),
     View("training", "Training", "training.js", "viewer", position=50),
@@ -33,7 +38,6 @@ class JobsFeature(Feature):
 
     jobs: AdminJobs
     results: AdminJobResults
-    privacy: AdminPrivacy
 
 
 async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
@@ -58,6 +62,9 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         datasets.update(settings.datasets)
         limit_trainers(core.trainers, settings.training)
 
+    async def status() -> Json:
+        return {"jobs": await jobs.jobs(JOBS_AGE_S)}
+
     return JobsFeature(
         views=VIEWS,
         routes=[
@@ -72,10 +79,26 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *privacy.routes(),
         ],
         member_questions={QUESTION: reviews.answer, ACCOUNT_QUESTION: privacy.answer},
+        checks=[lambda: _checks(core)],
+        slow_checks=[lambda: [privacy.check()]],
+        status=status,
         tasks=[review_log.run],
         calls=[sums.wrap],
         reconfigure=[reconfigure, sums.reconfigure],
         jobs=jobs,
         results=results,
-        privacy=privacy,
     )
+
+
+def _checks(core: Core) -> Iterator[Finding]:
+    barred, remedy = core.site.site_jobs.barred_because, "drain this site, remove its state folder and join again"
+    yield Finding("voting", problem_if(barred), barred or "this site votes in training jobs", remedy)
+    yield from for_each("trainers", "problem", core.trainers.memory.reports(), needs_ready=True)
+    # After such a takeover, the rounds that only the lost members knew are lost.
+    recovered = (
+        f"job {one.job.id} was taken over by an operator after its committee had lost its majority"
+        f" ({one.value.recoveries} times)"
+        for one in core.site.site_jobs.machines.values()
+        if one.value is not None and one.value.recoveries and not one.is_over
+    )
+    yield from for_each("recovered-job", "advice", recovered, readers=Reader.STATUS)

@@ -22,8 +22,8 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute
+from agent.daemon.core.findings import Finding, Reader
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
-from agent.daemon.core.reachability import Check
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import SiteQuestions
 from agent.drivers.system.clock import monotonic_s
@@ -81,15 +81,15 @@ class AdminPrivacy:
             "accounts": [_account(one, ledger) for one in accounts],
         }
 
-    def check(self) -> Check:
-        """For ``atoll doctor``, and thus for alerts."""
+    def check(self) -> Finding:
+        """Whether a budget waits for a confirmation."""
         if names := self._ledgers.unconfirmed():
             evidence = (
                 f"releases of {', '.join(names)} may be missing, so nothing leaves until you confirm what was spent"
             )
             mend = "read atoll audit report, then run atoll dataset confirm NAME --spent EPSILON"
-            return "privacy ledgers", False, evidence, mend
-        return "privacy ledgers", True, "no budget waits for a confirmation", ""
+            return Finding("privacy-ledgers", "problem", evidence, mend, readers=~Reader.STATUS)
+        return Finding("privacy-ledgers", "ok", "no budget waits for a confirmation")
 
     async def answer(self, arguments: Mapping[str, Any], _: str) -> Json:
         """The budget of ``dataset`` and the account of ``job``; empty if the data set is not known here."""

@@ -6,18 +6,23 @@ from random import SystemRandom
 from typing import Protocol
 
 from agent.config.announced_addresses import Location
+from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import Check
 from agent.daemon.core.startup_state_loading import token_seeds
 from agent.daemon.mesh.dial_back_server import DialBackServer
+from agent.daemon.mesh.health import identity_check, members_check, outbound_check
 from agent.daemon.mesh.members import AdminMembers
 from agent.daemon.mesh.monthly_traffic import MonthlyTraffic
 from agent.daemon.mesh.network import MeshNetwork
 from agent.daemon.mesh.network_changes import NetworkChanges
 from agent.daemon.mesh.network_status import AdminNetwork
+from agent.daemon.mesh.peer_listing import counters
 from agent.drivers.mesh.mdns import Mdns
 from agent.drivers.mesh.server import Enrol, Join, MeshServer
 from agent.drivers.mesh.traffic import MeshTraffic, TrafficBytes
+from agent.drivers.system.clock import monotonic_s
 from agent.site.site_events_and_effects import Discovered
 from agent.wire.membership_records import Endpoint
 
@@ -42,16 +47,20 @@ class MeshFeature(Feature):
     """With the parts that other features use."""
 
     server: MeshServer
-    mdns: Mdns | None
-    network: AdminNetwork
     members: AdminMembers
     traffic: MonthlyTraffic
     start: Callable[[], None]
     """Starts to look for other sites."""
 
 
-async def wire_mesh(core: Core, network: MeshNetwork, joining: Admission, renew: Join, enrol: Enrol) -> MeshFeature:
-    """Open the mesh port; ``renew`` answers sites that ask for a new certificate, ``enrol`` machines with an enrolment key."""
+async def wire_mesh(
+    core: Core, network: MeshNetwork, joining: Admission, renew: Join, enrol: Enrol, certificate: Check
+) -> MeshFeature:
+    """Open the mesh port.
+
+    ``renew`` answers sites that ask for a new certificate, and ``enrol`` machines with an enrolment key.
+    ``certificate`` finds why the members refuse this site.
+    """
     site, driver, settings = core.site, core.driver, core.settings
     server = MeshServer(
         core.first_keys,
@@ -82,14 +91,22 @@ async def wire_mesh(core: Core, network: MeshNetwork, joining: Admission, renew:
             driver.feed(Discovered(Endpoint(host, port, data_port), "token"))
         _announce(core, network, joining, mdns)
 
+    async def summary() -> Json:
+        gossip = {**core.effect_runner.gossip_counts(), "malformed": site.swim.malformed, "forged": site.swim.forged}
+        return {"network": status.summary(), **traffic.summary(), "gossip": gossip, "discovery": counters(site, mdns)}
+
     return MeshFeature(
         views=VIEWS,
         routes=members.routes(),
+        checks=[lambda: [identity_check(site, monotonic_s()), status.inbound_check()]],
+        slow_checks=[
+            lambda: [members_check(site, certificate), outbound_check(site, core.obstacles())],
+            lambda: status.checks(monotonic_s()),
+        ],
+        status=summary,
         tasks=[lambda: traffic.keep(core.store)],
         metrics=[status.metrics, traffic.metrics],
         server=server,
-        mdns=mdns,
-        network=status,
         members=members,
         traffic=traffic,
         start=start,

@@ -4,7 +4,9 @@ from collections.abc import Sequence
 from itertools import combinations
 
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.listen_checks import host_port
+from agent.daemon.core.reachability import inbound_reasons
 from agent.daemon.mesh.network import MeshNetwork
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.ids import SiteId
@@ -17,8 +19,6 @@ from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.limits import HOMES_MAX
 from agent.wire.membership_records import Address, Closed, SiteRecord
 
-Finding = tuple[str, bool, str, str]
-"""For ``atoll doctor``: name, whether all works, evidence, and the remedy or what would improve it."""
 NAMED_MAX = 5
 COMPARED_MAX = 50
 """Guests with different settings whose pairs are checked for residency: 1,225 pairs."""
@@ -89,21 +89,17 @@ class AdminNetwork:
             "guests": len(homes.guests),
         }
 
-    def findings(self, now: float) -> list[Finding]:
-        """What this network allows, and what would improve it."""
-        found = [
-            self._inbound(),
-            self._gossip(now),
-            self._homes(),
-            self._proxy(),
-            self._relay(),
-            self._residency(),
-            self._older(),
-        ]
+    def checks(self, now: float) -> list[Finding]:
+        """What this network allows, and what would improve it.
+
+        Advice that a site behind NAT has for good is for the doctor only, and no alert.
+        """
+        found = [self._gossip(now), self._homes(), self._proxy(), self._relay(), self._residency(), self._older()]
         return [one for one in found if one is not None]
 
-    def _inbound(self) -> Finding:
-        name, site, record = "inbound calls", self._site, self._site.swim.record
+    def inbound_check(self) -> Finding:
+        """Whether other sites can call this one."""
+        code, site, record = "inbound-calls", self._site, self._site.swim.record
         port, evidence = record.endpoint.mesh_port, site.inbound.evidence
         is_by_choice = bool(record.closed & Closed.BY_CHOICE)
         opening = (
@@ -118,17 +114,17 @@ class AdminNetwork:
                 mend = "set the clock (timedatectl status)"
             elif any(can_relay(one.record) for one in site.swim.members().values()):
                 mend = f"see homes below; or {opening}"
-            return name, False, "; ".join([reason, *evidence]), mend
+            return Finding(code, "problem", "; ".join([reason, *evidence]), mend, reasons=inbound_reasons(site))
         if not is_hidden(record):
             if not any(one.state in REACHABLE for one in site.swim.members().values()):
-                return name, True, "not tested, because no other site is alive", ""
-            return name, True, "other sites can call this one", ""
+                return Finding(code, "ok", "not tested, because no other site is alive")
+            return Finding(code, "ok", "other sites can call this one")
         detour = "other sites reach it through its homes" if self._network.homes.homes else "it needs a home"
         if is_by_choice:
-            return name, True, f"this site accepts none ([network] inbound = false); {detour}", ""
+            return Finding(code, "ok", f"this site accepts none ([network] inbound = false); {detour}")
         reason = f"none arrives at TCP port {port} of this site, as is usual behind a router; {detour}"
         advice = f"nothing needs to change; to be called directly, {opening}"
-        return name, True, "; ".join([reason, *evidence[:1]]), advice
+        return Finding(code, "advice", "; ".join([reason, *evidence[:1]]), advice, readers=Reader.DOCTOR)
 
     def _gossip(self, now: float) -> Finding:
         site, paths = self._site, self._site.gossip_paths
@@ -136,26 +132,25 @@ class AdminNetwork:
             f"open UDP port {site.swim.record.endpoint.mesh_port} in both directions, here and in firewalls on the way"
         )
         if not paths.versions:
-            return "gossip", True, "this site has no UDP port, so gossip goes through its homes", ""
+            return Finding("gossip", "ok", "this site has no UDP port, so gossip goes through its homes")
         if paths.links and paths.is_udp_blocked(now):
             evidence = "no UDP packet comes back, so gossip uses the connections between sites and their homes"
             advice = f"nothing needs to change; to take that work from the homes, {mend}"
-            return "gossip", True, evidence, advice
+            return Finding("gossip", "advice", evidence, advice, readers=Reader.DOCTOR)
         living = [one for one in site.swim.members().values() if one.state in REACHABLE]
         if not living:
-            return "gossip", True, "not tested, because no other site is alive", ""
+            return Finding("gossip", "ok", "not tested, because no other site is alive")
         # A member with homes needs no UDP.
         faults = [site.reachability.fault(one, now) for one in living if not one.record.homes]
         if blocked := faults.count(UnreachableReason.UDP_BLOCKED):
             evidence = f"UDP does not come back from {blocked} of {len(living)} members, though TCP does"
-            is_working = 2 * blocked <= len(living)
-            return "gossip", is_working, evidence, "" if is_working else mend
+            return Finding("gossip", problem_if(2 * blocked > len(living)), evidence, mend)
         hops = {one.site: paths.last_hop(one.site) for one in living}
         detoured = sum(hop is not None and (hop.address is None or hop.site != one) for one, hop in hops.items())
         if detoured:
             evidence = f"{detoured} of {len(living)} members are heard through homes, not by UDP"
-            return "gossip", True, evidence, ""
-        return "gossip", True, "UDP comes back from every member", ""
+            return Finding("gossip", "ok", evidence)
+        return Finding("gossip", "ok", "UDP comes back from every member")
 
     def _homes(self) -> Finding | None:
         site, network = self._site, self._network
@@ -163,7 +158,7 @@ class AdminNetwork:
             return None
         name, homes = site.planner.name, sorted(map(site.planner.name, network.homes.homes))
         if len(homes) >= HOMES_MAX:
-            return "homes", True, " and ".join(homes), ""
+            return Finding("homes", "ok", " and ".join(homes))
         others = [one for one in members.values() if can_relay(one.record) and one.site not in network.homes.homes]
         failures = [
             f"{name(one.site)}: {why}"
@@ -174,17 +169,17 @@ class AdminNetwork:
         if homes:
             mend = f"this site is cut off whenever {homes[0]} is down: "
             mend += repair if failures else "add a second site that others can call"
-            return "homes", True, "; ".join([f"only {homes[0]}", *failures]), mend
+            return Finding("homes", "advice", "; ".join([f"only {homes[0]}", *failures]), mend, readers=Reader.DOCTOR)
         if not others:
             mend = f"{ADD_A_HUB}; it needs [relay] enabled (the default) and a link that is not metered"
-            return "homes", False, "none, because no member both accepts calls and relays", mend
+            return Finding("homes", "problem", "none, because no member both accepts calls and relays", mend)
         mend = repair if failures else "wait a few seconds; then see atoll peers --why"
-        return "homes", False, "; ".join(["none is connected", *failures]), mend
+        return Finding("homes", "problem", "; ".join(["none is connected", *failures]), mend)
 
     def _proxy(self) -> Finding | None:
         if (proxy := self._network.proxy) is None:
             return None
-        return "proxy in use", True, f"other sites are called through {proxy}", ""
+        return Finding("proxy-in-use", "ok", f"other sites are called through {proxy}")
 
     def _relay(self) -> Finding | None:
         homes, relayed = self._network.homes, self._network.places.in_use.total()
@@ -195,7 +190,7 @@ class AdminNetwork:
             f" connections relayed now: {relayed}"
         )
         is_full = len(homes.guests) >= homes.guests_max
-        return "relay", True, evidence, f"raise [relay] sites_max, or {ADD_A_HUB}" * is_full
+        return Finding("relay", "advice" if is_full else "ok", evidence, f"raise [relay] sites_max, or {ADD_A_HUB}")
 
     def _residency(self) -> Finding | None:
         """Guests that no home may connect; the operator is more often at a hub than at one of them."""
@@ -210,7 +205,7 @@ class AdminNetwork:
             homes = (self._site.me, *one.homes, *other.homes)
             if all(planner.refusal(home, one.site, other.site) for home in homes):
                 mend = "set that and restart them, or add a site in their jurisdiction that others can call"
-                return ("relay residency", True, planner.refusal(homes[0], one.site, other.site), mend)
+                return Finding("relay-residency", "advice", planner.refusal(homes[0], one.site, other.site), mend)
         return None
 
     def _older(self) -> Finding | None:
@@ -223,7 +218,9 @@ class AdminNetwork:
         )
         if is_hidden(record):
             evidence += "; they may also suspect it"
-        return "older sites", True, evidence, "upgrade them, first those that others can call"
+        return Finding(
+            "older-sites", "advice", evidence, "upgrade them, first those that others can call", readers=Reader.DOCTOR
+        )
 
     def metrics(self) -> str:
         """The metrics of homes and relay, in the Prometheus text format."""

@@ -13,8 +13,8 @@ from aiohttp import web
 
 from agent.config.settings import ListenPart
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.core.findings import Finding, problem_if
 from agent.daemon.core.listen_checks import host_port
-from agent.daemon.core.reachability import Check
 from agent.drivers.database.sqlite_utils_light_import import Database
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s
@@ -156,22 +156,18 @@ class AdminApplications:
         return {**_row(change.token), "is_in_force": await self.tell()}
 
     # --- for status and doctor ---------------------------------------------------------------------
-    def reasons(self) -> list[str]:
-        """Warnings about access to this site."""
-        return [evidence for _, ok, evidence, _ in self.checks() if not ok]
-
-    def checks(self) -> list[Check]:
-        """For ``atoll doctor``."""
+    def check(self) -> Finding:
+        """Who may use this site."""
         listen, valid = self.listen, len(self.valid()) - len(self._of_page)
         where = host_port(listen.http_host, listen.http_port)
         count = f"{valid} valid {'token' if valid == 1 else 'tokens'}"
         if listen.is_token_required:
             evidence = f"applications need a token at {where}; there is none: all are refused"
-            return [("tokens", bool(valid), count if valid else evidence, MAKE_ONE)]
+            return Finding("tokens", problem_if(not valid), count if valid else evidence, MAKE_ONE)
         if listen.is_local:
-            return [("tokens", True, f"not needed at {where}; {count}", "")]
+            return Finding("tokens", "ok", f"not needed at {where}; {count}")
         evidence = f'whoever reaches {where} may use this site: [listen] http_tokens = "never"'
-        return [("tokens", False, evidence, "remove that line, and make tokens for applications")]
+        return Finding("tokens", "problem", evidence, "remove that line, and make tokens for applications")
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -6,10 +6,13 @@ import logging
 from dataclasses import dataclass, replace
 
 from agent.config.settings import SiteSettings
+from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.core.lifecycle import Lifecycle
+from agent.daemon.core.listen_checks import host_port
+from agent.daemon.models import health
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import QUESTION, ClusterModelRequests
 from agent.daemon.models.gateway_settings import gateway_settings
@@ -20,6 +23,7 @@ from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.system.clock import monotonic_s
 from agent.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_settings import GatewaySettings
 
@@ -39,6 +43,8 @@ class ModelsFeature(Feature):
     admin: AdminModels
     applications: AdminApplications
     requests: ClusterModelRequests
+    http: str
+    """Host and port at which the gateway listens."""
 
 
 async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnections) -> ModelsFeature:
@@ -80,17 +86,30 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     admin, rollouts = AdminModels(core.driver, core.effect_runner, inference), AdminRollouts(site)
     publishing = AdminPublishing(site, core.blobs, core.mesh, inference.workers)
     requests = ClusterModelRequests(site, core.questions, inference.model_requests)
+    http = host_port(core.settings.listen.http_host, core.settings.listen.http_port)
     with_routes = (inference.workers, admin, tokens, rollouts, publishing)
+
+    async def status() -> Json:
+        return {"models": admin.status(), "http": http, "http_certificate": tokens.certificate}
+
     return ModelsFeature(
         views=VIEWS,
         routes=[route for part in with_routes for route in part.routes()],
         member_questions={QUESTION: requests.answer},
+        checks=[
+            lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())],
+            lambda: health.worker_checks(inference.workers, monotonic_s()),
+            lambda: health.rollout_checks(site),
+        ],
+        slow_checks=[lambda: [admin.check(), *health.refused_models(site, admin.troubles())]],
+        status=status,
         metrics=[inference.workers.render, rollouts.metrics],
         reconfigure=[reconfigure],
         inference=inference,
         admin=admin,
         applications=tokens,
         requests=requests,
+        http=http,
     )
 
 

@@ -11,7 +11,8 @@ from agent.catalog.deployment_site_matching import NO_LLAMA_SERVER
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
-from agent.daemon.core.reachability import Check, obstacles
+from agent.daemon.core.findings import Finding, Reader, problem_if
+from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.models.llama_server_sites import passed_over
 from agent.daemon.models.serving_supervisor import GatewayProcess
@@ -200,13 +201,14 @@ class AdminModels:
             if item.is_stuck or item.is_damaged or (item.stage == "refused" and not (item.unable or item.is_forbidden))
         }
 
-    def check(self) -> Check:
-        """For ``atoll doctor``: whether this site can serve all its models."""
+    def check(self) -> Finding:
+        """Whether this site can serve all its models. Each model has an alert of its own: ``refused_models``."""
         items = self._driver.site.site_models.items.values()
         troubles = [f"{name}: {reason}" for name, reason in self.troubles().items()]
         waiting = [f"; {_named(item)} is not: {self._reason(item)}" for item in items if item.stage == "refused"]
         evidence = "; ".join(troubles) or "".join([f"{len(items)} are to be served here", *waiting])
-        return "models", not troubles, evidence, "each reason says what helps; atoll model list"
+        remedy = "each reason says what helps; atoll model list"
+        return Finding("models", problem_if(troubles), evidence, remedy, readers=Reader.DOCTOR)
 
     def _decided(self, version: ModelVersion) -> str:
         decided = self._driver.site.site_blobs.overrides.get(version.name, version.version)

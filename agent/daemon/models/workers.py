@@ -289,17 +289,6 @@ class Workers:
         return [web.get("/1/models/{name}/log", log)]
 
     # --- status ----------------------------------------------------------------------------------
-    def troubles(self, now: float) -> list[str]:
-        """All warnings for the operator, each a sentence."""
-        found = [
-            f"{one.child.name.replace('-', ' ')}: {one.child.state}"
-            for one in self.shared.workers
-            if one.child.state != "running"
-        ]
-        if "none" in self.shared.sandbox:
-            found.append(f"the model worker is not confined: {self.shared.sandbox}")
-        return [*found, *self.crash_loops(now), *self.fallbacks(), *self.waiting()]
-
     def crash_loops(self, now: float) -> list[str]:
         """The models whose workers keep ending, one sentence each."""
         return [text for group in self._dedicated.values() if (text := group.crash_loop(now))]

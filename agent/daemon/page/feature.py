@@ -5,10 +5,13 @@ from dataclasses import dataclass
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
-from agent.daemon.admin_context import AdminContext
 from agent.daemon.api.roles import Role
+from agent.daemon.audit.feature import AuditFeature
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.health.commands import AdminCommands
+from agent.daemon.jobs.feature import JobsFeature
+from agent.daemon.mesh.feature import MeshFeature
+from agent.daemon.models.feature import ModelsFeature
 from agent.daemon.page.deployment import PageDeployments
 from agent.daemon.page.on_demand_server import AdminPage
 from agent.daemon.page.routes import view_routes
@@ -24,7 +27,14 @@ class PageFeature(Feature):
     """See ``AdminPage.start``."""
 
 
-def wire_page(core: Core, parts: AdminContext, commands: AdminCommands) -> PageFeature:
+def wire_page(
+    core: Core,
+    audit: AuditFeature,
+    mesh: MeshFeature,
+    jobs: JobsFeature,
+    models: ModelsFeature,
+    commands: AdminCommands,
+) -> PageFeature:
     """The web UI has the routes and views of the features that were added before it."""
     deployments = PageDeployments(lambda: core.settings)
     core.lifecycle.close_later(deployments.close)
@@ -34,10 +44,10 @@ def wire_page(core: Core, parts: AdminContext, commands: AdminCommands) -> PageF
         core.questions,
         core.store,
         commands=commands,
-        members=parts.members,
+        members=mesh.members,
         admin_routes=core.routes(),
         views=[view for feature in core.features for view in feature.views],
-        view_routes=lambda: [*view_routes(parts, core.questions), *deployments.routes()],
+        view_routes=lambda: [*view_routes(core, audit, jobs, models), *deployments.routes()],
         others=lambda: _others(core),
     )
     core.lifecycle.close_later(page.stop)

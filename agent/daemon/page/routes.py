@@ -4,9 +4,11 @@ from pathlib import Path
 
 from aiohttp import web
 
-from agent.daemon.admin_context import AdminContext
+from agent.daemon.audit.feature import AuditFeature
+from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.site_names import name_of
-from agent.daemon.core.site_questions import SiteQuestions
+from agent.daemon.jobs.feature import JobsFeature
+from agent.daemon.models.feature import ModelsFeature
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.daemon.page.model_views import PageModels
 from agent.daemon.storage.catalog_listing import AdminCatalog
@@ -15,13 +17,13 @@ _LOCAL = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not
 """How this machine reaches a port that listens at every address."""
 
 
-def view_routes(parts: AdminContext, questions: SiteQuestions) -> list[web.RouteDef]:
+def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: ModelsFeature) -> list[web.RouteDef]:
     """Return them. Called in a thread, as loading the modules takes a moment."""
     from agent.daemon.page import flows, history, model_trials, models, training  # noqa: PLC0415
 
-    site, applications = parts.site, parts.applications
-    catalog = AdminCatalog(site.catalog, parts.store)
-    host, _, port = parts.http.rpartition(":")
+    site, applications = core.site, serving.applications
+    catalog = AdminCatalog(site.catalog, core.store)
+    host, _, port = serving.http.rpartition(":")
     certificate = applications.certificate
     gateway = model_trials.Gateway(
         f"{'https' if certificate else 'http'}://{_LOCAL.get(host, host)}:{port}",
@@ -29,17 +31,17 @@ def view_routes(parts: AdminContext, questions: SiteQuestions) -> list[web.Route
         applications.for_page,
     )
     curves = history.PageHistory(
-        questions.ask,
+        core.questions.ask,
         lambda: (
             {name_of(site, one) for one in (site.me, *site.swim.members())}
-            | {identity.claims.name for identity, _ in parts.renewing.away()}
+            | {identity.claims.name for identity, _ in core.away()}
         ),
         lambda: {name for name, _ in site.versions.all_versions()},
     )
     return [
         *curves.routes(),
-        *models.routes(PageModels(site, parts.models, AdminRollouts(site), catalog, parts.model_requests)),
+        *models.routes(PageModels(site, serving.admin, AdminRollouts(site), catalog, serving.requests)),
         *model_trials.routes(gateway),
-        *training.routes(parts.jobs.job, site.catalog, parts.results),
-        *flows.routes(parts.egress, site.identity.claims.cluster, site.identity.claims.name),
+        *training.routes(jobs.jobs.job, site.catalog, jobs.results),
+        *flows.routes(audit.egress, site.identity.claims.cluster, site.identity.claims.name),
     ]

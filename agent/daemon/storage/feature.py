@@ -1,14 +1,18 @@
 """Wires the upkeep of blobs, the catalog and the database."""
 
+from collections.abc import Iterator
 from random import SystemRandom
 
 from agent.config.settings import SiteSettings
+from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.storage.blob_maintenance import AdminBlobs
 from agent.daemon.storage.blob_scrubbing import BlobScrubbing
 from agent.daemon.storage.catalog_listing import AdminCatalog, orphan_routes
 from agent.daemon.storage.database_copy import AdminDatabase
 from agent.drivers.database.audit_log import AuditLog
+from agent.site.long_site_lists import unread
 
 
 def wire_storage(core: Core, audit: AuditLog) -> Feature:
@@ -20,6 +24,9 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
         blobs.room.bytes_max = settings.storage.blob_bytes_max
         blobs.room.reserve_bytes = settings.storage.blob_reserve_bytes
 
+    async def status() -> Json:
+        return {"store": _store_troubles(core)}
+
     return Feature(
         routes=[
             *AdminCatalog(site.catalog, core.store).routes(),
@@ -27,7 +34,27 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
             *AdminBlobs(core.driver, core.effect_runner, blobs).routes(),
             *AdminDatabase(core.store, audit, core.settings.store_path).routes(),
         ],
+        checks=[lambda: _checks(core)],
+        status=status,
         tasks=[scrubbing.run],
         metrics=[blobs.room.render],
         reconfigure=[reconfigure],
     )
+
+
+def _store_troubles(core: Core) -> list[str]:
+    """What was found in the database at the start, and last whether its disk refuses writes."""
+    fault = core.driver.fault
+    return [*map(str, core.store.findings), *([f"the disk refuses writes: {fault}"] if fault else [])]
+
+
+def _checks(core: Core) -> Iterator[Finding]:
+    site, found = core.site, _store_troubles(core)
+    evidence, remedy = "; ".join(found) or "sound", "free disk space; check the disk"
+    readers = Reader.ALL if core.driver.fault else ~Reader.STATUS
+    yield Finding("database", problem_if(found), evidence, remedy, readers=readers, reasons=found[-1:])
+    found = site.blob_retention.damaged()
+    remedy = "push the same model file again; other sites make the files of jobs again"
+    yield Finding("blobs", problem_if(found), "; ".join(found) or "none is known to be damaged", remedy, reasons=found)
+    found = unread(site.catalog, site.swim, site.identities)
+    yield from for_each("unread-documents", "advice", found, readers=Reader.STATUS)

@@ -6,7 +6,7 @@ this process, by the gateway, and in the passport that members receive.
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any, assert_never
@@ -14,7 +14,7 @@ from typing import Any, assert_never
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
-from agent.daemon.core.reachability import Check
+from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.trust.join_server import JoinServer
 from agent.drivers.mesh.certificate_renewal_client import RenewalCalls
 from agent.drivers.mesh.client import MeshClient
@@ -353,51 +353,33 @@ class CertificateRenewal:
             if one.site not in members and one.not_after < now and not self._identities.is_gone(one.site)
         ]
 
-    def reasons(self, members: Collection[object]) -> list[str]:
-        """Certificate problems that keep this site out of the mesh, for ``atoll status``."""
-        found = [self.problem()]
-        if self._users is not None and self._users.client.refusals:
-            where, said = next(reversed(self._users.client.refusals.items()))
-            count = len(self._users.client.refusals)
-            found.append(f"{count} of {len(members)} members refuse this site; {where} says: {said}")
-        return [one for one in found if one]
+    def checks(self, members: Collection[object]) -> Iterator[Finding]:
+        """Whether the certificate keeps this site out of the mesh."""
+        problem, remedy = self.problem(), "set the clock, or start an issuer (atoll members); atoll renew tries at once"
+        if self._plan is not None and self._plan.needs_token(monotonic_s()):
+            remedy = f"with a new token: {self._join_commands}"
+        good = f"certificate good until {self.keys.identity.not_after:%Y-%m-%d %H:%M} UTC"
+        yield Finding("renewal", problem_if(problem), problem or good, remedy)
+        if self._users is not None and (refusals := self._users.client.refusals):
+            where, said = next(reversed(refusals.items()))
+            evidence = f"{len(refusals)} of {len(members)} members refuse this site; {where} says: {said}"
+            yield Finding("refusals", "problem", evidence, readers=Reader.STATUS)
 
-    def checks(self) -> list[Check]:
-        """For ``atoll doctor``."""
-        identity, problem = self.keys.identity, self.problem()
-        text = f"until {identity.not_after:%Y-%m-%d %H:%M} UTC"
-        found = [
-            (
-                "renewal",
-                not problem,
-                problem or f"certificate good {text}",
-                "set the clock, or start an issuer (atoll members); atoll renew tries at once"
-                if self._plan is None or not self._plan.needs_token(monotonic_s())
-                else f"with a new token: {self._join_commands}",
-            )
-        ]
+    def issuer_checks(self) -> Iterator[Finding]:
+        """Whether sites can go on joining and renewing their certificates."""
         for key, issuer in self._trust.holders().items():
             end = issuer_end(issuer.certificate, self.keys.root)
             left_s = (end - wall()).total_seconds()
             name = self._named(SiteId(issuer.site)) if issuer.site else short(SiteId(key))
-            found.append(
-                (
-                    f"issuer {name}",
-                    left_s > ISSUER_WARNING_S,
-                    f"its certificate ends {end:%Y-%m-%d}",
-                    "certify an issuer key again with the root key (atoll issuer add)",
-                )
-            )
+            severity, evidence = problem_if(left_s <= ISSUER_WARNING_S), f"its certificate ends {end:%Y-%m-%d}"
+            remedy = "certify an issuer key again with the root key (atoll issuer add)"
+            yield Finding("issuer", severity, evidence, remedy, "cluster", title=f"issuer {name}")
         if self._are_issuers_hidden():
-            found.append(
-                (
-                    "issuers",
-                    False,
-                    "no issuer can be called, so sites in other networks can neither join nor renew their certificates",
-                    "make a site that others can call an issuer: atoll issuer add NAME",
-                )
+            evidence = (
+                "no issuer can be called, so sites in other networks can neither join nor renew their certificates"
             )
-        return found
+            remedy = "make a site that others can call an issuer: atoll issuer add NAME"
+            yield Finding("issuers", "problem", evidence, remedy)
 
     def _are_issuers_hidden(self) -> bool:
         """Renewal uses no relay, because it must work without a valid certificate."""

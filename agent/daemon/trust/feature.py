@@ -1,12 +1,15 @@
 """Wires admission, certificate renewal and the trust log."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from random import SystemRandom
 
 from agent.config.proxy_settings import proxy_of
+from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import Check, Finding
+from agent.daemon.trust import removed_key_checks
 from agent.daemon.trust.certificate_renewal import CertificateRenewal, CertificateUsers
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
@@ -23,7 +26,7 @@ class TrustFeature(Feature):
 
     renewing: CertificateRenewal
     joining: JoinServer
-    admin: AdminTrust
+    certificate_checks: Check
     start: Callable[[MeshServer, Callable[[], None]], None]
     """Starts renewing; takes the server that uses the certificate, and a function that tells the gateway of a new one."""
 
@@ -55,12 +58,21 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         users = CertificateUsers(core.mesh, server, joining, driver.feed, tell_gateway)
         renewing.start(site, users)
 
+    def certificate_checks() -> Iterator[Finding]:
+        return renewing.checks(site.swim.members())
+
+    async def status() -> Json:
+        return {"certificate": renewing.summary(), "trust": admin.summary()}
+
     return TrustFeature(
         routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *SiteDependents(site, core.mesh).routes()],
         questions={"token": joining.token_for_admin},
         calls=[issuing.wrap],
+        checks=[certificate_checks, admin.checks],
+        slow_checks=[renewing.issuer_checks, lambda: removed_key_checks.checks(site) + removed_key_checks.advice(site)],
+        status=status,
         renewing=renewing,
         joining=joining,
-        admin=admin,
+        certificate_checks=certificate_checks,
         start=start,
     )

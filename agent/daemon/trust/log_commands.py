@@ -1,7 +1,7 @@
 """Shows and changes the trust log, for the operator."""
 
 import base64
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
 from aiohttp import web
@@ -9,7 +9,7 @@ from aiohttp import web
 from agent.daemon.api.http_server import read_base64_list
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.effect_runner import EffectRunner
-from agent.daemon.core.reachability import Check
+from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.log_report import day, report
@@ -119,39 +119,24 @@ class AdminTrust:
             "doubt": log.trouble,
         }
 
-    def reasons(self) -> list[str]:
-        """Problems with this site's own trust or with its trust log."""
-        log, found = self.trust_log, []
-        site = self.driver.site
+    def checks(self) -> Iterator[Finding]:
+        """Whether the trust log is sound, and still admits this site."""
+        log, site = self.trust_log, self.driver.site
+        evidence = log.trouble or f"{log.height} entries, {len(log.revoked())} keys revoked"
+        remedy = "let this site meet a member: it fetches what it lacks; check the disk"
+        reasons = [f"the trust log may be older than it was: {log.trouble}"]
+        yield Finding("trust-log", problem_if(log.trouble), evidence, remedy, reasons=reasons)
+        reasons = [] if log.fork is None else [f"the trust log is forked at height {log.fork.height} and frozen"]
+        yield Finding("trust-log-fork", problem_if(reasons), self._fork_text(), _MEND_FORK, "cluster", reasons=reasons)
+        if trouble := self.issuing.trouble:
+            yield Finding("issuer-key", "problem", trouble, "mend the identity folder", readers=~Reader.STATUS)
         if site.me in log.revoked():
-            reason = log.reasons().get(site.me, "")
-            found.append(f"this site is revoked{f': {reason}' if reason else ''}")
+            why, remedy = log.reasons().get(site.me, ""), "join again with an empty state folder and a new token"
+            reasons = [f"this site is revoked{f': {why}' if why else ''}"]
+            yield Finding("revoked", "problem", "it is revoked", remedy, title="this site", reasons=reasons)
         elif site.identity.issuer in log.revoked():
-            found.append("this site's certificate is by an issuer that was removed")
-        if log.trouble:
-            found.append(f"the trust log may be older than it was: {log.trouble}")
-        if log.fork is not None:
-            found.append(f"the trust log is forked at height {log.fork.height} and frozen")
-        return found
-
-    def checks(self) -> list[Check]:
-        """For ``atoll doctor``."""
-        log = self.trust_log
-        found = [
-            (
-                "trust log",
-                not log.trouble,
-                log.trouble or f"{log.height} entries, {len(log.revoked())} keys revoked",
-                "let this site meet a member: it fetches what it lacks; check the disk",
-            ),
-            ("trust log fork", log.fork is None, self._fork_text(), _MEND_FORK),
-        ]
-        if self.issuing.trouble:
-            found.append(("issuer key", False, self.issuing.trouble, "mend the identity folder"))
-        if self.driver.site.me in log.revoked():
-            mend = "join again with an empty state folder and a new token"
-            found.append(("this site", False, "it is revoked", mend))
-        return found
+            evidence = "this site's certificate is by an issuer that was removed"
+            yield Finding("removed-issuer", "problem", evidence, readers=Reader.STATUS)
 
     def _fork_text(self) -> str:
         fork = self.trust_log.fork

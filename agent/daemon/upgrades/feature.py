@@ -2,6 +2,7 @@
 
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import for_each
 from agent.daemon.upgrades.installer_link import InstallerLink
 from agent.daemon.upgrades.status import AdminUpgrade
 
@@ -11,8 +12,10 @@ VIEWS = [View("upgrades", "Upgrades", "upgrades.js", "viewer", position=80)]
 def wire_upgrades(core: Core) -> Feature:
     """Pass orders to the installer, and its journal to the site."""
     installer = InstallerLink(core.settings.runtime_dir, core.blobs, core.site.trust)
+    remedy = "atoll upgrade status; atoll upgrade resume --again tries once more"
     return Feature(
         views=VIEWS,
         routes=AdminUpgrade(core.site).routes(),
+        checks=[lambda: for_each("upgrade", "advice", core.site.upgrade.reasons(), remedy)],
         tasks=[lambda: installer.run(core.effect_runner, core.driver.feed)],
     )

@@ -203,11 +203,6 @@ class DuplicateIdentities:
         found = [self.text] if self.text else []
         return found + [one.text for one in self._reports.values() if now - one.at <= FORGET_S]
 
-    def check(self, now: float) -> tuple[str, bool, str, str]:
-        """For ``atoll doctor``: name of the check, whether it passed, evidence, remedy."""
-        found = self.reports(now)
-        return "identity", not found, "; ".join(found) or "no key is used by two processes", MEND
-
 
 def _start_order(mark: bytes, boot_epoch: int) -> tuple[bytes, int, bytes]:
     """Marks have whole seconds. Within one, the start count tells which folder was copied from the other."""

@@ -23,12 +23,14 @@ import pytest
 
 from agent.cli.doctor import machine, site_offline
 from agent.config.settings import ListenPart
-from agent.daemon.core.reachability import obstacles
-from agent.daemon.health import doctor
+from agent.daemon.core.reachability import clock_check, obstacles
+from agent.daemon.health import limit_usage
 from agent.daemon.health.doctor import AdminDoctor
+from agent.daemon.mesh.health import identity_check, members_check, outbound_check
 from agent.daemon.mesh.network_status import AdminNetwork
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.loading import AdminModels
+from agent.daemon.trust import removed_key_checks
 from agent.daemon.trust.log_commands import AdminTrust
 from agent.drivers.mesh.home_connections import HomeConnections
 from agent.drivers.mesh.relay_server import RelayPlaces
@@ -77,51 +79,36 @@ class Bench:
         for other in others:
             world.meet(self.node, other)
         world.run(60)
-        self.patch.setattr(doctor, "monotonic_s", lambda: world.now)
-        operations = operations_of(self.node, ListenPart(**self.listen))
+        operations = doctor_of(world, self.node, ListenPart(**self.listen))
         self.canned.doctor = operations.doctor  # type: ignore[method-assign]
         return self.node
 
 
-def operations_of(node: Node, listen: ListenPart) -> AdminDoctor:
-    """The agent's operations, with its processes as they should be."""
-    site, driver = node.site, SimpleNamespace(site=node.site, fault="")
+def doctor_of(world: World, node: Node, listen: ListenPart) -> AdminDoctor:
+    """The agent's doctor, with the checks that need neither processes nor a disk."""
+    site = node.site
     site.gossip_paths.versions = frozenset((4,))
-    inference: Any = SimpleNamespace(
-        traffic=None,
-        workers=SimpleNamespace(
-            shared=SimpleNamespace(workers=(), sandbox="landlock 7, seccomp"),
-            crash_loops=lambda _: [],
-            waiting=list,
-            fallbacks=list,
-        ),
-        gateway=SimpleNamespace(state="running", unsteady=lambda _: ""),
+    driver: Any = SimpleNamespace(site=site)
+    unused: Any = SimpleNamespace(traffic=None, trouble="")
+    links: Any = SimpleNamespace(
+        homes=HomeConnections(set(), 1), places=RelayPlaces(site.planner, 4), home_failures={}, proxy=None
     )
-    parts: Any = SimpleNamespace(
-        site=site,
-        driver=driver,
-        inference=inference,
-        store_troubles=list,
-        settings_reasons=list,
-        needs_restart=tuple,
-        obstacles=lambda: obstacles(site, None, doctor.monotonic_s()),
-        hardware=SimpleNamespace(findings=()),
-        network=AdminNetwork(
-            site,
-            SimpleNamespace(
-                homes=HomeConnections(set(), 1), places=RelayPlaces(site.planner, 4), home_failures={}, proxy=None
-            ),
-        ),
-        sensors=SimpleNamespace(reasons=list),
-        witnessing=SimpleNamespace(reasons=list),
-        trainers=SimpleNamespace(memory=SimpleNamespace(reports=list)),
-        renewing=SimpleNamespace(checks=list),
-        audit=SimpleNamespace(head=SimpleNamespace(sequence=0)),
-        models=AdminModels(driver, None, inference),  # type: ignore[arg-type]
-        applications=AdminApplications(None, TokenStore([]), listen, site),  # type: ignore[arg-type]
-        admin_trust=AdminTrust(site.trust, driver, None, None, SimpleNamespace(trouble=""), list),  # type: ignore[arg-type]
+    network = AdminNetwork(site, links)
+    return AdminDoctor(
+        lambda _: [
+            members_check(site, list),
+            clock_check(site),
+            outbound_check(site, obstacles(site, None, world.now)),
+            identity_check(site, world.now),
+            network.inbound_check(),
+            *network.checks(world.now),
+            AdminModels(driver, unused, unused).check(),
+            AdminApplications(unused, TokenStore([]), listen, site).check(),
+            *AdminTrust(site.trust, driver, unused, unused, unused, list).checks(),
+            *removed_key_checks.checks(site),
+            *limit_usage.checks(limit_usage.uses(site, SimpleNamespace(head=SimpleNamespace(sequence=0)), 0)),
+        ]
     )
-    return AdminDoctor(parts)
 
 
 @pytest.fixture

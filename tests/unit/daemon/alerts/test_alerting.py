@@ -150,15 +150,18 @@ async def test_messages_are_sent_until_the_server_takes_them(store, monkeypatch)
         return [DISK]
 
     site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
-    assert site.check()[:3] == ("alerts", True, "sent to the webhook at chat.example.com, ops@example.com")
+    assert (site.check().severity, site.check().evidence) == (
+        "ok",
+        "sent to the webhook at chat.example.com, ops@example.com",
+    )
     running = module.asyncio.create_task(site.run())
-    while len(sent) < 2 or site.check()[1]:
+    while len(sent) < 2 or site.check().severity == "ok":
         await module.asyncio.sleep(0.01)
     running.cancel()
     await module.asyncio.gather(running, return_exceptions=True)
     told = [{"text": "the disk fills up", "fix": "free some"}]
     assert sorted(sent) == [("mail", "begun", told), ("webhook", "begun", told)]
-    assert site.check()[2] == "1 wait: it is full"
+    assert site.check().evidence == "1 wait: it is full"
     assert [one["is_delivered"] for one in await site.test()] == [True, False]
 
 
@@ -179,7 +182,7 @@ async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path,
     paris = await Alerting.open(AlertsPart(after_s=0.0), mesh.site("paris"), stores[0], mesh.questions("paris"), causes)
     await paris.look()
     assert waiting(paris) == [], "there is nobody to tell"
-    assert paris.check()[2] == "sent to nobody"
+    assert paris.check().evidence == "sent to nobody"
     with pytest.raises(Refused, match=r"has no \[alerts\]"):
         await paris.test()
     berlin = await Alerting.open(SETTINGS, mesh.site("berlin"), stores[1], mesh.questions("berlin"), nothing)
@@ -234,12 +237,12 @@ async def test_a_defect_does_not_stop_the_site(store, monkeypatch):
     mesh = Mesh("berlin")
     site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     running = module.asyncio.create_task(site.run())
-    while site.check()[1]:
+    while site.check().severity == "ok":
         await module.asyncio.sleep(0.01)
     assert not running.done()
     running.cancel()
     await module.asyncio.gather(running, return_exceptions=True)
-    assert "a defect in the agent" in site.check()[2]
+    assert "a defect in the agent" in site.check().evidence
 
 
 async def until(is_done) -> None:
@@ -261,11 +264,11 @@ async def test_a_message_that_waits_goes_to_the_receiver_of_new_settings(store, 
     mesh, before = Mesh("berlin"), AlertsPart(webhook="https://chat.example.com", after_s=0.0)
     site = await Alerting.open(before, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     running = module.asyncio.create_task(site.run())
-    await until(lambda: not site.check()[1])
+    await until(lambda: site.check().severity == "problem")
     site.reconfigure(AlertsPart(receivers={"chat": ReceiverPart("slack")}))
     await until(lambda: not waiting(site))
     assert sent == [(one, "berlin: the disk fills up") for one in ("webhook", "receiver chat")]
-    assert site.check()[:3] == ("alerts", True, "sent to chat (slack)")
+    assert (site.check().severity, site.check().evidence) == ("ok", "sent to chat (slack)")
     running.cancel()
     await module.asyncio.gather(running, return_exceptions=True)
 
@@ -302,7 +305,7 @@ async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took
     assert repeats == [[("paris", "disk", "begun")]], "the next one is not due"
     oslo._repeat_at.clear()
     await oslo._repeat("receiver am")
-    assert oslo.check()[1:3] == (False, "open alerts cannot be repeated: it is down")
+    assert (oslo.check().severity, oslo.check().evidence) == ("problem", "open alerts cannot be repeated: it is down")
     for one in stores:
         await one.close()
 

@@ -1,59 +1,47 @@
-"""What the doctor finds, lost GPUs, full disks and sites that are gone are causes of alerts."""
+"""Findings, lost GPUs, full disks and sites that are gone are causes of alerts."""
 
 import shutil
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import AsyncMock
 
 import pytest
 
 from agent.config.settings import SitePart, SiteSettings
 from agent.daemon.alerts import causes as module
-from agent.daemon.alerts.causes import REBOOT_S, Causes, from_checks, gone_sites, refused_models
+from agent.daemon.alerts.causes import REBOOT_S, Causes, cause_of, gone_sites
+from agent.daemon.core.findings import Finding, Reader, for_each
+from agent.daemon.models.health import refused_models, rollout_checks
+from agent.daemon.trust.log_commands import AdminTrust
 from agent.drivers.database.store import Store
 from agent.drivers.hardware.nvml import NvmlReading
 from agent.foundation.ids import SiteId
 from agent.site.alerts.alerts import ELSEWHERE, MESH, SETTLE_S, SITES
 from agent.wire.gateway_control_messages import model_key
+from agent.wire.membership_records import Stage
+from tests.unit.site.sites_of_one_cluster import World
 
 PARIS, ROME, OSLO = (SiteId(name * 32) for name in (b"p", b"r", b"o"))
 
 
-def row(check: str, evidence: str, mend: str = "do this", *, ok: bool = False) -> dict[str, Any]:
-    return {"check": check, "ok": ok, "evidence": evidence, "mend": mend}
-
-
-def test_problems_and_advice_of_the_doctor_are_causes() -> None:
-    found = from_checks(
-        [
-            row("clock", "+45 s from the median"),
-            row("voting", "it votes", "", ok=True),
-            row("models", "two are refused"),
-            row("alerts", "3 wait"),
-            row("fallback", "a model runs on CPU: no CUDA", ok=True),
-            row("upgrade", "the upgrade to 2 failed here: slow", ok=True),
-            row("upgrade", "the upgrade to 3 failed here: slow", ok=True),
-        ]
-    )
-    assert [(one.text, one.fix) for one in found][:2] == [
-        ("clock: +45 s from the median", "do this"),
-        ("a model runs on CPU: no CUDA", "do this"),
+def test_the_key_of_an_alert_is_the_name_of_its_check_and_for_several_also_the_first_clause() -> None:
+    findings = [
+        Finding("trust-log", "problem", "it is older", "do this"),
+        *for_each(
+            "model-servers", "advice", ["model a:1 is not served here: slow", "model b:1 waits, as usual"], "wait"
+        ),
     ]
-    assert len({one.key for one in found}) == 4
-    assert from_checks([row("clock", "+50 s from the median")])[0].key == found[0].key
-
-
-def test_the_advice_for_a_site_behind_nat_is_no_cause_but_its_problems_are() -> None:
-    checks = ("inbound calls", "gossip", "homes", "older sites")
-    assert from_checks([row(check, "it works", ok=True) for check in checks]) == []
-    assert len(from_checks([row(check, "it fails") for check in checks])) == len(checks)
+    assert [(one.key, one.text, one.fix) for one in map(cause_of, findings)] == [
+        ("trust log", "trust log: it is older", "do this"),
+        ("model servers model a:1 is not served here", "model a:1 is not served here: slow", "wait"),
+        ("model servers model b:1 waits", "model b:1 waits, as usual", "wait"),
+    ]
 
 
 def site(since: float = float("inf")) -> Any:
     states = {PARIS: "dead", ROME: "left", OSLO: "dead"}
     return SimpleNamespace(
         me=SiteId(b"b" * 32),
-        site_blobs=SimpleNamespace(rollouts=SimpleNamespace(rollback_reasons=lambda _: [])),
+        site_blobs=SimpleNamespace(rollouts=SimpleNamespace(rollback_reasons=lambda _=(): [], parts={})),
         swim=SimpleNamespace(
             members=lambda: {
                 one: SimpleNamespace(site=one, state=state, changed_at=since, refused=frozenset())
@@ -72,33 +60,53 @@ def test_a_site_is_gone_if_it_does_not_answer_or_stays_away_after_its_goodbye() 
 
 
 def test_what_all_sites_see_is_marked_so_that_one_tells_it() -> None:
-    found = from_checks([row("issuer rome", "it ends"), row("clock", "x"), row("outbound calls", "x")])
-    assert [one.group for one in found] == [MESH, ""]
+    findings = [Finding("identity", "problem", "x", scope="cluster"), Finding("clock", "problem", "x")]
+    assert [cause_of(one).group for one in findings] == [MESH, ""]
+
+
+def test_an_issuer_tells_itself_that_its_key_is_damaged_because_no_other_site_knows() -> None:
+    here = World().add().site
+    parts: Any = SimpleNamespace(site=here, trouble="the key cannot be read")
+    (found,) = (
+        one for one in AdminTrust(here.trust, parts, parts, parts, parts, list).checks() if one.severity != "ok"
+    )
+    assert (cause_of(found).key, cause_of(found).group) == ("issuer key", "")
 
 
 def test_the_first_site_that_refuses_a_model_tells_it() -> None:
     first: Any = SimpleNamespace(site=SiteId(b"a" * 32), state="alive", refused={model_key("m", "1")})
-    here: Any = SimpleNamespace(me=PARIS, swim=SimpleNamespace(members=lambda: {first.site: first}))
+    here: Any = SimpleNamespace(
+        me=PARIS, swim=SimpleNamespace(members=lambda: {first.site: first}), site_blobs=site().site_blobs
+    )
     troubles = {"m:1": "it is broken", "m:2": "it is broken, too"}
-    assert [one.group for one in refused_models(here, troubles)] == [ELSEWHERE, "models"]
+    assert [cause_of(one).group for one in refused_models(here, troubles)] == [ELSEWHERE, "models"]
     first.state = "dead"
-    assert [one.group for one in refused_models(here, troubles)] == ["models", "models"]
+    assert [cause_of(one).group for one in refused_models(here, troubles)] == ["models", "models"]
 
 
 @pytest.fixture
 async def causes(tmp_path):
     store = await Store.open(tmp_path / "atoll.db")
-    parts: Any = SimpleNamespace(
-        site=site(),
+    here = site()
+
+    def findings(reader: Reader) -> list[Finding]:
+        found = [
+            Finding("clock", "ok", "+0 s"),
+            *refused_models(here, {"double:2": "it crashes"}),
+            *rollout_checks(here),
+        ]
+        return [one for one in found if reader in one.readers]
+
+    core: Any = SimpleNamespace(
+        settings=SiteSettings(site=SitePart(state_dir=tmp_path)),
+        site=here,
         store=store,
         hardware=SimpleNamespace(gpus=("0", "1")),
-        sensors=SimpleNamespace(temperature_c=97.0, limited_c=None),
-        models=SimpleNamespace(troubles=lambda: {"double:2": "it crashes"}),
-        renewing=SimpleNamespace(away=list),
+        findings=findings,
+        away=list,
     )
-    settings = SiteSettings(site=SitePart(state_dir=tmp_path))
-    operations: Any = SimpleNamespace(doctor=AsyncMock(return_value=[]))
-    yield lambda: Causes(settings, parts, operations)
+    sensors: Any = SimpleNamespace(temperature_c=97.0, limited_c=None)
+    yield lambda: Causes(core, sensors)
     await store.close()
 
 
@@ -118,13 +126,16 @@ async def test_machine_and_models_are_looked_at(causes, monkeypatch):
     monkeypatch.setattr(module, "is_undervolted", lambda: True)
     readings("L4")
     restarted = causes()
-    here = restarted._parts.site
+    here = restarted._core.site
     first, gpu, disk, _, voltage = await found(restarted)
     assert (first, gpu) == (model, "a GPU is lost: 1 of 2 are there")
     assert disk.startswith("the disk fills up: 5.4 of 69 GB are free")
     assert "voltage" in voltage
     taken_back = ["the rollout of double:2 was taken back: it crashes"]
-    here.site_blobs.rollouts.rollback_reasons = lambda _: taken_back
+    here.site_blobs.rollouts.rollback_reasons = lambda _=(): taken_back
+    here.site_blobs.rollouts.parts["double"] = SimpleNamespace(
+        version="double:2", state=SimpleNamespace(stage=Stage.FAILED)
+    )
     assert [one for one in await found(restarted) if "double" in one] == taken_back
     readings("L4", problem="GPU 1: GPU is lost")
     assert "a GPU is lost: GPU 1: GPU is lost" in await found(restarted)

@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from agent.daemon.core.reachability import obstacles, outbound_check, own_reasons
+from agent.daemon.core.reachability import obstacles, own_reasons
+from agent.daemon.mesh.health import outbound_check
 from agent.foundation.ids import SiteId
 from agent.membership.member import Member
 from agent.site.mesh.blocked_port_detection import Reachability
@@ -40,7 +41,7 @@ def site() -> Any:
 def test_a_site_that_can_be_called_has_none(site: Any) -> None:
     assert obstacles(site, None, 100.0) == {}
     assert obstacles(site, TRAFFIC, 100.0) == {}
-    assert outbound_check(site, {})[1]
+    assert outbound_check(site, {}).severity == "ok"
     assert own_reasons(site) == []
 
 
@@ -68,7 +69,8 @@ def test_dead_sites_are_no_matter_of_ports(site: Any) -> None:
 
 def test_doctor_and_status_say_what_to_do_at_both_ends(site: Any) -> None:
     site.swim.record = replace(RECORD, closed=int(Closed.MESH), features=int(Feature.ONE_PORT))
-    assert outbound_check(site, {ROME: "no answer"})[1:3] == (False, "rome: no answer")
+    found = outbound_check(site, {ROME: "no answer"})
+    assert (found.severity, found.evidence) == ("problem", "rome: no answer")
     site.clock_ahead_s = -3_456_000.0
     ports, clock = own_reasons(site)
     assert "TCP port 7411, and it has no home" in ports

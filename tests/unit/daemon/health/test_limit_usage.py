@@ -3,26 +3,24 @@
 from types import SimpleNamespace
 from typing import Any, cast
 
+from agent.daemon.core.findings import Finding
 from agent.daemon.health.limit_usage import LimitUsage, checks, uses
 from agent.wire.limits import DOCUMENTS_IN_USE_MAX
 
 
 def test_one_row_says_that_every_limit_is_far() -> None:
     (row,) = checks([LimitUsage("sites", 3, 10, "revoke"), LimitUsage("groups", 1, 10, "")])
-    assert row == {
-        "check": "limits",
-        "ok": True,
-        "evidence": "none of 2 limits is near; the nearest: 3 of 10 sites",
-        "mend": "",
-    }
+    assert row == Finding("limits", "ok", "none of 2 limits is near; the nearest: 3 of 10 sites")
 
 
 def test_a_limit_that_comes_near_is_advice_first_and_then_a_problem() -> None:
     near = [LimitUsage("sites", used, 10_000, "revoke") for used in (6_999, 7_000, 9_000)]
     rows = checks(near)
-    assert [(row["ok"], row["mend"]) for row in rows] == [(True, "revoke"), (False, "revoke")]
-    assert rows[0]["evidence"] == "7,000 of 10,000 sites"
-    assert checks([LimitUsage("entries", 10, 10, "export", is_rolling=True)])[0]["ok"], "nothing is refused"
+    assert [(row.severity, row.remedy) for row in rows] == [("advice", "revoke"), ("problem", "revoke")]
+    assert (rows[0].name, rows[0].evidence) == ("limit of sites", "7,000 of 10,000 sites")
+    assert checks([LimitUsage("entries", 10, 10, "export", is_rolling=True)])[0].severity == "advice", (
+        "nothing is refused"
+    )
 
 
 def test_every_limit_is_read_from_the_site() -> None:

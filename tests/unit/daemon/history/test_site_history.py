@@ -40,10 +40,10 @@ async def test_what_a_full_disk_refuses_is_kept_within_a_limit_and_written_later
             now += 60
             history.requests_ended(REPORT)
             await history.write()
-    assert (history.check()[1], len(caplog.records)) == (False, 1)
+    assert (history.check().severity, len(caplog.records)) == ("problem", 1)
     assert await counts(history) == {120: 7, 180: 7}
     await history.close()
-    assert history.check()[1]
+    assert history.check().severity == "ok"
     assert await counts(SiteHistory(file, lambda: now)) == {120: 7, 180: 7}
 
 

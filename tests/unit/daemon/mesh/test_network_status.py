@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent.daemon.core.findings import Reader
 from agent.daemon.mesh.network_status import AdminNetwork
 from agent.drivers.mesh.home_connections import HomeConnections
 from agent.foundation.ids import SiteId
@@ -86,11 +87,15 @@ class View:
         found = self.admin.connection(key(name), NOW, 0.0)
         return found["connection"], found["via"], found["address"]
 
+    def findings(self):
+        return [self.admin.inbound_check(), *self.admin.checks(NOW)]
+
     def finding(self, check):
         """As doctor prints it; None if there is none."""
-        for name, ok, evidence, mend in self.admin.findings(NOW):
-            if name == check:
-                return f"{'PROBLEM' if not ok else 'advice' if mend else 'ok'}: {evidence} | {mend}"
+        for one in self.findings():
+            if one.name == check:
+                word = "PROBLEM" if one.severity == "problem" else one.severity
+                return f"{word}: {one.evidence} | {'' if word == 'ok' else one.remedy}"
         return None
 
 
@@ -167,7 +172,8 @@ def test_status_names_homes_and_counts_guests():
 # --- doctor --------------------------------------------------------------------------------------
 def test_being_behind_a_router_is_no_problem():
     view = at_shop("hub", "hub-2")
-    assert all(ok for _, ok, _, _ in view.admin.findings(NOW))
+    assert all(one.severity != "problem" for one in view.findings())
+    assert not [one for one in view.findings() if one.severity == "advice" and Reader.ALERTS in one.readers]
     assert view.finding("inbound calls").startswith("advice: none arrives at TCP port 7411")
     assert view.finding("homes") == "ok: hub and hub-2 | "
     assert view.finding("gossip") == "ok: UDP comes back from every member | "
@@ -176,7 +182,7 @@ def test_being_behind_a_router_is_no_problem():
 
 def test_a_site_that_does_not_listen_by_choice_is_not_told_to_open_ports():
     view = at_shop("hub", "hub-2", closed=int(NOT_LISTENING))
-    assert all(ok and not mend for _, ok, _, mend in view.admin.findings(NOW))
+    assert all(one.severity == "ok" for one in view.findings())
     assert "inbound = false" in view.finding("inbound calls")
     alone = View(record("lyon", closed=int(NOT_LISTENING)))
     assert alone.finding("inbound calls").startswith("PROBLEM")

@@ -53,6 +53,9 @@ class Child:
         for message in messages:
             self.callbacks.received(FROM_WORKER.pack(message))
 
+    def unsteady(self, _):
+        return ""
+
     def kill(self):
         self.was_killed = True
 

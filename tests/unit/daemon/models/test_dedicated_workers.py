@@ -5,6 +5,8 @@ from dataclasses import replace
 
 import pytest
 
+from agent.daemon.health.status import reasons_of
+from agent.daemon.models.health import worker_checks
 from agent.drivers.system.clock import monotonic_s
 from agent.site.site_events_and_effects import LoadModel, ModelFailed, ModelReady, UnloadModel
 from agent.wire import gateway_control_messages as local
@@ -133,7 +135,7 @@ async def test_a_model_that_waits_for_another_one_tries_again_later_and_is_not_r
         first.callbacks.gone("killed by SIGKILL")
         assert rig.events.pop().is_temporary
     assert (rig.events, first.skipped) == ([], False)
-    assert "no site can answer for 'det'" in rig.workers.troubles(monotonic_s())[0]
+    assert "no site can answer for 'det'" in reasons_of(worker_checks(rig.workers, monotonic_s()))[0]
     first.says(UP)
     await rig.settled()
     first.says(LOADED)
@@ -170,7 +172,7 @@ async def test_code_that_does_not_end_is_killed_and_often_that_is_a_problem(rig)
     first, *_ = await rig.served()
     index = 1000
     for _ in range(3):
-        assert rig.workers.troubles(0.0) == []
+        assert reasons_of(worker_checks(rig.workers, 0.0)) == []
         rig.workers.stuck(index)
         assert first.was_killed
         first.callbacks.gone("killed by SIGKILL")
@@ -179,7 +181,7 @@ async def test_code_that_does_not_end_is_killed_and_often_that_is_a_problem(rig)
         await rig.settled()
         first.says(LOADED)
         index = rig.to_gateway[-1].index
-    (trouble,) = rig.workers.troubles(monotonic_s())
+    (trouble,) = reasons_of(worker_checks(rig.workers, monotonic_s()))
     assert "reader:1 keep ending" in trouble
     assert "atoll_code_process_ends_total 3" in rig.workers.render()
     assert len(rig.workers.dedicated_rows()) == 3

@@ -10,6 +10,8 @@ import pytest
 
 from agent.catalog.catalog import Catalog
 from agent.config.settings import ListenPart
+from agent.daemon.core.findings import Finding
+from agent.daemon.health.status import reasons_of
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.drivers.database.store import Store
 from agent.foundation.errors import StoreFault, UsageError
@@ -85,18 +87,19 @@ async def test_a_name_that_is_taken_is_told(store: Store) -> None:
 
 async def test_status_and_doctor_say_who_may_use_the_site(store: Store) -> None:
     admin = await admin_of(store)
-    assert admin.reasons() == []
-    assert admin.checks() == [("tokens", True, "not needed at 127.0.0.1:8000; 0 valid tokens", "")]
+    assert reasons_of([admin.check()]) == []
+    assert admin.check() == Finding("tokens", "ok", "not needed at 127.0.0.1:8000; 0 valid tokens")
     admin = await admin_of(store, OPEN)
-    (reason,) = admin.reasons()
+    (reason,) = reasons_of([admin.check()])
     assert reason == "applications need a token at 0.0.0.0:8000; there is none: all are refused"
-    ((_, ok, _, mend),) = admin.checks()
-    assert not ok
-    assert "atoll app token create" in mend
+    assert admin.check().severity == "problem"
+    assert "atoll app token create" in admin.check().remedy
     await admin.create("shop", ("read",), 0.0)
-    assert admin.reasons() == []
+    assert reasons_of([admin.check()]) == []
     admin = await admin_of(store, ListenPart(http_host="0.0.0.0", http_tokens="never"))
-    assert admin.reasons() == ['whoever reaches 0.0.0.0:8000 may use this site: [listen] http_tokens = "never"']
+    assert reasons_of([admin.check()]) == [
+        'whoever reaches 0.0.0.0:8000 may use this site: [listen] http_tokens = "never"'
+    ]
 
 
 async def test_tokens_of_the_fleet_hold_as_the_catalog_says(store: Store) -> None:

@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from agent.daemon.health.status import reasons_of
+from agent.daemon.models.health import worker_checks
 from agent.drivers.processes import oom_kills
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.ids import Digest
@@ -322,13 +324,13 @@ async def test_a_model_that_falls_back_to_another_provider_is_an_alarm_until_it_
     reason = "CUDAExecutionProvider: no CUDA-capable device is detected"
     await rig.says(0, replace(loaded(key), passed_over=(reason,)))
     monitored = rig.workers.render().splitlines()
-    assert f"a model runs on CPU: {reason}" in rig.workers.troubles(0.0)
+    assert f"a model runs on CPU: {reason}" in reasons_of(worker_checks(rig.workers, 0.0))
     assert 'atoll_worker_fallbacks{worker="0"} 1' in monitored
     rig.workers.model(UnloadModel(key))
     async with asyncio.timeout(5):
         while rig.held()[0]:  # noqa: ASYNC110 - the code under test has no event
             await asyncio.sleep(0.005)
-    assert not any(reason in text for text in rig.workers.troubles(0.0))
+    assert not any(reason in text for text in reasons_of(worker_checks(rig.workers, 0.0)))
     await rig.workers.stop()
 
 

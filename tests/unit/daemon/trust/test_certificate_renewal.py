@@ -12,6 +12,7 @@ from typing import Any, cast
 
 import pytest
 
+from agent.daemon.health.status import reasons_of
 from agent.daemon.trust.certificate_renewal import CertificateRenewal, CertificateUsers
 from agent.drivers.system import keystore
 from agent.drivers.system.keystore import SiteKeys
@@ -197,24 +198,22 @@ async def test_the_doctor_is_told_of_an_issuer_whose_certificate_ends(
     hub = founded(tmp_path / "hub")
     one = world(hub)
     one.start(monkeypatch)
-    checks = {name: ok for name, ok, _, _ in one.renewing.checks()}
-    assert all(checks.values())
-    assert len(checks) == 2
+    assert [found.severity for found in (*one.renewing.checks([]), *one.renewing.issuer_checks())] == ["ok", "ok"]
     monkeypatch.setattr("agent.daemon.trust.certificate_renewal.ISSUER_WARNING_S", 10 * 365 * 86_400)
-    found = {name: (ok, mend) for name, ok, _, mend in one.renewing.checks()}
-    name = next(name for name in found if name.startswith("issuer"))
-    assert found[name][0] is False
-    assert "atoll issuer add" in found[name][1]
+    (found,) = one.renewing.issuer_checks()
+    assert (found.severity, found.scope) == ("problem", "cluster")
+    assert found.name.startswith("issuer ")
+    assert "atoll issuer add" in found.remedy
     await one.renewing.stop()
 
 
 async def test_what_refusing_members_say_is_a_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     one = world(founded(tmp_path / "hub"))
     one.start(monkeypatch)
-    assert one.renewing.reasons([]) == []
+    assert reasons_of(one.renewing.checks([])) == []
     assert one.renewing._users is not None
     one.renewing._users.client.refusals["10.0.0.1:7411"] = "hub is retired"
-    assert one.renewing.reasons([SiteId(bytes(32))]) == [
+    assert reasons_of(one.renewing.checks([SiteId(bytes(32))])) == [
         "1 of 1 members refuse this site; 10.0.0.1:7411 says: hub is retired"
     ]
     await one.renewing.stop()

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.daemon.health import removed_key_checks
+from agent.daemon.trust import removed_key_checks
 from agent.identity.certificates import key_id
 from agent.identity.document_signing import sign_document
 from agent.identity.submitters import own_job_id
@@ -69,7 +69,7 @@ def cluster():
 
 
 def doctor(node):
-    return {name: evidence for name, _, evidence, _ in removed_key_checks.checks(node.site)}
+    return {one.name: one.evidence for one in removed_key_checks.checks(node.site)}
 
 
 def test_a_removed_key_adds_nothing_by_backdating(cluster):
@@ -174,5 +174,5 @@ def test_doctor_names_a_revocation_that_the_removal_did_not_know(cluster):
     cluster.alone(cluster.hub)
     cluster.remove_bob()
     cluster.together()
-    ((_, evidence, _),) = removed_key_checks.advice(cluster.shop.site)
+    (evidence,) = (one.evidence for one in removed_key_checks.advice(cluster.shop.site))
     assert "shop-9" in evidence

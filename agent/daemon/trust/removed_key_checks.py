@@ -1,9 +1,9 @@
-"""What ``atoll doctor`` says of documents whose keys were removed."""
+"""The findings about documents whose keys were removed."""
 
 from collections.abc import Iterable
 
 from agent.catalog.document_lifetime import is_forgotten, is_withdrawn
-from agent.daemon.core.reachability import Check
+from agent.daemon.core.findings import Finding
 from agent.drivers.system.clock import wall_s
 from agent.foundation.ids import short
 from agent.site.site import Site
@@ -14,8 +14,8 @@ NAMED_MAX = 20
 _ADOPT = "run `atoll admin adopt` here: it lists them, and keeps or withdraws them for all sites"
 
 
-def checks(site: Site) -> list[Check]:
-    """Return a failed check for each kind of loss."""
+def checks(site: Site) -> list[Finding]:
+    """Return a problem for each kind of loss."""
     removed = site.removed_keys
     now_ms = int(wall_s() * 1000)
     orphans = [body for one, body in removed.orphans if not is_forgotten(one, body, now_ms)]
@@ -24,38 +24,43 @@ def checks(site: Site) -> list[Check]:
     orphaned = set(map(key_of, orphans))
     found = (
         (
-            "documents of removed keys",
+            "documents-of-removed-keys",
             "signed by a removed key, so they end at this site's next start, and new sites lack them",
             map(key_of, doomed),
             _ADOPT,
         ),
         (
-            "lost documents",
+            "lost-documents",
             "signed by a removed key, and no longer in force",
             (key_of(one) for one in orphans if not _restricts(one)),
             _ADOPT,
         ),
         (
-            "restrictions of removed keys",
+            "restrictions-of-removed-keys",
             "signed by a removed key; what they forbid holds here, but may not at other sites",
             (key_of(one) for one in orphans if _restricts(one)),
             _ADOPT,
         ),
         (
-            "undone changes",
+            "undone-changes",
             "a change was lost with a removed admin, and the version before it is in force again",
             (one for one in site.state_sync.come_back() if one not in orphaned),
             "make the change again, such as `atoll app token revoke NAME --fleet`",
         ),
     )
-    return [(name, False, f"{named}: {text}", mend) for name, text, keys, mend in found if (named := _named(keys))]
-
-
-def advice(site: Site) -> list[tuple[str, str, str]]:
-    """Return name of the check, evidence and remedy for revocations of sites that a removal has voided."""
     return [
-        (
-            "void revocation",
+        Finding(code, "problem", f"{named}: {text}", mend)
+        for code, text, keys, mend in found
+        if (named := _named(keys))
+    ]
+
+
+def advice(site: Site) -> list[Finding]:
+    """Return advice for each revocation of a site that a removal has voided."""
+    return [
+        Finding(
+            "void-revocation",
+            "advice",
             f"a removed admin had revoked {one.name or short(one.site)}, which the removal did not know; that site is admitted",
             f"if it is to stay out: atoll site revoke {one.site.hex()}",
         )

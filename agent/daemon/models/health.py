@@ -1,0 +1,74 @@
+"""The findings about the gateway, the workers, rollouts, and models that are not served."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
+from agent.daemon.models.child_process import ChildProcess
+from agent.daemon.models.workers import Workers
+from agent.site.site import Site
+from agent.wire.gateway_control_messages import model_key
+from agent.wire.membership_records import Stage
+
+FAILED_HERE = (Stage.FAILED, Stage.ALONE)
+
+
+def process_check(code: str, child: ChildProcess, now: float) -> Finding:
+    """Whether the gateway or a model worker runs steadily."""
+    unsteady, name = child.unsteady(now), child.name.replace("-", " ")
+    severity = problem_if(unsteady or child.state != "running")
+    return Finding(code, severity, unsteady or child.state, "see the journal", readers=~Reader.STATUS, title=name)
+
+
+def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
+    """Whether the workers run, are confined, and run their models as intended."""
+    for one in workers.shared.workers:
+        found = process_check("model-worker", one.child, now)
+        if one.child.state != "running":
+            found = replace(found, readers=Reader.ALL, reasons=[f"{found.name}: {one.child.state}"], needs_ready=True)
+        yield found
+    sandbox, remedy = workers.shared.sandbox, "use a kernel with Landlock (5.13 or later) and seccomp"
+    reasons = [f"the model worker is not confined: {sandbox}"]
+    yield Finding("sandbox", problem_if("none" in sandbox), sandbox, remedy, reasons=reasons, needs_ready=True)
+    remedy = "its log says why: atoll model logs"
+    yield from for_each("code-of-models", "problem", workers.crash_loops(now), remedy, needs_ready=True)
+    remedy = "is the GPU there (nvidia-smi), and do `gpu` above and the model's notes say what it lacks?"
+    yield from for_each("fallback", "advice", workers.fallbacks(), remedy, needs_ready=True)
+    remedy = "start that server, or correct its address in [upstreams]; for llama-server see atoll model logs"
+    yield from for_each("model-servers", "advice", workers.waiting(), remedy, needs_ready=True)
+
+
+def rollout_checks(site: Site) -> Iterator[Finding]:
+    """Every site shows a rollout that was taken back, but only a site where it failed sends an alert."""
+    reasons = site.site_blobs.rollouts.rollback_reasons
+    remedy = "publish a better version, or try again: atoll rollout resume MODEL --again"
+    yield from for_each("rollout", "advice", reasons(), remedy, readers=~Reader.ALERTS)
+    remedy = "atoll rollout status says more; publish a better version"
+    yield from for_each("rollout", "problem", reasons(FAILED_HERE), remedy, readers=Reader.ALERTS)
+
+
+def refused_models(site: Site, troubles: Mapping[str, str]) -> list[Finding]:
+    """An alert for each of ``troubles``, by ``name:version``, unless the alert about its rollout covers it.
+
+    If several sites refuse a model, the first of them sends the alert.
+    """
+    failed = {one.version for one in site.site_blobs.rollouts.parts.values() if one.state.stage in FAILED_HERE}
+    before = {
+        key
+        for one in site.swim.members().values()
+        if one.state == "alive" and one.site < site.me
+        for key in one.refused
+    }
+    return [
+        Finding(
+            "model",
+            "problem",
+            f"the model {name} is not served here: {why}",
+            "atoll model list",
+            "elsewhere" if before and model_key(*name.split(":", 1)) in before else "models",
+            Reader.ALERTS,
+            alert_key=f"model {name}",
+        )
+        for name, why in troubles.items()
+        if name not in failed
+    ]

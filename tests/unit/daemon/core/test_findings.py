@@ -1,0 +1,46 @@
+"""A feature's findings reach the doctor, the status and alerts, although none of them knows the feature."""
+
+from functools import partial
+from types import SimpleNamespace
+
+from agent.daemon.alerts.causes import cause_of
+from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.health.doctor import AdminDoctor
+from agent.daemon.health.status import reasons_of
+
+CAMERA = Finding("camera-streams", "problem", "the camera 'gate' sends no frames", "check its cable")
+CLOCK = Finding("clock", "problem", "+45 s", "set it", reasons=["the clock here is 45 s ahead"])
+TOKENS = Finding("tokens", "ok", "1 valid token", "make one")
+
+
+def findings_of(*features: Feature):
+    return partial(Core.findings, SimpleNamespace(features=features))
+
+
+async def test_a_new_finding_reaches_every_reader_and_follows_the_released_ones() -> None:
+    findings = findings_of(Feature(checks=[lambda: [CAMERA]]), Feature(checks=[lambda: [TOKENS, CLOCK]]))
+    assert await AdminDoctor(findings).doctor() == [
+        {"check": "clock", "ok": False, "evidence": "+45 s", "mend": "set it"},
+        {"check": "tokens", "ok": True, "evidence": "1 valid token", "mend": ""},
+        {"check": "camera streams", "ok": False, "evidence": CAMERA.evidence, "mend": "check its cable"},
+    ]
+    assert reasons_of(findings(Reader.STATUS)) == ["the clock here is 45 s ahead", CAMERA.evidence]
+    assert cause_of(findings(Reader.ALERTS)[0]).key == "camera streams"
+
+
+def test_a_finding_reaches_only_its_readers() -> None:
+    found = Finding("restart", "advice", "settings wait", "restart", readers=~Reader.ALERTS)
+    findings = findings_of(Feature(checks=[lambda: [found]]))
+    assert [findings(one) for one in (Reader.DOCTOR, Reader.STATUS, Reader.ALERTS)] == [[found], [found], []]
+
+
+def test_the_status_does_not_run_slow_checks() -> None:
+    runs = []
+    findings = findings_of(Feature(slow_checks=[lambda: runs.append(CAMERA) or [CAMERA]]))
+    assert (findings(Reader.STATUS), runs) == ([], [])
+    assert findings(Reader.DOCTOR) == findings(Reader.ALERTS) == [CAMERA]
+
+
+def test_the_status_gives_a_reason_once() -> None:
+    assert reasons_of([CAMERA, Finding("voting", "problem", CAMERA.evidence)]) == [CAMERA.evidence]
