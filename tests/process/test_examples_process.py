@@ -224,6 +224,8 @@ def session() -> Iterator[Session]:
         try:
             first = (one.text for one in BLOCKS if one.page == FIRST_PAGE)
             assert "[2.0,4.0]" in session.type(session.own("\n".join(first)))
+            # The operator's pages restart the second site, which refuses while it alone serves a model.
+            session.type(session.own("atoll model push examples/double.onnx --name double --version 1 --everywhere"))
             session.type("atoll job submit job.toml --watch")
             listed = session.type("atoll job list --json")
             session.job = json.loads(listed)["jobs"][0]["id"]
