@@ -123,6 +123,7 @@ nav:
       - design/serving.md
       - design/trained-models.md
       - design/training.md
+      - design/datasets.md
       - design/secure-sums.md
       - design/differential-privacy.md
       - design/statistics.md
