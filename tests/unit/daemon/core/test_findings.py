@@ -1,11 +1,14 @@
 """A feature's findings reach the doctor, the status and alerts, although none of them knows the feature."""
 
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 
+from agent import daemon
 from agent.daemon.alerts.causes import cause_of
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.health import doctor, status
 from agent.daemon.health.doctor import AdminDoctor
 from agent.daemon.health.status import reasons_of
 
@@ -44,3 +47,9 @@ def test_the_status_does_not_run_slow_checks() -> None:
 
 def test_the_status_gives_a_reason_once() -> None:
     assert reasons_of([CAMERA, Finding("voting", "problem", CAMERA.evidence)]) == [CAMERA.evidence]
+
+
+def test_every_code_with_a_released_place_still_exists() -> None:
+    source = "".join(path.read_text() for path in Path(daemon.__file__).parent.rglob("*.py"))
+    codes = f"{doctor.RELEASED_ORDER} {status.RELEASED_ORDER}".split()
+    assert [code for code in codes if f'"{code}"' not in source] == []

@@ -8,8 +8,10 @@ from types import SimpleNamespace
 import aiohttp
 import pytest
 import pytest_asyncio
+from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.page.access import sign_in_text
 from agent.daemon.page.on_demand_server import AdminPage
 from agent.drivers.database.store import Store
@@ -33,7 +35,7 @@ async def store(tmp_path) -> AsyncIterator[Store]:
     await opened.close()
 
 
-def made(folder, store: Store, *, port: int, is_local: bool = True) -> AdminPage:
+def made(folder, store: Store, *, port: int, is_local: bool = True, admin_routes=()) -> AdminPage:
     chain, key = certificate(folder)
     settings = SimpleNamespace(
         page=SimpleNamespace(is_local=is_local, host=HOST, port=port, places_by_name={}),
@@ -53,7 +55,7 @@ def made(folder, store: Store, *, port: int, is_local: bool = True) -> AdminPage
         store,
         commands=None,
         members=list,
-        admin_routes=(),
+        admin_routes=admin_routes,
         views=(),
         view_routes=tuple,
     )
@@ -102,6 +104,24 @@ async def test_a_link_works_although_the_port_is_taken(tmp_path, store) -> None:
         ):
             assert answer.status == 200
         await page.stop()
+
+
+async def test_a_route_of_the_admin_api_that_states_no_role_is_not_served_even_to_admins(tmp_path, store) -> None:
+    async def show(_: web.Request) -> web.Response:
+        return web.Response()
+
+    routes = [PageRoute("admin", web.get("/1/cameras", show)), web.get("/1/keys", show)]
+    page = made(tmp_path, store, port=0, admin_routes=routes)
+    url, link = (await page.link()).split("/#link=")
+    async with aiohttp.ClientSession(
+        url, headers={"Origin": url}, cookie_jar=aiohttp.CookieJar(unsafe=True)
+    ) as browser:
+        async with browser.post("/session", json={"link": link}) as answer:
+            assert answer.status == 200
+        for path, status in (("/1/cameras", 200), ("/1/keys", 404)):
+            async with browser.get(path) as answer:
+                assert answer.status == status
+    await page.stop()
 
 
 async def test_people_stay_signed_in_when_the_agent_restarts(tmp_path, store) -> None:
