@@ -1,24 +1,26 @@
-"""The words with which sites tell what a trained model answers, and on which rows they have checked that."""
+"""The terms with which sites report the form of a trained model's answers, and the rows used to check them."""
 
 from typing import Annotated, Final
 
 from agent.wire.messagepack_codec import AtMost
 
 PREDICT: Final = "predict"
-"""It takes rows, and gives what the job's function of this name returns."""
+"""The model takes rows, and returns what the job's function ``predict`` returns."""
 NAMES: Final = "names"
-"""It takes rows, and gives classes or values by name."""
+"""The model takes rows, and returns classes or values by name."""
 OUTPUTS: Final = "outputs"
-"""It takes rows, and gives the model's outputs as they are."""
+"""The model takes rows, and returns its outputs unchanged."""
 TENSORS: Final = "tensors"
-"""It takes only tensors."""
+"""The model takes only tensors."""
 FALLBACKS: Final = ("", OUTPUTS, TENSORS)
-"""What a model without ``predict`` is limited to if its answers are not those of the evaluation; each allows less."""
+"""The forms to which a model without ``predict`` falls back if its answers differ from the evaluation's. Each form
+allows less than the one before.
+"""
 
 HELD_OUT: Final = "held-out"
 GENERATED: Final = "generated"
 
 AnswerForm = Annotated[str, AtMost(16)]
-"""One of the first four words; empty if it is not known, or the job has no code."""
+"""``PREDICT``, ``NAMES``, ``OUTPUTS`` or ``TENSORS``; empty if the form is unknown, or the job has no code."""
 CheckedRows = Annotated[str, AtMost(16)]
 """``HELD_OUT`` or ``GENERATED``; empty if no answers were checked."""

@@ -1,7 +1,8 @@
 """How a model's folder from Hugging Face travels as a job's ``base``, and becomes a folder again beside the code.
 
-Its settings and chat templates are files of the code's bundle: a template is a program, so the approval covers it. The weights
-of all shards are one safetensors file, the job's ``base``. Vocabularies are too large for a bundle, and are tensors of bytes there.
+Its settings and chat templates are files of the code's bundle: a template is a program, so the approval covers it. The
+weights of all shards are one safetensors file, the job's ``base``. Vocabularies are too large for a bundle, and are
+tensors of bytes there.
 """
 
 import re
@@ -22,6 +23,6 @@ SETTINGS: Final = (
     "additional_chat_templates/*.jinja",
 )
 VOCABULARY: Final = re.compile(r"tokenizer\.json|vocab\.(json|txt)|merges\.txt|\w[\w.-]{0,60}\.model")
-"""Names of the files that a site unpacks without an approval, so none of them may be Python or a setting."""
+"""The names of vocabulary files. A site unpacks them without an approval, so none may be Python or a setting."""
 VOCABULARY_TENSOR: Final = "atoll.file/"
-"""Stands before the file's name in the name of its tensor."""
+"""The prefix that turns the name of a vocabulary file into the name of its tensor."""

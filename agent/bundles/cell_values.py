@@ -15,12 +15,15 @@ OTHERS = "*"
 
 
 def composed(cells: str) -> str:
-    """Return text as the table has it: macOS stores accents as separate characters, and web pages have no-break spaces."""
+    """Normalize text in the same way as the text in a table.
+
+    macOS stores accents as separate characters, and web pages have no-break spaces.
+    """
     return cells if cells.isascii() else unicodedata.normalize("NFC", cells).replace("\xa0", " ")
 
 
 def plain(cells: str) -> str:
-    """Return joined cells as readings take them: in lower case, with full-width digits as digits."""
+    """Normalize joined cells for parsing: lower case, and ordinary digits in place of full-width digits."""
     if not cells.isascii():
         # Unicode's compatibility forms leave minus sign and apostrophe as they are.
         cells = unicodedata.normalize("NFKC", cells).replace("\u2212", "-").replace("\u2019", "'")
@@ -31,7 +34,7 @@ class ClassNumbers:
     """The declared classes of one column."""
 
     def __init__(self, names: Sequence[str]) -> None:
-        """``names``: in the order of their numbers; none if the job declares none."""
+        """``names`` lists the classes in the order of their numbers; it is empty if the job declares no classes."""
         self._exact = {name.strip(): number for number, name in enumerate(names)}
         self._similar = {_key(name): number for number, name in enumerate(names)}
         if len(self._similar) < len(names):  # some differ in letter case only
@@ -54,9 +57,10 @@ class ClassNumbers:
 
 
 def _key(text: str) -> str | Decimal:
-    """Return what equal classes have in common, whatever program wrote them: 1, 1.0 and true.
+    """Return a key that is equal for all spellings of a class, such as 1, 1.0 and true.
 
-    Programs write months and folders as ``01``, but pad no fraction. So ``038.9`` is a code, and another one than ``38.9``.
+    Programs pad months and folder names with zeros (``01``), but never pad a fraction. So ``038.9`` is a code, and
+    differs from ``38.9``.
     """
     found = plain(text).strip()
     try:

@@ -20,28 +20,34 @@ RECIPE: Final = "code"
 """``Job.recipe`` of jobs with their own code; older sites answer that they have no such recipe."""
 
 CHECKPOINT: Final = "checkpoint"
-"""An argument of ``train`` that the site gives it, if it has one: the path of a file for its checkpoint."""
+"""The optional parameter of ``train`` in which the site passes the path of a file for checkpoints."""
 ROUND: Final = "round"
-"""Another one: the round's number. Code of earlier versions keeps its default or the job's value for that name."""
+"""The optional parameter of ``train`` in which the site passes the round's number. Code submitted with earlier versions
+gets its default, or the job's value of that name, instead.
+"""
 
 WORD_CHARS_MAX: Final = 32
-"""As the names of metrics."""
+"""The same limit as for the names of metrics."""
 ARGUMENTS_CHARS_MAX: Final = 10_000
 TEXT_CHARS_MAX: Final = 200
 CLASSES_MAX: Final = 10_000
 TYPED_COLUMNS_MAX: Final = 1000
 NEEDS_TYPES: Final = "a version of Atoll that knows types in job files"
-"""Stands among the packed ``needs`` of a bundle with ``types``. Versions that would ignore them refuse the job for it."""
+"""A marker in the packed ``needs`` of a bundle with ``types``. It makes versions that would ignore ``types`` refuse the
+job.
+"""
 NEEDS_GROUPS: Final = "a version of Atoll that knows group_column in job files"
-"""As ``NEEDS_TYPES``."""
+"""A marker like ``NEEDS_TYPES``, for a bundle with ``group_column``."""
 NEEDS_ROUNDS: Final = "a version of Atoll that knows patience, start, evaluate_only and the round's number"
-"""The same for a bundle with ``controls_rounds``."""
+"""A marker like ``NEEDS_TYPES``, for a bundle with ``controls_rounds``."""
 NEEDS_BASE_FOLDER: Final = "a version of Atoll that knows a folder as base"
-"""The same for ``has_base_folder``."""
+"""A marker like ``NEEDS_TYPES``, for a bundle with ``has_base_folder``."""
 NEEDS_PREDICT: Final = "a version of Atoll that knows the function predict"
-"""The same for ``has_predict``."""
+"""A marker like ``NEEDS_TYPES``, for a bundle with ``has_predict``."""
 HASH_SEED: Final = "1"
-"""``PYTHONHASHSEED`` wherever a job's code runs, so that ``hash`` of a text and the order of a set are the same at all sites."""
+"""``PYTHONHASHSEED`` wherever a job's code runs, so that ``hash`` of a text and the order of a set are the same at all
+sites.
+"""
 PROCESSES_MAX: Final = 16
 """The most GPUs that a machine usually has."""
 
@@ -59,7 +65,7 @@ class SourceFile:
 
 @dataclass(frozen=True, slots=True)
 class Classes:
-    """The classes of a column, in the order of their numbers, so that one that a site lacks keeps its number."""
+    """A column's classes in the order of their numbers, so that the numbers agree even if a site lacks a class."""
 
     column: Text
     names: Annotated[tuple[Text, ...], AtMost(CLASSES_MAX)]
@@ -85,17 +91,17 @@ class CodeBundle:
     arguments: Annotated[str, AtMost(ARGUMENTS_CHARS_MAX)] = omitted("")
     """Keyword arguments of ``train``, as a JSON object; empty: none."""
     share: Annotated[tuple[Text, ...], AtMost(64)] = omitted(())
-    """Patterns of the parameters that travel; empty: all."""
+    """Patterns of the names of the parameters that sites exchange; empty: all parameters."""
     processes: Annotated[int, Range(1, PROCESSES_MAX)] = omitted(1)
-    """Processes that train together at a site that allows so many."""
+    """The number of processes that train together, at a site that allows that many."""
     time_column: Text = omitted("")
-    """Column by which the rows are sorted, and the last ones held out; empty: any rows are."""
+    """The column by which the rows are sorted, so that the last rows are held out; empty: any rows may be held out."""
     wheels: Annotated[tuple[Wheel, ...], AtMost(WHEELS_MAX)] = omitted(())
     """Packages for sites that lack some of ``needs``, in the order of the blob that holds them."""
     types: Annotated[tuple[tuple[Text, Text], ...], AtMost(TYPED_COLUMNS_MAX)] = omitted(())
     """Columns that do not get their default type, each with one of ``TYPES``."""
     group_column: Text = omitted("")
-    """Rows with one value in this column are all held out, or none; empty: each row is a group."""
+    """Rows with the same value in this column are held out together or not at all; empty: each row is its own group."""
     controls_rounds: bool = omitted(False)
     """Its job has ``patience``, ``start`` or ``evaluate_only``, or its ``train`` takes ``ROUND``."""
     has_base_folder: bool = omitted(False)
@@ -116,10 +122,10 @@ class CodeBundle:
 
 
 def parse_bundle(content: bytes) -> CodeBundle:
-    """Read a bundle whose files can be written to a folder, and nowhere else.
+    """Parse a bundle, and check that none of its files would be written outside of the bundle's folder.
 
     Raises:
-        Malformed: it is none.
+        Malformed: the bytes are not a valid bundle.
     """
     bundle = unpack(CodeBundle, content, BUNDLE_BYTES_MAX)
     paths = [one.path for one in bundle.files]
@@ -172,7 +178,9 @@ def keyword_arguments(bundle: CodeBundle) -> dict[str, Any]:
 
 
 class Words:
-    """Identifiers and short strings of the source, which a site may tell others: whoever approved it has read them.
+    """The identifiers and short strings in a bundle's source.
+
+    A site may send these words to other sites, because whoever approved the bundle has read them.
 
     ``"auc" in words`` takes milliseconds for the largest bundle, whatever is in it: nothing is parsed.
     """

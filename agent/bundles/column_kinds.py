@@ -1,4 +1,4 @@
-"""The words for what a column holds and for what may have gone wrong when it was read, and the warnings about a site."""
+"""The names of column types and of problems in reading a column, and the warnings about a site's data."""
 
 import json
 import re
@@ -47,7 +47,10 @@ MORE_ROWS, FEWER_ROWS, OTHER_ROWS = "more", "fewer", "other"
 ROWS_CHANGED: Final[Mapping[str, str]] = {
     MORE_ROWS: "has got new rows since it first trained, which only a new job will use",
     FEWER_ROWS: "trains or evaluates on fewer rows than at first, because some have been changed or deleted",
-    OTHER_ROWS: "has other rows than at first, because its operator has bound other data; earlier rounds may have trained on rows that are held out now",
+    OTHER_ROWS: (
+        "has other rows than at first, because its operator has bound other data; earlier rounds may have trained on "
+        "rows that are held out now"
+    ),
 }
 """What each value of ``DataReport.rows`` says about a site."""
 NAMES_SHOWN: Final = 4

@@ -6,8 +6,9 @@ from typing import Literal
 
 SUMMARY_CHARS_MAX = 200
 Cause = Literal["", "site", "code"]
-"""Who has to act before another attempt can succeed: the site's operator, or the author of the job's code; empty:
-perhaps nobody."""
+"""Who has to act before another attempt can succeed: the site's operator or the author of the job's code. It is empty
+if an attempt may succeed without any action.
+"""
 
 
 def cause_of(error: BaseException) -> Cause:

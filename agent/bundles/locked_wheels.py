@@ -35,7 +35,7 @@ def check_lock(wheels: Sequence[Wheel]) -> None:
     """Check that all names are those of wheels.
 
     Raises:
-        Malformed: one is not, or the files are too large.
+        Malformed: a name is not that of a wheel, or the files are too large.
     """
     for one in wheels:
         try:

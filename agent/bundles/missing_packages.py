@@ -1,4 +1,4 @@
-"""Compares the packages that a job's code needs with those that a site has."""
+"""Compares the packages that a job's code needs with the packages installed at a site."""
 
 from collections.abc import Callable, Iterable
 

@@ -22,7 +22,9 @@ from agent.wire.mesh_calls import BINS_PER_CLASS, MetricCounts
 
 NAMES: Final = ("accuracy", "loss", "precision", "recall", "f1", "auc", "mae", "mse", "rmse")
 NOT_AVERAGED: Final = ("precision", "recall", "f1", "auc", "rmse")
-"""Their mean over sites is not their value on all rows, so they never travel where an older site would average them."""
+"""Metrics whose mean over sites differs from their value on all rows. They are never sent in a field in which an older
+site would average them.
+"""
 BIN_BITS: Final = 15
 BINS_LEAST: Final = 2048
 """Occupied bins that a histogram may have with few classes: 16 KiB."""
@@ -67,7 +69,7 @@ class CountsPool:
         self._shift = 0
 
     def put(self, site: Hashable, counts: MetricCounts | None) -> Metrics:
-        """Replace the counts of a site, and return its own metrics. Takes no time if it has these already."""
+        """Replace the counts of a site, and return that site's metrics. It is fast if the counts are unchanged."""
         if site in self._parts and self._parts[site][0] is not counts:
             self._add(self._parts.pop(site)[0], -1)
         if counts is None:
@@ -78,7 +80,7 @@ class CountsPool:
         return self._parts[site][1]
 
     def total(self, parts: Mapping[Any, MetricCounts | None]) -> MetricCounts | None:
-        """Return the counts of exactly these sites together; None if one has none, or they are of different models."""
+        """Return the sum of these sites' counts; None if a site has none, or they are of different models."""
         for site in [*self._parts, *parts]:
             self.put(site, parts.get(site))
         known = [one for one in parts.values() if one is not None and one.rows]
@@ -112,7 +114,7 @@ def metrics_from(counts: MetricCounts | None) -> Metrics:
     if not counts.actual:
         return ("mae", counts.absolute_error / counts.rows), ("mse", loss), ("rmse", sqrt(loss))
     found = [("accuracy", accuracy := sum(counts.correct) / counts.rows)]
-    if loss or accuracy == 1:  # counts with noise have none, and mistakes always have one
+    if loss or accuracy == 1:  # counts with noise have a loss of 0, which a model that makes mistakes cannot have
         found.append(("loss", loss))
     every = list(zip(counts.actual, counts.predicted, counts.correct, strict=True))
     if len(every) >= BINARY:

@@ -71,10 +71,22 @@ TRAINED_NOT_SHARED: Final = "with epsilon, every trained parameter must be share
 NOISY_CONSTANTS: Final = (
     'with unit "shard" or "site", all that is shared gets noise: leave buffers and frozen parameters out of share'
 )
-MORE_SAMPLES: Final = "with epsilon, load must return at most one sample for each row: give rare classes more weight with data.gradients(class_weights=...)"
-ONE_ROW: Final = "with epsilon, load gets one row at a time, and this one needs several: use constants instead of statistics, class_weights instead of resampling, and no squeeze()"
-KEEPS_ITERATOR: Final = "with epsilon, the code may keep no iterator or generator outside its functions, because it would carry one row to the next"
-NOT_WEIGHTS: Final = "class_weights needs a number from 0 up for each class, not all 0, and each row's target must be the number of one class"
+MORE_SAMPLES: Final = (
+    "with epsilon, load must return at most one sample for each row: give rare classes more weight with "
+    "data.gradients(class_weights=...)"
+)
+ONE_ROW: Final = (
+    "with epsilon, load gets one row at a time, and this one needs several: use constants instead of statistics, "
+    "class_weights instead of resampling, and no squeeze()"
+)
+KEEPS_ITERATOR: Final = (
+    "with epsilon, the code may keep no iterator or generator outside its functions, because it would carry one row "
+    "to the next"
+)
+NOT_WEIGHTS: Final = (
+    "class_weights needs a number from 0 up for each class, not all 0, and each row's target must be the number of "
+    "one class"
+)
 NO_ROWS: Final = "with epsilon, train gets no rows: write `for _ in data.gradients(): optimizer.step()`"
 STEPS_SPENT: Final = (
     "data.gradients() gives all steps of a round, and can be called only once; set epochs in the job file"
@@ -89,7 +101,10 @@ TAKES_CELLS: Final = (
     "under a privacy floor or in a protected job, the shared parameters may not depend on the cells of Model's table:"
     " take sizes from classes, and means from the job's statistics"
 )
-ACROSS_ROWS: Final = "with epsilon, load and evaluate must convert each row by itself, and this code computes across rows: use constants instead of statistics, and class_weights instead of resampling"
+ACROSS_ROWS: Final = (
+    "with epsilon, load and evaluate must convert each row by itself, and this code computes across rows: use "
+    "constants instead of statistics, and class_weights instead of resampling"
+)
 ROWS_TOGETHER: Final = 'group_column and time_column go with epsilon only if unit = "site"'
 OF_PRIVACY: Final = frozenset(
     {
@@ -144,7 +159,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
 
 
 def is_of_code(error: AttemptFailed) -> bool:
-    """Whether only the author can correct the error, so that another attempt ends the same way."""
+    """Whether only the code's author can correct the error, so that another attempt would fail in the same way."""
     if error.fault is None:
         return error.summary in SUMMARIES - {COLUMN_UNCLEAR, NEEDS_DATA, EXCEEDED, NO_EXAMPLE_HERE}
     kind = getattr(builtins, error.fault.kind, None)

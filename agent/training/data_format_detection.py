@@ -101,7 +101,7 @@ def _format_of_file(path: Path) -> Format:
     if JSON_SUFFIXES & {end.lower() for end in path.suffixes}:
         return Format.JSON
     if head.startswith(GZIP_MAGIC):
-        with suppress(zlib.error):  # damaged: the reader tells
+        with suppress(zlib.error):  # the file is damaged, which the reader will report
             head = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16).decompress(head, HEAD_BYTES)
     text = head.decode(encoding_of(head[:TEXT_HEAD_BYTES]), "ignore").lstrip("\ufeff \t\r\n")
     if len(_CONTROLS.findall(text)) > len(text) * CONTROLS_SHARE_MAX:
@@ -140,7 +140,10 @@ def files_in(folder: Path) -> Iterator[Path]:
 
 
 def links_out_of(folder: Path) -> Iterator[tuple[Path, Path]]:
-    """Yield the symbolic links that ``files_in`` follows out of a folder, each with its target. Raises as that does."""
+    """Yield the symbolic links that ``files_in`` follows out of a folder, each with its target.
+
+    Raises the same errors as ``files_in``.
+    """
     inside = folder.resolve()
     for link, entry in _walk(folder):
         if entry.is_symlink() and not (target := Path(entry.path).resolve()).is_relative_to(inside):
@@ -148,7 +151,10 @@ def links_out_of(folder: Path) -> Iterator[tuple[Path, Path]]:
 
 
 def _walk(folder: Path) -> Iterator[tuple[Path, os.DirEntry[str]]]:
-    """Yield what is below a folder; links to a folder above them, or to one that their class has already, are left out."""
+    """Yield everything below a folder.
+
+    A link is skipped if it leads to a folder above itself, or to a folder that was already found for the same class.
+    """
     seen: set[tuple[str, Path]] = set()
     waiting: list[tuple[Path, tuple[Path, ...]]] = [(Path(), (folder.resolve(),))]
     while waiting:
@@ -171,9 +177,11 @@ def _walk(folder: Path) -> Iterator[tuple[Path, os.DirEntry[str]]]:
 
 
 def format_of_files(files: Sequence[Path], *, wants_paths: bool = False) -> Format:
-    """Return what a folder's files are: images or texts if those are the most frequent, as others describe the data.
+    """Return the format of a folder's files: images or texts if they are the most frequent kind of file.
 
-    ``wants_paths``: only if there are no others among them.
+    The other files are then assumed to describe the data.
+
+    With ``wants_paths``, the format is images or texts only if all samples are of that kind.
     """
     labelled = [file for file in files if len(file.parts) > 1]
     kinds = {_kind(file) for file in labelled or files}
@@ -192,7 +200,7 @@ def format_of_files(files: Sequence[Path], *, wants_paths: bool = False) -> Form
 
 
 def samples_among(files: Sequence[Path], form: Format) -> list[Path]:
-    """Return the files that become rows; if some are in subfolders, only those."""
+    """Return the files that become rows. If any files are in subfolders, only the files in subfolders count."""
     if form is Format.FILES:
         return list(files)
     found = [file for file in files if _kind(file) == form]
@@ -211,7 +219,7 @@ def _kind(file: Path) -> str:
 
 
 def is_text_file(file: Path) -> bool:
-    """Whether a file is named like those of a folder of texts."""
+    """Whether a file's name marks it as a sample in a folder of texts."""
     return _kind(file) == Format.TEXTS
 
 
@@ -227,7 +235,7 @@ def paths_read(path: Path) -> tuple[Path, ...]:
     """
     found = [path]
     if path.is_dir():
-        with suppress(OSError):  # the reader tells
+        with suppress(OSError):  # the reader will report the error
             for _, target in links_out_of(path):
                 found.append(target if target.is_dir() else target.parent)
     else:

@@ -53,7 +53,10 @@ def data_report(
 def told_columns(
     columns: Sequence[ColumnInfo], use: UseReply, words: Words | None, policy: EgressPolicy
 ) -> tuple[ColumnInfo, ...]:
-    """Return all columns as others may know them, with ``is_named`` if the source has the name; arguments as for ``data_report``."""
+    """Return all columns as other sites may know them, with ``is_named`` set if the source contains the name.
+
+    The arguments are the same as for ``data_report``.
+    """
     source = words and words.casefold()
     # Each look at the source takes time, and a table may have thousands of columns.
     places = (use.read, use.by_name, range(len(columns)))
@@ -65,7 +68,7 @@ def told_columns(
         ColumnInfo(
             one.name if one.name in told else f"number {at + 1}",
             one.kind,
-            "" if policy.has_noise else one.caveat,  # one cell causes it
+            "" if policy.has_noise else one.caveat,  # a single cell can cause a caveat
             is_named=source is None or one.name in named,
         )
         for at, one in enumerate(columns)

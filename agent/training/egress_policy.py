@@ -1,4 +1,6 @@
-"""Decides what may leave a site of all that derives from its rows: the one place that knows the data set's floor.
+"""Decides which of the things derived from a site's rows may leave the site.
+
+This is the only place that knows the data set's floor, the least protection that its operator demands.
 
 =========================  =========================================  ==============================================
 what                       any job                                    under a floor, or in a protected job
@@ -29,7 +31,9 @@ SEE_LOG = "`atoll job logs` at that site says more"
 NUMBERED_MIN = 2
 """A row may well have the cells 0 and 1."""
 _FROM_CELLS = (NUMBERS, DATES, TEXT, EMPTY)
-"""A column of another kind has its name from Atoll, as in a folder of images, or from the job's ``classes``."""
+"""The kinds of columns whose names may be cells of the data. A column of another kind gets its name from Atoll, as in a
+folder of images, or from the job's ``classes``.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,9 +43,9 @@ class EgressPolicy:
     is_guarded: bool = True
     """The data set has a floor, or the job is protected."""
     has_noise: bool = False
-    """Nothing exact may tell of a single cell."""
+    """Whether the job adds noise, so that no exact information may depend on a single cell."""
     has_secure_sum: bool = False
-    """No figure of this site's rows may leave by itself."""
+    """Whether the job uses secure sums, so that no figure about this site's rows may leave except in a sum."""
 
     @classmethod
     def of(cls, job: Job, data: LocalData | None) -> Self:
@@ -87,7 +91,9 @@ PLAIN, GUARDED = EgressPolicy(is_guarded=False), EgressPolicy()
 
 
 def withhold(error: AttemptFailed) -> None:
-    """Leave only the summary in the message of an error from a process that has rows, so that no caller can pass a cell on.
+    """Reduce the message of an error from a process that has read rows to its summary.
+
+    No caller can then pass on a cell of the data.
 
     ``mend`` stays, because only the control process writes it. The operator finds the rest in ``full_text``.
     """

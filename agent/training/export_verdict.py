@@ -10,16 +10,16 @@ OTHER_ANSWERS: Final = "other answers to requests than in the evaluation"
 
 
 class Verdict(NamedTuple):
-    """All in it is one of a few fixed words, apart from a metric that differs."""
+    """The outcome of the check. It holds only fixed words, apart from a metric that differs."""
 
     difference: str = ""
     """How the model differs from the one that was evaluated; empty if it agrees."""
     fallback: AnswerForm = ""
     rows: CheckedRows = ""
-    """Both as in ``CheckReply``."""
+    """``fallback`` and ``rows`` mean the same as in ``CheckReply``."""
 
     def limits(self, before: AnswerForm) -> bool:
-        """Whether a model that was exported with the fallback ``before`` has to be exported again, with this one."""
+        """Whether a model exported with the fallback ``before`` must be exported again with this verdict's fallback."""
         return FALLBACKS.index(self.fallback) > FALLBACKS.index(before)
 
 

@@ -1,4 +1,7 @@
-"""Recognises how tools lay out a folder of samples: divided for training and validation, and with YOLO's or COCO's boxes."""
+"""Recognises the layouts that tools give a folder of samples.
+
+These are the division into training and validation, and boxes in the formats of YOLO and COCO.
+"""
 
 import mmap
 import re

@@ -14,7 +14,7 @@ class ReleaseUpdate:
     """Make the update that may leave the site; answered by ``Released``.
 
     Descriptors: what the trainer has written, the round's parameters, and the file for the update. With ``update_bits``
-    also the file for what rounding leaves over, and that of the last counted update, if there is one.
+    also the file for what rounding leaves over, and the same file of the last counted update, if there is one.
     """
 
     job: Job

@@ -1,7 +1,7 @@
-"""A job's terms: all of its document but what pausing, resuming and cancelling change.
+"""A job's terms: everything in its document except the fields that pausing, resuming and cancelling change.
 
-Rule: a site keeps the terms that it has seen first. Sites that have seen different ones first are never in one secure sum,
-because each key of a sum names its site's terms.
+Rule: a site keeps the first terms that it sees for a job. Sites that keep different terms never share a secure sum,
+because each key in a sum names its site's terms.
 """
 
 from dataclasses import replace
@@ -13,7 +13,10 @@ from agent.wire.messagepack_codec import pack
 
 
 def terms_digest(job: Job) -> bytes:
-    """SHA-256 of the terms. ``submitted_ms`` is none of them, as older commands drop it when they pause a job."""
+    """Return the SHA-256 of the terms.
+
+    ``submitted_ms`` is left out, because older commands drop it when they pause a job.
+    """
     terms = replace(job, is_paused=False, is_cancelled=False, begin_by_s=0, submitted_ms=0)
     return sha256(b"atoll job terms 1\0" + pack(terms)).digest()
 
@@ -24,7 +27,7 @@ def with_terms(job: Job, first: Job) -> Job:
 
 
 def require_same_terms(job: Job, known: Job) -> None:
-    """Check a document that is submitted for a known job; one that cancels it is always welcome.
+    """Check that a new document for a known job has the same terms. A document that cancels the job always passes.
 
     Raises:
         Refused: it has other terms.
@@ -32,6 +35,9 @@ def require_same_terms(job: Job, known: Job) -> None:
     if not job.is_cancelled and terms_digest(job) != terms_digest(known):
         raise Refused(
             f"job {job.id} is submitted already, with other terms",
-            why="a job can only be paused, resumed and cancelled: sites have agreed to its terms, and their privacy relies on them",
+            why=(
+                "a job can only be paused, resumed and cancelled: sites have agreed to its terms, and their privacy "
+                "relies on them"
+            ),
             mend="submit a new job",
         )

@@ -8,7 +8,10 @@ from agent.wire.catalog_documents import SUM_SITES_MAX, Job
 
 
 def _not_zero(total: float) -> str | None:
-    """Its author may mean "nothing leaves" or "no budget", and a wrong guess would drop all protection."""
+    """Refuse a budget of zero.
+
+    Its author may mean "nothing leaves" or "no budget", and a wrong guess would drop all protection.
+    """
     return None if total else "is 0; leave it out to demand no noise, or allow no job with jobs = [] beside the path"
 
 
@@ -24,7 +27,9 @@ class PrivacyFloor:
     against_code: bool = False
     """The gate must add the noise, and not the process that runs the job's code."""
     colluders: Annotated[int, Between(0, SUM_SITES_MAX - 2)] = 0
-    """A secure sum must withstand so many. 0: the operator has not agreed to rely on other sites' noise."""
+    """The number of colluding sites that a secure sum must withstand. 0: the operator has not agreed to rely on other
+    sites' noise.
+    """
 
     @property
     def is_set(self) -> bool:
@@ -42,7 +47,7 @@ def floor_refusal(job: Job, floor: PrivacyFloor) -> str:
         needed.append("[privacy] secure_sum = true")
     if floor.epsilon_total and not job.privacy.epsilon:
         needed.append("[privacy] epsilon")
-    # The submission refuses this too, but at another site.
+    # The submission refuses this combination too, but that check runs at another site.
     if floor.epsilon_total and job.correction != "none":
         needed.append('correction = "none"')
     # A site's update is first summed in its region, if it has one. With secure sums, every site has one.
@@ -60,11 +65,14 @@ def floor_refusal(job: Job, floor: PrivacyFloor) -> str:
 
 
 def _sharing_refusal(job: Job, floor: PrivacyFloor) -> str:
-    """A site that adds only a share of the noise trusts the others, which the job's author cannot decide for it."""
+    """Return why this site refuses to add only a share of the noise; empty if it does not refuse.
+
+    Adding only a share means trusting the other sites, which only the operator can decide, and not the job's author.
+    """
     is_shared = job.privacy.is_enforced and job.privacy.secure_sum
     if not is_shared or floor.colluders or not (floor.epsilon_total or floor.against_code):
         return ""
-    # A floor that demands secure sums leaves the job no way around it.
+    # If the floor demands secure sums, the job cannot avoid this by switching them off.
     return (
         f"the job's sites share their noise, which data set '{job.dataset}' allows only if its operator sets"
         " privacy.colluders" + ("" if floor.secure_sum else "; without secure_sum each site adds all of it")

@@ -82,15 +82,20 @@ def parse_tensor_file(content: bytes | memoryview) -> TensorFile:
 
 
 def start_label(residency: Iterable[str]) -> str:
-    """The label that a job's author gives the file with its first parameters, so that each residency has its own blob."""
+    """Return the label that a job's author gives the file with the job's first parameters.
+
+    The label gives each residency its own blob.
+    """
     return f"start/{','.join(sorted(residency))}"
 
 
 def check_start(content: bytes, residency: Iterable[str]) -> None:
-    """Check that a file was uploaded as the ``start`` of a job with this residency; ``content``: as above.
+    """Check that a file was uploaded as the ``start`` of a job with this residency.
+
+    ``content`` is the same as for ``parse_tensor_file``.
 
     Raises:
-        Malformed: it is a blob of another job, which this one must not carry beyond that job's residency.
+        Malformed: the file is a blob of another job, which this job must not carry beyond that job's residency.
     """
     if parse_tensor_file(content).label != start_label(residency):
         raise Malformed("it is a blob of another job, and was not submitted with this one")

@@ -32,7 +32,7 @@ PathText = Annotated[str, AtMost(4096)]
 GPUS_MAX = 63
 """Highest number of a GPU."""
 UPDATES_MAX = 10_000
-"""One for each member of the largest mesh."""
+"""The most updates in a mean: one for each member of the largest mesh."""
 Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost(16)]
 COLUMNS_KNOWN_MAX = 65_536
 """More than a human has genes; further columns are not compared between sites."""
@@ -61,7 +61,7 @@ class LocalData:
     is_shard: bool = omitted(False)
     """The file was written for ``ShardRequest``, and all its rows are trained on."""
     has_floor: bool = omitted(False)
-    """The operator demands some protection for it (``agent.training.egress_policy``)."""
+    """Whether the operator demands some protection for the data set (``agent.training.egress_policy``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,10 +80,10 @@ InputSpecs = Annotated[tuple[InputSpec, ...], AtMost(COLUMNS_MAX)]
 
 @dataclass(frozen=True, slots=True)
 class DataOutline:
-    """All that a process without rows is told about a site's data, so that it can make some up."""
+    """All that a process without access to rows is told about a site's data, so that it can generate rows."""
 
     columns: AllColumns
-    """With the names that may leave."""
+    """The columns, with only the names that may leave the site."""
     is_folder: bool = False
     image_size: Shape = ()
     """Height and width, if all images have the same."""
@@ -114,7 +114,7 @@ class AttemptFailed(UsageError):
         super().__init__(what, why=why, mend=mend)
         self.summary, self.fault, self.cause = summary, fault, cause
         self.withheld = ""
-        """The message from before ``agent.training.egress_policy.withhold``; it may have cells."""
+        """The message before ``agent.training.egress_policy.withhold`` shortened it; it may contain cells."""
 
 
 class OutOfMemory(AttemptFailed):
@@ -128,7 +128,7 @@ class TrainingTooLong(AttemptFailed):
 
 
 class Interrupted(AttemptFailed):
-    """This site has ended the work itself; the text tells nothing of how it would have ended."""
+    """This site has stopped the work itself, so the error says nothing about how the work would have ended."""
 
     def __init__(self) -> None:
         """Another attempt may succeed."""
@@ -161,10 +161,11 @@ class PrepareRequest:
     secret: Annotated[bytes, AtMost(32)] = field(default=b"", repr=False)
     """Seeds this job's random numbers at this site."""
     outline: DataOutline | None = None
-    """Instead of ``data``."""
+    """Given instead of ``data`` to a process that may not read rows."""
     row_files: Annotated[int, Range(0, 2)] = 0
-    """So many descriptors follow the others: a file for the list of the job's rows, and that of an earlier reading
-    (``agent.workers.data.job_rows``)."""
+    """The number of additional descriptors: a file for the list of the job's rows, and the list from an earlier reading
+    (``agent.workers.data.job_rows``).
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,11 +175,16 @@ class LoadRequest:
 
 @dataclass(frozen=True, slots=True)
 class InitialiseRequest:
-    """Write initial parameters, from the job's seed or else from the safetensors file in the descriptor; answered by ``Written``."""
+    """Write the initial parameters; answered by ``Written``.
+
+    They come from the safetensors file in the descriptor if there is one, and otherwise from the job's seed.
+    """
 
     file: FileName
     needs_example: bool = False
-    """Fail unless the code has ``example``: this site is to export the model in the end, and has no data to take an input from."""
+    """Fail unless the code has ``example``: this site is to export the model in the end, and has no data to take an
+    input from.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,7 +202,7 @@ class TrainRequest:
     room_bytes: Counter = 0
     """How much may be written to the job's folder, checkpoints included."""
     whole_round: Counter = 0
-    """The number that the job's code gets, if not ``round``: a region counts its own rounds."""
+    """The round number that the job's code gets, if it differs from ``round``: a region counts its own rounds."""
     is_noiseless: bool = False
     """Clip, but add no noise: ``atoll job try`` shows what the noise costs."""
     is_trial: bool = False
@@ -228,14 +234,19 @@ class ExportRequest:
     as_folder: bool = False
     """Instead, write a tar file of the folder that transformers loads the model from."""
     columns: Columns = ()
-    """Those that the job's sites have reported; they name the model's inputs if this site has other data, or none."""
+    """The columns that the job's sites have reported. They name the model's inputs if this site has other data, or
+    none.
+    """
     fallback: AnswerForm = ""
     """One of ``FALLBACKS``."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServeRequest:
-    """Instead of ``LoadRequest``: write what requests to the exported model in the descriptor get; answered by ``Written``."""
+    """Write the answers that requests to the exported model in the descriptor would get.
+
+    It is sent instead of ``LoadRequest``, and answered by ``Written``.
+    """
 
     file: FileName
 
@@ -244,7 +255,8 @@ class ServeRequest:
 class CheckRequest:
     """Evaluate an export on the hold-out; answered by ``CheckReply``. Descriptors: the parameters, the ONNX file.
 
-    With a third, the file of a ``ServeRequest``, its answers are checked too; without data, only they are.
+    If a third descriptor holds the file written for a ``ServeRequest``, the answers in that file are checked too.
+    Without data, only those answers are checked.
     """
 
 
@@ -266,7 +278,7 @@ class LoadCheckRequest:
     """Instead of ``LoadRequest``: find out if ``load`` computes across rows; answered by ``LoadCheckReply``."""
 
     is_made_up: bool = False
-    """On made-up rows with the data's columns, so that the answer tells of no row."""
+    """Whether to check generated rows with the data's columns, so that the answer reveals nothing about real rows."""
 
 
 # --- trainer -> control --------------------------------------------------------------------------
@@ -305,9 +317,9 @@ class LoadReply:
     """The job's code can be used."""
 
     has_folder: bool = False
-    """Its base is a folder and its model one of transformers, so the result can be a folder, too."""
+    """Whether the base is a folder and the model is from transformers, so that the result can be a folder too."""
     kind: PublishedKind = ""
-    """What such a model is published as."""
+    """The kind of model that such a folder is published as."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -317,7 +329,7 @@ class UseReply:
     read: ColumnNumbers
     """In the order in which it first read them."""
     by_name: ColumnNumbers
-    """Those that it has asked for with a name that is not from a loop over the table."""
+    """The columns that the code has asked for by a name that does not come from a loop over the table."""
     gpu: GpuState = ""
     """As in ``DataReport``."""
     is_copied: bool = False
@@ -326,7 +338,7 @@ class UseReply:
 
 @dataclass(frozen=True, slots=True)
 class LoadCheckReply:
-    """Whether what ``load`` makes of a row depends on other rows, or else what ``evaluate`` gives the model."""
+    """Whether the result of ``load`` for a row, or else the model's input in ``evaluate``, depends on other rows."""
 
     verdict: Literal["independent", "dependent", "in evaluate", "unknown"]
 
@@ -368,11 +380,13 @@ class CheckReply:
 
     agrees: bool
     figure: Metrics = ()
-    """If it does not: the first metric that differs, as the job has found it; empty if only outputs were compared."""
+    """If the export disagrees: the first metric that differs, with the value that the job has found. It is empty if
+    only outputs were compared.
+    """
     of_file: Metrics = ()
-    """The same metric of the file; empty if it has no value."""
+    """The same metric, measured on the exported file; empty if it has no value."""
     fallback: AnswerForm = ""
-    """If only its names are wrong: what an export must be limited to."""
+    """If only the export's names are wrong: the form of answers to which an export must be limited."""
     rows: CheckedRows = ""
 
 
@@ -408,7 +422,7 @@ class BeginMean:
     """Names the rules and has their settings."""
     part: Annotated[int, Range(0, RANGES_MAX - 1)] = 0
     parts: Annotated[int, Range(0, RANGES_MAX)] = 0
-    """If not 0, the file is cut into so many parts, and mean and updates are this part only."""
+    """If not 0, the file is cut into this many parts, and mean and updates are this part only."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -425,8 +439,8 @@ class IncludeUpdate:
 class FinishMean:
     """Write the mean to the descriptor; answered by ``Averaged``.
 
-    The job's ``outer`` is applied to the parameters given in ``BeginMean``. With an optimizer or control variates, the second
-    descriptor receives the new state, and the third contains the previous one (missing in the first round).
+    The job's ``outer`` is applied to the parameters given in ``BeginMean``. With an optimizer or control variates, the
+    second descriptor receives the new state, and the third contains the previous one (missing in the first round).
     """
 
 
@@ -465,12 +479,12 @@ class Averaged:
 
 @dataclass(frozen=True, slots=True)
 class Rank:
-    """Place of a trainer among those that train one model together (``torch.distributed``)."""
+    """The place of a trainer among the processes that train one model together (``torch.distributed``)."""
 
     number: Annotated[int, Range(0, PROCESSES_MAX - 1)] = 0
     processes: Annotated[int, Range(1, PROCESSES_MAX)] = 1
     first: Counter = 0
-    """Process id of number 0, for the others."""
+    """The process id of the trainer with rank 0, which the other trainers need."""
 
 
 # --- control -> fork server ----------------------------------------------------------------------

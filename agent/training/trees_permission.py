@@ -8,9 +8,12 @@ from agent.wire.catalog_documents import Job
 
 
 def trees_refusal(job: Job, allowed: Collection[str]) -> str:
-    """Why a job with trees may not use the data set; empty if it may, or has none. ``allowed``: the operator's columns.
+    """Return why a job with trees may not use the data set; empty if it may, or if it has no trees.
 
-    No code is approved for such a job, and its histograms tell more than statistics do, so a table is closed to it by default.
+    ``allowed`` holds the columns that the operator allows.
+
+    No code is approved for such a job, and its histograms tell more than statistics do, so a table is closed to it by
+    default.
     """
     if (trees := job.trees) is None:
         return ""

@@ -18,7 +18,8 @@ ORDERS: Final = (*range(2, 65), 80, 96, 128, 192, 256, 512)
 """Ledgers store a number for each, so they never change. The highest serves an epsilon of about 0.02."""
 NOTHING: Final[Curve] = (0.0,) * len(ORDERS)
 NOISE_MIN, NOISE_MAX = 0.05, 1e10
-"""With less, one step costs an epsilon of hundreds; the most is enough for the longest job."""
+"""With less noise than the minimum, one step costs an epsilon of hundreds. The maximum is enough for the longest job.
+"""
 PRECISION: Final = 1.0005
 """``noise_for`` finds the least noise up to this factor."""
 CACHED_MAX: Final = 256
@@ -54,7 +55,7 @@ def add(*curves: Curve) -> Curve:
 
 
 def times(curve: Curve, count: float) -> Curve:
-    """The cost of ``count`` such releases."""
+    """The cost of ``count`` releases that each cost ``curve``."""
     return tuple(one * count for one in curve)
 
 

@@ -1,9 +1,9 @@
 """A data set's ledger: what each job has taken out of it, and whether more may leave.
 
-All costs are those of one record. A job first *reserves* what its remaining rounds will cost, so that it is refused before
-its first round and not halfway. Each attempt at an update is *charged* before it begins, and nothing is ever refunded. The
-attempt is *settled* before its outcome leaves, be that an update or an error; until then its payment also covers a repetition.
-What a job has reserved is free again when the job is over.
+All costs are those of one record. A job first *reserves* what its remaining rounds will cost, so that it is refused
+before its first round and not halfway. Each attempt at an update is *charged* before it begins, and nothing is ever
+refunded. The attempt is *settled* before its outcome leaves, be that an update or an error; until then its payment also
+covers a repetition. What a job has reserved is free again when the job is over.
 
 The methods return the changed account and change nothing, because it counts only once it is on disk.
 """
@@ -25,7 +25,7 @@ from agent.wire.messagepack_codec import AtMost, omitted
 STATISTICS, EXACT_STATISTICS = "(statistics)", "(exact statistics)"
 EARLIER, EARLIER_EXACT = "(earlier jobs)", "(earlier jobs without noise)"
 CORRECTION: Final = "(operator's correction)"
-"""Names of accounts that are no job's; no id has brackets."""
+"""The names of accounts that belong to no job. They cannot collide with a job's id, which has no brackets."""
 ACCOUNTS_MAX: Final = 500
 """As many as the jobs that a site keeps by default; older ones are merged."""
 TOLERANCE: Final = 1 + 1e-9
@@ -47,25 +47,25 @@ class OverBudget(AttemptFailed):
 
 @dataclass(frozen=True, slots=True)
 class Account:
-    """What has left for one job."""
+    """The record of what has left the site for one job, and of its privacy cost."""
 
     name: Text
     protection: Text
-    """In words."""
+    """A description of the job's protection, for people."""
     first_s: float
     last_s: float
     """Unix times of the first and the last change."""
     updates: Counter = 0
     evaluations: Counter = 0
     answers: Counter = 0
-    """To requests for statistics."""
+    """The number of answers to requests for statistics."""
     spent: Costs = NOTHING
     reserved: Costs = NOTHING
-    """Besides ``spent``."""
+    """The cost set aside for the job's remaining rounds, in addition to ``spent``."""
     is_exact: bool = False
-    """It has left without noise, so no epsilon bounds what it tells."""
+    """Whether something has left without noise, so that no epsilon bounds what it reveals."""
     is_closed: bool = False
-    """Some of its releases may be missing here, so there must be no more."""
+    """Whether further releases are forbidden, because this account may lack some earlier releases."""
     unsettled: Costs = omitted(())
     """The part of ``spent`` that has paid for an attempt whose outcome has not left."""
 
@@ -93,16 +93,19 @@ class Ledger:
     """Releases may be missing, and the operator has not yet said what was spent."""
 
     def spent(self) -> Curve:
-        """The cost of all that has left."""
+        """The cost of everything that has left the site."""
         return add(*(one.spent for one in self.accounts.values() if not one.is_exact))
 
     def committed(self, without: str = "") -> Curve:
-        """The same, with what open jobs other than ``without`` have reserved."""
+        """The cost spent so far, plus what open jobs other than ``without`` have reserved."""
         others = (one for one in self.accounts.values() if one.name != without)
         return add(self.spent(), *(one.reserved for one in others if self.is_open(one.name)))
 
     def room(self) -> float:
-        """About the largest epsilon that one more job can have: more than the difference, as costs add up like variances."""
+        """Estimate the largest epsilon that one more job can have.
+
+        It exceeds the budget minus the epsilon spent, because costs add up like variances.
+        """
         total, delta = self.floor.epsilon_total or 0.0, self.floor.delta
         slope = max(
             (total - cost - log1p(-1 / order) + log(delta * order) / (order - 1)) / order
@@ -125,7 +128,7 @@ class Ledger:
             times(plan.cost, rounds - account.updates),
             times(metrics_cost(job), evaluations_of(job) - account.evaluations),
         )
-        # A round costs what the plan of its time says, and the number of rows may have changed since.
+        # Earlier rounds were charged by the plan of their time, and the number of rows may have changed since then.
         privacy, after = job.privacy, add(account.spent, plan.cost)
         if privacy.unit == "record" and epsilon_of(after, privacy.delta) > privacy.epsilon * TOLERANCE:
             raise OverBudget("the job's epsilon is spent here, as the data changed while it ran")
@@ -133,7 +136,10 @@ class Ledger:
         return replace(account, reserved=owed)
 
     def charge_update(self, job: Job, plan: Plan) -> Account:
-        """Pay for an attempt at an update, unless an interrupted one has paid for the same plan. Raises as ``reserve``."""
+        """Pay for an attempt at an update, unless an interrupted attempt has already paid for the same plan.
+
+        Raises the same errors as ``reserve``.
+        """
         if (account := self._of_job(job)).unsettled == plan.cost:
             self._check(account, account.reserved)
             return account
@@ -141,7 +147,7 @@ class Ledger:
         return replace(account, updates=account.updates + 1, unsettled=plan.cost)
 
     def settle_update(self, job: Job) -> Account:
-        """Use the payment up, so that the attempt's outcome may leave.
+        """Mark the payment for an attempt as used, so that the attempt's outcome may leave the site.
 
         Raises:
             OverBudget: nothing is paid for, or the ledger has come into doubt or the budget was lowered meanwhile.
@@ -167,7 +173,7 @@ class Ledger:
         return replace(self._paid(account, cost), answers=account.answers + 1)
 
     def note_exact(self, job: Job | None, *, updates: int = 0, evaluations: int = 0) -> Account:
-        """Count what leaves without noise; without a ``job``, one answer with statistics."""
+        """Record a release without noise. Without a ``job``, the release is one answer with statistics."""
         account = self._account(EXACT_STATISTICS, "none") if job is None else self._of_job(job)
         return replace(
             account,
@@ -179,10 +185,10 @@ class Ledger:
         )
 
     def confirm(self, spent: float, under_way: Iterable[Job]) -> list[Account]:
-        """Raise the total to the epsilon that the operator says was ``spent``, and close the jobs that are ``under_way``.
+        """Raise the total to ``spent``, the epsilon that the operator states, and close the jobs ``under_way``.
 
         Raises:
-            UsageError: the ledger knows of more.
+            UsageError: the ledger has recorded more than ``spent``.
         """
         known, delta = self.spent(), self.floor.delta
         least = epsilon_of(known, delta)
@@ -199,17 +205,17 @@ class Ledger:
         return changed
 
     def close(self, job: Job) -> Account:
-        """Give nothing more to a job whose account may lack releases."""
+        """Forbid further releases for a job whose account may lack some earlier releases."""
         return replace(self._of_job(job), reserved=NOTHING, is_closed=True)
 
     def may_lack(self, job: Job) -> bool:
-        """Whether a job with epsilon can have had more than its account says."""
+        """Whether a job with epsilon may have made more releases than its account records."""
         account, rounds = self._of_job(job), rounds_of(job)
         is_unfinished = account.updates < rounds or 0 < account.evaluations < evaluations_of(job)
         return is_unfinished and not account.is_closed
 
     def merged(self) -> tuple[str, Account] | None:
-        """If there are too many accounts: the oldest job that is over, and the account that takes it in."""
+        """If there are too many accounts, return the oldest finished job and the account into which it is merged."""
         if len(self.accounts) <= ACCOUNTS_MAX:
             return None
         over = (one for one in self.accounts.values() if is_job(one) and not self.is_open(one.name))
@@ -239,7 +245,8 @@ class Ledger:
     def _check(self, account: Account, cost: Curve) -> None:
         if self.is_in_doubt:
             raise OverBudget(
-                f"the ledger of data set '{self.dataset}' may be out of date; its operator must run atoll dataset confirm"
+                f"the ledger of data set '{self.dataset}' may be out of date; its operator must run atoll dataset "
+                "confirm"
             )
         if account.is_closed:
             raise OverBudget("the job was under way when this site's ledger was restored; submit it again")

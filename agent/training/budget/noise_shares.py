@@ -1,4 +1,4 @@
-"""The noise that a site's gate adds, which is only a share of all if the job has secure sums."""
+"""The noise that a site's gate adds. With secure sums, each site adds only a share of the total noise."""
 
 from math import ceil, log2, sqrt
 
@@ -6,7 +6,7 @@ from agent.training.budget.plan import plan_for
 from agent.wire.catalog_documents import SUM_SITES_MAX, Job
 
 DEVIATIONS_MAX = 9
-"""The sampler gives no value beyond so many."""
+"""The sampler never returns a value beyond this many standard deviations."""
 STEPS_MIN = 4
 """Steps of rounding in one deviation of a share. Coarser shares do not add up to Gaussian noise."""
 STEP = SUM_SITES_MAX / 2**30
@@ -16,7 +16,8 @@ STEP = SUM_SITES_MAX / 2**30
 def site_deviation(job: Job) -> float:
     """The deviation of the noise that one site adds to the sum of its parts.
 
-    A secure sum is opened only with ``sites_min`` sites. Those of them that do not collude have all the noise together.
+    A secure sum is opened only with ``sites_min`` sites. The shares of the sites among them that do not collude must
+    add up to the full noise.
     """
     privacy = job.privacy
     sharing = max(1, job.sites_min - privacy.colluders) if privacy.secure_sum else 1
@@ -26,7 +27,7 @@ def site_deviation(job: Job) -> float:
 def range_problem(job: Job) -> str:
     """Why a secure sum cannot carry the job's noise; empty if it can.
 
-    An update that is refused as too large would tell something of a change that has only a share of the noise.
+    Refusing an update as too large would reveal something about a change that has only a share of the noise.
     """
     privacy = job.privacy
     if not (privacy.is_enforced and privacy.secure_sum):

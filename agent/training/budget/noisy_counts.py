@@ -1,8 +1,8 @@
 """Noise for counts: the metrics of an evaluation, and the statistics of a data set.
 
-A held-out row is in one cell of its table or in none, so blanking it changes the table by at most 1. In statistics, a blank is counted
-as missing, so it changes two cells. Sums and noise are whole numbers, so no low bits of a float tell the true value. The number of a
-data set's rows is public, and that of the rows in cells is not.
+A held-out row is in one cell of its table or in none, so blanking it changes the table by at most 1. In statistics, a
+blank is counted as missing, so it changes two cells. Sums and noise are whole numbers, so no low bits of a float tell
+the true value. The number of a data set's rows is public, and that of the rows in cells is not.
 """
 
 from bisect import bisect_right
@@ -25,19 +25,23 @@ from agent.wire.mesh_calls import MetricCounts
 from agent.wire.statistics_messages import ColumnSums, DataSums
 
 NOISY_METRICS: Final = ("accuracy", "precision", "recall", "f1", "auc")
-"""Those that follow from counts. One row can change a loss or an error without bound."""
+"""The metrics that can be computed from counts. One row can change a loss or an error without bound."""
 SCORE_BINS: Final = tuple((1 << BIN_BITS - 1) + step * 512 for step in (-32, -4, -2, -1, 0, 1, 2, 4))
-"""Where the bins of two classes begin: at probabilities of 0, 0.03, 0.24, 0.37, 0.5, 0.63, 0.76 and 0.97. Each bin adds noise."""
+"""Where the bins of two classes begin: at probabilities of 0, 0.03, 0.24, 0.37, 0.5, 0.63, 0.76 and 0.97. Each bin adds
+noise.
+"""
 SHIFT_MAX: Final = 9
-"""Bins that a site has merged up to this far still lie within one of ``SCORE_BINS``."""
+"""The largest ``shift`` at which each of a site's merged bins still lies within one of ``SCORE_BINS``."""
 BARS: Final = 20
-"""Of a column's range."""
+"""The number of bars into which a column's range is divided."""
 POINTS: Final = 16
-"""A bar's rows are spread over so many values, from which quantiles and the shown histogram follow."""
+"""A bar's rows are spread over this many values, from which quantiles and the shown histogram follow."""
 GRID: Final = 1024
 """Steps from the middle of a range to its end, in the sums for mean and deviation."""
 CHANGED_IN_CLASSES, CHANGED_IN_A_RANGE = 2, 4
-"""Numbers that emptying a cell changes by up to 1: the missing ones and a class; or they, a bar, the sum and the squares."""
+"""How many numbers change by up to 1 when a cell is emptied. With classes, they are the count of missing values and
+that of one class. With a range, they are the count of missing values, one bar, the sum and the sum of squares.
+"""
 
 
 def noisy_cells(cells: Sequence[int], rows: int, deviation: float, rng: Random) -> list[int]:
@@ -46,7 +50,10 @@ def noisy_cells(cells: Sequence[int], rows: int, deviation: float, rng: Random) 
 
 
 def _noisy_part(cells: Sequence[int], rows_max: int, deviation: float, rng: Random) -> list[int]:
-    """The same for cells that hold an unknown part of ``rows_max``; what they leave over follows from the noisy ones."""
+    """Like ``noisy_cells``, for cells that hold an unknown number of rows, at most ``rows_max``.
+
+    The number of the remaining rows is derived from the noisy cells.
+    """
     noisy = _with_noise(cells, deviation, rng)
     return _nearest([*noisy, rows_max - sum(noisy)], rows_max, rng)[:-1]
 
@@ -56,7 +63,10 @@ def _with_noise(cells: Sequence[int], deviation: float, rng: Random) -> list[int
 
 
 def _nearest(noisy: Sequence[int], rows: int, rng: Random) -> list[int]:
-    """Only cutting off negative cells would fill the empty ones with rows that do not exist."""
+    """Return the nearest table that has no negative cells and ``rows`` in total.
+
+    Merely raising negative cells to zero would fill the empty cells with rows that do not exist.
+    """
     order = sorted(range(len(noisy)), key=lambda at: (-noisy[at], rng.random()))
     kept, total = len(order), sum(noisy)
     while kept > 1 and noisy[order[kept - 1]] * kept < total - rows:
@@ -72,7 +82,8 @@ def _nearest(noisy: Sequence[int], rows: int, rng: Random) -> list[int]:
 def has_counts(counts: MetricCounts | None, held_out: int) -> bool:
     """Whether these are a classifier's counts with at most one entry for each row, and not for each pixel or word.
 
-    Fewer entries must pass, or a single row that is left out would show in whether any metrics leave.
+    Counts with fewer entries than rows must be accepted. Otherwise, whether any metrics leave the site would reveal
+    that a single row was left out.
     """
     if counts is None or not counts.actual or not held_out or counts.rows > held_out:
         return False
@@ -80,7 +91,10 @@ def has_counts(counts: MetricCounts | None, held_out: int) -> bool:
 
 
 def noisy_evaluation(counts: MetricCounts, held_out: int, deviation: float, rng: Random) -> EvaluateReply:
-    """What may leave of counts for which ``has_counts`` holds: of two classes a coarse histogram, else the right answers."""
+    """Add noise to counts that pass ``has_counts``, and return what may leave the site.
+
+    That is a coarse histogram for two classes, and otherwise the number of correct answers.
+    """
     if len(counts.actual) == BINARY:
         found = _of_two_classes(counts, held_out, deviation, rng)
     else:
@@ -89,7 +103,7 @@ def noisy_evaluation(counts: MetricCounts, held_out: int, deviation: float, rng:
         found = MetricCounts(right + wrong, 0.0, 0.0, (right + wrong,), (right + wrong,), (right,))
     if not (rows := found.rows):
         return EvaluateReply((("holdout", 0.0),), found)
-    # Without a mistake, the missing loss would pass for that of a perfect model.
+    # Count at least one mistake; otherwise the missing loss would be read as the zero loss of a perfect model.
     if sum(found.correct) == rows:
         most = found.correct.index(max(found.correct))
         found = replace(found, correct=tuple(n - (at == most) for at, n in enumerate(found.correct)))

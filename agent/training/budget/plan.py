@@ -1,4 +1,7 @@
-"""Divides a job's epsilon among its rounds and its metrics. The trainer, the gate and the ledger all follow this plan."""
+"""Divides a job's epsilon among its rounds and its metrics.
+
+The trainer, the gate and the ledger all follow this plan.
+"""
 
 from dataclasses import dataclass
 from math import ceil, log
@@ -10,7 +13,7 @@ from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost
 
 METRICS_SHARE: Final = 0.1
-"""Of the cost of a job that trains. It raises the noise of training by some 5 %."""
+"""The metrics' share of the privacy cost of a job that trains. It raises the noise of training by some 5 %."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,9 +25,9 @@ class Plan:
     rate: float
     """Probability with which a row is in a step's batch."""
     steps: Counter
-    """Most noisy sums in a round."""
+    """The largest number of noisy sums in a round."""
     deviation: float
-    """Of the noise on each value of a sum of clipped parts."""
+    """The standard deviation of the noise on each value of a sum of clipped parts."""
     cost: Annotated[Curve, AtMost(len(ORDERS))]
     """What a round's update costs one record."""
 
@@ -35,7 +38,7 @@ def rounds_of(job: Job) -> int:
 
 
 def evaluations_of(job: Job) -> int:
-    """How many evaluations it covers: one in each round, and that of the result if there is any training."""
+    """How many evaluations the job's epsilon covers: one per round, and one of the result if the job trains."""
     return rounds_of(job) + (not job.evaluate_only)
 
 
@@ -57,7 +60,7 @@ def metrics_cost(job: Job) -> Curve:
 
 
 def plan_for(job: Job, rows: int) -> Plan:
-    """The plan of a job with ``epsilon``, at a site with so many ``rows`` to train on.
+    """The plan of a job with ``epsilon``, at a site with this many ``rows`` to train on.
 
     Raises:
         UsageError: no noise is enough for its epsilon.

@@ -1,7 +1,10 @@
-"""The buckets in which every site counts the values of a column. They are fixed, so no site has to tell its range first.
+"""The buckets in which every site counts the values of a column.
 
-Numbers have a bucket for each value of three digits, which is at most 1 % wide, and one for each year from 1900 to 2100.
-Dates have one for each month. Round numbers are edges of buckets, so a histogram with round edges has exact counts.
+They are fixed, so no site has to tell its range first.
+
+Numbers have a bucket for each value of three digits, which is at most 1 % wide, and one for each year from 1900 to
+2100. Dates have one for each month. Round numbers are edges of buckets, so a histogram with round edges has exact
+counts.
 """
 
 from array import array

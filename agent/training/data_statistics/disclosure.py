@@ -1,6 +1,7 @@
 """Decides what is shown of the total of all sites: nothing that counts, or points at, fewer than ten rows.
 
-Cells are hidden in the total, because hiding them at each site would lose five times as many rows. Hidden numbers are None.
+Cells are hidden in the total, because hiding them at each site would lose five times as many rows. Hidden numbers are
+None.
 """
 
 from bisect import bisect_left
@@ -17,7 +18,7 @@ from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, ColumnTo
 PERCENTS: Final = (1, 5, 25, 50, 75, 95, 99)
 BARS_MIN, BARS_MAX = 4, 24
 ROWS_OF_A_BAR: Final = 25
-"""On average, so that few bars are hidden."""
+"""The average number of rows in a bar, chosen so that few bars are hidden."""
 SOLVED_VALUES_MAX: Final = 3
 """Count, mean and deviation are three equations, from which the rows of three known values follow."""
 
@@ -57,9 +58,10 @@ def _column(kinds: dict[str, ColumnTotal], classes: Sequence[str]) -> dict[str, 
 
 
 def _hidden(cells: Sequence[int], missing: int) -> tuple[list[int | None], int | None]:
-    """Hide the small ones among cells that add up to a known number of rows with ``missing``.
+    """Hide the cells that count too few rows. The cells and ``missing`` add up to a known number of rows.
 
-    The sum of the hidden cells is known too. While it is small, or leaves them no choice, the smallest other cell joins them.
+    So a reader can compute the sum of the hidden cells. If that sum is small, or reveals their values, the smallest of
+    the other cells is hidden too.
     """
     every = [*cells, missing] if missing else [*cells]
     hidden = {at for at, rows in enumerate(every) if rows < CELL_ROWS_MIN}
@@ -84,7 +86,7 @@ def _classes(names: Sequence[str], total: ColumnTotal, missing: int) -> tuple[in
 
 def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, dict[str, Any]]:
     count = total.count
-    # Sites send the buckets of a limited number of columns, and of all with few different values.
+    # Sites send buckets for a limited number of columns, and for every column with few different values.
     buckets = total.buckets if total.buckets.total() == count else Counter()
     is_told = count >= CELL_ROWS_MIN and not _moments_betray(buckets)
     mean, deviation = total.moments() if is_told else (None, None)
@@ -114,7 +116,7 @@ def _numbers(kind: str, total: ColumnTotal, missing: int) -> tuple[int | None, d
 
 
 def _moments_betray(buckets: Counter[int]) -> bool:
-    """Whether mean and deviation tell a small cell, as the mean of a column with three ones among zeros does."""
+    """Whether mean and deviation reveal a small count, as the mean of a column with three ones among zeros does."""
     most = max(buckets.values(), default=0)
     if most >= CELL_ROWS_MIN and 0 < buckets.total() - most < CELL_ROWS_MIN:
         return True

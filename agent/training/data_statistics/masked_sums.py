@@ -1,11 +1,12 @@
 """The statistics of a cohort of sites as secure sums: what each site masks, and how the asking site opens the total.
 
-Masks cancel only in rows of one layout, and a row with all buckets would take 250 kB for each column. So there are three sums, each
-of which counts ``FAN`` times more finely than the one before, and only where that one has found rows. The first also has the missing
-values, classes and moments.
+Masks cancel only in rows of one layout, and a row with all buckets would take 250 kB for each column. So there are
+three sums, each of which counts ``FAN`` times more finely than the one before, and only where that one has found rows.
+The first also has the missing values, classes and moments.
 
-Unlike a job's round, these sums do not survive a dropout. They take seconds, and if a later one lacked a site, its difference from an
-earlier one would be that site's numbers. So sites mask only against each other, share no seeds, and the request fails instead.
+Unlike a job's round, these sums do not survive a dropout. They take seconds, and if a later one lacked a site, its
+difference from an earlier one would be that site's numbers. So sites mask only against each other, share no seeds, and
+the request fails instead.
 """
 
 from collections import Counter
@@ -54,14 +55,14 @@ SPANS: Final = (FAN * FAN, FAN, 1)
 COUNT_BYTES: Final = 4
 """Two billion rows, which 64 sites cannot hold in memory."""
 SECURE_SITES_MIN: Final = 3
-"""Of two sites, one that asks could subtract its own numbers."""
+"""With only two sites, the asking site could subtract its own numbers and learn the other site's."""
 WITHOUT_SUMS: Final = (EMPTY, UNCLEAR)
-"""Kinds of columns of which the kind and the site's rows tell everything."""
+"""Kinds of columns that need no sums, because the kind and the site's number of rows say everything."""
 _MOMENT_BYTES: Final = (SUM_BYTES_MAX // 2, SUM_BYTES_MAX - 1)
 
 
 def mark_of(request: str, name: str, kind: str) -> bytes:
-    """Return what stands for a column among the sites of a cohort, which may be outside of each other's labels."""
+    """Return the mark that stands for a column in a cohort, whose sites may be outside of each other's labels."""
     return sha256(request_digest(request) + f"{kind}\0{name}".encode()).digest()[:MARK_BYTES]
 
 
@@ -70,7 +71,7 @@ class _Column:
     """A column that some sites of a cohort have."""
 
     shape: ColumnShape
-    """With buckets only if all of them have some: the sum of the others' could be one site's."""
+    """It has buckets only if all sites with the column have buckets; a sum over fewer could be one site's numbers."""
     places: tuple[int, ...]
 
     @property
@@ -83,7 +84,7 @@ class Layout:
     """Where each number of a cohort's sums is; all sites derive the same."""
 
     def __init__(self, cohort: StatisticsCohort) -> None:
-        """Leave out each column that fewer sites have than one of them demands.
+        """Build the layout, without any column that fewer sites have than the ``sites_min`` of one of those sites.
 
         Raises:
             Malformed: the lists of columns are not those that the keys name, or are too long.
@@ -139,10 +140,11 @@ class OwnSums:
         self._cohort: StatisticsCohort | None = None
 
     def join(self, cohort: StatisticsCohort) -> None:
-        """Agree to a cohort. With a second one, the asking site could subtract the sums.
+        """Agree to a cohort, and to no other. With a second cohort, the asking site could subtract the two sums.
 
         Raises:
-            Refused: it is another one than before, is too small, or has a key that no site has signed for this request.
+            Refused: the cohort differs from the one joined before, is too small, or has a key that no site has signed
+                for this request.
         """
         if cohort == self._cohort:
             return
@@ -157,7 +159,7 @@ class OwnSums:
         self._cohort = cohort
 
     def masked_row(self, wanted: MaskedSumsWanted) -> bytes:
-        """Return this site's part of a sum. Masks are bound to all that the row depends on, so none hides two rows.
+        """Return this site's part of a sum. Masks are bound to all that the row depends on, so no mask is used twice.
 
         Raises:
             Malformed: as ``Layout``; or a key is unusable.
@@ -192,7 +194,7 @@ class CohortTotal:
     """The asking site's side: it says what to ask all sites for next, and opens the sum of their rows."""
 
     def __init__(self, request: str, offers: Sequence[StatisticsOffer]) -> None:
-        """``offers``: of the cohort's sites.
+        """``offers`` holds the offer of each site of the cohort.
 
         Raises:
             Malformed: as ``Layout``.
@@ -206,7 +208,7 @@ class CohortTotal:
         )
         """The next call; None when the total is complete."""
         self.row_bytes = sum(self._layout.widths(0, self.wanted.parts))
-        """Of each answer to it."""
+        """The size of each answer to ``wanted``."""
         self._sums: list[ColumnSums] = []
         self._buckets: dict[int, dict[int, int]] = {}
 
@@ -214,7 +216,7 @@ class CohortTotal:
         """Take the sum of all sites' answers to ``wanted``.
 
         Raises:
-            UsageError: it is wrong, or there are too many columns.
+            UsageError: the sum is invalid, or there are too many columns.
         """
         wanted, layout = self.wanted, self._layout
         assert wanted is not None, "asked for"
@@ -260,7 +262,7 @@ class CohortTotal:
 
 
 def check_offer(request: str, site: SiteId, signer: Signer, offer: StatisticsOffer) -> None:
-    """Check an offer for which the other sites would refuse the whole cohort.
+    """Check one site's offer for faults that would make the other sites refuse the whole cohort.
 
     Raises:
         Malformed: its parts do not fit together.
@@ -274,18 +276,21 @@ def check_offer(request: str, site: SiteId, signer: Signer, offer: StatisticsOff
 
 
 def _finer_parts(found: Mapping[int, Mapping[int, int]]) -> tuple[Part, ...]:
-    """Return the counts with rows, as the parts of the next sum. If they are too many, the widest columns get no histogram."""
+    """Return the non-zero counts, which the next sum divides more finely.
+
+    If there are too many, the columns with the most non-zero counts get no histogram.
+    """
     parts: list[Part] = []
     for column in sorted(found, key=lambda one: len(found[one])):
         if len(parts) + len(found[column]) <= PARTS_MAX:
             parts += ((column, at) for at in found[column])
-        elif len(found[column]) <= CELL_ROWS_MIN:  # only its buckets show whether its mean betrays a small cell
+        elif len(found[column]) <= CELL_ROWS_MIN:  # only its buckets show whether its mean reveals a small count
             raise UsageError("the sites have too many columns", mend="ask for some by name")
     return tuple(parts)
 
 
 def request_digest(request: str) -> bytes:
-    """Return what names a request in later calls."""
+    """Return the digest that identifies a request in later calls."""
     return sha256(request.encode(errors="replace")).digest()
 
 

@@ -24,9 +24,9 @@ from agent.wire.statistics_messages import (
 
 ALL: Final = "*"
 NOISY_COLUMNS_MAX: Final = 64
-"""Noise needs the buckets of each, and sites count those of so many."""
+"""Noise needs the buckets of each column, and sites count buckets for at most this many columns."""
 RANGE_MAX: Final = 1e18
-"""Within the buckets."""
+"""The largest bound of a range; it lies within the buckets."""
 NO_CLASSES: Final = ("", "*")
 """In a job's ``classes`` they stand for missing values and for all others, which are counted anyway."""
 IS_COLUMN_OR_STAR: Final = Matches(
@@ -43,18 +43,18 @@ class StatisticsRequest:
     columns: Columns = (ALL,)
     classes: Annotated[dict[str, Any], LengthLimit(DESCRIBED_COLUMNS_MAX)] = field(default_factory=dict)
     types: Annotated[dict[str, Any], LengthLimit(DESCRIBED_COLUMNS_MAX)] = field(default_factory=dict)
-    """Both as in a job file."""
+    """``classes`` and ``types`` have the same form as in a job file."""
     is_for_job: bool = False
     residency: Annotated[
         tuple[str, ...], LengthLimit(64), Each(Matches(JURISDICTION, "it must be a jurisdiction"))
     ] = ()
-    """Of the job, which takes the result there; empty: anywhere."""
+    """The residency of the job that uses the result, and so the places where the result may go; empty: anywhere."""
     site: str = ""
     """Id of the site that collects the sums, in hexadecimal; no other can use the signature."""
     at: Annotated[float, Between(0, 1e11)] = 0.0
     """Unix time of the signature."""
     epsilon: Annotated[float, Between(0.0, EPSILON_MAX)] = 0.0
-    """Each site adds noise for it (``agent.training.budget.noisy_counts``); 0: the sums are exact."""
+    """The epsilon for which each site adds noise (``agent.training.budget.noisy_counts``); 0: the sums are exact."""
     ranges: Annotated[dict[str, Any], LengthLimit(NOISY_COLUMNS_MAX)] = field(default_factory=dict)
     """For noise: the lowest and the highest value that counts, by column; dates are days since 1970."""
     sites_min: Annotated[int, Between(1, SUM_SITES_MAX)] = 1
@@ -77,7 +77,7 @@ def parse_request(text: str) -> StatisticsRequest:
     """Read the JSON text. A key of a later version is an error, because ignoring it could change the sums.
 
     Raises:
-        UsageError: it is no request.
+        UsageError: the text is not a valid request.
     """
     what = "the request for statistics is not valid"
     if len(text) > REQUEST_CHARS_MAX:
@@ -114,7 +114,10 @@ def _problems_of_noise(request: StatisticsRequest) -> Iterator[str]:
     if request.ranges and not request.epsilon:
         yield "ranges do nothing without epsilon"
     if request.epsilon and (ALL in request.columns or len(request.columns) > NOISY_COLUMNS_MAX):
-        yield f"with epsilon it must name 1 to {NOISY_COLUMNS_MAX} columns, because each adds to the noise of all; use --range, --classes or --columns"
+        yield (
+            f"with epsilon it must name 1 to {NOISY_COLUMNS_MAX} columns, because each adds to the noise of all; use "
+            "--range, --classes or --columns"
+        )
     for column, ends in request.ranges.items():
         is_pair = isinstance(ends, list) and len(ends) == len(("low", "high"))
         are_numbers = is_pair and all(type(one) in (int, float) for one in ends)

@@ -17,17 +17,19 @@ from agent.wire.statistics_messages import DESCRIBED_COLUMNS_MAX, ColumnSums, Da
 CELL_ROWS_MIN: Final = 10
 """A count of fewer rows is not shown, and a site with fewer contributes nothing."""
 UNCLEAR: Final = "unclear"
-"""The kind of a column that jobs cannot use either."""
+"""The kind given to a column that cannot be described, and that jobs cannot use either."""
 VALUE_MAX: Final = float(1 << 128)
 """The range of float32. Larger values count as missing, as infinite ones do."""
 UNIT: Final = 1 << 128
-"""Values are summed in units of its reciprocal, and their squares in units of the square of that."""
+"""Values are summed in units of ``1 / UNIT``, and their squares in units of ``1 / UNIT**2``."""
 ADDED_COLUMNS_MAX: Final = 5 * DESCRIBED_COLUMNS_MAX
 """Different names and kinds at all sites together; it bounds the memory of the site that adds them up."""
 
 
 def packed_moments(count: int, mean: float, scatter: float) -> tuple[bytes, bytes]:
-    """Return ``total`` and ``squares`` of ``ColumnSums``; ``scatter``: the sum of the squared distances from the mean.
+    """Return ``total`` and ``squares`` of ``ColumnSums``.
+
+    ``scatter`` is the sum of the squared distances from the mean.
 
     Nothing is rounded after the mean, so a small deviation beside a large mean is not lost.
     """
@@ -37,7 +39,7 @@ def packed_moments(count: int, mean: float, scatter: float) -> tuple[bytes, byte
 
 
 def packed_number(number: int) -> bytes:
-    """Return a moment as ``ColumnSums`` has it."""
+    """Encode a moment in the form that ``ColumnSums`` stores."""
     return number.to_bytes(number.bit_length() // 8 + 1, "little", signed=True)
 
 
@@ -48,7 +50,7 @@ def unpacked_number(data: bytes) -> int:
 
 @dataclass(slots=True)
 class ColumnTotal:
-    """A column at the sites where it has one kind."""
+    """The total of one column, over the sites at which the column has the same kind."""
 
     sites: int = 0
     rows: int = 0
@@ -70,7 +72,7 @@ class ColumnTotal:
         return self.total / (count * UNIT), sqrt(scatter / (count * (count - 1) * UNIT**2))
 
     def add(self, rows: int, column: ColumnSums, sites: int = 1) -> None:
-        """Add the column of so many sites and rows."""
+        """Add the sums of a column that cover the given numbers of sites and rows."""
         self.sites += sites
         self.rows += rows
         self.missing += column.missing
@@ -92,7 +94,7 @@ class Totals:
         """By name and kind."""
 
     def add(self, sums: DataSums) -> None:
-        """Add a site's contribution, or nothing of it.
+        """Add a site's contribution, either completely or not at all.
 
         Raises:
             Malformed: its numbers contradict each other, or the sites have too many different columns.

@@ -1,4 +1,7 @@
-"""The one request to the process that reads a data set for its statistics (``agent.workers.dataset_sums``), and its answers."""
+"""The request to the process that computes a data set's statistics, and its replies.
+
+The process is ``agent.workers.dataset_sums``.
+"""
 
 from dataclasses import dataclass
 from typing import Annotated
@@ -27,9 +30,9 @@ class SumsFailed:
     """There are no sums."""
 
     reason: Text
-    """For this site's operator; it may have cells."""
+    """The message for this site's operator; it may contain cells of the data."""
     summary: Text
-    """For other sites."""
+    """The message for other sites."""
 
 
 FROM_SUMS = Tagged({1: DataSums, 2: SumsFailed})

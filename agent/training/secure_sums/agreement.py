@@ -34,7 +34,9 @@ Key = Annotated[bytes, AtMost(KEY_BYTES_MAX)]
 ShortHash = Annotated[bytes, AtMost(16)]
 
 BASES_MAX = 256
-"""Sums whose parameters a site remembers. A recovery goes back a few rounds, as older parameters are deleted."""
+"""The number of sums whose parameters a site remembers. A recovery goes back only a few rounds, because older
+parameters are deleted.
+"""
 OTHER_TERMS = "the job was signed twice, and the sites run it on different terms; submit it again"
 REPEATED = "it was in a sum of the same parameters, from which a second one could be subtracted"
 
@@ -49,10 +51,10 @@ class Terms:
     has_equal_weights: bool = False
     """The sites share the noise, and a larger weight would outweigh it."""
     digest: bytes = b""
-    """Of all the job's terms, as in ``RoundKey``."""
+    """The digest of all the job's terms, as in ``RoundKey``."""
 
     def are_those_of(self, key: SumKey) -> bool:
-        """Whether the key names no other terms; that of an older site names none."""
+        """Whether the key names these terms, or no terms at all, as the key of an older site does."""
         try:
             return unpack(RoundKey, key.key).terms in (b"", self.digest)
         except Malformed:
@@ -85,14 +87,14 @@ class Pledge:
 
     round: Counter
     cohort: Annotated[bytes, AtMost(32)]
-    """Its hash; empty once this site has left it."""
+    """The cohort's hash; empty once this site has left the cohort."""
     key: Key
     survivors: Survivors = ()
-    """The set that it has signed."""
+    """The set of survivors that this site has signed."""
     may_mask: bool = False
-    """It has checked the signatures of all keys."""
+    """Whether this site has checked the signatures of all keys."""
     survivors_min: Counter = omitted(0)
-    """If this site needs more than the cohort does."""
+    """The fewest survivors that this site accepts, if that is more than the cohort requires."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,9 +103,9 @@ class UsedBase:
 
     base: ShortHash
     recoveries: Counter
-    """Of the job's register at that time."""
+    """How often the job's register had been recovered when this site joined."""
     survivors: ShortHash = b""
-    """Of the set that it has signed; empty: none."""
+    """The hash of the set of survivors that this site has signed; empty if it has signed none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +157,7 @@ def signers(
 
 
 class SumMember:
-    """One site in the sums of one name, round after round."""
+    """One site's part in the secure sums that share a name, round after round."""
 
     def __init__(self, me: SiteId, signer: Signer, terms: Terms, memory: SumMemory) -> None:
         """``memory``: what was last made durable."""
@@ -164,7 +166,7 @@ class SumMember:
         """How often the collectors have lost their record of the sums."""
 
     def keep(self, vector: OwnVector) -> None:
-        """Offer this vector from now on; a cohort that was joined with another one stays as it is."""
+        """Offer this vector from now on. A cohort that was joined with another vector is not affected."""
         self.memory = replace(self.memory, vector=vector)
 
     def leave(self) -> None:
@@ -194,7 +196,7 @@ class SumMember:
     def join(
         self, cohort: SumCohort, is_gone: Callable[[SiteId], bool] = lambda _: False, survivors_min: int = 0
     ) -> Objection | None:
-        """Join the cohort; unless this objects, the vector of ``key`` may be masked for it.
+        """Join the cohort. Unless a refusal is returned, the vector of ``key`` may be masked for the cohort.
 
         ``is_gone`` tells whether a site is revoked or retired, so that its certificate will never come.
         ``survivors_min``: what the sum needs because more sites take part than the cohort has.
@@ -254,7 +256,10 @@ class SumMember:
         return SumRefused(f"it has joined another cohort in round {pledge.round}", pledge.round)
 
     def _repeated(self, cohort: SumCohort) -> SumRefused | None:
-        """The same sites may sum the same parameters again, as in a job that has stopped learning."""
+        """Refuse a cohort whose parameters were in an earlier sum, unless repeating the sum is safe.
+
+        The same sites may sum the same parameters again, as they do in a job that has stopped learning.
+        """
         if (used := self._used(cohort)) is None:
             return None
         # After a recovery nobody knows whether others have signed.
@@ -276,7 +281,8 @@ class SumMember:
     def sign(self, cohort: SumCohort, survivors: Survivors) -> SurvivorsSigned | Objection:
         """Sign that these are the survivors. A dropout may do so, too: it holds shares like any other site.
 
-        It masks nothing, so it need not check the keys, which it could not once a site of the cohort is revoked.
+        Signing masks nothing, so the keys need no check. Checking them would be impossible once a site of the cohort is
+        revoked.
         """
         if survivors != tuple(site for site in cohort.sites if site in survivors):
             return SumRefused("the survivors are not sites of the cohort, each once and in order")
@@ -299,7 +305,7 @@ class SumMember:
     def release(
         self, cohort: SumCohort, survivors: Survivors, signatures: Iterable[SurvivorsSigned]
     ) -> Objection | None:
-        """Unless this objects, the shares that unmask the sum of these survivors may leave."""
+        """Check that the shares that unmask the sum of these survivors may leave, and return a refusal if not."""
         if len(signers(self._signer, cohort, survivors, signatures)) < cohort.threshold:
             return Declined(f"fewer than {cohort.threshold} known sites have signed the survivors")
         signed = self.sign(cohort, survivors)

@@ -13,14 +13,14 @@ KEY_BYTES: Final = 32
 
 @dataclass(frozen=True, slots=True)
 class Cohort:
-    """What the sites of a sum have to agree on; if they do not, their shares do not open."""
+    """What the sites of a sum have to agree on. If they disagree, they cannot decrypt each other's shares."""
 
     context: Annotated[bytes, AtMost(256)]
     """Names this sum and no other, with everything that its numbers depend on."""
     keys: Annotated[tuple[Annotated[bytes, Length(KEY_BYTES)], ...], AtMost(SITES_MAX)]
     """Each site's X25519 key for this sum. The caller has verified whose they are."""
     threshold: Annotated[int, Range(2, SITES_MAX)]
-    """So many sites' shares open the sum."""
+    """The number of sites whose shares are needed to open the sum."""
 
     @property
     def digest(self) -> bytes:
@@ -34,5 +34,5 @@ class Cohort:
 
 
 def threshold_of(sites: int, colluders: int) -> int:
-    """Return so many of ``sites`` that any two such groups have an honest site in common."""
+    """Return a group size such that any two groups of that size among ``sites`` have an honest site in common."""
     return (sites + colluders) // 2 + 1

@@ -15,14 +15,14 @@ from agent.wire.messagepack_codec import AtMost, Range
 
 CHECK_BYTES: Final = 16
 TAG_BYTES: Final = 16
-"""AES-GCM's."""
+"""The size of AES-GCM's authentication tag."""
 ROW_BYTES_MAX: Final = 16 << 20
 """A row is one Python integer, and adding it blocks the process for 2 ms a MiB."""
 BOX_BYTES_MAX: Final = SITES_MAX * SHARE_BYTES + TAG_BYTES
 PACKED_BYTES_MAX: Final = 2 * ROW_BYTES_MAX + 2 * SITES_MAX**2 * BOX_BYTES_MAX
 """Of a packed ``Envelope`` or ``Tally``."""
 GROUPS_MAX: Final = 700
-"""Groups of sites whose shares are tried: enough to leave out any two of 35."""
+"""The most groups of sites whose shares are tried. It is enough to leave out any two of 35 sites."""
 
 Row = Annotated[bytes, AtMost(ROW_BYTES_MAX)]
 Place = Annotated[int, Range(0, SITES_MAX - 1)]
@@ -32,19 +32,19 @@ class SitesAtFault(Malformed):
     """Some sites have sent what does not fit the cohort."""
 
     def __init__(self, what: str, places: Iterable[int]) -> None:
-        """``places``: theirs in the cohort."""
+        """``places`` holds the places of these sites in the cohort."""
         super().__init__(what, why="a site is faulty, or was shown another cohort")
         self.places = tuple(places)
 
 
 @dataclass(frozen=True, slots=True)
 class SealedShares:
-    """A site's shares of all its seeds: its own, and the one that it has in common with each other site."""
+    """A site's shares of all its seeds: its own seed, and the seed that it has in common with each other site."""
 
     checks: Annotated[bytes, AtMost(SITES_MAX * CHECK_BYTES)]
     """``check_of`` each seed, by the other site's place."""
     boxes: Annotated[tuple[Annotated[bytes, AtMost(BOX_BYTES_MAX)], ...], AtMost(SITES_MAX)]
-    """For each place, what only that site can open."""
+    """For each place in the cohort, the encrypted shares that only the site at that place can open."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +79,7 @@ class Tally:
 
 
 def check_of(seed: bytes) -> bytes:
-    """Return what shows whether shares have given this seed."""
+    """Return a check value that shows whether shares were combined into the right seed."""
     return sha256(b"atoll seed check" + seed).digest()[:CHECK_BYTES]
 
 
@@ -108,8 +108,8 @@ def tally_of(cohort: Cohort, envelopes: Iterable[tuple[int, Envelope]], figures:
 def seeds_to_open(cohort: Cohort, survivors: Sequence[int]) -> Iterator[tuple[int, int]]:
     """Return owner and partner of the masks that do not cancel in the survivors' sum.
 
-    These are each survivor's own, and those with dropouts. A seed between two survivors is never among them, nor is a
-    dropout's own, so every single site's numbers stay hidden, also if they arrive late.
+    These are each survivor's own mask, and the masks between survivors and dropouts. They never include a mask between
+    two survivors, or a dropout's own mask. So every single site's numbers stay hidden, even if they arrive late.
     """
     counted = set(survivors)
     for owner in sorted(counted):
@@ -117,7 +117,9 @@ def seeds_to_open(cohort: Cohort, survivors: Sequence[int]) -> Iterator[tuple[in
 
 
 def opening_masks(cohort: Cohort, tally: Tally, released: Mapping[int, bytes]) -> list[Mask]:
-    """Return the masks that undo those left in the survivors' sum; the same whichever sites have released.
+    """Return the masks that cancel the masks left in the survivors' sum.
+
+    The result does not depend on which sites have released their shares.
 
     Args:
         cohort: of the sum.
@@ -125,7 +127,7 @@ def opening_masks(cohort: Cohort, tally: Tally, released: Mapping[int, bytes]) -
         released: by place, from ``SiteSecret.release``. Wrong shares do no harm while enough others are there.
 
     Raises:
-        Malformed: too few are right; more may help.
+        Malformed: too few shares are right; shares from more sites may help.
     """
     wanted = list(seeds_to_open(cohort, tally.survivors))
     checks = {place: one.checks for place, one in zip(tally.survivors, tally.shares, strict=True)}
@@ -147,7 +149,7 @@ def opening_masks(cohort: Cohort, tally: Tally, released: Mapping[int, bytes]) -
 
 
 def _groups(holders: Sequence[int], size: int) -> Iterator[tuple[int, ...]]:
-    """Return all groups of ``size``, first those that leave out few of the first holders."""
+    """Return all groups of ``size`` holders, beginning with the groups that leave out few of the first holders."""
     for last in range(size - 1, len(holders)):
         for others in combinations(holders[:last], size - 1):
             yield (*others, holders[last])

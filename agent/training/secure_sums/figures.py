@@ -36,7 +36,7 @@ class RoundKey:
     public: Annotated[bytes, Length(KEY_BYTES)]
     names: Annotated[tuple[Annotated[str, AtMost(32)], ...], AtMost(NAMES_MAX)] = ()
     classes: Annotated[int, Range(-1, 10_000)] = -1
-    """Of the built-in metrics; 0: a regression; -1: the site has no counts."""
+    """The number of classes in the built-in metrics; 0: a regression; -1: the site has no counts."""
     terms: Annotated[bytes, AtMost(32)] = omitted(b"")
     """``terms_digest`` of the job as the site has run it; empty: an older site."""
 
@@ -59,7 +59,7 @@ class Figures:
         common = (name for name in named if named[name] >= holders_min)
         self._names = sorted(common, key=lambda name: (-named[name], name))[:NAMES_MAX]
         kinds = [key.classes for key in keys if key.classes >= 0]
-        is_pooled = len(set(kinds)) == 1 and len(kinds) >= holders_min  # and of one model
+        is_pooled = len(set(kinds)) == 1 and len(kinds) >= holders_min  # and all of the same model
         self._classes = kinds[0] if is_pooled else None
         classes = self._classes or 0
         # Bins must be the same at all sites. These take 16 KiB for two classes, and else 4 KiB for each.
@@ -101,7 +101,7 @@ class Figures:
 
     def _dense(self, counts: MetricCounts) -> list[int]:
         bins = [0] * self._bins
-        middle = 1 << counts.shift >> 1  # of the site's bin, which may be the wider one
+        middle = 1 << counts.shift >> 1  # the middle of the site's bin, which may be the wider one
         for key, rows in _ENTRY.iter_unpack(counts.histogram):
             if 0 <= (at := key + middle - self._first >> self._shift) < len(bins):
                 bins[at] += rows
@@ -124,6 +124,6 @@ class Figures:
 
 
 def _bounded(number: int, width: int) -> int:
-    """Keep a number so small that no sum reaches into its neighbour."""
+    """Limit a number so that no sum can overflow into the next number of the row."""
     most = (1 << 8 * width - 1) // SITES_MAX - 1
     return min(max(number, -most), most)

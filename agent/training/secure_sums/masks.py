@@ -1,7 +1,7 @@
 """Masks from seeds, and rows of whole numbers of any width that can be masked and added.
 
-A row is one large integer in which each number is a signed digit. A sum of rows is then the row of the sums, if these fit
-into their widths, and a mask over the whole row hides every bit of it.
+A row is one large integer in which each number is a signed digit. A sum of rows is then the row of the sums, if these
+fit into their widths, and a mask over the whole row hides every bit of it.
 """
 
 from collections.abc import Iterable, Sequence

@@ -8,10 +8,10 @@ from agent.foundation.randomness import Entropy
 
 SEED_BYTES: Final = 32
 PRIME: Final = 2**256 + 297
-"""The first above all seeds."""
+"""The smallest prime that is larger than every seed."""
 SHARE_BYTES: Final = 33
 _DRAWN_BYTES: Final = 48
-"""For a coefficient: its remainder is then within 2^-128 of uniform."""
+"""Random bytes drawn for a coefficient. With this many, its remainder is within 2^-128 of uniform."""
 
 
 def split(seed: bytes, holders: int, threshold: int, entropy: Entropy) -> list[bytes]:
@@ -38,6 +38,6 @@ def factors_of(holders: Sequence[int]) -> list[int]:
 
 
 def combine(factors: Sequence[int], shares: Sequence[bytes]) -> bytes:
-    """Return the seed; with a wrong share, or too few, some other bytes."""
+    """Return the seed. With a wrong share or too few shares, the result is some other bytes."""
     terms = (factor * int.from_bytes(one) for factor, one in zip(factors, shares, strict=True))
     return (sum(terms) % PRIME).to_bytes(SHARE_BYTES)[-SEED_BYTES:]

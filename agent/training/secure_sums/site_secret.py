@@ -27,10 +27,10 @@ def public_key(secret: bytes) -> bytes:
 
 
 def usable_keys(offered: Sequence[bytes | None]) -> tuple[bytes, ...]:
-    """Return the keys of a cohort; None: the site's could not be read.
+    """Return the keys of a cohort. In ``offered``, None stands for a key that could not be read.
 
-    One that is missing, of small order or offered twice is replaced by one whose secret nobody knows. All sites do that
-    alike, so its site becomes a dropout and cannot stop the sum.
+    A key that is missing, of small order or offered twice is replaced by a key whose secret nobody knows. All sites do
+    this in the same way, so the site that offered the key becomes a dropout and cannot stop the sum.
     """
     probe, keys = _private_key(bytes(SECRET_BYTES)), []
     for place, key in enumerate(offered):
@@ -67,7 +67,7 @@ class SiteSecret:
             raise SitesAtFault("a key of a secure sum is unusable", faulty)
 
     def masks(self) -> list[Mask]:
-        """Return the site's own mask, and one that cancels with each other site's."""
+        """Return the site's own mask, and for each other site a mask that cancels with that site's mask."""
         return [Mask(self._key(one, "mask"), one >= self.place) for one in self.cohort.places]
 
     def sealed_shares(self) -> SealedShares:
@@ -112,8 +112,8 @@ class SiteSecret:
 
     def _key(self, other: int, purpose: str) -> bytes:
         """Return a key that only this site and ``other`` know."""
-        # With the places: an X25519 key has several spellings, and a dropout that offers one of a survivor's key must not
-        # have that survivor's seeds opened as its own.
+        # The places are part of the derivation, because an X25519 key has several encodings. A dropout that offers
+        # another encoding of a survivor's key must not get that survivor's seeds opened as its own.
         low, high = sorted((self.place, other))
         return _derived(self._common[other], self._digest, f"{purpose} {low} {high}")
 
@@ -124,7 +124,7 @@ def _private_key(secret: bytes) -> X25519PrivateKey:
 
 
 def _exchanged(key: X25519PrivateKey, other: bytes) -> bytes:
-    """Empty for a point of small order, whose result everyone knows."""
+    """Return the result of the key exchange; empty for a point of small order, whose result everyone knows."""
     try:
         return key.exchange(X25519PublicKey.from_public_bytes(other))
     except ValueError:

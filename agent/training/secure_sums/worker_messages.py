@@ -7,7 +7,7 @@ from agent.wire.catalog_documents import SUM_SITES_MAX, Job
 from agent.wire.messagepack_codec import AtMost, Length, Range
 
 Share = Annotated[float, Range(0.0, 1.0)]
-"""Of the weight of the whole cohort."""
+"""A fraction of the weight of the whole cohort."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,5 +47,5 @@ class UnmaskSum:
 
     job: Job
     share: Share
-    """Of the survivors together."""
+    """The survivors' combined share of the cohort's weight."""
     masks: Masks
