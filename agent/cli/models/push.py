@@ -19,7 +19,7 @@ from agent.cli.models.gguf_files import is_gguf
 from agent.cli.models.gguf_push import check_no_gguf_options, gguf_model, would_convert
 from agent.cli.models.hugging_face.download import downloaded, is_on_hub
 from agent.cli.models.hugging_face.file_sizes import SizeCheck
-from agent.cli.models.hugging_face.pipeline_conversion import converted_pipeline, pipeline_task
+from agent.cli.models.hugging_face.pipeline_conversion import check_task, converted_pipeline, pipeline_task
 from agent.cli.models.language_conversion import GOLDEN as GENERATES
 from agent.cli.models.language_conversion import converted, is_language_model
 from agent.cli.models.model_files import ModelFile, opened
@@ -30,6 +30,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.foundation.errors import AtollError, NotFound, UsageError
+from agent.serving.pipeline_tasks import TASKS
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, PIPELINE, UPSTREAM, ModelKind
 
@@ -89,6 +90,7 @@ class Readiness:
 
 def push(args: argparse.Namespace) -> int:
     """Publish FILE as ``name:version`` and have it served."""
+    _check_task(args)
     if args.upstream is None and is_on_hub(args.file):
         _check_no_wheels(args)
         wants_projector = not (args.projector or args.convert or args.golden or args.precision)
@@ -110,7 +112,7 @@ def push(args: argparse.Namespace) -> int:
 
 
 def _push_path(args: argparse.Namespace) -> int:
-    task, pipeline = encoder_task(args.file), pipeline_task(args.file)
+    task, pipeline = ("", args.task) if args.task else (encoder_task(args.file), pipeline_task(args.file))
     if task or pipeline or is_language_model(args.file):
         _check_no_wheels(args)  # before it is converted
     report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
@@ -134,6 +136,17 @@ def _push_gguf(args: argparse.Namespace) -> int:
     report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
     with gguf_model(args, lambda path: converted(path, report, args.precision)) as (kind, files):
         return _push(args, kind, files, golden=GENERATES)
+
+
+def _check_task(args: argparse.Namespace) -> None:
+    if args.task is None:
+        return
+    if args.task not in TASKS:
+        raise UsageError(f"there is no task {args.task!r:.80}", mend=f"give one of {', '.join(TASKS)}")
+    if args.upstream is not None:
+        raise UsageError("--task does nothing with --upstream", why="the server runs the model", mend="leave it out")
+    if not is_on_hub(args.file):  # otherwise after the download
+        check_task(args.file, args.task)
 
 
 def _check_precision(args: argparse.Namespace) -> None:

@@ -1,15 +1,16 @@
 """What all pipelines have in common: the model's graphs, the settings stored beside them, and checks of parameters."""
 
-import importlib
 import json
 import threading
 from base64 import b64decode
 from collections.abc import Callable, Mapping
+from pkgutil import resolve_name
 from typing import Any, Final
 
 import numpy as np
 
 from agent.foundation.errors import UsageError
+from agent.serving.pipeline_tasks import TASKS
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.session import ModelSession, run_options
 from agent.workers.runtime.tensors import Array
@@ -19,15 +20,6 @@ TOKENIZER: Final = "atoll.pipeline.tokenizer"
 DECODER: Final = "atoll.pipeline.decoder"
 """Notes in the model's file. The last is a second graph in base64, whose weights are in the same data file as the first's."""
 
-TASKS: Final = {
-    "text-classification": ("classification", "TextClassification"),
-    "token-classification": ("named_entities", "NamedEntities"),
-    "question-answering": ("question_answering", "QuestionAnswering"),
-    "image-classification": ("images", "ImageClassification"),
-    "object-detection": ("images", "ObjectDetection"),
-    "automatic-speech-recognition": ("whisper", "Whisper"),
-}
-"""Module and class by transformers' name of the task. They are imported when needed, since some need optional packages."""
 _PACKAGES: Final = {
     "PIL": ("pillow", "the extra `images`"),
     "av": ("av", "`atoll-audio` beside the Debian package, or the extra `audio`"),
@@ -73,8 +65,7 @@ def open_pipeline(model: bytes, notes: Mapping[str, str], open_graph: Callable[[
         task = json.loads(notes[SETTINGS])["task"]
         if task not in TASKS:
             raise LoadRefused(f"this site does not have the task {task!r:.80}", mend="upgrade it")
-        module, name = TASKS[task]
-        kind: type[Pipeline] = getattr(importlib.import_module(f"{__package__}.{module}"), name)
+        kind: type[Pipeline] = resolve_name(f"{__package__}.{TASKS[task].pipeline}")
         graphs = [model, b64decode(notes[DECODER])] if DECODER in notes else [model]
         return kind(notes, [open_graph(one) for one in graphs])
     except ModuleNotFoundError as error:

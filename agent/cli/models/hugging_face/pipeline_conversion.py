@@ -15,18 +15,9 @@ from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.shared.output import clean
 from agent.foundation.errors import UsageError
+from agent.serving.pipeline_tasks import TASKS
 
 EXPORTER: Final = "agent.workers.pipelines.export.conversion"
-TASKS: Final = {
-    "ForSequenceClassification": ("text-classification", ()),
-    "ForTokenClassification": ("token-classification", ()),
-    "ForQuestionAnswering": ("question-answering", ()),
-    "ForImageClassification": ("image-classification", ("PIL",)),
-    "ForImageClassificationWithTeacher": ("image-classification", ("PIL",)),
-    "ForObjectDetection": ("object-detection", ("PIL",)),
-    "WhisperForConditionalGeneration": ("automatic-speech-recognition", ("av",)),
-}
-"""The task, and the packages that it needs besides ``PACKAGES``, by the end of the architecture's name."""
 PACKAGES: Final = ("onnxscript", "torch", "transformers")
 
 
@@ -37,8 +28,25 @@ def pipeline_task(path: Path) -> str:
     """
     if not path.is_dir() or any(path.glob("[!.]*.onnx")) or is_code(path) or encoder_task(path):
         return ""
+    return next(iter(fitting_tasks(path)), "")
+
+
+def fitting_tasks(path: Path) -> list[str]:
+    """Return all tasks that the model in a folder can do."""
     architecture = architecture_of(config_if_any(path))
-    return next((task for end, (task, _) in TASKS.items() if architecture.endswith(end)), "")
+    return [name for name, task in TASKS.items() if architecture.endswith(task.architectures)]
+
+
+def check_task(path: Path, task: str) -> None:
+    """Raise ``UsageError`` unless the model in a folder can do the task that ``--task`` names."""
+    if task not in (fitting := fitting_tasks(path)):
+        found = architecture_of(config_if_any(path))
+        raise UsageError(
+            f"--task {task} does not fit {path}",
+            why=f"the task needs an architecture like ...{TASKS[task].architectures[0]}, and "
+            + (f"the model's is {clean(found)}" if found else "this is no folder whose config.json names one"),
+            mend="leave it out" + "".join(f", or give --task {one}" for one in fitting),
+        )
 
 
 @contextlib.contextmanager
@@ -58,7 +66,7 @@ def converted_pipeline(
             why="it has no model.safetensors",
             mend="download that too; if the model has only pytorch_model.bin, load it with transformers and save it again",
         )
-    needed = (*PACKAGES, *dict(TASKS.values())[task])
+    needed = (*PACKAGES, *TASKS[task].packages)
     if missing := [name for name in needed if find_spec(name) is None]:
         raise UsageError(
             f"{path} has to be converted first, which is not possible here",

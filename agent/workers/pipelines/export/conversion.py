@@ -3,18 +3,19 @@
 It reads only safetensors, and runs no code from the model's folder.
 """
 
-import importlib
 import json
 import mmap
 import sys
 from base64 import b64encode
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any, Final
 
 import numpy as np
 import onnx_ir
 
 from agent.serving.onnx.metadata_props import encoded_notes, read_notes
+from agent.serving.pipeline_tasks import TASKS
 from agent.workers.pipelines.export.original import Original, Unsupported
 from agent.workers.pipelines.pipeline import DECODER, SETTINGS, TOKENIZER, Pipeline, open_pipeline
 from agent.workers.runtime.session import ModelSession
@@ -25,11 +26,6 @@ INLINE_BYTES_MAX: Final = 256
 ERROR_MAX: Final = 2e-3
 """Largest allowed difference, relative to the largest number. Sums in another order make up to 4e-4 in DETR's scores, and one
 level of a pixel makes 4e-3 or more."""
-_ORIGINALS: Final = {
-    "image-classification": ("image_models", "ImageModel"),
-    "object-detection": ("image_models", "ImageModel"),
-    "automatic-speech-recognition": ("whisper_model", "WhisperModel"),
-}
 
 
 def convert(task: str, source: Path, target: Path) -> Original:
@@ -38,8 +34,7 @@ def convert(task: str, source: Path, target: Path) -> Original:
     Raises:
         Unsupported: sites would answer differently. transformers and PyTorch raise many other kinds.
     """
-    module, name = _ORIGINALS.get(task, ("text_models", "TextModel"))
-    original: Original = getattr(importlib.import_module(f"{__package__}.{module}"), name)(task, source)
+    original: Original = resolve_name(f"{__package__}.{TASKS[task].original}")(task, source)
     graphs = original.graphs()
     values: list[Any] = [
         value

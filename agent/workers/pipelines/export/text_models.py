@@ -8,6 +8,7 @@ from typing import Any, Final
 import torch
 import transformers
 
+from agent.serving.pipeline_tasks import TASKS
 from agent.workers.convert import tokenizer_export
 from agent.workers.pipelines.export.original import (
     NamedOutputs,
@@ -20,11 +21,6 @@ from agent.workers.pipelines.export.original import (
 )
 from agent.workers.pipelines.texts import TextPipeline
 
-CLASSES: Final = {
-    "text-classification": "AutoModelForSequenceClassification",
-    "token-classification": "AutoModelForTokenClassification",
-    "question-answering": "AutoModelForQuestionAnswering",
-}
 TRIED_TOKENS_MAX: Final = 512
 """Of the long text in the comparison."""
 _TEXT: Final = "Zoë's  truck brings 12 PARCELS to São Paulo,\nand 東京 🙂 (unbelievably) on Thursday. "
@@ -52,7 +48,7 @@ class TextModel(Original):
         if is_question and (tokenizer.padding_side, tokenizer.truncation_side) != ("right", "right"):
             raise Unsupported("its tokenizer pads or truncates on the left")
         self._outputs = ["start_logits", "end_logits"] if is_question else ["logits"]
-        self._model = load_model(getattr(transformers, CLASSES[task]), folder)
+        self._model = load_model(getattr(transformers, TASKS[task].model_class), folder)
         self.settings = {
             "context": self._context(),
             "truncation_side": tokenizer.truncation_side,

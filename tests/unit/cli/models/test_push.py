@@ -383,3 +383,41 @@ def test_wheels_for_a_language_model_are_refused_before_it_is_converted(
 
 def test_a_precision_for_a_model_that_is_not_converted_is_refused(push: Push) -> None:
     assert "--precision does nothing" in push("--precision", "int4").err
+
+
+@pytest.mark.parametrize(
+    ("file", "options", "told"),
+    [
+        ("hf:owner/name", ["--task", "translation"], "give one of text-classification, token-classification"),
+        ("llama", ["--task", "text-classification", "--upstream", "ollama"], "does nothing with --upstream"),
+        ("m.onnx", ["--task", "text-classification"], "this is no folder whose config.json names one"),
+        (".", ["--task", "text-classification"], "like ...ForSequenceClassification, and the model's is BertForToken"),
+        (".", ["--task", "object-detection"], "leave it out, or give --task token-classification"),
+    ],
+)
+@pytest.mark.usefixtures("push")
+def test_a_task_that_does_not_fit_is_refused(
+    atoll: "Atoll", founded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, file: str, options: list, told: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(model_push, "downloaded", None)
+    Path("config.json").write_text(json.dumps({"architectures": ["BertForTokenClassification"]}))
+    found = atoll("model", "push", file, "--name", "m", "--config", founded, *options)
+    assert found.code != 0
+    assert told in " ".join(found.err.split())
+
+
+@pytest.mark.usefixtures("push")
+def test_a_named_task_is_taken_instead_of_the_usual_one(
+    atoll: "Atoll", canned: "CannedSite", founded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (folder := tmp_path / "reranker").mkdir()
+    (folder / "config.json").write_text('{"architectures": ["BertForSequenceClassification"], "num_labels": 1}')
+    tasks = []
+    converted = lambda _, task, __: tasks.append(task) or model_push.opened(tmp_path / "m.onnx")  # noqa: E731
+    monkeypatch.setattr(model_push, "converted_pipeline", converted)
+    found = atoll(
+        "model", "push", folder, "--name", "m", "--config", founded, "--no-wait", "--task", "text-classification"
+    )
+    assert found.code == 0, found.err
+    assert (tasks, canned.bodies[0].kind.name) == (["text-classification"], "pipeline")

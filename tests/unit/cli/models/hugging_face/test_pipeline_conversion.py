@@ -11,7 +11,6 @@ from agent.cli.models.encoder_conversion import encoder_task
 from agent.cli.models.hugging_face import pipeline_conversion
 from agent.cli.models.hugging_face.pipeline_conversion import converted_pipeline, pipeline_task
 from agent.foundation.errors import UsageError
-from agent.workers.pipelines.pipeline import TASKS
 
 
 def folder(path: Path, architecture: str, labels: int = 2, beside: str = "README.md") -> Path:
@@ -38,10 +37,6 @@ def test_only_folders_without_another_meaning_are_pipelines(
 ) -> None:
     path = folder(tmp_path, architecture, labels, beside)
     assert (encoder_task(path), pipeline_task(path)) == (encoder, pipeline)
-
-
-def test_sites_have_every_task_that_is_converted() -> None:
-    assert {task for task, _ in pipeline_conversion.TASKS.values()} == {*TASKS}
 
 
 def test_missing_weights_and_packages_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

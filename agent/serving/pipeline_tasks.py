@@ -1,0 +1,58 @@
+"""The tasks of transformers' pipelines that a push converts and sites serve."""
+
+from dataclasses import dataclass
+from typing import Final
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PipelineTask:
+    """One row of ``TASKS``. It names classes instead of importing them, because some need optional packages."""
+
+    architectures: tuple[str, ...]
+    """How the name of a fitting architecture in ``config.json`` ends."""
+    pipeline: str
+    """The class that answers at a site, as ``module:Class`` in ``agent.workers.pipelines``."""
+    original: str = "text_models:TextModel"
+    """The class that exports the model, in ``agent.workers.pipelines.export``."""
+    model_class: str = ""
+    """The class of transformers with which ``TextModel`` loads the model."""
+    packages: tuple[str, ...] = ()
+    """Optional packages that it needs, by the names of their modules."""
+
+
+TASKS: Final = {
+    "text-classification": PipelineTask(
+        architectures=("ForSequenceClassification",),
+        pipeline="classification:TextClassification",
+        model_class="AutoModelForSequenceClassification",
+    ),
+    "token-classification": PipelineTask(
+        architectures=("ForTokenClassification",),
+        pipeline="named_entities:NamedEntities",
+        model_class="AutoModelForTokenClassification",
+    ),
+    "question-answering": PipelineTask(
+        architectures=("ForQuestionAnswering",),
+        pipeline="question_answering:QuestionAnswering",
+        model_class="AutoModelForQuestionAnswering",
+    ),
+    "image-classification": PipelineTask(
+        architectures=("ForImageClassification", "ForImageClassificationWithTeacher"),
+        pipeline="images:ImageClassification",
+        original="image_models:ImageModel",
+        packages=("PIL",),
+    ),
+    "object-detection": PipelineTask(
+        architectures=("ForObjectDetection",),
+        pipeline="images:ObjectDetection",
+        original="image_models:ImageModel",
+        packages=("PIL",),
+    ),
+    "automatic-speech-recognition": PipelineTask(
+        architectures=("WhisperForConditionalGeneration",),
+        pipeline="whisper:Whisper",
+        original="whisper_model:WhisperModel",
+        packages=("av",),
+    ),
+}
+"""By transformers' name of the task. A push without ``--task`` takes the first that fits the model."""
