@@ -3,6 +3,9 @@
 from dataclasses import dataclass
 from typing import Final
 
+ENTAILMENT: Final = "entail"
+"""How a model for natural language inference begins the name of the class "the first text implies the second"."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PipelineTask:
@@ -18,6 +21,8 @@ class PipelineTask:
     """The class of transformers with which ``TextModel`` loads the model."""
     packages: tuple[str, ...] = ()
     """Optional packages that it needs, by the names of their modules."""
+    label: str = ""
+    """One of the model's labels must begin with this, in upper or lower case."""
 
 
 TASKS: Final = {
@@ -25,6 +30,12 @@ TASKS: Final = {
         architectures=("ForSequenceClassification",),
         pipeline="classification:TextClassification",
         model_class="AutoModelForSequenceClassification",
+    ),
+    "zero-shot-classification": PipelineTask(
+        architectures=("ForSequenceClassification",),
+        pipeline="zero_shot:ZeroShotClassification",
+        model_class="AutoModelForSequenceClassification",
+        label=ENTAILMENT,
     ),
     "token-classification": PipelineTask(
         architectures=("ForTokenClassification",),

@@ -275,6 +275,42 @@ if PROVES:
             for more in ({}, options):
                 assert ask(site, name, **field, **more) == like(theirs(str(given), **more))
 
+    @pytest.mark.timeout(3600)  # the model has 400 million weights
+    def test_labels_of_the_request_are_rated_as_by_transformers_and_a_released_site_forwards(site: Daemon) -> None:
+        task, model = "zero-shot-classification", "facebook/bart-large-mnli"
+        old = admit(site, "earlier", extra=f'[discovery]\nseeds = ["{site.host}:7411"]\n')
+        old.program = released_program(old.folder / "released", "e815cd27")  # it has pipelines, but not this task
+        with running(old):
+            old.start().wait_ready(120)
+            wait_for(lambda: "earlier" in site.cli("members").stdout, 120, "it has joined", (site, old))
+            options = "--name", "bart", "--task", task, "--sites", "new,earlier", "--timeout", "15m"
+            said = site.cli("model", "push", f"hf:{model}", *options, ok=False, timeout_s=3000)
+            print(said.stdout, said.stderr)  # noqa: T201 - shown with a failure
+            assert "compared with transformers: the same" in said.stdout
+            assert "earlier refuses bart:1" in said.stderr
+            assert f"this site does not have the task '{task}'" in said.stderr
+            wait_for(lambda: post(old, "bart", text="A", candidate_labels="b").is_success, 600, "served", (site, old))
+            forwarded = post(old, "bart", text=TEXT, candidate_labels="politics, cooking")
+        theirs = transformers.pipeline(task, model)
+        assert forwarded.headers["Atoll-Served-By"] == "new"
+        assert forwarded.json() == like(theirs(TEXT, "politics, cooking"))
+        for text, options in (
+            (TEXT, {"candidate_labels": ["travel", "cooking", "industry"], "multi_label": True}),
+            ("Dull </s> said Tom.", {"candidate_labels": ["bored", "glad"], "hypothesis_template": "Tom is {}."}),
+        ):
+            wanted = like(theirs(text, **options))
+            assert ask(site, "bart", text=text, **options) == wanted
+            url = f"http://{site.http}/v2/models/bart/ask"
+            assert httpx.post(url, json={"text": text, **options}, timeout=600, trust_env=False).json() == wanted
+        for wrong, told in (
+            ({"text": TEXT}, "candidate_labels: expected"),
+            ({"text": TEXT, "candidate_labels": []}, "not a list of one or more texts"),
+            ({"text": TEXT, "candidate_labels": "a", "hypothesis_template": "{:>999999999}"}, "with one {}"),
+            ({"text": TEXT * 60, "candidate_labels": "a"}, "the model takes 1024; send truncation=true"),
+        ):
+            answer = post(site, "bart", **wrong)
+            assert (answer.status_code, told in answer.text) == (400, True), answer.text
+
     def test_questions_are_answered_as_by_the_pipeline_of_transformers_4(site: Daemon) -> None:
         """The expected answers are those of version 4.57.6; version 5 has no such pipeline."""
         push(site, "distilbert/distilbert-base-cased-distilled-squad", "squad")

@@ -6,18 +6,19 @@ import tempfile
 from collections.abc import Callable, Iterator
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from agent.cli.models.code_bundling import is_code
 from agent.cli.models.encoder_conversion import encoder_task
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any
 from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.models.model_files import ModelFile, opened
-from agent.cli.shared.output import clean
+from agent.cli.shared.output import abridged, clean
 from agent.foundation.errors import UsageError
 from agent.serving.pipeline_tasks import TASKS
 
 EXPORTER: Final = "agent.workers.pipelines.export.conversion"
+LABELS_SHOWN_MAX: Final = 8
 PACKAGES: Final = ("onnxscript", "torch", "transformers")
 
 
@@ -33,20 +34,28 @@ def pipeline_task(path: Path) -> str:
 
 def fitting_tasks(path: Path) -> list[str]:
     """Return all tasks that the model in a folder can do."""
-    architecture = architecture_of(config_if_any(path))
-    return [name for name, task in TASKS.items() if architecture.endswith(task.architectures)]
+    config = config_if_any(path)
+    return [name for name in TASKS if not _lacking(config, name)]
 
 
 def check_task(path: Path, task: str) -> None:
     """Raise ``UsageError`` unless the model in a folder can do the task that ``--task`` names."""
-    if task not in (fitting := fitting_tasks(path)):
-        found = architecture_of(config_if_any(path))
-        raise UsageError(
-            f"--task {task} does not fit {path}",
-            why=f"the task needs an architecture like ...{TASKS[task].architectures[0]}, and "
-            + (f"the model's is {clean(found)}" if found else "this is no folder whose config.json names one"),
-            mend="leave it out" + "".join(f", or give --task {one}" for one in fitting),
-        )
+    if why := _lacking(config_if_any(path), task):
+        mend = "leave it out" + "".join(f", or give --task {one}" for one in fitting_tasks(path))
+        raise UsageError(f"--task {task} does not fit {path}", why=f"the task needs {why}", mend=mend)
+
+
+def _lacking(config: dict[str, Any], name: str) -> str:
+    """Return what a task needs and the model with this ``config.json`` lacks; empty if it fits."""
+    task, found = TASKS[name], architecture_of(config)
+    if not found.endswith(task.architectures):
+        has = f"the model's is {clean(found)}" if found else "this is no folder whose config.json names one"
+        return f"an architecture like ...{task.architectures[0]}, and {has}"
+    labels = [*map(str, given.values())] if isinstance(given := config.get("id2label"), dict) else []
+    if task.label and not any(one.lower().startswith(task.label) for one in labels):
+        has = clean(abridged(labels, LABELS_SHOWN_MAX)) if labels else "none"
+        return f"a label that begins with {task.label!r}, and id2label in config.json has {has}"
+    return ""
 
 
 @contextlib.contextmanager
@@ -74,6 +83,9 @@ def converted_pipeline(
             mend="install atoll-agent with its extra `language` into this environment, from the wheel or in a"
             " checkout: pip install '.[language]'; sites that only serve the model do not need it",
         )
+    if task == pipeline_task(path):  # the user may not know that there is a choice
+        for other in fitting_tasks(path)[1:]:
+            print(f"atoll: the model is served for {task}; it also fits --task {other}", file=sys.stderr)
     if sys.stderr.isatty():
         print(f"atoll: converting the model for {task}, which takes about a minute", file=sys.stderr)
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:

@@ -388,7 +388,7 @@ def test_a_precision_for_a_model_that_is_not_converted_is_refused(push: Push) ->
 @pytest.mark.parametrize(
     ("file", "options", "told"),
     [
-        ("hf:owner/name", ["--task", "translation"], "give one of text-classification, token-classification"),
+        ("hf:owner/name", ["--task", "translation"], "give one of text-classification, "),
         ("llama", ["--task", "text-classification", "--upstream", "ollama"], "does nothing with --upstream"),
         ("m.onnx", ["--task", "text-classification"], "this is no folder whose config.json names one"),
         (".", ["--task", "text-classification"], "like ...ForSequenceClassification, and the model's is BertForToken"),

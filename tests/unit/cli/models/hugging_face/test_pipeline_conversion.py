@@ -9,7 +9,8 @@ from safetensors.numpy import save_file
 
 from agent.cli.models.encoder_conversion import encoder_task
 from agent.cli.models.hugging_face import pipeline_conversion
-from agent.cli.models.hugging_face.pipeline_conversion import converted_pipeline, pipeline_task
+from agent.cli.models.hugging_face.pipeline_conversion import check_task, converted_pipeline, pipeline_task
+from agent.drivers.system.short_process import Outcome
 from agent.foundation.errors import UsageError
 
 
@@ -47,3 +48,28 @@ def test_missing_weights_and_packages_are_named(tmp_path: Path, monkeypatch: pyt
     monkeypatch.setattr(pipeline_conversion, "find_spec", lambda name: name != "PIL" or None)
     with pytest.raises(UsageError, match=r"packages are missing: PIL.*\[language\]"):
         converted_pipeline(path, "image-classification").__enter__()
+
+
+def classifier(path: Path, labels: object) -> Path:
+    config = {"architectures": ["BartForSequenceClassification"], "num_labels": 2, "id2label": labels}
+    (path / "config.json").write_text(json.dumps(config))
+    return path
+
+
+@pytest.mark.parametrize(
+    ("labels", "told"), [({0: "sad", 1: "not_entailment"}, "sad, not_entailment"), (None, "none"), (["entail"], "none")]
+)
+def test_zero_shot_classification_needs_a_label_for_entailment(tmp_path: Path, labels: object, told: str) -> None:
+    with pytest.raises(UsageError, match=f"begins with 'entail', .* has {told}; .*--task text-classification$"):
+        check_task(classifier(tmp_path, labels), "zero-shot-classification")
+
+
+def test_a_model_for_inference_stays_a_classifier_and_its_other_task_is_told(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    check_task(classifier(tmp_path, {0: "contradiction", 1: "Entailment"}), "zero-shot-classification")
+    save_file({"weight": np.zeros(1)}, tmp_path / "model.safetensors")
+    monkeypatch.setattr(pipeline_conversion, "run_converter", lambda *_, **__: Outcome("stopped"))
+    with pytest.raises(UsageError, match="for text-classification; stopped"):
+        converted_pipeline(tmp_path, pipeline_task(tmp_path)).__enter__()
+    assert "it also fits --task zero-shot-classification" in capsys.readouterr().err

@@ -1,0 +1,93 @@
+"""Classifies a text by labels that the request brings, with a model for natural language inference.
+
+Each label becomes a sentence, the hypothesis, and the model rates how likely the text entails it (Yin, Hay and Roth
+2019). Source: huggingface/transformers ``pipelines/zero_shot_classification.py``.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+import numpy as np
+
+from agent.foundation.errors import UsageError
+from agent.serving.pipeline_tasks import ENTAILMENT
+from agent.workers.pipelines.pipeline import softmax
+from agent.workers.pipelines.texts import TextPipeline
+from agent.workers.runtime.session import ModelSession
+from agent.workers.runtime.tensors import Array
+
+LABELS_MAX: Final = 1000
+"""The model runs once for each label. Large sets of intents or topics have a few hundred."""
+TEMPLATE_CHARS_MAX: Final = 10_000
+"""A template is one sentence."""
+_TEMPLATE: Final = re.compile(r"(?:[^{}]|{{|}})*\{0?\}(?:[^{}]|{{|}})*")
+"""One plain field. With others, ``str.format`` would read attributes, or pad a label to gigabytes."""
+
+
+class ZeroShotClassification(TextPipeline):
+    """Rates how well each of the given labels fits a text."""
+
+    def __init__(self, notes: Mapping[str, str], sessions: list[ModelSession]) -> None:
+        super().__init__(notes, sessions)
+        entailment = [one.lower().startswith(ENTAILMENT) for one in self.settings["labels"]].index(True)
+        self._classes = [0 if entailment else -1, entailment]
+        """The places of contradiction and entailment among the model's outputs."""
+
+    def answer(
+        self,
+        text: str,
+        candidate_labels: list[str] | str,
+        *,
+        hypothesis_template: str = "This example is {}.",
+        multi_label: bool = False,
+        truncation: bool = False,
+    ) -> dict[str, Any]:
+        """Return the text as ``sequence``, and ``labels`` with their ``scores``, the best first."""
+        labels = _checked_labels(candidate_labels)
+        if not text:
+            raise UsageError("the text is empty")
+        if len(hypothesis_template) > TEMPLATE_CHARS_MAX or not _TEMPLATE.fullmatch(hypothesis_template):
+            raise UsageError(
+                "hypothesis_template is not a sentence with one {} for the label",
+                why=f"given {hypothesis_template!r:.80}",
+                mend='send one like "This text is about {}.", and write other braces twice',
+            )
+        logits = np.stack([self._logits(text, hypothesis_template.format(one), cuts=truncation) for one in labels])
+        scores = softmax(logits)[:, 1] if multi_label or len(labels) == 1 else softmax(logits[:, 1])
+        best = np.argsort(-scores, kind="stable")
+        return {"sequence": text, "labels": [labels[at] for at in best], "scores": scores[best].tolist()}
+
+    def _logits(self, text: str, hypothesis: str, *, cuts: bool) -> Array:
+        """Return the logits of contradiction and entailment. Only the text may be cut, never the hypothesis."""
+        tokens = self.tokens(text, hypothesis)
+        places = [at for at, one in enumerate(tokens) if one.text == 0]
+        if (excess := len(tokens) - self.context) >= max(len(places), 1):
+            raise UsageError(
+                f"the hypothesis {hypothesis!r:.80} leaves no room for the text",
+                why=f"the model takes {self.context} tokens",
+                mend="send a shorter label or hypothesis_template",
+            )
+        if cuts and excess > 0:
+            first = places[-excess] if self.settings["truncation_side"] == "right" else places[0]
+            del tokens[first : first + excess]
+        self.check_length(tokens, "send truncation=true to classify its beginning")
+        logits: Array = self.run(self.feeds(tokens))[0][0, self._classes]
+        return logits
+
+
+def _checked_labels(given: object) -> list[str]:
+    """Return the labels of a list, or of a text with commas between them."""
+    labels = [*filter(None, map(str.strip, given.split(",")))] if isinstance(given, str) else given
+    if not isinstance(labels, list) or not labels or not all(isinstance(one, str) for one in labels):
+        raise UsageError(
+            "candidate_labels is not a list of one or more texts",
+            why=f"given {given!r:.80}",
+            mend='send ["travel", "cooking"], or travel,cooking',
+        )
+    if len(labels) > LABELS_MAX:
+        raise UsageError(
+            f"there are {len(labels)} candidate_labels, and the limit is {LABELS_MAX}",
+            mend="send them in several requests with multi_label=true, which rates each label on its own",
+        )
+    return labels
