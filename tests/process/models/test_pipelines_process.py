@@ -289,6 +289,7 @@ if PROVES:
             assert "compared with transformers: the same" in said.stdout
             assert "earlier refuses bart:1" in said.stderr
             assert f"this site does not have the task '{task}'" in said.stderr
+            assert "until that site is upgraded" in said.stderr
             wait_for(lambda: post(old, "bart", text="A", candidate_labels="b").is_success, 600, "served", (site, old))
             forwarded = post(old, "bart", text=TEXT, candidate_labels="politics, cooking")
         theirs = transformers.pipeline(task, model)
