@@ -63,36 +63,22 @@ def main() -> int:
 
 def build(model: Path, folder: Path) -> dict[str, Path]:
     """Convert the model as ``atoll model push --precision int4`` does, and with onnxruntime-genai's builder."""
-    from agent.cli.models.language_conversion import ENVIRONMENT, EXPORTER
+    from agent.cli.models.language_conversion import EXPORTER
+    from agent.drivers.processes.converter_process import run_converter
     from agent.workers.convert.model_builder import OPTIONS
 
     found = {ATOLL: folder / "atoll", GENAI: folder / "genai"}
     # onnxruntime-genai wants the scores of every prompt token.
     options = [one for one in OPTIONS if "prune" not in one]
-    commands = {
-        ATOLL: [EXPORTER, model, found[ATOLL], "int4"],
-        GENAI: [
-            "onnxruntime_genai.models.builder",
-            "-i",
-            model,
-            "-o",
-            found[GENAI],
-            "-c",
-            folder / "cache",
-            "-p",
-            "int4",
-            "-e",
-            "cpu",
-            "--extra_options",
-            "algo_config=rtn_last",
-            *options,
-        ],
-    }
-    for engine, built in found.items():
-        if not built.exists():
-            command = [sys.executable, "-m", *commands[engine]]
-            environment = os.environ | ENVIRONMENT
-            subprocess.run(command, check=True, capture_output=True, env=environment, cwd=harness.ROOT)
+    folder.mkdir(parents=True, exist_ok=True)
+    if not found[ATOLL].exists():
+        done = run_converter(EXPORTER, model, found[ATOLL], "int4", folder=folder.resolve())
+        assert not done.failure, done.reason
+    if not found[GENAI].exists():
+        command = [sys.executable, "-m", "onnxruntime_genai.models.builder", "-i", model, "-o", found[GENAI]]
+        command += ["-c", folder / "cache", "-p", "int4", "-e", "cpu", "--extra_options", "algo_config=rtn_last"]
+        environment = os.environ | {"HF_HUB_OFFLINE": "1", "USE_HUB_KERNELS": "NO", "ORT_DISABLE_TELEMETRY": "1"}
+        subprocess.run([*command, *options], check=True, capture_output=True, env=environment, cwd=harness.ROOT)
     return found
 
 

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from importlib.util import find_spec
 from pathlib import Path
 
-from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.shared.output import clean
+from agent.drivers.processes.converter_process import run_converter
 from agent.foundation.errors import UsageError
 
 CHECKER = "agent.workers.language.comparison.conversion_check"

@@ -20,10 +20,10 @@ from typing import Any
 
 from agent.cli.models.conversion_check import compare, not_compared
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any, read_json
-from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.models.model_files import GRAPH_BYTES_MAX, ModelFile
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
+from agent.drivers.processes.converter_process import run_converter
 from agent.drivers.system.short_process import Outcome
 from agent.foundation.errors import UsageError
 from agent.serving.language.decoder_notes import decoder_notes

@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.models.folder_files import read_json
-from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.shared.output import clean
+from agent.drivers.processes.converter_process import run_converter
 from agent.foundation.errors import UsageError
 from agent.serving.language.decoder_notes import TokenizerFiles
 

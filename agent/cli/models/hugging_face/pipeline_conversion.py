@@ -11,9 +11,9 @@ from typing import Any, Final
 from agent.cli.models.code_bundling import is_code
 from agent.cli.models.encoder_conversion import encoder_task
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any
-from agent.cli.models.hugging_face.converter_process import run_converter
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.shared.output import abridged, clean
+from agent.drivers.processes.converter_process import run_converter
 from agent.foundation.errors import UsageError
 from agent.serving.pipeline_tasks import TASKS
 

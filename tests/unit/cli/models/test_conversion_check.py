@@ -7,7 +7,7 @@ import pytest
 
 from agent.cli.models import conversion_check
 from agent.cli.models.conversion_check import compare
-from agent.cli.models.hugging_face import converter_process
+from agent.drivers.processes import converter_process
 
 
 @pytest.mark.parametrize(

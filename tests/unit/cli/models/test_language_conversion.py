@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from agent.cli.models import language_conversion
-from agent.cli.models.hugging_face import converter_process
 from agent.cli.models.language_conversion import converted, is_language_model
+from agent.drivers.processes import converter_process
 from agent.foundation.errors import UsageError
 from agent.serving.onnx.attention_window import BEYOND_WINDOW
 from agent.serving.onnx.metadata_props import read_notes
