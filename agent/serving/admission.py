@@ -32,7 +32,7 @@ RETRY_AFTER_S_MIN = 0.05
 OTHERS = "others"
 """Common name of all applications beyond ``APPLICATIONS_MAX``."""
 RESERVED_PART = 8
-"""One in this many places stays free of each flow, so that no flow holds all."""
+"""A single flow must leave one in this many places free, so that no flow holds all of them."""
 
 
 class QueueTooLong(Busy):
@@ -99,7 +99,7 @@ class Admission:
         self.set_weights(weights)
 
     def set_weights(self, weights: Mapping[str, int]) -> None:
-        """Use these weights for further requests; admitted ones keep theirs."""
+        """Use these weights for further requests; requests that are already admitted keep their weights."""
         self._weights = weights
         for name, share in self._shares.items():
             share.weight = weights.get(name, DEFAULT_WEIGHT)

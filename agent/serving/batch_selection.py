@@ -5,8 +5,8 @@ Requests are joined along their first dimension, and only if the model treats ro
 a free runner takes what is queued, like Triton's dynamic batching with zero delay. An operator can allow a
 delay (``BatchSettings``), which pays off on an accelerator with spare capacity.
 
-The best batch size is measured while serving, for each model and input shape: on a CPU two small images may be
-cheaper together and four large ones dearer; on a GPU sixty-four cost as much as one.
+The best batch size is measured while serving, for each model and input shape: on a CPU two small images may be cheaper
+together and four large ones more expensive; on a GPU sixty-four cost as much as one.
 """
 
 from collections import OrderedDict
@@ -24,7 +24,7 @@ GAIN_MIN = 0.97
 """Doubling a batch must make each row at least 3 % cheaper, else it only adds waiting and copies."""
 SMOOTHING = 0.2
 TRY_AGAIN_RUNS = 500
-"""A batch size that did not pay is tried again after so many runs: the load of the machine may have changed."""
+"""A batch size that did not pay is tried again after this many runs: the load of the machine may have changed."""
 FORMS_MAX = 64
 """Input shapes remembered for one model; the least recently used is dropped."""
 

@@ -17,7 +17,7 @@ from agent.wire.residency_matching import Group, is_within
 def valid_here(scopes: Iterable[Scope], jurisdiction: str, groups: Sequence[Group]) -> tuple[ApplicationToken, ...]:
     """Return the tokens that are valid at a site in ``jurisdiction``, by application.
 
-    Tokens beyond ``FLEET_TOKENS_MAX`` are ignored, the same ones at every site.
+    Tokens beyond ``FLEET_TOKENS_MAX`` are ignored. Every site ignores the same tokens.
     """
     found = [
         ApplicationToken(one.name, digest, one.scopes, float(one.expires_at_s))

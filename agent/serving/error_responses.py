@@ -132,7 +132,7 @@ def error_body(text: str, code: str = "") -> bytes:
 
 
 def error_message(body: bytes) -> str:
-    """Return the text of an error object, or the body itself if it is none."""
+    """Return the text of an error object, or the body itself if the body is not an error object."""
     try:
         return str(orjson.loads(body)["error"])
     except (orjson.JSONDecodeError, KeyError, TypeError):

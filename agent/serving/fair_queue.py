@@ -24,7 +24,7 @@ from typing import Generic, NamedTuple, TypeVar
 from agent.foundation.errors import UsageError
 
 APPLICATIONS_MAX = 64
-"""Applications with their own share; the others have a common one. ``pop`` looks at each of them."""
+"""The most applications with their own share; all others share one. ``pop`` looks at each of them."""
 WEIGHT_MAX = 1000
 DEFAULT_WEIGHT = 1
 """Weight of an application that the settings do not name."""

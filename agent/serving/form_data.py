@@ -23,11 +23,11 @@ URLENCODED = "application/x-www-form-urlencoded"
 FIELDS_MAX = 1024
 """Far above any form; bounds the work for a body of nothing but separators."""
 HEADER_BYTES_MAX = 8192
-"""Of all headers of a field; as for a header of HTTP."""
+"""The limit for all headers of a field together; the same as for an HTTP header."""
 HEADERS_MAX = 32
-"""Of a field. RFC 7578 allows three, and libraries add a few."""
+"""The most headers of a field. RFC 7578 allows three, and libraries add a few."""
 
-# It warns of every malformed form, with which a client could fill the log.
+# The parser logs a warning for every malformed form, so a client could fill the log.
 logging.getLogger("python_multipart").setLevel(logging.ERROR)
 
 
@@ -74,7 +74,7 @@ def _fields(body: bytes, boundary: bytes) -> list[FormField]:
 
 
 def _unfolded(body: bytes, boundary: bytes) -> bytes:
-    """With each header on one line. Libraries for e-mail fold long ones, which the parser refuses."""
+    """Return the body with each header on one line. E-mail libraries fold long headers, which the parser refuses."""
     lines = rb"(?:[^\r\n]+\r\n){0,%d}" % HEADER_BYTES_MAX
     head = re.compile(rb"(?:\A|\r\n)--" + re.escape(boundary) + rb"\r\n" + lines)
     return head.sub(lambda found: found[0].replace(b"\r\n ", b" ").replace(b"\r\n\t", b" "), body, FIELDS_MAX)

@@ -15,9 +15,9 @@ JSON_VALUES_MAX: Final = 2_500_000
 TENSOR_ITEMS_MAX: Final = 1_000_000
 """Objects, lists, keys and strings in a request with tensors, whose rows may be lists. Its numbers have no limit."""
 BYTES_PER_TENSOR_ITEM: Final = 7
-"""A large body may have one for so many bytes. The shortest pixel of a picture, ``[0,0,0],``, has 8."""
+"""A large body may have one item for every this many bytes. The shortest pixel of a picture, ``[0,0,0],``, has 8."""
 CHUNK_BYTES: Final = 1 << 16
-"""Counted at a time, so that counting takes no memory to speak of."""
+"""The bytes that are counted at a time, so that counting takes hardly any memory."""
 _MARKS: Final = b'"{[,'
 _OTHERS: Final = bytes(set(range(256)) - set(_MARKS))
 

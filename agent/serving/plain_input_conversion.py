@@ -1,8 +1,8 @@
-"""Converts what people have into a request of the Open Inference Protocol: a file, a text, a form or a JSON object.
+"""Converts a file, a text, a form or a JSON object into a request of the Open Inference Protocol.
 
-A body without names is the value of the model's only input, or of the only one that a request must have. ``curl -d`` says
-that every body is a form, and many people forget to name the type, so a body that is no form and no JSON object with names
-of inputs is such a value, whatever its Content-Type says.
+A body without names is the value of the model's only input, or of the only one that a request must have. ``curl -d``
+says that every body is a form, and many people forget to name the type, so a body that is no form and no JSON object
+with names of inputs is such a value, whatever its Content-Type says.
 
 The values are converted by the kinds of the model's inputs (``agent.serving.python_function_signature``). The worker
 checks the request against the model; this module refuses only what cannot be converted, or is certainly not what the
@@ -226,7 +226,7 @@ def parsed_json(text: bytes) -> Any:
 def _json_of(value: Any, like: bytes = b"") -> bytes:
     try:
         return write_json(value, like=like)
-    except (TypeError, RecursionError):  # it was read, so only its depth can be wrong
+    except (TypeError, RecursionError):  # it was parsed from JSON, so only its depth can be wrong
         raise UsageError("the JSON is nested too deep") from None
 
 
@@ -248,7 +248,7 @@ def _element(content: bytes) -> _Tensor:
 
 
 def _json_text(one: _Input, given: _Given) -> bytes:
-    """Return a value as JSON; a field that is not JSON is a text. Whether a long one is JSON, the model finds out."""
+    """Return a value as JSON; a field that is not JSON is a text. The model finds out whether a long field is JSON."""
     if isinstance(given, _Json):
         return _json_of(given.value)
     if len(given) > JSON_BYTES_MAX:
@@ -312,7 +312,7 @@ def _ones(spec: TensorSpec) -> list[int]:
 
 
 def _list_or_number(given: _Given, *, is_list: bool) -> Any:
-    """Return the value of a field that is JSON, else its bytes; ``is_list``: a text means a number only in a list."""
+    """Return the parsed value of a field that is JSON, else its bytes. With ``is_list``, only a list is parsed."""
     if isinstance(given, _Json):
         return given.value
     if is_list and given.lstrip()[:1] != b"[":

@@ -25,7 +25,8 @@ def weight_files(folder: Path) -> list[Path]:
         raise UsageError(
             f"{folder} has an adapter (adapter_config.json)",
             why="the model would answer without it",
-            mend="merge it, in Python: peft.AutoPeftModel.from_pretrained(FOLDER).merge_and_unload().save_pretrained(NEW);"
+            mend="merge it, in Python: "
+            "peft.AutoPeftModel.from_pretrained(FOLDER).merge_and_unload().save_pretrained(NEW);"
             " then copy the tokenizer's files to NEW, and push that",
         )
     try:

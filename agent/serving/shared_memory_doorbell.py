@@ -47,8 +47,9 @@ class InferRing:
     """Monotonic seconds at which the gateway began to wait for a slot; the reported queue time starts here."""
     turn: QueueTurn
     takes_several: bool = False
-    """The gateway takes several answers. Of a model that gives one, those before it have no content, and say that the model is
-    at work."""
+    """Whether the gateway accepts several answers. A model with a single answer sends empty answers before it, to say
+    that it is still at work.
+    """
     is_quiet: bool = False
     """The site has so few runs that this one may use the idle cores."""
 

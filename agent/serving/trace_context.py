@@ -1,9 +1,9 @@
 """Propagates the caller's trace: W3C Trace Context.
 
-A valid ``traceparent`` is forwarded to the site that answers, with the same trace id and a new span id for each
-hop; ``tracestate`` is forwarded unchanged. Invalid headers are ignored. A trace is started only where spans are
-exported (``agent.gateway.core.request_spans``): a request without one has the request id, which is forwarded and logged in
-the same places.
+A valid ``traceparent`` is forwarded to the site that answers, with the same trace id and a new span id for each hop;
+``tracestate`` is forwarded unchanged. Invalid headers are ignored. A trace is started only where spans are exported
+(``agent.gateway.core.request_spans``): a request without one has the request id, which is forwarded and logged in the
+same places.
 
 ``tracestate`` may contain anything, so it is sent only to sites that may see the request by its residency
 label, and is never logged.

@@ -1,8 +1,8 @@
 """Sends one message to the operator, by webhook or e-mail, in a process of its own.
 
 So neither a slow server nor a name that does not resolve can hold up the site, which ends the process when it takes too
-long. It reads an ``Order`` as JSON from standard input and prints a ``DeliveryResult``. It connects only to the server that the
-operator has named, follows no redirect and uses no proxy.
+long. It reads an ``Order`` as JSON from standard input and prints a ``DeliveryResult``. It connects only to the server
+that the operator has named, follows no redirect and uses no proxy.
 
 Sources: RFC 5321 and RFC 3207 (SMTP, STARTTLS), RFC 3834, section 5 (``Auto-Submitted``), RFC 2104 (HMAC).
 """
@@ -250,7 +250,7 @@ def _mail(order: Order) -> DeliveryResult:
             _sign_in(server, user, password)
         mail = _composed(order.message, settings["mail_from"], settings["mail_to"])
         refused = server.send_message(mail, settings["mail_from"], list(settings["mail_to"]))
-    if refused:  # others have got it, so it is not sent again
+    if refused:  # other recipients have got the message, so it is not sent again
         return DeliveryResult(True, f"the mail server refuses {', '.join(refused)}", "check mail_to in [alerts]")
     return DeliveryResult(True)
 

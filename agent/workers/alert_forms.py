@@ -21,7 +21,7 @@ CHAT_CHARS_MAX: Final = 4000
 TEAMS_LINES_MAX: Final = 80
 DISCORD_CHARS_MAX: Final = 2000
 SUMMARY_CHARS_MAX: Final = 1024
-"""Of PagerDuty."""
+"""PagerDuty's limit for a summary."""
 SUPPRESS_EMBEDS: Final = 1 << 2
 FIRING_S: Final = 900.0
 """Alertmanager resolves an alert that is not repeated within this time. It covers a restart of the site that sends it,
@@ -44,7 +44,7 @@ class Event:
     site: str
     """Empty if it concerns the whole cluster: another site may then report that it is over."""
     key: str
-    """With ``cluster`` and ``site``, the same for as long as it lasts."""
+    """Identifies the cause, together with ``cluster`` and ``site``, for as long as the cause lasts."""
     text: str
     fix: str
     state: str

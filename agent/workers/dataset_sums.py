@@ -1,7 +1,7 @@
 """Reads a data set in the sandbox, as a trainer would, and writes the site's sums for its statistics.
 
 ``python -m agent.workers.dataset_sums`` reads a packed ``SumsRequest`` from its input, and writes one of ``FROM_SUMS``.
-No cell is among the sums, and no name of a class: the request lists those.
+No cell is among the sums, and no name of a class, because the request lists the classes.
 """
 
 import os
@@ -86,7 +86,7 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
     path = Path(data.path)
     classes = {name: some for name, some in request.listed_classes().items() if is_wanted(name)}
     declared = {LABEL: [], LABELS: [], **classes} if path.is_dir() else classes
-    # With int64, one empty cell would make the column unclear, and so be told.
+    # With int64, a single empty cell would make the column unclear, which would reveal that cell.
     types = {
         name: "float64" if one == "int64" else one
         for name, one in request.types.items()
@@ -119,7 +119,8 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
             column = _as_requested(tables, info.name, request)
         else:
             column = _column(tables, info.name, info.kind, len(classes.get(info.name, ())))
-        # Those of few values are always sent, because they show whether the mean would betray a small cell.
+        # Buckets of columns with few values are always sent, because they show whether the mean would reveal a small
+        # count.
         if len(column.buckets) > CELL_ROWS_MIN * BUCKET.size:
             histograms += 1
             column = column if histograms <= HISTOGRAMS_MAX else replace(column, buckets=b"")
@@ -140,12 +141,15 @@ def _column(tables: Sequence[ColumnTable], name: str, kind: str, listed: int) ->
         if kind == TEXT:
             return ColumnSums(name, kind, sum(map(_is_missing, _cells(tables, name))))
     except ColumnUnclear:
-        return ColumnSums(name, UNCLEAR)  # its text has a cell
+        return ColumnSums(name, UNCLEAR)  # the error's text contains a cell
     return ColumnSums(name, kind)
 
 
 def _as_requested(tables: Sequence[ColumnTable], name: str, request: StatisticsRequest) -> ColumnSums:
-    """Read a column for sums with noise, which hides one row only if no cell decides the kind, or how others are read."""
+    """Read a column in the way that the request says, for sums with noise.
+
+    Noise hides a row only if no cell decides the column's kind, or how other cells are read.
+    """
     if name not in map(column_name, request.ranges):
         return _column(tables, name, TEXT, 0)
     wanted = {column_name(key): one for key, one in request.types.items()}.get(name, "")
@@ -185,7 +189,7 @@ def _numbers(name: str, kind: str, cells: NDArray[np.generic]) -> ColumnSums:
     missing = len(cells) - len(values)
     if not len(values):
         return ColumnSums(name, EMPTY, missing)
-    # Measured from one of the values, equal ones have no deviation at all.
+    # Distances are measured from one of the values, so that equal values have no deviation at all.
     shifted = values - values[0]
     scatter = float(np.square(shifted - shifted.mean()).sum())
     total, squares = packed_moments(len(values), float(values[0] + shifted.mean()), scatter)

@@ -1,7 +1,8 @@
 """Decodes pictures with Pillow, in the same way for data sets and for every kind of model.
 
-A picture is turned upright as its EXIF tag says. ``plain`` then gives its colours as transformers and torchvision read them:
-palettes and CMYK become RGB, and transparency is dropped. Unlike there, 16 bits are reduced to their upper 8, and not clipped.
+A picture is turned upright as its EXIF tag says. ``plain`` then gives its colours as transformers and torchvision read
+them: palettes and CMYK become RGB, and transparency is dropped. Unlike there, 16 bits are reduced to their upper 8, and
+not clipped.
 """
 
 from collections.abc import Callable
@@ -29,7 +30,8 @@ def _keeping_depth(method: Callable[..., Image.Image]) -> Callable[..., Image.Im
 class _DeepImage(Image.Image):
     """A grey picture that keeps its 16 bits until it is converted to 8. Pillow would make all values above 255 white.
 
-    Methods that only move pixels return such a picture too. Code that computes new values, as with ``point``, knows their range itself.
+    Methods that only move pixels return such a picture too. Code that computes new values, as with ``point``, knows
+    their range itself.
     """
 
     copy, crop, reduce, resize, rotate, transform, transpose = map(

@@ -1,6 +1,7 @@
 """Makes the notes in a converted text generator's file: its tokenizer, chat template and limits.
 
-``agent.workers.language.generation.tokenizer_and_chat_template`` reads them. A push and a training job write the same ones.
+``agent.workers.language.generation.tokenizer_and_chat_template`` reads them. A push and a training job write the same
+ones.
 """
 
 import json
@@ -74,7 +75,7 @@ def decoder_notes(
         "defaults": _defaults(generation),
     }
     if _adds_blank([tokenizer.get("normalizer"), tokenizer.get("pre_tokenizer")]):
-        # Sites of the release before would leave the blank out. They refuse the model with this text.
+        # Sites of the previous release would leave the blank out. This makes them refuse the model with this text.
         settings |= {"head_size": "the model needs a newer Atoll", "head_width": settings["head_size"]}
     return {
         "atoll.language.settings": json.dumps(settings),
@@ -100,7 +101,7 @@ def _adds_blank(step: Any) -> bool:
 def _context(
     graph: bytes, context: int, original: Mapping[str, Any], warn: Callable[[str], None], *, is_own: bool
 ) -> tuple[int, bool]:
-    """Return how many tokens the graph answers as the ``original`` would, and whether they are more than its windows hold."""
+    """Return for how many tokens the graph answers like the ``original``, and whether they exceed its windows."""
     try:
         window = attention_window(graph) or 0
     except Unreadable:  # the site's trial says why
@@ -108,7 +109,7 @@ def _context(
     limits = {"its graph has no more positions": context}
     rope = original.get("rope_scaling") or original.get("rope_parameters") or {}
     if "long_factor" in rope:
-        # Beyond it, all tokens are rotated in another way, also those that the cache holds already.
+        # Beyond this length, all tokens are rotated differently, including those that are already in the cache.
         first = original.get("original_max_position_embeddings") or rope.get("original_max_position_embeddings")
         limits = {"LongRoPE is not supported for longer texts": first or context, **limits}
     if window and b"sliding_window_cache" in graph:
@@ -125,7 +126,7 @@ def _context(
 
 def _defaults(generation: Mapping[str, Any]) -> dict[str, Any]:
     """Return what the model's makers recommend for requests that do not say how to choose tokens."""
-    # Sites of the release before would refuse every request because of min_p.
+    # Sites of the previous release would refuse every request because of min_p.
     names = (field.name for field in fields(Sampling) if field.name != "min_p")
     found = {name: generation[name] for name in names if generation.get(name) is not None}
     try:

@@ -1,9 +1,9 @@
 """Reads requests for embeddings and for the relevance of documents.
 
-As for text, a parameter that would change the answer, and that is not supported, is refused by name.
+As in requests for text, an unsupported parameter that would change the answer is refused by name.
 
-Source: OpenAI API reference, "Create embeddings"; Jina AI and Cohere API references, "Rerank" and "Embed"; vLLM's "Score
-API"; huggingface/text-embeddings-inference ``core/src/tokenization.rs``.
+Source: OpenAI API reference, "Create embeddings"; Jina AI and Cohere API references, "Rerank" and "Embed"; vLLM's
+"Score API"; huggingface/text-embeddings-inference ``core/src/tokenization.rs``.
 """
 
 from collections.abc import Collection, Mapping
@@ -26,10 +26,10 @@ Text: TypeAlias = str | tuple[int, ...]
 
 @dataclass(frozen=True, slots=True)
 class Truncation:
-    """How texts are cut. None keeps more tokens than the model takes, whatever these limits say."""
+    """How texts are cut. Whatever these limits say, no text keeps more tokens than the model takes."""
 
     tokens_max: int = TOKEN_MAX
-    """Of all that the model reads at once, with its special tokens."""
+    """The most tokens that the model reads at once, including its special tokens."""
     is_left: bool = False
     """Whether the beginning is dropped, and not the end."""
     each_max: tuple[int, ...] = (TOKEN_MAX, TOKEN_MAX)
@@ -110,7 +110,7 @@ def read_rerank_request(content: Any) -> RerankRequest:
 
 
 def _truncation(given: Mapping[str, Any]) -> Truncation | None:
-    """Return what the request says in the words of Cohere, vLLM or Text Embeddings Inference."""
+    """Return the truncation that the request asks for, in the terms of Cohere, vLLM or Text Embeddings Inference."""
     wanted = given.get("truncate", False)
     word = wanted.upper() if isinstance(wanted, str) else ""
     if not isinstance(wanted, bool) and word not in ("NONE", "START", "END"):

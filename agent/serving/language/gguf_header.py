@@ -114,7 +114,7 @@ class _Reader:
         self._content, self._at = content, len(MAGIC)
 
     def header(self) -> tuple[GgufHeader, int]:
-        """Return it, and where the data of the last tensor begin at the earliest."""
+        """Return the header, and the earliest position at which the data of the last tensor can begin."""
         version, tensors, keys = self._take("IQQ")
         if version not in _VERSIONS:
             raise Malformed(f"it has version {version} of the format, and not 2 or 3")

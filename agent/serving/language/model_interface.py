@@ -8,7 +8,7 @@ from agent.serving.model_signature import LANGUAGE, Signature, TensorSpec
 
 REQUEST, RESPONSE = "request", "response"
 UPSTREAM, SERVER_MODEL = "upstream", "server_model"
-"""Notes with the name of the model server beside the site that has the model, and with the model's name there."""
+"""Keys of the notes that name the model server beside the site, and the model's name at that server."""
 
 
 def language_signature(name: str, version: str, notes: Sequence[tuple[str, str]], task: str = GENERATE) -> Signature:

@@ -54,7 +54,7 @@ class TextResponse:
         return found + DONE if "usage" in answer else found
 
     def _delta(self, answer: Mapping[str, Any]) -> dict[str, Any]:
-        """Return what is new of a message. Its role comes once, as clients join texts that come again."""
+        """Return the new part of a message. The role is sent only once, because clients concatenate repeated texts."""
         text, index = answer["text"], answer.get("index", 0)
         others = {name: answer[name] for name in ("reasoning_content", "tool_calls") if name in answer}
         if index in self._begun:
@@ -94,7 +94,7 @@ def _message(answer: Mapping[str, Any]) -> dict[str, Any]:
 
 
 class _Offsets:
-    """Counts the characters of a text whose tokens may have parts of one."""
+    """Counts the characters of a text whose tokens may each hold only a part of a character."""
 
     def __init__(self) -> None:
         self._decoder, self._chars = codecs.getincrementaldecoder("utf-8")("replace"), 0
@@ -127,7 +127,7 @@ def _alternatives(token: Mapping[str, Any]) -> dict[str, float] | None:
 
 
 def joined_answers(answers: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
-    """Return the last answers to several prompts as one, with the choices of each after those of the one before."""
+    """Merge the last answers to several prompts into one answer, with the choices in the order of the prompts."""
     choices: list[Mapping[str, Any]] = []
     usage, cached = dict.fromkeys(("prompt_tokens", "completion_tokens", "total_tokens"), 0), 0
     for answer in answers:

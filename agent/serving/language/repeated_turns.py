@@ -6,7 +6,7 @@ from typing import Any
 
 
 def has_repeated_turns(messages: Any) -> bool:
-    """Whether ``joined_turns`` would change them; they may be anything."""
+    """Whether ``joined_turns`` would change the messages, which may be any value."""
     roles = map(_role, messages) if isinstance(messages, list | tuple) else ()
     return any(one and one == other for one, other in pairwise(roles))
 

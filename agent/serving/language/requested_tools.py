@@ -1,7 +1,7 @@
 """Reads which functions a model may call, and the calls in a conversation.
 
-Source: OpenAI API reference, "Create chat completion"; Hugging Face's chat templates take functions and calls in the same
-form, but the arguments of a call as an object instead of a text.
+Source: OpenAI API reference, "Create chat completion"; Hugging Face's chat templates take functions and calls in the
+same form, but the arguments of a call as an object instead of a text.
 """
 
 import hashlib
@@ -30,7 +30,7 @@ class Function:
     parameters: Mapping[str, Any]
     """JSON schema of its arguments, which are an object."""
     is_strict: bool = False
-    """Whether a schema that cannot be kept in every detail is refused."""
+    """Whether to refuse a schema that cannot be enforced in every detail."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,9 +38,9 @@ class Tools:
     """What a request says about functions."""
 
     described: tuple[Mapping[str, Any], ...] = ()
-    """All of them, as the client has written them."""
+    """All functions, as the client has written them."""
     functions: tuple[Function, ...] = ()
-    """Those that may be called."""
+    """The functions that may be called."""
     is_required: bool = False
     """Whether the answer is a call, and no text."""
     calls_max: int = CALLS_MAX
@@ -94,10 +94,10 @@ def _function(tool: Any, where: str) -> Function:
         raise UsageError(f"parameters of {where} is not the JSON schema of an object")
     try:
         orjson.dumps(parameters)
-    except TypeError:  # it was read, so only its depth or the size of a number can be wrong
+    except TypeError:  # it was parsed from JSON, so only its depth or the size of a number can be wrong
         raise UsageError(f"parameters of {where} is nested too deep, or has too large a number") from None
     schema = {"type": "object", **parameters}
-    if "properties" in schema:  # others would surprise the function
+    if "properties" in schema:  # the function would not expect other properties
         schema.setdefault("additionalProperties", False)
     return Function(name, schema, function.get("strict") is True)
 
@@ -118,7 +118,7 @@ def arguments_in(messages: Sequence[Any]) -> Iterator[bytes]:
             match call:
                 case {"function": {"arguments": str() as arguments}}:
                     yield arguments.encode()
-                case _:  # it is refused there
+                case _:  # ``read_calls`` refuses it
                     pass
 
 
@@ -155,7 +155,7 @@ def call_id(given: Any) -> str:
 
 
 def _object(arguments: str | dict[str, Any]) -> Any:
-    """Return the arguments as an object; as they are if the former answer was cut off within them."""
+    """Return the arguments as an object, or unchanged if the earlier answer was cut off within them."""
     if isinstance(arguments, dict):
         return arguments
     try:

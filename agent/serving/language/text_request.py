@@ -20,7 +20,7 @@ from agent.serving.language.encoder_request import Text, is_token, read_text
 from agent.serving.language.requested_tools import Tools, arguments_in, call_id, name_results, read_calls, read_tools
 
 STOPS_MAX: Final = 16
-"""Texts that end the answer; OpenAI takes four, others more."""
+"""The most texts that end the answer; OpenAI takes four, and other servers more."""
 STOP_CHARS_MAX: Final = 256
 LOGPROBS_MAX: Final = 20
 """Most alternatives that are reported for each token, as in OpenAI's API."""
@@ -85,7 +85,9 @@ _WITHOUT_EFFECT: Final = frozenset(
         "return_progress",
     }
 )
-"""They do not concern the text: they are about caches, speed and accounting, or whoever translates the API has used them."""
+"""Parameters that do not affect the text. They are about caches, speed and accounting, or the translation from another
+API has already used them.
+"""
 COUNT_ONLY: Final[Mapping[str, Any]] = MappingProxyType({"max_tokens": 1, "metadata": "count"})
 """Asks only for the number of the prompt's tokens. Earlier releases ignore ``metadata``, and write one token."""
 NO_DEFAULTS: Final[Mapping[str, Any]] = MappingProxyType({})
@@ -112,12 +114,16 @@ _NEUTRAL: Final[Mapping[str, tuple[Any, ...]]] = {
 _SUCCESSORS: Final = {"functions": "tools", "function_call": "tool_choice"}
 """Parameters that OpenAI has replaced."""
 _SIMILAR: Final = 0.8
-"""How much a name has to be like a parameter's to be taken for it; ``repeat_penalty`` is llama.cpp's."""
+"""How similar an unknown name must be to a parameter's name to be taken for that parameter. One such name is
+llama.cpp's ``repeat_penalty``.
+"""
 
 _ROLES: Final = {"developer": "system", "function": "tool"}
 """Names of OpenAI's API, and those that models know."""
 _THOUGHTS: Final = ("reasoning_content", "thinking", "reasoning")
-"""Names for the thoughts in a message, with which some models go on after a call. transformers reads these, too."""
+"""The keys under which a message may hold its thoughts, from which some models continue after a call. transformers
+reads these keys, too.
+"""
 _MESSAGE: Final = '{"role": "user", "content": "..."}'
 
 
@@ -130,9 +136,11 @@ class Sampling:
     top_p: float = 1.0
     """Only among the most probable tokens that together have this probability."""
     top_k: int = 0
-    """Only among so many; 0: all. Not in OpenAI's API, as the next one."""
+    """Choose only among this many of the most probable tokens; 0: all. OpenAI's API lacks this and
+    ``repetition_penalty``.
+    """
     repetition_penalty: float = 1.0
-    """More than 1: tokens that have been there are less probable."""
+    """Above 1, tokens that have already occurred become less probable."""
     frequency_penalty: float = 0.0
     """Subtracted from a token's score for each time that the answer has it."""
     presence_penalty: float = 0.0
@@ -140,7 +148,7 @@ class Sampling:
     logit_bias: tuple[tuple[int, float], ...] = ()
     """Tokens, and what is added to their scores."""
     min_p: float = 0.0
-    """Only tokens that are at least so probable, compared with the most probable one. Not in OpenAI's API."""
+    """Choose only among tokens with at least this fraction of the highest probability. Not in OpenAI's API."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +183,7 @@ class TextRequest:
 
     @property
     def is_new_message(self) -> bool:
-        """Whether the answer is a text of its own, and continues none."""
+        """Whether the answer is a text of its own, and not the continuation of another text."""
         return self.messages is not None and not self.continues
 
     @property
@@ -290,7 +298,7 @@ def _sampling(given: Mapping[str, Any]) -> Sampling:
         found["min_p"] = MIN_P
     top_k = _number(given, "top_k", -1, 1 << 31, is_integer=True)
     return Sampling(
-        top_k=max(0, int(top_k or 0)),  # others write -1 for all
+        top_k=max(0, int(top_k or 0)),  # other APIs write -1 for all tokens
         logit_bias=_biases(given.get("logit_bias", {})),
         **{name: value for name, value in found.items() if value is not None},
     )
@@ -422,7 +430,7 @@ def _schema(value: Any) -> str | None:
                 schema = {"x-guidance": {"lenient": True}, **schema}
             try:
                 return orjson.dumps(schema).decode()
-            except TypeError:  # it was read, so only its depth or the size of a number can be wrong
+            except TypeError:  # it was parsed from JSON, so only its depth or the size of a number can be wrong
                 raise UsageError("the JSON schema is nested too deep, or has too large a number") from None
         case _:
             raise UsageError(

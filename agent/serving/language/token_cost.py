@@ -1,7 +1,7 @@
 """Predicts how long a language model takes for a request, from the numbers of tokens in its prompt and its answer.
 
-Each site measures the time for both kinds of token and tells the others. Where a model has one run time, a language model
-has that of a standard request.
+Each site measures the time for both kinds of token and tells the others. Where a single run time is needed for a model,
+a language model uses the run time of a standard request.
 """
 
 from dataclasses import dataclass
@@ -12,18 +12,23 @@ from agent.serving.shared_memory_doorbell import RunStats
 
 PROMPT_TOKENS: Final = 256
 ANSWER_TOKENS: Final = 128
-"""Tokens of a standard request; also the length that is assumed for an answer before there was one."""
+"""The tokens of a standard request. The answer's length is also assumed until a real answer has been measured."""
 ANSWER_TOKEN_COST: Final = 4
-"""A token of the answer takes as long as so many of the prompt; typical for CPUs, and assumed until it was measured."""
+"""A token of the answer takes as long as this many tokens of the prompt. The value is typical for CPUs, and is assumed
+until it has been measured.
+"""
 FORGOTTEN: Final = 0.2
-"""Part of the former measurements that each new one replaces."""
+"""The weight of a new measurement in the moving average."""
 FADE_S: Final = 300.0
-"""Time constant with which an idle site forgets that it was slow: else it would get no request that shows that it is fast again."""
+"""The time constant with which an idle site forgets that it was slow. Otherwise it would get no request that shows that
+it is fast again.
+"""
 SLOWING: Final = 0.5
-"""Each other request that runs makes a token take longer by this part of the time alone; typical for CPUs, and assumed until
-it was measured."""
+"""Each concurrent request makes a token take longer by this fraction of the time that it takes alone. The value is
+typical for CPUs, and is assumed until it has been measured.
+"""
 SLOWING_MAX: Final = 2.0
-"""More is not due to the other requests."""
+"""A larger slowdown than this is not caused by the concurrent requests."""
 
 
 class TokenTimes(NamedTuple):
@@ -33,7 +38,7 @@ class TokenTimes(NamedTuple):
     answer_us: float
 
     def run_us(self, prompt: int = PROMPT_TOKENS, answer: int = ANSWER_TOKENS) -> int:
-        """Return the run time of a request with so many tokens; without arguments, of a standard request."""
+        """Return the run time of a request with this many tokens; without arguments, of a standard request."""
         return max(1, round(prompt * self.prompt_us + answer * self.answer_us))
 
 
@@ -78,7 +83,7 @@ class TokenMeter:
         return max(1, round(self._answers.value))
 
     def times(self, together: int = 1, idle_s: float = 0.0) -> TokenTimes:
-        """Return the typical times while so many requests run ``together``, which slow each other down.
+        """Return the typical times while this many requests run ``together``, which slow each other down.
 
         ``idle_s``: time since the last request.
         """
@@ -92,7 +97,7 @@ class TokenMeter:
     def _time_us(self, alone: _Mean, shared: _Mean, together: int) -> float:
         alone_us, slowing = alone.value, self._slowing
         if shared.weight and self._together.weight:
-            alone_us = min(alone_us, shared.value)  # else it was measured long ago
+            alone_us = min(alone_us, shared.value)  # a larger time alone was measured long ago
             slowing = (shared.value / alone_us - 1) / (self._together.value - 1)
         return alone_us * (1 + (together - 1) * min(slowing, SLOWING_MAX))
 
@@ -105,7 +110,7 @@ class TokenMeter:
             self._together.add(together, 1)
         if ran.prompt_tokens:
             prompt_us.add(ran.prompt_us, ran.prompt_tokens)
-        if ran.answer_tokens > 1:  # the first follows from the prompt
+        if ran.answer_tokens > 1:  # the first token's time counts as part of the prompt
             answer_us.add(ran.run_us - ran.prompt_us, ran.answer_tokens - 1)
         if ran.answer_tokens:
             self._answers.add(ran.answer_tokens, 1)

@@ -1,6 +1,7 @@
 """Tells whether token ids in a request for embeddings can be the model's own.
 
-LangChain sends those of OpenAI's tokenizer by default. Most of them exist in any vocabulary, where they mean other words.
+LangChain sends the ids of OpenAI's tokenizer by default. Most of them exist in any vocabulary, where they mean other
+words.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,7 +20,7 @@ class Encode(Protocol):
 
 
 class TokenIdCheck:
-    """Accepts the ids that the tokenizer would make of some text."""
+    """Accepts only ids that the model's tokenizer would produce for some text."""
 
     def __init__(self, encode: Encode, decode: Callable[[Sequence[int]], str]) -> None:
         """``decode``: returns the text of ids, with special tokens."""
@@ -29,7 +30,7 @@ class TokenIdCheck:
         self._first, self._last = marked[:at], marked[at + len(bare) :]
 
     def check(self, where: str, ids: Sequence[int]) -> None:
-        """Raise ``UsageError`` if they are another tokenizer's; ``where``: their place in the request."""
+        """Raise ``UsageError`` if the ids are from another tokenizer. ``where`` is their place in the request."""
         first, last, given = self._first, self._last, [*ids]
         inner = given[len(first) : len(given) - len(last)]
         if given != [*first, *inner, *last]:

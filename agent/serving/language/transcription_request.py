@@ -1,4 +1,6 @@
-"""Reads the form of OpenAI's API for transcriptions and translations, for pipelines and Python models that turn a sound file into text.
+"""Reads requests of OpenAI's API for transcriptions and translations.
+
+They are for pipelines and Python models that turn a sound file into text.
 
 Source: OpenAI API reference, "Create transcription" and "Create translation".
 """
@@ -18,7 +20,9 @@ from agent.serving.python_function_signature import kinds_of
 
 FORMATS: Final = ("json", "text", "verbose_json", "srt", "vtt")
 VERBOSE: Final = "verbose_json"
-"""A model with a parameter of this name gets ``true``, and answers in that format; the others are made of it."""
+"""A model with a parameter of this name gets ``true`` and answers in this format, from which the other formats are
+derived.
+"""
 OPTIONS: Final = ("language", "prompt", "temperature")
 """Fields that a model's code gets if it has a parameter of that name."""
 _NEUTRAL: Final = {
@@ -66,7 +70,7 @@ class TranscriptionRequest:
                 why="its code has no parameter task",
                 mend="use /v1/audio/transcriptions",
             )
-        if "temperature" not in kinds.inputs:  # its likeliest text is right at any temperature
+        if "temperature" not in kinds.inputs:  # the model's likeliest text is right at any temperature
             options.pop("temperature", None)
         if missing := options.keys() - kinds.inputs.keys():
             raise UsageError(f"model {signature.name!r} does not take {min(missing)}", mend="leave it out")
@@ -87,7 +91,7 @@ class TranscriptionRequest:
             text = answer.body.decode()
             content = {"text": text}
         if self.is_translation and "language" in content:
-            content["language"] = "english"  # here OpenAI's API names that of the text
+            content["language"] = "english"  # for a translation, OpenAI's API names the text's language
         if self.is_stream:
             delta = server_sent_event({"type": "transcript.text.delta", "delta": text})
             return _EVENTS, delta + server_sent_event({"type": "transcript.text.done", "text": text})

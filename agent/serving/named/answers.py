@@ -8,7 +8,7 @@ from agent.foundation.errors import AtollError, UsageError
 from agent.serving.named.model_names import Entry, Prediction
 
 DIGITS = 7
-"""Those of float32."""
+"""The significant digits of float32."""
 UNFIT = "the model's output does not fit the names in its file"
 
 
@@ -50,7 +50,7 @@ def _named(entry: Entry, value: Any) -> Any:
 def _finite(value: Any) -> Any:
     """Return the value with its floats rounded; raises ``UsageError`` if one is not finite."""
     if isinstance(value, list) and {*map(type, value)} <= {bool, int}:
-        return value  # a mask may have a million
+        return value  # a mask may have a million values
     if isinstance(value, list):
         return [_finite(one) for one in value]
     if isinstance(value, dict):

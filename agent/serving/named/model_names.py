@@ -16,12 +16,12 @@ NOTE: Final = "atoll.names"
 NOTE_BYTES_MAX: Final = 36_000
 """As a string in JSON; with the other notes it fits into the 64 KiB of a model's metadata."""
 KNOWN_MAX: Final = 256
-"""Notes that are kept after they were read; more than the trained models in use at a site."""
+"""The most parsed notes that are cached; more than the trained models in use at a site."""
 NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE = "number", "integer", "date", "class", "text", "image"
 NEEDS_UPGRADE: Final = "its job has a function predict, which this site can serve after an upgrade"
 
 Cell: TypeAlias = float | str
-"""As the table has it: a class is its number, a date its days since 1970, and a missing number NaN."""
+"""A cell as the table stores it: a class is its number, a date its days since 1970, and a missing number NaN."""
 
 
 @dataclass(frozen=True)
@@ -72,7 +72,7 @@ class Prediction:
     output: int
     """Its place among the outputs."""
     classes: tuple[str, ...] = ()
-    """Two classes may have one score, that of the second."""
+    """With two classes, there may be a single score, which is that of the second class."""
     is_logits: bool = False
     """False: the scores are probabilities."""
     values: tuple[Term, ...] = ()
@@ -80,7 +80,9 @@ class Prediction:
     target: str = ""
     """The column that has the ``classes``."""
     units: tuple[Term, ...] = ()
-    """As ``values``, but for the targets that the job evaluates with. Only the check of the answers needs this and ``target``."""
+    """Like ``values``, but for the targets that the job evaluates with. This field and ``target`` are needed only to
+    check the answers.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,15 +90,15 @@ class Entry:
     """One part of what a job's ``predict`` returns."""
 
     path: tuple[str, ...]
-    """Its name, after those of the dicts that it is in."""
+    """The entry's name, preceded by the names of the dicts that contain it."""
     classes: tuple[str, ...] = ()
-    """If there are some, it has their numbers or names, or their probabilities."""
+    """If not empty, the entry holds the numbers, the names or the probabilities of these classes."""
     is_probabilities: bool = False
 
 
 @dataclass(frozen=True)
 class ModelNames:
-    """The note."""
+    """The note in a trained model's file that names its columns and outputs."""
 
     columns: tuple[Column, ...] = ()
     prediction: Prediction | None = None
@@ -108,7 +110,7 @@ class ModelNames:
     unused: tuple[tuple[Column, Cell], ...] = ()
     """Columns that the code reads and the model does not need, such as the target, each with a made-up cell."""
     tensors_only: str = ""
-    """Why it has no columns."""
+    """Why the model takes only tensors, and no columns."""
     entries: tuple[Entry, ...] = ()
     """What the job's ``predict`` returns. With ``terms``, the file computes it, and has an output for each."""
     layout: str = ""
@@ -163,7 +165,7 @@ def needs_code(metadata: str) -> bool:
 
 
 def load_version(version: str) -> str:
-    """Name the version that runs the code for a trained one.
+    """Return the name of the version that runs the job's code for a trained version.
 
     It is a version of the same model, so that the model's tokens and policies hold for it.
     """

@@ -1,4 +1,4 @@
-"""Tells a request with rows, a text or an image from one with tensors, and converts it and its answer.
+"""Recognizes a request that has rows, a text or an image instead of tensors, and converts it and its answer.
 
 Rule: numbers in lists, alone or under the names of the model's inputs, are tensors.
 """
@@ -39,12 +39,16 @@ ARRAY_CODES: Final = {
     "BOOL": "B",
 }
 _NUMBERS: Final = re.compile(rb'\s*(?:\{\s*"([^"\\]{1,200})"\s*:\s*)?\[[\s\[]{0,200}[-\d]')
-"""How most tensors begin; it spares them being parsed twice."""
+"""Matches the beginning of most tensors, which saves parsing them twice."""
 _NO_JSON: Final = object()
 CALLS_MAX: Final = 64
-"""Calls of the model by a ``predict`` that runs as code, for one row. It begins again after each, so its time grows with their square."""
+"""The most calls of the model for one row by a ``predict`` that runs as code. ``predict`` starts over after each call,
+so its time grows with the square of the calls.
+"""
 COUNT: Final = struct.Struct("<I")
-"""Begins that code's reply: the rows of the model's inputs that follow, or 0 before the JSON of its answer."""
+"""The prefix of a reply from the job's code: the number of rows in the model's inputs that follow, or 0 if the JSON of
+the answer follows.
+"""
 LENGTHS: Final = struct.Struct("<II")
 """Begins each response of the model that the code gets: the length of its JSON part, and its whole length."""
 
@@ -57,7 +61,9 @@ class Message(NamedTuple):
 
 
 Steps: TypeAlias = Generator[list[FormField] | Message, Any, Converted]
-"""Yields a form for the version with the job's code and is sent its bytes, or a request for the model and is sent the response."""
+"""The steps that lead to an answer. Each step yields either a form for the version with the job's code, and receives
+that version's bytes, or a request for the model, and receives the response.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +82,9 @@ class Question:
         return bool(self.names.code)
 
     def steps(self) -> Steps:
-        """Lead to the answer. The gateway, the accuracy gate and the check before publishing all take this way.
+        """Yield the steps that lead to the answer.
+
+        The gateway, the accuracy gate and the check before publishing all use these steps.
 
         Raises:
             AtollError: as ``request`` and ``response``.
@@ -105,7 +113,10 @@ class Question:
             return read_json(end.value.body)
 
     def for_code(self, answered: bytes = b"") -> list[FormField]:
-        """Return the inputs of the version that runs the code; ``answered``: the model's responses to its calls so far."""
+        """Return the inputs of the version that runs the code.
+
+        ``answered`` holds the model's responses to the code's calls so far.
+        """
         files = [cell for cell in self.rows[0].values() if isinstance(cell, bytes)]
         rows = [{name: cell for name, cell in row.items() if not isinstance(cell, bytes)} for row in self.rows]
         task = {
@@ -118,7 +129,9 @@ class Question:
         return [*fields, FormField("answered", answered)] if answered else fields
 
     def request(self, from_code: bytes = b"", count: int = 0) -> Message:
-        """Return the protocol's request; ``from_code``: the bytes of all inputs, ``count``: their rows if ``predict`` made them.
+        """Return the request in the Open Inference Protocol.
+
+        ``from_code`` holds the bytes of all inputs, and ``count`` their number of rows if ``predict`` made them.
 
         Raises:
             UsageError: a value is too large for the model's input.
@@ -280,7 +293,8 @@ class _Body:
         has_columns = any(map(RowReader(self._names).knows, given))
         if not has_columns:
             return True
-        # Single numbers are a row, unless the model gets them unchanged: then released clients keep their answer.
+        # Single numbers count as a row. If the model gets them unchanged they count as tensors, so that clients of
+        # released versions keep getting the same answer.
         is_unchanged = all(self._is_unchanged(name) for name in given)
         return all(self._is_tensor(one) and (is_unchanged or isinstance(one, list)) for one in given.values())
 

@@ -23,7 +23,7 @@ SHOWN_CHARS: Final = 40
 FLOAT32_MAX: Final = 3.4e38
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SURROGATE: Final = re.compile("[\ud800-\udfff]")
-"""JSON can have half of a character, which UTF-8 cannot."""
+"""JSON can encode half of a surrogate pair, which UTF-8 cannot."""
 _EXPECTED: Final = {
     NUMBER: "a number",
     INTEGER: "a whole number",

@@ -8,8 +8,9 @@ from agent.serving.onnx.half_attention import ATTENTION
 BEYOND_WINDOW: Final = "atoll.language.beyond_window"
 """Key in the file's metadata of a model whose texts may be longer than its windows.
 
-The release before gave windows also to layers that have none. That does no harm as long as the whole text fits in, so models
-without this note take no longer texts."""
+The previous release gave windows even to layers that have none. That does no harm as long as the whole text fits in, so
+models without this note take no longer texts.
+"""
 
 
 def attention_window(model: bytes) -> int | None:

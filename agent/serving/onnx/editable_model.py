@@ -1,7 +1,7 @@
 """A model as protobuf messages of ONNX's schema, to be changed and written again; its weights stay where they are.
 
-``packaging/compile_protocol.py`` compiles the schema into ``onnx_schema.desc``, so sites need no ``onnx`` package (31 MB).
-Fields that a newer ONNX has added are kept.
+``packaging/compile_protocol.py`` compiles the schema into ``onnx_schema.desc``, so sites need no ``onnx`` package (31
+MB). Fields that a newer ONNX has added are kept.
 """
 
 from collections.abc import Mapping, MutableSequence, Sequence
@@ -24,7 +24,11 @@ _Message = TypeVar("_Message")
 
 
 class EditableModel:
-    """``proto`` is the model without the initializers of its main graph: protobuf would copy them twice, up to 2 GiB."""
+    """An ONNX model whose graph can be changed.
+
+    ``proto`` is the model without the initializers of its main graph, which may have 2 GiB and which protobuf would
+    copy twice.
+    """
 
     def __init__(self, content: bytes) -> None:
         """Parse the model.

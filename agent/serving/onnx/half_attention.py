@@ -1,10 +1,11 @@
 """Lets a language model's attention compute in float16, because ``GroupQueryAttention`` on CUDA takes no float32.
 
-Published models have float32 there, which is faster on the CPU. The cache then takes half the memory. The products with the
-weights can change too, because the kernels of ``MatMulNBits`` that read 4 bits on tensor cores take no float32 either. The sum
-of the layers and the norms keep their range and precision.
+Published models have float32 there, which is faster on the CPU. The cache then takes half the memory. The products with
+the weights can change too, because the kernels of ``MatMulNBits`` that read 4 bits on tensor cores take no float32
+either. The sum of the layers and the norms keep their range and precision.
 
-Sources: microsoft/onnxruntime ``docs/ContribOperators.md``, ``onnxruntime/contrib_ops/cuda/bert/group_query_attention.cc``,
+Sources: microsoft/onnxruntime ``docs/ContribOperators.md``,
+``onnxruntime/contrib_ops/cuda/bert/group_query_attention.cc``,
 ``onnxruntime/contrib_ops/cuda/quantization/matmul_nbits.h``.
 """
 
@@ -26,7 +27,9 @@ _FLOATS: Final = {ATTENTION: (0, 1, 2, 7, 8, 10, 11), PRODUCT: (0, 2, 5), FLOAT_
 
 
 def with_half_attention(content: bytes, *, has_half_products: bool = False) -> bytes:
-    """Return the model with attention in float16, and its products if that is wanted; ``content`` itself if it has none in float32.
+    """Return the model with attention in float16; ``content`` itself if it has no attention in float32.
+
+    With ``has_half_products``, the products with the weights are in float16 too.
 
     Raises:
         DecodeError: it is no ONNX model.
@@ -58,7 +61,10 @@ def with_half_attention(content: bytes, *, has_half_products: bool = False) -> b
 
 
 def _between_casts(node: "NodeProto", halves: set[str]) -> list["NodeProto"]:
-    """Let the node compute in float16, and return it with its casts; adds to ``halves``, the tensors that are there already."""
+    """Make the node compute in float16, and return it with its casts.
+
+    ``halves`` holds the float16 tensors that already exist, and the new ones are added to it.
+    """
     casts = []
     for at in _FLOATS[node.op_type]:
         if at < len(node.input) and node.input[at]:

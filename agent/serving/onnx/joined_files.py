@@ -1,6 +1,7 @@
-"""A graph and its external data file as one file, because the register of a job holds one digest.
+"""Joins a graph and its external data into one file, because the register of a job holds only one digest.
 
-The weights come first, so the offsets in the graph also hold for the whole file. The graph, its length and ``MAGIC`` follow.
+The weights come first, so the offsets in the graph also hold for the whole file. The graph, its length and ``MAGIC``
+follow.
 """
 
 import mmap

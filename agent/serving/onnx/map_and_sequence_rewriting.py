@@ -32,7 +32,9 @@ _ANY: Final = 0
 """Size of a dimension that a request chooses."""
 
 _Change = tuple[list["NodeProto"], list["ValueInfoProto"]]
-"""New operators in place of the one beside an input or output, and new tensors in the latter's place."""
+"""The operators that replace the operator next to an input or output, and the tensors that replace that input or
+output.
+"""
 
 
 def with_tensors_only(content: bytes) -> bytes:

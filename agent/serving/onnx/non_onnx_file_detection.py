@@ -19,7 +19,7 @@ NAMES_MAX: Final = 4096
 """File names read from a ZIP archive; PyTorch writes one for each tensor, after the significant ones."""
 
 GENERATORS: Final = ("ForCausalLM", "LMHeadModel")
-"""How the names of Hugging Face's architectures end that continue a text."""
+"""The endings of the names of Hugging Face's architectures that generate text."""
 
 _TORCH_EXPORT: Final = (
     "load it in Python and export it: torch.onnx.export(model.eval(), (example,), 'model.onnx', external_data=False)"
@@ -159,13 +159,17 @@ _ADVICE: Final = (
     (
         r"(No Op registered for|not a registered function/op|No opset import for domain|is not registered)",
         (
-            "it uses a custom operator, and sites run those of ONNX, ONNX Runtime and onnxruntime-extensions only: export the"
+            "it uses a custom operator, and sites run those of ONNX, ONNX Runtime and onnxruntime-extensions only: "
+            "export the"
             " model without it"
         ),
     ),
     (
         r"Could not find an implementation for",
-        "ONNX Runtime lacks this operator for these types here: export the model in float32, or with another opset_version",
+        (
+            "ONNX Runtime lacks this operator for these types here: export the model in float32, or with another "
+            "opset_version"
+        ),
     ),
 )
 

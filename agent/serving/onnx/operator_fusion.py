@@ -1,8 +1,8 @@
 """Joins operators that ONNX Runtime runs one by one on the CPU; the results stay the same up to rounding.
 
 Exporters write some functions as several operators on numbers. Each of them reads and writes a whole tensor, and models
-for pictures spend as long on that as on their convolutions. ONNX Runtime does the following as a part of the convolution
-before, or at least without changing the order of the values in memory:
+for pictures spend as long on that as on their convolutions. ONNX Runtime does the following as a part of the
+convolution before, or at least without changing the order of the values in memory:
 
 - ``clip(x + 3, 0, 6) / 6`` as ``HardSigmoid``, and with that ``x * clip(x + 3, 0, 6) / 6`` ("hard swish"),
 - ``x * a + b`` with two numbers as ``BatchNormalization``,
@@ -176,7 +176,7 @@ class _Fusion:
         return node.attributes.get("min"), node.attributes.get("max")
 
     def _number(self, name: str) -> float | None:
-        """Return the value of a constant with a single one."""
+        """Return the value of a constant that has a single element."""
         found = self._constants.get(name)
         if found is None or found.datatype != FLOAT or found.shape not in ((), (1,)):
             return None

@@ -1,7 +1,8 @@
 """Decides whether a run at a quiet site uses the idle cores, by measuring whether that is faster.
 
-It is not for small inputs, for models whose operators follow each other in small steps, and while other programs use
-the cores or a CPU quota withholds them: the threads of a run wait for the slowest one after every operator.
+Several threads are not faster for small inputs, for models whose operators follow each other in small steps, and while
+other programs use the cores or a CPU quota withholds them: the threads of a run wait for the slowest one after every
+operator.
 """
 
 from dataclasses import dataclass, field
@@ -12,16 +13,23 @@ GAIN_MIN = 0.9
 """Several threads must take at most this share of the CPU time that one takes."""
 SMOOTHING = 0.25
 PAUSE_RUNS, PAUSE_S_MAX = 50, 10.0
-"""Several threads that were not faster are tried again after so many times their last run, so that trying costs little."""
+"""If several threads were not faster, they are tried again after a pause of this many times their last run, so that
+trying costs little.
+"""
 MEASURE_AGAIN_RUNS = 500
-"""After so many runs on several threads, one has a single thread again: too seldom for the 99th percentile. The former
-time may be that of a cold run, or of another version."""
+"""After this many runs on several threads, one run gets a single thread again, which is too seldom to affect the 99th
+percentile. The earlier measurement may be from a cold run, or from another version.
+"""
 RUNNERS_EACH = 4
-"""A site is quiet with up to one run for so many that it could have at once. With more, few cores are left for each."""
+"""A site is quiet if it has at most one run for every this many runners. With more runs, few cores are left for each.
+"""
 
 
 def quiet_runs(runners: int) -> int:
-    """Return how many runs at once a site may have that is quiet; ``runners``: how many it may have at all."""
+    """Return the most runs at once with which a site counts as quiet.
+
+    ``runners`` is the most that it may have at all.
+    """
     return max(1, (runners + 1) // RUNNERS_EACH)
 
 
@@ -34,7 +42,7 @@ class _Times:
     """0: not measured since the last pause."""
     paused_until: float = 0.0
     runs: int = 0
-    """On several threads, since the last one on a single thread."""
+    """The runs on several threads since the last run on a single thread."""
 
 
 @dataclass(slots=True)
@@ -69,7 +77,8 @@ class ParallelChoice:
     def record_parallel(self, input_bytes: int, run_us: int, now: float) -> int:
         """Record a run that ``is_worthwhile`` has allowed; return about how long one thread would have taken."""
         times = self._times[input_bytes.bit_length()]
-        # Begin with hope, so that one slow run, which may have had to get its memory, causes no pause.
+        # Start from an optimistic estimate, so that one slow run, which may have had to allocate memory, causes no
+        # pause.
         known = times.parallel or times.single / 2
         times.parallel = known + SMOOTHING * (run_us / (input_bytes or 1) - known)
         times.runs += 1

@@ -338,7 +338,7 @@ def multiply(one: Value, other: Value, unknown: Unknowns) -> Value:
 
 
 def matmul(second: int, singles: Sequence[int] = ()) -> Rule:
-    """Two matrices.
+    """Return the rule for the product of two matrices.
 
     Args:
         second: which input the other one is.

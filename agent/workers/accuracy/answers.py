@@ -29,7 +29,7 @@ def prediction_in(answer: Any) -> Prediction:  # noqa: PLR0911 - one case a form
     """Return the class that an answer of ``/ask`` names for one row.
 
     Raises:
-        Unmeasurable: such an answer never names one.
+        Unmeasurable: an answer of this form never names a class.
     """
     match answer:
         case str() | int() | None:
@@ -86,7 +86,10 @@ def count_right(predictions: Sequence[Prediction], expected: Sequence[str], clas
 
 
 def _comparable(text: str) -> str | float:
-    """``Yes.`` equals ``yes``, and ``1`` equals ``1.0`` and ``true``; ``038.9`` is a code and stays a text."""
+    """Normalize an answer for comparison.
+
+    ``Yes.`` equals ``yes``, and ``1`` equals ``1.0`` and ``true``; ``038.9`` is a code and stays a text.
+    """
     plain = " ".join(_AROUND.sub("", text).casefold().split()) or text.strip()
     if re.fullmatch(r"-?(\d{1,15}|(0|[1-9]\d{0,14})\.\d+)", plain):
         return float(plain)

@@ -4,7 +4,10 @@ from agent.foundation.errors import UsageError
 
 
 class Unmeasurable(UsageError):
-    """The model, the data and the rollout's settings do not fit together. The text is shown, so it has no cell."""
+    """The model, the data and the rollout's settings do not fit together.
+
+    The message is shown, so it must not contain a cell.
+    """
 
 
 class RowFailed(UsageError):

@@ -22,7 +22,7 @@ from agent.workers.data.local_data import read_local_data
 
 IMAGE = "image"
 _TYPES = {NUMBERS: "float64", EMPTY: "float64", DATES: "date"}
-"""So that no digit is lost."""
+"""Column types with which no digit is lost."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -30,7 +30,7 @@ class HeldOutRows:
     """The rows that a job without ``time_column`` or ``group_column`` holds out."""
 
     def __init__(self, data: LocalData, target: str, texts: Iterable[str] = ()) -> None:
-        """Read them; ``texts``: columns whose cells stay as they are written, as the target's do.
+        """Read the rows. ``texts`` names the columns whose cells stay as they are written, as the target's cells do.
 
         Raises:
             ConfigError: the data cannot be read.
@@ -62,7 +62,10 @@ class HeldOutRows:
         return self._kinds.get(name.casefold()) in IMAGES
 
     def chosen(self, most: int) -> list[int]:
-        """Numbers of at most so many rows with a target, evenly spread: the data may be sorted by class."""
+        """Return the numbers of a limited sample of the rows with a target.
+
+        The sample is spread evenly, because the data may be sorted by class.
+        """
         rows = [row for row in range(self._table.count) if self.expected(row).strip()]
         count = min(most, len(rows))
         return [rows[at * len(rows) // count] for at in range(count)]

@@ -32,7 +32,7 @@ ROWS_MAX = 2000
 TEXTS_MAX = 200
 """For a language model, which takes seconds for each."""
 FAILED_FIRST_MAX = 20
-"""If so many rows fail before one is answered, the others would too."""
+"""If this many rows fail before any is answered, the other rows would fail too."""
 LOGGED_MAX = 3
 NICENESS = 19
 

@@ -23,7 +23,7 @@ from agent.workers.accuracy.held_out_rows import HeldOutRows
 from agent.workers.accuracy.model_link import ModelLink
 
 TOKENS_MAX = 256
-"""Of a generated answer. It is compared as a whole, so longer ones are hardly ever right."""
+"""The most tokens of a generated answer. An answer is compared as a whole, so longer answers are hardly ever right."""
 FILE = "application/octet-stream"
 _NUMPY = {"FP16": "<f2", "FP32": "<f4", "FP64": "<f8", "UINT8": "u1"}
 

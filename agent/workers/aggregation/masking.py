@@ -24,10 +24,10 @@ from agent.workers.aggregation.parameter_files import Parameters, Stored, max_ma
 Words: TypeAlias = NDArray[np.uint32]
 
 WORD_BITS: Final = 30
-"""Of the largest change; one more bit takes the rounding of all sites, and one the sign."""
+"""The bits of the largest change. One more bit absorbs the rounding of all sites, and another holds the sign."""
 WIDE_BYTES: Final = 16
 WIDE_UNIT: Final = 2.0**64
-"""Steps in 1. ``VALUE_MAX`` is below 2^50, so wide numbers hold every valid value."""
+"""The number of steps in 1.0. ``VALUE_MAX`` is below 2^50, so wide numbers hold every valid value."""
 BLOCK_WORDS: Final = 1 << 15
 """A block, its key stream and its float64 copy fit into the second-level cache."""
 _ZEROS: Final = memoryview(bytes(4 * BLOCK_WORDS))

@@ -81,7 +81,10 @@ class OuterOptimizer(Rule):
         """Return where a block of the parameters moves, and replace the parts of ``state`` with the next round's."""
 
     def aggregate(self, at: slice, out: Floats, buffers: Buffers) -> None:
-        """See ``Rule``; control variates, which follow the parameters in the updates, stay as the inner rule made them."""
+        """See ``Rule``.
+
+        Control variates, which follow the parameters in the updates, stay as the inner rule made them.
+        """
         self._inner.aggregate(at, out, buffers)
         mean = out[: max(0, self._base.values.size - at.start)]
         if not mean.size:

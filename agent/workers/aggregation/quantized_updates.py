@@ -1,9 +1,10 @@
 """Updates with 8 or 4 bits a value, and error feedback (Seide et al. 2014; Karimireddy et al. 2019).
 
-Such an update holds the change from the round's parameters, which give it its layout. After ``HEAD`` come the tensors in their
-order, each padded to four bytes. One with fewer than two dimensions is float32: these are few values, and a rounded variance
-of BatchNorm could turn negative. Any other has a float32 step for each ``BLOCK`` values, and then their multiples of it: as
-int8, or as int4 in two's complement with the earlier value in the low half of a byte.
+A quantized update holds the change from the round's parameters, which give it its layout. After ``HEAD`` come the
+tensors in their order, each padded to four bytes. A tensor with fewer than two dimensions is float32: these are few
+values, and a rounded variance of BatchNorm could turn negative. Any other tensor has a float32 step for each ``BLOCK``
+values, and then their multiples of it: as int8, or as int4 in two's complement with the earlier value in the low half
+of a byte.
 """
 
 import struct
@@ -41,7 +42,7 @@ class _Tensor(NamedTuple):
 
 
 def is_quantized(content: memoryview) -> bool:
-    """Whether a file is such an update; regions and groups send their means as parameters."""
+    """Whether a file is a quantized update; regions and groups send their means as plain parameters."""
     return content[: len(MAGIC)] == MAGIC
 
 
@@ -83,7 +84,9 @@ class QuantizedChange:
 
 
 def write_quantized(update: Stored, base: Stored, left_before: Stored | None, bits: int, round_: int, out: int) -> None:
-    """Write the change from ``base`` to ``update``, with what rounding has left over before, to the descriptor ``out``.
+    """Write the quantized change from ``base`` to ``update`` to the descriptor ``out``.
+
+    The change includes what rounding has left over in earlier rounds.
 
     ``update`` must be finite and writable: its values are replaced by what is left over now.
     """
@@ -127,7 +130,10 @@ def _slices(tensors: list[_Tensor]) -> Iterator[tuple[_Tensor, int, int]]:
 
 
 def _parts(content: memoryview, tensor: _Tensor, bits: int) -> tuple[Floats, NDArray[np.int8]]:
-    """Return views of a tensor's steps and multiples; or of its values, and nothing."""
+    """Return views of a tensor's steps and multiples.
+
+    For a float32 tensor, return a view of its values and nothing else.
+    """
     floats = np.frombuffer(content, "<f4", tensor.blocks or tensor.size, tensor.offset)
     count = -(-tensor.size * bits // BYTE_BITS) if tensor.blocks else 0
     return floats, np.frombuffer(content, np.int8, count, tensor.offset + floats.nbytes)

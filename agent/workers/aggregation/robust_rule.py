@@ -1,7 +1,9 @@
-"""What the rules against bad sites share: the distances between updates, the outliers, and the mean of the middle values.
+"""What the rules against bad sites have in common.
 
-All updates weigh the same, because a bad site may claim any number of samples. Every machine computes the same bytes: products
-are summed as integers, and other sums keep the order of the updates, which is that of their digests.
+They share the distances between updates, the outliers, and the mean of the middle values.
+
+All updates weigh the same, because a bad site may claim any number of samples. Every machine computes the same bytes:
+products are summed as integers, and other sums keep the order of the updates, which is that of their digests.
 """
 
 from math import frexp
@@ -58,7 +60,7 @@ class RobustRule(Rule):
 
     @property
     def cut(self) -> int:
-        """How many of the lowest values are left out, and of the highest."""
+        """How many of the lowest values are left out, and equally how many of the highest."""
         return (self.count - 1) // 2
 
     def mixed(self, values: Reals) -> Reals:

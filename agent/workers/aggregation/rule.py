@@ -47,8 +47,8 @@ class Rule(ABC):
     def aggregate(self, at: slice, out: Floats, buffers: Buffers) -> None:
         """Write the result for the values ``at`` (a block) to ``out``.
 
-        Several threads call this at once, for blocks in any order. Every machine must compute the same bytes, because an
-        aggregator's successor computes the round again.
+        Several threads call this at once, for blocks in any order. Every machine must compute the same bytes, because
+        an aggregator's successor computes the round again.
 
         Raises:
             InvalidUpdates: the round is computed again without these (``Updates.not_finite``, ``Updates.blame``).

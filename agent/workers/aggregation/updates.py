@@ -43,7 +43,7 @@ class _Update:
     base: ParameterSpan | None
 
     def values(self, at: slice) -> Floats:
-        """Return a block; of a late update its change, added to the round's parameters."""
+        """Return a block. For a late update, that is its change added to the round's parameters."""
         if self.started_from is None or self.base is None:
             return self.update.block(at)
         # Computed in float64, since rounding twice would cause a bias.
@@ -171,7 +171,7 @@ class Updates:
         return self._base.row.block(at)
 
     def blame(self, at: slice, fault: Malformed) -> Malformed:
-        """Return ``fault``, which the block ``at`` caused, as that of the update that is furthest from the median."""
+        """Return ``fault``, which the block ``at`` caused, as an error of the update furthest from the median."""
         if not (blocks := self.block(at)):
             return fault
         middle = np.median(blocks, axis=0)

@@ -2,7 +2,8 @@
 
 PyPI's torchvision is linked to the CUDA build of one version of PyTorch, so beside any other its libraries do not load.
 torchvision allows for that: its models and transforms are plain Python, and its operators raise an error when they are
-called. But one of its modules, which only tells PyTorch's compiler the shapes of those operators, then fails the import.
+called. But one of its modules, which only tells PyTorch's compiler the shapes of those operators, then fails the
+import.
 """
 
 import sys
@@ -20,7 +21,7 @@ NO_OPERATORS = (
 
 
 class _WithoutShapes(MetaPathFinder, Loader):
-    """Gives an empty module in the place of that one, if the operators are missing."""
+    """Supplies an empty module in place of the module with the operators' shapes, if the operators are missing."""
 
     def find_spec(self, fullname: str, *_: object, **__: object) -> ModuleSpec | None:
         if fullname != SHAPES_OF_OPERATORS:

@@ -1,12 +1,12 @@
 """Unpacks wheels into a folder for the code that needs them, and runs nothing of them.
 
-``python -m agent.workers.bundles.wheel_unpacking FOLDER WHEELS``: standard input is a file with all wheels, and ``WHEELS`` a JSON
-list of those to unpack, each as ``[name, start, size, sha256]``. If it fails, standard output says why. The archives are not
-trusted, so the process may write to the folder only, and read nothing else.
+``python -m agent.workers.bundles.wheel_unpacking FOLDER WHEELS``: standard input is a file with all wheels, and
+``WHEELS`` a JSON list of those to unpack, each as ``[name, start, size, sha256]``. If it fails, standard output says
+why. The archives are not trusted, so the process may write to the folder only, and read nothing else.
 
-As pip does, it puts the files of ``purelib`` and ``platlib`` beside the others. It leaves out what acts by itself or belongs
-elsewhere: scripts, ``.pth`` files, headers and compiled source. All source is compiled here instead, because processes
-that use the folder cannot write to it.
+As pip does, it puts the files of ``purelib`` and ``platlib`` beside the others. It leaves out what acts by itself or
+belongs elsewhere: scripts, ``.pth`` files, headers and compiled source. All source is compiled here instead, because
+processes that use the folder cannot write to it.
 
 Source: https://packaging.python.org/en/latest/specifications/binary-distribution-format/
 """

@@ -166,8 +166,8 @@ def _layers(graph: _Graph) -> tuple[int, int]:
 def _attention(graph: _Graph, x: str, number: int) -> tuple[str, int]:
     """Add a layer's attention up to its last matrix; return its result and the number of heads with keys.
 
-    Queries get their factor in their weights. Only without a factor of its own does ONNX Runtime's attention multiply a single
-    query by the keys where they are. Otherwise it copies them first.
+    Queries get their factor in their weights. Only without a factor of its own does ONNX Runtime's attention multiply a
+    single query by the keys where they are. Otherwise it copies them first.
     """
     shape, layer = graph.shape, f"model.layers.{number}"
     name, width = f"{layer}.self_attn", shape.heads * shape.head_size

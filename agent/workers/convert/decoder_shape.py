@@ -1,7 +1,7 @@
 """What a text generator computes, apart from its weights, as transformers reads it from ``config.json``.
 
-Source: transformers ``configuration_NAME.py`` and ``modeling_NAME.py`` of each model type, and ``modeling_rope_utils.py``;
-Peng et al. 2023, "YaRN".
+Source: transformers ``configuration_NAME.py`` and ``modeling_NAME.py`` of each model type, and
+``modeling_rope_utils.py``; Peng et al. 2023, "YaRN".
 """
 
 from collections.abc import Mapping
@@ -159,7 +159,7 @@ def read_shape(given: Mapping[str, Any]) -> DecoderShape:
     for layer_type in _layer_types(kind, config):
         rope = _rope(kind, config, layer_type)
         if rope["rope_type"] == "longrope":
-            # Beyond it, all tokens are rotated in another way, also those that the cache holds already.
+            # Beyond this length, all tokens are rotated differently, including those that are already in the cache.
             context = min(context, rope["original_max_position_embeddings"])
         size = int(head_size * rope["partial_rotary_factor"]) if kind == "phi3" else head_size
         window = config["sliding_window"] if layer_type == _SLIDING else -1
@@ -267,7 +267,10 @@ def rotation(size: int, rope: Mapping[str, Any], context: int) -> Rotation:
 
 
 def _kept_by_yarn(size: int, rope: Mapping[str, Any], original: int) -> Array:
-    """Return the share of each frequency that is not slowed down: all of those that turn often in the original context."""
+    """Return the share of each frequency that is not slowed down.
+
+    Frequencies that turn often within the original context are kept entirely.
+    """
     first, last = (
         size * log(original / (2 * pi * turns)) / (2 * log(rope["rope_theta"]))
         for turns in (rope.get("beta_fast") or 32, rope.get("beta_slow") or 1)

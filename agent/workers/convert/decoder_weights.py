@@ -2,7 +2,8 @@
 
 Matrices are decoded one at a time.
 
-Source: transformers ``modeling_utils.py``; ggml ``docs/gguf.md``; llama.cpp ``src/llama-model.cpp`` and ``src/models/llama.cpp``.
+Source: transformers ``modeling_utils.py``; ggml ``docs/gguf.md``; llama.cpp ``src/llama-model.cpp`` and
+``src/models/llama.cpp``.
 """
 
 import json

@@ -1,7 +1,7 @@
 """Turns the tokenizer of a GGUF file into the files of Hugging Face's tokenizers.
 
-Source: ggml ``docs/gguf.md``, "Tokenizer"; llama.cpp ``src/llama-vocab.cpp`` for the ways to split a text and the tokens that end
-an answer, and ``common/chat.cpp`` for the first token of a conversation.
+Source: ggml ``docs/gguf.md``, "Tokenizer"; llama.cpp ``src/llama-vocab.cpp`` for the ways to split a text and the
+tokens that end an answer, and ``common/chat.cpp`` for the first token of a conversation.
 """
 
 import json
@@ -31,7 +31,7 @@ _SPLITS: Final[dict[str, list[dict[str, Any]]]] = {
 }
 """How a text is split into words, by ``tokenizer.ggml.pre``."""
 _SAME: Final = {"llama3": "llama-bpe", "llama-v3": "llama-bpe", "deepseek-r1-qwen": "qwen2"}
-"""Other names of these."""
+"""Other names for the entries of ``_SPLITS``."""
 _ENDS: Final = frozenset(
     {
         "<|endoftext|>",

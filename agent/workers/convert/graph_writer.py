@@ -1,6 +1,7 @@
 """Collects the nodes of an ONNX graph, and writes its weights to an external data file.
 
-A site computes in float32. What is stored in 16 bits becomes float32 once, when ONNX Runtime loads the graph and folds its constants.
+A site computes in float32. What is stored in 16 bits becomes float32 once, when ONNX Runtime loads the graph and folds
+its constants.
 
 Source: ONNX Runtime ``docs/ContribOperators.md``: ``MatMulNBits``, ``GatherBlockQuantized``, ``FusedMatMul``.
 """

@@ -26,8 +26,9 @@ OPTIONS: Final = (
     "hf_token=false",
     "windowed_kv_cache=false",
 )
-"""Multiply in 8 bits; compute scores for the last token of a prompt only; run no code from the folder; keep all tokens in the
-cache, so that a conversation can go on from any of them."""
+"""Multiply in 8 bits; compute scores for the last token of a prompt only; run no code from the folder; keep all tokens
+in the cache, so that a conversation can go on from any of them.
+"""
 _BUILT: Final = {"int4": ("int4", "algo_config=rtn_last"), "int8": ("int8",), "fp16": ("fp32",), "fp32": ("fp32",)}
 """By precision, the builder's and further options. With 4 bits the head keeps 8."""
 

@@ -3,7 +3,8 @@
 Each row is divided into blocks with a scale of their own, which takes 16 bits. With 8 bits that is llama.cpp's
 Q8_0. With 4 bits a block also has a zero point, and several scales are tried.
 
-Source: ONNX Runtime ``docs/ContribOperators.md``: ``MatMulNBits``; llama.cpp ``ggml/src/ggml-quants.c``: ``make_qkx2_quants``.
+Source: ONNX Runtime ``docs/ContribOperators.md``: ``MatMulNBits``; llama.cpp ``ggml/src/ggml-quants.c``:
+``make_qkx2_quants``.
 """
 
 from dataclasses import dataclass
@@ -14,12 +15,12 @@ import numpy as np
 from agent.workers.convert.decoder_shape import Array, NotSupported
 
 BITS: Final = {"int4": 4, "int8": 8, "fp16": 16, "fp32": 32}
-"""Of most weights, by precision."""
+"""The bits of most weights, by precision."""
 NIBBLE, BYTE, HALF, FULL = BITS.values()
 BLOCK: Final = 32
-"""Longer ones would lose more, and are multiplied no faster."""
+"""The length of a block. Longer blocks would lose more precision, and are multiplied no faster."""
 BLOCKS_AT_ONCE: Final = 2048
-"""They and what is computed of them fit into a processor's cache."""
+"""This many blocks, and what is computed from them, fit into a processor's cache."""
 _SPANS: Final = (14.0, 14.5, 15.0, 15.4, 15.8, 16.2, 16.6, 17.2)
 """Steps between a block's least and greatest weight. Beyond 15 these two are cut off, and the others come closer."""
 
@@ -33,7 +34,8 @@ class Rounded:
     """By row, block and weight, one in each byte; with 16 or 32 bits the matrix itself."""
     scales: Array | None = None
     zeros: Array | None = None
-    """By row and block. A weight is its level less the zero point, times the scale. Without zero points they are 128."""
+    """By row and block. A weight is its level less the zero point, times the scale. Without zero points they are 128.
+    """
 
     def values(self) -> Array:
         """Return the matrix that a site computes with."""
@@ -45,9 +47,12 @@ class Rounded:
 
 
 def bits_of(name: str, precision: str, layers: int, *, is_head: bool = False) -> int:
-    """Return the bits for a matrix of a model with so many layers; ``is_head``: it computes the scores, as tied embeddings do.
+    """Return the bits for a matrix of a model with the given number of layers.
 
-    The head, keys, values and the last feed-forward part keep 8 bits: an error in one of their weights counts about ten times.
+    ``is_head`` says that the matrix computes the scores, as tied embeddings do.
+
+    The head, keys, values and the last feed-forward part keep 8 bits: an error in one of their weights counts about ten
+    times.
     """
     is_sensitive = is_head or name.endswith(("k_proj", "v_proj")) or f".{layers - 1}.mlp." in name
     return max(BITS[precision], BYTE if is_sensitive else NIBBLE)

@@ -32,7 +32,7 @@ class Cells:
         self.source, self.names, self.unit = source, names, unit
         self.columns: list[list[Part]] = [[] for _ in names]
         self.has_sure_text = True
-        """False if characters outside ASCII may be others than they seem."""
+        """False if characters outside ASCII may have been decoded wrongly."""
         self.opaque: set[int] = set()
         """Columns of bytes, written in hexadecimal: they are text, even if they have only digits."""
         self.skipped: list[str] = []

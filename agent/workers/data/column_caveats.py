@@ -16,17 +16,18 @@ ROUNDING = 1e-12
 """Numbers that differ by a smaller share of their size are one number that was computed in two ways."""
 PADDED = re.compile(rf"(?:^|{END})[ \t]*([-+]?(?:0\d[\d.,]*|\d*[.,]\d+0))[ \t]*(?={END}|$)")
 HAS_PADDING = (re.compile(rf"{END}[ +-]*0\d"), re.compile(rf"[.,]\d+0[ \t]*{END}"))
-"""Find out faster than ``PADDED`` whether it matches at all."""
+"""A fast test of whether ``PADDED`` can match at all."""
 ZEROS = re.compile(r"^([-+]?)0+(?=\d)|(?<=[.,]\d)(\d*?)0+$")
 PADDED_MAX = 100_000
 """Different cells with padding that are kept for comparison; more than any list of codes has."""
 DATE_NAME = re.compile(
-    r"date(?![a-z])|(?<![a-z])(?:date|datum|fecha|day|dob|birth|born|timestamp|admitted|discharged)|datum|[_ ](?:at|on)$"
+    r"date(?![a-z])|(?<![a-z])(?:date|datum|fecha|day|dob|birth|born|timestamp|admitted|discharged)"
+    r"|datum|[_ ](?:at|on)$"
 )
 SERIALS, RECENT_SERIALS = (7306, 54789), (36526, 49310)
 """Excel's numbers of the years 1920 to 2049, for columns that are named like dates, and of 2000 to 2034 for others."""
 RECENT_SERIALS_MIN = 4
-"""Fewer different numbers are in that range by chance."""
+"""With fewer distinct numbers, a column may lie in that range by chance."""
 
 
 def are_merged(exact: NDArray[Any], kept: NDArray[Any], *, is_discrete: bool) -> bool:

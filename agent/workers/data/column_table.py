@@ -55,7 +55,10 @@ class ColumnName(str):
 
 
 class Reads(dict[str, bool]):
-    """Columns in the order in which they were first asked for; True if by a name that is not from a loop over the table."""
+    """The columns that code has asked for, in the order of the first request.
+
+    A column's value is True if it was asked for by a name that is not from a loop over the table.
+    """
 
     is_copied = False
     """All were asked for at once, as by ``dict(table)``, which says nothing about their use."""
@@ -82,7 +85,7 @@ class ColumnTable(Mapping[str, Column]):
         self.is_training = False
         """These rows are trained on, so that ``load`` may augment them."""
         self.rows_change = ""
-        """Of those: see ``DataReport.rows``."""
+        """How the rows differ from the job's first rows; see ``DataReport.rows``."""
         self.texts_used: set[str] = set()
         """Columns of text that were asked for."""
         self.reads = Reads()

@@ -5,7 +5,7 @@ A column has the one reading that fits all its cells: ``1.234`` beside ``0.5`` i
 because one program writes all numbers and dates of a file in one way. If they do not settle it, the column is
 unclear. It is also unclear if few of its cells differ from the others, such as a word among numbers.
 
-For jobs with epsilon, such cells count as missing instead, because an error would tell that one exists.
+For jobs with epsilon, such cells count as missing instead, because an error would reveal that such a cell exists.
 
 Numbers and dates become float32, unless the job names another type for the column.
 """
@@ -60,7 +60,7 @@ MISFITS_SHARE = 10
 """A column is text if more than one cell in this many is not a number, else unclear."""
 CELL_CHARS_SHOWN = 40
 ROWS_SUMMED_MIN, COLUMNS_SUMMED_MIN = 4, 2
-"""Below that, a sample can be the sum of others by chance."""
+"""With fewer rows or columns, a row can be the sum of the others by chance."""
 SERIAL_OF_1970, SERIALS_END = 25_569, 2_958_466
 """Excel's numbers of 1970-01-01 and of the day after 9999-12-31."""
 SERIAL_OF_NO_DAY = 60
@@ -91,7 +91,7 @@ def columns_of(
     *,
     is_lenient: bool = False,
 ) -> dict[str, Typed]:
-    """Return the columns of ``cells``, which loses them: both need not fit into memory at once.
+    """Return the columns of ``cells``, and empty ``cells`` on the way, so that both need not fit into memory at once.
 
     Args:
         cells: all rows.
@@ -263,7 +263,7 @@ def _as_numbers(column: _Source, readings: Sequence[Reading], time_column: str) 
 def _without_misfits(
     column: _Source, settled: Container[Reading], time_column: str, *, may_be_text: bool
 ) -> Typed | None:
-    """Read a column in the way that fits most of its cells; None if most of those have two meanings.
+    """Read a column in the way that fits most of its cells; None if most of those cells have two meanings.
 
     ``settled``: the readings that other columns have shown to be the file's.
     """

@@ -32,8 +32,9 @@ def read_for_job(
 ) -> tuple[ColumnTable, ColumnTable]:
     """As ``read_local_data``, with what the job says about the data.
 
-    ``is_lenient``: a cell that does not fit counts as missing; among classes without one for that, as the first. An error
-    would tell a job with ``epsilon`` exactly whether a row has such a cell. ``row_files``: see ``PrepareRequest``.
+    With ``is_lenient``, a cell that does not fit counts as missing, or as the first class if the column has classes but
+    none for missing values. An error would tell a job with ``epsilon`` exactly whether a row has such a cell. For
+    ``row_files``, see ``PrepareRequest``.
     """
     classes = {one.column: one.names for one in bundle.classes}
     closed = {name: some for name, some in classes.items() if is_lenient and some and OTHERS not in some}
@@ -107,7 +108,10 @@ class DataUse:
         return tuple(replace(one, name=_shortened(one.name)) for one in self._infos)
 
     def reply(self, *, has_gpu: bool) -> UseReply:
-        """Tell the use so far, and print new warnings into the job's log; ``has_gpu``: the site gave the trainer one."""
+        """Return the use so far, and print new warnings into the job's log.
+
+        ``has_gpu`` says that the site gave the trainer a GPU.
+        """
         numbers = {one.name: at for at, one in enumerate(self._infos)}
         reads = [pair for one in self._reads for pair in one.items() if pair[0] in numbers]
         read = tuple(dict.fromkeys(numbers[name] for name, _ in reads))

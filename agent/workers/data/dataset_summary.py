@@ -1,8 +1,9 @@
 """Reads a data set as a trainer would and prints what it found, for ``atoll doctor`` and ``atoll job try``.
 
 ``python -m agent.workers.data.dataset_summary PATH [QUERY]``. The output is a JSON object: ``rows`` and ``columns``;
-``unclear``, a text for each column that jobs cannot use; ``warnings``; ``classes``, the values of each column of text that
-seems to have some; ``sorted``, the columns in whose order the rows are; or ``error`` with ``what``, ``why`` and ``mend``.
+``unclear``, a text for each column that jobs cannot use; ``warnings``; ``classes``, the values of each column of text
+that seems to have some; ``sorted``, the columns in whose order the rows are; or ``error`` with ``what``, ``why`` and
+``mend``.
 """
 
 import argparse
@@ -24,7 +25,7 @@ from agent.workers.sandbox.sandbox import confine
 
 CLASSES_MAX = 50
 ROWS_OF_A_CLASS = 3
-"""On average; a column of names has fewer."""
+"""The least average number of rows in a class; a column of names has fewer rows per value."""
 
 
 def main() -> None:

@@ -13,13 +13,15 @@ from agent.workers.data.text_encoding_detection import CODE_PAGE, encoding_of_fi
 
 LINES_LOOKED_AT, CHARS_LOOKED_AT = 500, 1 << 20
 LINES_LOOKED_AT_MIN = 20
-"""Separator and names are found from so many lines, or fewer if they are long."""
+"""Separator and names are found from this many lines, or fewer if they are long."""
 CELL_CHARS_MAX = 1 << 24
 """A long report or an encoded image; an unclosed quotation mark gives more."""
 
 
 def read_delimited(path: Path, *, is_lenient: bool = False) -> Cells:
-    """Return the cells of a file of delimited text; ``is_lenient``: without the lines that have too many, or only one.
+    """Return the cells of a file of delimited text.
+
+    With ``is_lenient``, lines with too many cells or only one cell are left out.
 
     Raises:
         DatasetUnreadable: no table, or a line that does not fit it; the text names the line.

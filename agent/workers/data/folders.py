@@ -1,7 +1,7 @@
 """Reads folders of images, of text files and of any other files.
 
-A subfolder is the label of its files, or says that they are for training or validation. Each image and text is read once
-at the start, so that damaged ones are no rows; images are decoded again when the job's code asks for them.
+A subfolder is the label of its files, or says that they are for training or validation. Each image and text is read
+once at the start, so that damaged ones are no rows; images are decoded again when the job's code asks for them.
 """
 
 import os
@@ -51,7 +51,7 @@ NO_CLASSES = (
     f'; if the subfolders are no classes, such as images and masks, have the code open the files in table["{PATH}"]'
 )
 KEY_BYTES = 1 << 18
-"""So much of a file's beginning is compared; videos and scans would take hours."""
+"""Only this much of a file's beginning is compared; whole videos and scans would take hours."""
 ROLES = re.compile(r"[ _.-]*(?<![a-z])(?:image|img|mask|seg|segmentation|label|annotation|gt)s?(?![a-z])[ _.-]*")
 PAIRED_MAX = 8
 """Files of one sample: an image, and a mask for each of several classes or annotators."""
@@ -95,8 +95,8 @@ class Folder:
     ) -> None:
         """``form``: one of a folder. ``types``: may name the channels of ``image``. ``advanced``: gets the share read.
 
-        ``select``: tells by their keys which files are rows. ``is_paired``: see ``are_paths_wanted``. ``has_paths``: images and
-        texts get the column ``path`` too. ``is_lenient``: images with other bits than most are left out.
+        ``select``: tells by their keys which files are rows. ``is_paired``: see ``are_paths_wanted``. ``has_paths``:
+        images and texts get the column ``path`` too. ``is_lenient``: images with other bits than most are left out.
 
         Raises:
             ClassUndeclared: a subfolder or a box has no class of the job.
@@ -165,7 +165,7 @@ class Folder:
         """Return what ``read`` makes of each sample, and drop those that are damaged.
 
         Raises:
-            DatasetUnreadable: most are, so that something else is wrong.
+            DatasetUnreadable: most samples are damaged, which means that something else is wrong.
         """
         kept, found = [], []
         for at, sample in enumerate(self.samples):
@@ -196,7 +196,8 @@ class Folder:
             fits = [fact.is_deep == is_deep for fact in facts]
             pairs, self.readable = [*compress(pairs, fits)], [*compress(self.readable, fits)]
             self.samples, facts = [one for one, _ in pairs], [fact for _, fact in pairs]
-        # COCO does not say whether boxes are drawn on the upright photo. Its sizes tell, if some photo lies on its side.
+        # COCO does not say whether boxes are drawn on the upright photo. Its sizes tell, if some photo lies on its
+        # side.
         is_turned = not any(one.size == fact.stored != fact.upright for one, fact in pairs)
         sizes = [fact.upright if is_turned else fact.stored for fact in facts]
         if not is_turned and any(one.size == fact.upright != fact.stored for one, fact in pairs):
@@ -264,7 +265,10 @@ def are_paths_wanted(folder: Path, form: Format, classes: Mapping[str, Sequence[
 
 
 def _paired(files: Sequence[Path]) -> Listing:
-    """List all files, so that an image and its mask are on one side. They have one name, apart from words for their roles."""
+    """List all files, paired so that an image and its mask are held out together or not at all.
+
+    They have the same name, apart from words for their roles.
+    """
     pairs = [ROLES.sub("", file.stem.casefold()) for file in files]
     if max(Counter(pairs).values(), default=0) > PAIRED_MAX:  # as in case-7/image.png
         pairs = [ROLES.sub("", str(file.with_suffix("")).casefold()) for file in files]
@@ -319,7 +323,7 @@ def _kind(images: ImageFiles) -> str:
 def _check_links(folder: Path, links: Mapping[Path, Path], form: Format) -> None:
     """Refuse links by which whoever may write to the folder could show a job any file of the agent, such as its key.
 
-    Images are no such files, and neither are files that are named like texts. A job's code opens paths itself.
+    Links to images and to files that are named like texts are harmless. A job's code opens paths itself.
     """
     if form is Format.IMAGES:
         return

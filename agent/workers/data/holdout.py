@@ -89,9 +89,9 @@ def split_by_time(data: LocalData, times: torch.Tensor) -> tuple[torch.Tensor, t
 
 
 def split_in_place(data: LocalData, columns: Iterable[torch.Tensor], count: int) -> tuple[slice, slice]:
-    """Move random rows of the ``count`` to the end; return where those to train on and those held out are then.
+    """Move randomly chosen rows to the end, and return where the training rows and the held-out rows are then.
 
-    For data that were read as one block, which choosing rows would copy. They may be sorted by class.
+    This is for data that were read as one block, which selecting rows would copy. The data may be sorted by class.
     """
     kept = count - max(1, int(count * data.holdout))
     chosen = set(Random(count).sample(range(count), count - kept))  # noqa: S311 - not a secret

@@ -1,7 +1,8 @@
 """Keeps the rows of a job the same each time that a site reads its data set.
 
-Rule: a job has the rows that the site had when it first trained, each on its side and in its place, as far as they still exist.
-A row is known by its *key*, a digest of its cells. So the site keeps no copy of the data, and a row that was deleted is not used again.
+Rule: a job has the rows that the site had when it first trained, each on the same side (training or held out) and in
+the same place, as far as they still exist. A row is known by its *key*, a digest of its cells. So the site keeps no
+copy of the data, and a row that was deleted is not used again.
 """
 
 import os
@@ -23,7 +24,9 @@ Rows = tuple[torch.Tensor, torch.Tensor]
 Keys = NDArray[np.uint64]
 KEY: Final = "<u8"
 VERSION: Final = 1
-"""Of the file: MessagePack of this, the binding's digest, whether the job has had other rows, and three lists of keys."""
+"""The version of the file's format. The file is MessagePack of this version, the binding's digest, whether the job has
+had other rows, and three lists of keys.
+"""
 _ODD: Final = np.uint64(0x9E3779B97F4A7C15)
 
 
@@ -83,7 +86,9 @@ class JobRows:
         return is_known
 
     def split(self, first: Callable[[], Rows], readable: Sequence[int] | None = None) -> Rows:
-        """Divide the selected rows as before, or else by ``first``; ``readable``: those that are left, if some are damaged.
+        """Divide the selected rows as before, or by ``first`` in the first reading.
+
+        If some rows are damaged, ``readable`` holds the remaining rows.
 
         Raises:
             RowsGone: a side has no row.
@@ -104,7 +109,10 @@ class JobRows:
         return trained, held
 
     def require_same(self, tensors: Sequence[torch.Tensor]) -> None:
-        """For data that are read as one block, whose rows are not told apart. Raises as ``select``."""
+        """Check that data that are read as one block, without keys for their rows, are unchanged.
+
+        Raises the same errors as ``select``.
+        """
         digest = blake2b(digest_size=8)
         for one in tensors:
             digest.update(one.contiguous().numpy().data)
@@ -132,14 +140,17 @@ def read_rows(data: LocalData, files: Sequence[int]) -> JobRows:
 
 
 def write_rows(rows: JobRows, files: Sequence[int]) -> None:
-    """Write them to the first of ``files``, if there is one. Several processes of a trainer share it, and write the same."""
+    """Write the rows to the first of ``files``, if there is one.
+
+    Several processes of a trainer share that file, and write the same bytes.
+    """
     content, at = memoryview(rows.packed() if files else b""), 0
     while at < len(content):
         at += os.pwrite(files[0], content[at:], at)
 
 
 def _distinct(keys: Keys) -> Keys:
-    """Give the second and further rows with one key keys of their own."""
+    """Make the keys unique: where several rows have the same key, all but the first get new keys."""
     order = keys.argsort(kind="stable")
     ordered, repeats = keys[order], np.empty(len(keys), np.uint64)
     repeats[order] = np.arange(len(keys)) - ordered.searchsorted(ordered)

@@ -15,7 +15,7 @@ from agent.workers.data.text_encoding_detection import CODE_PAGE, encoding_of_fi
 
 Object = Mapping[str, object]
 DIGITS_MAX = 20
-"""Of a number of 64 bits."""
+"""The digits of a 64-bit number."""
 SPACE_CHARS_MAX = 1000
 """Blank characters before a list."""
 
@@ -45,7 +45,10 @@ def read_json(path: Path, *, is_lenient: bool = False) -> Cells:
 
 
 def _objects(path: Path, encoding: str, skipped: list[str] | None) -> Iterator[tuple[int, Object]]:
-    """Yield the objects with their line, or with their place in the list; ``skipped`` gets the errors instead of the caller."""
+    """Yield the objects with their line, or with their place in the list.
+
+    With ``skipped``, errors are added to it instead of being raised.
+    """
 
     @contextmanager
     def tolerant() -> Iterator[None]:

@@ -27,7 +27,10 @@ class LabelEncoder(ClassNumbers):
         self._column, self._names = column, names
 
     def undeclared(self, where: str, cells: Sequence[str], advice: str = "") -> ClassUndeclared:
-        """Return the error for classes that are not declared. Its text is for this site only, and ends with ``advice``."""
+        """Return the error for classes that are not declared.
+
+        Its text is for this site only, and ends with ``advice``.
+        """
         if cells[0].lower() in MISSING:
             return ClassUndeclared(
                 f"{where} has no value in column {self._column!r}",
@@ -42,7 +45,8 @@ class LabelEncoder(ClassNumbers):
         return ClassUndeclared(
             f"{where} has {cells[0]!r} in column {self._column!r}, which is not a class of the job",
             why="a job declares all classes, because a site does not tell others which values its data have",
-            mend=f"correct the data, or have the class added to the job file: {declaration({self._column: names})}{rest},"
+            mend="correct the data, or have the class added to the job file:"
+            f" {declaration({self._column: names})}{rest},"
             f' or "{OTHERS}" for all others{advice}',
             column=self._column,
         )

@@ -92,8 +92,8 @@ def read_local_data(
         types: column name to its type, where that is not the default.
         group_column: rows with one value in it are all held out, or none; also with ``time_column``.
         wants_paths: give a folder of several kinds of files as their paths, even if most are images or texts.
-        may_want_paths: the same for a folder with boxes, or with subfolders that the job does not name as classes. Other
-            images and texts get their paths as a further column.
+        may_want_paths: the same for a folder with boxes, or with subfolders that the job does not name as classes.
+            Other images and texts get their paths as a further column.
         wants_samples: with False, those are only paths too, unless the job has classes for them.
         is_for_recipe: refuse labels of IDX files that the shipped recipes do not know.
         is_lenient: a cell that does not fit counts as missing, and a line or image that does not is left out.
@@ -143,7 +143,7 @@ def read_local_data(
             mend="correct the path of the data set in the configuration, or the file and its permissions",
         ) from None
     except ImportError as error:
-        # Of Parquet, workbooks or images, at a site that was installed before they could be read.
+        # A site that was installed before Parquet, workbooks or images could be read lacks their packages.
         raise DatasetUnreadable(
             f"cannot read {data.path}",
             why=str(error),

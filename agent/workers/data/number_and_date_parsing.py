@@ -19,7 +19,7 @@ from agent.bundles.cell_values import MISSING, TRUTH, plain
 from agent.workers.data.column_buffer import END
 
 EPOCH = date(1970, 1, 1).toordinal()
-"""Dates become days since then."""
+"""Dates become days since this date."""
 DAY_MICROSECONDS = 86_400_000_000
 MONTHS = "jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec"
 

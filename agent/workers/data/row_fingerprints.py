@@ -32,7 +32,9 @@ class Fingerprints:
         """By part, as in the first result; see ``_padding``."""
 
     def of(self, result: object) -> list[Prints]:
-        """Return the fingerprints of each part, such as inputs and targets; what has fewer rows is no part.
+        """Return the fingerprints of each part, such as inputs and targets.
+
+        A sequence with fewer rows does not count as a part.
 
         Raises:
             Incomparable: there is none.

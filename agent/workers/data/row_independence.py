@@ -1,8 +1,8 @@
 """Finds out by experiment whether a job's ``load`` computes across rows, to tell its author.
 
-Theory of operation. ``load`` runs on a sample of the table, then with the sample's last third changed, then with its first
-third changed. If each row is converted by itself, every row of the first result is also in one of the other two, in
-whatever order and whichever rows a filter drops. So is every window of neighbouring rows. A row that is in neither
+Theory of operation. ``load`` runs on a sample of the table, then with the sample's last third changed, then with its
+first third changed. If each row is converted by itself, every row of the first result is also in one of the other two,
+in whatever order and whichever rows a filter drops. So is every window of neighbouring rows. A row that is in neither
 depends on rows that are far away from it.
 
 All runs start from one seed. Random numbers still reach other rows if a change makes the code draw more or fewer of
@@ -210,7 +210,10 @@ def _is_measured(column: Column) -> bool:
 
 
 def _repeated(column: Column, part: range) -> Column:
-    """Replace the rows with copies of one: that moves means and counts, and every cell is one that the code knows."""
+    """Replace the rows with copies of one row.
+
+    That moves means and counts, and every cell is one that the code knows.
+    """
     return _rows(column, [len(column) // 2 if at in part else at for at in range(len(column))])
 
 

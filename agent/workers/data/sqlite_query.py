@@ -40,8 +40,8 @@ def read_query(path: Path, query: str) -> Cells:
 def _address(path: Path) -> str:
     """Return the URI to open a database read-only.
 
-    One with a write-ahead log needs the log's index, which a reader cannot create. If there is no log, the file has
-    everything, and can be read as one that does not change.
+    A database with a write-ahead log needs the log's index, which a reader cannot create. If there is no log, the file
+    has everything, and can be read as one that does not change.
     """
     with path.open("rb") as file:
         is_logged = file.read(READ_VERSION + 1)[READ_VERSION:] == WITH_LOG

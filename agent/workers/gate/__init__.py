@@ -1,4 +1,6 @@
-"""The worker between a trainer and the blob store: of a protected job, only what it writes leaves the site.
+"""The gate, a worker between a trainer and the blob store.
+
+In a protected job, only what the gate writes leaves the site.
 
 It runs no code of any job, and sees no data set.
 """

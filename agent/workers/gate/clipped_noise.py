@@ -1,6 +1,8 @@
-"""Differential privacy that holds against the job's code: clips the changes of a site's parts, and adds noise to their sum.
+"""Clips the changes of a site's parts, and adds noise to their sum.
 
-Whatever the parts hold, it must not decide whether this fails. A change that is not finite therefore counts as none.
+This gives differential privacy that holds even against the job's code.
+
+The contents of the parts must not decide whether this step fails. A change that is not finite therefore counts as zero.
 """
 
 import math

@@ -1,7 +1,7 @@
 """Turns what a trainer has written into the update that may leave: check, clip, add noise, round.
 
-The job's code wrote that file. So no byte of it is passed on: the update has the header of the round's parameters, and values
-that were copied before they were checked.
+The job's code wrote that file. So no byte of it is passed on: the update has the header of the round's parameters, and
+values that were copied before they were checked.
 """
 
 import numpy as np
@@ -67,7 +67,10 @@ def _checked_copy(update: Parameters, descriptor: int) -> Stored:
 
 
 def _remainder(descriptor: int, base: Stored) -> Stored | None:
-    """None if the file is damaged: that costs one rounding error, and must not stop the site's training."""
+    """Return what rounding left over last time; None if the file is damaged.
+
+    A damaged file costs one rounding error, and must not stop the site's training.
+    """
     try:
         found = read(descriptor)
         check_like(found, base)

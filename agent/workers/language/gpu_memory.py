@@ -13,7 +13,9 @@ from agent.workers.runtime.session import CUDA_PROVIDER
 from agent.workers.sandbox import cuda_libraries
 
 TEXT_PART = 2
-"""One in so many bytes that a model leaves free is for texts, the others for what it computes, and for other models."""
+"""One in this many of the bytes that a model leaves free is for texts. The rest is for the model's computations, and
+for other models.
+"""
 TEXT_BYTES_MIN = 64 << 20
 """With less, the model would fail on its first long text."""
 

@@ -1,8 +1,9 @@
 """Lets a session compute with the cores that nothing else wants.
 
-The threads of a run wait for each other hundreds of times for each token. That is fast only if they spin, and only while each
-has a core. ONNX Runtime cannot change a session's number of threads, and a second session would hold the weights twice. But
-it calls back on one of those threads after an asynchronous run, and does without a thread for as long as that call lasts.
+The threads of a run wait for each other hundreds of times for each token. That is fast only if they spin, and only
+while each has a core. ONNX Runtime cannot change a session's number of threads, and a second session would hold the
+weights twice. But it calls back on one of those threads after an asynchronous run, and does without a thread for as
+long as that call lasts.
 
 Source: microsoft/onnxruntime ``include/onnxruntime/core/platform/EigenNonBlockingThreadPool.h``; proc_loadavg(5).
 """
@@ -21,11 +22,11 @@ import numpy as np
 
 LOAD: Final = Path("/proc/loadavg")
 LOOKS: Final = 5
-"""The median of so many runs decides, so that a process that wakes for a moment changes nothing."""
+"""The median of this many runs decides, so that a process that wakes for a moment changes nothing."""
 FORGET_S: Final = 1.0
 """After such a pause, what was seen before says nothing."""
 KEPT_PART: Final = 4
-"""One in so many threads goes on however busy the machine is: a run answers many requests."""
+"""One in this many threads keeps running however busy the machine is, because a run answers many requests."""
 
 
 class ThreadChoice:
@@ -74,7 +75,7 @@ class IdleCores:
         self._session, self._keeps_spinning, self._runnable = session, keeps_spinning, runnable
         self._choice = ThreadChoice(threads, os.cpu_count() or threads)
         self._threads = threads
-        """Those that are not parked."""
+        """The threads that are not parked."""
         self._parking = Semaphore(0)
         self._refused = {one.name: np.empty(0, np.bool_) for one in session.get_inputs()}
         """Inputs with which a run ends at once."""

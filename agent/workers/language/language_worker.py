@@ -1,8 +1,8 @@
 """The process of one language model, which generates text, makes embeddings or rates documents.
 
-``python -m agent.workers.language.language_worker --channel-fd N`` is started by the control process. It speaks the model workers'
-protocol and has their sandbox: the model arrives as open descriptors, requests and answers lie in shared memory. Each
-connection to the gateway brings one request at a time, and all of them are answered together.
+``python -m agent.workers.language.language_worker --channel-fd N`` is started by the control process. It speaks the
+model workers' protocol and has their sandbox: the model arrives as open descriptors, requests and answers lie in shared
+memory. Each connection to the gateway brings one request at a time, and all of them are answered together.
 """
 
 import os
@@ -46,7 +46,7 @@ from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.sandbox.sandbox import confine
 
 STANDARD_COST = PROMPT_TOKENS + ANSWER_TOKENS * ANSWER_TOKEN_COST
-"""A standard request takes as long as a prompt of so many tokens."""
+"""A standard request takes as long as a prompt of this many tokens."""
 
 Requests: TypeAlias = LanguageRequests | EncoderRequests
 

@@ -1,7 +1,7 @@
 """Decides whether a language model runs on the GPU: only if its answers agree with the CPU's.
 
-As for other models (``agent.workers.onnx.providers``), a wrong driver or kernel must not give wrong answers, and an operator hears
-why a GPU is not used.
+As for other models (``agent.workers.onnx.providers``), a wrong driver or kernel must not give wrong answers, and an
+operator hears why a GPU is not used.
 """
 
 from collections.abc import Callable, Sequence
@@ -19,8 +19,9 @@ from agent.workers.onnx.providers import DIFFERENCE_MAX as ENCODER_DIFFERENCE_MA
 from agent.workers.onnx.providers import missing_library
 
 DIFFERENCE_MAX = 0.2
-"""Largest allowed difference between scores, relative to their spread. With weights of 4 bits, the CPU's own ways to compute
-differ by 0.07, and a text of which one token is missing by 0.4."""
+"""Largest allowed difference between scores, relative to their spread. With weights of 4 bits, the CPU's own ways to
+compute differ by 0.07, and a text of which one token is missing by 0.4.
+"""
 TOKENS = 40
 ENCODER_TOKENS = 9
 """Every encoder takes at least this many tokens."""
@@ -87,7 +88,10 @@ def decoders_differ(on_gpu: Decoder, on_cpu: Decoder) -> str:
 
 
 def _scores(model: Decoder, rows: int) -> Scores:
-    """Return scores that depend on every cache operation: a text is read in pieces, put aside, and continued beside another."""
+    """Return scores that depend on every cache operation.
+
+    A text is read in pieces, put aside, and continued beside another text.
+    """
     text, other = np.random.default_rng(21).integers(0, model.vocabulary, (2, 1, TOKENS))
     half, cache = TOKENS // 2, model.cache
     found = [model.run(text[:, :half], 0, [0]).copy()]

@@ -76,7 +76,10 @@ class RequestInbox(Generic[Parsed]):
     """Hands requests from the threads of the connections to the thread that runs the model."""
 
     def __init__(self, signature: Signature, read: Callable[[Work, InferRequest, Any], Parsed | None]) -> None:
-        """``read`` checks and tokenizes a request, in the thread of its connection; it returns None if it has answered it."""
+        """``read`` checks and tokenizes a request, in the thread of its connection.
+
+        It returns None if it has already answered the request.
+        """
         self._signature, self._read = signature, read
         self._queue: SimpleQueue[Parsed | None] = SimpleQueue()
         """Bounded by the slots of the gateways. None only wakes ``take``."""

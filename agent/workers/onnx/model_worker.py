@@ -37,7 +37,7 @@ METADATA_CHARS_MAX = 65_536
 SESSIONS_PART = 0.4
 """Default share of the machine's memory for all sessions together."""
 PARALLEL_PART = 0.125
-"""The same for second sessions, which only save time."""
+"""The share of the machine's memory for second sessions, which only save time."""
 MACHINE_BYTES = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 
 

@@ -67,7 +67,7 @@ class _KnownModel:
     source: Source
     may_batch: bool
     cost_bytes: int = 0
-    """Of one session."""
+    """The memory of one session."""
     is_fused: bool = False
     waiting: list[Work] = field(default_factory=list)
 
@@ -95,7 +95,7 @@ class MemoryReader:
         return found["MemAvailable"] / found["MemTotal"]
 
     def spare_bytes(self) -> int:
-        """Return how much more the site can take before the machine is short of memory, or its control group is full."""
+        """Return how much more memory the site can take before the machine runs short or its control group is full."""
         machine = _numbers(self._machine)
         spare = round(machine["MemAvailable"] - 2 * LOW_MEMORY_SHARE * machine["MemTotal"]) << 10
         if self._group and (limit := os.pread(self._group[0], 32, 0).strip()).isdigit():
@@ -269,7 +269,10 @@ class ModelLoader:
         self._make_room(key)
 
     def _follow_other_version(self, key: bytes) -> None:
-        """Give a new version a second session at once if another one has it: a rollout compares their slowest requests."""
+        """Give a new version a second session at once if another version has one.
+
+        A rollout compares the slowest requests of the two versions.
+        """
         models = self._runner.models
         if (loaded := models.get(key)) is None or loaded.asks_at == math.inf:
             return

@@ -74,7 +74,7 @@ class ScheduledModel:
     parallel: ModelSession | None = None
     """The second session, with several threads for each run."""
     asks_at: float = math.inf
-    """From when on a long run asks for a second session; infinite if it has asked, or gets none."""
+    """The time from which a long run asks for a second session; infinite if it has asked, or will get none."""
     choice: ParallelChoice = field(default_factory=ParallelChoice)
 
     def __post_init__(self) -> None:

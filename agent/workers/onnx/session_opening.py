@@ -1,4 +1,4 @@
-"""Makes the sessions of a model from its files: with or without fused operators, with one thread for a run or several."""
+"""Makes a model's sessions from its files, with or without fused operators, and with one thread or several."""
 
 import contextlib
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ class SessionOpener:
     """GPU memory limit of each session; 0: none."""
     threads_per_run: int = 1
     quiet_threads: int = 1
-    """The same for second sessions."""
+    """The number of threads for a run in a second session."""
     has_fusion: bool | None = None
     """Whether to fuse operators for the CPU; None: as ``Source.may_fuse`` says."""
     engines: Path | None = None

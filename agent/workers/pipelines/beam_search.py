@@ -1,4 +1,6 @@
-"""Searches for the likeliest sequence of tokens, by the mean of their log-probabilities. With one beam, the search is greedy.
+"""Searches for the likeliest sequence of tokens, by the mean of their log-probabilities.
+
+With one beam, the search is greedy.
 
 At a temperature, tokens are drawn instead.
 

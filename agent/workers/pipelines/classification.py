@@ -15,7 +15,9 @@ from agent.workers.runtime.tensors import Array
 
 
 def best_labels(logits: Array, settings: Mapping[str, Any], top_k: int | None, function: str) -> list[dict[str, Any]]:
-    """Return the ``top_k`` best labels, or all for None; ``function`` makes the scores, by default as the model was trained.
+    """Return the ``top_k`` best labels, or all labels for None.
+
+    ``function`` computes the scores, by default in the way that the model was trained.
 
     Raises:
         UsageError: a parameter is wrong.

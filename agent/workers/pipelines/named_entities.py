@@ -38,7 +38,7 @@ class NamedEntities(TextPipeline):
         ignore_labels: list[str] | None = None,
         stride: int | None = None,
     ) -> list[Entity]:
-        """Return the entities. With ``stride``, a long text is read in parts that overlap by so many tokens."""
+        """Return the entities. With ``stride``, a long text is read in parts that overlap by this many tokens."""
         strategy = aggregation_strategy.lower()
         check_choice("aggregation_strategy", strategy, STRATEGIES)
         parts = [tokens := self.tokens(text)]

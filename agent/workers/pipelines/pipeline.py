@@ -18,7 +18,9 @@ from agent.workers.runtime.tensors import Array
 SETTINGS: Final = "atoll.pipeline.settings"
 TOKENIZER: Final = "atoll.pipeline.tokenizer"
 DECODER: Final = "atoll.pipeline.decoder"
-"""Notes in the model's file. The last is a second graph in base64, whose weights are in the same data file as the first's."""
+"""Notes in the model's file. The last is a second graph in base64, whose weights are in the same data file as the
+first's.
+"""
 
 _PACKAGES: Final = {
     "PIL": ("pillow", "the extra `images`"),
@@ -34,7 +36,10 @@ class Request(threading.local):
 
 
 class Pipeline:
-    """A loaded model. Each task adds a method ``answer``, which is annotated like that of a Python model and is thread-safe."""
+    """A loaded model.
+
+    Each task adds a method ``answer``, which is annotated like that of a Python model and is thread-safe.
+    """
 
     answer: Callable[..., Any]
 

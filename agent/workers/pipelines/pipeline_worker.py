@@ -1,7 +1,7 @@
 """The process of one pipeline: ``python -m agent.workers.pipelines.pipeline_worker --channel-fd N``.
 
-It speaks the model workers' protocol and has their sandbox, in which the files of clients are decoded, too. It holds the weights
-once and answers several requests at once, which share the threads of ONNX Runtime.
+It speaks the model workers' protocol and has their sandbox, in which the files of clients are decoded, too. It holds
+the weights once and answers several requests at once, which share the threads of ONNX Runtime.
 """
 
 import os

@@ -1,6 +1,7 @@
 """Finds the passage of a text that answers a question.
 
-Source: huggingface/transformers 4.57 ``pipelines/question_answering.py``; version 5 has the models, but not this pipeline.
+Source: huggingface/transformers 4.57 ``pipelines/question_answering.py``; version 5 has the models, but not this
+pipeline.
 """
 
 from collections.abc import Iterator
@@ -66,7 +67,10 @@ class QuestionAnswering(TextPipeline):
         return windows(tokens, 1, length, stride)
 
     def _probabilities(self, window: list[Token]) -> list[Array]:
-        """Return for each token how likely the answer begins there, and ends there; the class token stands for no answer."""
+        """Return for each token the probabilities that the answer begins there and that it ends there.
+
+        The class token stands for "no answer".
+        """
         is_possible = [one.text == 1 or one.id == self.settings["class_token"] for one in window]
         return [softmax(np.where(is_possible, one[0], -10_000.0)) for one in self.run(self.feeds(window))]
 

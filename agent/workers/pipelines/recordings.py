@@ -22,7 +22,7 @@ WINDOW, HOP = 400, 160
 RECORDING_S_MAX: Final = 7200
 """A small file can hold days of silence, and an hour takes 0.6 GB while it is prepared."""
 DAMAGED_SHARE_MAX: Final = 2 / 3
-"""Of the packets. FFmpeg's own command fails above the same share."""
+"""The largest share of damaged packets. FFmpeg's own command fails above the same share."""
 LOUDNESS_FRAMES: Final = 10
 """A tenth of a second, which is shorter than a syllable."""
 FRAMES_AT_ONCE: Final = 3000
@@ -61,7 +61,9 @@ def read_recording(file: bytes, check: Callable[[], None]) -> Array:
 
 
 def _frames(opened: InputContainer, check: Callable[[], None]) -> Iterator[av.AudioFrame]:
-    """Yield what can be decoded. Like FFmpeg's command, skip damaged packets, such as the tags between two joined files.
+    """Yield what can be decoded.
+
+    Like FFmpeg's command, skip damaged packets, such as the tags between two joined files.
 
     Raises:
         FFmpegError: the rest of the file cannot be found, and would be missing unnoticed.

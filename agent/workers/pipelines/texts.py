@@ -1,7 +1,7 @@
 """Turns texts into the inputs of a model, for all pipelines that read text.
 
-Long texts are cut here: the truncation of ``tokenizers`` is a setting that all threads share, and some of its versions lose
-the parts after the first.
+Long texts are cut here: the truncation of ``tokenizers`` is a setting that all threads share, and some of its versions
+lose the parts after the first.
 """
 
 from collections.abc import Mapping
@@ -16,7 +16,8 @@ from agent.workers.runtime.session import ModelSession
 from agent.workers.runtime.tensors import Array
 
 TEXT_CHARS_MAX: Final = 200_000
-"""Of a request. Tokenizing cannot be interrupted, and takes a fraction of a second for these."""
+"""The most characters in a request. Tokenizing cannot be interrupted, and takes a fraction of a second for this many.
+"""
 
 
 class Token(NamedTuple):
@@ -56,7 +57,7 @@ class TextPipeline(Pipeline):
         return [*map(Token, found.ids, found.type_ids, found.sequence_ids, found.word_ids, found.offsets)]
 
     def check_length(self, tokens: list[Token], mend: str) -> None:
-        """Raise ``UsageError`` if the model cannot read so many at once."""
+        """Raise ``UsageError`` if the model cannot read this many tokens at once."""
         if len(tokens) > self.context:
             raise UsageError(f"the text has {len(tokens)} tokens, and the model takes {self.context}", mend=mend)
 

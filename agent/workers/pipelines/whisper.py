@@ -1,7 +1,8 @@
 """Turns speech into text with Whisper.
 
-The model hears 30 s at once. It writes a time before and after each segment, and the next window of a longer recording begins
-where the last complete segment has ended. Silent windows are skipped, since the model would invent words for them.
+The model hears 30 s at once. It writes a time before and after each segment, and the next window of a longer recording
+begins where the last complete segment has ended. Silent windows are skipped, since the model would invent words for
+them.
 
 Source: Radford et al. 2022, "Robust speech recognition via large-scale weak supervision"; huggingface/transformers
 ``models/whisper/generation_whisper.py`` and ``generation/logits_process.py``.
@@ -26,15 +27,17 @@ from agent.workers.runtime.session import ModelSession
 from agent.workers.runtime.tensors import Array
 
 FRAMES: Final = 3000
-"""Of the spectrogram, in one window."""
+"""The frames of the spectrogram in one window."""
 FRAMES_PER_TIME: Final = 2
-"""From one token for a time to the next."""
+"""The frames between one time token and the next."""
 BEAMS_MAX: Final = 8
 """Each has its own cache, and more hardly improve the text."""
 PROMPT_CHARS_MAX: Final = 10_000
 """The end of a prompt that is tokenized; the model takes some 200 tokens."""
 NO_SPEECH_MAX, LOGPROB_MIN = 0.6, -1.0
-"""A window is silent if ``no_speech_prob`` is above the first and ``avg_logprob`` below the second (section 4.5 of the paper)."""
+"""A window is silent if ``no_speech_prob`` is above the first and ``avg_logprob`` below the second (section 4.5 of the
+paper).
+"""
 COMPRESSION_MAX: Final = 2.4
 """A text that shrinks more repeats itself. OpenAI's code rejects it too, however sure the model is."""
 INAUDIBLE, FAINT, STEADY_RATIO = 1e-4, 1e-3, 2
@@ -140,7 +143,10 @@ class Whisper(Pipeline):
         verbose_json: bool = False,
         temperature: float = 0.0,
     ) -> dict[str, Any]:
-        """Return ``text``, and ``chunks`` with their times if wanted; with ``verbose_json``, the answer of OpenAI's API."""
+        """Return ``text``, and ``chunks`` with their times if they are wanted.
+
+        With ``verbose_json``, return the answer of OpenAI's API.
+        """
         beams = self.settings["beams"] if num_beams is None else num_beams
         check_range("num_beams", beams, 1, BEAMS_MAX)
         check_range("temperature", temperature, 0, 1)
@@ -217,7 +223,8 @@ class Whisper(Pipeline):
     ) -> tuple[list[int], dict[str, float]]:
         """Return the tokens of a window that follow ``start``, and how sure the model is of them; nothing for silence.
 
-        OpenAI's rule alone leaves "you" of digital silence, and "Thank you." of a hum. So the window's loudness counts too.
+        OpenAI's rule alone transcribes digital silence as "you", and a hum as "Thank you.". So the window's loudness
+        counts too.
         """
         cut = start.index(self.settings["start"]) + 1
         first = decoder.begin(start[:cut])

@@ -1,7 +1,7 @@
 """Interrupts the code of a model when its request is over: at the deadline, or when the client no longer waits.
 
-A timer signal raises ``RequestOver`` in the main thread, and again every ``CHECK_EVERY_S`` if the code catches it. Native
-code that holds Python's lock is not interrupted: the gateway notices and has the process ended.
+A timer signal raises ``RequestOver`` in the main thread, and again every ``CHECK_EVERY_S`` if the code catches it.
+Native code that holds Python's lock is not interrupted: the gateway notices and has the process ended.
 """
 
 import math

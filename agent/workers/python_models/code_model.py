@@ -1,8 +1,8 @@
 """A model that is Python code: runs its function ``answer`` on requests.
 
-The code may do and raise anything. An exception ends only its request: text and traceback are printed into the model's log
-at this site, and the client gets the type and the line. With ``raise ValueError("why")`` the code refuses an input, and the
-client gets the text.
+The code may do and raise anything. An exception ends only its request: text and traceback are printed into the model's
+log at this site, and the client gets the type and the line. With ``raise ValueError("why")`` the code refuses an input,
+and the client gets the text.
 """
 
 import sys

@@ -1,4 +1,7 @@
-"""A model that is an annotated Python function: converts the tensors of requests into its arguments, and its results back."""
+"""A model that is an annotated Python function.
+
+This module converts the tensors of requests into the function's arguments, and its results into tensors.
+"""
 
 import sys
 import time

@@ -1,9 +1,10 @@
 """The process that runs the code of one model: a function ``answer`` in plain Python.
 
-``python -m agent.workers.python_models.python_model_worker --channel-fd N`` is started by the control process. The code arrives as a
-bundle in an open descriptor. Its files are written into a folder of this process, which is then confined like a trainer
-that runs a job's own code (``agent.workers.sandbox.sandbox``), except that it can write nowhere. Requests come from the gateway
-through shared memory, one at a time, and through a second memory the code calls other models.
+``python -m agent.workers.python_models.python_model_worker --channel-fd N`` is started by the control process. The code
+arrives as a bundle in an open descriptor. Its files are written into a folder of this process, which is then confined
+like a trainer that runs a job's own code (``agent.workers.sandbox.sandbox``), except that it can write nowhere.
+Requests come from the gateway through shared memory, one at a time, and through a second memory the code calls other
+models.
 
 The main thread runs the code, because only it can be interrupted at a deadline. numpy is imported after the sandbox is
 complete: Landlock does not confine the threads that it starts.
@@ -47,8 +48,9 @@ PROVIDER = "python"
 """What runs the model, in the place of an execution provider."""
 THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
 KEPT_FREE_BYTES = 128 << 20
-"""Freed memory that the heap keeps for the next request, enough for the tensors of an image. With glibc's defaults, their
-pages would be returned and fetched again, which takes longer than copying them. An idle process returns it."""
+"""Freed memory that the heap keeps for the next request, enough for the tensors of an image. With glibc's defaults,
+their pages would be returned and fetched again, which takes longer than copying them. An idle process returns it.
+"""
 
 
 ModelType = Callable[[], "type[CodeModel]"]

@@ -66,7 +66,7 @@ class ControlChannel:
         self.send(WorkerReady(runtime, sandbox[:TEXT_CHARS_MAX]))
 
     def messages(self) -> Iterator[tuple[object, list[int]]]:
-        """Yield each message other than settings and liveness checks, with its descriptors, until the channel closes."""
+        """Yield each message with its descriptors until the channel closes, except settings and liveness checks."""
         while (frame := self._channel.receive()) is not None:
             data, descriptors = frame
             message = TO_WORKER.unpack(data)

@@ -1,7 +1,7 @@
 """Keeps the engines that TensorRT builds, which takes it minutes for each model, until the next start.
 
-TensorRT's execution provider recognises an engine by the model's graph without its weights, so that a new version could get the
-engine of the former one. Hence each model file and each version of ONNX Runtime has a folder of its own.
+TensorRT's execution provider recognises an engine by the model's graph without its weights, so that a new version could
+get the engine of the former one. Hence each model file and each version of ONNX Runtime has a folder of its own.
 
 Source: ONNX Runtime, "TensorRT Execution Provider", ``trt_engine_cache_enable``.
 """

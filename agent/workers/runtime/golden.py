@@ -23,7 +23,9 @@ from agent.workers.runtime.tensors import Array, array_of
 
 TOLERANCE = 1e-3
 VECTOR_MIN = 16
-"""So many floats in a JSON list are a vector, such as an embedding. Rounding changes its small values as much as its large ones."""
+"""A JSON list with at least this many floats is a vector, such as an embedding. Rounding changes its small values as
+much as its large ones.
+"""
 
 
 class Model(Protocol):

@@ -1,7 +1,8 @@
 """The operators of onnxruntime-extensions: decoding images and sound, and tokenizers.
 
-They trust their input: bytes that are no JPEG image end the process, and a truncated one may keep it busy for ever. So a model
-that has them runs in processes of its own, each with one request at a time (``daemon.models.dedicated_workers``).
+They trust their input: bytes that are no JPEG image end the process, and a truncated one may keep it busy for ever. So
+a model that has them runs in processes of its own, each with one request at a time
+(``daemon.models.dedicated_workers``).
 """
 
 import importlib.util

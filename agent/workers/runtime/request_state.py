@@ -29,7 +29,9 @@ from agent.workers.runtime.exceptions import Terminated
 STATUS_CANCELLED = 499
 """Status of a cancelled request; nobody reads it (nginx's "client closed request")."""
 SILENCE_S = 20.0
-"""After this time without a piece of the answer, an empty one is sent, so that neither the gateway nor a client gives up."""
+"""After this time without a piece of the answer, an empty one is sent, so that neither the gateway nor a client gives
+up.
+"""
 
 
 def open_connection(descriptors: Sequence[int]) -> tuple[socket.socket, SharedSlots]:

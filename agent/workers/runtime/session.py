@@ -229,7 +229,10 @@ class ModelSession:
 
     @property
     def keeps_memory(self) -> bool:
-        """Whether memory for large inputs may stay for the next run: ``shrink`` can return it, or it is always the same."""
+        """Whether memory for large inputs may be kept for the next run.
+
+        It may if ``shrink`` can return the memory, or if its size is always the same.
+        """
         is_fixed = all(FREE not in spec.shape for spec in self.signature.inputs)
         return is_fixed or self._smallest is not None
 

@@ -1,6 +1,9 @@
-"""Runs ``python -m MODULE ARGUMENT...`` so that it can open only libraries and its working folder; it keeps the network.
+"""Runs ``python -m MODULE ARGUMENT...`` so that it can open only libraries and its working folder.
 
-The web UI's deployments run like this. A model's settings can name any path, which transformers would read into the published model.
+The command keeps its access to the network.
+
+The web UI's deployments run like this. A model's settings can name any path, which transformers would read into the
+published model.
 """
 
 import contextlib
@@ -29,7 +32,9 @@ _READ = (
     "/usr/share/ca-certificates",
     "/usr/local/share/ca-certificates",
 )
-"""For its child processes, and for downloads. Landlock hides the memory, files and environment of other processes in /proc."""
+"""For its child processes, and for downloads. Landlock hides the memory, files and environment of other processes in
+/proc.
+"""
 _CERTIFICATES = ("SSL_CERT_FILE", "SSL_CERT_DIR", "REQUESTS_CA_BUNDLE")
 
 

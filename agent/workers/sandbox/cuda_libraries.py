@@ -1,7 +1,7 @@
 """Loads NVIDIA's libraries, and names one that is missing.
 
-ONNX Runtime finds those that pip has installed only after ``preload_dlls``. If one is missing, it runs models on the CPU
-without an error. ``atoll doctor`` runs this module as a program, which prints the missing library.
+ONNX Runtime finds those that pip has installed only after ``preload_dlls``. If one is missing, it runs models on the
+CPU without an error. ``atoll doctor`` runs this module as a program, which prints the missing library.
 """
 
 import contextlib
@@ -39,7 +39,7 @@ def runtime() -> ctypes.CDLL:
 
 
 def missing(provider: str = "cuda") -> str:
-    """Return a library that an execution provider (``cuda`` or ``tensorrt``) needs and that is not there, or nothing."""
+    """Return a missing library that an execution provider (``cuda`` or ``tensorrt``) needs, or nothing."""
     load()
     for library in (str(_PROVIDERS / f"libonnxruntime_providers_{provider}.so"), _CUDNN):
         try:

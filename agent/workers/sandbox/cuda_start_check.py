@@ -1,7 +1,7 @@
 """Starts CUDA and prints the result of ``cuInit``, 0 for success; ``atoll doctor`` runs it.
 
-``python -m agent.workers.sandbox.cuda_start_check [--confined]``. It prints nothing if NVIDIA's driver is not installed. A
-process can start CUDA only once, so the doctor runs one in the workers' sandbox and one outside.
+``python -m agent.workers.sandbox.cuda_start_check [--confined]``. It prints nothing if NVIDIA's driver is not
+installed. A process can start CUDA only once, so the doctor runs one in the workers' sandbox and one outside.
 """
 
 import ctypes

@@ -12,7 +12,7 @@ _M_PERTURB = -6
 _PATTERN = 0xFF
 _TCACHE_SIZES = range(24, 1033, 16)
 _TCACHE_BLOCKS = 32
-"""Of each size; the library keeps 7, or 16 since 2.42."""
+"""The cached blocks of each size; the library keeps 7, or 16 since 2.42."""
 
 
 @contextmanager

@@ -4,8 +4,8 @@ PyTorch's processes exchange tensors over TCP (``torch.distributed`` with gloo).
 nothing but a loopback interface: the site's own services, other programs and other machines are not in it. The first
 process makes it and the others enter it, before each confines itself.
 
-An ordinary user may make a network namespace inside a user namespace of its own, if the system allows that. There it has
-all capabilities, which each process gives up again.
+An ordinary user may make a network namespace inside a user namespace of its own, if the system allows that. There it
+has all capabilities, which each process gives up again.
 
 Sources: namespaces(7), user_namespaces(7), netdevice(7), capset(2).
 """

@@ -10,7 +10,8 @@ Theory of operation. A worker starts as an ordinary process, opens and imports w
 - start a program or (without ``may_fork``) a process, trace or signal others, mount, load kernel code (seccomp),
 - gain privileges by a set-user-id file (``no_new_privs``), dump core, or hold unbounded memory.
 
-``confine_server`` does the same for another program, which may also listen on a Unix socket. Protections that the kernel lacks are listed in the result, so that the caller can report them.
+``confine_server`` does the same for another program, which may also listen on a Unix socket. Protections that the
+kernel lacks are listed in the result, so that the caller can report them.
 
 Landlock confines only the calling thread and its future children, so ``confine`` must run before the first
 thread. numpy's OpenBLAS starts threads on import unless ``OPENBLAS_NUM_THREADS=1`` is set. Threads that exist

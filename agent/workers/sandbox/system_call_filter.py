@@ -165,19 +165,21 @@ UNCOUNTED: Mapping[str, tuple[int, int]] = {
     "memfd_secret": (447, 447),
     "fallocate": (285, 47),
 }
-"""They take memory and disk space that the limits of a process do not count."""
+"""System calls that take memory and disk space which the limits of a process do not count."""
 
 TCP_CALLS = frozenset({"socket", "connect", "bind", "listen", "accept", "accept4"})
-"""Calls that a process needs for TCP. Without them in ``denied``, sockets of other protocols are still refused, except one
-kind that lists the network's interfaces (getifaddrs(3))."""
+"""Calls that a process needs for TCP. Without them in ``denied``, sockets of other protocols are still refused, except
+one kind that lists the network's interfaces (getifaddrs(3)).
+"""
 
 CUDA_CALLS = frozenset({"memfd_create", "socket", "bind", "listen"})
 """``cuInit`` fails without them: it listens on an abstract Unix socket, ``@cuda-uvmfd-*`` (canonical/snapd,
 ``interfaces/builtin/opengl.go``). Without ``connect`` and ``accept``, no data pass through such a socket."""
 
 SERVER_CALLS = frozenset({"execve", "socket", "bind", "listen", "accept", "accept4"})
-"""Calls with which a process becomes a server on a Unix socket. Landlock decides which program, and where the socket is.
-Without ``connect`` it can only answer."""
+"""Calls with which a process becomes a server on a Unix socket. Landlock decides which program, and where the socket
+is. Without ``connect`` it can only answer.
+"""
 
 SOCKET: Mapping[str, int] = {"x86_64": 41, "aarch64": 198}
 CLONE: Mapping[str, int] = {"x86_64": 56, "aarch64": 220}
@@ -270,7 +272,8 @@ def filter_program(
         denied: numbers of the system calls to refuse, as in ``DENIED``.
         has_devices: whether it uses accelerators, whose drivers have ``ioctl`` commands of their own.
         may_fork: whether it may start copies of itself, which may set their own limits.
-        has_cuda_socket: whether it may make the Unix socket that CUDA needs to start; ``denied`` must lack ``CUDA_CALLS``.
+        has_cuda_socket: whether it may make the Unix socket that CUDA needs to start; ``denied`` must lack
+            ``CUDA_CALLS``.
         is_server: whether it may make Unix stream sockets; ``denied`` must lack ``SERVER_CALLS``.
     """
     column = 0 if machine == "x86_64" else 1

@@ -1,9 +1,9 @@
 """Loads the fixed part of a job's model from a safetensors file, as Hugging Face publishes it.
 
 Such a file often describes only a part of the model, or has tensors for another task. So its names also match without
-their common prefix, below one of the model's attributes, or inside peft's wrappers, and tensors that the model lacks are
-ignored. A wrong name must not leave a part of the model random, so each parameter must either be in the file or be shared
-between the sites.
+their common prefix, below one of the model's attributes, or inside peft's wrappers, and tensors that the model lacks
+are ignored. A wrong name must not leave a part of the model random, so each parameter must either be in the file or be
+shared between the sites.
 """
 
 import re
@@ -35,7 +35,7 @@ TYPES: Final = {
     "BOOL": torch.bool,
 }
 OLD_NAMES: Final = {".gamma": ".weight", ".beta": ".bias"}
-"""Those of LayerNorm in files that were converted from TensorFlow, such as BERT's."""
+"""The names of LayerNorm's tensors in files that were converted from TensorFlow, such as BERT's."""
 SHOWN = 3
 FIRST_VALUES = 64
 ORIGINAL: Final = ".original_module."
@@ -71,7 +71,8 @@ class BaseModel:
     def load(self, model: nn.Module, share: Sequence[str]) -> Sequence[str]:
         """Copy the tensors into the model, and freeze its parameters that do not travel.
 
-        What transformers has read itself keeps its values: PiSSA, for one, moves a part of each matrix into the adapter.
+        What transformers has read itself keeps its values: PiSSA, for one, moves a part of each matrix into the
+        adapter.
 
         ``share``: patterns of those that travel. Returns the names that the model lacks.
 

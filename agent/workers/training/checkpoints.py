@@ -28,7 +28,8 @@ KIND: Final = f"{CHECKPOINT}-"
 EVERY_S: Final = 60.0
 """Shortest time between two checkpoints. Most rounds are over before the first."""
 RESULTS: Final = 4
-"""Disk space for this many checkpoints is reserved for the update and for the tensors that are kept for the next round."""
+"""Disk space for this many checkpoints is reserved for the update and for the tensors that are kept for the next round.
+"""
 
 
 def path_for(folder: Path, *start: object) -> Path:
@@ -106,7 +107,7 @@ class Checkpoints:
         return done, steps
 
     def save_if_due(self, done: int, steps: int, batches: int) -> None:
-        """Write a checkpoint if it is time: ``done`` of all ``batches`` are done, in so many ``steps``."""
+        """Write a checkpoint if one is due. ``done`` of all ``batches`` are done, and have taken ``steps`` steps."""
         now = time.monotonic()
         if now < self._due_at or self._left <= 0:
             return

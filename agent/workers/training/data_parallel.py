@@ -53,7 +53,10 @@ class Processes:
         return batch
 
     def begin_batch(self, rows: int, own_rows: int) -> float:
-        """Return the factor for the loss of this process's part, with which the mean of all gradients is the batch's."""
+        """Return the factor for the loss of this process's part of a batch.
+
+        With it, the mean of all processes' gradients is the gradient of the whole batch.
+        """
         self._is_divided = self._has_parts(rows)
         return own_rows * self.count / rows if self._is_divided else 1.0
 

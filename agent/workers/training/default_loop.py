@@ -1,7 +1,8 @@
 """The default training and evaluation, for jobs whose code has no ``train`` or ``evaluate``.
 
-Both take ``(inputs, targets)``, two tensors of one length, or a ``Dataset`` of such pairs. Integer targets are classes, of
-which the model gives one number each; floats are values. Inputs of type uint8 or uint16 are scaled to 0 to 1, a block at a time.
+Both take ``(inputs, targets)``, two tensors of one length, or a ``Dataset`` of such pairs. Integer targets are classes,
+of which the model gives one number each; floats are values. Inputs of type uint8 or uint16 are scaled to 0 to 1, a
+block at a time.
 
 They run on the device of the model. SGD is written out here because ``torch.optim`` loads PyTorch's compiler on its
 first step (1.5 s, 130 MiB).
@@ -94,7 +95,9 @@ def train_locally(
 
 
 def evaluate(model: nn.Module, data: object, batch: int = EVALUATION_BATCH) -> Counted:
-    """Evaluate the model on the hold-out, with the built-in metrics; ``batch``: for a ``Dataset``, whose samples may be large.
+    """Evaluate the model on the hold-out, with the built-in metrics.
+
+    ``batch`` is the batch size for a ``Dataset``, whose samples may be large.
 
     Raises:
         AttemptFailed: the data are not ``(inputs, targets)``, or no loss can be computed.

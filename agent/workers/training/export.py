@@ -70,7 +70,10 @@ class OnnxModel:
         return {output.name: torch.as_tensor(values) for output, values in pairs}
 
     def error(self, given: Sequence[Tensor], wanted: Sequence[Tensor]) -> float:
-        """Largest difference between the file's and PyTorch's batches of one output, as a share of its largest finite value."""
+        """Return the largest difference between the file's and PyTorch's batches of one output.
+
+        It is a share of the output's largest finite value.
+        """
         if [one.shape for one in given] != [one.shape for one in wanted]:
             return math.inf
         found, right = (torch.cat([one.detach().cpu().flatten() for one in some]).double() for some in (given, wanted))
@@ -126,7 +129,10 @@ def to_onnx(model: nn.Module, inputs: Inputs, output: str) -> tuple[bytes, float
 
 
 def mixes_rows(model: nn.Module, inputs: Inputs) -> bool:
-    """Whether a model that ``to_onnx`` has exported gives the first row of a batch another answer if the rest changes."""
+    """Whether an exported model's answer for the first row of a batch changes with the other rows.
+
+    The model must have been exported by ``to_onnx``.
+    """
     count, generator = TRIALS[1], torch.Generator().manual_seed(1)
     batch = {name: _batch(one, count, generator) for name, one in inputs.items()}
     other = {name: torch.cat([one[:1], one[1:2].expand_as(one[1:])]) for name, one in batch.items()}

@@ -44,7 +44,9 @@ class Exporter:
     loaded: Sequence[Any]
     """What ``load`` has made of the held-out rows and of the others; empty without data."""
     sample: Callable[[Sequence[int]], Sample]
-    """Returns a few rows of the site, or made-up ones for a model whose first input has this shape; raises ``Unproven``."""
+    """Returns a few rows of the site, or made-up ones for a model whose first input has this shape; raises
+    ``Unproven``.
+    """
     inputs: Inputs
     """Without data: made-up inputs with the shapes that a site's rows give; empty if those are not known."""
 
@@ -70,7 +72,9 @@ class Exporter:
         return Written(made.error_max, made.mixes_rows, _form(names))
 
     def write_fine_tuned(self, model: FineTuned, kind: str, file: Path, fallback: str) -> Written:
-        """Write a model of transformers as the ``kind`` that a job publishes, or without one as the archive of its folder.
+        """Write a model of transformers as the ``kind`` that a job publishes.
+
+        Without a ``kind``, write an archive of the model's folder.
 
         Raises:
             AttemptFailed, MemoryError: it cannot be merged or converted.
@@ -118,7 +122,9 @@ class Exporter:
             call(self.model.eval(), inputs)
 
     def example(self, missing: str = NO_EXAMPLE, rows: int = 1) -> Inputs:
-        """Return an input for the model: from the code's ``example``, or else the first ``rows`` that the evaluation gives it.
+        """Return an input for the model.
+
+        It comes from the code's ``example``, or else is the first ``rows`` that the evaluation gives the model.
 
         Raises:
             AttemptFailed: there is none, and the text is ``missing``; or the code fails.

@@ -1,7 +1,7 @@
 """Fork server: a process that has imported PyTorch or numpy and forks each new worker.
 
-``python -m agent.workers.training.fork_server --channel-fd N``. Importing PyTorch takes 1.5 s of CPU time and 150 MiB; a
-fork takes milliseconds and shares that memory.
+``python -m agent.workers.training.fork_server --channel-fd N``. Importing PyTorch takes 1.5 s of CPU time and 150 MiB;
+a fork takes milliseconds and shares that memory.
 
 The fork server itself handles no data, parameters or jobs. The child confines itself
 (``agent.workers.sandbox.sandbox``) before it gets anything. Landlock confines only the calling thread, so neither this

@@ -1,4 +1,6 @@
-"""Runs the source of a job: plain PyTorch with ``Model``, ``load``, ``train``, ``evaluate``, ``predict`` and ``example``.
+"""Runs the source of a job.
+
+It is plain PyTorch with ``Model``, ``load``, ``train``, ``evaluate``, ``predict`` and ``example``.
 
 It may do and raise anything. An exception ends only the request: its text and traceback are printed into the job's
 log at this site, and ``CodeFault`` tells where it happened.

@@ -1,4 +1,7 @@
-"""Runs a job's ``load`` and ``evaluate`` again and again from a fresh module, to find out whether they compute across rows."""
+"""Finds out whether a job's ``load`` and ``evaluate`` compute across rows.
+
+It runs them repeatedly, each time from a fresh module.
+"""
 
 from collections.abc import Callable
 from functools import cached_property

@@ -18,7 +18,8 @@ OUTPUTS = ("logits", "probabilities", "values")
 OWN_MAX = METRICS_MAX - 3
 """Metrics of the code beside the built-in ones, of which three travel as numbers."""
 DIFFERENCE_MAX = 0.02
-"""Share by which a metric of the same model may differ: other hardware rounds differently, and so turns some answers."""
+"""Share by which a metric of the same model may differ: other hardware rounds differently, and so turns some answers.
+"""
 SUM_ERROR_MAX = 0.02
 """Probabilities in bfloat16 have 8 bits."""
 PROBABILITY_LEAST = 1e-45

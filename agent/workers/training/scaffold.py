@@ -9,8 +9,8 @@ weighted mean over the round's updates. If every site takes part in every round,
 otherwise a lost update or disk cannot distort c for ever. A site without a control variate uses c, so its first
 steps are plain SGD.
 
-The mean c is committed with the round (``agent.workers.aggregation.outer_optimizer``); c_i leaves the site only as part of
-its update.
+The mean c is committed with the round (``agent.workers.aggregation.outer_optimizer``); c_i leaves the site only as part
+of its update.
 """
 
 from collections.abc import Mapping

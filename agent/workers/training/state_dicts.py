@@ -129,7 +129,10 @@ def _unfit(name: str, why: str) -> AttemptFailed:
 
 
 def layer_named(path: str, layer: nn.Module) -> str:
-    """Name a layer for a message; the ``path`` of one in ``nn.Sequential`` is only a number, and that of the model is empty."""
+    """Name a layer for a message.
+
+    The ``path`` of a layer in ``nn.Sequential`` is only a number, and the model's own path is empty.
+    """
     return f"{f'layer {path!r}' if path else 'the model itself'} ({type(layer).__name__})"
 
 

@@ -1,7 +1,7 @@
 """The trainer: a confined process for one job, which stays warm between rounds.
 
-The fork server starts it with PyTorch imported. It confines itself to reading the dataset and writing the job's
-folder (``agent.workers.sandbox.sandbox``), reads the data, gives up the access to a data file, and then runs the job's code
+The fork server starts it with PyTorch imported. It confines itself to reading the dataset and writing the job's folder
+(``agent.workers.sandbox.sandbox``), reads the data, gives up the access to a data file, and then runs the job's code
 (``agent.workers.training.job_code``) or recipe. Requests are handled one by one.
 
 A job's own code may do anything in this process. So the control process checks and limits it
@@ -129,8 +129,9 @@ from agent.workers.training.torch_distributed_setup import prepare_rank
 ROUNDS_MAX = 10_000
 """As ``Job.rounds``."""
 NICENESS = 10
-"""Serving and gossip have priority when the CPU is busy. It counts only among processes of one session where Linux divides
-CPU time by session (sched(7), "The autogroup feature"), so no process of a site starts one."""
+"""Serving and gossip have priority when the CPU is busy. It counts only among processes of one session where Linux
+divides CPU time by session (sched(7), "The autogroup feature"), so no process of a site starts one.
+"""
 SINGLE_PROCESS = Rank()
 PROGRESS_EVERY_S = 1.0
 """Interval of progress reports, seconds; far below any time-out."""
@@ -153,8 +154,9 @@ class Trainer:
     ) -> None:
         """``folder``: the job's.
 
-        ``on_progress`` is called with the progress of training. ``seal`` is called between reading the data and running a
-        job's own code, with the linked images that must stay readable. ``threads``: of PyTorch. ``rank``: of several processes that train together, the first writes the results.
+        ``on_progress`` is called with the progress of training. ``seal`` is called between reading the data and running
+        a job's own code, with the linked images that must stay readable. ``threads``: of PyTorch. ``rank``: of several
+        processes that train together, the first writes the results.
         """
         self._folder, self._on_progress, self._seal, self._threads = (folder, on_progress, seal, threads)
         self._rank, self._is_first = rank, rank.number == 0
@@ -164,7 +166,7 @@ class Trainer:
         self._bundle: CodeBundle | None = None
         self._code: JobCode | None = None
         self._trees: TreesTrainer | None = None
-        """Answers instead, for that recipe."""
+        """Answers the requests instead, if the job's recipe is ``trees``."""
         self._base: BaseModel | None = None
         """The fixed part of the model."""
         self._unused: Sequence[str] = ()
@@ -182,12 +184,12 @@ class Trainer:
         self._held_out: ColumnTable | None = None
         """The held-out rows as they were before ``load``, for ``predict``."""
         self._outline: DataOutline | None = None
-        """Of the site's data, in a process that must not have them."""
+        """The outline of the site's data, in a process that must not have the data."""
         self._use = DataUse()
         self._loaded: tuple[Any, Any] = (None, None)
         """What the job's code has made of the tables."""
         self._samples: Sequence[RowSamples] = ()
-        """Instead, with DP-SGD, whose code never gets more than a row."""
+        """Used instead of ``_loaded`` with DP-SGD, where the code never gets more than one row."""
 
     def answer(self, message: object, descriptors: list[int]) -> object:
         """Return the reply to ``message``.
@@ -642,7 +644,10 @@ class Trainer:
         return compared(*map(all_metrics, (self._evaluate(self._model(parameters)), of_file)))
 
     def _serve(self, exported: int, file: str) -> Written:
-        """Answer rows as a serving site would. No code of the job has run in this process, and ``load`` has changed no row."""
+        """Answer rows as a serving site would.
+
+        No code of the job has run in this process, and ``load`` has changed no row.
+        """
         from agent.workers.training.answers.served_rows import served_rows  # noqa: PLC0415 - it loads ONNX Runtime
 
         assert self._bundle is not None, "prepared together with the job"

@@ -1,10 +1,11 @@
 """Finds the bins of a column of numbers from two sums of counts, so that no site has to tell its range.
 
-The first sum counts in fixed cells, four for each power of two. The second divides the cells that hold the quantiles, so that
-years or coordinates, which differ only in later digits, get bins too. All numbers here are keys (``forest.key_of``).
+The first sum counts in fixed cells, four for each power of two. The second divides the cells that hold the quantiles,
+so that years or coordinates, which differ only in later digits, get bins too. All numbers here are keys
+(``forest.key_of``).
 
-That tells apart four digits. It is enough for the mean and deviation of a target. Features are binned in this way only in trees that
-older sites can grow too; otherwise see ``fine_binning``.
+That tells apart four digits. It is enough for the mean and deviation of a target. Features are binned in this way only
+in trees that older sites can grow too; otherwise see ``fine_binning``.
 """
 
 from typing import Final
@@ -40,7 +41,10 @@ def finer_cells(quantiles: Integers) -> Integers:
 
 
 def cuts_between(edges: Integers, counts: Integers, cuts: int, rows_min: int) -> Integers:
-    """Return the lower edges of all bins but the first, filled up with ``NO_CUT``; each is midway between two cells with rows."""
+    """Return the lower edges of all bins but the first, padded with ``NO_CUT``.
+
+    Each edge is midway between two cells that have rows.
+    """
     filled = np.flatnonzero(counts[: len(edges)])
     places = cut_places(counts[filled].tolist(), cuts, rows_min)
     low, high = edges[filled[places] + 1], edges[filled[places + 1]]
@@ -51,8 +55,8 @@ def cuts_between(edges: Integers, counts: Integers, cuts: int, rows_min: int) ->
 def cut_places(rows: list[int], cuts: int, rows_min: int) -> Integers:
     """Return the cells after which a bin ends; ``rows``: of each cell that has some.
 
-    Bins have about equally many rows and at least ``rows_min``. A value that is more frequent gets a bin of its own, and leaves the
-    other bins to the rest.
+    Bins have about equally many rows and at least ``rows_min``. A value that is more frequent gets a bin of its own,
+    and leaves the other bins to the rest.
     """
     share = _rows_of_a_bin(rows, cuts + 1)
     after: list[int] = []

@@ -1,11 +1,12 @@
 """Finds the bins of a feature to the last digit of float64, from sums of counts.
 
-Each sum counts a column's values in cells. The first has fixed cells, two for each power of two. Each further one divides the
-*ranges* that held the quantiles of the sum before. Two sums are enough for most columns. A column gets another while a cell has
-the rows of several bins and more than one value, as with periods, identifiers or the times of one day.
+Each sum counts a column's values in cells. The first has fixed cells, two for each power of two. Each further one
+divides the *ranges* that held the quantiles of the sum before. Two sums are enough for most columns. A column gets
+another while a cell has the rows of several bins and more than one value, as with periods, identifiers or the times of
+one day.
 
-To tell that, each value stands for a point on the unit circle, and a cell's points are added up. The sum is as long as the count
-only if they are all the same.
+To tell that, each value stands for a point on the unit circle, and a cell's points are added up. The sum is as long as
+the count only if they are all the same.
 """
 
 from dataclasses import dataclass
@@ -23,7 +24,7 @@ FINE_CELLS: Final = (CELLS - 1) // 3
 MOST: Final = float(np.finfo(np.float32).max)
 """Larger values count as this one."""
 CROWDED: Final = 2.0
-"""A cell with the rows of so many bins is worth another round."""
+"""A cell with the rows of this many bins is worth another round."""
 SHORTER: Final = 1e-5
 SUM_ERROR: Final = 1e-7
 """Rounding may shorten a cell's sum by these shares of its own rows, and of all rows."""
@@ -70,7 +71,10 @@ class CellCounts:
 
     @classmethod
     def of(cls, sums: Reals, edges: Reals, samples: int, bins: int, rows_min: int) -> "CellCounts":
-        """``sums``: of ``count_values`` at all sites, which have ``samples`` rows. ``bins``: without that for missing values."""
+        """``sums``: of ``count_values`` at all sites, which have ``samples`` rows.
+
+        ``bins``: without that for missing values.
+        """
         counts, xs, ys = sums[: 3 * FINE_CELLS].reshape(3, -1)[:, : len(edges)]
         rows = np.rint(counts).clip(0, samples).astype(np.int64)
         least = (rows * (1 - SHORTER) - samples * SUM_ERROR).clip(0)
@@ -90,7 +94,8 @@ class CellCounts:
     def ranges(self, count: int) -> Reals:
         """Return the two ends of a range around each of so many quantiles; a frequent value counts for one bin only.
 
-        The job's sites see them. So a range reaches halfway to the neighbouring rows, unless its cell has to be divided.
+        The job's sites see them. So a range reaches halfway to the neighbouring rows, unless its cell has to be
+        divided.
         """
         between = self._between()
         if not len(between) and not self.is_mixed.any():

@@ -1,8 +1,9 @@
 """A job's trees as float32 parameters.
 
-The mean of updates has one scale for each block of values, so a large number would cost the sums beside it their digits. Whole
-numbers of up to 24 bits are therefore stored divided by 2^24, which is exact, and numbers of the data as their *keys*, or
-as the bits of float64 in three parts. Parameters without the tensor ``edges`` have only keys; see ``Trees.has_fine_bins``.
+The mean of updates has one scale for each block of values, so a large number would cost the sums beside it their
+digits. Whole numbers of up to 24 bits are therefore stored divided by 2^24, which is exact, and numbers of the data as
+their *keys*, or as the bits of float64 in three parts. Parameters without the tensor ``edges`` have only keys; see
+``Trees.has_fine_bins``.
 
 Every tree is complete; node n has the children 2n + 1 and 2n + 2. A node without a split sends all rows to the left.
 """

@@ -1,6 +1,7 @@
 """What the aggregator makes of a round's sums: the bins at first, and then one more level of each open tree.
 
-A successor must compute the same bytes. So sums are taken in a fixed order, sorting is stable, and the first of equal splits wins.
+A successor must compute the same bytes. So sums are taken in a fixed order, sorting is stable, and the first of equal
+splits wins.
 """
 
 import math
@@ -36,7 +37,8 @@ def grow(job: Job, base: Mapping[str, Floats], mean: Mapping[str, Floats], sampl
 
     Args:
         job: one with trees.
-        base: the parameters that the round began with. No site can change them, because only the sums are taken from ``mean``.
+        base: the parameters that the round began with. No site can change them, because only the sums are taken from
+            ``mean``.
         mean: has the layout of ``base``.
         samples: the total weight of the updates.
 
@@ -92,7 +94,10 @@ def hessian_max(trees: Trees) -> float:
 
 
 def _find_fine_bins(forest: Forest, sums: Reals, samples: int, rounds_max: int) -> bool:
-    """Store the cuts of each feature, or the ranges of its next sum; return False if the second sum has to be repeated."""
+    """Store the cuts of each feature, or the ranges of its next sum.
+
+    Return False if the second sum has to be repeated.
+    """
     trees, edges, is_binned = forest.trees, forest.edges, forest.whole("is_binned")
     rounds = int(forest.whole("binning_rounds")[0]) + 1
     for at in np.flatnonzero(is_binned == 0):

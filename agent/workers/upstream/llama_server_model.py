@@ -1,4 +1,6 @@
-"""A GGUF model as llama-server is to run it: the names of its files, the server's settings, and the requests that it takes.
+"""Describes how llama-server is to run a GGUF model.
+
+That is the names of the model's files, the server's settings, and the requests that it takes.
 
 Source: llama.cpp ``tools/server/README.md``.
 """
@@ -15,7 +17,9 @@ from agent.workers.upstream.picture_conversion import converted
 
 PROJECTOR: Final = "projector.gguf"
 CACHE_TOKENS_MIN, CACHE_TOKENS_MAX = 512, 32_768
-"""The server takes all memory of its cache at the start, also on a GPU, and some models are trained for a million tokens."""
+"""The server takes all memory of its cache at the start, also on a GPU, and some models are trained for a million
+tokens.
+"""
 ENCODER_TOKENS_MAX: Final = 8192
 """An encoder reads a text in one step, whose memory grows with the square of this."""
 _IGNORED: Final = ("echo", "dimensions", "return_documents")
@@ -33,7 +37,8 @@ class LlamaServerModel:
     def environment(self, name: str, folder: str, settings: LlamaServerSettings) -> dict[str, str]:
         """Return the server's settings; ``folder`` has the files.
 
-        They are variables, because the operator's options override these, and an older server ignores those that it lacks.
+        They are variables, because the operator's options override these, and an older server ignores those that it
+        lacks.
         """
         token_bytes = max(self.header.token_bytes, 1)
         longest = self.header.context or CACHE_TOKENS_MAX
@@ -129,7 +134,10 @@ def _function_name(tool: Any) -> Any:
 
 
 def _pictures(request: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
-    """Yield the ``image_url`` of each picture in a chat completion; the gateway has translated the requests of other APIs."""
+    """Yield the ``image_url`` of each picture in a chat completion.
+
+    The gateway has already translated the requests of other APIs.
+    """
     for message in _listed(request, "messages"):
         for part in _listed(message, "content"):
             if isinstance(part, dict) and isinstance(given := part.get("image_url"), dict):

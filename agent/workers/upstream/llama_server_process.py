@@ -1,7 +1,8 @@
 """Starts llama-server for one model, and connects to it.
 
-The server gets its files as links in a temporary folder, where it also makes its socket. The folder is deleted once the model
-is loaded. From then on only this process can reach the socket, through a descriptor, and nothing is left if it is killed.
+The server gets its files as links in a temporary folder, where it also makes its socket. The folder is deleted once the
+model is loaded. From then on only this process can reach the socket, through a descriptor, and nothing is left if it is
+killed.
 """
 
 import os

@@ -1,7 +1,7 @@
 """Confines itself, and becomes llama-server.
 
-``python -m agent.workers.upstream.llama_server_sandbox FOLDER MEMORY_BYTES PROGRAM ARGUMENT...``; the folder has nothing but
-links to the model's files. The server may read these and its libraries, and listen on a Unix socket there.
+``python -m agent.workers.upstream.llama_server_sandbox FOLDER MEMORY_BYTES PROGRAM ARGUMENT...``; the folder has
+nothing but links to the model's files. The server may read these and its libraries, and listen on a Unix socket there.
 """
 
 import os

@@ -1,7 +1,7 @@
 """The worker of a GGUF model: it runs llama-server, starts it again when it ends, and passes requests on to it.
 
-``python -m agent.workers.upstream.llama_server_worker --channel-fd N`` is started by the control process. To the site it is like
-the worker of an upstream model. Only the server is confined, because only the server runs the model.
+``python -m agent.workers.upstream.llama_server_worker --channel-fd N`` is started by the control process. To the site
+it is like the worker of an upstream model. Only the server is confined, because only the server runs the model.
 """
 
 import os
@@ -62,7 +62,10 @@ class LlamaServerWorker(ModelServerWorker):
             time.sleep(RETRY_EVERY_S)
 
     def _end_if_crashed(self) -> None:
-        """End with a server that has crashed under a request. Then the request fails, and does not crash other sites, too."""
+        """End this process if the server has crashed during a request.
+
+        The request then fails, and does not crash other sites too.
+        """
         if self._process.has_crashed():
             os._exit(1)
 

@@ -1,8 +1,8 @@
 """The process that lets the site answer with a model of another server on its machine or network.
 
-``python -m agent.workers.upstream.model_server_proxy --channel-fd N`` is started by the control process, one for each such
-model. It speaks the model workers' protocol, so the gateway treats the model like any other. The file of the model is the text
-``UPSTREAM/MODEL``. No foreign code runs here, so unlike the other workers the process may use the network.
+``python -m agent.workers.upstream.model_server_proxy --channel-fd N`` is started by the control process, one for each
+such model. It speaks the model workers' protocol, so the gateway treats the model like any other. The file of the model
+is the text ``UPSTREAM/MODEL``. No foreign code runs here, so unlike the other workers the process may use the network.
 
 Whenever the server begins or ceases to have the model, the control process is told, and other sites with it.
 """
@@ -32,10 +32,11 @@ from agent.workers.upstream.model_server_requests import ServerRequests
 CHECK_EVERY_S: Final = 10.0
 """Interval of checks while the server has the model. Few suffice: requests that fail are noticed at once."""
 RETRY_EVERY_S: Final = 1.0
-"""Interval of checks while it has not."""
+"""The interval of checks while the server lacks the model."""
 ASSUMED_US: Final = 2_000_000
-"""Assumed run time of a standard request (``serving.language.token_cost``) before the first one. It is not measured at the start, because
-the server might unload another model for that."""
+"""Assumed run time of a standard request (``serving.language.token_cost``) before the first one. It is not measured at
+the start, because the server might unload another model for that.
+"""
 
 
 class ModelServerWorker:

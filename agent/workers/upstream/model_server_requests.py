@@ -1,7 +1,8 @@
 """Passes the gateway's requests on to a model server, and its answers back as they are.
 
-A thread for each connection to the gateway handles one request at a time. One more thread ends requests that are over, by
-closing their connection, so that the server stops working on them. It also tells the gateway of requests that take long.
+A thread for each connection to the gateway handles one request at a time. One more thread ends requests that are over,
+by closing their connection, so that the server stops working on them. It also tells the gateway of requests that take
+long.
 """
 
 import re
@@ -43,8 +44,9 @@ ERROR_BYTES_MAX: Final = 64 << 10
 PATHS: Final = {EMBED: "/embeddings", RERANK: "/rerank"}
 """By task; without one, text is generated."""
 NOT_TAKEN: Final = frozenset({401, 403, 404, 429, 502, 503})
-"""Statuses that do not concern the request: the server lacks the model, has no room or refuses this site. Another site may
-answer."""
+"""Statuses that do not concern the request: the server lacks the model, has no room or refuses this site. Another site
+may answer.
+"""
 NO_ROUTE: Final = frozenset({404, 405, 501})
 """Statuses of a server that does not have the path."""
 TEMPLATE_REFUSES: Final = frozenset({400, 500})
@@ -325,7 +327,10 @@ def _is_over(work: Work) -> bool:
 
 
 def _counted(error: bytes) -> bytes:
-    """Return a chat completion with the length that llama.cpp tells of a prompt that is too long; empty for other errors."""
+    """Return a chat completion with the prompt's length, from llama.cpp's error for a prompt that is too long.
+
+    The result is empty for other errors.
+    """
     with suppress(orjson.JSONDecodeError, AttributeError):
         if tokens := _number(orjson.loads(error).get("error"), "n_prompt_tokens"):
             return orjson.dumps({"usage": {"prompt_tokens": tokens}})

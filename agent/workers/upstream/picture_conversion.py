@@ -1,7 +1,9 @@
-"""Decodes the pictures of a chat completion for llama-server, whose own decoder ignores EXIF and reads neither WebP nor TIFF.
+"""Decodes the pictures of a chat completion for llama-server.
 
-The worker has no sandbox, so it starts ``python -m agent.workers.upstream.picture_conversion``, which has one. That reads a file in
-base64 from each line, and writes a line with a ``data:`` URL for it.
+The server's own decoder ignores EXIF, and reads neither WebP nor TIFF.
+
+The worker has no sandbox, so it starts ``python -m agent.workers.upstream.picture_conversion``, which has one. That
+reads a file in base64 from each line, and writes a line with a ``data:`` URL for it.
 """
 
 import io
@@ -20,9 +22,10 @@ MEMORY_BYTES: Final = 2 << 30
 TIMEOUT_S: Final = 60.0
 """A photo takes a third of a second."""
 LOSSLESS_PIXELS_MAX: Final = 4_000_000
-"""A larger picture is passed on as JPEG of high quality: as PNG, a few would exceed what the server takes in a request."""
+"""A larger picture is passed on as JPEG of high quality: as PNG, a few would exceed what the server takes in a request.
+"""
 OUTPUT_BYTES_MAX: Final = 100 << 20
-"""That limit of the server."""
+"""The most that the server takes in a request."""
 
 
 def converted(urls: Sequence[str]) -> Sequence[str]:

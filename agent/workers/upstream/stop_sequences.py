@@ -1,4 +1,6 @@
-"""Ends an answer of llama-server at a stop sequence, and names it. The server's chat completions do not say which one came.
+"""Ends an answer of llama-server at a stop sequence, and names it.
+
+The server's chat completions do not say which one came.
 
 So the server streams without knowing them, and its connection is closed when one has come.
 

@@ -1,4 +1,4 @@
-"""Divides a chat completion into blocks of thoughts, text and calls, which both other APIs answer with.
+"""Divides a chat completion into the blocks of thoughts, text and calls that the translated APIs answer with.
 
 It takes the pieces that a site's model writes, and the body or the events of an upstream.
 """
@@ -15,9 +15,11 @@ from agent.foundation.errors import AtollError
 from agent.serving.language.translation.chat_request import Json
 
 ANSWER_CHARS_MAX: Final = 16 << 20
-"""An answer is kept until its end, where the Responses API repeats it. That is millions of tokens."""
+"""The limit for an answer, which is kept until its end because the Responses API repeats it there. It allows millions
+of tokens.
+"""
 ENTRY_CHARS: Final = 100
-"""What a block or a log probability counts as."""
+"""The characters that a block or a log probability counts as, towards ``ANSWER_CHARS_MAX``."""
 KEEPALIVE: Final = b": the model is at work\n\n"
 """A comment, which clients skip."""
 
@@ -37,7 +39,7 @@ class Block:
 
     @property
     def text(self) -> str:
-        """All that has come."""
+        """All text that has arrived."""
         return "".join(self.pieces)
 
 
@@ -67,7 +69,7 @@ class AnswerBlocks(ABC):
         """The model's index of the last call."""
         self._chars = 0
         self._events: list[Json] = []
-        """Those that ``events`` has not returned."""
+        """The events that ``events`` has not returned yet."""
         self._has_begun = False
 
     def add_piece(self, piece: Mapping[str, Any]) -> None:

@@ -25,7 +25,7 @@ SAMPLING: Final = frozenset(
         "chat_template_kwargs",
     }
 )
-"""Parameters that are passed on as they are. Clients can add those that their API lacks, as with vLLM."""
+"""Parameters that are passed on as they are. Clients can add any of them that their API lacks, as with vLLM."""
 
 
 @dataclass(slots=True)
@@ -53,8 +53,8 @@ class _Message:
 class Conversation:
     """Collects messages.
 
-    Thoughts, text and calls of one answer become one message. So do messages of the user or the system that follow each other,
-    because many chat templates demand that the roles take turns.
+    Thoughts, text and calls of one answer become one message. So do messages of the user or the system that follow each
+    other, because many chat templates demand that the roles take turns.
     """
 
     def __init__(self) -> None:
@@ -138,14 +138,17 @@ def object_of(given: Mapping[str, Any], name: str, known: Collection[str]) -> Js
 
 
 def listed(value: Any, where: str) -> list[tuple[str, Any]]:
-    """Return the elements of a list, each behind its place for error messages."""
+    """Return the elements of a list, each paired with its path for error messages."""
     if not isinstance(value, list):
         raise UsageError(f"{where} is not a list", why=f"given {value!r:.40}")
     return [(f"{where}[{index}]", one) for index, one in enumerate(value)]
 
 
 def token_limit(given: Mapping[str, Any], name: str) -> int | None:
-    """Return the most tokens of the answer. It is checked here because the model's error would have another name."""
+    """Return the most tokens of the answer.
+
+    It is checked here because the model's error would name another parameter.
+    """
     value = given.get(name)
     if value is not None and (type(value) is not int or value < 1):
         raise UsageError(f"{name} is not a whole number from 1", why=f"given {value!r:.40}")

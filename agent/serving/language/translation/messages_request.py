@@ -72,7 +72,7 @@ def chat_of_message_request(content: Mapping[str, Any]) -> Json:
 
 
 def wants_thoughts(content: Mapping[str, Any]) -> bool:
-    """Whether the client has asked for thoughts; others expect the text in the first block."""
+    """Whether the client has asked for thoughts; other clients expect the text in the first block."""
     match content.get("thinking"):
         case None | {"type": "disabled"}:
             return False

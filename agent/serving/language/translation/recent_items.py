@@ -1,6 +1,8 @@
-"""Remembers the items of recent responses, which clients such as Vercel's AI SDK name by ``item_reference`` in their next turn.
+"""Remembers the items of recent responses.
 
-They are only in the memory of the site that was asked, and each caller finds only its own.
+Clients such as Vercel's AI SDK name these items by ``item_reference`` in their next turn.
+
+The items are only in the memory of the site that was asked, and each caller finds only its own items.
 """
 
 from collections import OrderedDict
@@ -16,17 +18,17 @@ from agent.serving.json_size_limits import check_json_size
 from agent.serving.language.translation.responses_request import WHOLE_CONVERSATION, is_reference
 
 ITEMS_BYTES_MAX: Final = 64 << 20
-"""Of all callers together: some 30,000 answers of a page each."""
+"""The limit for all callers together: some 30,000 answers of a page each."""
 ITEM_OVERHEAD_BYTES: Final = 400
 """What an item takes besides its JSON."""
 UNUSED_S_MAX: Final = 86_400.0
-"""A conversation can go on after a night."""
+"""Long enough for a conversation to continue the next morning."""
 _ITEM_DONE: Final = b"response.output_item.done"
 
 
 @dataclass(slots=True)
 class _Items:
-    """Those of one caller."""
+    """The items of one caller."""
 
     by_id: OrderedDict[str, tuple[float, bytes]] = field(default_factory=OrderedDict)
     """The time of its last use, and its JSON; the least recently used is first."""

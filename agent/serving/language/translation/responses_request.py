@@ -68,8 +68,8 @@ WHOLE_CONVERSATION: Final = (
 def check_stateless(content: Mapping[str, Any]) -> None:
     """Refuse a request that needs stored state.
 
-    That holds for upstreams too: the next request may go to another site, and an upstream cannot tell applications apart.
-    The gateway has replaced the references that it knows (``recent_items``).
+    That holds for upstreams too: the next request may go to another site, and an upstream cannot tell applications
+    apart. The gateway has replaced the references that it knows (``recent_items``).
     """
     names = [name for name in _STORED if content.get(name)]
     items = content.get("input")

@@ -1,7 +1,7 @@
-"""The routes that are translated, and how a request for one reaches an upstream that has the route itself.
+"""The routes that are translated, and how a request reaches an upstream that supports the route itself.
 
-Such a request is the chat completion, with the client's own request in ``task``. Every release drops ``task`` before it asks
-its upstream, so one that does not know these routes answers with the chat completion.
+The request travels as a chat completion, with the client's original request in ``task``. Every release drops ``task``
+before it asks its upstream, so a release that does not know these routes answers with the chat completion.
 """
 
 from collections.abc import Callable, Mapping
@@ -22,7 +22,7 @@ from agent.serving.language.translation.responses_request import chat_of_respons
 NATIVE: Final = "is_native"
 """Key beside ``written`` in an answer that the upstream has written in the client's API."""
 COUNT, NAME_STOP = "count", "name stop"
-"""``task`` of a chat completion of which only the prompt's length is wanted, or whose answer is to name its stop sequence."""
+"""Values of a chat completion's ``task``: only count the prompt's tokens, or name the stop sequence in the answer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class Route:
     stores: bool = False
     """Whether servers keep requests and answers unless they are told not to."""
     defaults: Mapping[str, Any] | None = None
-    """For a model that sites run. An upstream might refuse their translation."""
+    """Default parameters for a model that sites run. An upstream might refuse their translation."""
     count: Mapping[str, Any] | None = None
     """The other fields of the answer, if it is only the number of the prompt's tokens."""
     names_stop: bool = False
@@ -102,7 +102,9 @@ def server_request(route: Route, content: Mapping[str, Any], *, is_stream: bool)
 
 
 def upstream_request(route: Route, content: Mapping[str, Any], bytes_max: int, *, is_stream: bool) -> Json:
-    """Return the request for a model at an upstream, in both forms as far as it has them and they fit into ``bytes_max``.
+    """Return the request for a model at an upstream.
+
+    It holds both the chat completion and the original request, if both exist and together fit into ``bytes_max``.
 
     Raises:
         UsageError: it needs stored state.
@@ -121,7 +123,9 @@ def upstream_request(route: Route, content: Mapping[str, Any], bytes_max: int, *
 
 
 def read_original(task: Any) -> tuple[str, Json, str] | None:
-    """Return path and request in the client's API, and why it has no translation; None for any other ``task``.
+    """Return the path and the request in the client's API, and why the request has no translation.
+
+    Return None if ``task`` holds something else.
 
     Raises:
         UsageError: it needs stored state. Clients can write ``task`` themselves, with ``ask``.

@@ -1,6 +1,7 @@
 """FedAdam: m = b m + (1 - b) d; v = b2 v + (1 - b2) d^2; the parameters move along m / (sqrt(v) + t).
 
-b2 is the job's ``outer_second`` and t its ``outer_floor``; at first v is t^2. For the other letters, see ``outer_optimizer``.
+b2 is the job's ``outer_second`` and t its ``outer_floor``; at first v is t^2. For the other letters, see
+``outer_optimizer``.
 
 Source: Reddi et al. 2021, Algorithm 2.
 """

@@ -1,7 +1,7 @@
 """The weighted mean with float32 sums.
 
-It is several times as fast as ``mean``, but reproducible only if the updates are added in the same order, which is that of
-their digests.
+It is several times as fast as ``mean``, but reproducible only if the updates are added in the same order, which is that
+of their digests.
 """
 
 import numpy as np

@@ -1,7 +1,7 @@
 """The trimmed mean after nearest-neighbour mixing.
 
-With f bad sites among n, each update is replaced by the mean of the n - f nearest. That brings honest updates together even if
-their data differ, so the f lowest and f highest values of each parameter can be left out at little cost.
+With f bad sites among n, each update is replaced by the mean of the n - f nearest. That brings honest updates together
+even if their data differ, so the f lowest and f highest values of each parameter can be left out at little cost.
 
 Source: Allouah et al. 2023, "Fixing by Mixing: A Recipe for Optimal Byzantine ML under Heterogeneity".
 """

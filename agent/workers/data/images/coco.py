@@ -19,7 +19,7 @@ from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.images.folder_samples import Listing, Sample
 
 _UNUSED = ("segmentation", "keypoints")
-"""They take most of a file's memory."""
+"""Keys that are not needed, and that take most of a file's memory."""
 
 
 def read_coco(folder: Path, files: Sequence[Path], images: Sequence[Path]) -> Listing:

@@ -53,7 +53,7 @@ class ImageDataset(Dataset[Any]):
         return image if self.targets is None else (image, target)
 
     def _readable(self, row: int, tries: int = STAND_INS_MAX) -> tuple[int, Any]:
-        """Return the row and its image, or else the next one: the number of samples was told before."""
+        """Return the row and its image, or else the next readable row, because the number of samples is fixed."""
         images = self._images
         if not isinstance(images, LazyImages):
             return row, images[row] if self.transform is None else for_transforms(images[row])

@@ -22,7 +22,7 @@ Size = tuple[int, int]
 """Width and height."""
 ORIENTATION = 0x0112
 ON_SIDE = (5, 6, 7, 8)
-"""Values of that tag of EXIF with which width and height change places."""
+"""The values of EXIF's orientation tag with which width and height change places."""
 GREY, COLOUR = 1, 3
 """Channels."""
 _DAMAGE = (OSError, ValueError, SyntaxError, EOFError, struct.error, Image.DecompressionBombError)

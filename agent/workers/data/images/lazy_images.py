@@ -14,7 +14,7 @@ class LazyImages(ABC):
 
     __slots__ = ()
     outside: Sequence[Path]
-    """Those of the site's images to which links lead out of the data set's folder."""
+    """The site's images that are reached through links out of the data set's folder."""
 
     @abstractmethod
     def pixels(self, row: int) -> torch.Tensor:

@@ -20,9 +20,9 @@ from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.images.folder_samples import Listing, Sample
 
 BOX_NUMBERS, POLYGON_NUMBERS_MIN = 5, 7
-"""With the class."""
+"""The numbers on a line, including the class."""
 SLACK = 0.01
-"""By so much a coordinate may be outside the image."""
+"""How far a coordinate may be outside the image."""
 
 
 def read_yolo(folder: Path, files: Sequence[Path], images: Sequence[Path]) -> Listing:

@@ -28,7 +28,9 @@ class Order:
     """The converted model's file, without notes."""
     notes: dict[str, str]
     is_own_rounding: bool = True
-    """Whether ``agent.workers.convert.decoder_export`` has rounded the weights, so that the original can be rounded in the same way."""
+    """Whether ``agent.workers.convert.decoder_export`` has rounded the weights, so that the original can be rounded in
+    the same way.
+    """
     precision: str = "int8"
     """Of a text generator's weights."""
     transformer: str = ""
@@ -44,7 +46,7 @@ class NotCompared(Exception):
 
 
 def require_memory(weight_bytes: int) -> None:
-    """Check that the machine, and the container if this is one, can hold so many weights.
+    """Check that the machine, and the container if this is one, can hold this many weights.
 
     Raises:
         NotCompared: they cannot.

@@ -1,7 +1,7 @@
 """Compares the prompts and scores of a converted text generator with those of transformers.
 
-Rounded weights change the scores of a small model as much as some mistakes do. So the original also runs with weights that are
-rounded in the same way, and the conversion is judged by that run.
+Rounded weights change the scores of a small model as much as some mistakes do. So the original also runs with weights
+that are rounded in the same way, and the conversion is judged by that run.
 """
 
 import json
@@ -38,11 +38,16 @@ from agent.workers.language.generation.decoder import CONTEXT_MIN, Decoder
 from agent.workers.language.generation.tokenizer_and_chat_template import PREFIX, Language, read_limits
 
 TEXT: Final = (
-    "A lighthouse stands on the northern tip of the island. Its keeper climbs the stairs every evening, cleans the lens, and"
-    " writes the weather into a book. When the fog comes in from the sea, the ships cannot see the light, so he sounds a horn"
-    " once a minute until the morning.\n\nQuestion: Why does the keeper sound a horn?\nAnswer: Because the ships cannot see the"
-    " light in the fog.\n\nThe following function returns the sum of a list of numbers:\n\ndef total(numbers):\n    result = 0\n"
-    "    for number in numbers:\n        result += number\n    return result\n\nThe days of the week are Monday, Tuesday and"
+    "A lighthouse stands on the northern tip of the island. Its keeper climbs the stairs every evening, cleans the "
+    "lens, and"
+    " writes the weather into a book. When the fog comes in from the sea, the ships cannot see the light, so he "
+    "sounds a horn"
+    " once a minute until the morning.\n\nQuestion: Why does the keeper sound a horn?\nAnswer: Because the ships "
+    "cannot see the"
+    " light in the fog.\n\nThe following function returns the sum of a list of numbers:\n\ndef total(numbers):\n    "
+    "result = 0\n"
+    "    for number in numbers:\n        result += number\n    return result\n\nThe days of the week are Monday, "
+    "Tuesday and"
 )
 TOKENS: Final = 128
 """The converted model reads them one by one, so they take as long as an answer of this length."""
@@ -50,14 +55,18 @@ PIECE: Final = 8
 ROWS: Final = 2048
 """Rows of a matrix that are rounded together; more would take more memory."""
 EXACT_MAX: Final = 0.005
-"""Allowed distance from the original with the same rounding. SmolLM2-135M has 0.000002, and 0.02 if its ``rope_theta`` is wrong by 30 %."""
+"""Allowed distance from the original with the same rounding. SmolLM2-135M has 0.000002, and 0.02 if its ``rope_theta``
+is wrong by 30 %.
+"""
 LOSS_FACTOR_MAX, LOSS_ADDED_MAX = 1.5, 0.05
-"""The model builder rounds in its own way, so its models may be this much farther from the original than the rounded one is."""
+"""The model builder rounds in its own way, so its models may be this much farther from the original than the rounded
+one is.
+"""
 _TYPES: Final = {"BF16": torch.bfloat16, "F16": torch.float16}
 
 
 def compare_prompts(notes: Mapping[str, str], original: Any) -> None:
-    """Check that a site makes the same tokens of texts and of a conversation as ``original``, a tokenizer of transformers.
+    """Check that a site tokenizes texts and a conversation like ``original``, a tokenizer of transformers.
 
     Raises:
         Wrong: it does not.
@@ -113,20 +122,24 @@ def compare_decoder(order: Order) -> str:
         agreement += f", where rounding the original to {bits} bits leaves {explained * 100:.0f} %"
     if not apart <= most:  # NaN fails too
         raise Wrong(
-            f"its scores differ from transformers' by {apart:.2g} of their spread, and at most {most:.2g} is due to rounding;"
+            f"its scores differ from transformers' by {apart:.2g} of their spread, and at most {most:.2g} is due to "
+            "rounding;"
             f" it has {agreement}"
         )
     return f"compared with transformers: the same token ids, and {agreement}"
 
 
 def exact_distance(content: bytes, weights: mmap.mmap, tokens: Sequence[int], alike: Array) -> float:
-    """Return how far a converted model with its notes is from ``alike``, the scores of an original that is rounded like it."""
+    """Return how far a converted model with its notes is from the scores ``alike``.
+
+    Those scores come from an original that is rounded in the same way.
+    """
     exact = _scores(in_float32(content), weights, tokens, PIECE)
     return distance(exact, alike[PIECE - 1 :: PIECE])
 
 
 def distance(found: Array, expected: Array) -> float:
-    """Return the mean difference between rows of scores, relative to how much the scores of a row differ among each other."""
+    """Return the mean difference between rows of scores, relative to the spread of the scores within a row."""
     found, expected = (one - one.mean(1, keepdims=True) for one in (found, expected))
     spread = np.maximum(np.linalg.norm(expected, axis=1), 1e-3)
     return float((np.linalg.norm(found - expected, axis=1) / spread).mean())

@@ -32,7 +32,7 @@ from agent.workers.runtime.session import ModelSession
 DISTANCE_MAX: Final = 0.02
 """Allowed difference relative to the length of a vector. The same weights as float16 cause about 0.002."""
 QUANTIZED_DISTANCE_MAX: Final = 0.35
-"""The same for a folder whose own ONNX file has weights of 8 bits or fewer: a cosine of 0.94."""
+"""The allowed difference for a folder whose own ONNX file has weights of 8 bits or fewer: a cosine of 0.94."""
 _QUANTIZED: Final = (b"QuantizeLinear", b"DequantizeLinear", b"MatMulInteger", b"MatMulNBits")
 _WEIGHTS: Final = {"use_safetensors": True, "dtype": torch.float32, "attn_implementation": "eager"}
 

@@ -1,7 +1,7 @@
 """Runs an encoder like BERT in ONNX Runtime, and makes vectors or scores of what it returns.
 
-What follows the encoder is that of sentence-transformers: the vectors of the tokens are pooled, projected and normalized, or a
-score gets its activation function.
+What follows the encoder is that of sentence-transformers: the vectors of the tokens are pooled, projected and
+normalized, or a score gets its activation function.
 
 Source: UKPLab/sentence-transformers ``sentence_transformer/modules/pooling.py``, ``base/modules/dense.py``,
 ``cross_encoder/model.py``.
@@ -29,8 +29,9 @@ from agent.workers.runtime.session import ModelSession, run_options
 NOTE: Final = "atoll.language.encoder"
 """Key of ``EncoderSettings`` in the file's metadata; a decoder has none."""
 NOISE_MAX = 1e-4
-"""Allowed difference of an answer when texts run together, relative to its largest number: sums in another order change the
-last bits. Models whose numbers are quantized while they run exceed it."""
+"""Allowed difference of an answer when texts run together, relative to its largest number: sums in another order change
+the last bits. Models whose numbers are quantized while they run exceed it.
+"""
 LENGTH_MIN = np.float32(1e-12)
 """As in PyTorch: a vector of zeros stays one."""
 
@@ -76,7 +77,9 @@ class EncoderSettings:
     skips_prompt: bool = False
     """Whether pooling leaves out the tokens of ``prompt``."""
     after_pooling: tuple[Mapping[str, Any], ...] = ()
-    """Dense layers, each with ``weights`` (safetensors in base64), ``activation`` and ``has_residual``; an empty one normalizes."""
+    """Dense layers, each with ``weights`` (safetensors in base64), ``activation`` and ``has_residual``; an empty one
+    normalizes.
+    """
     truncated: int | None = None
     """Length to which vectors are cut at the very end, without being normalized again."""
 

@@ -1,7 +1,7 @@
 """Answers the gateway's requests for embeddings and for the relevance of documents, several at once.
 
-A thread for each connection reads requests and tokenizes their texts. The main thread runs the model on texts of all requests
-together, and sends each answer when its last text is done.
+A thread for each connection reads requests and tokenizes their texts. The main thread runs the model on texts of all
+requests together, and sends each answer when its last text is done.
 """
 
 import threading

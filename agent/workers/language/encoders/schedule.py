@@ -1,7 +1,7 @@
 """Chooses which texts an encoder reads together.
 
-Requests take turns, so a short one does not wait for a long one to end. Texts of other requests join a run if they are about
-as long, as shorter ones are padded.
+Requests take turns, so a short one does not wait for a long one to end. Texts of other requests join a run if they are
+about as long, as shorter ones are padded.
 """
 
 from bisect import bisect_right
@@ -11,7 +11,8 @@ from math import inf
 from typing import Generic, TypeVar
 
 RUN_TOKENS_MAX = 256
-"""Tokens of a run, padding included: more take as much time for each, and others wait for longer."""
+"""The most tokens of a run, padding included. Larger runs are no faster per token, and make other requests wait longer.
+"""
 PADDED_PART_MAX = 0.5
 """Texts that are padded by more than this part of the run's length wait for another run."""
 
@@ -40,7 +41,10 @@ class TextSchedule(Generic[Request]):
         self._requests = deque(one for one in self._requests if one[0] is not request)
 
     def next_run(self) -> list[tuple[Request, int]]:
-        """Return texts for the next run, by request and index; the longest one is that of the request whose turn it is."""
+        """Return the texts for the next run, by request and index.
+
+        The longest text belongs to the request whose turn it is.
+        """
         longest = self._requests[0][1][-1][0]
         rows_max, run = max(1, self._tokens_max // longest), list[tuple[Request, int]]()
         before = -1

@@ -18,7 +18,9 @@ NOTE = "atoll.language.tokenizer"
 CHARS_MAX = 1 << 18
 """Longer texts are refused or cut before they are tokenized, which would take seconds."""
 QUERY_CHARS_MAX = 1 << 24
-"""Of the query times the documents, since it is tokenized with each; as much as a body can have."""
+"""The limit for the query's length times the number of documents, because the query is tokenized with each document. It
+is as much as a body can have.
+"""
 _Cut = TypeVar("_Cut", str, list[int], tuple[int, ...])
 
 
@@ -111,7 +113,10 @@ class EncoderTokenizer:
         return self._checked(where, Tokens(ids, types, self._skipped))
 
     def _places(self, owners: Sequence[int | None], texts: int, prompt: str, cut: Truncation) -> list[int]:
-        """Return the places of the tokens that stay; ``owners``: the text of each, None for one that the tokenizer has added."""
+        """Return the places of the tokens that are kept.
+
+        ``owners`` says to which text each token belongs; None for a token that the tokenizer has added.
+        """
         added, *own = ([at for at, owner in enumerate(owners) if owner == text] for text in (None, *range(texts)))
         if prompt:  # it stays, whichever end is cut
             length = len(self._tokenizer.encode(prompt.rstrip(), add_special_tokens=False))

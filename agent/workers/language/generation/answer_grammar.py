@@ -20,12 +20,14 @@ from agent.workers.language.generation.vocabulary import Vocabulary
 BLANKS: Final = r"[ \n]{1,40}"
 """Blanks in an answer by a JSON schema. They have a limit because weak models write nothing else for ever."""
 LEXER_FUEL: Final = 10_000_000
-"""Work for the patterns of a grammar. llguidance's default ends at 500 whole numbers, which a list of tools may have."""
+"""Work for the patterns of a grammar. llguidance's default ends at 500 whole numbers, which a list of tools may have.
+"""
 _POSITION = re.compile(r"^at \d+\(\d+\): ")
 """In our grammar, which the client has not seen."""
 
 Advance = Callable[[int, int], bytes]
-"""Takes the number of an answer and its next token; returns a bit for each token that may follow, or none at the end."""
+"""Takes the number of an answer and its next token; returns a bit for each token that may follow, or none at the end.
+"""
 
 
 class Grammar:

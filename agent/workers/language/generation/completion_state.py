@@ -1,7 +1,8 @@
 """One answer of a language model while it is generated.
 
-Thoughts come first, and nothing that a request says about the answer applies to them: no grammar, no stop text, no bias, and no
-calls are looked for. So a model whose answer has a grammar is free until it is clear that the answer begins.
+Thoughts come first, and nothing that a request says about the answer applies to them: no grammar, no stop text, no
+bias, and no calls are looked for. So a model whose answer has a grammar is free until it is clear that the answer
+begins.
 """
 
 from dataclasses import replace

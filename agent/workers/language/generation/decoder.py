@@ -1,7 +1,7 @@
 """Runs a decoder in ONNX Runtime, with a cache of keys and values for several requests.
 
-The graph is one that ``onnxruntime-genai``'s model builder writes: ``GroupQueryAttention`` with its cache as inputs
-and outputs. All inputs and outputs of the cache point into one memory with a row for each request, and ONNX Runtime writes
+The graph is one that ``onnxruntime-genai``'s model builder writes: ``GroupQueryAttention`` with its cache as inputs and
+outputs. All inputs and outputs of the cache point into one memory with a row for each request, and ONNX Runtime writes
 new keys and values there in place.
 
 On a GPU the cache stays there; only tokens and scores cross.
@@ -15,8 +15,8 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
-# ONNX Runtime's other attention takes twice as long for a single query. It would need less memory for many at once, which
-# ``agent.workers.language.generation.schedule.PIECE_MAX`` limits.
+# ONNX Runtime's other attention takes twice as long for a single query. It would need less memory for many at once,
+# which ``agent.workers.language.generation.schedule.PIECE_MAX`` limits.
 os.environ["ORT_GQA_DISABLE_FLASH_ATTENTION"] = "1"
 
 import numpy as np
@@ -40,11 +40,15 @@ from agent.workers.runtime.session import CPU_PROVIDER, add_weights, session_pro
 CONTEXT_MIN = 512
 """Fewer tokens for prompt and answer together are of no use."""
 ROW_TOKENS = 16_384
-"""On a GPU, where each request has room for the longest text, fewer are answered at once rather than having less."""
+"""On a GPU each request has room for the longest text. Fewer requests are answered at once rather than giving each
+fewer tokens than this.
+"""
 SPIN_US = 1000
-"""Threads wait so long for more work before they sleep: longer than it takes to choose a token."""
+"""Threads wait this long for more work before they sleep: longer than it takes to choose a token."""
 FOLDED_BYTES_MAX = 16 << 30
-"""Of a matrix that is widened when it is loaded. Beyond ONNX Runtime's own limit of 1 GiB, that would happen for each token."""
+"""The largest matrix that is widened once, when it is loaded. Beyond ONNX Runtime's own limit of 1 GiB, a matrix would
+be widened for each token.
+"""
 
 _PAST = re.compile(r"past_key_values\.\d+\.(key|value)")
 _TYPES: dict[str, np.dtype[Any]] = {"tensor(float)": np.dtype(np.float32), "tensor(float16)": np.dtype(np.float16)}
@@ -83,8 +87,10 @@ class Decoder:
             threads: for each run.
             cache_bytes: memory for all texts together, which limits the longest one, too.
             gpu: where to run it; None: on the CPU.
-            has_half_products: whether a GPU multiplies by the weights in float16, which is faster and has a smaller range.
-            spins: whether its threads spin between operators, which is faster but needs ``share_cores`` on a busy machine.
+            has_half_products: whether a GPU multiplies by the weights in float16, which is faster and has a smaller
+                range.
+            spins: whether its threads spin between operators, which is faster but needs ``share_cores`` on a busy
+                machine.
 
         Raises:
             LoadRefused: this loop cannot run the model; says why.
@@ -117,7 +123,7 @@ class Decoder:
         self.token_bytes = len(self._past) * heads * head_size * self._dtype.itemsize
         """Memory of one token in the cache."""
         self.page_tokens = page_tokens(head_size, self._dtype)
-        """Texts take memory in steps of so many tokens."""
+        """Texts take memory in steps of this many tokens."""
         self.tokens_max = cache_bytes // self.token_bytes // self.page_tokens * self.page_tokens
         """Most tokens of all texts together."""
         self.context = min(context_max, window or context_max, self.tokens_max)

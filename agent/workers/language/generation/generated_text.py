@@ -8,7 +8,8 @@ from typing import AnyStr
 class GeneratedText:
     """The text of one answer.
 
-    A character may be spread over several tokens, and so may a stop text. What may still become one of them is held back.
+    A character may be spread over several tokens, and so may a stop text. What may still become one of them is held
+    back.
     """
 
     def __init__(self, stop: Sequence[str]) -> None:

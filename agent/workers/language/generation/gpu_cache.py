@@ -1,4 +1,6 @@
-"""Keeps the keys and values of texts on a GPU, where memory cannot grow with a text: each row has room for the longest one.
+"""Keeps the keys and values of texts on a GPU.
+
+Memory cannot grow with a text there, so each row has room for the longest text.
 
 Conversations that have ended move to the machine's memory, which has more room.
 """

@@ -6,7 +6,9 @@ A weak model may write digits until its answer is cut off, which leaves no valid
 from typing import Any, Final
 
 WHOLE_NUMBER_MAX: Final = (1 << 63) - 1024
-"""Ids of databases have up to 63 bits. llguidance reads bounds as floating-point numbers, of which this is the last one."""
+"""Ids of databases have up to 63 bits. llguidance reads bounds as floating-point numbers, of which this is the last
+one.
+"""
 _VALUES: Final = frozenset({"const", "enum", "default", "examples"})
 """Keywords with data instead of schemas."""
 

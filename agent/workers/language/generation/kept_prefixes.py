@@ -44,7 +44,7 @@ class KeptPrefixes(Generic[Content]):
         return sum(round_up(len(one.tokens), self._step) for one in self._kept)
 
     def limit(self, tokens_max: int) -> None:
-        """Forget the conversations used the longest time ago if all together have more tokens."""
+        """Forget the least recently used conversations while all together have more tokens than the limit."""
         self._tokens_max = tokens_max
         self._forget_down_to(tokens_max)
 

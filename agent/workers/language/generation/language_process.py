@@ -1,11 +1,12 @@
 """Renders, tokenizes and follows the grammar of each request in a process of its own, with limits of time and memory.
 
 A client chooses what a chat template and llguidance work on. Neither can be interrupted, and a schema can overflow the
-stack or take gigabytes, which would end the requests of all applications. So the language worker forks a server before it
-confines itself. The server loads tokenizer and template, and forks a child for each request. The kernel ends a child that
-exceeds a limit, and only its request is refused.
+stack or take gigabytes, which would end the requests of all applications. So the language worker forks a server before
+it confines itself. The server loads tokenizer and template, and forks a child for each request. The kernel ends a child
+that exceeds a limit, and only its request is refused.
 
-The server has the worker's sandbox, except that it can fork. A child cannot, and ends when the worker closes its connection.
+The server has the worker's sandbox, except that it can fork. A child cannot, and ends when the worker closes its
+connection.
 """
 
 import gc
@@ -40,16 +41,16 @@ from agent.workers.sandbox.sandbox import confine, confine_child
 PREPARING_S: Final = 3.0
 """CPU time for a prompt, and again for a grammar. 128 functions take 0.1 to 0.6 s, most for whole numbers."""
 REQUEST_BYTES_MAX: Final = 256 << 20
-"""Memory for both."""
+"""The memory for a request's prompt and grammar."""
 CONTEXT_TOKEN_S, CONTEXT_TOKEN_BYTES = 20e-6, 1024
 """Added for each token of the context, since a model with a long one gets long prompts."""
 TOKEN_S: Final = 0.05
 """CPU time of the grammar for each token on average; 1 ms is usual. All requests wait meanwhile."""
 SAVED_S: Final = 1.0
-"""Most time that one token may take of what others have left."""
+"""The most time that one token may use from what earlier tokens have left unused."""
 
 _ERRORS: Final = (PromptTooLong, LoadRefused, RunFailed, UsageError)
-"""Those that are passed on; the most specific first."""
+"""The errors that are passed on; the most specific first."""
 
 
 class LanguageProcess:

@@ -1,7 +1,7 @@
 """Repeats a prompt with the log probability of each token, by which evaluation harnesses rate given answers.
 
-A decoder gives scores only after the last token that it has read. So the model starts with the prompt's first token, and gets the
-others one by one as if it had chosen them. That runs beside other requests, at the speed of writing.
+A decoder gives scores only after the last token that it has read. So the model starts with the prompt's first token,
+and gets the others one by one as if it had chosen them. That runs beside other requests, at the speed of writing.
 """
 
 from collections.abc import Sequence

@@ -1,7 +1,8 @@
 """Answers the gateway's requests for text, several at once.
 
-A thread for each connection reads requests and tokenizes their prompts. The main thread runs the model and sends the text.
-It never waits for a gateway: what was generated before the gateway has taken the former piece is sent with the next one.
+A thread for each connection reads requests and tokenizes their prompts. The main thread runs the model and sends the
+text. It never waits for a gateway: what was generated before the gateway has taken the former piece is sent with the
+next one.
 """
 
 import time
@@ -30,7 +31,9 @@ from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import Array, send_answer
 
 REFUSAL_MARGIN_S = 1.0
-"""A request that found no room is refused this long before its deadline, so that the forwarding site hears of it in time."""
+"""A request that found no room is refused this long before its deadline, so that the forwarding site hears of it in
+time.
+"""
 COUNTED_MAX = 1 << 18
 """Tokens that are counted even if the model takes fewer: clients count to find out whether a prompt fits."""
 STEP_DECAY = 0.9
@@ -216,7 +219,10 @@ class LanguageRequests:
         one.sequences.append(self._generation.join(one.completion.start, owner))
 
     def _add_sequences(self, one: _Answer) -> None:
-        """Generate several answers to one request in parallel, once its prompt is read and no other request needs a row."""
+        """Generate several answers to one request in parallel.
+
+        That begins once the prompt is read and no other request needs a row.
+        """
         while (
             one.first_at
             and 0 < len(one.sequences) < one.completion.unfinished

@@ -17,7 +17,9 @@ BESIDE_S, ALONE_S = 0.15, 0.4
 PIECE_MIN, PIECE_MAX = 8, 128
 """Fewest and most tokens of a piece: shorter ones take almost as long, and longer ones need more memory."""
 GPU_PIECE_MAX = 512
-"""The same on a GPU, which is busy only with hundreds of tokens, and whose attention takes little memory; llama.cpp's default."""
+"""The same on a GPU, which is busy only with hundreds of tokens, and whose attention takes little memory; llama.cpp's
+default.
+"""
 TOKEN_S = ALONE_S / 128
 """Duration of a prompt token that is assumed until it was measured."""
 

@@ -13,8 +13,8 @@ from agent.workers.language.generation.tokenizer_and_chat_template import Prepar
 class SeveralCompletions:
     """Behaves as one ``Completion``, whose responses have a part for each answer.
 
-    It takes the scores of one or several sequences, which all begin with the prompt. When the answer of one is complete, the
-    sequence is cut back to the prompt for the next answer, so the prompt is computed once.
+    It takes the scores of one or several sequences, which all begin with the prompt. When the answer of one is
+    complete, the sequence is cut back to the prompt for the next answer, so the prompt is computed once.
     """
 
     def __init__(self, language: Preparer, request: TextRequest, context: int) -> None:

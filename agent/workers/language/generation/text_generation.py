@@ -1,8 +1,8 @@
 """Generates text for several requests at once: carries out what the schedule decides.
 
-All texts share the memory of the cache, also those of conversations that have ended, which make room first. If the texts
-under way outgrow it, the request that came last gives up its row. It gets one again when there is room, and what it has
-written so far is computed anew.
+All texts share the memory of the cache, also those of conversations that have ended, which make room first. If the
+texts under way outgrow it, the request that came last gives up its row. It gets one again when there is room, and what
+it has written so far is computed anew.
 """
 
 import time
@@ -20,7 +20,7 @@ from agent.workers.runtime.exceptions import RunFailed
 Tensor = npt.NDArray[Any]
 REASON_CHARS_MAX = 300
 SPARE_PART = 8
-"""A request begins only if one in so many tokens of the memory stays free, so that the texts can grow."""
+"""A request begins only if one in this many tokens of the memory stays free, so that the texts can grow."""
 
 
 class StepFailed(RunFailed):
@@ -54,7 +54,7 @@ class CachedModel(Protocol):
     tokens_max: int
     """Most tokens of all texts together; one text alone never has more."""
     page_tokens: int
-    """Texts take memory in steps of so many tokens."""
+    """Texts take memory in steps of this many tokens."""
     token_bytes: int
     """Memory of one token."""
     rows: int
@@ -85,7 +85,7 @@ class TextGeneration:
         """Number of tokens that the model knows."""
 
     def has_room(self, tokens: int, rows: int = 1) -> bool:
-        """Whether a request with a prompt of so many tokens can begin, while so many ``rows`` are free; others have to wait."""
+        """Whether a request with a prompt of this length can begin while ``rows`` rows are free."""
         if self._schedule.free < rows or any(one.row < 0 for one in self._joined):
             return False
         return self._fits(self._taken(), self._size(tokens))
@@ -99,7 +99,7 @@ class TextGeneration:
     def join(self, tokens: Sequence[int], owner: int = 0) -> TokenSequence:
         """Begin with a prompt of the application ``owner``.
 
-        What is known of it is not computed again: ``cached`` says how much that is.
+        The part of the prompt that is already known is not computed again; ``cached`` says how long that part is.
         """
         sequence = TokenSequence(list(tokens), owner)
         self._joined.append(sequence)

@@ -15,7 +15,7 @@ Scores = npt.NDArray[np.float32]
 COLDEST = 1e-3
 """Lower temperatures mean the most probable token."""
 BLOCK = 256
-"""Weights are added in blocks of so many: adding up all of a vocabulary one by one takes ten times as long."""
+"""Weights are added in blocks of this many: adding up all of a vocabulary one by one takes ten times as long."""
 
 
 class Sampler:

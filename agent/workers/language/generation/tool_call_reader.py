@@ -18,7 +18,8 @@ _NAME = re.compile(rb"[\w.-]+(?=[^\w.-])")
 class ToolCallReader:
     """Separates calls from the text before them.
 
-    What the model writes keeps to the grammar of ``agent.workers.language.generation.tool_call_format``: a call that has begun has its form.
+    What the model writes keeps to the grammar of ``agent.workers.language.generation.tool_call_format``: a call that
+    has begun has its form.
     """
 
     def __init__(self, form: CallFormat, functions: Sequence[Function] = (), *, is_text_free: bool) -> None:

@@ -1,6 +1,7 @@
 """The bytes that each token of a language model stands for, as the decoder of its tokenizer gives them.
 
-Text is put together from bytes, because a character may be spread over several tokens and is sent as soon as it is complete.
+Text is put together from bytes, because a character may be spread over several tokens and is sent as soon as it is
+complete.
 """
 
 import json

@@ -81,7 +81,10 @@ class NamedOutputs(torch.nn.Module):
 def traced(
     module: torch.nn.Module, inputs: Mapping[str, Tensor], outputs: Sequence[str], free: Mapping[str, Mapping[int, str]]
 ) -> Any:
-    """Export a module whose ``forward`` takes ``*inputs``; ``free`` names the dimensions of an input that may have any size."""
+    """Export a module whose ``forward`` takes ``*inputs``.
+
+    ``free`` names the dimensions of an input that may have any size.
+    """
     shapes = tuple(dict(free.get(name, {})) for name in inputs)
     program = torch.onnx.export(
         module.eval(),

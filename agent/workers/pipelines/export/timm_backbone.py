@@ -1,4 +1,6 @@
-"""Loads a DETR whose ResNet was saved by timm, without that package: transformers has the same network under other names.
+"""Loads a DETR whose ResNet was saved by timm, without needing timm.
+
+This works because transformers has the same network under other names.
 
 timm needs torchvision, which must match the build of PyTorch.
 """

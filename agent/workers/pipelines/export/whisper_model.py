@@ -1,4 +1,7 @@
-"""Exports Whisper as two graphs: one hears a window of the recording, the other scores the next token of several texts."""
+"""Exports Whisper as two graphs.
+
+One encodes a window of the recording, and the other scores the next token of several texts.
+"""
 
 import re
 from collections.abc import Iterator
@@ -61,7 +64,7 @@ _WITHOUT_EFFECT: Final = re.compile(
     r"|use_(cache|scan)|cache_\w+|max_cache_len|\w*compile\w*|low_memory|remove_invalid_values"
     r"|(num_)?assistant_\w+|target_lookbehind|top_[kph]|min_p|typical_p|(epsilon|eta)_cutoff"
 )
-"""They concern speed, further outputs, a second model, or the sampling that only ``do_sample`` turns on."""
+"""Settings that concern speed, further outputs, a second model, or the sampling that only ``do_sample`` turns on."""
 _NEUTRAL: Final = {
     "length_penalty": 1,
     "repetition_penalty": 1,

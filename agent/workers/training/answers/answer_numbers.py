@@ -11,19 +11,21 @@ from numpy.typing import NDArray
 Numbers: TypeAlias = NDArray[np.float64]
 
 NUMBERS_MAX = 256
-"""A longer array, such as a mask, is compared by the means of this many parts, so that a row takes 2 kB and not megabytes."""
+"""A longer array, such as a mask, is compared by the means of this many parts, so that a row takes 2 kB and not
+megabytes.
+"""
 FORM_BYTES = 8
 
 
 class Served(NamedTuple):
-    """What a request with one row has got."""
+    """The result of a request with one row."""
 
     form: bytes = b""
-    """Digest of all in the answer that is no number."""
+    """A digest of everything in the answer that is not a number."""
     numbers: Numbers | None = None
-    """Those of the answer; None if there is none."""
+    """The numbers in the answer; None if there is no answer."""
     outputs: Numbers | None = None
-    """Those of the model; None if it was not called."""
+    """The model's outputs; None if the model was not called."""
     target: Sequence[float] = ()
     """The row's raw target: its values, or the place of its class among the answer's."""
     refusal: str = ""
@@ -79,7 +81,10 @@ def _array(value: Any) -> NDArray[Any] | None:
 
 
 def packed(shape: Sequence[int], tables: Sequence[Sequence[Served]]) -> bytes:
-    """Return the file with the rows of several tables; ``shape``: of the model's first input, which generated rows follow."""
+    """Return the file with the rows of several tables.
+
+    ``shape`` is the shape of the model's first input, which generated rows follow.
+    """
     content: bytes = msgpack.packb((shape, tables), default=lambda numbers: numbers.tobytes())
     return content
 

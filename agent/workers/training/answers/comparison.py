@@ -1,4 +1,4 @@
-"""Compares what each row has got from ``served_rows`` with what the job evaluates for it."""
+"""Compares each row's answer from ``served_rows`` with the answer in the job's evaluation."""
 
 import io
 import warnings
@@ -31,7 +31,7 @@ from agent.workers.training.naming.preprocessing import replaced_forward
 SHARE_MAX = 1e-3
 """Without ``predict``, a number may differ by this share of the distances between the rows."""
 ROUNDING = 1e-5
-"""With it, by this share of its size, because an answer has seven digits."""
+"""With ``predict``, a number may differ by this share of its size, because an answer has seven digits."""
 ERROR_LEAST = 1e-6
 NUDGES = 8
 """Times that ``predict`` is run on a row with the model's outputs moved by their rounding error."""
@@ -43,7 +43,7 @@ Flat = tuple[bytes, Numbers] | None
 
 @contextmanager
 def quietly() -> Iterator[None]:
-    """Run the job's code on generated rows, which it need not take."""
+    """Run the job's code on generated rows, which the code is allowed to refuse."""
     with (
         suppress(Exception, SystemExit),
         redirect_stdout(io.StringIO()),
@@ -65,7 +65,10 @@ def predicted_difference(
     *,
     may_refuse: bool,
 ) -> str:
-    """Describe the first row that gets another answer than in the evaluation, for the job's log; empty if there is none."""
+    """Describe the first row that gets another answer than in the evaluation; empty if there is none.
+
+    The text is for the job's log.
+    """
     if len(served) != table.count:
         return "the data set has changed"
     rounding = _Rounding(model)
@@ -75,7 +78,7 @@ def predicted_difference(
             found = None if one.numbers is None else (one.form, one.numbers)
             if _is_among(found, [wanted]) or (found is None and (may_refuse or _lacks_cell(names, table, row))):
                 continue
-            # A threshold, or an exp, makes much of a rounding error.
+            # A threshold or an exp can turn a rounding error into a large difference.
             near = [_flat(predictor, call, names, table, [row])[0] for call in rounding.nudging()]
             if not _is_among(wanted, near):
                 return f"predict answers row {row + 1} differently alone than among others, or each time"
@@ -126,7 +129,7 @@ def _flat(
 
 
 def _is_among(answer: Flat, others: Sequence[Flat]) -> bool:
-    """Whether others have the answer's form, and its numbers are no further from theirs than theirs from each other."""
+    """Whether the answer has the form of other answers, and is no further from them than they are from each other."""
     if answer is None:
         return any(one is None for one in others)
     form, numbers = answer
@@ -182,7 +185,7 @@ class Evaluated:
         return is_alike and _is_part(fewer, more, self._room(wanted, np.abs(wanted).max(initial=0)))
 
     def has_answers(self, prediction: Prediction, served: Sequence[Served], *, has_targets: bool) -> bool | None:
-        """Whether each row that was evaluated is served with the same numbers, and has the target that the names say."""
+        """Whether each evaluated row is served with the same numbers, and has the target that the names say."""
         if not sum(map(len, self._outputs)):
             return None
         try:
@@ -235,7 +238,10 @@ def _by_row(tensors: Sequence[Tensor], count: int) -> Iterator[Numbers]:
 
 
 def _of_blocks(blocks: Iterator[tuple[Tensor, Tensor]]) -> Mapping[str, Tensor]:
-    """Return what an ``evaluate`` would for the blocks of the default one, unless a row has scores for many pixels or tokens."""
+    """Return what an ``evaluate`` function would return for the blocks of the default evaluation.
+
+    Blocks in which a row has scores for many pixels or tokens are left out.
+    """
     kept = [(scores, targets) for scores, targets in blocks if scores.shape[2:].numel() == 1]
     if not kept:
         return {}
@@ -249,7 +255,7 @@ def _finite(rows: Sequence[Numbers]) -> Numbers:
 
 
 def _is_part(some: Numbers, others: Numbers, room: Numbers) -> bool:
-    """Whether each row of ``some`` has its own among ``others``, within ``room`` for each column."""
+    """Whether each row of ``some`` has a match of its own among ``others``, within ``room`` for each column."""
     if _follow(some, others, room):
         return True
     # The code has sorted or shuffled the rows. Equal rows have nearly equal keys, and so are found in a short window.

@@ -1,4 +1,4 @@
-"""What ``predict`` gets as its model: something that can only be called, so that the exported file can take its place."""
+"""The model that ``predict`` gets. It can only be called, so that the exported file can take its place."""
 
 import inspect
 from collections import namedtuple

@@ -1,4 +1,7 @@
-"""Runs a job's ``predict`` on the held-out rows, and computes the built-in metrics from its answers and the raw columns."""
+"""Runs a job's ``predict`` on the held-out rows, and computes the built-in metrics.
+
+The metrics come from its answers and the raw columns.
+"""
 
 import inspect
 from collections.abc import Callable, Iterator, Sequence
@@ -24,9 +27,9 @@ from agent.workers.training.metric_counting import Counted, count_classes, count
 from agent.workers.training.metrics_validation import as_logits, results
 
 ANSWERS = "answers"
-"""An argument of ``evaluate`` that the site gives it, if it has one: what ``predict`` returns for all held-out rows."""
+"""The optional parameter of ``evaluate`` in which the site passes what ``predict`` returns for all held-out rows."""
 FIRST_ROWS = 2
-"""They show the names of the answers, and which columns ``predict`` reads."""
+"""The rows on which ``predict`` is tried, to learn the names of its answers and the columns that it reads."""
 WITHHELD = "predict does not get the columns that it answers, because a request has none of them"
 
 Block = tuple[Tensor, Tensor]
@@ -114,7 +117,9 @@ class Predictor:
 def evaluate_with_predict(
     model: nn.Module, code: JobCode, bundle: CodeBundle, table: ColumnTable, data: object, batch: int
 ) -> tuple[Metrics, MetricCounts | None]:
-    """Return the built-in metrics of the answers, and the numbers of the code's ``evaluate``. Raises what the code does.
+    """Return the built-in metrics of the answers, and the numbers of the code's ``evaluate``.
+
+    Raises what the code does.
 
     ``table``: the held-out rows. ``data``: what ``load`` has made of them.
     """

@@ -1,4 +1,7 @@
-"""Exports a model whose job has ``predict``: with the function inside the file if it can be traced, or else beside it."""
+"""Exports a model whose job has ``predict``.
+
+The function goes inside the file if it can be traced, and otherwise runs beside the file.
+"""
 
 import io
 import math
@@ -67,7 +70,8 @@ def export_with_predict(
 ) -> tuple[Exported, ModelNames]:
     """Return the file and its note; ``names`` and ``inputs``: as ``described``.
 
-    The function is traced from a new import, which has seen no row, so that the file holds nothing that was fitted to a site's data.
+    The function is traced from a new import, which has seen no row, so that the file holds nothing that was fitted to a
+    site's data.
 
     Raises:
         AttemptFailed, MemoryError: as ``to_onnx``.

@@ -65,7 +65,8 @@ def entries_of(returned: Returned, bundle: CodeBundle) -> tuple[Entry, ...]:
         shapes = [(len(classes),), *[()] * (len(classes) == 2)]  # noqa: PLR2004 - one probability is the second class's
         if is_probabilities and isinstance(values, Tensor) and values.shape[1:] not in shapes:
             raise refused(
-                f"predict returns {path[0]!r} with the shape {list(values.shape)}, and that column has {len(classes)} classes",
+                f"predict returns {path[0]!r} with the shape {list(values.shape)}, and that column has {len(classes)} "
+                "classes",
                 "return a probability for each class, or the number of one as an integer",
             )
         entries.append(Entry(path, classes, is_probabilities))
@@ -73,7 +74,10 @@ def entries_of(returned: Returned, bundle: CodeBundle) -> tuple[Entry, ...]:
 
 
 def targets_in(table: ColumnTable, entries: Sequence[Entry] = ()) -> list[str]:
-    """Return the columns that ``predict`` does not get, because a request lacks them: a folder's labels, and those that it answers."""
+    """Return the columns that ``predict`` does not get, because a request lacks them.
+
+    These are a folder's labels, and the columns that ``predict`` answers.
+    """
     names = [column_name(one.path[0]) for one in entries if len(one.path) == 1]
     names += (LABEL, LABELS, BOXES) if IMAGE in table else ()
     return [one for one in dict.fromkeys(names) if one in table]

@@ -1,8 +1,10 @@
-"""A job's code at a site that serves its model: ``predict``, or else ``load`` and ``evaluate`` up to its call of the model.
+"""Runs a job's code at a site that serves the job's model.
 
-Rows go through the code one by one, so that none changes the answer for another. ``predict`` is stopped at its first call of the
-model that has no response yet, and begins again when the gateway brings it. So this process keeps nothing between two steps, and
-the file runs wherever the model is served.
+That code is ``predict``, or else ``load`` and ``evaluate`` up to its call of the model.
+
+Rows go through the code one by one, so that none changes the answer for another. ``predict`` is stopped at its first
+call of the model that has no response yet, and begins again when the gateway brings it. So this process keeps nothing
+between two steps, and the file runs wherever the model is served.
 """
 
 import math

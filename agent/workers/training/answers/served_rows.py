@@ -1,7 +1,7 @@
 """Sends raw rows along the way of a request, in a process that has never trained.
 
-The rows become JSON or a picture's file, as an application sends them. The gateway's conversion, the job's code as serving
-sites import it, and a model worker's session then answer them one at a time.
+The rows become JSON or a picture's file, as an application sends them. The gateway's conversion, the job's code as
+serving sites import it, and a model worker's session then answer them one at a time.
 """
 
 import math
@@ -48,7 +48,9 @@ REFUSAL_CHARS_MAX = 300
 def served_rows(
     file: mmap.mmap, held_out: ColumnTable | None, bundle: CodeBundle, source: Path, *, is_pipeline: bool
 ) -> bytes:
-    """Return what the held-out and the generated rows get, as ``packed``; ``source``: the trainer's folder for the code.
+    """Return the answers to the held-out and the generated rows, in the form of ``packed``.
+
+    ``source`` is the trainer's folder for the code.
 
     Raises:
         AtollError: the file cannot be loaded.

@@ -1,4 +1,4 @@
-"""Chooses the rows on which a model's answers are checked, and judges what they have got."""
+"""Chooses the rows on which a model's answers are checked, and judges the answers."""
 
 import mmap
 from collections.abc import Callable, Sequence
@@ -22,7 +22,9 @@ from agent.workers.training.naming.row_tables import made_up_rows, table_of
 CLASSIFIER_NOTE: Final = "atoll.trained"
 """The names of a text classifier of transformers. Its pipeline answers requests, so the gateway must not find them."""
 LARGEST = (2, 100)
-"""Of the numbers in each generated table. Code that takes only small whole numbers can still evaluate the first."""
+"""The largest number in each generated table. Code that takes only small whole numbers can still evaluate the first
+table.
+"""
 
 
 def names_to_check(file: mmap.mmap, *, is_pipeline: bool) -> ModelNames | None:
@@ -94,7 +96,10 @@ class Judge:
         return CheckReply(agrees=True, rows=self._rows if found else "")
 
     def without_predict(self, data: object) -> CheckReply:
-        """Judge the names that were proposed; ``data``: what ``load`` has made of the held-out rows. Raises as ``with_predict``."""
+        """Judge the names that were proposed.
+
+        ``data`` is what ``load`` has made of the held-out rows. Raises the same errors as ``with_predict``.
+        """
         evaluate, prediction = self._code.function("evaluate"), self._names.prediction
         pairs = []
         if self._held_out:

@@ -1,4 +1,7 @@
-"""Models of transformers in a job: their folder, merging peft's adapters, and publishing them as ``atoll model push`` does.
+"""Models of transformers in a job.
 
-transformers and peft come with the job, so only ``base_files`` and ``fine_tuned`` may be imported before its code has run.
+This covers their folder, merging peft's adapters, and publishing them as ``atoll model push`` does.
+
+transformers and peft come with the job, so only ``base_files`` and ``fine_tuned`` may be imported before its code has
+run.
 """

@@ -1,4 +1,7 @@
-"""Makes the folder of a job's base beside its code, so that ``from_pretrained`` reads it (``agent.bundles.base_folder``)."""
+"""Makes the folder of a job's base beside the job's code, so that ``from_pretrained`` can read it.
+
+See ``agent.bundles.base_folder``.
+"""
 
 import logging
 import os
@@ -33,6 +36,9 @@ def write_vocabularies(source: Path, files: Mapping[str, memoryview]) -> None:
 
 
 def _is_news(record: logging.LogRecord) -> bool:
-    """Leave out the report that each round would repeat, unless an error may refer to it; ``BaseModel`` checks the same."""
+    """Filter out the report that each round would repeat, unless an error may refer to it.
+
+    ``BaseModel`` makes the same check.
+    """
     text = record.getMessage()
     return "LOAD REPORT" not in text or "MISMATCH" in text or "CONVERSION" in text

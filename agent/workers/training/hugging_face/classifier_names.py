@@ -1,4 +1,7 @@
-"""Proposes how a job's code uses a classifier of transformers: the order of its classes, its texts, and where it cuts them off."""
+"""Proposes how a job's code uses a classifier of transformers.
+
+That is the order of the classes, the columns of text, and where the code cuts texts off.
+"""
 
 from contextlib import suppress
 from dataclasses import dataclass
@@ -36,7 +39,10 @@ class ClassifierUse:
     """0: the code does not cut texts off."""
 
     def names(self, labels: tuple[str, ...]) -> ModelNames:
-        """Return the note for the check; ``labels``: those that the model is published with, empty if they name nothing."""
+        """Return the note for the check.
+
+        ``labels`` are the labels that the model is published with; empty if they name nothing.
+        """
         target = self.target.name if self.target and {*labels} == {*self.target.classes} else ""
         return ModelNames(
             self.texts if len(self.texts) <= TEXTS_MAX else (),

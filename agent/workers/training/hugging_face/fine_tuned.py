@@ -122,7 +122,9 @@ class FineTuned:
         return AutoTokenizer.from_pretrained(self._base, trust_remote_code=False)
 
     def merge(self) -> Any:
-        """Return the model of transformers in float32, with the adapter in its weights; ``model`` is of no use afterwards.
+        """Return the model of transformers in float32, with the adapter merged into its weights.
+
+        ``model`` cannot be used afterwards.
 
         Half precision would round away much of what was learned.
         """
@@ -142,7 +144,9 @@ class FineTuned:
             return wrapper.merge_and_unload(safe_merge=True)
 
     def save(self, folder: Path, *, with_adapter: bool = False) -> None:
-        """Write the merged model, load it again and compare it with the trained one; ``with_adapter``: also peft's files.
+        """Write the merged model, load it again and compare it with the trained model.
+
+        With ``with_adapter``, peft's files are written too.
 
         Raises:
             AttemptFailed: it cannot be merged, or the folder would answer differently.
@@ -191,7 +195,7 @@ class FineTuned:
                 shutil.copyfile(self._base / name, folder / name)
 
     def labels(self) -> tuple[str, ...]:
-        """Return the labels of a classifier: those that the code has given it, or else ``classes``; empty for another model.
+        """Return the labels that the code has given a classifier, or else ``classes``; empty for other models.
 
         If the job has classes, the base's labels are for another task.
         """
@@ -226,7 +230,10 @@ def difference(found: Tensor, wanted: Tensor) -> float:
 
 @contextmanager
 def explained(what: str) -> Iterator[None]:
-    """Turn the errors of libraries into ``AttemptFailed`` or ``MemoryError``; ``what``: a text that other sites may see."""
+    """Turn the errors of libraries into ``AttemptFailed`` or ``MemoryError``.
+
+    ``what`` is a text that other sites may see.
+    """
     try:
         yield
     except AttemptFailed:

@@ -1,4 +1,7 @@
-"""Compares the file that a job would publish with the model that a site has evaluated, with its adapter not yet merged."""
+"""Compares the file that a job would publish with the model that a site has evaluated.
+
+The evaluated model's adapter is not merged yet.
+"""
 
 import inspect
 import mmap

@@ -1,4 +1,7 @@
-"""Converts a job's merged model with the converters of ``atoll model push``, into one file (``agent.serving.onnx.joined_files``)."""
+"""Converts a job's merged model into one file, with the converters of ``atoll model push``.
+
+See ``agent.serving.onnx.joined_files``.
+"""
 
 import io
 import json

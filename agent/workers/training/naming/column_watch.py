@@ -1,7 +1,7 @@
 """Follows columns through PyTorch's operations, to prove that the model's inputs are linear in them.
 
-Trying values cannot prove that: ``torch.where(age == 999, 60, age)`` is linear for all but one. A column of classes has few
-values, which are all tried, so anything may be done to it alone.
+Trying values cannot prove that: ``torch.where(age == 999, 60, age)`` is linear for all but one. A column of classes has
+few values, which are all tried, so anything may be done to it alone.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -15,7 +15,7 @@ FLOAT32_BYTES: Final = 4
 DESCRIBING: Final = frozenset(
     {"get", "size", "dim", "len", "numel", "is_floating_point", "is_contiguous", "is_complex", "stride"}
 )
-"""They tell nothing about the values, unless they return a tensor, as the getter of ``T`` does."""
+"""Operations that tell nothing about the values, unless they return a tensor, as the getter of ``T`` does."""
 LINEAR: Final = frozenset(
     {
         "get",
@@ -58,7 +58,7 @@ LINEAR: Final = frozenset(
 PRODUCTS: Final = frozenset({"mul", "rmul", "imul"})
 """Linear if one operand depends on columns."""
 OF_FIRST: Final = frozenset({"div", "idiv", "truediv", "itruediv", "true_divide", "getitem"})
-"""Linear if only the first operand does."""
+"""Linear if only the first operand depends on columns."""
 CHOICES: Final = frozenset({"where", "masked_fill"})
 """Linear if the condition is whether cells are missing."""
 

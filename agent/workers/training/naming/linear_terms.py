@@ -11,10 +11,12 @@ from agent.serving.named.model_names import DATE, NUMBER, Column, Term
 from agent.workers.training.naming.row_tables import Row
 
 STEP = 2**20
-"""Between the two cells that give a factor; so large that rounding the constant beside it does not matter."""
+"""The distance between the two cells from which a factor is computed. It is so large that rounding the constant term
+does not matter.
+"""
 DIGITS = 8
 ERROR_MAX, SHARE_MAX = 1e-4, 1e-5
-"""An element may differ by so much, plus this share of itself: float32 rounds after each operation."""
+"""An element may differ by this much, plus this share of itself: float32 rounds after each operation."""
 
 Values = Callable[[Row], Tensor | None]
 """Returns the elements for a row as float64; None if there are none."""

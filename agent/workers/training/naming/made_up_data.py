@@ -1,6 +1,9 @@
-"""Stands in for a site's data in the process that makes first parameters or an export under a floor, or for a protected job.
+"""Makes up data that stand in for a site's data when first parameters or an export are made.
 
-That process never has a row, so none can get into a file that leaves.
+This is done if the data set has a floor, or the job is protected.
+
+The process that makes the parameters or the export never has a real row, so no row can get into a file that leaves the
+site.
 """
 
 from collections.abc import Mapping

@@ -45,7 +45,7 @@ TOO_SLOW = f"trying load on single rows takes more than {CPU_S_MAX:g} s"
 
 
 class _TimeIsUp(BaseException):
-    """No ``Exception``, because those of the job's code are passed over."""
+    """Ends the search. It is not an ``Exception``, because exceptions of the job's code are ignored."""
 
 
 def find_names(
@@ -57,7 +57,9 @@ def find_names(
     sample: Callable[[], Sample],
     digest: bytes,
 ) -> ModelNames:
-    """Return the note of an exported model. Nothing that the code raises or prints here gets into it, or fails the export.
+    """Return the note of an exported model.
+
+    Nothing that the code raises or prints here gets into it, or fails the export.
 
     Args:
         model: as it was exported, with ``example``.
@@ -208,7 +210,10 @@ class _Search:
         return watch, watch.sources(inputs) | watch.escaped
 
     def _is_needless(self, column: Column) -> bool:
-        """Whether the model gets the same for other cells of a column. Rows may not show it, so this is never enough."""
+        """Whether the model gets the same for other cells of a column.
+
+        Rows may not show it, so this is never enough.
+        """
         if column.type == IMAGE:
             return False
         cells = [self._known[-1][0][column.name], *(() if column.type == TEXT else (filler(column), 0))]

@@ -1,7 +1,9 @@
-"""Proposes which column a model without ``predict`` predicts, and how its output leads to that column's classes or values.
+"""Proposes which column a model without ``predict`` predicts.
 
-The job's ``evaluate`` runs with made-up outputs of the model, and shows what it takes them for. Code that returns only metrics of
-its own shows nothing, and gets no proposal.
+It also proposes how the model's output leads to that column's classes or values.
+
+The job's ``evaluate`` runs with made-up outputs of the model, and shows what it takes them for. Code that returns only
+metrics of its own shows nothing, and gets no proposal.
 """
 
 from collections.abc import Callable, Mapping, Sequence

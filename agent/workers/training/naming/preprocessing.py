@@ -28,7 +28,10 @@ class Preprocessing:
         self._stand_in = nn.Linear(1, 1).eval()  # code may ask a parameter for its device
 
     def first_call(self, model: nn.Module, data: object) -> dict[str, Any] | None:
-        """Return the arguments with which ``evaluate`` first calls the model; None if it does not. Raises what the code does."""
+        """Return the arguments with which ``evaluate`` first calls the model; None if it does not.
+
+        Raises what the code does.
+        """
         names = self._inputs if model is self._stand_in else inspect.signature(model.forward).parameters
         try:
             with replaced_forward(model, _stop), torch.no_grad():

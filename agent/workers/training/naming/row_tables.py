@@ -123,7 +123,10 @@ def _is_hidden(column: Column) -> bool:
 
 
 def made_up_rows(columns: Sequence[Column], shape: Sequence[int], largest: int) -> list[Row]:
-    """Return the same rows in every process, with numbers from 0 to ``largest``; ``shape``: of the model's first input."""
+    """Return made-up rows with numbers from 0 to ``largest``, the same in every process.
+
+    ``shape`` is the shape of the model's first input.
+    """
     random, generator = Random(largest), torch.Generator().manual_seed(largest)  # noqa: S311 - not a secret
 
     def cell(column: Column, number: int) -> Any:

@@ -1,8 +1,8 @@
 """Sums the gradients of a batch's rows, each computed from its row alone and cut to a largest norm.
 
-The model and the loss only ever see a batch of one. ``torch.vmap`` computes many such batches at once, and has no operation
-that could mix them. A model that it cannot take gets the rows one by one, which is slower and gives the same sum.
-What the code remembers of a call is undone before the next.
+The model and the loss only ever see a batch of one. ``torch.vmap`` computes many such batches at once, and has no
+operation that could mix them. A model that it cannot take gets the rows one by one, which is slower and gives the same
+sum. What the code remembers of a call is undone before the next.
 """
 
 import warnings
@@ -22,7 +22,7 @@ Losses = Callable[[Tensor, Tensor], Tensor]
 """Runs the model on the inputs of one row, and returns its loss for the targets."""
 
 VALUES_AT_ONCE = 1 << 23
-"""Of the rows' gradients: 32 MiB."""
+"""The most values of the rows' gradients that are held at once: 32 MiB."""
 NORM_MIN = 1e-6
 """Added to a norm before dividing by it, as in Opacus."""
 ONE_BY_ONE = "DP-SGD takes the rows one by one, which is slow, because torch.vmap cannot take this model"
@@ -36,8 +36,9 @@ class ClippedGradients:
     ) -> None:
         """``trial``: made-up inputs and targets, on which the model is tried.
 
-        ``is_strict``: a row that fails, or has no finite gradient, spoils the sum. Otherwise it counts as zero: the aggregator
-        could hand out parameters that overflow for one person's row, and learn from the failure that it is here.
+        ``is_strict``: a row that fails, or has no finite gradient, spoils the sum. Otherwise it counts as zero: the
+        aggregator could hand out parameters that overflow for one person's row, and learn from the failure that it is
+        here.
 
         Raises:
             AttemptFailed: ``trial`` changes a buffer or a parameter.

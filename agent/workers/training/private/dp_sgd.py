@@ -1,7 +1,7 @@
 """DP-SGD (Abadi et al. 2016): each step draws rows by chance, clips the gradient of each, and adds noise to their sum.
 
-The job's own ``train`` gets ``PrivateData`` in place of its rows. It runs in the same process as they are, so this
-guards against mistakes and not against the code's author.
+The job's own ``train`` gets ``PrivateData`` in place of its rows. It runs in the same process that holds the rows, so
+this guards against mistakes and not against the code's author.
 """
 
 import math
@@ -55,10 +55,12 @@ class PrivateData:
         """For each step of the round, set the parameters' ``grad`` and give the step's number, from 0.
 
         ``loss``: gets the outputs and the targets of one row, as a batch; None: as in the default training.
-        ``class_weights``: one for each class. A row's clipped gradient is multiplied by its class's, divided by the largest.
+        ``class_weights``: one for each class. A row's clipped gradient is multiplied by its class's, divided by the
+        largest.
 
         Raises:
-            AttemptFailed: it was called before in this round, the weights are unfit, or the model keeps something of its inputs.
+            AttemptFailed: it was called before in this round, the weights are unfit, or the model keeps something of
+                its inputs.
         """
         if self._is_used:
             raise AttemptFailed(STEPS_SPENT, summary=STEPS_SPENT)
@@ -92,7 +94,10 @@ class PrivateData:
             self._advanced((step + 1) / plan.steps)
 
     def _batches(self, rows: list[int]) -> Iterator[Pair]:
-        """Yield the rows' samples. Only those of one shape and type are joined, because padding would change a row by another."""
+        """Yield the rows' samples.
+
+        Only those of one shape and type are joined, because padding would change a row by another.
+        """
         for at in range(0, len(rows), ROWS_AT_ONCE):
             alike: dict[object, list[Pair]] = {}
             for pair in self._samples.of(rows[at : at + ROWS_AT_ONCE], is_strict=self._is_strict):

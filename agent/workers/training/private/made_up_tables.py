@@ -1,4 +1,7 @@
-"""Tables with a site's columns and none of its cells. Code is tried on them, so that no row decides whether it is refused."""
+"""Tables with a site's columns and none of its cells.
+
+Code is tried on them, so that no row decides whether it is refused.
+"""
 
 import ast
 from collections.abc import Sequence

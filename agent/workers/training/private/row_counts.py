@@ -1,7 +1,8 @@
 """Counts a classifier's answers for a job with DP-SGD, so that one held-out row moves at most one count.
 
-The model gets one row at a time, and what the code remembers of it is undone. Nothing about a row may decide whether this fails or gives counts:
-the aggregator chooses the parameters, and could make them overflow for a single person. A row that fails is in no count.
+The model gets one row at a time, and what the code remembers of it is undone. Nothing about a row may decide whether
+this fails or gives counts: the aggregator chooses the parameters, and could make them overflow for a single person. A
+row that fails is in no count.
 """
 
 from collections.abc import Callable, Iterable
@@ -66,7 +67,10 @@ def count_rows(
 def count_predicted_rows(
     model: nn.Module, predictor: Predictor, table: ColumnTable, made_up: ColumnTable
 ) -> MetricCounts | None:
-    """As ``count_rows``, for the first answer of ``predict`` that is a class; ``predictor`` was tried on ``made_up``."""
+    """Like ``count_rows``, for the first answer of ``predict`` that is a class.
+
+    ``predictor`` has been tried on ``made_up``.
+    """
     entry = next((one for one in predictor.entries if one.classes), None)
     if entry is None or not table.count:
         return None

@@ -25,7 +25,9 @@ Pair = tuple[Tensor, Tensor]
 ROW_ERRORS = (Exception, SystemExit)
 """What a job's code may raise for a row."""
 RUNS_TOGETHER, RUNS_ALONE = 3, 32
-"""So often, that a filter which draws a number for each row is taken for resampling less than once in 10,000 times."""
+"""With this many runs, a filter that draws a random number for each row is mistaken for resampling less than once in
+10,000 times.
+"""
 
 
 class RowSamples:

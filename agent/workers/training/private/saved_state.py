@@ -1,8 +1,8 @@
 """Undoes what a job's code remembers of a row, so that the next row meets the code as the first one did.
 
-The state is all that can be reached from the job's modules and from some objects, such as the model: variables, attributes,
-closures, containers, caches, tensors and arrays. It ends at the modules and classes of libraries, at the inner state of
-objects that are written in C, and at files. A trainer may not fork, which would cover more.
+The state is all that can be reached from the job's modules and from some objects, such as the model: variables,
+attributes, closures, containers, caches, tensors and arrays. It ends at the modules and classes of libraries, at the
+inner state of objects that are written in C, and at files. A trainer may not fork, which would cover more.
 """
 
 import gc
@@ -158,7 +158,10 @@ class SavedState:
 
 @lru_cache(1)
 def _own_modules(_count: int, main: ModuleType | None) -> dict[str, ModuleType]:
-    """Return the modules of the job's files; ``_count``: of all modules, so that they are searched again after an import."""
+    """Return the modules of the job's files.
+
+    ``_count`` is the number of all modules, so that they are searched again after an import.
+    """
     if main is None:
         return {}
     folder = f"{dirname(str(main.__file__))}/"  # noqa: PTH120 - compared as text

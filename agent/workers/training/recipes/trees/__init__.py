@@ -1,1 +1,4 @@
-"""The recipe ``trees`` in a trainer: its columns, its answers to requests, and its export. ``agent.workers.trees`` has the arithmetic."""
+"""The recipe ``trees`` in a trainer: its columns, its answers to requests, and its export.
+
+``agent.workers.trees`` has the arithmetic.
+"""

@@ -13,7 +13,10 @@ from agent.workers.trees.histograms import Rows
 
 
 def bundle_of(trees: Trees) -> CodeBundle:
-    """Return what the reader of the data needs to know. Rows without a target get a class of their own, after the job's."""
+    """Return what the reader of the data needs to know.
+
+    Rows without a target get a class of their own, after the job's.
+    """
     classes = dict(trees.classes)
     if trees.target_classes and "" not in trees.target_classes:
         classes[trees.target] += ("",)

@@ -18,7 +18,10 @@ IR_VERSION, OPSET, ML_OPSET = 10, 21, 5
 
 
 def to_onnx(forest: Forest) -> bytes:
-    """Return the file. It takes a row of features, where a class is its number, and gives logits or the target's value."""
+    """Return the file.
+
+    It takes a row of features, where a class is its number, and gives logits or the target's value.
+    """
     trees = forest.trees
     output = "logits" if trees.target_classes else "value"
     is_float32 = forest.input_type is np.float32

@@ -125,7 +125,10 @@ class TreesTrainer:
         return EvaluateReply(metrics, counts)
 
     def _check(self, forest: Forest, exported: int) -> CheckReply:
-        """Compare the file's outputs, and then the answers that the held-out rows get as requests; no code can have left anything."""
+        """Compare the file's outputs, and then the answers that the held-out rows get as requests.
+
+        The job has no code that could have left anything behind.
+        """
         from agent.workers.training.answers.served_rows import served_rows  # noqa: PLC0415 - it loads ONNX Runtime
 
         file = mmap.mmap(exported, 0, prot=mmap.PROT_READ)
