@@ -54,7 +54,7 @@ def test_an_error_is_shown_with_its_line_and_what_the_job_file_lacks(tmp_path: P
         kept = [line for line in text.splitlines() if not line.startswith("classes")]
         (tmp_path / name).write_text("\n".join(kept))
     told = try_job(tmp_path / "job.toml", "--data", tmp_path / "patients.csv", ok=False)
-    assert 'File "cancer.py", line 13, in load' in told
+    assert 'File "cancer.py", line 11, in load' in told
     assert "AttributeError: 'list' object has no attribute 'float'" in told
     assert 'add classes = { diagnosis = ["benign", "malignant"] }' in told
 
