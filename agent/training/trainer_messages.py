@@ -290,6 +290,10 @@ class TrainerReady:
     """For example ``torch 2.13.0``."""
     sandbox: Text
     """Protections in force: ``landlock 7, seccomp``, or why there are none."""
+    device: Text = "cpu"
+    """Where a trainer has computed in its sandbox: ``cpu``, or a GPU such as ``cuda:0``."""
+    passed_over: Text = ""
+    """Why a trainer does not use the GPU that the site has given it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -115,6 +115,8 @@ class WorkerProcess:
         ``log_start``: size of the log before the process started.
         """
         self.name = name
+        self.device = self.passed_over = ""
+        """As in ``TrainerReady``."""
         self.sandbox = ""
         self.runtime = ""
         self.start_s = 0.0
@@ -172,6 +174,7 @@ class WorkerProcess:
         """
         ready = await self._reply(TrainerReady, START_S_MAX)
         self.sandbox, self.runtime = ready.sandbox, ready.runtime
+        self.device, self.passed_over = ready.device, ready.passed_over
         self.start_s = time.monotonic() - began
 
     @property
