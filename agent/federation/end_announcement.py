@@ -1,8 +1,9 @@
-"""Tells all sites that a job is over, at the same cost for each.
+"""Tells all sites that a job is over, at the same cost for each site.
 
-Every site needs the end: it derives the published model from it. A site that has read the end tells the next one in
-the order of ids, which reaches all, and two random ones, which makes it quick (rumor mongering, Demers et al. 1987).
-The notice is only a hint: a site passes it on after it has read the end itself.
+Every site needs to know of the end, because it derives the published model from the job's last value. A site that has
+read that value tells the next site in the order of ids, so that all sites are reached, and two random sites, so that
+the news spreads quickly (rumor mongering, Demers et al. 1987). The notice is only a hint: a site passes it on only
+after it has read the value itself.
 
 A cancellation comes with the catalog instead. A bystander then asks the committee how far the job had come.
 """
@@ -20,7 +21,7 @@ from agent.wire.mesh_calls import Done, Notice, Reply, Standing, StandingWanted
 
 RANDOM_SITES = 2
 SKIPPED_MAX = 8
-"""Most sites in a row that are passed over because they do not answer, or are of a version that tells no others."""
+"""Most sites in a row that are skipped because they do not answer, or run a version that passes no notice on."""
 CALL_TIMEOUT_S = 5.0
 
 
@@ -31,7 +32,7 @@ class EndAnnouncement:
         self._job, self._me, self._outbox, self._context = env
         self._rng = rng
         self.is_awaited = False
-        """Some site has told this one of the end, and counts on it to tell the next."""
+        """Another site has told this site of the end, and relies on it to tell the next site."""
         self._is_passed_on = False
 
     def pass_on(self, value: JobValue) -> None:

@@ -82,7 +82,10 @@ class Following:
             self._follows_until = max(self._follows_until, now + OBSERVED_S)
 
     def first_round_wanted(self, value: JobValue, now: float) -> int:
-        """From which round on this site needs the history; a site that once needed all of it keeps it complete."""
+        """The first round whose history this site needs.
+
+        A site that once needed the whole history keeps it complete.
+        """
         self._has_all_rounds |= self._register.is_held_here or self._needs_every_round
         if self._has_all_rounds:
             return 1

@@ -112,7 +112,7 @@ class Restored:
     """Why this site may not vote; empty if it may."""
     sums: StoredSums | None = None
     first: Job | None = None
-    """The document whose terms this site keeps, if a later one has others."""
+    """The job's first document, whose terms this site keeps if a later document has other terms."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,7 +200,7 @@ class JobMachine:
         self._peers: tuple[SiteId, ...] = ()
         """Sites that the last invitation named."""
         self._has_missed = False
-        """A fetch has failed since then."""
+        """A fetch has failed since the last invitation."""
         self.committee_change = CommitteeChange(env, self.register, self._adopt)
         self._submitted = [
             kind(env, rng, self._sources_of_submitted, self._files_arrived)
@@ -783,7 +783,7 @@ class JobMachine:
         self._consider_claim(now, has_resigned=True)
 
     def _consider_claim(self, now: float, *, has_resigned: bool = False) -> None:
-        """The job seems to have no aggregator."""
+        """Consider claiming the next epoch, because the job seems to have no aggregator."""
         self._vacant_since = min(self._vacant_since, now)
         self._claims.consider(self.value, now, has_resigned=has_resigned)
 

@@ -14,7 +14,7 @@ from agent.federation.state.effect_queue import JobContext
 REFRESH_S = 10.0
 """Pause between the reads of a member."""
 QUIET_REFRESH_S = 60.0
-"""The same for a follower, which has its watch, and for a paused job."""
+"""Pause between the reads of a follower, which also watches the aggregator, and between reads of a paused job."""
 BYSTANDER_S_PER_SITE = 2.0
 QUIET_S = 0.5
 """Least pause after a read that no majority has answered."""
@@ -36,7 +36,7 @@ class ReadSchedule:
         """Reads in a row that no majority has answered."""
 
     def first_s(self, role: Role, *, is_new: bool) -> float:
-        """Before the first read; ``is_new``: the job was just submitted, so nothing can have been missed."""
+        """The pause before the first read; ``is_new``: the job was just submitted, so nothing can have been missed."""
         if role == "member":
             return self._rng.uniform(0.0, QUIET_S)
         if not is_new:
@@ -44,11 +44,11 @@ class ReadSchedule:
         return UNINVITED_S + self.soon_s() if role == "follower" else self.next_s(role)
 
     def soon_s(self) -> float:
-        """Before a read that many sites may want at once."""
+        """The pause before a read that many sites may want at once."""
         return self._rng.uniform(0.0, max(QUIET_S, SPREAD_S_PER_SITE * self._sites))
 
     def next_s(self, role: Role, *, is_eager: bool = False, is_paused: bool = False) -> float:
-        """Between two reads without a cause; ``is_eager``: a follower reads as often as a member."""
+        """The pause between two routine reads; ``is_eager``: a follower reads as often as a member."""
         if role == "bystander":
             pause_s = max(QUIET_REFRESH_S, BYSTANDER_S_PER_SITE * self._sites)
         elif not is_paused and (role == "member" or is_eager):
@@ -58,7 +58,7 @@ class ReadSchedule:
         return pause_s * self._rng.uniform(0.75, 1.25)
 
     def retry_s(self, role: Role, took_s: float, *, is_paused: bool) -> float:
-        """After a read that no majority has answered in ``took_s``; the more sites may retry, the longer the pause grows."""
+        """The pause after a read that got no majority in ``took_s``; it grows with the sites that may retry."""
         self.failures += 1
         longest_s = QUIET_S
         if role == "bystander" or is_paused:

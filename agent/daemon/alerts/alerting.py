@@ -45,7 +45,7 @@ QUESTION: Final = "alerts"
 TELL: Final = "tell-operator"
 """Question with a message of a site without ``[alerts]``."""
 CONFIRM: Final = "still-wrong"
-"""Question with the open alerts of such a site."""
+"""The question with which a site without ``[alerts]`` sends its open alerts to the site that delivers them."""
 ANOTHER: Final = "site"
 """Channel through another site."""
 RELAYED_MAX, RELAYED_WITHIN_S = 30, 3600.0
@@ -96,10 +96,10 @@ class Alerting:
         self._has_messages = {name: asyncio.Event() for name in self._channels}
         self._is_reconfigured = asyncio.Event()
         self._is_first = False
-        """Whether this site tells what all see."""
+        """Whether this site sends the alerts about causes that every site sees."""
         self._lasting = LastingAlerts()
         self._repeat_at: dict[str, float] = {}
-        """When each Alertmanager is next told what lasts."""
+        """When the open alerts are next sent again to each Alertmanager."""
         self._repeat_problems: dict[str, str] = {}
         self._confirmed: tuple[SiteId | None, float] = None, 0.0
         """To which site this one has last confirmed its open alerts, and when."""
@@ -286,7 +286,7 @@ class Alerting:
         return short(self._site.identity.claims.cluster)
 
     async def _repeat(self, channel: str) -> None:
-        """Say again what lasts, where that is needed and due; never ahead of a message that waits."""
+        """Send the open alerts again if this channel needs that now, and no message is waiting for it."""
         if any(channel in one.to for one in self._outbox.waiting):
             return
         if channel == ANOTHER:
@@ -312,7 +312,7 @@ class Alerting:
         self._repeat_problems.pop(channel, None)
 
     async def _confirm(self) -> None:
-        """Tell the site that passes this one's messages on what is still wrong here."""
+        """Send this site's open alerts to the site that delivers its messages."""
         lasting = [one for one in self._alerts.told if one.is_open and one.cause.group not in SHARED]
         others = senders(self._site.swim.members().values()) if lasting else ()
         last_to, last_at = self._confirmed
@@ -408,7 +408,7 @@ class Alerting:
         ]
 
     def check(self) -> Finding:
-        """Whether alerts are delivered; they cannot tell that themselves."""
+        """Check that alerts are delivered. An alert could not report that failure."""
         problems = self._outbox.problems()
         to = ", ".join(receiver(self._settings, one) for one in channels(self._settings))
         if not self._is_sender:
@@ -439,5 +439,5 @@ def _from_hex(given: object) -> bytes:
 
 
 def _of_its_own(cause: Cause) -> Cause:
-    """A cause that another site tells counts for that site alone, so none can resolve an alert about others."""
+    """Limit a cause to the site that reported it, so that no site can resolve an alert about other sites."""
     return replace(cause, group="") if cause.group in SHARED else cause

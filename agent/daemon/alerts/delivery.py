@@ -14,7 +14,7 @@ from agent.site.alerts.alerts import SHARED, Alert
 from agent.site.alerts.messages import Message
 
 DELIVERY_S_MAX: Final = 60.0
-"""A mail takes a dozen answers, which come within a second or so; PagerDuty takes up to 50."""
+"""Time limit of a delivery. Sending a mail takes a dozen replies of about a second; PagerDuty takes up to 50 s."""
 _RECEIVER: Final = "receiver "
 """How the channel of ``[alerts.receivers.NAME]`` begins."""
 
@@ -50,7 +50,7 @@ def as_json(message: Message) -> Json:
 
 
 def as_event(cluster: str, site: str, alert: Alert) -> Json:
-    """The fields of ``agent.workers.alert_forms.Event``; ``site``: the one that tells it."""
+    """Return the fields of ``agent.workers.alert_forms.Event``; ``site`` is the site that sends the alert."""
     cause = alert.cause
     return {
         "cluster": cluster,
@@ -93,5 +93,5 @@ def _settings_of(settings: AlertsPart, channel: str) -> Json:
 
 
 def failed(problem: str) -> Json:
-    """The result of a delivery that no server has refused."""
+    """Return the result of a delivery that failed for another reason than a server's refusal."""
     return {"is_delivered": False, "problem": problem, "mend": "atoll doctor looks at this machine"}

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any
 
 Json = dict[str, Any]
-"""As in ``json_bodies``, which would make the command line wait for aiohttp."""
+"""The same alias as in ``json_bodies``. Importing that module would make the command line load aiohttp."""
 LISTED_MAX = 200
 """Sites that the web UI shows at a time, and asks for their reports; a browser draws them within a few frames."""
 STATUSES = ("alive", "draining", "suspect", "dead", "left")

@@ -29,9 +29,9 @@ from agent.wire.limits import MEMBERS_MAX, QUESTION_BYTES_MAX
 from agent.wire.mesh_calls import AdminProof
 
 ASKED_AT_ONCE_MAX = 8
-"""Of the sites of one request. Those that do not answer take 15 s each."""
+"""Sites that one request asks at the same time. A site that does not answer takes 15 s."""
 SITES_MAX = 2 * MEMBERS_MAX
-"""In one request: all members, and those that are listed although their certificates have expired."""
+"""Sites in one request: enough for all members, and for listed sites whose certificates have expired."""
 _PROOF = {"author": 32, "challenge": 16, "signature": 64}
 """Length of each part, bytes."""
 

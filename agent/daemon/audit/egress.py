@@ -65,7 +65,10 @@ def described(site: Site, decision: Decision) -> Decision:
 
 
 def _relay_place(site: Site, decision: Decision) -> str:
-    """The relay is nearly always a home of one of the two sites, so the other members are rarely read."""
+    """Return where the relay is.
+
+    The relay is nearly always a home of one of the two sites, so the other members are rarely searched.
+    """
     planner = site.planner
     ends = (planner.record(one) for one in (decision.receiver, site.me))
     sites = chain(*(one.homes for one in ends if one is not None), planner.members)

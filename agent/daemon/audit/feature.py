@@ -18,7 +18,7 @@ VIEWS = [View("flows", "Data flows", "flows.js", "viewer", position=70)]
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class AuditFeature(Feature):
-    """With the parts that other features use."""
+    """The audit feature, with the parts that other features use."""
 
     log: AuditLog
     egress: AdminEgressAudit

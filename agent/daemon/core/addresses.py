@@ -24,11 +24,11 @@ class Addresses:
 
     @property
     def mesh_host(self) -> str:
-        """The one of ``mesh_hosts`` for TCP: the last wildcard accepts all connections."""
+        """The address at which TCP listens: the last of ``mesh_hosts``, whose wildcard accepts all connections."""
         return self.mesh_hosts[-1] if self.mesh_hosts else ""
 
     def claim(self, notifier: Notifier) -> Location:
-        """Check that all ports are free, and open those that outlast a restart; returns what to announce.
+        """Check that all ports are free, and open the sockets that outlast a restart; return what to announce.
 
         Raises:
             ConfigError: a port, or the certificate for applications, cannot be used.

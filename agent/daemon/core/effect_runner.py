@@ -67,7 +67,10 @@ Spawn = Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
 
 _log = logging.getLogger("atoll.site")
 _job_log = logging.getLogger("atoll.jobs")
-"""For failed work of jobs; its name tells these records from those of earlier releases, which may have cells."""
+"""Logs failed work of jobs.
+
+Earlier releases logged such failures under another name, and their records may contain values from the data.
+"""
 
 
 class Serving(Protocol):
@@ -98,7 +101,7 @@ class _Output:
     outliers: tuple[Digest, ...] = ()
     answers: str = ""
     rows: str = ""
-    """Both as in ``WorkDone``."""
+    """``answers`` and ``rows`` are as in ``WorkDone``."""
 
 
 class EffectRunner:
@@ -140,7 +143,7 @@ class EffectRunner:
         self._last = 0
         self._left_because = ""
         self.has_left = asyncio.Event()
-        """Set once this process is a copy of a site that must stay out of the mesh."""
+        """Set when this process turns out to be a copy of a site, and must stay out of the mesh."""
 
     def connect(self, feed: Feed, spawn: Spawn, held: Container[Digest]) -> None:
         """``feed`` takes the resulting events; ``spawn`` starts a task; ``held``: the site's blobs."""
@@ -241,7 +244,7 @@ class EffectRunner:
         return {"sent": gossip.sent, "received": gossip.received, "dropped": gossip.dropped, "limited": gossip.limited}
 
     async def _ask(self, effect: Ask, why_not: str) -> None:
-        """Call a member unless there is a reason ``why_not``; always ends in ``CallEnded``."""
+        """Call a member, unless ``why_not`` gives a reason against it; always ends in ``CallEnded``."""
         if why_not:
             self._feed(CallEnded(effect.call, effect.site, None, why_not))
             return
@@ -400,7 +403,9 @@ class EffectRunner:
         return _Output(model.path, answers=model.answers, rows=model.rows)
 
     def _data(self, the_job: Job) -> LocalData | None:
-        """The data that the job may use here. Call it after the last ``await``: the operator may take them away.
+        """Return the data that the job may use here.
+
+        Call this after the last ``await``, because the operator may withdraw the data at any time.
 
         Raises:
             AttemptFailed: its code may not run here any more.

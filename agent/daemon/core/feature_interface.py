@@ -52,19 +52,19 @@ class Feature:
     """What a feature adds to the site. A subclass also has the parts that later features use."""
 
     routes: Sequence[web.RouteDef] = ()
-    """Of the admin API. The web UI also serves those that are a ``PageRoute``."""
+    """The feature's routes of the admin API. The web UI also serves each ``PageRoute`` among them."""
     views: Sequence[View] = ()
-    """Of the web UI."""
+    """The feature's views in the web UI."""
     questions: Mapping[str, QuestionHandler] = field(default_factory=dict)
     """What admins may ask from other sites, by name."""
     member_questions: Mapping[str, QuestionHandler] = field(default_factory=dict)
     """What every member may ask."""
     calls: Sequence[Callable[[Handle], Handle]] = ()
-    """Each answers some calls of other sites, and passes the rest to the handler that it is given."""
+    """Each function wraps a handler: it answers some calls of other sites, and passes the rest to that handler."""
     checks: Sequence[Check] = ()
-    """What they find is shown by the doctor, the status and the web UI, and is sent as alerts."""
+    """Health checks. Their findings are shown by the doctor, the status and the web UI, and are sent as alerts."""
     slow_checks: Sequence[Check] = ()
-    """For the doctor and alerts only, because the status may be read every second."""
+    """Checks that run only for the doctor and for alerts, because the status may be read every second."""
     status: Callable[[], Awaitable[Json]] | None = None
     """Returns the feature's keys of ``atoll status --json``."""
     documents: Mapping[type[Body], Callable[[], object]] = field(default_factory=dict)
@@ -86,14 +86,14 @@ class Core:
     """The parts of a site that exist before its features."""
 
     settings: SiteSettings
-    """Those that are in effect; a reload replaces them."""
+    """The settings in effect; a reload replaces them."""
     config: Path | None
     """File with these settings, named in commands shown to the operator; None: the packaged one."""
     lifecycle: Lifecycle
     addresses: Addresses
     first_location: Location
     first_keys: SiteKeys
-    """As they were at the start; ``CertificateRenewal.keys`` has the current certificate."""
+    """The site's keys as they were at the start; ``CertificateRenewal.keys`` has the current certificate."""
     identities: KnownIdentities
     signer: SiteSigner
     verify: tls.Verify
@@ -113,14 +113,14 @@ class Core:
         self.effect_runner.permissions = self.site.permissions
         self.reloading = Reloading(self.settings, self.config, self._reconfigure)
         self.away: Callable[[], list[tuple[Identity, Endpoint]]] = list
-        """Sites that are no members now because their certificates have expired; set by the feature ``trust``."""
+        """Sites that are no longer members because their certificates have expired; set by the feature ``trust``."""
         self.questions = SiteQuestions(
             self.site, self.mesh, lambda: (identity.claims.name for identity, _ in self.away())
         )
         self._handle = self.questions.wrap(self.effect_runner.handle)
 
     def add(self, feature: F) -> F:
-        """Answer the feature's questions and calls from now on, and keep the rest for later."""
+        """Answer the feature's questions and calls from now on, and keep its routes, tasks and checks for later."""
         self.features.append(feature)
         for name, answer in feature.questions.items():
             self.questions.register(name, answer)
@@ -171,7 +171,7 @@ class Core:
         return await self._handle(sender, message)
 
     def obstacles(self, only: Iterable[Member] | None = None) -> dict[SiteId, str]:
-        """Why living members, or ``only`` these, cannot be called from here, by site."""
+        """Return why each living member cannot be called from here; ``only`` limits the members that are considered."""
         serving = self.effect_runner.inference
         traffic = None if serving is None else serving.traffic
         return obstacles(self.site, traffic, monotonic_s(), only)

@@ -43,9 +43,12 @@ class Finding:
     reasons: Sequence[str] = ()
     """What the status says, if not the evidence."""
     needs_ready: bool = False
-    """The status leaves it out while the site is starting, isolated or draining."""
+    """The status omits the finding while the site is starting, isolated or draining."""
     alert_key: str = ""
-    """Tells apart findings of one name; the alert's text is then the evidence alone. Empty: the name is the key."""
+    """Distinguishes the alerts of findings that have the same name; empty: the name is the key.
+
+    With a key, the alert's text is only the evidence.
+    """
 
     @property
     def name(self) -> str:
@@ -54,7 +57,7 @@ class Finding:
 
 
 Check: TypeAlias = Callable[[], Iterable[Finding]]
-"""Returns what it finds now, from memory."""
+"""A function that returns its current findings without any I/O."""
 
 
 def problem_if(condition: object) -> Severity:
@@ -63,7 +66,10 @@ def problem_if(condition: object) -> Severity:
 
 
 def for_each(code: str, severity: Severity, sentences: Iterable[str], remedy: str = "", **more: Any) -> list[Finding]:
-    """One finding, and one alert, for each sentence. Its first clause must stay the same while the trouble lasts."""
+    """Return a finding, and so an alert, for each sentence.
+
+    A sentence's first clause identifies its alert, so that clause must not change while the problem lasts.
+    """
     name = code.replace("-", " ")
     return [
         Finding(code, severity, text, remedy, alert_key=f"{name} {_CLAUSE_END.split(text)[0]}", **more)

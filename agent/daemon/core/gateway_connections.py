@@ -1,4 +1,4 @@
-"""Passes sockets to the gateway: those it has asked the dialer for, those of its callers, and pairs that it relays."""
+"""Passes sockets to the gateway: connections that it asked for, connections from callers, and pairs to relay."""
 
 import asyncio
 import socket
@@ -26,7 +26,7 @@ class GatewayConnections:
         self._numbers = count(1)
         self._relayed: dict[int, asyncio.Future[RelayEnded | None]] = {}
         self.relayed_bytes = 0
-        """Of relayed connections that have ended."""
+        """Bytes that were carried by relayed connections that have ended."""
         self.post: Callable[[object, Sequence[int]], bool] = lambda *_: False
         """Sends a message with descriptors; False if the gateway is not running."""
         self.record: Callable[[Decision], None] = lambda _: None

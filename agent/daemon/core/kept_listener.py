@@ -3,8 +3,9 @@
 Clients that connect meanwhile wait for some seconds instead of being refused. systemd keeps them for the next process,
 and an agent that restarts itself passes them on (``restart``).
 
-In the previous release, to which a site may go back with these sockets, the gRPC library opens its own. So the one for gRPC can
-share its port (SO_REUSEPORT, socket(7)), and the kernel gives connections to it only while there is no other.
+A site may go back to the previous release with these sockets open, and there the gRPC library opens a socket of its
+own. So the kept gRPC socket can share its port (SO_REUSEPORT, socket(7)), and the kernel gives connections to it only
+while no other socket listens there.
 """
 
 import ctypes
@@ -39,7 +40,7 @@ def taken_over(listen: ListenPart) -> dict[str, socket.socket]:
 
 
 def opened(listen: ListenPart, notifier: Notifier, name: str) -> socket.socket | None:
-    """Open a socket and have systemd keep it, if there is one; None if the gateway is to open its own.
+    """Open a socket, and have systemd keep it if systemd runs the agent; None if the gateway is to open its own.
 
     Raises:
         OSError: the address cannot be bound.

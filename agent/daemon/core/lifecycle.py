@@ -57,7 +57,7 @@ class Lifecycle:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        """Close in reverse order of opening; one that fails does not keep the others open."""
+        """Close everything in reverse order of opening, and go on if closing something fails."""
         self._report("stopping")
         try:
             async with asyncio.timeout(STOP_TIMEOUT_S):
@@ -73,7 +73,7 @@ class Lifecycle:
         self.notifier.close()
 
     def close_later(self, closer: Callable[[], Awaitable[object]]) -> None:
-        """Call ``closer`` at the end, before those that were given earlier."""
+        """Call ``closer`` at the end, before the closers that were registered earlier."""
         self._closers.append(closer)
 
     def ready(self, text: str) -> None:
@@ -97,7 +97,7 @@ class Lifecycle:
         return self._stopping.is_set()
 
     def stop(self) -> None:
-        """Begin to stop, also instead of a restart; the second call stops at once."""
+        """Begin to stop, and cancel a planned restart; a second call stops at once."""
         if self._stopping.is_set() and not self.is_restarting:
             self._is_urgent.set()
         self.is_restarting = False
@@ -121,7 +121,7 @@ class Lifecycle:
         return self.exit_code == 0
 
     async def complete(self, requests: Coroutine[Any, Any, None]) -> None:
-        """Wait for the requests in progress; a second signal ends that."""
+        """Wait for the requests in progress; a second signal ends the wait."""
         self._report("answering what has begun")
         self.notifier.extend_timeout(STOP_S_MAX)
         tasks = {asyncio.create_task(requests), asyncio.create_task(self._is_urgent.wait())}

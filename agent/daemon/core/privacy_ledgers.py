@@ -1,7 +1,7 @@
 """Keeps the ledgers of this site's data sets on disk. Updates, metrics and statistics pass here before they may leave.
 
-Rule: the charge is on disk before the caller gets what it has paid for. A site that is killed in between has paid for
-nothing, but has never given anything for free.
+Rule: the charge is on disk before the caller gets what it has paid for. A site that is killed in between wastes some
+budget, but never releases anything without a charge.
 """
 
 import asyncio
@@ -93,7 +93,10 @@ class PrivacyLedgers:
 
     @property
     def _loss(self) -> str:
-        """Names the last event by which releases may be unknown here, also a copy that runs now; empty: there was none."""
+        """The name of the last event after which the ledgers may lack releases; empty if there was none.
+
+        Finding out that this site is a copy counts as such an event.
+        """
         is_copied = self._jobs.barred_because != self._barred_because
         return self._stored_loss + " copied" * is_copied
 
@@ -116,7 +119,7 @@ class PrivacyLedgers:
         return Ledger(dataset, self._accounts.get(dataset, {}), floor, self._is_open, wall_s(), is_in_doubt)
 
     def unconfirmed(self) -> list[str]:
-        """The data sets with a budget that give nothing until the operator confirms their ledgers."""
+        """The data sets with a budget that release nothing until the operator confirms their ledgers."""
         budgeted = (name for name, one in self._datasets.items() if one.privacy.epsilon_total)
         return [name for name in budgeted if self.ledger(name).is_in_doubt]
 
@@ -125,9 +128,10 @@ class PrivacyLedgers:
         return machine is not None and not machine.is_over
 
     async def _accounted(self, job: Job) -> Job:
-        """The job as it runs here, under the name of the account that pays: a region's part pays into that of the whole.
+        """Return the job under the name of the account that is charged.
 
-        An account from before a confirmation is closed, even if its job became known here only later.
+        A region's job uses the account of the whole job. An account from before the operator's confirmation is closed,
+        even if its job became known here only later.
         """
         job = replace(job, id=self._jobs.whole_of(job).id)
         closed_s = self._closed_s.get(job.dataset) if job.privacy.epsilon else None
@@ -139,7 +143,7 @@ class PrivacyLedgers:
     async def paid_update(self, job: Job, train: Callable[[Pay], Awaitable[TrainingResult]]) -> TrainingResult:
         """Run ``train``, which pays for its plan before it uses the data; return what may leave.
 
-        An error of ``train`` uses the payment up like an update, because it may tell of the rows too.
+        An error of ``train`` costs as much as an update, because an error may reveal something about the rows too.
 
         Raises:
             OverBudget: nothing may leave, not even that error.
@@ -190,7 +194,7 @@ class PrivacyLedgers:
         return await self._paid_metrics(job, found)
 
     async def _paid_metrics(self, job: Job, found: EvaluateReply) -> EvaluateReply:
-        """The charge does not depend on whether there are counts, because the rows may decide that."""
+        """Charge for the metrics even if there are no counts, because whether there are any may depend on the rows."""
         held_out, is_paid = (int(dict(found.metrics).get("holdout", 0)), await self._charge_evaluation(job))
         if not is_paid or found.counts is None or not has_counts(found.counts, held_out):
             return EvaluateReply(())
@@ -208,7 +212,7 @@ class PrivacyLedgers:
         return True
 
     async def pay_for_statistics(self, request: StatisticsRequest, sums: DataSums) -> DataSums:
-        """Charge one answer; return what may leave.
+        """Charge for one answer with statistics; return what may leave the site.
 
         Raises:
             UsageError: nothing may.
@@ -240,13 +244,16 @@ class PrivacyLedgers:
         _log.warning("the operator confirms that %s has spent epsilon %g", dataset, spent)
 
     def jobs_with_epsilon(self, dataset: str) -> list[Job]:
-        """Those of the catalog that name the data set, whether or not they have run here."""
+        """The catalog's jobs with an ``epsilon`` that name the data set, whether or not they have run here."""
         jobs = (one.job for one in self._jobs.machines.values())
         private = (one for one in jobs if one.dataset == dataset and one.privacy.epsilon)
         return [one for one in private if self._jobs.is_whole(one.id)]
 
     async def _note_exact(self, dataset: str, job: Job | None, **counts: int) -> None:
-        """Count a release without noise. No promise depends on the count, so a full disk does not stop it."""
+        """Count a release without noise.
+
+        No guarantee depends on the count, so a full disk does not prevent the release.
+        """
         if self.ledger(dataset).floor.epsilon_total:  # set while the work was under way
             raise OverBudget(f"nothing leaves data set '{dataset}' without noise")
         try:

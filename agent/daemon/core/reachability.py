@@ -20,7 +20,7 @@ from agent.wire.gateway_control_messages import Traffic
 def obstacles(
     site: Site, traffic: Traffic | None, now: float, only: Iterable[Member] | None = None
 ) -> dict[SiteId, str]:
-    """Why living members, or ``only`` these, cannot be called, by site; reachable ones are left out."""
+    """Return why each living member cannot be called, omitting reachable members; ``only`` limits the members."""
     reported = {peer.site: peer.obstacle for peer in traffic.peers} if traffic is not None else {}
     found: dict[SiteId, str] = {}
     for member in site.swim.members().values() if only is None else only:

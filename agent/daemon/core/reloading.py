@@ -12,7 +12,7 @@ from agent.config.settings import SiteSettings
 from agent.foundation.errors import AtollError
 
 Reconfigure = Callable[[SiteSettings], object]
-"""Takes settings of which only live keys have changed. It neither waits nor fails, so no change is applied in part."""
+"""Applies settings in which only live keys have changed. It neither waits nor fails, so no change is half applied."""
 
 _log = logging.getLogger("atoll.settings")
 
@@ -23,21 +23,21 @@ class Outcome:
 
     applied: tuple[str, ...]
     needs_restart: tuple[str, ...]
-    """Also those of earlier changes that still differ from what runs."""
+    """Changed keys that need a restart, including the keys of earlier changes that are not in effect yet."""
 
 
 class Reloading:
     """The settings that run, and those that are wanted."""
 
     def __init__(self, settings: SiteSettings, config: Path | None, reconfigure: Reconfigure) -> None:
-        """``settings``: of the start. ``config``: their file; None: the packaged one."""
+        """``settings``: the settings at the start. ``config``: their file; None: the packaged file."""
         self.running = self.wanted = settings
         self.needs_restart: tuple[str, ...] = ()
         self.read: Callable[[], SiteSettings] = lambda: load(config or DEFAULT_PATH)
         """Returns the settings that a start would use now, or raises ``ConfigError``; it may block."""
         self._reconfigure = reconfigure
         self._reading = asyncio.Lock()
-        """So that what was read earlier is never applied later."""
+        """Serializes reloads, so that settings that were read earlier never replace newer settings."""
 
     async def reload(self) -> Outcome:
         """Read the settings again, and apply them.
@@ -54,7 +54,7 @@ class Reloading:
             return self.apply(wanted)
 
     async def _read_latest(self) -> SiteSettings:
-        """Read again if ``apply`` was called meanwhile: what was read before must not undo that."""
+        """Read the settings, and again if ``apply`` was called meanwhile, so that stale settings do not undo it."""
         while True:
             before = self.wanted
             wanted = await asyncio.to_thread(self.read)

@@ -30,7 +30,7 @@ KILLED_S_MAX = 2.0
 
 
 def require_startable(running: SiteSettings, wanted: SiteSettings) -> None:
-    """Try what would stop a start with ``wanted``: nobody may be near the site to repair it. Blocks.
+    """Check that the agent could start with ``wanted``, because nobody may be near the site to repair it. Blocks.
 
     Raises:
         ConfigError: keys, certificate, proxy password or hardware profile cannot be read, or a new port is in use.
@@ -71,7 +71,7 @@ def start_again(config: Path | None, kept: Mapping[str, socket.socket]) -> NoRet
 
 
 def start_after_failure(config: Path | None, error: Exception) -> None:
-    """Start again although this start has failed, because its cause is gone; returns if systemd does that."""
+    """Start again after a failed start whose cause is gone. If systemd will restart the agent, just return."""
     logging.getLogger("atoll").error("the start failed, so changed settings are taken back: %s", error)
     if os.environ.get("NOTIFY_SOCKET"):
         return
@@ -83,7 +83,7 @@ def start_after_failure(config: Path | None, error: Exception) -> None:
 
 
 def _end_children() -> None:
-    """Kill those that did not end in time, as systemd does after a stop: they may hold ports and memory."""
+    """Kill the child processes that did not end in time, as systemd does: they may hold ports and memory."""
     left = psutil.Process().children(recursive=True)
     for child in left:
         with contextlib.suppress(psutil.Error):

@@ -39,7 +39,7 @@ class SecureSumEffects:
         self._verified, self._stored = verified, stored
 
     async def kept_update(self, effect: job.Train, trained: TrainingResult, report: DataReport | None) -> job.Trained:
-        """Keep the update and its metrics from the blob store and the machine, which gets a key instead."""
+        """Store the update and its metrics as a secret, outside the blob store; the job's machine gets only a key."""
         # A job that only evaluates sums no parameters, and its aggregator refuses any.
         update = None if effect.job.evaluate_only else trained.update
         key = await asyncio.to_thread(
@@ -55,7 +55,7 @@ class SecureSumEffects:
         return job.Trained(effect.round, effect.base, effect.base, trained.samples, timing, data=report, key=key)
 
     async def kept_metrics(self, effect: job.Evaluate, found: job.Evaluated) -> job.Evaluated:
-        """The same for an evaluation; without metrics there is no key."""
+        """As ``kept_update``, for an evaluation; without metrics there is no key."""
         if not found.metrics and found.counts is None:
             return found
         key = await asyncio.to_thread(

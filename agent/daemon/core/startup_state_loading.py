@@ -128,7 +128,10 @@ async def barred_because(store: Store, me: SiteId) -> str:
 
 
 async def _lost_s(store: Store) -> float:
-    """See ``StoredState``. Earlier releases have noted only the day."""
+    """Return ``StoredState.lost_s``.
+
+    Earlier releases stored only the day of the loss, so the end of that day is used.
+    """
     if (known := await read_meta(store, LOST_AT_KEY)) is not None:
         return float(known)
     if (barred := await read_meta(store, VOTING_BARRED_KEY)) is None:

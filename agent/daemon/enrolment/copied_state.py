@@ -1,11 +1,11 @@
 """Keeps a copy of a site's disk out of the mesh, and has it enrolled as a site of its own.
 
-A disk that was cloned and one that was moved look the same: both start on another machine than before. So the agent first
-asks a member whether its original runs. If not, it goes on as the site, and ``agent.site.mesh.duplicate_identities``
-decides should the original turn up later.
+A disk that was cloned and one that was moved look the same: both start on another machine than before. So the agent
+first asks a member whether its original runs. If not, the agent goes on as the site. If the original turns up later,
+``agent.site.mesh.duplicate_identities`` decides between the two.
 
-A copy serves its own applications while it waits. Its new keys lie in a folder of their own, and replace the old ones at
-the first start after an admin has accepted it; until then nothing is lost.
+A copy serves its own applications while it waits. Its new keys lie in a folder of their own, and replace the old ones
+at the first start after an admin has accepted it; until then nothing is lost.
 """
 
 import asyncio
@@ -42,11 +42,13 @@ from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
 
 PROBE_S = 20.0
-"""How long a site waits for an answer when it starts on another machine: the network may still be coming up, and a member
-waits 15 s for a silent original."""
+"""How long a site waits for an answer when it starts on another machine.
+
+The network may still be coming up, and a member waits 15 s for a silent original.
+"""
 PROBE_AGAIN_S = 2.0
 PLACES_MAX = 16
-"""Addresses that are asked."""
+"""Addresses of other sites that a copy starts with; issuers' replies may add as many again."""
 AGAIN_S = 20.0
 """Pause after no issuer has answered."""
 REPLACED_MAX = 1000
@@ -92,7 +94,7 @@ class CopiedState:
                 write_last_machine(file, LastMachine(addresses, self.moves))
 
     async def _original_runs(self) -> bool:
-        """The first answer of any member; False if there is none."""
+        """Ask members whether the original site runs; return the first answer, or False if no member answers."""
         own = JoinKeys(self._keys.site_private, self._keys.gossip_private)
 
         async def probe(place: Place) -> bool:
@@ -115,7 +117,7 @@ class CopiedState:
     async def enrol(self, members: Sequence[Introduction]) -> None:
         """Ask until an admin has accepted this machine, and its new identity is on disk.
 
-        ``members``: those known now; the peer book lacks all that were met since the start.
+        ``members``: the members known now; the peer book lacks the members that were met since the start.
         """
         self._book = (*members, *self._book)
         places, said = self._places(), ""
@@ -132,7 +134,10 @@ class CopiedState:
             await asyncio.sleep(again_s)
 
     async def _ask_issuers(self, places: list[Place], machine: MachineDescription) -> tuple[float, str]:
-        """When to ask again, 0 once it is admitted, and why; updates ``places``."""
+        """Ask the issuers; return the pause until the next attempt (0 once admitted) and its reason.
+
+        Extends ``places``.
+        """
         new = await asyncio.to_thread(keystore.prepare_join, self._new_identity)
         failures = []
         for place in places:  # it may grow meanwhile

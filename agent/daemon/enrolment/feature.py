@@ -18,7 +18,7 @@ VIEWS = [View("add", "Add a site", "enrolment.js", position=90)]
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class EnrolmentFeature(Feature):
-    """With the part that the mesh port uses."""
+    """The enrolment feature, with the part that the mesh port uses."""
 
     issuer: EnrolmentIssuer
 

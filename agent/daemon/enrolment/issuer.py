@@ -1,7 +1,8 @@
 """Answers machines that ask to be enrolled, and the admins who decide about them.
 
-Before an issuer admits a machine, it asks the other issuers what they have admitted. The limit of a key is therefore exact
-while they reach each other. One that does not answer is passed over: sites must be able to open during an outage.
+Before an issuer admits a machine, it asks the other issuers what they have admitted. An enrolment key's limit is
+therefore exact while the issuers reach each other. An issuer that does not answer is skipped, because new sites must be
+able to join during an outage.
 """
 
 import asyncio
@@ -33,7 +34,7 @@ from agent.wire.documents.kinds import key_of
 from agent.wire.messagepack_codec import pack, unpack
 
 ROWS = "enrolled "
-"""Begins the keys of admissions in the table ``meta``."""
+"""Prefix of the keys under which the table ``meta`` stores admissions."""
 ADMISSIONS = "admissions"
 PAGE = 2000
 """Admissions in one answer, of about 300 bytes each."""
@@ -50,7 +51,7 @@ Ask = Callable[[str, str, Json], Awaitable[Json]]
 
 
 class EnrolmentIssuer:
-    """At a site that is no issuer, it only names the issuers."""
+    """Enrols machines. At a site that is not an issuer, it only tells them where the issuers are."""
 
     def __init__(self, site: Site, joining: JoinServer, store: Store, ask: Ask) -> None:
         self._site, self._joining, self._store, self._ask = site, joining, store, ask
@@ -58,7 +59,10 @@ class EnrolmentIssuer:
         self._lock = asyncio.Lock()
         self._under_way: list[Admission] = []
         self._run = os.urandom(8).hex()
-        """Tells other issuers that the positions in ``Admissions.in_order`` are new."""
+        """A random id of this run.
+
+        When it changes, other issuers know that positions in ``Admissions.in_order`` are new.
+        """
         self._copied: dict[str, Json] = {}
         """How far each other issuer's admissions were copied."""
 
@@ -139,7 +143,7 @@ class EnrolmentIssuer:
         return EnrolReply("rejected" if waiting.is_rejected else "waiting", again_s, self.addresses())
 
     def _terms(self, request: EnrolRequest) -> Terms:
-        """Raises ``Refused`` if the request's key admits nobody now."""
+        """Return the terms of the request's enrolment key; raises ``Refused`` if that key admits nobody now."""
         if request.original is not None:
             return Terms.of_copy(self._original(request))
         trust = self._site.trust
@@ -215,7 +219,7 @@ class EnrolmentIssuer:
 
     # --- other issuers ---------------------------------------------------------------------------
     async def keep_copying(self) -> None:
-        """Keep up with the other issuers, so that the limit still holds when one of them is lost."""
+        """Keep copying the other issuers' admissions, so that a key's limit still holds when an issuer is lost."""
         while True:
             await asyncio.sleep(COPY_EVERY_S)
             if self._joining.is_issuer and any(
@@ -225,7 +229,7 @@ class EnrolmentIssuer:
                     await self._copy_admissions()
 
     async def _copy_admissions(self) -> list[Admission]:
-        """Store the admissions of the issuers that answer; returns those that they are deciding."""
+        """Store the admissions of the issuers that answer; return the admissions that they are still deciding."""
         others = [name for site, name in self.issuers().items() if site != self._site.me]
         under_way = []
         for made, deciding in await asyncio.gather(*map(self._admissions_of, others)):
@@ -272,7 +276,7 @@ class EnrolmentIssuer:
         return {ADMISSIONS: self._tell_admissions, "enrolled": self._tell_counts}
 
     def questions(self) -> dict[str, QuestionHandler]:
-        """What only admins may ask: with a serial number, a thief of the key could pose as that machine."""
+        """The questions for admins only, because with a serial number a thief of the key could pose as that machine."""
         return {"waiting": self._list, "accept": self._accept, "reject": self._reject}
 
     async def _list(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
@@ -296,7 +300,7 @@ class EnrolmentIssuer:
         return {"machines": rows}
 
     async def _accept(self, arguments: Mapping[str, Any], by: str) -> Json:
-        """``machine``, and perhaps ``name`` and ``replace`` -> ``name``."""
+        """Accept ``machine``, optionally with ``name`` and ``replace``; answers with the new site's ``name``."""
         machine = SiteId(read_hex(arguments.get("machine"), ID_BYTES, "machine"))
         terms = self._terms(self._waiting.get(machine, wall_s()).request)
         name = arguments.get("name") or terms.automatic_name(machine)

@@ -1,4 +1,4 @@
-"""How this site is, before and after a change of its settings."""
+"""Measures this site's health before and after a change of its settings."""
 
 from random import SystemRandom
 
@@ -21,7 +21,10 @@ class SiteHealth:
     def __init__(self, core: Core, inference: GatewayProcess) -> None:
         self._core, self._inference = core, inference
         self.has_called = False
-        """Whether a call has succeeded since this was last reset. After a start, members count as alive unheard."""
+        """Whether a call has succeeded since this flag was reset.
+
+        Gossip cannot show that: after a start, members count as alive before they have been heard.
+        """
 
     async def try_calls(self) -> None:
         """Call members until one answers."""

@@ -26,7 +26,7 @@ from agent.wire.limits import SETTINGS_PER_SITE_MAX
 from agent.wire.membership_records import Feature, RolloutProgress, Stage
 
 ASKED_MAX = 16
-"""Sites that are asked for their reasons, all at once; more mostly have the same."""
+"""Most sites that are asked for their reasons, all at once; further sites usually have the same reasons."""
 LABELS_QUESTION = "settings-labels"
 LABELS_ASKED_MAX, LABELS_ASK_S = 64, 3.0
 """Sites that are asked for their labels, all at once, and for how long: a person is waiting."""
@@ -57,7 +57,7 @@ class AdminSettings:
         return found
 
     async def own_reasons(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
-        """-> ``reasons``: why this site is where it is, by the document's name."""
+        """Answer with ``reasons``: why this site is at its stage of each rollout, by the document's name."""
         machine, layers, found = self._trials.machine, self._trials.layers(), {}
         for one in machine.state.outcomes:
             waiting = machine.why_waiting(one.id) if one.stage is Stage.WAITING else ""
@@ -66,7 +66,7 @@ class AdminSettings:
         return {"reasons": found}
 
     async def own_labels(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
-        """-> ``labels``: those of this site's file."""
+        """Answer with ``labels``: the labels in this site's own file."""
         return {"labels": list(self._trials.view().labels)}
 
     async def origins(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
@@ -165,7 +165,11 @@ class AdminSettings:
         return found
 
     async def _add_reasons(self, rollouts: list[Json]) -> None:
-        """Ask the sites that have failed or refuse, those whose turn is next, and then those that may override a key."""
+        """Add each site's own reason for its stage to the rows.
+
+        Sites that have failed or refuse are asked first, with the sites whose turn is next; then sites that may
+        override a key.
+        """
         wanted: list[tuple[int, str, Json]] = []
         for one in rollouts:
             rows = [row for wave in one["waves"] for row in wave if row["presence"] == "alive"]
@@ -206,7 +210,7 @@ def _details(told: RolloutProgress) -> Json:
 
 
 def _silent(body: FleetSettings, view: SiteView) -> list[Json]:
-    """The sites that the document is for by their certificates, and that report nothing of it."""
+    """Return rows for the sites that the document selects by their certificates, but that report nothing about it."""
     id_, found = attempt_id(body), []
     for site, member in view.members.items() if body.is_active else ():
         if (identity := view.identity_of(site)) is None or reported(member.record.settings, id_):

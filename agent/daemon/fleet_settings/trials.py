@@ -62,7 +62,7 @@ class SettingsTrials:
         self._logged: tuple[Outcome, ...] = ()
         self._needs_restart = False
         self._protecting = stored.state
-        """The state whose protections are applied."""
+        """The state whose protected settings are currently applied."""
         self._restarts_to_protect = False
         self._woken = asyncio.Event()
         self.trouble = ""
@@ -73,7 +73,7 @@ class SettingsTrials:
         self._woken.set()
 
     def protect(self) -> None:
-        """Apply what the catalog's documents tighten, before the site does anything else with them."""
+        """Apply the catalog's settings that tighten protections, before anything else is done with the documents."""
         self.machine.note_newest(self.view())
         self._apply_protections()
         self._core.driver.feed(SettingsRead())
@@ -129,7 +129,7 @@ class SettingsTrials:
         )
 
     async def run(self) -> None:
-        """Look whenever that is due, until the site stops."""
+        """Run the machine whenever it is due or woken, until the site stops."""
         self._stored.started()
         if self._stored.trouble:
             _log.warning("%s", self._stored.trouble)
@@ -217,7 +217,10 @@ class SettingsTrials:
         return self._layers_of(read_own(self._core.config or DEFAULT_PATH)).settings
 
     def _why_no_restart(self) -> str:
-        """Why a restart would change more than one document does, so that going back might not repair the site."""
+        """Return why the site must not restart for a document now; empty if it may.
+
+        If the restart changed more than that document, taking the document back might not repair the site.
+        """
         if self._core.site.upgrade.is_under_way:
             return "it is being upgraded"
         try:

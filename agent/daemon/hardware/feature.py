@@ -16,7 +16,7 @@ from agent.hardware.runtime_settings import Hardware
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class HardwareFeature(Feature):
-    """With the parts that other features use."""
+    """The hardware feature, with the parts that other features use."""
 
     sensors: MachineSensors
 

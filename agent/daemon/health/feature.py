@@ -17,7 +17,7 @@ from agent.drivers.database.audit_log import AuditLog
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class HealthFeature(Feature):
-    """With the parts that other features use."""
+    """The health feature, with the parts that other features use."""
 
     commands: AdminCommands
 

@@ -37,7 +37,7 @@ class ReloadAndRestart:
         return {"reload": self._reload, "restart": self._restart}
 
     async def _reload(self, _: Mapping[str, Any], by: str) -> Json:
-        """-> ``applied`` and ``needs_restart``, the keys of ``Outcome``."""
+        """Reload the settings; answers with ``applied`` and ``needs_restart``, as in ``Outcome``."""
         _log.info("the settings are read again for %s", by)
         try:
             outcome = await self._reloading.reload()
@@ -48,7 +48,7 @@ class ReloadAndRestart:
         return asdict(outcome)
 
     async def _restart(self, arguments: Mapping[str, Any], by: str) -> Json:
-        """``force`` -> ``boot_epoch`` of the run that ends; the site stops just after it has answered."""
+        """Restart, optionally with ``force``; answers with this run's ``boot_epoch``, and stops just afterwards."""
         is_forced = arguments.get("force", False)
         if not isinstance(is_forced, bool):
             raise UsageError("force: expected true or false")
@@ -79,7 +79,7 @@ class ReloadAndRestart:
 
 
 def served_only_here(site: Site) -> list[str]:
-    """The models that other sites may ask for, and that none of them could serve in this one's place."""
+    """Return the model versions that this site serves and no other available member does; none if it is alone."""
     others = [one for one in site.swim.members().values() if one.state in ("alive", "suspect")]
     if not others or site.is_draining:
         return []

@@ -9,11 +9,11 @@ from agent.drivers.database.history_file import Period
 from agent.wire.history_points import NO_REQUESTS, Curve, Point, Requests, highest
 
 RATE_MS_MIN = 5000
-"""A rate is taken over at least this time: a few requests in a site's last moment are no peak."""
+"""Least time over which a rate is computed, so that a few requests just before a stop do not look like a peak."""
 CLOCK_OFF_S = 60
-"""A site's clock counts as wrong from here on; an answer takes much less time."""
+"""A site's clock counts as wrong if it differs by this much; an answer takes much less time to arrive."""
 REPORTED_S = 25
-"""So long after a step has begun, every running site has a point in it. Before, a sum would show a dip."""
+"""This long after a step has begun, every running site has a point in it. Earlier, a sum would show a dip."""
 
 _Figure = Callable[[Point], float | None]
 

@@ -22,11 +22,11 @@ T = TypeVar("T")
 QUESTION = "history"
 READ_EVERY_S = 15.0
 WRITE_EVERY_S = 300.0
-"""Spares SD cards; as much is lost if the agent is killed."""
+"""Writing rarely spares SD cards. If the agent is killed, up to this much history is lost."""
 UNWRITTEN_MAX = 5000
 """Points that wait for the disk, a few megabytes: three days of an idle site. Beyond that the oldest minutes are dropped."""
 WAITING_MAX = 8
-"""Reads that wait for the disk; one that hangs must not take the places of all other questions."""
+"""Most reads that wait for the disk, so that a hanging disk does not block all other questions."""
 CLOSE_S = 1.5
 """Time for the last write; the rest of the site needs some of ``STOP_TIMEOUT_S`` too."""
 
@@ -48,7 +48,10 @@ def read_selection(given: Mapping[str, Any]) -> tuple[Period, str]:
 
 
 class SiteHistory:
-    """One thread uses the file, in the order of the calls, so a read sees each point either there or in memory."""
+    """The site's history, in memory and in its file.
+
+    One thread uses the file, in the order of the calls, so a read finds each point either in the file or in memory.
+    """
 
     def __init__(self, file: HistoryFile, now: Callable[[], float] = wall_s) -> None:
         """``now``: the wall clock."""
@@ -94,7 +97,7 @@ class SiteHistory:
             await self.write()
 
     async def write(self) -> None:
-        """Write what is in memory; if the disk refuses, it stays there."""
+        """Write the points that are in memory; if the disk refuses, they stay in memory."""
         minutes, self._unwritten, now = self._unwritten, {}, self._now()
         if not minutes:
             return
@@ -129,7 +132,7 @@ class SiteHistory:
         return {"curve": base64.b64encode(await self._in_thread(read)).decode()}
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
-        """A caller that gives up does not end the work, which counts as waiting until it is done."""
+        """Run ``work`` in the file's thread. If the caller gives up, the work goes on and still counts as waiting."""
         done = asyncio.get_running_loop().run_in_executor(self._thread, work)
         self._waiting.add(done)
         done.add_done_callback(self._ended)

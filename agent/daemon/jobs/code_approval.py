@@ -31,7 +31,7 @@ from agent.wire.residency_matching import is_within
 
 DIGEST = re.compile(r"[0-9a-f]{4,64}")
 FETCH_S = 20.0
-"""For 4 MiB at most, while a person waits."""
+"""Time limit for fetching code, which has at most 4 MiB, while a person waits."""
 
 
 @dataclass(slots=True)

@@ -36,7 +36,7 @@ from agent.wire.documents.kinds import BODIES
 
 QUESTION = "code-waiting"
 DIGESTS_MAX = 100
-"""In a site's answer; nobody has more code to review at once."""
+"""Most digests in a site's answer; nobody has more code to review at once."""
 NAMES_MAX = 8
 """Reviewers in a site's answer, for each digest."""
 NAME_CHARS_MAX = 64
@@ -54,11 +54,11 @@ class _Use(NamedTuple):
 
     at_ms: int
     family: str
-    """The same for all its versions."""
+    """A name that all versions of the job or model share."""
     name: str
     code: Digest
     is_signed_again: bool = False
-    """Then ``at_ms`` is the time of that, and the code may be much older."""
+    """Whether the document was signed again. ``at_ms`` is then the time of that, and the code may be much older."""
     is_pushed_here: bool = False
 
 
@@ -105,7 +105,7 @@ class AdminReviews:
         return {**found, self._site.identity.claims.name: _checked(await self.answer({}, ""))}
 
     async def _ask_all(self) -> dict[str, dict[str, Json] | None]:
-        """Of a large fleet a sample is asked, the same each time."""
+        """Ask the sites which code they wait for. In a large fleet, always the same sample of sites is asked."""
         names = heapq.nsmallest(LISTED_MAX, living_names(self._site), key=lambda one: zlib.crc32(one.encode()))
         found: dict[str, dict[str, Json] | None] = dict.fromkeys(names)
 

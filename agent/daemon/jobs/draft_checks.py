@@ -1,4 +1,4 @@
-"""Refuses jobs at their draft for what only a site knows: earlier jobs, and the versions of the members."""
+"""Checks a drafted job against what only a site knows: earlier jobs, and the versions of the members."""
 
 from agent.daemon.core.site_names import name_of
 from agent.federation.job_spec import JobSpec
@@ -10,7 +10,7 @@ from agent.wire.residency_matching import stays_within
 
 
 def check_earlier_residency(site: Site, spec: JobSpec, start_job: str) -> None:
-    """Check that a job keeps the results that are its ``start`` or ``base`` where their jobs have kept them.
+    """Check that a job whose ``start`` or ``base`` is an earlier job's result stays within that job's residency.
 
     Raises:
         Refused: its residency is wider.
@@ -29,7 +29,10 @@ def check_earlier_residency(site: Site, spec: JobSpec, start_job: str) -> None:
 
 
 def _check_within(site: Site, spec: JobSpec, makers: list[Job]) -> None:
-    """Refuse unless one of the jobs that made the result allows it; jobs with one seed may make the same bytes."""
+    """Refuse unless the job's residency is within that of a job in ``makers``.
+
+    There may be several makers, because jobs with the same seed can produce the same bytes.
+    """
     groups = site.identities.groups
     if any(stays_within(spec.residency, one.residency, groups) for one in makers):
         return

@@ -35,7 +35,7 @@ class MemberReport:
 
     @property
     def row(self) -> Json:
-        """Its name, state (``silent`` | ``unable`` | ``able`` | ``unknown``) and reason."""
+        """Return the member's name, state (``silent`` / ``unable`` / ``able`` / ``unknown``) and reason."""
         state, reason = "able", ""
         if self.silent_because:
             state, reason = "silent", self.silent_because

@@ -24,7 +24,7 @@ from agent.daemon.jobs.trainer_settings import limit_trainers
 from agent.drivers.database.audit_log import AuditLog
 
 JOBS_AGE_S = 10.0
-"""Monitoring may ask for the status at every site; one that does not follow a job reads it at most this often."""
+"""A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
 VIEWS = [
     View("datasets", "Data sets", "datasets.js", position=40),
     View("training", "Training", "training.js", "viewer", position=50),
@@ -34,7 +34,7 @@ VIEWS = [
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class JobsFeature(Feature):
-    """With the parts that other features use."""
+    """The jobs feature, with the parts that other features use."""
 
     jobs: AdminJobs
     results: AdminJobResults

@@ -55,7 +55,7 @@ PROGRESS_EVERY_S = 10.0
 """Interval at which watchers of a job get this site's training progress."""
 LIST_AGE_S = 0.5
 VACANT_S = 5.0
-"""An election normally takes less, so lists and watchers are told only of longer ones."""
+"""A job is reported to lack an aggregator only after this time, because an election normally takes less."""
 SETTLE_S = 1.0
 """In a quick round the awaited site changes all the time, so watchers are told only of waits that last this long."""
 

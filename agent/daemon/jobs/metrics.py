@@ -58,7 +58,7 @@ def _noise(job: Job) -> float | None:
 
 
 def mean_over_sites(machine: JobMachine, shown: Iterable[str] = ()) -> list[str]:
-    """Which of the newest metrics, and of those ``shown``, are means over sites: all that are not built in."""
+    """Return which of the newest metrics, and of ``shown``, are means over sites: all that are not built in."""
     rounds, final = machine.history.rounds, machine.value.final if machine.value else None
     last = rounds[max(rounds)].round_metrics if rounds else None
     is_pooled = (last is not None and last.is_pooled) or (final is not None and final.findings.is_pooled)

@@ -34,7 +34,7 @@ async def observe(driver: Driver, machines: Iterable[JobMachine], how: Observed)
 
 
 def _is_behind(machine: JobMachine) -> bool:
-    """Whether to wait for its rounds; a site that follows the job lacks the last one at most, and only briefly."""
+    """Whether to wait for the job's rounds. A site that follows the job lacks at most the last round, and briefly."""
     value = machine.value
     return machine.is_passive or value is None or len(machine.history.rounds) < value.round - 1
 

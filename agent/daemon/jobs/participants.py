@@ -43,7 +43,7 @@ class JobCohorts:
         return [one for one in rows if one["name"] not in names] + offline, waiting_for
 
     def _offline(self, machine: JobMachine) -> list[CohortReportEntry]:
-        """Members that the open round lacks, as this site sees them: the aggregator may be one of them."""
+        """Return the offline members that the open round lacks, as seen from here; the aggregator may be among them."""
         if machine.is_over or machine.job.is_paused:
             return []
         site, last = (self._site, machine.history.content(machine.value.round if machine.value else 0))
@@ -119,7 +119,10 @@ class JobCohorts:
         ]
 
     def _own(self, machine: JobMachine) -> Json:
-        """This site's own row, with details that others do not get: they only see an exception's type, as in ``summary``."""
+        """Return this site's own row.
+
+        Its ``reason`` has details; other sites see only ``summary``, with an error's type.
+        """
         me, part = self._site.me, machine.participant
         refusal = "" if machine.is_over else self._site.site_jobs.refusal(machine.job)
         reasons = [refusal] if refusal else [*own_reasons(self._site), part.trouble]

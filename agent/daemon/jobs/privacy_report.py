@@ -42,7 +42,7 @@ ASKED_MAX = 64
 ASK_S = 2.0
 """A person is waiting."""
 FRESH_S = 10.0
-"""The answers about a job are used again for so long within a round, because the web UI asks every second."""
+"""Answers about a job are reused for this long within a round, because the web UI asks every second."""
 NAMED_MAX = 3
 SPENT_MAX = 100 * EPSILON_MAX
 _NUMBERS = ("updates", "evaluations", "epsilon", "epsilon_total", "spent", "room")
@@ -222,6 +222,6 @@ def _account(account: Account, ledger: Ledger) -> Json:
 
 
 def _number(value: object) -> float | None:
-    """Another site may answer anything."""
+    """Return the value only if it is a valid number, because another site may answer anything."""
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     return cast("float", value) if is_number else None

@@ -65,7 +65,10 @@ class AdminJobResults:
             self._driver.spawn(self._trainers.release(job.id, is_paused=True))
 
     def _data(self, job: Job) -> LocalData | None:
-        """The data for an export of the job's own code. Call it after the last ``await``: the operator may take them away."""
+        """Return the data for an export of the job's own code.
+
+        Call this after the last ``await``, because the operator may withdraw the data at any time.
+        """
         if not job.code:
             return None
         if not self._driver.site.permissions(job) >= {"code", "data"}:
@@ -201,7 +204,10 @@ class AdminJobResults:
     async def _checked_export(
         self, submitted: Job, job: Job, parameters: Path, code: JobFiles | None, fallback: str = ""
     ) -> Path:
-        """``job``: the one that was ``submitted``, with the id of its export."""
+        """Export the parameters, and check the model on this site's data.
+
+        ``job`` is ``submitted`` with the export's id.
+        """
         exported = await self._trainers.export(job, parameters, self._data(submitted), code, (), fallback)
         model = await self._stored(exported.path)
         if (data := self._data(submitted)) is None:

@@ -31,12 +31,15 @@ class ReviewLog:
         self._site, self._store, self._audit = site, store, audit
         self._logged: set[Signature] = set()
         self._changes: list[tuple[Signature, bool, float]] = []
-        """Not written yet: each with whether it counts now, and since when. Only signed documents and settings add to it."""
+        """Changes that are not in the log yet: a signature, whether it counts now, and since when.
+
+        Only signed documents and settings can add to this list.
+        """
         self._latest: set[Signature] = set()
         self._wake = asyncio.Event()
 
     async def open(self) -> None:
-        """Compare with what the agent before has written."""
+        """Compare the signatures that count now with what the previous run of the agent has logged."""
         stored = await read_meta(self._store, KEY)
         self._logged = {Signature(*one) for one in orjson.loads(stored or b"[]")}
         self._latest = set(self._logged)

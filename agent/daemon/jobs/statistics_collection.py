@@ -38,11 +38,11 @@ from agent.wire.residency_matching import is_within
 from agent.wire.statistics_messages import MaskedSums, MaskedSumsWanted, NoSumsYet, StatisticsOffer, StatisticsWanted
 
 SITES_AT_ONCE_MAX = 32
-"""Each reads its data for some seconds, and its sums take up to 4 MiB here."""
+"""Sites that are asked at the same time. Each reads its data for some seconds, and its sums take up to 4 MiB here."""
 COLLECTIONS_MAX = 4
-"""At the same time; it bounds their memory."""
+"""Collections that run at the same time; this bounds their memory."""
 CALL_S = WAIT_S + 35.0
-"""With time for the largest sums at 1 Mbit/s."""
+"""Time limit of a call, long enough to send the largest sums at 1 Mbit/s."""
 SITE_S_MAX = READ_S_MAX + CALL_S
 AGAIN_S = 0.5
 """Pause before a site that still reads is asked again."""
@@ -56,7 +56,7 @@ class AdminStatistics:
     def __init__(
         self, site: Site, mesh: MeshClient, own: StatisticsContribution, away: Callable[[], Iterable[Identity]]
     ) -> None:
-        """``away``: sites that are no members now because their certificates have expired."""
+        """``away``: sites that are no longer members because their certificates have expired."""
         self._site, self._mesh, self._own, self._away = site, mesh, own, away
         self._under_way = 0
 
@@ -187,7 +187,7 @@ class AdminStatistics:
         ]
 
     async def _offer_of(self, site: SiteId, wanted: StatisticsWanted) -> StatisticsOffer | None:
-        """None if the site has no such data set.
+        """Return the site's offer; None if the site has no such data set.
 
         Raises:
             AtollError: why the site is left out.
@@ -223,7 +223,7 @@ def _site(name: str) -> SiteId:
 
 
 def _cohorts(offers: Iterable[StatisticsOffer]) -> list[list[StatisticsOffer]]:
-    """Divide the sites into the fewest cohorts of equal size, without those that demand larger ones."""
+    """Divide the sites into the fewest cohorts of equal size, leaving out sites that demand larger cohorts."""
     ordered = sorted(offers, key=lambda one: (one.key.sites_min, one.key.site))
     while ordered:
         count = -(-len(ordered) // SUM_SITES_MAX)

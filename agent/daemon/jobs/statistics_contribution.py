@@ -36,7 +36,7 @@ WAIT_S = 10.0
 KEPT_S = 60.0
 """How long sums wait for a caller that asks again."""
 REQUESTS_AT_ONCE_MAX = 4
-"""Requests that wait or are read. One is read at a time, because each has the whole table in memory."""
+"""Most requests that wait or are in progress. They run one at a time, because each has the whole table in memory."""
 OFFERS_MAX = 8
 """Sums that wait for the other sites to read their data; each takes up to 4 MiB. The oldest give way."""
 REASON_CHARS_MAX = 400
@@ -46,7 +46,10 @@ _log = logging.getLogger("atoll.statistics")
 
 @dataclass(frozen=True, slots=True)
 class _Offered:
-    """Sums that wait for their cohort. They are only in memory, so a site that restarts cannot join a second one."""
+    """Sums that wait for their cohort.
+
+    They are only in memory, so a restarted site cannot use them in a second cohort.
+    """
 
     wanted: StatisticsWanted
     bound: DatasetPart
@@ -67,12 +70,12 @@ class StatisticsContribution:
         """By the text of their request."""
         self._offered: dict[bytes, _Offered] = {}
         self._answered: set[bytes] = set()
-        """Requests that have got their offer, for as long as their signatures may be valid."""
+        """Digests of the requests that this site has answered, kept for as long as their signatures may be valid."""
         self._started_s = wall_s()
         self._masking = asyncio.Lock()
 
     def reconfigure(self, settings: SiteSettings) -> None:
-        """Use these settings; sums that were begun under other ones are dropped, and their callers ask again."""
+        """Use these settings. Sums that were begun under other settings are dropped, and their callers ask again."""
         if settings.datasets != self._settings.datasets:
             for reading in self._sums.values():
                 reading.cancel()

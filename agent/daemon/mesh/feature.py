@@ -44,7 +44,7 @@ class Admission(Protocol):
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class MeshFeature(Feature):
-    """With the parts that other features use."""
+    """The mesh feature, with the parts that other features use."""
 
     server: MeshServer
     members: AdminMembers

@@ -31,11 +31,11 @@ from agent.site.site_events_and_effects import HomesChanged, SiteEvent
 from agent.wire.membership_records import Closed
 
 LOOK_S: Final = 1.0
-"""How often to check whether gossip passes; changes of members and connections are followed at once."""
+"""How often to check whether gossip gets through; changes of members and connections are followed at once."""
 REST_S: Final = 0.05
 """Least time between two checks, each of which may read all members."""
 MEMBER_REST_S: Final = 0.005
-"""Pause for each member between two searches for older ones, so that their cost does not grow with the cluster."""
+"""Pause per member between two searches for members of older releases, so that a large cluster costs no more."""
 OLDER_AGAIN_S: Final = 10.0
 """Delay before an older site's relay that refused this site is tried again."""
 RELAYED_MAX: Final = 8192
@@ -87,7 +87,7 @@ class MeshNetwork:
         self._changed.set()
 
     def network_changed(self, is_here: Callable[[str], bool]) -> None:
-        """This machine's addresses have changed: ``is_here`` tells those that it has now."""
+        """Handle a change of this machine's addresses; ``is_here`` says whether the machine still has an address."""
         self.client.left_addresses(is_here)
         self._selection.retry_now()
         self.changed()

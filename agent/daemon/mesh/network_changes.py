@@ -20,7 +20,7 @@ from agent.site.site_events_and_effects import NetworkChanged
 from agent.wire.membership_records import Endpoint
 
 LOOK_UP_AGAIN_S = 30.0
-"""Only sites of older releases wait for this; the others look names up themselves."""
+"""Pause between look-ups of announced names. Only sites of older releases need them; others resolve names."""
 
 _log = logging.getLogger("atoll.links")
 

@@ -90,9 +90,9 @@ class AdminNetwork:
         }
 
     def checks(self, now: float) -> list[Finding]:
-        """What this network allows, and what would improve it.
+        """Return findings about what this network allows, and what would improve it.
 
-        Advice that a site behind NAT has for good is for the doctor only, and no alert.
+        Advice that always applies to a site behind NAT is shown only by the doctor, and is not sent as an alert.
         """
         found = [self._gossip(now), self._homes(), self._proxy(), self._relay(), self._residency(), self._older()]
         return [one for one in found if one is not None]
@@ -193,7 +193,10 @@ class AdminNetwork:
         return Finding("relay", "advice" if is_full else "ok", evidence, f"raise [relay] sites_max, or {ADD_A_HUB}")
 
     def _residency(self) -> Finding | None:
-        """Guests that no home may connect; the operator is more often at a hub than at one of them."""
+        """Find pairs of guests that residency lets no home connect.
+
+        The home reports this, because the operator looks at a hub more often than at a guest.
+        """
         planner = self._site.planner
         alike: dict[object, list[SiteRecord]] = {}
         for one in map(planner.record, self._network.homes.guests):

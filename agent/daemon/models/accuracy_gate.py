@@ -35,10 +35,10 @@ from agent.wire.messagepack_codec import pack, unpack
 
 MEASURING = "its accuracy on this site's held-out rows is being measured"
 MEASURING_S_MAX = 4 * 3600.0
-"""A minute for each text of a language model."""
+"""Time limit of a measurement; it allows a minute for each text of a language model."""
 RETRY_S = 10.0
 TRIES_MAX = 3
-"""To load a version that needs no model server; one that does is tried until its server answers."""
+"""Attempts to load a version. A version that needs a model server is tried until that server answers."""
 
 _log = logging.getLogger("atoll.processes")
 
@@ -67,7 +67,7 @@ class AccuracyGate:
         self._to_gateway, self._numbers, self._log_of = to_gateway, numbers, log_of
         self._running: dict[bytes, tuple[LoadModel, asyncio.Task[object]]] = {}
         self._passed: dict[bytes, LoadModel] = {}
-        """So that a version is not measured again when its worker restarts."""
+        """What has passed already, so that a version is not measured again when its worker restarts."""
         self._turn = asyncio.Lock()
 
     @property

@@ -26,7 +26,7 @@ ENDS_SHOWN = 3
 ENDS_WITHIN_S = 600.0
 
 Stage = Literal["starting", "waiting", "loading", "loading on the GPU", "loaded"]
-"""Waiting: it is up, and was not sent the model yet."""
+"""A worker's stage. ``waiting``: the worker is up, and has not been sent the model yet."""
 
 _log = logging.getLogger("atoll.processes")
 
@@ -35,7 +35,7 @@ class DedicatedWorkers:
     """The ``WorkerGroup`` of one model version."""
 
     working_looks = 60
-    """Code may import large libraries."""
+    """Longer than for shared workers, because a model's code may import large libraries."""
 
     def __init__(
         self,
@@ -49,8 +49,8 @@ class DedicatedWorkers:
     ) -> None:
         """Start nothing yet.
 
-        ``start_worker`` adds one to ``workers``. ``give_up`` is called with the key of a model that cannot be loaded, and
-        stops the group. ``count_crash`` is called whenever a worker ends without being told to.
+        ``start_worker`` adds a worker to ``workers``. ``give_up`` is called with the key of a model that cannot be
+        loaded, and stops the group. ``count_crash`` is called whenever a worker ends without being told to.
         """
         self.source, self._site = source, supervision
         self._start_worker, self._give_up, self._count_crash = start_worker, give_up, count_crash
@@ -97,7 +97,7 @@ class DedicatedWorkers:
 
     # --- the model -------------------------------------------------------------------------------
     def want(self, source: LoadModel) -> None:
-        """The site wants the same files again."""
+        """Handle the site's repeated request to load the same files."""
         self.source = source
         if self._ready is not None:
             asyncio.get_running_loop().call_soon(self._site.feed, self._ready)
@@ -119,7 +119,7 @@ class DedicatedWorkers:
         return bool(self.workers) and self.source.key not in self._site.unloads
 
     async def _load(self, worker: WorkerProcess) -> None:
-        """Give the worker the model, if it waits for that; otherwise ``want`` is called when it is time."""
+        """Send the model to the worker if it is waiting for the model; otherwise a later ``want`` sends it."""
 
         def is_awaited() -> bool:  # after an await, the process may be a new one
             return self._is_wanted and self.workers[worker] == "waiting"

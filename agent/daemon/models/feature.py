@@ -37,7 +37,7 @@ _log = logging.getLogger("atoll")
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class ModelsFeature(Feature):
-    """With the parts that other features use."""
+    """The models feature, with the parts that other features use."""
 
     inference: GatewayProcess
     admin: AdminModels

@@ -48,7 +48,7 @@ def rollout_checks(site: Site) -> Iterator[Finding]:
 
 
 def refused_models(site: Site, troubles: Mapping[str, str]) -> list[Finding]:
-    """An alert for each of ``troubles``, by ``name:version``, unless the alert about its rollout covers it.
+    """Return an alert for each of ``troubles``, by ``name:version``, unless the alert about its rollout covers it.
 
     If several sites refuse a model, the first of them sends the alert.
     """

@@ -1,6 +1,7 @@
-"""The sites that cannot serve GGUF files as they are.
+"""Finds the sites that cannot serve GGUF files because they have no llama-server.
 
-Their records say so once for all models, and those of older releases say it by their silence.
+A site's record says once, for all models, whether it has llama-server. Sites of older releases say nothing, which means
+that they have none.
 """
 
 from agent.catalog.deployment_site_matching import SiteProperties, place_of, selects

@@ -114,7 +114,7 @@ class GatewayProcess:
         self.traffic: gateway_control_messages.Traffic | None = None
         self.model_requests = RecentModelRequests()
         self.on_requests: Callable[[gateway_control_messages.RequestsEnded], None] = lambda _: None
-        """Adds them to the site's history."""
+        """Called with each report of ended requests, to add them to the site's history."""
         self._settings = settings
         self.gateway = ChildProcess(
             "gateway",

@@ -12,8 +12,10 @@ DELAY_S = 0.02
 """Changes within this time are sent together."""
 REFRESH_S = 1.0
 REST, REFRESH_REST = 20.0, 100.0
-"""Comparing the models takes at most 1 part in so many of the loop's time: after events, and without any. It takes long only
-with tens of thousands of versions. Changes of members do not wait for that."""
+"""Comparing the models may take 1/REST of the loop's time after events, and 1/REFRESH_REST without events.
+
+Comparing takes long only with tens of thousands of versions. Changes of members are not delayed by these limits.
+"""
 
 
 class ViewSender:
@@ -30,7 +32,7 @@ class ViewSender:
         self.changes, self._send, self._spawn = changes, send, spawn
         self._before_sending = before_sending
         self._timers: dict[bool, asyncio.TimerHandle] = {}
-        """By whether they are for this site's own changes, or for those of members."""
+        """The timer for this site's own changes (key True), and the timer for changes of members (key False)."""
         self._sending = asyncio.Lock()
         self._is_pushed = False
         """Whether a task waits for its turn to send."""

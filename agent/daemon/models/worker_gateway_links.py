@@ -22,9 +22,10 @@ ToGateway = Callable[[object, Sequence[int]], bool]
 
 
 class GatewayLinks:
-    """The connections of one worker. To the gateway, each is a worker of its own.
+    """The connections of one worker. The gateway treats each connection as a separate worker.
 
-    A shared worker has one, with many slots. A dedicated worker has one for each request that it handles at once.
+    A shared worker has one connection with many slots. A dedicated worker has a connection for each request that it
+    handles at once.
     """
 
     def __init__(

@@ -61,9 +61,9 @@ class WorkerPlan:
     slots: int
     """Requests that each shared worker holds at once."""
     processes: int
-    """Of a model whose processes answer one request at a time."""
+    """Number of processes for a model whose processes answer one request at a time."""
     torch_processes: int = 1
-    """The same if each imports PyTorch, which takes 200 MiB."""
+    """As ``processes``, for a model whose processes each import PyTorch, which takes 200 MiB."""
     slot_bytes: int
     """Largest request, and largest answer."""
     providers: tuple[str, ...]
@@ -80,7 +80,7 @@ class WorkerPlan:
 
     @property
     def quiet_runs(self) -> int:
-        """With up to so many runs at once, they may use the idle cores; 0: never."""
+        """The number of simultaneous runs up to which a run may also use the idle cores; 0: never."""
         if self.onnx.quiet_threads == 1:
             return 0
         # The runs of a quiet site go to one worker, which would leave the GPUs of the others idle.

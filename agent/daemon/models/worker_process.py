@@ -49,26 +49,26 @@ class WorkerEnd:
 
     reason: str
     is_blameless: bool
-    """A person or another program ended it, and not a model."""
+    """A person or another program ended the worker, so no model is to blame."""
     was_up: bool
     running: frozenset[bytes]
     """The models whose requests it was running."""
     fault: str
-    """Why this process has killed it; empty if it has not."""
+    """Why the control process has killed the worker; empty if it has not."""
 
 
 class WorkerGroup(Protocol):
     """Workers with the same models. The group decides which worker loads what, and what is to blame for an end."""
 
     working_looks: int
-    """Seconds without an answer to ``LivenessCheck`` while a worker uses the CPU."""
+    """Seconds for which a worker may leave ``LivenessCheck`` unanswered while it uses the CPU."""
 
     def reported(self, worker: "WorkerProcess", message: Report) -> None:
-        """Take a worker's message; after ``WorkerReady`` it is connected to the gateway already."""
+        """Handle a worker's message. When ``WorkerReady`` arrives, the worker is already connected to the gateway."""
         ...
 
     def ended(self, worker: "WorkerProcess", end: WorkerEnd) -> None:
-        """Take a worker's end, which the gateway knows already."""
+        """Handle the end of a worker; the gateway has already been told."""
         ...
 
 
@@ -112,7 +112,10 @@ class WorkerProcess:
         is_awaited: Callable[[], bool],
         judged: Judged | None = None,
     ) -> BlobDamaged | ModelFailed | bool:
-        """Send it a model's files, if ``is_awaited`` once they are checked; return whether they were sent, or the fault."""
+        """Check a model's files, and send them to the worker if ``is_awaited()`` is still true then.
+
+        Returns whether the files were sent, or what is wrong with them.
+        """
         key = model_key(version.name, version.version)
         with closed_afterwards() as descriptors:
             try:
@@ -131,7 +134,7 @@ class WorkerProcess:
         self.child.kill()
 
     def disown(self) -> None:
-        """Ignore it from now on; it answers requests until ``stop``."""
+        """Ignore the worker's messages from now on; it still answers requests until ``stop``."""
         self._is_stopped = True
 
     def stop(self) -> Awaitable[None]:

@@ -38,7 +38,7 @@ RETIRE_LOOK_S = 0.2
 SUCCESSOR_S_MAX = 60.0
 """How long a worker that is being replaced takes new requests while the next one starts."""
 ANSWER_S_MAX = 86_400.0
-"""The largest ``serving.text_max_s``."""
+"""Longest time that an answer can take: the largest ``serving.text_max_s``."""
 
 
 class Workers:
@@ -99,7 +99,7 @@ class Workers:
         await _all_of(ends)
 
     def configure(self, wanted: WorkerPlan) -> list[str]:
-        """Send the workers the settings that can change while they run; return the names of the others that differ."""
+        """Send the workers the settings that can change while they run; return the names of other changed settings."""
         before, (plan, refused) = self._plan, updated(self._plan, wanted)
         self._plan, self.unloads.after_s = plan, plan.unload_after_s
         self._site.files.holdouts = plan.holdouts
@@ -118,7 +118,7 @@ class Workers:
         return refused
 
     def _replace(self, group: DedicatedWorkers) -> None:
-        """Start other workers for a model if the plan has any, and end the present ones when they are idle."""
+        """Start new workers for a model if the plan has any, and end the present workers when they are idle."""
         key, former = group.source.key, [*group.workers]
         del self._dedicated[key]
         group.workers.clear()

@@ -29,7 +29,10 @@ SESSIONS_MAX = 64
 """The oldest ends when there are more; also the limit of open links and of challenges."""
 SECRET_BYTES = 24
 READ_ONLY = b"read-only"
-"""Stands for the key after a read-only link. No admin has this id, so an older release ends the session after a downgrade."""
+"""Stands in for the key's id in a session that began with a read-only link.
+
+No admin has this id, so an older release ends the session after a downgrade.
+"""
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -40,7 +43,7 @@ class Session:
     """One signed-in browser."""
 
     address: str
-    """The only one that may use it, see ``agent.daemon.page.connection_owner``."""
+    """The only address that may use the session; see ``agent.daemon.page.connection_owner``."""
     until: float
     admin: bytes = b""
     """Id of the key that signed in; after a one-time link empty, or ``READ_ONLY``."""

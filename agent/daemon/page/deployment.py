@@ -34,16 +34,16 @@ from agent.wire.limits import REQUEST_DOCUMENTS_BYTES_MAX
 
 COMMAND = "agent.workers.sandbox.confined_command", "agent.cli.push_for_page"
 PAUSE_S_MAX = 120.0
-"""In an upload: the browser is gone then."""
+"""Longest pause in an upload; after that, the browser is taken to be gone."""
 SIGNING_S_MAX = 3600.0
-"""The admin may have left during a long conversion."""
+"""Longest wait for the signature: the admin may have left during a long conversion."""
 RUN_S_MAX = 6 * 3600.0
-"""To download and convert tens of gigabytes."""
+"""Time limit of the command, long enough to download and convert tens of gigabytes."""
 LINES_MAX = 200
 LINE_CHARS_MAX = 500
 PIECE_BYTES = 1 << 20
 COPIES = 2
-"""Of an upload on the disk: as it came, and in the blob store."""
+"""Copies of an upload on the disk: the uploaded files, and their blobs."""
 _PASSED = re.compile(
     r"PATH|LANG|LD_LIBRARY_PATH|(OMP|OPENBLAS|ORT)_\w+|HF_(TOKEN|ENDPOINT|HUB_\w+_TIMEOUT|HUB_DISABLE_\w+)"
     r"|SSL_CERT_(FILE|DIR)|REQUESTS_CA_BUNDLE|(?i:(https?|all|no)_proxy)"

@@ -15,7 +15,7 @@ FILES_MAX = 1000
 PATH_BYTES_MAX = 200
 UPLOADS = "upload"
 SITES_FILE = "sites.txt"
-"""Thousands of names do not fit into one argument."""
+"""Names are passed in a file, because thousands of site names do not fit into one argument."""
 _HUB = re.compile(r"hf:[\x21-\x7e]{3,250}")
 
 

@@ -21,7 +21,7 @@ from agent.wire.catalog_documents import Reviewer
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class PageFeature(Feature):
-    """With the start of its servers."""
+    """The web UI's feature, with the function that starts its servers."""
 
     start: Callable[[], Awaitable[None]]
     """See ``AdminPage.start``."""

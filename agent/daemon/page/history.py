@@ -36,16 +36,19 @@ ASKED_AT_ONCE = 8
 ANSWER_S = 8.0
 """A site that takes longer is named as missing, so that it does not hold up the curves of the others."""
 WAIT_S = 1.0
-"""A request waits so long for the first answers; then the page shows the progress."""
+"""A request waits this long for the first answers; then the page shows the progress."""
 FRESH_S_MAX, RETRY_S = 600.0, 10.0
-"""A site that was offline may be back long before the next step. If none has answered, asking again costs little."""
+"""Longest time for which curves are reused, and the pause before asking again if no site has answered.
+
+A site that was offline may be back long before the next step, and asking again after no answer costs little.
+"""
 KEPT_MAX = 16
 """Selections whose curves are kept, or are being asked for."""
 CURVE_BYTES_MAX = 256 << 10
 """Above the longest real answer; a longer one would only take the loop's time."""
 OLDER = "it runs an older version of Atoll, which keeps no history"
 _OLDER_SIGNS = ("older version", "does not know the question")
-"""What releases without questions say, and those without this one."""
+"""Parts of the errors with which sites of older releases refuse this question."""
 
 Ask = Callable[[str, str, bytes], Awaitable[Json]]
 """See ``SiteQuestions.ask``."""

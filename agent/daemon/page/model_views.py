@@ -37,7 +37,7 @@ CPU_SHARE = 0.02
 """Part of the event loop that the overview may take; each second somebody asks."""
 _LETTERS = {"ready": "r", "refused": "x"}
 _LETTER_ORDER = b"aulrx"
-"""Of the letters of a region's sites, the last of these is shown."""
+"""If the sites of a region have different letters, the letter that comes last here is shown."""
 _Place = tuple[str, str, str]
 """Jurisdiction, region and name."""
 _FIGURES = ("requests", "errors", "p99_ms")

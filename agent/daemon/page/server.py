@@ -58,7 +58,7 @@ IDLE_TIMEOUT_S = 30.0
 BACKLOG = 64
 STATIC = Path(__file__).parent / "static"
 MANUAL = Path(sys.prefix, "share/atoll/docs")
-"""The packages have it there, and ``make docs`` puts it there."""
+"""The built manual, where the packages install it and ``make docs`` writes it."""
 TYPES = {
     ".css": "text/css",
     ".html": "text/html",

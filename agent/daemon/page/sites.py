@@ -36,7 +36,7 @@ REPORT_LIVE_S = 5.0
 WATCHED_S = 60.0
 """Reports are asked for so long after somebody has looked."""
 WATCHED_MAX = 3 * LISTED_MAX
-"""So many can be asked within ``REPORT_FRESH_S``."""
+"""Most watched sites: as many as can be asked within ``REPORT_FRESH_S``."""
 ASKED_AT_ONCE_MAX = 4
 PAUSE_S = 0.05
 """Between two questions: at most 20 sites a second."""
@@ -44,7 +44,10 @@ IDLE_S = 1.0
 DIGITS = 2
 """Round trips are rounded, so that a page is told of real changes only."""
 HEARD_FRESH_S = 30.0
-"""The minutes since sites were heard are updated for all at once, or a page would be told every second."""
+"""How often the minutes since each site was heard are updated, for all sites at once.
+
+If each site were updated by itself, an open page would get a change every second.
+"""
 REASONS_MAX = 5
 _KINDS = {"alive": "good", "draining": "off", "suspect": "warning", "dead": "bad", "left": "off"}
 _TROUBLE = ("bad", "warning", "off", "good")
@@ -101,7 +104,7 @@ class SiteReports:
         self._asking = None
 
     async def _due(self) -> AsyncIterator[str]:
-        """Each site when it is due, for as long as any is watched."""
+        """Yield each watched site when its report is due, for as long as any site is watched."""
         while self._watched:
             if (name := self._next_due()) is None:
                 await asyncio.sleep(IDLE_S)
@@ -135,7 +138,7 @@ class Members(Protocol):
         """A few keys of every site, by name."""
 
     def members(self, only: Sequence[Json] | None = None) -> Sequence[Json]:
-        """All keys of some of them."""
+        """All keys of the sites with these brief rows."""
 
 
 class SiteViews:
@@ -214,7 +217,7 @@ class SiteViews:
         }
 
     def names(self) -> list[str]:
-        """Of all sites."""
+        """The names of all sites."""
         return [one["name"] for one in self._members.briefs()]
 
     def _kind(self, brief: Json) -> str:

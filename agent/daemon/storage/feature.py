@@ -43,7 +43,7 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
 
 
 def _store_troubles(core: Core) -> list[str]:
-    """What was found in the database at the start, and last whether its disk refuses writes."""
+    """Return the problems found in the database at the start, followed by a refusal of writes if there is one."""
     fault = core.driver.fault
     return [*map(str, core.store.findings), *([f"the disk refuses writes: {fault}"] if fault else [])]
 

@@ -400,9 +400,10 @@ class CertificateRenewal:
 
 
 def callable_endpoints(record: SiteRecord) -> list[Endpoint]:
-    """Where a site may be called. A hidden site's private address is some other machine here.
+    """Where a site may be called.
 
-    A site in the same network has that address from its token, its seeds or multicast DNS.
+    A hidden site's private address is left out, because in this network it may belong to another machine. A site in the
+    same network has that address from its token, its seeds or multicast DNS.
     """
     if record.closed & Closed.BY_CHOICE:
         return []

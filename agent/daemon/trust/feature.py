@@ -22,7 +22,7 @@ from agent.wire.mesh_calls import Introduction
 
 @dataclass(kw_only=True, eq=False, repr=False)
 class TrustFeature(Feature):
-    """With the parts that other features use."""
+    """The trust feature, with the parts that other features use."""
 
     renewing: CertificateRenewal
     joining: JoinServer

@@ -45,7 +45,7 @@ class AdminTrust:
     mesh: MeshClient
     issuing: IssuerSetup
     expired: Callable[[], Sequence[tuple[Identity, Endpoint]]]
-    """Sites that are off and no members, because their certificates have expired; they can still renew."""
+    """Sites that are off, and no longer members because their certificates have expired; they can still renew."""
 
     def trust(self) -> Json:
         """``report`` of the log."""

@@ -56,7 +56,7 @@ def checks(site: Site) -> list[Finding]:
 
 
 def advice(site: Site) -> list[Finding]:
-    """Return advice for each revocation of a site that a removal has voided."""
+    """Return advice for each revocation of a site that became void when its admin was removed."""
     return [
         Finding(
             "void-revocation",

@@ -19,11 +19,14 @@ from agent.wire.gateway_control_messages import model_key
 from agent.wire.mesh_calls import Have, HaveReply
 
 ASKED_MAX = 64
-"""Members that are asked for files. In a larger fleet, a copy that is neither served nor where it was pushed may be missed."""
+"""Most members that are asked which files they have.
+
+In a larger fleet, a copy may be missed at a site that neither serves the model nor received the push.
+"""
 BLOBS_PER_CALL = 256
 """As many as ``Have`` takes."""
 ASKING_S_MAX = 4.0
-"""The revocation of a stolen site waits for the answers."""
+"""Time limit for the answers. It is short, because the revocation of a stolen site waits for them."""
 
 
 class SiteDependents:
@@ -82,7 +85,7 @@ class SiteDependents:
         return [one for one in versions if (lacking := set(one.blobs) - kept) and (there is None or lacking & there)]
 
     async def _held_by(self, member: Member, blobs: Sequence[Digest]) -> set[Digest] | None:
-        """Those of the blobs that a member has; None if it does not say."""
+        """Return which of the blobs a member has; None if the member does not answer."""
         found: set[Digest] = set()
         with suppress(AtollError, TimeoutError):
             async with asyncio.timeout(ASKING_S_MAX):

@@ -37,7 +37,7 @@ MANIFEST_TIMEOUT_S: Final = 15.0
 """A manifest of 2 MiB at 1.1 Mbit/s; the usual one has a few KiB."""
 
 MANIFEST_STAGGER_S: Final = 0.5
-"""Time after which the next source is also asked for the manifest, for each one that has not answered yet."""
+"""If a source has not sent the manifest after this time, the next source is asked too."""
 
 
 class ChunkSource(Protocol):
@@ -108,7 +108,7 @@ class BlobFetch:
         self._waiting = 0
         self._has_manifest = False
         self._answered = ""
-        """The source of the manifest."""
+        """The source that has sent the manifest."""
 
     def start(self, on_end: Callable[[], object]) -> None:
         """Begin in the running loop; ``on_end`` is called when no more callers may join."""

@@ -31,7 +31,7 @@ class Period:
 
     step_s: int
     steps: int
-    """With the one that is under way."""
+    """Number of steps, including the current step."""
 
     def start(self, at: float) -> int:
         """The start of the step that contains ``at``."""
@@ -131,7 +131,10 @@ class HistoryFile:
         return {at: point for at, point in found if point is not None}
 
     def _checksum(self, step_s: int, at: int, model: str, packed: bytes) -> int:
-        """SQLite does not notice changed bytes within a row, and they would be drawn as a spike."""
+        """Return a checksum for a row.
+
+        SQLite does not notice changed bytes in a row, which would be drawn as a spike.
+        """
         return zlib.crc32(f"{step_s} {at} {model} ".encode() + packed, self._seed)
 
     def _point(self, step_s: int, at: int, model: str, packed: object, check: int) -> Point | None:
@@ -168,7 +171,10 @@ def _merged(minutes: Steps, period: Period) -> Steps:
 
 
 def _admitted(points: Mapping[str, Point], stored: set[str]) -> list[str]:
-    """The models that have a row in the step or get one, the busiest first. So a row never lacks earlier requests."""
+    """Return the models that have a row in the step or get a row now, the busiest first.
+
+    No model ever takes the place of another, so a row never lacks earlier requests.
+    """
     known = stored | {WHOLE_SITE}
     new = [model for model in points if model not in known]
     new.sort(key=lambda model: -points[model].own.count - points[model].received.count)

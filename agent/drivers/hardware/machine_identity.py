@@ -1,4 +1,4 @@
-"""What tells this machine from another one with the same disk, and describes it to an admin."""
+"""Reads what distinguishes this machine from a clone with the same disk, and describes the machine to an admin."""
 
 import socket
 from pathlib import Path
@@ -15,7 +15,7 @@ SERIAL_FILES = (
     "sys/firmware/devicetree/base/serial-number",
 )
 NO_SERIALS = ("default string", "not specified", "none", "n/a", "system serial number", "to be filled by o.e.m.")
-"""What makers leave in that field."""
+"""Placeholders that manufacturers leave in the field for the serial number."""
 
 
 def hardware_addresses() -> tuple[str, ...]:

@@ -1,8 +1,8 @@
-"""Keeps the calls to a slow site from costing it more than those to a quick one.
+"""Keeps calls from costing a slow site more CPU time than they cost a fast site.
 
-A new connection takes both sites about twenty times the CPU time of a call. HTTP/1.1 can only give up a request by closing
-its connection, and a request that finds all connections busy makes another. Without limits, a site that is short of CPU
-would therefore get a handshake with each call, and stay short of CPU.
+A new connection takes both sites about twenty times the CPU time of a call. HTTP/1.1 can only give up a request by
+closing its connection, and a request that finds all connections busy makes another. Without limits, a site that is
+short of CPU would therefore get a handshake with each call, and stay short of CPU.
 """
 
 import asyncio
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from aiohttp.tracing import Trace
 
 HANDSHAKES_PER_SITE_MAX: Final = 4
-"""Connections being made to one site. Further calls wait, and usually get one that has become free."""
+"""Connections being made to one site. Further calls wait, and usually get a connection that has become free."""
 LATE_PER_SITE_MAX: Final = 8
-"""Requests to one site that nobody waits for any more; the connections of further ones are closed."""
+"""Abandoned requests to one site that may still finish; the connections of further such requests are closed."""
 LATE_S: Final = 30.0
-"""Time for such a request to end."""
+"""Time that an abandoned request has to finish."""
 
 T = TypeVar("T")
 
@@ -110,7 +110,7 @@ class LateRequests:
         task.add_done_callback(ended)
 
     async def close(self) -> None:
-        """End all of them."""
+        """End all abandoned requests."""
         for task in self._late:
             task.cancel()
         await asyncio.gather(*self._late, return_exceptions=True)

@@ -64,7 +64,7 @@ class RenewalCalls:
     async def post(
         self, host: str, port: int, path: str, request: Callable[[SiteId], bytes], timeout_s: float, bytes_max: int
     ) -> bytes:
-        """Send what ``request`` makes for the site that answers there; returns its answer, and raises as ``ask``."""
+        """Send what ``request`` makes for the site that answers at the address; returns and raises as ``ask``."""
         keys = self._keys()
         proxy = self._proxy if self._proxy and self._proxy.is_for(host) else None
         connector = aiohttp.TCPConnector(ssl=tls.renew_context(keys), limit=1)

@@ -26,7 +26,7 @@ from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import CALLS, REPLIES, Call, Reply
 
 CONNECT_TIMEOUT_S = 8.0
-"""For all ways of the dialer together, and the handshake."""
+"""Time limit for all of the dialer's attempts together, including the handshake."""
 DIAL_TIMEOUT_S = 4.0
 """Time-out of a connection test, with a short answer."""
 SOCKET_TIMEOUT_S = 5.0

@@ -41,7 +41,7 @@ DETOUR_TIMEOUT_S: Final = 6.0
 PUNCH_TIMEOUT_S: Final = 1.5
 """Long enough for one repeated SYN, since the first one is usually dropped."""
 PATIENT_HEAD_START_S: Final = 1.1
-"""For a member that should be callable, a lost SYN is repeated before relays are asked."""
+"""Head start of the direct attempt to a member that should be callable: long enough to repeat a lost SYN."""
 DETOUR_ROUND_TRIPS: Final = 7
 CALLS_BACK_MAX: Final = 256
 """Connections being made for callers at a time: all that two busy sites open at once."""
@@ -128,9 +128,9 @@ class Dialer:
         has_homes = bool(planner.members[site].record.homes)
         was_open = planner.way_in_use(site) == DIRECT and not has_homes
         is_remembered = target.may_detour or has_homes
-        """Else a detour that other calls need would be forgotten."""
+        """Whether the result is remembered. If every result were, a detour that other calls need could be forgotten."""
         errors: list[OSError] = []
-        """Of the ways that should have worked."""
+        """The errors of the ways that should have worked."""
 
         async def attempt(way: Way) -> Dialed:
             try:
@@ -274,7 +274,11 @@ class Dialer:
         return made.socket
 
     async def _try_unrelayed(self, site: SiteId, relay: SiteId) -> None:
-        """A relay also wins if the member had no homes yet, or was slow; its connection would then stay for good."""
+        """Try again to connect without a relay.
+
+        A relay also wins if the member had no homes yet or was slow, and the relayed connection would otherwise stay
+        for good.
+        """
         if is_hidden(self._planner.own()):
             way = Way("punched", relay)
         else:

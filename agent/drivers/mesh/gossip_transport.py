@@ -44,7 +44,7 @@ _ERRORS_PER_TURN = 64
 _DATAGRAMS_PER_TURN = 32
 """Datagrams read in one turn of the loop: 0.3 ms for junk, 5 ms for valid ones."""
 BEHIND_S = 0.5
-"""If the socket was not empty for so long, answers wait in it for about as long, or are dropped."""
+"""If the socket has not been empty for this long, answers wait in it for about as long, or are dropped."""
 _PACKETS_PER_S, _PACKETS_AT_ONCE = 200.0, 400.0
 """Limit of packets from one member: ten times what the busiest pair sends. Verifying the signatures of one
 takes up to 1 ms. Only decrypted packets count, so a member's limit cannot be used up by others."""

@@ -18,7 +18,7 @@ from agent.wire.home_messages import HOME_MESSAGES, MESSAGE_MARK, CallBack
 
 HOME_PATH: Final = "/relay/2/home"
 HEARTBEAT_S: Final = 24.0
-"""A guest pings an idle connection so often, because some routers forget it after 30 s."""
+"""A guest pings an idle connection at this interval, because some routers forget a connection after 30 s."""
 MESSAGE_BYTES_MAX: Final = 4096
 """Three times a gossip packet."""
 QUEUED_MAX: Final = 256

@@ -45,7 +45,7 @@ limited."""
 Handle = Callable[[SiteId, Call], Awaitable[Reply]]
 Join = Callable[[bytes], Awaitable[bytes]]
 Enrol = Callable[[bytes, str], Awaitable[bytes]]
-"""Also gets the address that the request comes from."""
+"""Answers an enrolment request; it also gets the address that the request comes from."""
 MemberHandler = Callable[[web.Request, SiteId], Awaitable[web.StreamResponse]]
 """Answers a member's request; raises an error of ``_STATUSES``."""
 _STATUSES = {Malformed: 400, Refused: 403, NotFound: 404, OSError: 502, Busy: 503}

@@ -42,13 +42,13 @@ class Target(NamedTuple):
     site: SiteId | None
     """None: any member that answers at the address."""
     is_data: bool = False
-    """For its gateway, not for its control process."""
+    """Whether the connection is for the site's gateway, and not for its control process."""
     may_detour: bool = True
     """See ``ConnectionPlanner.ways``."""
     may_be_indirect: bool = True
     """False: only the direct way counts, as for a home."""
     is_test: bool = False
-    """The site has asked whether the given one of its two ports can be reached."""
+    """Whether this is a test: the site has asked if this port of its two ports can be reached."""
 
     @property
     def key(self) -> str:
@@ -217,7 +217,7 @@ class SitePool(aiohttp.BaseConnector):
                 transport.abort()
 
     def silent_relays(self, silent_s: float) -> set[SiteId] | None:
-        """The relays through which a request has received nothing for so long; None if no request uses a relay."""
+        """Return the relays through which a request has heard nothing for this long; None if no request is relayed."""
         waiting = [
             (one.transport, relay)
             for one in self._acquired

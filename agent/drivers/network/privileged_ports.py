@@ -1,7 +1,7 @@
-"""Keeps the right to listen at ports below 1024, which the unit grants for ``mesh_port``, in the control process.
+"""Keeps the control process's right to listen at ports below 1024 from the programs that it starts.
 
-A program that it starts gets only its ambient capabilities (capabilities(7)). So this one is taken
-out of that set, and stays usable here.
+The unit grants this capability for ``mesh_port``. A started program inherits only the ambient capabilities
+(capabilities(7)), so the capability is removed from that set, and stays usable in this process.
 """
 
 import ctypes

@@ -16,7 +16,7 @@ from agent.wire.membership_records import Address
 KEEPALIVE_AFTER_S: Final = 3
 """Idle time in seconds after which TCP keepalive probes start."""
 IDLE_KEEPALIVE_AFTER_S: Final = 15
-"""The same while no call waits on the connection. Some routers forget a silent one after 30 s."""
+"""Idle time before a keepalive probe while no call waits. Some routers forget a silent connection after 30 s."""
 SILENT_MS_MAX: Final = 6_000
 """Time after which unacknowledged data closes the connection; gossip also declares a member dead after it."""
 SEGMENT_BYTES: Final = 1220
@@ -37,7 +37,7 @@ class Closable(Protocol):
 
 T = TypeVar("T", bound=Closable)
 Attempt = tuple[Callable[[], Awaitable[T]], float]
-"""Makes a connection; and the seconds after which the next attempt starts beside it."""
+"""A function that makes a connection, and the seconds after which the next attempt starts in parallel."""
 
 
 class Connected(NamedTuple):
@@ -88,7 +88,7 @@ def set_keepalive(transport: asyncio.BaseTransport | None, after_s: int | None) 
 
 
 async def first_success(attempts: Sequence[Attempt[T]]) -> T:
-    """Return the result of the attempt that succeeds first; each starts when the one before fails or is late.
+    """Return the result of the first attempt that succeeds; each starts when the previous one fails or is late.
 
     Raises:
         OSError: all have failed; the error of the first one.

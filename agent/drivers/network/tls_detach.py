@@ -25,7 +25,7 @@ DETACHED: Final = b"\x17\x03\x03\x00\x01\x00"
 """The client sends this when it has stopped decrypting. It is framed as a TLS record, for firewalls that check that."""
 DETACHED_TIMEOUT_S: Final = 5.0
 TEXT_BYTES_MAX: Final = 1000
-"""Of a refusal, or of the head of a response."""
+"""Largest size of a refusal, or of the head of a response."""
 NOTE_HEADER: Final = "Atoll-Note"
 
 

@@ -35,7 +35,10 @@ from agent.foundation.token_bucket import TokenBucket
 HANDSHAKE_TIMEOUT_S = 5.0
 """Time limit of a handshake, and of the silence before it."""
 MEMBER_HANDSHAKE_TIMEOUT_S = 30.0
-"""Time limit of a handshake that a member has begun. It may be short of CPU, and would only try again, at the cost of both."""
+"""Time limit of a handshake that a member has begun.
+
+The limit is long because a member that is short of CPU would only try again, which costs both sites.
+"""
 WAITING_MAX = 256
 """Connections of one class before their handshake (about 1 KB each)."""
 MEMBER_HANDSHAKES_MAX = 64

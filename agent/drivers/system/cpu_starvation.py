@@ -13,7 +13,10 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.hang_criteria import PATIENCE_MAX
 
 SLACK = 0.05
-"""A limit is over when less than this share of it is left, or a starved process would get ever shorter extensions."""
+"""A time limit expires when less than this share of it is left.
+
+Otherwise a starved process would get ever shorter extensions without end.
+"""
 MEASURED_S_MIN = 1.0
 """The kernel counts a wait only when it ends, so shorter times say little."""
 

@@ -9,7 +9,7 @@ from agent.foundation.errors import Malformed
 from agent.wire.messagepack_codec import Range, pack, unpack
 
 MOVES_MAX = 255
-"""One byte of a site's mark."""
+"""The number of moves must fit into one byte of a site's mark."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,7 +17,7 @@ class LastMachine:
     """The file's content."""
 
     addresses: tuple[str, ...] = ()
-    """Of its network cards."""
+    """The MAC addresses of the machine's network cards."""
     moves: Annotated[int, Range(0, MOVES_MAX)] = 0
     """How often the folder has turned up on another machine."""
 
@@ -27,7 +27,7 @@ class LastMachine:
 
 
 def read_last_machine(path: Path) -> LastMachine:
-    """Without addresses if the file is missing or damaged."""
+    """Read the file; the result has no addresses if the file is missing or damaged."""
     try:
         return unpack(LastMachine, path.read_bytes())
     except (OSError, Malformed):

@@ -25,7 +25,7 @@ from agent.foundation.hang_criteria import PATIENCE_MAX
 OUTPUT_BYTES_MAX: Final = 128 << 20
 """The longest output is that of the decoded pictures of a request, which have up to 100 MiB."""
 ERRORS_BYTES_MAX: Final = 256 << 10
-"""So much is kept of the end of standard error, which is where programs say why they fail."""
+"""Bytes kept from the end of standard error, which is where programs say why they fail."""
 REASON_CHARS_MAX: Final = 1000
 LOOK_S: Final = 1.0
 """How often to look whether the process has ended, in case that one of its children keeps the pipes open."""

@@ -15,7 +15,7 @@ STATUS_CHARS_MAX = 200
 USEC_PER_S = 1_000_000
 FIRST_DESCRIPTOR = 3
 REPORTS_PER_LIMIT = 4
-"""Reports within the watchdog's limit; a stall of three quarters of it is always survived."""
+"""Reports per watchdog time-out. The process therefore survives any stall of up to three quarters of the time-out."""
 
 
 class Notifier:

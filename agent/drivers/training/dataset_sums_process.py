@@ -10,7 +10,7 @@ from agent.wire.statistics_messages import DataSums
 READ_S_MAX = 180.0
 """As long as a trainer has to read its data."""
 SUMS_BYTES_MAX = MESH_BODY_BYTES_MAX - 8192
-"""They stay in the agent's memory until the other sites have read their data."""
+"""Largest size of the sums, which stay in the agent's memory until the other sites have read their data."""
 _ENVIRONMENT = {
     "LC_ALL": "C.UTF-8",
     "PYTHONDONTWRITEBYTECODE": "1",

@@ -82,7 +82,10 @@ class ForkedChild:
             self._owner.ended(self)
 
     def send_signal(self, number: signal.Signals) -> None:
-        """As ``agent.drivers.training.worker_process.Child``; nothing once it is being ended, because its pidfd may be closed."""
+        """Send a signal, as in ``agent.drivers.training.worker_process.Child``.
+
+        Does nothing once the worker is being ended, because its pidfd may be closed.
+        """
         if self._ending is None:
             self._send(number)
 

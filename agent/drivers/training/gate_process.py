@@ -17,7 +17,7 @@ from agent.wire.catalog_documents import Job
 RELEASE_S_MAX = 3600.0
 """Enough for the largest update on a slow disk."""
 REMAINDER = "remainder"
-"""What rounding has left over of the last counted update. With ``-ROUND``: of an update that is not counted yet."""
+"""The file with the rounding error of the last counted update; with ``-ROUND``, of an update not yet counted."""
 
 
 class Gate:
@@ -29,7 +29,7 @@ class Gate:
 
     @contextlib.asynccontextmanager
     async def process(self, job: Job) -> AsyncIterator[WorkerProcess]:
-        """A gate that ends with the block.
+        """Start a gate process that ends with the block.
 
         Raises:
             AttemptFailed: it cannot start.
@@ -65,7 +65,10 @@ class Gate:
         return update
 
     def counted(self, job: Job, round_: int) -> None:
-        """Carry what was left over of a round's update into the next one; that of an update which was missed never is."""
+        """Carry the rounding error of a counted update into the next update.
+
+        That of a missed update is never carried.
+        """
         folder = self._folder(job.id)
         with contextlib.suppress(OSError):  # without it, one rounding error stays in the model
             (folder / f"{REMAINDER}-{round_}").replace(folder / REMAINDER)

@@ -33,7 +33,10 @@ class Holdout:
         return any(fnmatchcase(model, pattern) for pattern in self.models)
 
     def may_ask(self, model: str, *, is_approved: bool) -> bool:
-        """Whether a rollout may name columns for the model. The verdicts tell of them, so the default ``*`` is not enough."""
+        """Whether a rollout may name the columns that the model gets.
+
+        The verdicts reveal something about these columns, so the default ``*`` does not allow it.
+        """
         is_listed = any(one != "*" and fnmatchcase(model, one) for one in self.models)
         return is_listed or (self.may_judge(model) and self.may_run(is_approved=is_approved))
 

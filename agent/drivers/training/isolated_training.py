@@ -33,15 +33,18 @@ from agent.wire.catalog_documents import Job
 READER = "work.reader"
 """The reader's folder, in which no code of the job may leave a module for it to import. Its log is ``work.log``."""
 SHARD = "shard"
-"""The one file of a shard's rows; beside others, their sizes would tell about other rows."""
+"""The single file that holds the current shard's rows. With a file per shard, sizes would reveal other rows."""
 JOINED = "parts"
 JOINED_BYTES_MAX = 2 << 30
-"""The noise ruins models of this size long before."""
+"""Largest size of all shards' parameters together. Noise ruins a model long before it reaches this size."""
 LOG_BYTES = 4000
-"""Each round adds exactly so much to the job's log. The sandbox does not hide a file's size, by which one shard could tell all later ones."""
+"""Each round adds exactly this many bytes to the job's log.
+
+The sandbox does not hide a file's size, so one shard could otherwise use the size to signal to later shards.
+"""
 HALF_DONE_S = 60
 WEIGHT = 1
-"""Of each site's update: the noise is made for equal weights."""
+"""The weight of each site's update, because the noise is calibrated for equal weights."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,7 +54,7 @@ class IsolatedRound:
     job: Job
     reader: JobTrainer
     folder: Path
-    """The job's."""
+    """The job's folder."""
     start: Callable[[LocalData, str], AbstractAsyncContextManager[JobTrainer]]
     """Gives a new trainer with these data, in the job's subfolder of this name."""
     result: Callable[[str, str], Path]

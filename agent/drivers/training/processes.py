@@ -82,7 +82,7 @@ EXPORT_S_MAX = 300.0
 """Typically 6 s on a desktop, forty times that on a busy small board."""
 FILE_BYTES_MAX = 9 << 30
 WORK, SERVING, RESULT = "work", "work.serving", "work.result"
-"""Folders of a job's trainers, which all print to ``work.log``. No process with rows can write to the last."""
+"""The folders of a job's trainers, which all print to ``work.log``. No process with rows can write to ``RESULT``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +108,7 @@ class Exported:
     """As in ``Written``."""
     answers: AnswerForm = ""
     rows: CheckedRows = ""
-    """On which the export has checked the answers itself."""
+    """The kind of rows on which the export has checked the answers itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -351,12 +351,18 @@ class Trainers:
         return policy.told_verdict(verdict_of(reply))
 
     def _policy(self, job: Job, data: LocalData | None) -> EgressPolicy:
-        """For what is told about the data. In a trial they are the author's own, who needs all warnings and figures."""
+        """Return the policy for what may be reported about the data.
+
+        In a trial the data are the author's own, and the author needs all warnings and figures.
+        """
         policy = EgressPolicy.of(job, data)
         return EgressPolicy(policy.is_guarded) if self._is_trial else policy
 
     async def _serve(self, job: Job, data: LocalData | None, model: Path, code: JobFiles) -> Path:
-        """Return the file with what requests get. Its process has a folder of its own, without what training has left."""
+        """Return the file with the answers that requests get.
+
+        Its process has a separate folder, without the files that training has left.
+        """
         request = ServeRequest("served")
         async with self._single_use_trainer(job, data, code, is_loaded=False, folder=SERVING) as trainer:
             with opened(model) as descriptor:
@@ -603,7 +609,7 @@ class Trainers:
     async def _result_trainer(
         self, job: Job, data: LocalData | None, code: JobFiles | None
     ) -> AsyncIterator[JobTrainer]:
-        """Start the trainer that makes a file which leaves as it is: first parameters or an export.
+        """Start the trainer that makes a file which leaves the site unchanged: the first parameters or an export.
 
         Under a floor or in a protected job, own code gets neither rows nor the files that it has written beside rows.
         """
@@ -789,7 +795,10 @@ async def _time_for_round(job: Job) -> AsyncIterator[None]:
 
 
 async def _keep_rows(trainer: JobTrainer) -> None:
-    """Make its rows those of the job. Before its first update, an operator must be able to correct the data."""
+    """Store the trainer's rows as the job's rows.
+
+    Until the first update, an operator must be able to correct the data.
+    """
     if trainer.rows is not None:
         await asyncio.to_thread(trainer.rows.keep)
 
@@ -814,7 +823,10 @@ async def _start_together(start: Callable[..., Awaitable[WorkerProcess]], proces
 
 
 def _for_result(job: Job, data: LocalData | None) -> LocalData | None:
-    """The data of which a file that leaves without noise may know, if only the outline; a recipe takes only the size of its images."""
+    """Return the data that may influence a file which leaves without noise, if only through their outline.
+
+    A recipe takes only the size of the images.
+    """
     return None if job.privacy.epsilon and job.code else data
 
 

@@ -13,10 +13,10 @@ from agent.training.trainer_messages import AttemptFailed
 
 
 class RowFiles:
-    """Those of one trainer."""
+    """The row files of one trainer."""
 
     def __init__(self, folder: Path, *, may_change: bool) -> None:
-        """``folder``: the job's. ``may_change``: False for a trainer that runs beside the one that trains."""
+        """``folder``: the job's folder. ``may_change``: False for a trainer that runs beside the job's main trainer."""
         self._kept = folder / "rows"
         self._new = folder / "rows.new" if may_change else Path(os.devnull)
         self._is_kept = not may_change

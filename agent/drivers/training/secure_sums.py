@@ -193,7 +193,7 @@ class SecureSums:
         return kept, site
 
     def _new_path(self, job: Job, round_: int) -> Path:
-        """Its name is that of a mean, so that a later round deletes what a crash has left."""
+        """Return a new path that is named like a mean, so that a later round deletes the file if a crash leaves it."""
         return self._folder(job.id) / f"mean-{round_}-{next(self._numbers)}.masked"
 
     @contextlib.contextmanager
@@ -278,7 +278,7 @@ def _tally(terms: _Terms, envelopes: Sequence[tuple[SiteId, Path]]) -> bytes:
 
 
 def _check_sizes(paths: Sequence[Path]) -> None:
-    """Most sites of a sum are honest, so the right size is the usual one."""
+    """Reject the files whose size differs from the most common size, which is right because most sites are honest."""
     sizes = [path.stat().st_size for path in paths]
     usual = mode(sizes)
     if odd := tuple((index, OTHER_SIZE) for index, size in enumerate(sizes) if size != usual):

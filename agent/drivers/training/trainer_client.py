@@ -114,9 +114,9 @@ def read_code(files: JobFiles, limits: CodeLimits, threads: int) -> OwnCode:
 
 
 def job_secret(site_secret: bytes, job: Job) -> bytes:
-    """The secret behind a job's random numbers at this site; only jobs that set the same ``seed`` share one.
+    """Return the secret that seeds a job's random numbers at this site. Only jobs with the same ``seed`` share it.
 
-    The job's code can read it, so it tells nothing about the site's secret.
+    The job's code can read this secret, so it is derived in a way that reveals nothing about the site's secret.
     """
     name = f"seed {job.seed}" if job.seed or job.has_seed_zero else f"job {job.id}"
     return hmac.digest(site_secret, name.encode(), "sha256")

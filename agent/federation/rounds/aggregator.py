@@ -128,8 +128,11 @@ BEST_SOUGHT_S = 600.0
 """How long the best round's parameters are looked for: unlike the last ones, a new committee need not have them."""
 DATE_LOOK_S = 3600.0
 LOOK_PER_SITE_S = 0.0002
-"""Looking at a round goes through all its sites. A large round is looked at once in this time for each of them, and
-not after each event, which keeps that work at about a hundredth of a core."""
+"""Time per site between two checks of a large round.
+
+A check goes through all of the round's sites. Checking at this interval, and not after each event, keeps the work at
+about a hundredth of a core.
+"""
 FAILED_EPOCHS_MAX = 8
 """After this many aggregators in a row have failed to make the first parameters, the job fails: its recipe is at
 fault."""
@@ -310,7 +313,11 @@ class Aggregator:
             self._start("export", now)
 
     def _evaluated(self, now: float) -> None:
-        """With secure sums the sites have sent keys, not metrics; if they are too few, the result has none."""
+        """Handle the end of the evaluation.
+
+        With secure sums, the sites have sent keys instead of metrics. If the keys are too few, the result has no
+        metrics.
+        """
         keys = self._evaluation.keys() if self._job.privacy.secure_sum else []
         if self.phase == "exporting" and len(keys) >= terms_of(self._job).cohort_min:
             _, findings = self._evaluation.combined()
@@ -534,7 +541,7 @@ class Aggregator:
         self._replication.look_again(now)
 
     def _look_around(self, now: float) -> None:
-        """Invite the sites that have come, and wait for none that has gone."""
+        """Invite the sites that have appeared, and stop waiting for the sites that have gone."""
         if self.phase == "collecting":
             self._cohort.drop_offline(now)
             self.invite(now)
@@ -587,7 +594,7 @@ class Aggregator:
         self._average(status.fetched, now)
 
     def _lacks_sites_for_sum(self, sites: tuple[SiteId, ...], now: float) -> bool:
-        """Whether the sites would refuse a cohort of these, because it leaves out too many that take part."""
+        """Whether the sites would refuse this cohort, because it leaves out too many sites that take part."""
         base, round_ = self._value.parameters, self._value.round + 1
         cohort = sum_order(self._job, round_, sites)[:SUM_SITES_MAX]
         here = len(cohort)

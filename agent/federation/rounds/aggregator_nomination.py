@@ -13,7 +13,7 @@ from agent.foundation.ids import SiteId
 from agent.wire.mesh_calls import Declined, Done, Nominate, Reply
 
 WAVE_MAX = 32
-"""Most sites asked at once. Each wave is twice the one before, so that few of those asked can aggregate."""
+"""Most sites asked at once. Each wave is twice as large as the last, so that few able sites are asked together."""
 PAUSE_S = 10.0
 """Time that a site which can aggregate has to claim; also the pause after a wave of the largest size."""
 ALL_ASKED_PAUSE_S = 60.0

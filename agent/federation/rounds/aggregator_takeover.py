@@ -84,7 +84,7 @@ class AggregatorClaim:
         self.failures = 0
         """Claims in a row that no majority has decided."""
         self.collisions = 0
-        """The last of those, as far as they were pre-empted."""
+        """How many of the latest of these failed claims were pre-empted by another site's claim."""
         self._rivals = 0
         self._undecided: tuple[int, bytes] | None = None
         """Expected epoch and operation of the last claim, if it may still be committed."""
@@ -117,7 +117,7 @@ class AggregatorClaim:
         )
 
     def nominated(self, now: float) -> Reply:
-        """Answer a site that wants this one to aggregate; if it can, its claim waits for no other."""
+        """Answer a site that asks this site to aggregate. If this site can, it claims without waiting for others."""
         if not self.may or now < self._unable_until:
             return Declined(self.why_not(now))
         self._nominated_until, self._is_hurried = now + NOMINATED_S, True
@@ -297,7 +297,7 @@ class AggregatorClaim:
         self._register.change(change, now, settled, yields=True)
 
     def has_won(self, value: JobValue) -> bool:
-        """Whether ``value`` holds a claim of this process that gave way and was completed by another site; true once."""
+        """Whether ``value`` holds a claim that this process gave up and another site completed; true only once."""
         if self.is_under_way or self._undecided is None:
             return False
         expected, operation = self._undecided

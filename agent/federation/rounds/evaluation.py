@@ -46,9 +46,12 @@ FIRST_VERDICT_S = 3600.0
 SENT_MAX = 16
 """As ``agent.wire.mesh_calls.Metrics``."""
 DIFFERENCE_CHARS_MAX = 100
-"""So that the remedy fits into the register's reason."""
+"""Longest text about a difference, so that the remedy still fits into the register's reason."""
 MODELS_MAX = 12
-"""Files that a site evaluates for one job: up to three for each aggregator. Nobody has approved what they compute."""
+"""Exported files that a site evaluates for one job: up to three for each aggregator.
+
+They are limited because nobody has approved what these files compute.
+"""
 PERSONAL = (
     "the sites evaluated with tensors that share leaves out, such as personal layers or BatchNorm statistics;"
     " add them to share, or freeze their layers with requires_grad_(False)"
@@ -311,7 +314,10 @@ class EvaluationRequests:
 
 
 def fallback_of(replies: Collection[NoticeReply], before: str) -> str:
-    """Return what the next export must be limited to; empty if the sites ask for no less than ``before``, or refute the file itself."""
+    """Return what the next export must be limited to.
+
+    The result is empty if the sites ask for no tighter limit than ``before``, or if they reject the file itself.
+    """
     wanted = {one.fallback for one in replies if one.verdict == "differs"}
     if not wanted or not wanted <= {*FALLBACKS[1:]}:
         return ""

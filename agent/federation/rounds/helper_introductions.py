@@ -29,7 +29,7 @@ class HelperIntroductions:
         """One entry for each helper that is yet to be asked."""
 
     def tell(self, counted: Sequence[CountedUpdate], helpers: Iterable[SiteId]) -> None:
-        """Let ``helpers`` fetch these updates; no site is told of one twice."""
+        """Let ``helpers`` fetch these updates; no site is told of the same helper twice."""
         others, alive = set(helpers) - {self._me}, self._context.alive()
         for one in counted:
             told = self._told.setdefault(one.site, {one.site})

@@ -44,11 +44,11 @@ EARLIER_MAX = 8
 COUNTS_KEY = "metric_counts "
 """Start of the key of the ``meta`` row with the counts of a job's open update; the job's id follows."""
 DATA_KEY = "data_report "
-"""The same for the columns that it was trained on."""
+"""As ``COUNTS_KEY``, for the row with the columns that the update was trained on."""
 ATTEMPTS_MAX = 3
 """A data set or a recipe that fails three times in one round will not get better by itself."""
 SEATS_KEPT = 4
-"""Invitations that are remembered, as one of a replaced aggregator may come after that of its successor."""
+"""Invitations that are remembered, because a replaced aggregator's invitation may arrive after its successor's."""
 SOON_S = 0.001
 NO_KEY = "the update was not prepared for a secure sum"
 TRAINER_IDLE_S = 60.0
@@ -106,7 +106,7 @@ class Participant:
         """The parameters of the last attempt."""
         self._summary = ""
         self._data: DataReport | None = None
-        """Of the last failed attempt that had one."""
+        """The data report of the last failed attempt that had a report."""
         self._is_final = False
         """True if further attempts would fail too (``Withdraw``)."""
         self.trouble_summary = ""
@@ -126,7 +126,7 @@ class Participant:
         """The last rounds to which this site was invited."""
         self._release_at = NEVER
         self._given: tuple[Digest, int] | None = None
-        """The update that was last labelled for an aggregator, and that one's epoch."""
+        """The update that was last labelled for an aggregator, and that aggregator's epoch."""
 
     @property
     def activity(self) -> str:

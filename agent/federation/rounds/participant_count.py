@@ -31,8 +31,11 @@ ASKED_AT_ONCE_MAX = 64
 FRESH_S = 2.0
 """How long a count is used."""
 ABSENT_PER_SITE_S = 0.5
-"""A site that declines or is silent is not asked again for this time for each such site. A small job in a large cluster then
-costs each of its sites two calls a second, however short its rounds are."""
+"""Pause before an absent site is asked again, multiplied by the number of absent sites.
+
+A site is absent if it declines or is silent. A small job in a large cluster then costs each of its sites two calls a
+second, however short its rounds are.
+"""
 
 
 @dataclass(slots=True)

@@ -18,7 +18,7 @@ from agent.wire.catalog_documents import Job
 
 
 def sampling_order(job: Job, round_: int, sites: Iterable[SiteId]) -> list[SiteId]:
-    """``sites`` in the order in which they get a seat in the round; jobs with the same ``seed`` have the same."""
+    """Return ``sites`` in the order in which they get a seat in the round; the same ``seed`` gives the same order."""
     source = f"seed {job.seed}" if job.seed or job.has_seed_zero else f"job {job.id}"
     start = f"atoll cohort\0{source}\0{round_}\0".encode()
     return sorted(sites, key=lambda site: sha256(start + site).digest())
@@ -47,7 +47,7 @@ class Seats:
         """Sites that were given a seat, in that order; some have lost it."""
 
     def line_up(self, sites: Iterable[SiteId]) -> None:
-        """Have ``sites`` wait for a seat, unless others still do; only then are they looked at."""
+        """Queue ``sites`` for a seat, unless other sites are still queued; ``sites`` is not even read in that case."""
         if not self._queue:
             self._queue = deque(sampling_order(self._job, self._round, sites))
 

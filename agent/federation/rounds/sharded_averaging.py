@@ -207,7 +207,7 @@ class RangeWorker:
         return True
 
     def _give(self, work: _Work, result: Digest) -> None:
-        """Let the aggregator alone fetch a result, which may be the mean of few updates."""
+        """Let only the aggregator fetch a result, because it may be the mean of only a few updates."""
         assert self._value is not None, "only the aggregator's calls are taken"
         # The mean of a single update is that update, which has its label.
         if result not in work.inputs:
@@ -365,7 +365,7 @@ class RangeCoordinator:
                 self._assign(one, now)
 
     def _helpers(self, counted: Sequence[CountedUpdate], round_: int) -> list[SiteId]:
-        """The other sites that have made these updates; each round begins with another one."""
+        """Return the other sites that have made these updates; each round starts the list with a different site."""
         others = sorted({one.site for one in counted} - {self._me})
         turn = round_ % max(1, len(others))
         turned = (*others[turn:], *others[:turn])

@@ -71,11 +71,11 @@ CALL_TIMEOUT_S = 20.0
 RETRY_S = 0.1
 RETRY_MAX_S = 8.0
 FAILURES_WAITED = 7
-"""After so many failed calls or fetches, over six seconds or more, a sum that can do without the site does not wait."""
+"""Failed calls or fetches (over at least six seconds) after which a sum stops waiting for a site it can spare."""
 PATIENCE_MIN_S = 60.0
-"""Least time for which a step waits for its sites: one that is restarted is back by then."""
+"""Least time for which a step waits for its sites: a restarted site is back by then."""
 WORK_FAILURES_MAX = 3
-"""Then another site should try."""
+"""Failures of the aggregator's own work after which another site should try."""
 DROPPED_OUT = "it dropped out of the secure sum"
 REPEATED_BY_RECOVERY = (
     "the recovery of the committee has gone back to a secure sum that may have been opened, and a second one could be"
@@ -146,7 +146,7 @@ class SumCollection:
         self._record: CohortRecord | None = None
         self._sites: dict[SiteId, _Site] = {}
         self._dropouts: dict[SiteId, str] = {}
-        """Why this aggregator went on without them."""
+        """Why this aggregator went on without each site that dropped out."""
         self._began_at = 0.0
         self._again_at = self._overdue_at = NEVER
         self._failures, self._trouble, self._is_alone = 0, "", False
@@ -344,7 +344,10 @@ class SumCollection:
         return max([self._cohort.survivors_min, *(one.survivors_min for one in vectors if one)])
 
     def _is_repeated(self) -> bool:
-        """One site's word is enough: the others that were in the first sum may be the lost ones."""
+        """Whether the sum may have been opened before.
+
+        One site's word is enough, because the other sites of the first sum may be the sites that were lost.
+        """
         is_recovered = self._value is not None and self._value.all_recoveries > 0
         return is_recovered and any(one.spent for one in self._sites.values())
 

@@ -67,7 +67,7 @@ class Stall:
 
     reason: str
     is_hopeless: bool
-    """They will never be enough."""
+    """The sum will never have enough sites."""
     given_up: SumOutcome
     is_unopened: bool
     """No survivors are named, so no aggregator has asked for shares."""

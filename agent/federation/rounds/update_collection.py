@@ -137,7 +137,7 @@ class Cohort:
         self._seats: Seats | None = None
         """None unless the job samples its sites."""
         self._spare: dict[SiteId, Offer] = {}
-        """Updates of sites without a seat: an earlier aggregator has invited them, or they run an older version."""
+        """Updates of sites without a seat, which an earlier aggregator has invited or which run an older version."""
 
     def open(self, now: float, round_: int = 0) -> None:
         """A round begins."""
@@ -170,7 +170,7 @@ class Cohort:
             notify(site)
 
     def _uninvited(self, now: float) -> Iterator[SiteId]:
-        """Living sites that this round has not asked yet, or whose answer may be another one by now."""
+        """Living sites that this round has not asked yet, or whose answer may have changed."""
         for site in self._context.alive():
             known = self.entries.get(site)
             if known is None or (
@@ -251,7 +251,7 @@ class Cohort:
         return entry.state == "fetched" or (site in self._context.alive() and entry.fetches <= FETCHES_TRIED)
 
     def remind(self, now: float, notify: Callable[[SiteId], None]) -> None:
-        """Ask again what may be out of date, as the round lacks updates."""
+        """Ask sites again whose answers may be out of date, because the round lacks updates."""
         is_stuck = not self.status().open
         for site, entry in list(self.entries.items()):
             if site in self._declined and is_stuck and now - entry.asked_at > DECLINED_S:
@@ -281,12 +281,12 @@ class Cohort:
             notify(entry.site)
 
     def peers(self, site: SiteId) -> tuple[SiteId, ...]:
-        """Some sites of the round, others for each ``site``, from which that one can fetch."""
+        """Return some sites of the round from which ``site`` can fetch; each site gets a different selection."""
         invited, first = self._invited, int.from_bytes(site[:4], "big")
         return tuple(invited[(first + n) % len(invited)] for n in range(min(len(invited), PEERS_MAX)))
 
     def evaluators(self, round_: int) -> list[SiteId]:
-        """The sites that evaluate the result of the last round, ``round_``; only its own if they were sampled."""
+        """The sites that evaluate the result of the last round, ``round_``; in a sampled job, only its sample."""
         alive, last = (self._context.alive(), self._known(round_) if self._job.sites_per_round else None)
         sampled = [one.site for one in last.entries if one.site in alive] if last else []
         allowed = (one for one in sampled or alive if self._context.may_hold(self._job, one))
@@ -393,7 +393,10 @@ class Cohort:
         return bool(refused)
 
     def drop_unusable_keys(self) -> None:
-        """Leave out keys with other terms, or whose signatures cannot be checked any more: no site would mask beside one."""
+        """Leave out keys with other terms, or whose signatures can no longer be checked.
+
+        No site would mask its update in a cohort that has such a key.
+        """
         for entry in self.entries.values() if self._job.is_masked else ():
             if entry.state == "fetched" and self._context.is_gone(entry.site):
                 entry.state, entry.reason = "withdrawn", "it was revoked or retired"

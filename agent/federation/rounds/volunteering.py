@@ -15,7 +15,7 @@ from agent.wire.mesh_calls import Declined, Done, Reply, Volunteer
 CALL_TIMEOUT_S = 5.0
 PAUSE_S = 1.0
 PAUSE_MAX_S = 60.0
-"""The pause between calls doubles up to this; an aggregator of an older version never understands them."""
+"""The pause between calls doubles up to this, because an aggregator of an older version never understands them."""
 
 
 class Volunteering:
@@ -24,7 +24,7 @@ class Volunteering:
     def __init__(self, env: JobEnv) -> None:
         self._job, self._me, self._outbox, self._context = env
         self._aggregator: SiteId | None = None
-        """The site that may leave this one out; None: no site does."""
+        """The aggregator that may be leaving this site out; None if there is none."""
         self._epoch = 0
         self._told: str | None = None
         """Why this site has declined; None if this process has not answered that aggregator."""

@@ -25,9 +25,9 @@ class JobContext(Signer, Protocol):
     """What a job's machine may know of its site and of the mesh; safety depends on nothing but the signatures."""
 
     def alive(self) -> Mapping[SiteId, float]:
-        """Capacity of each site that seems alive, this one included, in the order of their ids.
+        """The capacity of each site that seems alive, including this site, in the order of their ids.
 
-        Looking a site up is cheap; going through all is not.
+        Looking up one site is cheap; iterating over all sites is not.
         """
         ...
 

@@ -136,7 +136,7 @@ class Checked:
     """How it differs, or why it has failed; other sites may see it."""
     fallback: AnswerForm = ""
     rows: CheckedRows = ""
-    """Both as in ``NoticeReply``."""
+    """``fallback`` and ``rows`` are as in ``NoticeReply``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,9 +154,9 @@ class WorkDone:
     outliers: tuple[Digest, ...] = ()
     """The updates that a robust rule found far from most others."""
     answers: AnswerForm = ""
-    """Of an export."""
+    """What an exported model takes and gives."""
     rows: CheckedRows = ""
-    """On which an export has checked them itself."""
+    """The kind of rows on which an export has checked its answers itself."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -496,7 +496,7 @@ class Export:
     job: Job
     parameters: Digest
     columns: tuple[ColumnInfo, ...] = ()
-    """Those that the sites have trained on, which this site need not have; empty: not known."""
+    """The columns that the sites have trained on, which this site need not have; empty: not known."""
     fallback: AnswerForm = ""
     """What the model is limited to, because sites have refuted the names of an earlier export."""
 
@@ -573,7 +573,7 @@ class Unmask:
     """The masked sum of all parts; None if only metrics are summed."""
     tally: Digest
     shares: tuple[tuple[SiteId, bytes], ...]
-    """Of at least the threshold of the cohort's sites."""
+    """The shares of at least the threshold of the cohort's sites."""
     carried: Digest | None = None
     """As in ``Aggregate``."""
 

@@ -22,7 +22,7 @@ from agent.wire.catalog_documents import Job
 from agent.wire.messagepack_codec import unpack
 
 OUTLIER = "*outlier"
-"""Marked, because older jobs may have a metric named ``outlier``."""
+"""The name that flags an outlier. It begins with ``*``, because older jobs may have a metric named ``outlier``."""
 ROW_KEYS = ("site", "update", "samples", "round", "region", "until", "left_out", OUTLIER)
 """Keys that a stored row uses itself; a site's metrics with these names are left out."""
 POOLED = "all sites: "

@@ -84,15 +84,15 @@ class Findings:
     is_personal: bool = False
     """They depend on tensors that stay at the sites."""
     checked_by: Counter = 0
-    """Sites at which the exported file has reached them."""
+    """Number of sites at which the exported file has reached the job's metrics."""
     refuted_by: Counter = 0
-    """Sites at which it has not."""
+    """Number of sites at which the exported file has not reached the job's metrics."""
     answers: AnswerForm = omitted("")
     """What the published model takes and gives."""
     rows: CheckedRows = omitted("")
-    """On which its answers were those of the evaluation."""
+    """The kind of rows on which the published model's answers matched those of the evaluation."""
     answered_by: Counter = omitted(0)
-    """Sites at which they were, on such rows."""
+    """Number of sites at which the answers matched, on such rows."""
 
 
 NO_FINDINGS: Final = Findings()
@@ -210,7 +210,7 @@ class JobValue:
 
     @property
     def all_recoveries(self) -> int:
-        """In a region, with those of the whole job: both can bring back parameters that were summed before."""
+        """The job's recoveries; in a region also the whole job's, as both can bring back parameters summed before."""
         return self.recoveries + (0 if self.above is None else self.above.recoveries)
 
     @property
@@ -382,7 +382,7 @@ def initialise(parameters: Digest, epoch: int, operation: bytes) -> Change:
 
 
 def advance_sum(step: OpenSum, rounds: int, epoch: int, operation: bytes) -> Change:
-    """Name the cohort of the secure sum that follows ``rounds`` committed rounds, or then its survivors; each once."""
+    """Record the cohort of the secure sum after ``rounds`` committed rounds, or later its survivors; each only once."""
 
     def apply(now: JobValue) -> JobValue | str:
         if now.state in ENDED or now.round != rounds:
