@@ -115,6 +115,7 @@ def site_package(folder: Path = DIST, *, is_quick: bool = False) -> Path:
         else:
             for file in source.iterdir():
                 _copy(file, tree / "usr/lib" / source.name)
+    _copy(HERE / "debian/generator", tree / "usr/lib/systemd/system-generators", "atoll").chmod(0o755)
     for name in ("prometheus.yaml", "alerts.yaml", "dashboard.json"):
         _copy(HERE / "monitoring" / name, tree / "usr/share/atoll/monitoring")
     _copy(ROOT / "LICENSE", tree / "usr/share/doc/atoll", "copyright")
@@ -226,9 +227,9 @@ def write(tree: Path, folder: Path, about: Mapping[str, str], scripts: Mapping[s
     return package
 
 
-def _copy(source: Path, folder: Path, name: str = "") -> None:
+def _copy(source: Path, folder: Path, name: str = "") -> Path:
     folder.mkdir(parents=True, exist_ok=True)
-    shutil.copyfile(source, folder / (name or source.name))
+    return shutil.copyfile(source, folder / (name or source.name))
 
 
 if __name__ == "__main__":

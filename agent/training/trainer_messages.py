@@ -515,6 +515,8 @@ class ForkRequest:
     """Folder with packages that the job's code brings; empty: none."""
     base: PathText = ""
     """The weights of a base that is a folder, which the code may open; empty: there is none."""
+    has_code: bool = False
+    """It may be asked to run a job's own code, for which it narrows its sandbox."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from agent.cli.demo import mnist_partitioning
 from agent.cli.demo.cluster import Cluster, DemoFailed, DemoSite, memory_bytes, until
 from agent.cli.demo.round_history_checks import check_history, check_masked, compare, counted_names
 from agent.cli.demo.screen import Screen
-from agent.drivers.processes.landlock_version import landlock_abi
+from agent.drivers.processes.file_confinement import can_confine_files
 
 Json = dict[str, Any]
 SEED = 1
@@ -224,13 +224,13 @@ class Story:
         screen.step("A federated job: the data stays where it is")
         at = cluster.named("utrecht")
         specification, code = cluster.folder / "digits.toml", cluster.folder / "digits.py"
-        if landlock_abi():
+        if can_confine_files():
             code.write_bytes(CODE.read_bytes())
             trained = f'code = "{code.name}"\nclasses = {{ label = {[*"0123456789"]} }}'
             screen.say(f"{code.name} is plain PyTorch; each site runs it confined to its own images")
         else:
             trained = 'recipe = "mnist-2nn"'
-            screen.say("this kernel has no Landlock to confine PyTorch code of your own: a shipped model instead")
+            screen.say("this kernel cannot confine PyTorch code of your own: a shipped model instead")
         epochs = 1 if len(self._train) > DIGITS_MAX else EPOCHS_DIGITS
         specification.write_text(
             f'name = "digits"\n{trained}\ndataset = "digits"\npublish = "digits"\n'

@@ -1,6 +1,7 @@
 """Checks of the machine: they need neither settings nor an agent."""
 
 import ctypes
+import errno
 import os
 import platform
 import resource
@@ -13,6 +14,7 @@ from pathlib import Path
 
 from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
+from agent.drivers.processes.file_confinement import why_no_mount_namespace
 from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
@@ -57,6 +59,14 @@ GPU_S_MAX = 60.0
 FILES_MIN = 4096
 """A connection to each of some hundred sites, applications, workers and blobs."""
 _TIME_ERROR = 5
+_WITHOUT_LANDLOCK = {
+    errno.ENOSYS: ("not built into this kernel", "install a kernel that has Landlock, such as Debian's"),
+    errno.EOPNOTSUPP: (
+        "switched off in this kernel",
+        "boot with the option lsm=landlock,NAMES, where NAMES is the text of /sys/kernel/security/lsm",
+    ),
+}
+"""The state and its remedy, by the error of Landlock's system calls."""
 _TIMEX_BYTES = 256
 """``struct timex`` has 208 bytes on 64-bit Linux."""
 
@@ -194,10 +204,16 @@ def _versions(names: tuple[str, ...]) -> tuple[list[str], list[str]]:
 def _landlock() -> Finding:
     if abi := landlock_abi():
         return fine(f"ABI {abi}")
+    number = ctypes.get_errno()
+    state, remedy = _WITHOUT_LANDLOCK.get(
+        number, (f"refused ({os.strerror(number)})", "allow Landlock's system calls in this container or service")
+    )
+    if not (why := why_no_mount_namespace()):
+        return fine(f"{state}; mount namespaces confine the workers instead")
     return fine(
-        f"this kernel lacks it ({os.strerror(ctypes.get_errno())})",
-        "jobs with their own code are refused, and workers can read files that they do not need: boot a kernel with Landlock"
-        " (5.13 or newer, lsm=landlock,...)",
+        f"{state}, and mount namespaces fail ({why})",
+        "Python models and jobs with their own code are refused, and workers can read files that they do not need: "
+        f"{remedy}, or allow user namespaces (docs/operate/platforms.md)",
     )
 
 

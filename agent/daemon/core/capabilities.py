@@ -6,14 +6,14 @@ from dataclasses import replace
 
 from agent.catalog.deployment_site_matching import Abilities
 from agent.config.settings import SiteSettings
-from agent.drivers.processes.landlock_version import landlock_abi
+from agent.drivers.processes.file_confinement import can_confine_files
 from agent.drivers.system.clock import second_of_day
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.hardware.runtime_settings import Hardware
 from agent.site.restored_state import Program, SiteCapabilities
 
-NO_CODE = "the kernel here cannot confine own code completely; it needs Linux 5.13 or newer with Landlock"
+NO_CODE = "the kernel here cannot confine own code completely; it needs Landlock or namespaces: see atoll doctor"
 
 
 def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -> SiteCapabilities:
@@ -33,7 +33,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         code_of_models=settings.serving.code.allowed,
         reviewers=settings.review.reviewers_by_key,
         reviews_needed=settings.review.needed,
-        why_no_code="" if landlock_abi() else NO_CODE,
+        why_no_code="" if can_confine_files() else NO_CODE,
         package_version=version_of,
         wheel_tags=wheel_tags(),
         jobs_kept=settings.training.jobs_kept,

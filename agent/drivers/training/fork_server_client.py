@@ -164,6 +164,7 @@ class ForkServerClient:
         rank: Rank = Rank(),  # noqa: B008 - frozen
         packages: Path | None = None,
         base: Path | None = None,
+        has_code: bool = False,
     ) -> WorkerProcess:
         """Start a worker and wait until it is ready.
 
@@ -178,6 +179,7 @@ class ForkServerClient:
             rank: its place among those that train together.
             packages: folder with packages that the job's code brings.
             base: see ``ForkRequest``.
+            has_code: see ``ForkRequest``.
 
         Raises:
             AttemptFailed: it did not start; the text says why.
@@ -195,6 +197,7 @@ class ForkServerClient:
             rank,
             str(packages or ""),
             base=str(base or ""),
+            has_code=has_code,
         )
         self._forking += 1
         try:

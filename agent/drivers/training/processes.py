@@ -698,6 +698,7 @@ class Trainers:
             # A package of the job could take the place of one that reads the data.
             packages=None if code is None or name == READER else code.packages,
             base=None if code is None else code.base_for_folder,
+            has_code=code is not None,
             memory_bytes=min(bytes_max, default=None),
             file_bytes=0 if limits is None else min(limits.update_bytes, limits.disk_bytes),
             threads=0 if code is None else max(1, code.threads // processes),

@@ -399,9 +399,9 @@ def check_confined(sandbox: str) -> None:
     Raises:
         AttemptFailed: it does not, so this site runs no own code.
     """
-    if not re.fullmatch(r"landlock \d+, seccomp", sandbox):
+    if not re.fullmatch(r"(landlock \d+|mount namespace), seccomp", sandbox):
         what = "this site runs no own code: its kernel cannot confine a process completely"
-        raise AttemptFailed(what, why=f"it has {sandbox}", mend="use Linux 5.13 or newer with Landlock", summary=what)
+        raise AttemptFailed(what, why=f"it has {sandbox}", mend="atoll doctor says what to do", summary=what)
 
 
 def _check_update(update: Path, base: Path, *, has_controls: bool) -> None:

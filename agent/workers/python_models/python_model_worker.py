@@ -173,6 +173,7 @@ def main(model_type: ModelType = _code_model) -> None:
         memory_bytes=given.memory_bytes or None,
         file_bytes_max=given.log_bytes or None,
         denied={**DENIED, **UNCOUNTED},
+        may_narrow=True,
     )
     control.send_ready(f"Python {sys.version.split()[0]}", sandbox)
     CodeWorker(control, folder, model_type).run()

@@ -17,9 +17,13 @@ Landlock confines only the calling thread and its future children, so ``confine`
 thread. numpy's OpenBLAS starts threads on import unless ``OPENBLAS_NUM_THREADS=1`` is set. Threads that exist
 already are reported as a gap. The system-call filter covers all of them (``SECCOMP_FILTER_FLAG_TSYNC``).
 
+On a kernel without Landlock, a mount namespace shows the same paths and hides all others
+(``agent.workers.sandbox.mount_namespace``). A process that must start threads first calls ``prepare_for_threads``.
+
 Source: Linux ``Documentation/userspace-api/landlock.rst``, ``include/uapi/linux/landlock.h``.
 """
 
+import contextlib
 import ctypes
 import errno
 import os
@@ -34,13 +38,16 @@ from pathlib import Path
 
 from agent.drivers.processes.landlock_version import CREATE_RULESET, landlock_abi
 from agent.foundation.errors import ConfigError
-from agent.workers.sandbox import gpu_files
+from agent.workers.sandbox import gpu_files, mount_namespace
+from agent.workers.sandbox.mount_namespace import Access
 from agent.workers.sandbox.system_call_filter import (
     AUDIT_ARCH,
     CUDA_CALLS,
     DENIED,
+    MOUNT_CALLS,
     SECCOMP,
     SERVER_CALLS,
+    SPECIAL_FILES,
     TCP_CALLS,
     filter_program,
 )
@@ -49,6 +56,7 @@ OPEN_FILES_MAX = 8192
 """Open files of a worker: a channel, a doorbell, shared memory, some libraries and data files, and one for each
 model."""
 
+_MOUNTS = "mount namespace"
 _PR_SET_NO_NEW_PRIVS = 38
 _SECCOMP_SET_MODE_FILTER, _SECCOMP_FILTER_FLAG_TSYNC = 1, 1
 _LANDLOCK_ADD_RULE, _LANDLOCK_RESTRICT_SELF = 445, 446
@@ -106,8 +114,8 @@ _libc = ctypes.CDLL(None, use_errno=True)
 class Confinement:
     """The protections in force for this process."""
 
-    landlock: int
-    """ABI in force; 0 = none."""
+    files: str
+    """What confines it to files: ``landlock 7`` or ``mount namespace``; empty = nothing."""
     is_filtered: bool
     """Whether the system-call filter is in force."""
     gaps: tuple[str, ...]
@@ -115,12 +123,19 @@ class Confinement:
 
     def describe(self) -> str:
         """Describe them: ``landlock 7, seccomp``; starts with ``none:`` if there are none."""
-        held = [f"landlock {self.landlock}"] if self.landlock else []
+        held = [self.files] if self.files else []
         held += ["seccomp"] if self.is_filtered else []
         missing = "; ".join(self.gaps)
         if not held:
             return f"none: {missing}"
         return ", ".join(held) + (f" (not: {missing})" if missing else "")
+
+
+def prepare_for_threads() -> None:
+    """Call this before a thread starts that will be older than the sandbox; ``confine`` reports if it has failed."""
+    if not landlock_abi():
+        with contextlib.suppress(OSError):
+            mount_namespace.enter()
 
 
 def confine(
@@ -133,6 +148,7 @@ def confine(
     denied: Mapping[str, tuple[int, int]] = DENIED,
     has_own_network: bool = False,
     may_fork: bool = False,
+    may_narrow: bool = False,
 ) -> str:
     """Drop all access except to the given paths, the Python runtime and open descriptors.
 
@@ -147,6 +163,7 @@ def confine(
         has_own_network: it may use TCP, because its network reaches nothing else
         (``agent.workers.sandbox.job_network_namespace``).
         may_fork: it may fork, and make pairs of sockets for its children, which call ``confine_child``.
+        may_narrow: it will call ``confine_further``, before it runs anybody's code.
 
     Returns:
         What confines the process: ``landlock 7, seccomp``, with what is missing in brackets; ``none: why`` if
@@ -163,11 +180,15 @@ def confine(
         denied = {name: numbers for name, numbers in denied.items() if name not in CUDA_CALLS}
     if may_fork:
         denied = {name: numbers for name, numbers in denied.items() if name != "socketpair"}
-    landlock = _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network)
+    files = _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network, may_narrow=may_narrow)
+    if files == _MOUNTS and may_narrow:
+        denied = {name: numbers for name, numbers in denied.items() if name not in MOUNT_CALLS}
+    elif files == _MOUNTS:
+        denied = {**denied, **SPECIAL_FILES}
     is_filtered = _filter_calls(
         gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), may_fork=may_fork
     )
-    return Confinement(landlock, is_filtered, tuple(gaps)).describe()
+    return Confinement(files, is_filtered, tuple(gaps)).describe()
 
 
 def confine_server(
@@ -183,11 +204,13 @@ def confine_server(
     loaders = Path("/").glob("lib*/ld-linux*")  # the kernel runs one of them for the program
     wanted += [(one, _READ_FILE | _EXECUTE) for one in (program, *loaders) if one.exists()]
     wanted.append((program.parent, _READ_DIR))  # it may look for plug-ins there
-    landlock = _restrict(wanted, gaps, has_own_network=False)
+    files = _restrict(wanted, gaps, has_own_network=False, program=program)
     allowed = SERVER_CALLS | CUDA_CALLS if devices else SERVER_CALLS
     denied = {name: numbers for name, numbers in DENIED.items() if name not in allowed}
+    if files == _MOUNTS:
+        denied |= SPECIAL_FILES
     is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), is_server=True)
-    return Confinement(landlock, is_filtered, tuple(gaps)).describe()
+    return Confinement(files, is_filtered, tuple(gaps)).describe()
 
 
 def confine_files(folder: Path, *, read: Sequence[Path], listed: Path) -> str:
@@ -203,7 +226,7 @@ def confine_files(folder: Path, *, read: Sequence[Path], listed: Path) -> str:
     wanted += [(folder, _WRITE | _MAKE_SYM), (listed, _READ_DIR)]
     programs = (Path(sys.executable), *Path("/").glob("lib*/ld-linux*"))
     wanted += [(one, _READ_FILE | _EXECUTE) for one in programs if one.exists()]
-    _restrict(wanted, gaps, has_own_network=True)
+    _restrict(wanted, gaps, has_own_network=True, program=Path(sys.executable))
     return "; ".join(gaps)
 
 
@@ -216,13 +239,15 @@ def confine_child(memory_bytes: int) -> None:
 def confine_further(
     *, read: Sequence[Path], write: Sequence[Path], devices: Sequence[Path] = (), has_own_network: bool = False
 ) -> str:
-    """Drop the access to all other paths that ``confine`` has left.
+    """Drop the access to all other paths that ``confine`` has left; it must have been given ``may_narrow``.
 
     Returns:
         Why other files can still be opened; empty if they cannot.
     """
     gaps: list[str] = []
-    _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network)
+    if _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network) == _MOUNTS:
+        denied = {name: DENIED[name] for name in MOUNT_CALLS} | dict(SPECIAL_FILES)
+        _filter_calls(gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices))
     return "; ".join(gaps)
 
 
@@ -278,11 +303,40 @@ def _limit(memory_bytes: int | None, file_bytes_max: int | None) -> None:
             resource.setrlimit(kind, (most, most))
 
 
-def _restrict(wanted: Iterable[tuple[Path, int]], gaps: list[str], *, has_own_network: bool) -> int:
-    abi = landlock_abi()
-    if abi == 0:
-        gaps.append(f"landlock: {os.strerror(ctypes.get_errno())}")
-        return 0
+def _restrict(
+    wanted: Iterable[tuple[Path, int]],
+    gaps: list[str],
+    *,
+    has_own_network: bool,
+    program: Path | None = None,
+    may_narrow: bool = False,
+) -> str:
+    """Confine the process to these paths and rights; return by what, or nothing."""
+    if abi := landlock_abi():
+        return f"landlock {abi}" if _apply_landlock(abi, wanted, gaps, has_own_network=has_own_network) else ""
+    no_landlock = f"landlock: {os.strerror(ctypes.get_errno())}"
+    shown: dict[Path, Access] = {}
+    for path, rights in wanted:
+        os.close(_open_path(path))
+        shown[path] = max(_access(path, rights), shown.get(path, Access.PASS))
+    try:
+        mount_namespace.show_only(shown, program=program, may_narrow=may_narrow)
+    except OSError as error:
+        gaps += [no_landlock, f"{_MOUNTS}: {error.strerror}"]
+        return ""
+    return _MOUNTS
+
+
+def _access(path: Path, rights: int) -> Access:
+    """Return the kind of mount that comes closest to these rights of Landlock."""
+    if rights & _IOCTL_DEV or path.is_char_device():
+        return Access.DEVICE
+    if rights & (_MAKE_REG | _MAKE_SOCK):
+        return Access.WRITE
+    return Access.READ if rights & _READ_FILE else Access.PASS
+
+
+def _apply_landlock(abi: int, wanted: Iterable[tuple[Path, int]], gaps: list[str], *, has_own_network: bool) -> int:
     handled = (1 << _FILESYSTEM_RIGHTS.get(abi, 16)) - 1
     attributes = struct.pack("<Q", handled)
     if abi >= _NETWORK_SINCE:
@@ -306,15 +360,19 @@ def _restrict(wanted: Iterable[tuple[Path, int]], gaps: list[str], *, has_own_ne
     return abi
 
 
-def _allow(rules: int, path: Path, rights: int) -> None:
+def _open_path(path: Path) -> int:
     try:
-        place = os.open(path, os.O_PATH | os.O_CLOEXEC)
+        return os.open(path, os.O_PATH | os.O_CLOEXEC)
     except OSError as error:
         raise ConfigError(
             f"cannot confine a worker to {path}",
             why=os.strerror(error.errno or errno.EIO),
             mend="create the path, or correct it in the configuration",
         ) from None
+
+
+def _allow(rules: int, path: Path, rights: int) -> None:
+    place = _open_path(path)
     try:
         if not path.is_dir():
             rights &= _FILE_RIGHTS

@@ -167,6 +167,17 @@ UNCOUNTED: Mapping[str, tuple[int, int]] = {
 }
 """System calls that take memory and disk space which the limits of a process do not count."""
 
+SPECIAL_FILES: Mapping[str, tuple[int, int]] = {
+    "symlink": (88, -1),
+    "symlinkat": (266, 36),
+    "mknod": (133, -1),
+    "mknodat": (259, 33),
+}
+"""System calls that make links and pipes in a writable folder. Landlock refuses that, but a mount cannot."""
+
+MOUNT_CALLS = frozenset({"mount", "mount_setattr", "move_mount", "open_tree", "pivot_root", "umount2"})
+"""Calls with which a process narrows what its mount namespace shows (``agent.workers.sandbox.mount_namespace``)."""
+
 TCP_CALLS = frozenset({"socket", "connect", "bind", "listen", "accept", "accept4"})
 """Calls that a process needs for TCP. Without them in ``denied``, sockets of other protocols are still refused, except
 one kind that lists the network's interfaces (getifaddrs(3)).

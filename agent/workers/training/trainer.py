@@ -766,6 +766,9 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     packages = (Path(wanted.packages),) if wanted.packages else ()
     for one in packages:
         add_packages(one)
+    for old in folder.glob(f"{CODE_PREFIX}*"):
+        if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
+            shutil.rmtree(old, ignore_errors=True)
     source = folder / f"{CODE_PREFIX}{os.getpid()}"
     shutil.rmtree(source, ignore_errors=True)
     source.mkdir()
@@ -780,6 +783,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         file_bytes_max=wanted.file_bytes or FILE_BYTES_MAX,
         denied={**DENIED, **UNCOUNTED},
         has_own_network=is_rank,
+        may_narrow=wanted.has_code,
     )
 
     def seal(images: Sequence[Path]) -> None:
@@ -794,9 +798,6 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         if gap:
             raise AttemptFailed("own code of jobs is not run at this site", why=f"it cannot be confined: {gap}")
 
-    for old in folder.glob(f"{CODE_PREFIX}*"):
-        if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
-            shutil.rmtree(old, ignore_errors=True)
     os.chdir(source)
     sys.path.insert(0, str(source))
     load_without_workers()

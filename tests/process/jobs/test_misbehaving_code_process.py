@@ -15,6 +15,7 @@ from test_training_process import JOB
 
 from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.bundles.error_summary import summary_of
+from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.training.code_resource_monitor import CodeLimits
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
@@ -57,7 +58,9 @@ def train(model, data, checkpoint):
     row = data[2][0]
 TRAINED
 """
-DENIED = r"PermissionError.*Errno (1|13)"
+REFUSED = "PermissionError" if landlock_abi() else "(Permission|FileNotFound|OS)Error"
+DENIED = REFUSED + (".*Errno (1|13)" if landlock_abi() else r".*Errno (1|2|13|30)\b")
+"""A mount namespace also says that a file is missing, or read-only."""
 AT_A_LINE = r" at job\.py:\d+"
 
 
@@ -67,7 +70,7 @@ class Case:
 
     train: str
     operator: str
-    others: str = "PermissionError" + AT_A_LINE
+    others: str = REFUSED + AT_A_LINE
     evaluate: str = '{"mae": 1.0}'
     limits: CodeLimits = LIMITS
     is_ended: bool = False
@@ -90,7 +93,7 @@ CASES = {
     "leaves a file for the next job": denied("open('FOLDER/jobs/next', 'w')"),
     "links its update to a key": denied("os.symlink('FOLDER/key', '../update-1.safetensors')"),
     "makes a key its own": Case(
-        "os.link('FOLDER/key', '../key')", r"(Permission|OS)Error", "(Permission|OS)Error" + AT_A_LINE
+        "os.link('FOLDER/key', '../key')", f"({REFUSED}|OSError)", f"({REFUSED}|OSError)" + AT_A_LINE
     ),
     "changes the program": denied("import agent; open(agent.__file__, 'w')"),
     # --- network and processes

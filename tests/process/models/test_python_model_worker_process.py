@@ -20,7 +20,9 @@ from PIL import Image
 import agent
 from agent.bundles.code_bundle import CodeBundle, SourceFile
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
+from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
+from agent.drivers.training.trainer_client import check_confined
 from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, CallRing, InferRing, MoreRing, unpack_ring
 from agent.wire.worker_messages import (
@@ -225,7 +227,7 @@ def read(process: Process, height: int) -> Any:
 
 
 def test_a_request_calls_another_model(reader: Process) -> None:
-    assert "landlock" in reader.ready.sandbox
+    check_confined(reader.ready.sandbox)
     assert "(not:" not in reader.ready.sandbox
     reader.send(("image", png(2)))
     assert reader.take_call(describe_det) == "det"
@@ -256,7 +258,7 @@ def test_errors_tell_the_client_type_and_line_and_the_log_everything(reader: Pro
     assert ring.status == 503
     assert "needs more memory than it may use; raise serving.code.memory_mib" in content["error"]
     reader.send(("image", png(1)), ("order", b"write"))
-    assert "PermissionError" in reader.answer()[1]["error"]
+    assert ("PermissionError" if landlock_abi() else "OSError") in reader.answer()[1]["error"]
 
 
 def test_an_endless_loop_ends_at_the_deadline_or_with_its_client(reader: Process) -> None:

@@ -349,9 +349,12 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
         "LimitNOFILE=",
     ),
     "kernel without Landlock": (
-        lambda bench: bench.patch.setattr(machine, "landlock_abi", lambda: 0),
-        "this kernel lacks it",
-        "5.13 or newer",
+        lambda bench: (
+            bench.patch.setattr(machine, "landlock_abi", lambda: 0),
+            bench.patch.setattr(machine, "why_no_mount_namespace", lambda: "unshare: Operation not permitted"),
+        ),
+        "mount namespaces fail",
+        "allow user namespaces",
     ),
     "no token for applications": (no_token, "all are refused", "atoll app token create"),
     "mistyped jurisdiction": (data_set, "'DEU'", "write DE"),

@@ -127,8 +127,6 @@ def test_both_runtimes_at_once_are_advised_against(monkeypatch: pytest.MonkeyPat
 def test_any_version_of_landlock_confines_own_code(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "landlock_abi", lambda: 1)
     assert findings()["sandbox: landlock"] == Finding("sandbox: landlock", ok=True, evidence="ABI 1")
-    monkeypatch.setattr(machine, "landlock_abi", lambda: 0)
-    assert "jobs with their own code are refused" in findings()["sandbox: landlock"].mend
 
 
 def test_few_open_files_are_a_problem(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -21,7 +21,8 @@ from agent.workers.aggregation.parameter_files import Parameters, write
 )
 def test_own_code_is_refused_where_the_kernel_cannot_confine_it(sandbox):
     check_confined("landlock 1, seccomp")
-    with pytest.raises(AttemptFailed, match=r"runs no own code.*Linux 5\.13") as raised:
+    check_confined("mount namespace, seccomp")
+    with pytest.raises(AttemptFailed, match=r"runs no own code.*atoll doctor") as raised:
         check_confined(sandbox)
     assert "runs no own code" in raised.value.summary
 

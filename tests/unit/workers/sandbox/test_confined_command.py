@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.system.python_command import module_command, without_python_settings
 
 
@@ -24,4 +25,4 @@ def test_a_command_reads_its_folder_and_not_the_site_s_files(tmp_path: Path) -> 
 
     assert "Anna" in output("rows.json")
     for name in ("../rows.json", "link.json"):
-        assert "Permission denied" in output(name)
+        assert ("Permission denied" if landlock_abi() else "No such file") in output(name)

@@ -1,5 +1,6 @@
 """The sandbox; each case has its own process, as confinement cannot be undone."""
 
+import errno
 import os
 import socket
 import subprocess
@@ -14,6 +15,9 @@ from agent.workers.sandbox.sandbox import Confinement, landlock_abi
 pytestmark = pytest.mark.process
 
 REPOSITORY = Path(__file__).parents[4]
+HELD = f"landlock {landlock_abi()}, seccomp" if landlock_abi() else "mount namespace, seccomp"
+HIDDEN = () if landlock_abi() else (errno.ENOENT, errno.ENOTDIR, errno.EROFS)
+"""A mount namespace refuses with these errors, too. ``test_mount_namespace.py`` runs this file without Landlock."""
 
 
 def confined(code: str, folder: Path, *, before: str = "", descriptors: tuple[int, ...] = (), **limits: int) -> str:
@@ -51,7 +55,7 @@ def outcomes(statements: list[str], folder: Path, before: str = "") -> dict[str,
             try:
                 exec(statement)
             except BaseException as error:
-                print(type(error).__name__)
+                print("PermissionError" if getattr(error, "errno", 0) in {HIDDEN} else type(error).__name__)
             else:
                 print("done")
         """,
@@ -62,7 +66,7 @@ def outcomes(statements: list[str], folder: Path, before: str = "") -> dict[str,
 
 
 def test_it_says_what_confines_the_process(tmp_path: Path) -> None:
-    assert confined("print(held)", tmp_path) == f"landlock {landlock_abi()}, seccomp"
+    assert confined("print(held)", tmp_path) == HELD
 
 
 REFUSED = [
@@ -75,6 +79,11 @@ REFUSED = [
     "os.unlink(folder / 'secret')",
     "os.rename(folder / 'write', folder / 'other')",
     "os.symlink('/etc/passwd', folder / 'write' / 'link')",
+    "os.mkfifo(folder / 'write' / 'pipe')",
+    "open('../../../../../../../../etc/passwd', opener=lambda path, flags: os.open(path, flags, dir_fd=held_folder))",
+    "os.open('secret', os.O_RDONLY, dir_fd=held_parent)",
+    "open(f'/proc/self/task/{os.getpid()}/fd/{held_open}', 'r+')",
+    "open(f'/proc/{os.getppid()}/mem', 'rb')",
     "os.chmod(folder / 'secret', 0o777)",
     "os.utime(folder / 'secret')",
     "os.truncate(folder / 'secret', 0)",
@@ -119,6 +128,7 @@ def test_what_a_worker_does_not_need_is_refused(tmp_path: Path, version: int | N
     for name in ("secret", "read/data"):
         (tmp_path / name).write_text("patient 7")
     before = "import fcntl, struct; held_open = os.open(folder / 'read' / 'data', os.O_RDONLY)\n"
+    before += "held_folder, held_parent = os.open(folder / 'read', os.O_RDONLY), os.open(folder, os.O_PATH)\n"
     if version is not None:
         if version > landlock_abi():
             pytest.skip("this kernel is older")
@@ -194,7 +204,7 @@ def test_threads_start_and_are_confined_too(tmp_path: Path) -> None:
     def look():
         try:
             open("/etc/passwd")
-        except PermissionError:
+        except (PermissionError, FileNotFoundError):
             said.append("refused")
     thread = threading.Thread(target=look)
     thread.start()
@@ -225,7 +235,7 @@ def test_only_a_worker_with_a_gpu_may_name_its_threads_as_cuda_does(tmp_path: Pa
             return held
     """
     with_gpu = outcomes(CUDA_INIT, tmp_path, before.format('[Path("/dev/zero")]'))
-    assert list(with_gpu.values()) == ["done", "PermissionError", "done"]
+    assert list(with_gpu.values()) == ["done" if landlock_abi() else "PermissionError", "PermissionError", "done"]
     without = outcomes(CUDA_INIT, tmp_path, before.format("[]"))
     assert list(without.values()) == ["PermissionError"] * 3
 
@@ -248,7 +258,7 @@ def test_a_worker_with_a_gpu_may_listen_as_cuda_does_and_reaches_nobody(tmp_path
     refused = [
         "made().connect(name)",
         "own.accept()",
-        "made().bind(str(folder / 'write' / 's'))",
+        *["made().bind(str(folder / 'write' / 's'))"] * bool(landlock_abi()),  # a writable mount allows it
         "socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)",
         "socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)",
         "socket.socket(socket.AF_INET, socket.SOCK_STREAM)",
@@ -281,7 +291,7 @@ def test_a_thread_that_is_older_is_named_as_a_gap(tmp_path: Path) -> None:
     threading.Thread(target=end.wait).start()
     """
     said = confined("print(held); end.set()", tmp_path, before=before)
-    assert "landlock for 1 threads started before" in said
+    assert ("landlock for 1 threads started before" if landlock_abi() else "mount namespace: unshare: ") in said
 
 
 def test_memory_files_and_open_files_are_bounded(tmp_path: Path) -> None:
@@ -313,8 +323,8 @@ def test_a_path_that_is_missing_is_named(tmp_path: Path) -> None:
 
 
 def test_missing_kernel_features_are_never_passed_over() -> None:
-    assert Confinement(0, False, ("landlock: off", "seccomp: off")).describe() == ("none: landlock: off; seccomp: off")
-    assert Confinement(0, True, ("landlock: off",)).describe() == "seccomp (not: landlock: off)"
+    assert Confinement("", False, ("landlock: off", "seccomp: off")).describe() == ("none: landlock: off; seccomp: off")
+    assert Confinement("", True, ("landlock: off",)).describe() == "seccomp (not: landlock: off)"
 
 
 def test_onnxruntime_runs_inside(tmp_path: Path) -> None:
@@ -333,8 +343,7 @@ def test_onnxruntime_runs_inside(tmp_path: Path) -> None:
         model.SerializeToString(), providers=["CPUExecutionProvider"])
     print(held, session.run(None, {"a": numpy.ones(2, numpy.float32)})[0].tolist())
     """
-    held = f"landlock {landlock_abi()}, seccomp"
-    assert confined(code, tmp_path, before=before) == f"{held} [2.0, 2.0]"
+    assert confined(code, tmp_path, before=before) == f"{HELD} [2.0, 2.0]"
 
 
 def test_every_system_call_of_the_deny_list_is_refused(tmp_path: Path) -> None:
@@ -382,15 +391,16 @@ def test_a_server_may_only_listen_in_its_folder_and_become_its_program(tmp_path:
 import os, socket, sys
 from pathlib import Path
 from agent.workers.sandbox.sandbox import confine_server
-confine_server(Path("/bin/echo").resolve(), Path("own"), read=[])
+confine_server(Path("/bin/echo"), Path("own"), read=[])
 server = socket.socket(socket.AF_UNIX)
 server.bind("own/server.sock")
 server.listen()
 for statement in sys.argv[1:]:
     try:
         exec(statement)
-    except PermissionError:
-        continue
+    except OSError as error:
+        if isinstance(error, PermissionError) or error.errno in HIDDEN:
+            continue
     print(statement, flush=True)
 os.execv("/bin/echo", ["echo", "it runs"])
 """
@@ -400,13 +410,14 @@ os.execv("/bin/echo", ["echo", "it runs"])
         "socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)",
         "socket.socket()",
         "socket.socket(socket.AF_INET6, socket.SOCK_DGRAM)",
-        "open('own/secret')",
-        "open('own/new', 'w')",
+        *("open('own/secret')", "open('own/new', 'w')") * bool(landlock_abi()),  # a writable mount allows them
+        "os.symlink('/etc/passwd', 'own/link')",
+        "open('new', 'w')",
         "os.fork()",
         "os.execv('/bin/true', ['true'])",
     )
     done = subprocess.run(
-        [sys.executable, "-c", program, *refused],
+        [sys.executable, "-c", f"{HIDDEN = }{program}", *refused],
         cwd=tmp_path,
         env={"PYTHONPATH": str(REPOSITORY)},
         capture_output=True,
