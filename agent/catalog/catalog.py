@@ -31,7 +31,7 @@ SYNC_BYTES_MAX: Final = MESH_BODY_BYTES_MAX // 2
 """Size of the documents in one sync reply, which also contains members; the rest follows in the next sync."""
 
 CHANGES_KEPT: Final = 64
-"""A site that has missed no more changes than these gets them without a comparison."""
+"""A site that has missed at most this many changes gets them without a comparison."""
 
 _SUM_LIMIT: Final = 2**256
 

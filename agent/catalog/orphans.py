@@ -38,7 +38,10 @@ class Orphans:
             self._found[key_of(body)] = document, body
 
     def limited(self, document: Document, body: Body) -> Body:
-        """Return what counts of a valid document: one that an orphan has ended or replaced must not come back."""
+        """Return the body as it counts here.
+
+        A valid document that an orphan has ended or replaced must not come back.
+        """
         known = self._found.get(key_of(body)) if self._found else None
         if known is None or known[0].stamp <= document.stamp or known[1] == body:
             return body

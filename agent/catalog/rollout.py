@@ -404,7 +404,7 @@ class SiteRollout:
 
 
 def _is_left_behind(planned: list[list[RolloutPeer]], number: int) -> bool:
-    """Whether most of the others have stopped waiting for a wave, so that a site that comes later need not begin to."""
+    """Whether most other sites have stopped waiting for a wave, so that a later site need not wait either."""
     is_last = number + 1 == len(planned)
     awaited = [one for one in planned[number if is_last else number + 1] if _is_awaited(one)]
     ahead = (Stage.ENDED,) if is_last else GONE_ON

@@ -68,7 +68,7 @@ def selects_labels(body: FleetSettings, labels: Collection[str]) -> bool:
 
 
 def unmatched_places(body: FleetSettings, places: Sequence[SiteProperties], groups: Sequence[Group]) -> list[str]:
-    """Return a warning for each list with entries that none of these sites has, or one if only their combination is wrong."""
+    """Return a warning for each list with entries that no site has, or one warning if no site matches all lists."""
     countries = {one.jurisdiction for one in places}
     used = {name for name in body.jurisdictions if any(is_within(one, (name,), groups) for one in countries)}
     lists = (
@@ -112,7 +112,10 @@ def with_attempt(body: FleetSettings, attempt: int) -> FleetSettings:
 
 
 def continued(wanted: FleetSettings, present: FleetSettings | None, attempt: int) -> FleetSettings:
-    """Add the attempt to a document that is about to be signed: the present one, unless it changes something for sites."""
+    """Add the attempt number to a document that is about to be signed.
+
+    The document keeps the present number unless it changes something for sites.
+    """
     if present is not None:
         same = with_attempt(wanted, present.rollout.attempt)
         if attempt_id(same) == attempt_id(present):

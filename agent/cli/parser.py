@@ -36,7 +36,7 @@ _TYPES = {"int": int, **vars(argument_types)}
 #
 # ``@name`` stands for the arguments below that name, at the top of the same table or in that of ``shared``.
 TABLE = "commands.txt"
-"""Text, so that no command imports the packages of the others."""
+"""The name of each folder's table of commands. The tables are text, so that no command imports another's packages."""
 ORDER = """
 init token enrol join run renew drain undrain leave stop status members peers doctor hw logs ui version model infer chat
 route policy dataset job apply diff get history rollback rollout settings code blobs alert app audit backup restore support-bundle

@@ -40,7 +40,10 @@ SOURCES_MAX: Final = 32
 """More sources do not make a fetch faster."""
 
 CHUNKS_PER_SOURCE, SPARE_SOURCE_S = 4, 1.0
-"""Each source costs two connections, so a small blob begins with few. One more is used for each second that it takes."""
+"""Each source costs two connections, so a small blob begins with few sources.
+
+One more source is used for each second that the fetch takes.
+"""
 
 ASK_INTERVALS_S: Final = (0.1, 0.2, 0.4, 1.0)
 """Intervals between questions to a source that is still fetching; the last one repeats. Short at first, because

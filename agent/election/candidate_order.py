@@ -18,7 +18,7 @@ TURN_ROUND_TRIPS = 1.5
 TURN_MIN_S = 0.3
 """Shortest turn: it covers commits to slow flash, and sites that notice a death at slightly different times."""
 RANKS_ONE_BY_ONE = 8
-"""About this many candidates get a turn each; from then on twice as many share one after every so many turns."""
+"""About this many candidates get a turn each. After that, the sites per turn double every this many turns."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,10 @@ class RoundTrips:
         self._next_timeout_s: dict[SiteId, float] = {}
 
     def answered(self, site: SiteId, took_s: float) -> None:
-        """Note a reply; half of the estimate is the newest one, so a pause of a process is soon forgotten."""
+        """Note a reply.
+
+        The newest duration makes up half of the estimate, so a pause of a process is soon forgotten.
+        """
         self._took_s[site] = (self._took_s.get(site, took_s) + took_s) / 2
         self._next_timeout_s.pop(site, None)
 

@@ -7,7 +7,7 @@ from unicodedata import normalize
 import iso3166
 
 _NOT_ASSIGNED = "XK"
-"""The library lists Kosovo, but ISO leaves this code to users. It can be a zone, and all sites must agree on that."""
+"""The library lists Kosovo, but ISO leaves its code to users. So it can name a zone, and all sites must agree."""
 _USUAL_NAMES = """
 BN Brunei; BO Bolivia; BQ Caribbean NL; CD DR Congo; CV Cape Verde; FK Falkland Islands; FM Micronesia;
 GB United Kingdom; IR Iran; KP North Korea; KR South Korea; LA Laos; MD Moldova; MO Macau; NR Nauru;

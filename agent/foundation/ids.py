@@ -14,7 +14,7 @@ JobId = NewType("JobId", str)
 ID_BYTES = 32
 SHORT_HEX = 8
 BOOT_EPOCH_JUMP = 1 << 16
-"""Added to the number of a site's start if its database was damaged or restored, to get beyond any that may have been used."""
+"""Added to a site's boot epoch if its database was damaged or restored, to exceed any epoch that it may have used."""
 
 
 def short(identifier: bytes) -> str:

@@ -61,7 +61,7 @@ COUNTER_START_MAX = 2**63
 FORWARDED = 0x80
 FORWARD_TAG_BYTES = 12
 FORWARD_BYTES = 1 + 2 * SHORT_ID_BYTES + FORWARD_TAG_BYTES
-"""With it, a packet still fits the smallest MTU of IPv6."""
+"""Size of the header for forwarding. With this header, a packet still fits the smallest MTU of IPv6."""
 FORWARDS_MAX = 3
 """Sites that may pass a packet on: its sender, the sender's home and the receiver's."""
 

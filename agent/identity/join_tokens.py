@@ -334,7 +334,7 @@ def decode_token(text: str) -> Token:
 
 
 def compacted(text: str) -> str:
-    """Without what mail programs and terminals add."""
+    """Return the text without the white space and invisible characters that mail programs and terminals add."""
     return "".join(one for one in text if one.isprintable() and not one.isspace())
 
 

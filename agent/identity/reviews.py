@@ -1,10 +1,11 @@
-"""Signatures of reviewers on the digest of code, and whose count.
+"""Reviewers' signatures on the digest of code, and the rules for which signatures count.
 
-Two things must hold for a signature to count at a site. The site's settings name the key, so no admin can make up a reviewer. And the
-key is an admin's, or an admin has added it to the catalog, so no member can fill the catalog with signatures of keys that it makes.
+Two things must hold for a signature to count at a site. The site's settings name the key, so no admin can make up a
+reviewer. And the key is an admin's, or an admin has added it to the catalog, so no member can fill the catalog with
+signatures of keys that it makes.
 
-Sites go on taking the documents of a removed key, which count only for the code that its removal has kept. Otherwise a site could
-miss a withdrawal, and the signature before it would count again if the key came back.
+Sites go on taking the documents of a removed key, which count only for the code that its removal has kept. Otherwise a
+site could miss a withdrawal, and the signature before it would count again if the key came back.
 """
 
 import hashlib
@@ -73,7 +74,7 @@ class ReviewKeys:
     reviewers: Collection[Reviewer]
 
     def counting(self) -> dict[bytes, str]:
-        """Those whose signatures may count now, each with a name for display."""
+        """The keys whose signatures may count now, each with a name for display."""
         found = {one: f"admin {short(one)}" for one in self.admins}
         for one in self.reviewers:
             author = bytes.fromhex(one.name)

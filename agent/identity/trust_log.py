@@ -229,12 +229,15 @@ class TrustLog:
         return MappingProxyType({key: one for key, one in admins.items() if key not in removed})
 
     def signers(self) -> Mapping[bytes, Ed25519PublicKey]:
-        """As ``admins``, with the root: it takes over the documents of a removed admin where no other admin's key is at hand."""
+        """As ``admins``, plus the root.
+
+        The root takes over the documents of a removed admin if no other admin's key is at hand.
+        """
         root = self._conclusion.state.root_key
         return self.admins() if root is None else {**self.admins(), self._cluster: root}
 
     def every_admin(self) -> Mapping[bytes, Ed25519PublicKey]:
-        """As ``admins``, with those who once were."""
+        """As ``admins``, plus all former admins."""
         return MappingProxyType(self._tree.every_admin)
 
     def taken_over_admins(self) -> frozenset[bytes]:
@@ -242,7 +245,10 @@ class TrustLog:
         return self._tree.taken_over
 
     def lapsed_revocations(self) -> list[RevokeSite]:
-        """Revocations that this site once took, and that are void because the removal of an admin did not know them."""
+        """Revocations that this site once accepted, and that became void when their admin was removed.
+
+        The removal did not know of these revocations.
+        """
         actions = (one.action for one in self._tree.void())
         return [one for one in actions if isinstance(one, RevokeSite) and one.site not in self.revoked()]
 

@@ -68,7 +68,10 @@ class RemoveAdmin:
 
     admin: Identifier
     is_taken_over: bool = omitted(False)
-    """Its documents that are to stay were signed again, so sites drop the others without waiting for their next start."""
+    """Whether the admin's documents that are to stay were signed again.
+
+    If so, sites drop the admin's other documents at once, and not only at their next start.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,7 +28,7 @@ from agent.wire.gossip import CatalogChange
 from agent.wire.messagepack_codec import pack
 
 FANOUT = 6
-"""Members that get small documents; a share of e^-6 of all sites gets them from nobody."""
+"""Members to which a site sends small documents. A share of e^-6 of all sites then gets them from nobody."""
 NOTICE_FANOUT = 4
 """Members that are told to fetch a change; fewer, because each may call this site."""
 DIGESTS_KEPT = 64
@@ -36,7 +36,7 @@ DIGESTS_KEPT = 64
 ARRIVES_S = 1.0
 """Delay of a sync after a probe has shown a new digest, because the change itself may be about to arrive."""
 SPREADS_S = 8.0
-"""A member that is still behind so long after a change may be unable to fetch it."""
+"""A member that is still behind this long after a change may be unable to fetch it."""
 
 
 class CatalogSpreading:
@@ -98,7 +98,7 @@ class CatalogSpreading:
             self.heard(successor, successor.record.catalog, now)
 
     def _targets(self, count: int) -> list[SiteId]:
-        """Random members, one of which can be called, and those on metered links that this site watches."""
+        """Choose random members, at least one of which can be called, and the watched members on metered links."""
         roster = self._roster
         members = roster.unmetered() or roster.reachable()
         chosen = self._rng.sample(members, min(count, self._settings.rumor_sent_max, len(members)))
@@ -126,7 +126,10 @@ class CatalogSpreading:
             self._sync(peer.site, digest, now + ARRIVES_S)
 
     def older_record_changed(self, peer: Peer, now: float) -> None:
-        """All sites get this record at once, so each waits a random time; the first to sync tells the others."""
+        """Schedule a sync with an older site whose record has changed.
+
+        All sites get this record at once, so each waits a random time; the first site to sync tells the others.
+        """
         digest = peer.record.catalog
         if digest == self._own.catalog:
             self._syncs.catalog_agrees(peer.site)
@@ -135,7 +138,10 @@ class CatalogSpreading:
             self._sync(self._source(peer), digest, now + self._rng.uniform(0, spread_s))
 
     def _source(self, peer: Peer) -> SiteId:
-        """Two hidden sites need a relay, which may be forbidden; so half of their tries go to a site that can be called."""
+        """Choose the site to sync with.
+
+        Two hidden sites need a relay, which may be forbidden, so half of their tries go to a site that can be called.
+        """
         callable_ = self._roster.callable()
         if is_hidden(peer.record) and is_hidden(self._own.record) and callable_:
             return self._rng.choice((peer.site, self._rng.choice(callable_)))

@@ -25,7 +25,10 @@ changes no choice of a site, and on a LAN it is only noise."""
 FIRST_AFTER_PERIODS = 8
 """Protocol periods until the first record with a coordinate; each next one waits twice as long."""
 PUBLISH_S_MAX = 600.0
-"""Upper limit of that wait. In a large cluster it is ``OwnRecord.minor_pause_s``, and reached sooner."""
+"""Upper limit of the wait before new coordinates are published.
+
+In a large cluster the limit is ``OwnRecord.minor_pause_s``, and is reached sooner.
+"""
 REMEMBER_S = 60.0
 """Least time between two writes of this site's coordinate to disk; the first is written once it is
 known."""

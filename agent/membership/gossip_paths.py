@@ -20,17 +20,17 @@ from agent.wire.gossip import Ack, GossipMessage, Nack, Ping
 from agent.wire.membership_records import Address, Endpoint, SiteRecord
 
 MAPPING_S: Final = 20.0
-"""A packet's source is used for so long; many routers forget an idle UDP mapping after 30 s."""
+"""A packet's source address is used for this long; many routers forget an idle UDP mapping after 30 s."""
 TRY_UDP_S: Final = 10.0
 """Pause between tries of UDP to one member that is reached through a home."""
 BLOCKED_AFTER_PINGS, BLOCKED_AFTER_S = 3, 1.0
-"""UDP counts as blocked after so many pings in a row without an ack from anybody, and so long after the first."""
+"""UDP counts as blocked after this many pings in a row without any ack, and this long after the first of them."""
 BROKEN_AFTER_S: Final = 4.0
-"""The same once UDP has worked: a few pings in a row may all go to members that have just died."""
+"""As ``BLOCKED_AFTER_S``, once UDP has worked: a few pings in a row may all go to members that have just died."""
 LAGGED_PATIENCE_S_MAX: Final = 30.0
-"""Limit of both while the process is short of CPU. Homes would add to its load."""
+"""Upper limit of both times while the process is short of CPU, because homes would add to its load."""
 SILENT_KEPT: Final = 16
-"""Unanswered pings whose targets are remembered: those of the seconds that a call to one of them takes."""
+"""Unanswered pings whose targets are remembered: enough for the seconds that a call to a target takes."""
 
 
 class Hop(NamedTuple):
@@ -102,7 +102,7 @@ class GossipPaths:
         )
 
     def lagged(self, lag_s: float) -> None:
-        """This process has lost so many seconds, in which it could not read answers."""
+        """Note that this process has stalled for this many seconds, in which it could not read answers."""
         self._patience_s = min(self._patience_s + lag_s, LAGGED_PATIENCE_S_MAX)
 
     def is_udp_missing(self, site: SiteId) -> bool:
@@ -262,7 +262,10 @@ class GossipPaths:
         return self._living_first(hops)
 
     def _doubtful_homes(self, site: SiteId, now: float) -> list[Hop]:
-        """By UDP to the member's homes, although they have homes themselves: they keep those when UDP works again."""
+        """Return UDP hops to the member's homes, even if those homes have homes of their own.
+
+        A site keeps its homes for a while when UDP works again, so UDP may still reach it.
+        """
         homes = self._members[site].record.homes
         return [hop for home in homes for hop in self._direct(home, now)[:1]]
 

@@ -19,23 +19,28 @@ from agent.wire.membership_records import SiteRecord
 MOVE_SHARE, MOVE_GAIN_S, MOVE_AFTER_S = 0.7, 0.005, 60.0
 """Another relay replaces a home if its round trip stays below this share of the home's, and shorter by this much."""
 MOVE_SPREAD_S: Final = 20.0
-"""In a large fleet a move waits up to so much longer for each relay, because every site pays for every move."""
+"""In a large fleet a move waits up to this much longer per relay, because every site has to process every move."""
 RETRY_MIN_S, RETRY_MAX_S, HOMELESS_RETRY_MAX_S = 0.4, 60.0, 4.0
 """First and longest pause before a relay is tried again. It is random, because all guests lose a home at once. A site
 without a living home must be back before the others suspect it (``Settings.settle_s``)."""
 METERED_PAUSE_FACTOR: Final = 15.0
 """The longest pauses of a site on a metered link are so much longer, because each attempt costs money."""
 KEEP_S: Final = 60.0
-"""Homes are kept for so long after UDP seemed blocked, or a lossy link would change the record every few seconds."""
+"""How long homes are kept after UDP seemed blocked. Otherwise a lossy link would keep changing the record."""
 SILENT_S: Final = 6.0
 """The connection to a home that stays suspect for so long is made anew: a proxy keeps a dead one open."""
 STABLE_S: Final = 10.0
 """A connection that ends sooner counts as a failed attempt."""
 NEAREST, ELSEWHERE = 8, 4
-"""Of more relays, only so many of the best are watched, and so many more in other regions than the best one's."""
+"""If there are more relays, only the ``NEAREST`` best are watched, and ``ELSEWHERE`` more in other regions.
+
+Other regions are those that differ from the best relay's region.
+"""
 READ_ALL_S, READ_ALL_SOON_S = 0.1, 0.005
-"""Pause for each relay before all are compared again, so that this costs the same in any fleet; the second holds
-while too few of the watched ones are usable."""
+"""Pause per relay before all relays are compared again, so that the cost is the same in any fleet.
+
+``READ_ALL_SOON_S`` applies while too few of the watched relays are usable.
+"""
 
 
 @dataclass(frozen=True, slots=True)

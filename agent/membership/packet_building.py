@@ -25,7 +25,10 @@ Build = Callable[[tuple[Signed, ...]], GossipMessage]
 INTRODUCE_FOR_S = 10.0
 """For this long after a start, the first message to each member carries our record; by then rumors have spread it."""
 CROWDED_RUMORS, CROWDED_SENT_MAX, CROWDED_S = 16, 3, 10.0
-"""If more rumors wait in a large cluster, each is sent only so often, for so long. A state sync brings each statement once."""
+"""If over ``CROWDED_RUMORS`` rumors wait in a large cluster, each is sent at most ``CROWDED_SENT_MAX`` times.
+
+This limit holds for ``CROWDED_S``. A state sync, by contrast, brings each statement only once.
+"""
 
 
 def fitting(statements: list[Signed]) -> list[Signed]:

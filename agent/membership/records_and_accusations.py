@@ -36,11 +36,15 @@ EVIDENCE_AGAIN_S = 5.0
 CHECK_AGAIN_S = 1.0
 """Mean time between two checks of a suspect that cannot be declared dead yet."""
 CHECKERS_GROWTH = 1.4
-"""About ``SMALL_SITES`` sites probe such a suspect at the first check, and so many times more at each next one.
-If all did, each would add its own accusation."""
+"""The factor by which the number of sites that probe a suspect with too few accusers grows with each check.
+
+About ``SMALL_SITES`` sites probe it at the first check. If all sites did, each would add its own accusation.
+"""
 HOMELESS_PATIENCE = 3.0
-"""Factor for the time to refute while the cluster splits, if the suspect or this site depends on homes. Those may be
-cut off, and the next ones that are tried too; no reminder and no rumor arrives meanwhile."""
+"""Factor for the time to refute while the cluster splits, if the suspect or this site depends on homes.
+
+The homes may be cut off, and so may the next relays that are tried. No reminder and no rumor arrives meanwhile.
+"""
 
 
 Read = Callable[[bytes], SiteRecord | Accusation]
@@ -258,7 +262,7 @@ class Accusations:
         return self._roster.are_many_suspected or (is_unhealthy and self._roster.is_large)
 
     def _seek_accusers(self, peer: Peer, suspicion: Suspicion, now: float) -> None:
-        """A suspect has too few accusers: either we missed its refutation, or others its silence."""
+        """Look into a suspect with too few accusers: either we missed its refutation, or others missed its silence."""
         if self._me in suspicion.accusers:
             if not self._isolation.is_silent(now):
                 self._detector.ping_once(peer, now)  # if it is alive, this tells it what to refute

@@ -34,10 +34,12 @@ from agent.wire.model_inventory import apply_changes, matches_record
 
 LOST: frozenset[State] = frozenset(("dead", "left"))
 STARTS, STARTS_WITHIN_S, STARTING_S_MAX = 32, 10.0, 60.0
-"""While so many members start or refute within this time, news of the others is probably on its way too. It is
-awaited for at most ``STARTING_S_MAX``."""
+"""While ``STARTS`` members start or refute within ``STARTS_WITHIN_S``, news of the others is probably coming too.
+
+Such news is awaited for at most ``STARTING_S_MAX``.
+"""
 SPLIT_SHARE = 0.125
-"""If fewer members fail, a guest that has lost both homes nearly always reaches the next one that it tries."""
+"""If a smaller share of members fails, a guest that has lost both homes nearly always reaches the next relay."""
 SCAN_PAUSE_S = 0.0015
 """Pause between two scans of all suspects, per suspect, so that scanning takes a constant share of the CPU."""
 _LISTS = _REACHABLE, _UNMETERED, _CALLABLE, _METERED, _OLDER, _DEAD, _LOST = range(7)
@@ -111,7 +113,7 @@ class Roster:
         return self._lists[_UNMETERED]
 
     def callable(self) -> Sequence[SiteId]:
-        """Those of ``unmetered`` that are neither hidden nor suspect."""
+        """The members of ``unmetered`` that are neither hidden nor suspect."""
         return self._lists[_CALLABLE]
 
     def metered(self) -> Sequence[SiteId]:
@@ -163,7 +165,7 @@ class Roster:
         )
 
     def may_be_starting(self, peer: Peer, now: float) -> bool:
-        """Whether many sites are starting, and this one may not know us yet, or we its new record."""
+        """Whether many sites are starting, so that this member may not know us yet, or we may lack its new record."""
         if peer.heard_at is not None or now > peer.known_at + STARTING_S_MAX:
             return False
         return _is_burst(self._starts, now)

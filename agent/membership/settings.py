@@ -96,8 +96,10 @@ class Settings:
     """After a start, members known only from the peer book are not accused for so long: after a
     power cut all sites start, some later than others."""
     settle_s: float = 8.0
-    """Time in which a site behind NAT finds its homes, after its start or theirs. Until it answers, its silence
-    proves nothing for so long."""
+    """Time in which a site behind NAT finds its homes, after it or they have started.
+
+    Until the site first answers, its silence proves nothing for this long.
+    """
     health_max: int = 8
     """S of Lifeguard section 4.1: probes slow down to at most ``1 + S`` times their interval."""
 
@@ -123,7 +125,7 @@ class Settings:
     syncs_max: int = 4
     sync_burst: int = 8
     sync_refill_s: float = 2.0
-    """The budget of syncs, each of which may need a TLS handshake: so many at once, then one in this time."""
+    """The budget of syncs, each of which may need a TLS handshake: after the first burst, one sync per this time."""
     catalog_jitter_s: float = 0.005
     """Random delay, per site of the cluster, of the sync with an older site whose record announces a new
     catalog, so that not all call it at once."""
@@ -135,7 +137,7 @@ class Settings:
     load_interval_s: float = 2.0
     """Least time between two records that change only measurements, in a small cluster."""
     minor_pause_s: float = 5.0
-    """Their delay in a larger one, per site, so that all sites together make equally many at any size."""
+    """The delay of such records in a larger cluster, per site, so that their total rate is the same at any size."""
     load_step: float = 0.1
     """Smaller changes of a member's load are ignored."""
     service_step: float = 0.25

@@ -16,8 +16,11 @@ from agent.wire.membership_records import Accusation, Signed
 ACCUSERS_KEPT = 6
 """More than any decision needs; bounds the memory that many accusers can use."""
 REMINDERS, REMINDER_SHARE = 3, 0.16
-"""In a large cluster, a refutation can get lost among other rumors. So each site sends the suspect its
-accusation so many times in the second half of its time to refute, this share of that time apart."""
+"""How often each site sends a suspect its accusation, and the share of the time to refute between two reminders.
+
+The reminders are sent in the second half of that time, because in a large cluster a refutation can get lost among other
+rumors.
+"""
 
 
 @dataclass(frozen=True, slots=True)

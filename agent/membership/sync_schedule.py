@@ -43,9 +43,9 @@ DIGESTS_TRIED_MAX = 64
 RUMORS_TAKE_S = (2.0, 4.0)
 """Delay of a sync that rumors under way may make needless."""
 BULK = 16
-"""With so many statements in one sync, rumors cannot keep up, and other members will have more."""
+"""If one sync brings this many statements, rumors cannot keep up, and other members will have more news."""
 CATCH_UP_S = (0.5, 1.5)
-"""Delay of the next sync after that."""
+"""Delay of the next sync after a sync that brought ``BULK`` statements."""
 
 
 @dataclass(slots=True)
@@ -80,7 +80,7 @@ class SyncPlan:
         self._budget, self._budget_at = float(settings.sync_burst), now
         self._catalog_at = NEVER
         self._catalog_of: tuple[SiteId, bytes] | None = None
-        """The member to sync with then, and its digest."""
+        """The member for the scheduled catalog sync, and that member's digest."""
         self._tried: dict[bytes, tuple[float, float]] = {}
         """For digests that a sync has not made ours: when to try again, and the pause after that."""
         self._repair_at, self._repair_free_at, self._repair_pause_s = NEVER, now, RUMORS_TAKE_S[0]
@@ -219,13 +219,13 @@ class SyncPlan:
             self._repair_at = max(self._repair_free_at, now + self._rng.uniform(*RUMORS_TAKE_S))
 
     def learned(self, statements: int, now: float) -> None:
-        """A sync has brought so much news: if that is a lot, go on with another member."""
+        """Note how much news a sync has brought; if it is a lot, sync with another member next."""
         if statements >= BULK:
             self._repair_free_at, self._repair_pause_s = now, RUMORS_TAKE_S[0]
             self._repair_at = now + self._rng.uniform(*CATCH_UP_S) * self._cpu.patience(now)
 
     def run_repair(self, partners: Sequence[SiteId], sites: int, now: float) -> None:
-        """Start that sync if due; while syncs bring little, the pause between them doubles."""
+        """Start the sync for differing views if it is due; while syncs bring little, the pause between them doubles."""
         if self._repair_at > now:
             return
         self._repair_at = NEVER

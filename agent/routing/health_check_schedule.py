@@ -25,7 +25,7 @@ from agent.wire.gateway_control_messages import RemoteSite
 USED_S: Final = 600.0
 """A site gets checks for so long after a request has wanted it."""
 SMALL_CLUSTER: Final = 8
-"""With no more other sites than these, all count as used, so that ``atoll doctor`` finds a blocked port before any request."""
+"""With up to this many other sites, all count as used, so that ``atoll doctor`` finds a blocked port early."""
 URGENT_MAX: Final = 8
 """Concurrent checks of sites with a problem; each may take ``peer_calls.CONNECT_TIMEOUT_S``."""
 RETRY_S: Final = 0.5
@@ -121,7 +121,7 @@ class HealthCheckSchedule:
         return path.obstacle or ("" if path.is_open else remote.closed)
 
     def findings(self) -> dict[SiteId, str]:
-        """Return the obstacle of each checked site that has one, or whose record wrongly says so."""
+        """Return the obstacle of each checked site that has one, or whose record says that it cannot be called."""
         return {
             site: self.obstacle(path.remote)
             for site, path in self._paths.items()

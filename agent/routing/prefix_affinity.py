@@ -1,11 +1,12 @@
 """Remembers which sites have read the beginning of a prompt before (prefix affinity).
 
-Whoever continues a conversation sends all of it again. The site that has answered keeps what it has computed
-(``agent.workers.language.generation.kept_prefixes``), so it begins the next answer sooner than others. Predicted run times take that into account.
+Whoever continues a conversation sends all of it again. The site that has answered before keeps what it has computed
+(``agent.workers.language.generation.kept_prefixes``), so it begins the next answer sooner than others. Predicted run
+times take that into account.
 
-The beginnings of prompts are known by keyed digests, which never leave the process. Each is longer than the one before by a
-quarter, so a few dozen are enough for the longest prompt, and most of a common beginning is found. Only the same application
-finds its conversations again, as in the sites' own memory.
+The beginnings of prompts are known by keyed digests, which never leave the process. Each digest covers a quarter more
+of the prompt than the previous digest, so a few dozen are enough for the longest prompt, and most of a common beginning
+is found. Only the same application finds its conversations again, as in the sites' own memory.
 """
 
 from collections.abc import Iterator, Sequence

@@ -35,10 +35,10 @@ from agent.wire.gateway_control_messages import GOSSIPED_LOAD_SITES_MAX, RemoteS
 CACHED_MAX: Final = 256
 """Labels and rankings that are kept; callers may invent labels, and a ranking takes only tens of microseconds."""
 WATCHED: Final = 2
-"""Candidates of a request that get health checks: the one that gets it, and the one that would take over."""
+"""Candidates of a request that get health checks: the site that gets the request, and the site that would take over."""
 
 _Labels = tuple[tuple[str, ...], tuple[str, ...], tuple[PolicyLabel, ...]]
-"""Of the model, the request and policies."""
+"""The labels of the model, of the request, and of the policies."""
 
 
 class _Ranking:

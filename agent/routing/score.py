@@ -15,7 +15,10 @@ from agent.wire.gateway_control_messages import LoadKnown
 QUEUE_AT_FULL = 8
 """Queue length assumed at load 1; the default number of slots."""
 LOAD_FADE_S, LOAD_FADE_S_MAX = 1.0, 30.0
-"""A reported queue fades in the time that it takes to run, within these limits: a site that is avoided reports no new one."""
+"""A reported queue fades in the time that it needs to drain, within these limits.
+
+It must fade, because a site that is avoided sends no new reports.
+"""
 TEXTS_AT_ONCE = 4
 """Requests that a language model answers together; each one more delays the others a little."""
 SUSPECT_PENALTY_MS = 1000.0

@@ -182,7 +182,8 @@ def evaluate_sites(
 ) -> list[Eligibility]:
     """Evaluate this site and then all others.
 
-    ``obstacles``: what health checks have found (``HealthCheckSchedule.findings``); of other sites, their records tell.
+    ``obstacles``: what health checks have found (``HealthCheckSchedule.findings``). For sites that were not checked,
+    their records are used.
     """
     return [
         evaluate_local(view, request, is_worker_up=is_worker_up),

@@ -20,7 +20,7 @@ from agent.wire.model_inventory import KEY_BYTES, REFUSED, pace_of, service_us_o
 STEPS: Final = 4
 """Steps per factor of two (19 % each); sites in the same step count as equal."""
 ROTATED_MIN: Final = 4
-"""Fewer equal sites are all compared anyway, so their order does not matter."""
+"""With fewer equal sites than this, all are compared anyway, so their order does not matter."""
 
 _STEP_OF_PACE: Final = bytes(pace if pace == REFUSED else pace & ~1 for pace in range(256))
 _SERVICE_MS: Final = [(service_us_of(pace) or SERVICE_US_UNKNOWN) / 1000 for pace in range(256)]

@@ -11,7 +11,7 @@ from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalMode
 
 
 class View:
-    """The sum of all changes so far; a change costs time by its own size only."""
+    """The result of all changes so far. The time to apply a change depends only on the size of that change."""
 
     def __init__(self, first: ViewChange) -> None:
         """Start with what ``first`` adds."""
@@ -29,7 +29,7 @@ class View:
         """By the digest's last byte, as one large dict takes milliseconds to grow. The names are joined by commas: the garbage
         collector skips a dict that holds only bytes and strings."""
         self._readers: dict[Digest, tuple[SiteId, ...]] = {}
-        """Of the blobs that are updates."""
+        """The readers of the blobs that are updates."""
         self.apply(first)
 
     def __len__(self) -> int:

@@ -1,7 +1,7 @@
 """Schedule of polls for the queues of language models at the sites that this one forwards texts to.
 
-A text takes seconds, so answers alone tell of a queue too rarely, and a wrong choice costs as long. While a site forwards
-texts, it therefore asks its best candidates for their wait.
+A text takes seconds, so answers alone report a queue too rarely, and a wrong choice costs seconds too. While a site
+forwards texts, it therefore asks its best candidates for their wait.
 
 Pure: time (monotonic seconds) is passed in.
 """

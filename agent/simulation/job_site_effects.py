@@ -258,7 +258,7 @@ class SimulatedEffects:
         fleet.network.call_at(at, fleet.when_running, site, site.boot_epoch, action)
 
     def fails(self, probability: float) -> bool:
-        """Whether something fails that does so with this probability while there are faults."""
+        """Draw whether something fails; while there are faults, it does so with this probability."""
         return self._fleet.rng.random() < probability and not self._fleet.is_calm
 
     def _has_faulty_code(self, site: JobSite) -> bool:

@@ -260,7 +260,7 @@ class Chaos:
         return standing if len(standing) > (self.sites + 1) // 2 + 1 else []
 
     def _replaceable(self, sites: list[SiteId]) -> list[SiteId]:
-        """Return those that may lose their identity, or give their address to another."""
+        """Return the sites that may lose their identity, or give their address to another site."""
         return sites
 
     # --- actions ---------------------------------------------------------------------------------

@@ -69,7 +69,7 @@ class NatChaos(Chaos):
 
     world: NatWorld
     agreed_within_s = AGREED_WITHIN_S + RETRY_MAX_S
-    """Sites that kept each other company without a hub find it again as a seed."""
+    """Return the time to agree. Sites that were cut off from all hubs together find a hub again as a seed."""
 
     def __init__(self, seed: int, *, sites: int, seconds: float, parts: MembershipUnderTest) -> None:
         """As ``Chaos``; the first tenth of the sites are hubs."""

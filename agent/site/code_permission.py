@@ -31,7 +31,7 @@ from agent.wire.catalog_documents import Job, ModelVersion, Review
 APPROVED_KEY = "code_approved "
 """Start of the key of each ``meta`` row with an approval; the digest in hex follows. Value: Unix time."""
 REFUSED_KEY = "code_refused "
-"""The same for revoked code. Older releases ignore it; they count no reviews either."""
+"""As ``APPROVED_KEY``, for revoked code. Older releases ignore these rows; they count no reviews either."""
 READ_MAX = 10_000
 """Most bundles whose result is remembered: one for each job."""
 SHOWN_CHARS = 12

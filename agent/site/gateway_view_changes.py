@@ -42,7 +42,7 @@ class ViewChanges:
         self.restart()
 
     def restart(self) -> None:
-        """A new gateway knows nothing."""
+        """Start over, because a new gateway knows nothing."""
         self._told: defaultdict[str, dict[Any, Any]] = defaultdict(dict)
         """By field of ``ViewChange``, and key."""
         self._told_own: ViewChange | None = None

@@ -75,7 +75,10 @@ def without_data(dataset: str, known: Collection[str]) -> str:
 
 
 HIDDEN_SHARE = 1e-9
-"""Of its capacity; so little that chance never puts a hidden site before another."""
+"""The share of its capacity with which a hidden site stands for election.
+
+It is so small that chance never puts a hidden site before a site that is not hidden.
+"""
 
 
 class SiteJobContext:
@@ -190,7 +193,10 @@ class SiteJobContext:
         return FORGOTTEN_SUMS if job.privacy.secure_sum and at_s < self.lost_s else ""
 
     def _code_allowed(self, job: Job, without_data: str) -> str:
-        """The data set's ``code``. DP-SGD keeps a budget only if the job's code lets it, so somebody must have read that."""
+        """Return the data set's ``code`` setting, tightened to ``approved`` if a budget relies on DP-SGD.
+
+        DP-SGD keeps to a budget only if the job's code cooperates, so somebody must have read that code.
+        """
         allowed = self.settings.dataset_code.get(job.dataset, without_data)
         floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
         relies_on_code = floor.epsilon_total and job.privacy.is_dp_sgd
@@ -232,7 +238,7 @@ class SiteJobContext:
         return tuple(Digest(one) for one in (job.base, wheels, job.start) if one)
 
     def awaits_approval(self, job: Job) -> bool:
-        """Whether the operator lets code run on the job's data set, and this one is not approved."""
+        """Whether the operator lets approved code run on the job's data set, and the job's code is not approved."""
         allowed = self._code_allowed(job, "none")
         return bool(job.code) and self.code.lacks_approval(Digest(job.code), allowed)
 
@@ -575,5 +581,8 @@ class SiteJobs:
 
 
 def _weight(record: SiteRecord) -> float:
-    """A hidden site aggregates only if no other does, because its rounds would depend on its homes."""
+    """Return a site's weight in elections.
+
+    A hidden site aggregates only if no other site does, because its rounds would depend on its homes.
+    """
     return record.capacity * (HIDDEN_SHARE if is_hidden(record) else 1.0)

@@ -36,7 +36,7 @@ def require_readable(documents: Iterable[tuple[Document, Body]], swim: Swim, ide
 
 
 def unread(catalog: Catalog, swim: Swim, identities: KnownIdentities) -> list[str]:
-    """A sentence for the operator if older sites have come since such a document was signed."""
+    """Return a sentence for the operator if older sites have come since a document they cannot read was signed."""
     if not catalog.long or not (older := _older(swim, identities)):
         return []
     what = _abridged([f"{key.kind} {key.name}" for key in catalog.long.values()])

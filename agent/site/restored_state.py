@@ -72,7 +72,10 @@ class StoredState:
     """Why this identity must not vote, for instance because its database was lost with its
     promises."""
     lost_s: float = 0.0
-    """Unix time at which it was last restored, damaged, found to run twice, or set up anew under its name; 0: never."""
+    """When the site last lost knowledge of its past, Unix time; 0: never.
+
+    That happens when it is restored, damaged, found to run twice, or set up anew under its name.
+    """
 
 
 @dataclass(frozen=True, slots=True)

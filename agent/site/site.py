@@ -120,7 +120,7 @@ from agent.wire.statistics_messages import MaskedSumsWanted, StatisticsWanted
 CLOCKS_MIN = 2
 """With fewer other clocks to compare with, nobody can say whose clock is wrong."""
 DEFERRED_MAX = 256
-"""Calls for this site's data that wait while it is behind, which takes about a second; further ones are declined."""
+"""Calls for this site's data that may wait while ``is_behind``, which lasts about a second; more are declined."""
 
 
 class Site:

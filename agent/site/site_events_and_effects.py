@@ -205,7 +205,7 @@ class Reconfigured:
 
     settings: SiteCapabilities
     renewed: frozenset[str] = frozenset()
-    """Data sets whose own settings or limits are new, so that training that has failed may work now."""
+    """Data sets whose settings or limits have changed, so that training that has failed may work now."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -386,15 +386,15 @@ class Judged:
     target: str = ""
     inputs: tuple[str, ...] = ()
     classes: tuple[str, ...] = ()
-    """These three are as in ``Rollout``."""
+    """``target``, ``inputs`` and ``classes`` are as in ``Rollout``."""
     is_approved: bool = False
     """The operator or the site's reviewers have approved the code of the version, or that of ``load``."""
     load: ModelVersion | None = None
     """For a job's model, the version with the job's code."""
     load_refusal: str = ""
-    """Why that may not run here."""
+    """Why the version with the job's code may not run here."""
     attempt: int = 0
-    """With a ``target``: that of the rollout, as each measures anew; 0: the deployment replaces no version."""
+    """With a ``target``: the rollout's attempt, because each attempt measures again; 0: no version is replaced."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -307,7 +307,7 @@ class SiteUpgrade:
         return self._why_needed(part, release, now)
 
     def _why_needed(self, part: ReleasePart, release: Release, now: float) -> str:
-        """Why the sites that serve the same models cannot do without this one now."""
+        """Return why the other sites that serve the same models cannot do without this site now."""
         if not part.has_turn:
             self._overtaking.reset()
             return "it checks which other sites serve its models"

@@ -36,7 +36,7 @@ LOOK_UNABLE_S = 60.0
 ANNOUNCED_S = 30.0
 """A site that has not reported anything of the rollout by then takes no part, for instance because it is older."""
 BASELINE_S_MAX = 60.0
-"""Longest time for which the site is measured as it is, as the measure of the change."""
+"""Longest time for which the unchanged site is measured, as the baseline for judging the change."""
 ROLLBACK_OBSERVE_S = 10.0
 """A rollback is observed only briefly: the previous version is known to work."""
 
@@ -191,7 +191,7 @@ def _sharing(served: frozenset[bytes], others: Iterable[Neighbour]) -> list[Neig
 
 
 def _in_the_way(sharing: Sequence[Neighbour]) -> list[Neighbour]:
-    """Those that restart or do so first, if they are too many for another one."""
+    """Return the neighbours that restart or come first, if they are so many that no further site may restart."""
     first = [one for one in sharing if one.state == "restarting" or (one.is_before and one.state == "alive")]
     return first if len(first) >= max(1, int(SHARE_DOWN_MAX * len(sharing))) else []
 
@@ -208,15 +208,16 @@ class Overtaking:
         self._since = 0.0
 
     def reset(self) -> None:
-        """The site's wave has not begun, so nobody in it is slow."""
+        """Forget who is slow, because this site's wave has not begun."""
         self._in_the_way = []
 
     def why_needed(
         self, served: frozenset[bytes], others: Sequence[Neighbour], passed: int, patience_s: float, now: float
     ) -> str:
-        """As the function, with ``others`` in the order of their turns; ``passed``: sites where the version works.
+        """As the function ``why_needed``, with ``others`` in the order of their turns.
 
-        A site that does not come back may be the version's fault, so those are overtaken only while more have passed.
+        ``passed``: the number of sites where the version works. If a site does not come back, the version may be at
+        fault. So such sites are overtaken only while they are fewer than the sites that have passed.
         """
         remaining = [self._as_counted(one) for one in others]
         first = [(one.name, one.state) for one in _in_the_way(_sharing(served, remaining))]

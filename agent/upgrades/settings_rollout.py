@@ -83,7 +83,10 @@ class Health:
     """How this site is now."""
 
     problems: Mapping[str, str] = field(default_factory=dict)
-    """Sentences by what they concern; those that it had before a change are not that change's fault."""
+    """A sentence for each problem, by its subject.
+
+    Problems that existed before a change are not that change's fault.
+    """
     models: Mapping[bytes, str] = field(default_factory=dict)
     """Why each model that it is to serve is not ready; empty if it is."""
     counts: RequestCounts = NO_COUNTS
@@ -411,9 +414,9 @@ def _is_for_me(body: FleetSettings, view: SiteView) -> bool:
 
 
 def _withdrawn(body: FleetSettings) -> FleetSettings:
-    """Return the removal of a kept document that no admin has signed; its author has no say in how that goes.
+    """Return the removal of a kept document that no admin signs any more. Its author has no say in the removal's terms.
 
-    Nobody can sign the name of its site, so it shares its id with no attempt that has failed before.
+    The removal selects a site name that nobody can sign, so its id differs from that of every attempt that has failed.
     """
     terms = Rollout(attempt=body.rollout.attempt, observe_s=ROLLBACK_OBSERVE_S)
     return FleetSettings(body.kind, body.name, "{}", terms, sites=("-",), is_active=False)

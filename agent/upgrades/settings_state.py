@@ -19,7 +19,7 @@ from agent.wire.membership_records import Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import AtMost
 
 STARTS_MAX = 3
-"""Starts with a change that has not passed yet: the one that it may need, and two for power cuts."""
+"""Starts allowed with a change that has not passed yet: the restart that it may need, and two for power cuts."""
 FAILED_STARTS_MAX = 3
 """After so many failed starts in a row, one is tried without the documents that have passed."""
 _ID_BYTES = SETTINGS_PROGRESS_BYTES - 1
@@ -145,7 +145,7 @@ def at_start(state: SettingsState) -> SettingsState:
 
 
 def to_start_with(state: SettingsState) -> SettingsState:
-    """Return the state to run with, which counts only if the start succeeds: the cause of failed starts may be another."""
+    """Return the state to run with. It is kept only if the start succeeds, as starts may fail for other reasons."""
     if state.unfinished_starts and state.unfinished_starts % (FAILED_STARTS_MAX + 1) == 0:
         state = replace(state, kept=(), aside=(*state.kept, *state.aside))
     return replace(state, unfinished_starts=0)

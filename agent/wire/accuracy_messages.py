@@ -25,7 +25,7 @@ class AccuracyRequest:
     path: str
     query: Annotated[str, AtMost(10_000)]
     holdout: float
-    """These three are as in ``LocalData``."""
+    """``path``, ``query`` and ``holdout`` are as in ``LocalData``."""
     memory_bytes: Counter
     terms: Rollout
     workers: tuple[AskedWorker, ...]

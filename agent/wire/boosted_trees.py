@@ -14,7 +14,7 @@ DEPTH_MAX: Final = 8
 BINS_MIN, BINS_MAX = 8, 256
 """A row's bin takes one byte."""
 CELLS: Final = 4096
-"""In which the values of a column are counted, to find its bins."""
+"""The number of cells in which the values of a column are counted, to find its bins."""
 BINNING_ROUNDS: Final = 2
 """The first rounds of a job, which find the bins and add no tree. Some columns need more."""
 WEIGHT_MIN, WEIGHT_MAX = 0.001, 1000.0
@@ -30,7 +30,7 @@ class Trees:
     features: Annotated[tuple[Text, ...], AtMost(COLUMNS_MAX)]
     depth: Annotated[int, Range(1, DEPTH_MAX)]
     bins: Annotated[int, Range(BINS_MIN, BINS_MAX)]
-    """Of each column; the last one of a column of numbers is for missing values."""
+    """Bins per column; in a column of numbers, the last bin is for missing values."""
     leaf_rows_min: Annotated[int, Range(1, 1_000_000)]
     l2: Annotated[float, Range(0.001, 1e6)]
     """Draws the values of leaves towards 0; XGBoost's lambda."""
@@ -38,16 +38,18 @@ class Trees:
     types: Annotated[tuple[tuple[Text, Text], ...], AtMost(COLUMNS_MAX + 3)] = ()
     time_column: Text = ""
     group_column: Text = ""
-    """These four are as in the bundle of a job's own code."""
+    """``classes``, ``types``, ``time_column`` and ``group_column`` are as in the bundle of a job's own code."""
     is_regional: bool = omitted(False)
-    """Of a region's job, which passes its histograms on and grows nothing."""
+    """Whether this is a region's job, which passes its histograms on and grows no trees."""
     has_fine_bins: bool = omitted(False)
-    """Bins tell apart all digits of float64, and not only four. Sites without ``Feature.FINE_TREES`` cannot read such
-    parameters, and would ignore the next field."""
+    """Whether bins distinguish all digits of float64, and not only four.
+
+    Sites without ``Feature.FINE_TREES`` cannot read such parameters, and would ignore ``class_weights``.
+    """
     class_weights: Annotated[tuple[Annotated[float, Range(WEIGHT_MIN, WEIGHT_MAX)], ...], AtMost(BINS_MAX)] = omitted(
         ()
     )
-    """Of each class of the target; empty: all are 1."""
+    """The weight of each class of the target; empty: all are 1."""
 
     @property
     def weight_max(self) -> float:
@@ -66,7 +68,7 @@ class Trees:
 
     @property
     def outputs(self) -> int:
-        """Numbers that the model gives for a row, and trees that a round adds; two classes have one."""
+        """Numbers that the model gives for a row, which is also the trees that a round adds; 1 for two classes."""
         count = len(self.target_classes)
         return count if count > 2 else 1  # noqa: PLR2004 - binary
 

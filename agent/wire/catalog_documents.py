@@ -69,9 +69,11 @@ class ModelVersion(Body):
     contents, the earlier one stays (``catalog/immutable_versions.py``). 0: signed by an older
     command; then the newer document wins."""
     weights: OptionalDigest = omitted(b"")
-    """Manifest digest of the external data file, which holds the weights; empty: they are in the graph. Older sites load the
-    first alone, and refuse the model because its weights are missing. For a model that is code, it holds the packages
-    that the code brings (``bundles/locked_wheels.py``)."""
+    """Manifest digest of the external data file, which holds the weights; empty: they are in the graph.
+
+    Older sites load only the graph, and refuse the model because its weights are missing. For a model that is code, it
+    holds the packages that the code brings (``bundles/locked_wheels.py``).
+    """
     is_code: bool = omitted(False)
     """Whether the file is the bundle of a model's code (``bundles/code_bundle.py``) and not an ONNX graph. Older sites
     refuse it as a model that cannot be read."""
@@ -83,7 +85,10 @@ class ModelVersion(Body):
     holds the same text. Empty: sites run the model. Older sites refuse the file, which is no ONNX model. See also
     ``ModelKind.mark``."""
     origin: OptionalDigest = omitted(b"")
-    """The site where it was pushed last, which has its files (``site/models/blob_search.py``); empty: signed by an older command."""
+    """The site where the version was last pushed, which has its files (``site/models/blob_search.py``).
+
+    Empty if an older command has signed the document.
+    """
     may_fuse: bool = omitted(False)
     """Whether its push has shown that fused operators change its answers only by rounding. Older sites run it as it is."""
     more_files: Annotated[tuple[BlobDigest, ...], AtMost(MODEL_FILES_MAX - 2)] = omitted(())
@@ -163,8 +168,10 @@ class Rollout:
     patience_s: Annotated[float, Range(0.0, WAIT_S_MAX)] = omitted(PATIENCE_S)
     """How much longer than ``observe_s`` a wave waits for its slow sites; 0: without limit, as older sites do."""
     target: ColumnName = omitted("")
-    """The column of ``holdout`` with the expected answers. Empty: only ONNX models are judged, by IDX files; older sites
-    always do so."""
+    """The column of ``holdout`` with the expected answers.
+
+    If it is empty, only ONNX models are measured, with IDX files. Older sites always behave as if it were empty.
+    """
     inputs: Annotated[tuple[ColumnName, ...], AtMost(COLUMNS_MAX)] = omitted(())
     """The columns that the model gets, in this order; empty: those that its inputs name, or else all others."""
     classes: Annotated[tuple[ColumnName, ...], AtMost(COLUMNS_MAX)] = omitted(())
@@ -221,7 +228,7 @@ UPDATE_BITS = (32, 8, 4)
 SUM_SITES_MAX = 64
 """Sites in one secure sum. Their shares grow with the square of this number: 148 kB for each site."""
 SHARDS_MAX = 256
-"""Each is trained in a process of its own, in every round."""
+"""Most shards at a site; each is trained in a process of its own, in every round."""
 EPSILON_MAX = 1000.0
 """Far beyond any value that protects."""
 
@@ -344,7 +351,10 @@ class Job(Body):
     """Sites that are sampled for each round (``agent.federation.rounds.sampling``); 0: all that can train. Older sites train
     in every round, and as aggregators count every site."""
     origin: OptionalDigest = omitted(b"")
-    """The site where it was submitted, which has ``code``, ``base`` and ``wheels``; empty: it has none, or is older."""
+    """The site where the job was submitted, which has ``code``, ``base`` and ``wheels``.
+
+    Empty if the job has no such files, or was submitted with an older release.
+    """
     publish_as: Name = omitted("")
     """The kind of the published model (``wire/model_kinds.py``); empty: ONNX. Older sites refuse its file, which is a joined
     one (``serving/onnx/joined_files.py``), and forward its requests."""
@@ -366,7 +376,7 @@ class Job(Body):
     update_bits: Literal[32, 8, 4] = omitted(32)
     """Bits of each value in a site's update."""
     trees: Trees | None = omitted(None)
-    """The settings of that recipe."""
+    """The settings of the recipe ``trees``."""
     submitted_ms: Counter = omitted(0)
     """With secure sums or epsilon: Unix time of the submission, which pausing does not change; 0: not known."""
 
@@ -546,7 +556,7 @@ class FleetSettings(Body):
     priority: Annotated[int, Range(-PRIORITY_MAX, PRIORITY_MAX)] = 0
     """Of two documents that set one key, the higher wins."""
     healthy_s: Annotated[float, Range(1.0, WAIT_S_MAX)] = HEALTHY_S
-    """For how long in all a site that tries them may be cut off or unhealthy before it goes back."""
+    """For how long in total a site that tries the settings may be cut off or unhealthy before it takes them back."""
     is_active: bool = True
     """False withdraws them, also in waves; documents are never deleted."""
 

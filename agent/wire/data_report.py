@@ -7,13 +7,13 @@ from agent.wire.membership_records import Name, Site
 from agent.wire.messagepack_codec import AtMost, omitted
 
 COLUMNS_MAX = 500
-"""The columns beyond are compared by one digest, because each offer and each round carries the list."""
+"""Columns that are listed. The rest are compared by one digest, because each offer and each round carries the list."""
 NAME_CHARS_MAX = 64
 WARNING_CHARS_MAX = 400
 WARNINGS_MAX = 100
 """More than a person reads."""
 MISFITS_MAX = 1000
-"""As the sites that a round names as left out."""
+"""Most misfits that are named: as many as the sites that a round names as left out."""
 
 Word = Annotated[str, AtMost(16)]
 """One of a few fixed words; not a ``Literal``, so that a newer version can add some."""
@@ -72,7 +72,7 @@ class DataCheck:
     """The outcome of comparing the sites' reports, up to and including one round."""
 
     columns: Columns
-    """Those that the job's parameters were trained on."""
+    """The columns that the job's parameters were trained on."""
     misfits: Misfits = ()
     """Sites and regions whose last report had other columns."""
     warnings: Warnings = ()

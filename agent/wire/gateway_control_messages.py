@@ -30,7 +30,7 @@ from agent.wire.worker_messages import LivenessCheck, ModelKey, Pong, Text
 IdempotencyKey = Annotated[bytes, Length(16)]
 """Digest of the application and the key it sent."""
 GOSSIPED_LOAD_SITES_MAX = 16
-"""In larger clusters, membership hears of a site's load too rarely to route by it, so only answers tell."""
+"""In larger clusters, gossip brings a site's load too rarely to route by it, so only answers report the load."""
 TOKENS_AT_ONCE = 128
 """Tokens in one message; the gateway reads them in a millisecond."""
 KNOWN_MAX = 256
@@ -121,7 +121,7 @@ class RemoteSite:
     homes: tuple[Site, ...] = ()
     """Its homes if it is hidden; a connection may then take longer, and pass a relay."""
     needs_relay: bool = False
-    """Both it and this site are hidden, so every connection costs a third site something."""
+    """Both that site and this site are hidden, so every connection burdens a third site."""
     is_unrelayed: bool = False
     """It is not known to need a relay."""
     may_be_relayed: bool = False
@@ -136,7 +136,10 @@ class RemoteSite:
 
 
 READERS_MAX = 128
-"""Of one update: a helper for each range, as many replacements, and the aggregators. The earliest are dropped."""
+"""Readers of one update: a helper for each range, as many replacements, and the aggregators.
+
+Beyond that, the earliest readers are dropped.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,8 +191,10 @@ class AttachWorker:
 
     index: int
     is_dedicated: bool = False
-    """It runs one model, and this connection one request at a time. Two more descriptors, of the same kinds, are for the
-    model's calls of other models."""
+    """Whether the worker runs only one model, and this connection only one request at a time.
+
+    Two more descriptors, of the same kinds, are then passed for the model's calls of other models.
+    """
     residency: Jurisdictions = ()
     """Residency label of that model version, for calls that the code makes while it is loaded (empty = any)."""
     stays_here: bool = False

@@ -24,7 +24,7 @@ class GatewayLimits:
     server_name: str = live(default="atoll")
     """The server's name in its metadata."""
     quiet_runs: int = 0
-    """With up to so many runs at once, they go to the first model worker and may use the idle cores."""
+    """With up to this many simultaneous runs, all runs go to the first model worker and may use the idle cores."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class GatewaySettings:
     http_host: str = "127.0.0.1"
     http_port: int = 0
     http_names: tuple[str, ...] = ()
-    """Answered besides addresses."""
+    """Host names for which requests are answered, besides IP addresses."""
     http_certificate: str = ""
     http_key: str = ""
     http_fd: int | None = None
@@ -46,17 +46,17 @@ class GatewaySettings:
     grpc_fd: int | None = None
     """The inherited socket at ``grpc_port``."""
     waits_for_models: bool = True
-    """Whether clients of the inherited sockets wait until the models are loaded, as they may since a restart."""
+    """Whether clients at the inherited sockets, who may be there since a restart, wait until the models are loaded."""
     metrics_port: int | None = None
     data_host: str = ""
     """Empty: no port for other sites."""
     data_port: int = 0
     audit_journal: str = ""
-    """Without it, forwarding takes longer."""
+    """The path of the audit journal; without a journal, forwarding takes longer."""
     recent_log: str = ""
-    """Keeps log records too."""
+    """The file in which recent log records are also kept."""
     collector: str = ""
-    """Gets spans of requests (OTLP over HTTP)."""
+    """The collector that gets the spans of requests (OTLP over HTTP)."""
     trace_share: float = live(default=1.0)
     blob_bytes_per_s: float = live(default=0.0)
     """0: no limit."""

@@ -20,7 +20,7 @@ POINTS_MAX: Final = 256
 
 Amount = Annotated[int, Range(0, 1 << 53)]
 Count = Annotated[int, Range(0, 1 << 36)]
-"""Of requests; the sum of whatever other sites claim still fits into 64 bits."""
+"""A number of requests, limited so that the sum of whatever other sites claim still fits into 64 bits."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,9 +87,9 @@ class Point:
     measured_ms: Amount = 0
     """Time that the following fields cover."""
     cpu_ms: Amount = 0
-    """That time, multiplied by the busy share of the machine's processors."""
+    """``measured_ms`` multiplied by the busy share of the machine's processors."""
     slots_ms: Amount = 0
-    """That time, multiplied by the share of inference slots in use."""
+    """``measured_ms`` multiplied by the share of inference slots in use."""
     sent_bytes: Amount = 0
     received_bytes: Amount = 0
     memory_percent: Annotated[float, Range(0, 100)] | None = None
@@ -98,7 +98,7 @@ class Point:
     """The highest reading."""
 
     def plus(self, more: "Point") -> "Point":
-        """Return the point for both times."""
+        """Return the point that covers the times of both points."""
         return Point(
             self.own.plus(more.own),
             self.received.plus(more.received),

@@ -17,9 +17,9 @@ class CallBack:
     number: Counter
     to: Site
     caller: Site
-    """If it is not ``to``, that site is the relay."""
+    """The member that wants the connection. If that is not ``to``, then ``to`` is the relay."""
     punch: Address | None = None
-    """The caller as the home sees it. Afterwards connect there, from the same local port."""
+    """The caller's address as the home sees it. The guest connects there afterwards, from the same local port."""
 
 
 HOME_MESSAGES = Tagged({1: CallBack})

@@ -36,7 +36,7 @@ TRIALS_PER_RECORD_MAX = 6
 SETTINGS_PER_SITE_MAX = 12
 """Documents with settings that apply to one site; its record must stay below RUMOR_BYTES_MAX."""
 SETTINGS_PROGRESS_BYTES = 5
-"""What each of them takes in that record."""
+"""Bytes that each document with settings takes in a site's record."""
 
 SETTINGS_CHARS_MAX = 24 << 10
 """The settings of one document as JSON: some hundred data sets. Older sites pass on documents of 32 KiB."""
@@ -68,7 +68,10 @@ DOCUMENTS_MAX = 100_000
 (``catalog/document_lifetime.py``). Ten jobs a day are 3,650 a year."""
 
 REVIEWS_MAX = 5000
-"""Digests of one key: four a working day for five years. They stay in the catalog, which one key must not fill."""
+"""Digests that one key may review: four a working day for five years.
+
+Reviews stay in the catalog, which one key must not be able to fill.
+"""
 
 DOCUMENTS_PER_REQUEST_MAX = 64
 """Documents that an admin can submit together; checking them takes 10 ms."""
@@ -113,7 +116,7 @@ UPSTREAM_CHARS_MAX = 256
 """Names of an upstream and its model; Hugging Face's have at most 96 letters."""
 
 ALERT_RECEIVERS_MAX = 8
-"""Of one site; each alert starts a process for each."""
+"""Alert receivers of one site; each alert starts a process for each receiver."""
 QUESTION_BYTES_MAX = 16 << 10
 """Arguments of a question to another site: a few names and numbers."""
 

@@ -55,7 +55,7 @@ Metrics = Annotated[tuple[tuple[Annotated[str, AtMost(32)], float], ...], AtMost
 1200.0)."""
 AUC_CLASSES_MAX = 100
 BINS_PER_CLASS = 128
-"""Together they limit a histogram to 100 KiB."""
+"""Bins per class. With ``AUC_CLASSES_MAX``, this limits a histogram to 100 KiB."""
 ByClass = Annotated[tuple[Counter, ...], AtMost(10_000)]
 Sum = Annotated[float, Range(0.0, math.inf)]
 
@@ -73,7 +73,7 @@ class MetricCounts:
     predicted: ByClass = ()
     correct: ByClass = ()
     shift: Annotated[int, Range(0, 15)] = 0
-    """So many low bits of the histogram's keys are dropped."""
+    """The number of low bits that are dropped from the histogram's keys."""
     histogram: Annotated[bytes, AtMost(8 * BINS_PER_CLASS * AUC_CLASSES_MAX)] = b""
     """Pairs of a key and its rows, each 32 bits, little-endian."""
 
@@ -173,7 +173,7 @@ class SyncRequest:
     members_digest: Annotated[bytes, AtMost(8)] = omitted(b"")
     """Replaces ``members``: the root of their hash tree. If it differs, the reply contains ``member_parts``."""
     member_parts: Annotated[bytes, AtMost(PARTS // 8)] = omitted(b"")
-    """Replaces both: a bit for each part of the members that ``member_heads`` lists."""
+    """Replaces ``members`` and ``members_digest``: a bit for each part of the members that ``member_heads`` lists."""
     member_heads: PackedHeads = omitted(b"")
 
 
@@ -342,10 +342,15 @@ class Notice:
     """Evaluate this export of those parameters instead. Older versions ignore this and return no
     ``verdict``."""
     peers: Annotated[tuple[Site, ...], AtMost(PEERS_MAX)] = omitted(())
-    """Sites to fetch the parameters from besides the committee: some of the round if they are large, else the
-    aggregator. Empty: any."""
+    """Sites to fetch the parameters from besides the committee; empty: any site.
+
+    For large parameters these are some sites of the round, otherwise the aggregator.
+    """
     has_ended: bool = omitted(False)
-    """No invitation: the job is over. The receiver answers ``Done``, and tells others once it has read the end."""
+    """The job is over, so this is no invitation.
+
+    The receiver answers ``Done``, and tells other sites once it has read the end from the register.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -365,7 +370,7 @@ class NoticeReply:
     awaits_approval: bool = omitted(False)
     """It takes no part yet, because its operator has not approved the job's code."""
     counts: MetricCounts | None = omitted(None)
-    """Those behind ``metrics``, if the job has built-in metrics."""
+    """The counts behind ``metrics``, if the job has built-in metrics."""
     is_personal: bool = omitted(False)
     """``metrics`` depend on tensors that stay at this site."""
     verdict: Annotated[str, AtMost(16)] = omitted("")
@@ -375,7 +380,7 @@ class NoticeReply:
     fallback: Annotated[str, AtMost(16)] = omitted("")
     """With ``differs``: only the file's names are wrong, and an export that is limited to this would agree (``agent.bundles.answer_checks``)."""
     rows: Annotated[str, AtMost(16)] = omitted("")
-    """On which the file's answers were checked. Older versions compare only its outputs."""
+    """The kind of rows on which the file's answers were checked. Older versions compare only its outputs."""
     gave_up_on: BlobDigest | None = omitted(None)
     """In a job with secure sums, if the notice has no epoch: the parameters for which this site will offer no key."""
 
@@ -407,7 +412,7 @@ class Offer:
     """Set if several sites compute the mean together: one blob for each part of the update's file.
     ``update`` is then a blob that lists them (``UpdateParts``)."""
     counts: MetricCounts | None = omitted(None)
-    """Those behind ``metrics``, if the job has built-in metrics."""
+    """The counts behind ``metrics``, if the job has built-in metrics."""
     data: DataReport | None = omitted(None)
     """The columns that it was trained on; None: an older version."""
     key: SumKey | None = omitted(None)
@@ -539,9 +544,10 @@ class TakeOver:
 
 @dataclass(frozen=True, slots=True)
 class Nominate:
-    """A committee member that cannot aggregate finds no aggregator: look at the job, and claim it if that is so.
+    """Asks the receiver to look at the job, and to claim it if it has no aggregator.
 
-    The reply is ``Done`` if the receiver can aggregate, else ``Declined``.
+    The sender is a committee member that finds no aggregator and cannot aggregate itself. The reply is ``Done`` if the
+    receiver can aggregate, else ``Declined``.
     """
 
     job: JobName

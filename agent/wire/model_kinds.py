@@ -17,10 +17,13 @@ class ModelKind:
     name: str
     """Shown in the web UI and in the names of its processes."""
     mark: str = ""
-    """``@`` and the name, stored as ``ModelVersion.upstream``; empty for the four kinds that other fields identify. A release
-    without the row takes it for an upstream that it lacks: it does not fetch the model, and forwards its requests."""
+    """``@`` and the name, stored as ``ModelVersion.upstream``; empty for the four kinds that other fields identify.
+
+    A release that does not know the kind takes the mark for an upstream that it lacks: such a site does not fetch the
+    model, and forwards its requests.
+    """
     is_attached: bool = False
-    """It is served where and while another version of its model is, and never answers in that one's place."""
+    """The version is served where and while another version of its model is, and never answers in that one's place."""
 
     # --- its worker ---
     worker: str
@@ -30,8 +33,10 @@ class ModelKind:
     is_shared: bool = False
     """All its models run in the same workers; otherwise each has processes of its own."""
     is_concurrent: bool = False
-    """One process answers several requests at once. Otherwise a model has several, and one that overruns a deadline is
-    killed."""
+    """Whether one process answers several requests at once.
+
+    Otherwise a model has several processes, and a process that overruns a deadline is killed.
+    """
     tries_gpu: bool = False
     """A process of its own is given a GPU, until it crashes while it loads the model there."""
     keeps_trying: bool = False
@@ -61,7 +66,10 @@ class ModelKind:
     may_transcribe: bool = False
     """It is listed in ``/v1/models`` if its signature is that of speech to text."""
     hears_long: bool = False
-    """With such a signature, it has ``text_max_s`` for a recording that is sent to ``ask``, as all have below ``/v1``."""
+    """With a signature for speech to text, a recording that is sent to ``ask`` gets ``text_max_s`` to finish.
+
+    Below ``/v1``, every model gets that time.
+    """
 
 
 ONNX: Final = ModelKind(name="onnx", worker="agent.workers.onnx.model_worker", settings="onnx", is_shared=True)

@@ -9,7 +9,7 @@ from agent.wire.membership_records import Counter, Site
 from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
 
 KEY_BYTES_MAX: Final = 1024
-"""A public key, and the names of sixteen metrics."""
+"""Room for a public key, and the names of sixteen metrics."""
 SHARES_BYTES_MAX: Final = 64 * SUM_SITES_MAX**2
 """Room for a share of each seed of each site."""
 
@@ -28,7 +28,7 @@ class SumKey:
     """Also says how the vector is laid out."""
     weight: Annotated[int, Range(1, 2**40)]
     signature: Signature
-    """Of the site's certified key, over these fields and the name, round and base of the sum."""
+    """A signature with the site's certified key, over these fields and the name, round and base of the sum."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,12 +57,12 @@ class SumCohort:
 
     @property
     def threshold(self) -> int:
-        """Signatures and shares that open the sum. Two groups of so many sites have an honest one in common."""
+        """Signatures and shares that open the sum. Any two groups of this many sites have an honest site in common."""
         return (len(self.keys) + self.colluders) // 2 + 1
 
     @property
     def survivors_min(self) -> int:
-        """Fewest vectors in the sum; at least two of them are of honest sites."""
+        """Fewest vectors in the sum; at least two of them then come from honest sites."""
         return max(self.threshold, self.colluders + 2, self.sites_min)
 
 
@@ -129,7 +129,7 @@ class SumRefused:
 
     reason: Annotated[str, AtMost(200)]
     spent: Counter = 0
-    """If that is the reason: the last round in which it may have been in another sum."""
+    """If the site refuses because it may have been in another sum: the last round in which that may have happened."""
 
 
 SumCall = MaskWanted | SignatureWanted | SharesWanted

@@ -14,17 +14,17 @@ from agent.wire.messagepack_codec import AtMost, Length, Range
 REQUEST_CHARS_MAX: Final = 256 << 10
 """Room for the names of all columns, or of ten thousand classes."""
 DESCRIBED_COLUMNS_MAX: Final = 2000
-"""Their sums take half a megabyte. Of a wider table, a request names some."""
+"""Most columns in one request; their sums take half a megabyte. For a wider table, a request names some columns."""
 COLUMN_CHARS_MAX: Final = 200
 LISTED_CLASSES_MAX: Final = 10_000
 BUCKETS_MAX: Final = 1 << 16
 SUM_BYTES_MAX: Final = 80
-"""The squares of 2**64 values of up to 2**128, in units of 2**-256."""
+"""Room for the sum of the squares of 2**64 values of up to 2**128, in units of 2**-256."""
 MARK_BYTES: Final = 16
 ROW_BYTES_MAX: Final = 4_000_000
-"""Within a message."""
+"""The largest row, which must fit into a message."""
 PARTS_MAX: Final = 24_000
-"""Their counts fill a row."""
+"""Most parts in one sum; their counts then fill a row."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +84,7 @@ class ColumnShape:
 
 Shapes = Annotated[tuple[ColumnShape, ...], AtMost(DESCRIBED_COLUMNS_MAX)]
 Part = tuple[Annotated[int, Range(0, PARTS_MAX)], Annotated[int, Range(0, BUCKETS_MAX)]]
-"""A column of the cohort's layout, and which count of the sum before is to be divided."""
+"""A column of the cohort's layout, and which count of the previous sum is to be divided further."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ class StatisticsKey:
     sites_min: Annotated[int, Range(1, 10_000)]
     """Fewest sites in a sum with its numbers, for each column."""
     signature: Annotated[bytes, Length(64)]
-    """Of the site's certified key, over the other fields and the request."""
+    """A signature with the site's certified key, over the other fields and the request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,7 @@ class StatisticsOffer:
         tuple[tuple[Annotated[str, AtMost(COLUMN_CHARS_MAX)], Annotated[str, AtMost(32)]], ...],
         AtMost(DESCRIBED_COLUMNS_MAX),
     ]
-    """Of its columns, each with its kind."""
+    """The names of the site's columns, each with its kind."""
     shapes: Shapes
     key: StatisticsKey
     label: Jurisdictions

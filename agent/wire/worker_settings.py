@@ -10,8 +10,10 @@ from dataclasses import dataclass
 from agent.wire.live_settings import live
 
 REQUESTS_MAX = 8
-"""Requests that a language model answers at once, if their texts are short enough for the memory. Each one more makes the
-others a little slower."""
+"""Requests that a language model answers at once, if their texts are short enough for the memory.
+
+Each additional request makes the others a little slower.
+"""
 
 
 @dataclass(frozen=True, slots=True)

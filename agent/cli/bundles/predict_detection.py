@@ -1,7 +1,7 @@
 """Decides whether a function ``predict`` in a job's code gives the model's answers.
 
 Code may have a function of that name for its own use, which takes tensors and must keep working. So the function counts
-only if it looks as the manual has it and the code does not use it, or if the job file says so.
+only if it has the form that the manual describes and the code does not use it, or if the job file says so.
 """
 
 import ast
@@ -16,7 +16,9 @@ SIGNATURES = (["model", "inputs"], ["model", "table"])
 
 
 def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | None) -> bool:  # noqa: FBT001 - a key of the job file
-    """Return whether it does, and tell the author about one that is passed over; ``wanted``: what the job file says.
+    """Return whether ``predict`` gives the model's answers, and tell the author if a ``predict`` is ignored.
+
+    ``wanted``: what the job file says.
 
     Raises:
         UsageError: the job file wants a function that the main file lacks.
@@ -47,7 +49,7 @@ def _binds_name(statement: ast.stmt) -> bool:
 
 
 def _doubt(function: ast.FunctionDef | None, files: Sequence[SourceFile]) -> str:
-    """Return why it may be a function for the code's own use; empty if nothing says so."""
+    """Return why ``predict`` may be a function for the code's own use; empty if nothing suggests that."""
     if function is None:
         return "the main file imports or assigns it"
     arguments = [one.arg for one in function.args.args]

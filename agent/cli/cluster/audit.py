@@ -207,7 +207,10 @@ def report(args: argparse.Namespace) -> int:
 
 
 def _ledgers(args: argparse.Namespace) -> list[dict[str, Any]]:
-    """The data sets' ledgers, with the accounts that have changed in the period; a budget is always that of all time."""
+    """Return the data sets' ledgers, with only the accounts that were used in the period.
+
+    The budget is not limited to the period.
+    """
     try:
         ledgers = admin_client(args).get("/1/privacy")["datasets"]
     except NotFound:  # the agent is of an older release
@@ -238,12 +241,12 @@ def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
 
 
 def _label(row: dict[str, Any]) -> str:
-    """A relay cannot see the labels of what it carries."""
+    """Return a row's label as it is printed. A relay cannot see the labels of what it carries."""
     return ",".join(row["label"]) or ("unknown" if row["kind"] == "carried" else "anywhere")
 
 
 def _print_relayed(rows: Sequence[dict[str, Any]], site: str) -> bool:
-    """Print what a site sent through relays, and what it carried as one; return whether there is any."""
+    """Print what a site sent through relays, and what it carried as a relay; return whether there was anything."""
     sent = [
         (
             row["relay"],

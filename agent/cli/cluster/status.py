@@ -10,7 +10,7 @@ from agent.cli.shared.output import clean, print_json, size, span, utc
 STATES = ("alive", "suspect", "dead", "left")
 SCREEN_LINES = 24
 LINES_PER_LIST_MAX = 3
-"""Processes, workers, models, jobs: with eight other lines, reasons and findings they fill the screen."""
+"""Lines for each list (processes, workers, models, jobs). With the other lines, the lists then fill a screen."""
 
 
 def status(args: argparse.Namespace) -> int:
@@ -80,7 +80,7 @@ def lines(answer: dict[str, Any]) -> list[str]:
 
 
 def _network(network: dict[str, Any] | None) -> list[str]:
-    """A line for a hidden site or a home; older sites do not tell it."""
+    """Return a line about the network for a hidden site or a home; sites of older releases do not report it."""
     if network and network["hidden"]:
         homes = " and ".join(map(clean, network["homes"]))
         way = f"reached through {homes}" if homes else "no home is connected (see atoll doctor)"

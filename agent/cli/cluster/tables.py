@@ -13,7 +13,7 @@ NAMES_MAX = 3
 
 
 def members(args: argparse.Namespace) -> int:
-    """Print the sites of the cluster; of many, their numbers by region."""
+    """Print the sites of the cluster; in a large cluster, only their numbers by region."""
     wanted = SiteFilter(args.region or "", args.status or "", args.find or "")
     is_whole = args.json or args.all or wanted != SiteFilter()
     most = "" if is_whole else str(ROWS_MAX)
@@ -91,7 +91,7 @@ def _print_regions(answer: dict[str, Any]) -> None:
 
 
 def _connection(row: dict[str, Any]) -> str:
-    """The agent may be of an older release, which does not report it."""
+    """Describe how a member is reached; an agent of an older release does not report that."""
     if row["self"] and row.get("homes"):
         return f"homes: {', '.join(row['homes'])}"
     return f"relayed by {row['via']}" if row.get("via") else str(row.get("connection", ""))
@@ -164,7 +164,7 @@ def _is_unreachable(row: dict[str, Any]) -> bool:
 
 
 def _places(sites: list[dict[str, Any]]) -> list[str]:
-    """Each site with its state; of many, the number in each state, and some names where that is not ready."""
+    """List each site with its state; if there are many, the number in each state and some sites that are not ready."""
     if len(sites) <= ROWS_MAX:
         return [_place(site) for site in sites]
     states: dict[str, list[str]] = {}

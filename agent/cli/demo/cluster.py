@@ -43,7 +43,7 @@ class DemoSiteProperties:
     region: str
     jurisdiction: str
     is_hidden: bool = False
-    """No part of the certificate: the site listens at no port for other sites, as if it were behind a router."""
+    """Whether the site listens at no port for other sites, as if behind a router. It is not in the certificate."""
 
 
 PLACES = (

@@ -36,7 +36,7 @@ def check_history(rounds: Sequence[Json]) -> None:
 
 
 def check_masked(rounds: Sequence[Json]) -> None:
-    """Metrics have come out of secure sums.
+    """Check that the metrics have come out of secure sums.
 
     Raises:
         DemoFailed: naming a round that has those of a site, or none.

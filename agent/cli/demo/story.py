@@ -27,7 +27,7 @@ PATIENCE_S = 60.0
 DIGITS_MAX = 5000
 """A training set below this size is the fallback."""
 EPOCHS_DIGITS = 20
-"""One epoch over a site's share of the small digits is ten steps, too few to learn from; over MNIST, hundreds."""
+"""One epoch over a site's share of the small digits is only ten steps, too few to learn; with MNIST it is hundreds."""
 TEST_IMAGES = 2000
 PICTURES, PICTURES_RIGHT_MIN = 20, 13
 """Files that are sent one by one; the model is right for about nine of ten."""
@@ -319,7 +319,10 @@ class Story:
             pass  # each round has this time
 
     def _catch_in_the_middle(self) -> tuple[DemoSite, set[str], int]:
-        """The aggregator at a moment when it has the keys of some of a round's updates and not all, whose they are, and the round."""
+        """Wait until the aggregator has the keys of some, but not all, of a round's updates.
+
+        Returns the aggregator, the sites whose keys it has, and the round.
+        """
 
         def look() -> tuple[DemoSite, set[str], int] | None:
             site = self._cluster.running[0]

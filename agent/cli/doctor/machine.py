@@ -47,7 +47,7 @@ PACKAGES = (
 )
 """What the package itself needs; a test compares them with pyproject.toml."""
 LANGUAGE_PACKAGES = frozenset({"huggingface-hub", "llguidance", "tokenizers"})
-"""Those of them that only language models and ``hf:`` need, and that `make demo` leaves out."""
+"""The packages that only language models and ``hf:`` need, and that `make demo` leaves out."""
 DEMO_STAMP = ".ready-for-demo"
 """The file with which ``packaging/setup.sh`` marks the demo's virtual environment."""
 TRAINING_PACKAGES = ("torch", "safetensors", "onnx", "onnxscript")

@@ -93,7 +93,7 @@ def _doctor(args: argparse.Namespace, _: SiteSettings) -> str:
 
 
 def _without_data(finding: Finding) -> Finding:
-    """The check of a data set quotes its cells and the names of its columns and files."""
+    """Remove what the check of a data set quotes: cells, and the names of columns and files."""
     if not finding.check.startswith("dataset "):
         return finding
     evidence = "it can be read" if finding.ok else "jobs cannot use it"

@@ -16,16 +16,17 @@ from agent.foundation.ids import ID_BYTES, Digest, JobId
 from agent.training.trainer_messages import AttemptFailed
 
 LOGS = "; see `atoll job logs`"
-"""End of a trainer's message; there is no such log before the job is submitted."""
+"""The end of a trainer's message that names its log; there is no such log before the job is submitted."""
 OF_MACHINE = ("ModuleNotFoundError", "ImportError")
-"""Errors of the code that sites need not have, because they may have other packages."""
+"""Errors that may be specific to this machine, because sites may have other packages installed."""
 
 
 def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, has_kind: bool = False) -> str:
-    """Build the model with its base, and export it if the job publishes it and has an ``example``; return the job's ``publish_as``.
+    """Build the model with its base; return the job's ``publish_as``.
 
-    A machine that lacks PyTorch or a package that the code needs leaves this to the sites, and so does a model whose shape
-    depends on the data. ``has_kind``: the job file has ``publish_as``, perhaps an empty one.
+    The model is also exported if the job publishes it and has an ``example``. These checks are left to the sites if
+    this machine lacks PyTorch or a package that the code needs, or if the model's shape depends on the data.
+    ``has_kind``: the job file has ``publish_as``, even if its value is empty.
 
     Raises:
         UsageError: the job would fail at every site, or could not publish its result.

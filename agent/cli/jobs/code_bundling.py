@@ -72,10 +72,12 @@ def _check(spec: JobSpec, bundle: CodeBundle) -> None:
 
 
 def _check_train(spec: JobSpec, main: SourceFile) -> bool:
-    """If the main file defines ``train``, compare its arguments with the job's, and refuse what is for the default one.
+    """If the main file defines ``train``, compare its arguments with the job's.
+
+    Settings that only the default training loop uses are refused.
 
     Returns:
-        Whether it gets the round's number.
+        Whether ``train`` gets the round's number.
     """
     given = spec.arguments
     functions = (one for one in ast.parse(main.content).body if isinstance(one, ast.FunctionDef))

@@ -74,7 +74,7 @@ def ask_statistics(args: argparse.Namespace, asked: Mapping[str, Any]) -> Json:
 
 
 def notes(found: Json, named: Sequence[str] = ()) -> Iterator[str]:
-    """Name the sites that are left out, by reason, and those of the ``named`` columns that no site has described."""
+    """Name the sites that are left out, by reason, and the ``named`` columns that no site has described."""
     reasons: dict[str, list[str]] = {}
     for one in found["left_out"]:
         reasons.setdefault(one["why"], []).append(one["site"])
@@ -87,7 +87,7 @@ def notes(found: Json, named: Sequence[str] = ()) -> Iterator[str]:
 
 
 def absent_columns(found: Json, named: Sequence[str]) -> list[str]:
-    """Those of the ``named`` columns that are not described."""
+    """Return the ``named`` columns that are not described."""
     return [one for one in dict.fromkeys(named) if one != ALL and column_name(one) not in found["columns"]]
 
 

@@ -40,7 +40,7 @@ Step = tuple[int, float, dict[str, float]]
 
 
 def steps_of(answer: Mapping[str, Any]) -> Iterator[Step]:
-    """The metrics of each round that has some; the names of means over sites say so."""
+    """Return the metrics of each round that has any; a metric that is a mean over sites gets a name that says so."""
     means = means_in(answer)
     for row in answer["rounds_done"]:
         found = {f"{name}_mean_over_sites" if name in means else name: value for name, value in metrics_of(row).items()}
@@ -117,5 +117,5 @@ def _log_run(mlflow: Any, uri: str, answer: Mapping[str, Any], job: Job | None) 
 
 
 def _metric_name(name: str) -> str:
-    """MLflow takes few characters, and nothing that looks like a path to elsewhere."""
+    """Make a name that MLflow accepts: it allows few characters, and nothing that looks like a path to elsewhere."""
     return re.sub(r"[^\w -]", "_", name)

@@ -12,7 +12,7 @@ FINE_TUNED = "fine-tuned"
 """Its name among the results."""
 FILES_MAX = 100
 _FILE = re.compile(r"(\w+/)?\w[\w.-]*\.(json|safetensors|jinja|txt|model)", re.ASCII)
-"""The job's code can write the archive, so it may bring no code or pickle, and no link."""
+"""The names that the archive may contain. The job's code can write it, so code, pickles and links are refused."""
 
 
 def unpack_folder(archive: Path, target: Path) -> None:

@@ -15,11 +15,11 @@ WHOLE_SITES = (
 
 @dataclass(frozen=True, slots=True)
 class NoiseCost:
-    """A job's last metrics, beside those of a run that clips alike and adds no noise."""
+    """A job's last metrics, and those of a run with the same clipping but without noise."""
 
     job: Job
     rows: int
-    """Of the smallest site."""
+    """The number of rows at the smallest site."""
     with_noise: dict[str, float]
     without_noise: dict[str, float]
 

@@ -24,7 +24,7 @@ AT_EVERY_SITE = {"torch", "numpy", "safetensors", "PIL"}
 OF_SERIES = ("LSTM", "GRU", "RNN", "unfold")
 """Words in code that learns from consecutive rows."""
 READ_S_MAX = 600.0
-"""Three times what a trainer has to read the same data."""
+"""Time limit for reading the data: three times what a trainer gets for the same data."""
 
 
 def unnamed_packages(bundle: CodeBundle) -> Iterator[str]:

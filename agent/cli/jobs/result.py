@@ -236,7 +236,7 @@ def _fetch(client: AdminClient, done: WrittenFiles, name: str, part: str, answer
 
 
 def _fetch_folder(client: AdminClient, done: WrittenFiles, answer: dict[str, Any]) -> None:
-    """Download the folder for transformers, if the job has one. It is an addition to a ``model.onnx``, or takes its place."""
+    """Download the folder for transformers, if the job has one; it accompanies or replaces ``model.onnx``."""
     is_only_model = bool(answer.get("publish_as"))
     if is_only_model and (answer.get("final") or {}).get("is_personal") and answer["state"] == "finished":
         done.left_out[FINE_TUNED] = PERSONAL

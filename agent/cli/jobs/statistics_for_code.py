@@ -35,13 +35,15 @@ from agent.training.trainer_messages import LocalData
 
 FILE = "statistics.json"
 JOBS_MAX = 500
-"""Ids in the kept copy: as many as the jobs whose results a site keeps by default."""
+"""Job ids that the kept copy lists: as many as the jobs whose results a site keeps by default."""
 
 
 def with_statistics_of_sites(
     bundle: CodeBundle | None, spec: JobSpec, job_file: Path, args: argparse.Namespace
 ) -> CodeBundle | None:
-    """Add the statistics of all sites if the job asks for them: those that were kept for the same request, or else new ones.
+    """Add the statistics of all sites if the job asks for them.
+
+    Statistics that were kept for the same request are reused; otherwise new statistics are collected.
 
     Raises:
         UsageError: no site contributes, or a column that the job names is not described.
@@ -100,7 +102,10 @@ def with_statistics_of_sample(bundle: CodeBundle, spec: JobSpec, job_file: Path,
 
 
 def _with_those_of_start(bundle: CodeBundle, spec: JobSpec, job_file: Path) -> CodeBundle | None:
-    """Add the kept statistics to a job with ``start``, also for another data set: its parameters were trained with them."""
+    """Add the kept statistics to a job with ``start``, even if the job uses another data set.
+
+    The parameters that it starts from were trained with these statistics.
+    """
     if not spec.start:
         return None
     path, asked = _kept_path(spec, job_file), _request(spec, bundle)
@@ -167,7 +172,7 @@ def _kept_path(spec: JobSpec, job_file: Path) -> Path:
 
 
 def _read_kept(path: Path) -> Json:
-    """Empty if there is no such file.
+    """Read the kept statistics; empty if there is no such file.
 
     Raises:
         UsageError: it is damaged.
@@ -189,7 +194,7 @@ def _extent(found: Json) -> str:
 
 
 def _json(found: Mapping[str, Any]) -> str:
-    """A line for each column, so that an operator who reviews the code can pass over them."""
+    """Format the statistics with one line per column, so that an operator who reviews the code can skip them."""
     lines = (f"  {json.dumps(name)}: {json.dumps(one)}" for name, one in found["columns"].items())
     head = json.dumps({key: one for key, one in found.items() if key != "columns"})
     return head[:-1] + ', "columns": {\n' + ",\n".join(lines) + "\n}}\n"

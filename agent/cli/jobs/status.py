@@ -220,7 +220,7 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
 
 
 def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
-    """That they have noise, or why the result has none."""
+    """Say that the metrics have noise, or why the result has no metrics."""
     noise = answer.get("metrics_noise")
     if noise and (answer.get("final") or answer.get("best")):
         yield (

@@ -186,7 +186,7 @@ def _sampling(sites_per_round: int, sites: int) -> str:
 
 
 def _too_few_sites(job: Job, sites: int) -> str:
-    """Why the result of so few sites is not that of a cluster; empty if their number does not matter."""
+    """Say why a trial with so few sites gives another result than a cluster; empty if their number does not matter."""
     shares_noise = job.privacy.secure_sum and job.privacy.is_enforced
     if sites >= job.sites_min or not (job.robust_rule or shares_noise):
         return ""

@@ -103,7 +103,7 @@ class JobTrial:
         self.kind = job.publish_as
         """What the job would publish, as ``Job.publish_as``; known after ``samples``."""
         self.is_refuted = False
-        """The sites have taken names from the exported model."""
+        """Whether the sites found the exported model's names wrong, so that it was exported without them."""
         self.answered_by = 0
         """Sites that have confirmed its answers for their held-out rows."""
         self.update_bytes = 0
@@ -292,5 +292,8 @@ class JobTrial:
 
 
 def _evaluating(job: Job) -> Job:
-    """With epsilon, real sites give few metrics and hide errors; the author may see all of their own data."""
+    """Return the job as the trial evaluates it.
+
+    With epsilon, real sites report few metrics and hide errors, but authors may see everything about their own data.
+    """
     return replace(job, privacy=NO_PRIVACY) if job.privacy.epsilon else job

@@ -292,7 +292,7 @@ def _check_contents(client: AdminClient, wanted: dict[Key, Body]) -> None:
 
 
 def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
-    """Add the time and the site of publication to model versions, and what their push has found; files do not have them."""
+    """Add the fields that catalog files lack to model versions: when and where each was published, and ``may_fuse``."""
     found, now_ms, here = dict(wanted), 0, b""
     for key, body in wanted.items():
         if isinstance(body, ModelVersion):
@@ -309,7 +309,10 @@ def _with_publish_times(client: AdminClient, wanted: dict[Key, Body], present: d
 
 
 def _with_attempts(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
-    """Add the attempt to documents with settings; a new one also if a removed admin has signed the present one."""
+    """Add the attempt number to documents with settings.
+
+    A document also gets a new number if a removed admin has signed its present version.
+    """
     found = dict(wanted)
     if settings := {key: one for key, one in wanted.items() if isinstance(one, FleetSettings)}:
         rows = client.get("/1/settings/rollouts")["documents"]

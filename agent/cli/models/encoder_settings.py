@@ -1,10 +1,10 @@
-"""Reads what a model for embeddings or reranking does around its encoder, as sentence-transformers reads it from the folder.
+"""Reads the steps around the encoder of a model for embeddings or reranking, as sentence-transformers reads them.
 
-The result is ``agent.workers.language.encoders.encoder.EncoderSettings``. A setting that the release before lacks is written only where the model
-needs it: sites of that release then refuse the model, and serve all others.
+The result is ``agent.workers.language.encoders.encoder.EncoderSettings``. A setting that the previous release does not
+know is written only where the model needs it: sites of that release then refuse the model, and serve all others.
 
-Source: UKPLab/sentence-transformers ``base/model.py``, ``base/modules/``, ``sentence_transformer/modules/pooling.py`` and
-``cross_encoder/model.py``.
+Source: UKPLab/sentence-transformers ``base/model.py``, ``base/modules/``, ``sentence_transformer/modules/pooling.py``
+and ``cross_encoder/model.py``.
 """
 
 import sys
@@ -20,7 +20,7 @@ from agent.foundation.errors import UsageError
 from agent.serving.language.tasks import EMBED
 
 DENSE_BYTES_MAX: Final = 64 << 20
-"""Of a Dense module, which goes into the graph's file; the largest published ones have half of it."""
+"""Largest Dense module, which is stored in the graph's file; the largest published modules are half this size."""
 _POOLING: Final = {
     "pooling_mode_cls_token": "cls",
     "pooling_mode_max_tokens": "max",
@@ -187,7 +187,10 @@ def _context(root: Path, config: Mapping[str, Any], transformer: Mapping[str, An
 
 
 def _pooling(path: Path, modules: Sequence[Module]) -> tuple[list[str], bool]:
-    """Return how the vectors of a text's tokens become one, and whether those of the prompt count; ``modules`` follow the encoder."""
+    """Return how the token vectors of a text are pooled into one vector, and whether the prompt's tokens count.
+
+    ``modules``: the modules that follow the encoder.
+    """
     if not modules or modules[0].kind != "Pooling":
         follows = f"a module {modules[0].kind}" if modules else "no module"
         raise _refusal(path, f"it has {follows} after its encoder, where Pooling makes one vector")

@@ -15,7 +15,7 @@ HEADER_BYTES_MAX = 100_000_000
 
 
 def read_json(path: Path, kind: type = dict) -> Any:
-    """Return the object in a file, or the list if that is the ``kind``; an empty one if there is no such file.
+    """Return the JSON object in a file, or the list if ``kind`` is ``list``; empty if there is no such file.
 
     Raises:
         UsageError: the file is damaged. Without its settings, the model would give other answers.

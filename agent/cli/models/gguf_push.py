@@ -35,10 +35,10 @@ class Sites:
     """The living sites that a push is for."""
 
     able: tuple[str, ...]
-    """Those with llama-server."""
+    """The sites that have llama-server."""
     lacking: tuple[str, ...]
     can_try: bool
-    """Whether the pushing site has it."""
+    """Whether the pushing site has llama-server."""
     former: ModelKind | None
     """The kind of the version that is pushed again, or else of the deployed one."""
 
@@ -106,7 +106,7 @@ def _must_convert(args: argparse.Namespace, files: Files) -> bool:
 
 
 def _why_converted(sites: Sites) -> str:
-    """Return why a single file is converted if that is possible; empty if it is not to be."""
+    """Return why a single file should be converted if possible; empty if it should be published as it is."""
     if sites.former is GGUF:
         return ""
     if sites.former is LANGUAGE:  # applications rely on its answers, and on its golden question

@@ -35,7 +35,7 @@ EXPORTER = "agent.workers.convert.decoder_export"
 BUILDER = "agent.workers.convert.model_builder"
 PACKAGES = ("onnxruntime_genai", "transformers", "torch", "onnx_ir")
 PRECISION = "int8"
-"""The default: with 4 bits, a small model chooses another token than its original at one place in six."""
+"""The default precision. With 4 bits, a small model chooses a different token than its original one time in six."""
 OTHER_ARCHITECTURE = 3
 """Exit status with which the exporter leaves a model to the model builder."""
 _ELSEWHERE = "run it in vLLM, Ollama or llama.cpp, and push it with --upstream"
@@ -62,7 +62,7 @@ GOLDEN = json.dumps(
 serve the bare decoder, refuse the model. Its only possible answer does not depend on the processor."""
 
 _MAY_GENERATE = ("ForConditionalGeneration", "ChatGLMModel")
-"""How the names of further architectures end that the model builder lists; most of them also take pictures."""
+"""Name endings of further architectures that the model builder lists; most of these models also take pictures."""
 _LAYER = re.compile(r"Reading layer (\d+)(?: of (\d+))?")
 _SHARE = re.compile(r"Progress: \[.*\] +(\d+)")
 

@@ -81,7 +81,7 @@ class PushPlan:
 
     @property
     def is_repeated(self) -> bool:
-        """Whether the catalog has all of it already, except that the files are at this site too."""
+        """Whether the catalog has this push already, so that the only news is that this site has the files too."""
         old = self._old_version
         is_same = old is not None and replace(old, origin=self.version.origin) == self.version
         return is_same and self.deployment == self._old_deployment

@@ -86,7 +86,7 @@ def submit_bodies(client: AdminClient, signer: Ed25519PrivateKey, bodies: Sequen
 
 
 def requests_of(groups: Iterable[Sequence[bytes]]) -> Iterator[list[bytes]]:
-    """Divide packed bodies into as many as the agent takes at once; those of a group stay together."""
+    """Divide packed bodies into requests that are small enough for the agent; the bodies of a group stay together."""
     step: list[bytes] = []
     for group in groups:
         size = sum(map(len, (*step, *group)))

@@ -27,7 +27,7 @@ def config_option(args: argparse.Namespace) -> str:
 
 
 def own_config(args: argparse.Namespace) -> Path | None:
-    """The absolute path of the settings file; None for the packaged one. A link stays one: it may be changed."""
+    """The absolute path of the settings file; None for the packaged file. A link is not resolved, as it may change."""
     path = config_path(args)
     return None if path == DEFAULT_CONFIG else path.absolute()
 
@@ -44,7 +44,7 @@ def settings(args: argparse.Namespace) -> "SiteSettings":
 
 
 def effective_settings(args: argparse.Namespace) -> "SiteSettings":
-    """As ``settings``, with those that the site has taken from the catalog."""
+    """As ``settings``, plus the settings that the site has taken from the catalog."""
     from agent.config.stored_documents import read_layers  # noqa: PLC0415 - cryptography, for few verbs
 
     return read_layers(config_path(args)).settings

@@ -16,7 +16,7 @@ PLAIN_WIDTH = 400
 """Width of tables that go to a pipe or a file."""
 
 ROWS_MAX = 100
-"""Sites that a command lists one by one unless it is asked to; of more, it prints a summary."""
+"""Sites that a command lists one by one by default; if there are more, it prints a summary."""
 
 _CONTROL = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 """Control characters, without tab and end of line."""

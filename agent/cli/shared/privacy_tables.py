@@ -29,7 +29,7 @@ def print_ledgers(ledgers: Sequence[Json]) -> None:
 
 
 def budget_lines(ledger: Json) -> Iterator[str]:
-    """A data set's budget, and why it may not be the whole truth."""
+    """Describe a data set's budget, and why the figures may be incomplete."""
     name, total = clean(ledger["dataset"]), ledger["epsilon_total"]
     parts = [] if total else ["no budget"]
     if total or ledger["with_reserved"]:

@@ -69,7 +69,10 @@ def enrol(
 
 
 def _own_keys(settings: SiteSettings) -> JoinKeys:
-    """Keys that this very machine has made: an image may come from a machine that had begun to ask."""
+    """Return keys that were made on this machine.
+
+    A disk image may contain the keys of a machine that had begun to ask.
+    """
     make_state_dir(settings)
     addresses = hardware_addresses()
     if read_last_machine(settings.machine_file).is_other(addresses):

@@ -1,10 +1,11 @@
 """Finds the issuer of a token, and has it certify this site's keys.
 
-The conversation is that of ``agent.identity.join_tokens``: one TLS connection, on which the other end
-proves to be the token's issuer before anything of the token is used; then one request. The connection is
-never silently reopened, because the proof holds for one connection only.
+The conversation is that of ``agent.identity.join_tokens``: one TLS connection, on which the other end proves to be the
+token's issuer before anything of the token is used; then one request. The connection is never silently reopened,
+because the proof holds for one connection only.
 
-An address is only a hint: private ones repeat, and names get new ones. So whoever answers wrongly is passed over.
+An address is only a hint: the same private address exists in many networks, and a name's address can change. So a
+machine that answers wrongly is skipped.
 """
 
 import asyncio
@@ -59,13 +60,13 @@ class Ways:
     """How the issuer may be reached, besides directly at the token's addresses."""
 
     seeds: Sequence[Place] = ()
-    """Those of the settings."""
+    """The seeds in the settings."""
     proxy: Proxy | None = None
-    """That of the settings."""
+    """The proxy in the settings."""
     environment: Mapping[str, str] = field(default_factory=dict, repr=False)
-    """Its proxy is tried if the settings have none, and nothing answers directly."""
+    """The environment, whose proxy is tried if the settings have no proxy and nothing answers directly."""
     browse: Callable[[], Iterable[Place]] = tuple
-    """Asks this network."""
+    """Looks for the issuer on this network by multicast DNS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,14 +161,17 @@ def _attempts(
 
 
 def kept_seeds(worked: Route, others: Iterable[Place]) -> tuple[str, ...]:
-    """The addresses to keep. Seen from another network, a private one is some other machine."""
+    """Return the addresses to keep as seeds.
+
+    If a public address worked, private addresses are dropped: in this network they may belong to other machines.
+    """
     kept = (one for one in others if is_private(worked.host) or not is_private(one[0]))
     places = dict.fromkeys(((worked.host, worked.port), *kept))
     return tuple(authority(*one) for one in places)[:SEEDS_KEPT_MAX]
 
 
 def _failure(seeds: Sequence[Place], failures: Mapping[Route, AtollError], notes: list[str]) -> AtollError:
-    """One error for all attempts, with the remedy of the one that came closest."""
+    """Return one error for all attempts, with the remedy of the attempt that came closest to success."""
     why = "\n".join([*(f"{route}: {_told(error)}" for route, error in failures.items()), *notes])
     is_asked = any(isinstance(one, OutcomeUnknown) for one in failures.values())
     answered = {

@@ -22,7 +22,7 @@ def ask_place(args: argparse.Namespace) -> None:
 
 
 def ask_address(own: str) -> list[str]:
-    """Ask for the public name of a machine that has only the private address ``own``; none is an answer too."""
+    """Ask for the public name of a machine that has only the private address ``own``; the answer may be empty."""
     print(
         f"This machine has the private address {own}. Sites in other networks need its public name or"
         " address,\nsuch as hub.example.org. Leave this empty if all sites share this network.",

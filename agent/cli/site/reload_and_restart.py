@@ -12,9 +12,9 @@ from agent.foundation.errors import AtollError, Refused, Unreachable
 
 LOOK_S = 0.5
 LOADING_S_MAX = 20.0
-"""How long after its start a site's models are waited for; one whose server is down never loads."""
+"""How long to wait for a site's models after its start; a model whose server is down never loads."""
 _OLDER = ("it runs an older version", "does not know the question")
-"""What the errors say if the site's release has no questions at all, or not this one."""
+"""Parts of the errors that a site gives if its release knows no questions at all, or not this question."""
 
 
 def reload(args: argparse.Namespace) -> int:
@@ -62,7 +62,7 @@ def _ask(args: argparse.Namespace, question: str, **arguments: Any) -> dict[str,
 
 
 def _wait_until_back(args: argparse.Namespace, former: int) -> dict[str, Any]:
-    """The report of the site's next run, once that serves; ``former``: boot epoch of the run that ends."""
+    """Return the report of the site's next run, once that run serves; ``former``: boot epoch of the run that ends."""
     client, until = admin_client(args), monotonic_s() + args.timeout
     why = "it still answers the requests that it has begun"
     while monotonic_s() < until:

@@ -172,7 +172,7 @@ def _other_admin(args: argparse.Namespace, log: TrustLog, going: Collection[byte
 
 
 def _fits(log: TrustLog, entries: Sequence[bytes]) -> bool:
-    """Whether the site will take the entries, so that no forged removal makes an admin sign anything."""
+    """Whether the site will accept the entries. This keeps a forged removal from making an admin sign anything."""
     copy = TrustLog(log.cluster)
     copy.learn(log.entries())
     try:

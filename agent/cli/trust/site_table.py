@@ -33,7 +33,7 @@ HEADINGS = {
     "roles": ("roles", "role"),
     "serial": ("serial", "serialnumber", "serialno", "mac", "macaddress"),
 }
-"""What each column may be called, without case, blanks and punctuation; of several the first counts."""
+"""The accepted headings of each column, ignoring case, blanks and punctuation; if several occur, the first counts."""
 _ROUNDED = re.compile(r"\d[.,]?\d*E\+\d+")
 _SUMS = ("total", "totals", "sum", "grand-total")
 
@@ -157,7 +157,7 @@ def _records(text: str, separator: str, path: Path) -> list[tuple[int, list[str]
 
 
 def _has_row(cell: str, width: int) -> bool:
-    """Whether a further line of a cell looks like a row; a note or an address may have several lines too."""
+    """Whether a later line of a cell looks like a table row. Notes and addresses may have several lines too."""
     lines = cell.split("\n")[1:]
     return any(line.count(one) >= max(width - 1, 1) for line in lines for one in SEPARATORS)
 

@@ -1,7 +1,7 @@
 """Signs the documents of a key again with another, so that they stay in force when the key is removed.
 
-No site takes a document of a removed key, because nobody can tell an old one from a backdated one. Each new document is
-stamped just after the one that it replaces. So it loses to any real change, and jobs keep their order.
+No site takes a document of a removed key, because nobody can tell an old document from a backdated one. Each new
+document is stamped just after the one that it replaces. So it loses to any real change, and jobs keep their order.
 """
 
 import argparse
@@ -63,7 +63,7 @@ class Takeover:
         self._client, self._admins, self._authors = client, admins, set(authors)
         self.submitters = find_bodies(client, Submitter, "submitter")
         self._kept: set[str] | None = None
-        """Ids of the versions that a review has kept; None: there is none."""
+        """Ids of the versions that a review has kept; None: there was no review."""
 
     def signed(self, kind: str = "") -> list[Version]:
         """The documents of these keys in the catalog."""
@@ -71,7 +71,7 @@ class Takeover:
         return self.checked(row for row in rows if bytes.fromhex(row["author"]) in self._authors)
 
     def checked(self, rows: Iterable[Json]) -> list[Version]:
-        """The documents that their authors have really signed: a compromised site must not get its own signed."""
+        """Return the documents with valid signatures, so that a compromised site cannot get forged documents signed."""
         found, now_ms = [], int(wall_s() * 1000)
         submitters = [replace(one, is_active=True) for one in self.submitters]
         for row in rows:

@@ -33,7 +33,7 @@ class Version(NamedTuple):
 
     @property
     def id(self) -> str:
-        """Identifies it in the file; long enough that nobody can make another with the same."""
+        """Identifies the version in the file; long enough that nobody can make another version with the same id."""
         return hashlib.sha256(pack(self.document)).hexdigest()[:32]
 
     @property

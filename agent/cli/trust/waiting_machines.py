@@ -102,7 +102,7 @@ def _accept_many(args: argparse.Namespace, names: dict[str, str]) -> int:
 
 
 def _waiting(args: argparse.Namespace) -> list[Row]:
-    """The machines at all issuers that answer; each at the one that has heard it last."""
+    """Return the machines that wait at any issuer that answers, each as listed by the issuer that heard it last."""
     cluster = admin_client(args).get("/1/enrolment")
     warn_of_issuers(cluster)
     if not (issuers := [one["name"] for one in cluster["issuers"] if not one["problem"]]):
@@ -113,7 +113,10 @@ def _waiting(args: argparse.Namespace) -> list[Row]:
 
 
 def _matching(rows: list[Row], text: str) -> list[Row]:
-    """An id goes first: a machine could give another one's as its serial number."""
+    """Find machines by id, else by serial number or MAC address.
+
+    Ids come first, because a machine could give another machine's id as its serial number.
+    """
     wanted = text.strip().lower()
     by_id = [row for row in rows if len(wanted) >= ID_DIGITS and row["machine"].startswith(wanted)]
     return by_id or [row for row in rows if wanted and wanted in (row["serial"].lower(), row["mac"].lower())]

@@ -128,7 +128,10 @@ class Dialer:
         has_homes = bool(planner.members[site].record.homes)
         was_open = planner.way_in_use(site) == DIRECT and not has_homes
         is_remembered = target.may_detour or has_homes
-        """Whether the result is remembered. If every result were, a detour that other calls need could be forgotten."""
+        """Whether the planner is told the result.
+
+        Otherwise a failure here would erase a detour that other calls need.
+        """
         errors: list[OSError] = []
         """The errors of the ways that should have worked."""
 

@@ -18,7 +18,7 @@ class Holdout:
     query: str = ""
     share: float = 0.1
     code: str = "none"
-    """These three are ``query``, ``holdout`` and ``code`` of the data set's settings."""
+    """``query``, ``share`` and ``code`` are the data set's settings ``query``, ``holdout`` and ``code``."""
     memory_bytes: int = 0
     """Limit of the process that reads the data; 0: none."""
     has_floor: bool = False

@@ -329,7 +329,7 @@ class Cohort:
         return name if name in self._regions else ""
 
     def fitting(self, sites: Iterable[SiteId], round_: int) -> list[SiteId]:
-        """Those of ``sites`` whose columns were not found to differ up to ``round_``, nor those of their region."""
+        """Return the ``sites`` whose columns, and whose region's columns, were not found to differ up to ``round_``."""
         check = self._data_check(round_)
         misfits = set(check.misfits if check else ())
         return [one for one in sites if misfits.isdisjoint((one, self._place(one)))]

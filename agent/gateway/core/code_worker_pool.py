@@ -161,7 +161,7 @@ class CodeWorkerPool:
         self._places.add(process)
 
     def _server(self) -> FairPlaces[None] | None:
-        """The places at the model's server: as many as this model has connections to it, like each other model."""
+        """Return the queue of the model's upstream server, with as many places as one model has connections to it."""
         if not self._upstream:
             return None
         if (server := self._servers.get(self._upstream)) is None:
@@ -171,7 +171,7 @@ class CodeWorkerPool:
         return server
 
     def retire(self, process: CodeProcess) -> None:
-        """As ``remove``, but for good, so that the limits follow from the processes that remain."""
+        """As ``remove``, but permanently, so that the limits are derived from the remaining processes."""
         if process in self._processes:
             self.remove(process)
             if self._upstream:

@@ -82,8 +82,11 @@ MODELS_EVERY_S = 10.0
 METRICS_TIMEOUT_S = 0.25
 """How long ``/metrics`` waits for the metrics of the control process."""
 FROZEN_EVERY = 1000
-"""Whenever the view has grown by so many entries, they are hidden from the garbage collector, which would stop the loop for
-tens of milliseconds to search a large view. Only growth counts, as cycles among the objects alive then are never freed."""
+"""Each time the view has grown by this many entries, they are hidden from the garbage collector.
+
+The collector would stop the loop for tens of milliseconds to search a large view. Only growth counts, because cycles
+among the objects that are alive at that moment are never freed.
+"""
 DISK_LATE = "this site's disk does not answer"
 REASON_CHARS_MAX = 1000
 REPOSITORY_TIMEOUT_S = 58.0
@@ -505,7 +508,10 @@ class ControlChannel:
             self.report_history()
 
     def report_history(self) -> None:
-        """Send the requests since the last time. If the control process misses them, it also misses their time."""
+        """Report the requests since the last report.
+
+        If a report is lost, the time that it covers is lost with it, so rates stay correct.
+        """
         with contextlib.suppress(Busy, Unreachable):
             self._channel.post(FROM_GATEWAY.pack(self._state.history.take(monotonic_s())))
 

@@ -27,7 +27,7 @@ async def add_load(state: SiteState, request: web.Request, response: web.StreamR
 def note_load(state: SiteState, site: SiteId, answer: PeerResponse, in_flight: int, key: bytes = b"") -> None:
     """Record what a site's answer reports.
 
-    ``in_flight``: other requests from here that it has. ``key``: the model that was asked for, if any.
+    ``in_flight``: this site's other unanswered requests to that site. ``key``: the model that was asked for, if any.
     """
     if (load := _amount(answer, LOAD_HEADER)) is not None:
         state.site_latency.load_reported(site, load, in_flight, answer.begun_at)

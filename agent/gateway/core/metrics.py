@@ -261,7 +261,7 @@ class GatewayMetrics:
         return found
 
     def statistics(self, model: str, version: str) -> dict[str, Any]:
-        """Return ``ModelMetrics.statistics``; a model without requests takes no place from those with counters."""
+        """Return ``ModelMetrics.statistics``, without creating counters for a model that has had no requests."""
         return self._models.get((model, version), _UNUSED).statistics()
 
     def render(self, gauges: Iterable[tuple[str, str, float]]) -> Iterator[str]:

@@ -16,9 +16,9 @@ from agent.wire.gateway_control_messages import RelayEnded, RelayStarted
 
 PIECE_BYTES: Final = 256 << 10
 LIMITED_PIECE_BYTES: Final = 16 << 10
-"""With a rate limit, a short request should not wait long behind the pieces of others."""
+"""Size of a piece under a rate limit: small, so that a short request does not wait long behind other pieces."""
 LIMITED_BUFFER_BYTES: Final = 64 << 10
-"""With a large receive buffer, the sender would see no progress for so long that it gives up."""
+"""Receive buffer under a rate limit. With a large buffer, the sender would see no progress and give up."""
 LINGER_S: Final = 10.0
 """Time for one direction to finish after the other has ended."""
 

@@ -61,8 +61,10 @@ class RequestOutcome:
 
 
 Audited = Callable[[SiteId | None], "asyncio.Future[None]"]
-"""Takes the relay of a forward, and returns a future that is done when an audit entry that names it is on disk, or fails
-with ``Busy``."""
+"""A function that takes the relay of a forwarded request, and returns a future for its audit entry.
+
+The future is done when an entry that names the relay is on disk, or fails with ``Busy``.
+"""
 
 
 @dataclass(frozen=True, slots=True)

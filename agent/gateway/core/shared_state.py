@@ -190,7 +190,10 @@ class SiteState:
 
     @property
     def _is_wait_gossiped(self) -> bool:
-        """In a large cluster, the wait of one moment would stay in this site's record, and keep requests away for minutes."""
+        """Whether the current wait is announced by gossip, which is so only in a small cluster.
+
+        In a large cluster, a momentary wait would stay in this site's record, and keep requests away for minutes.
+        """
         return len(self.router.view.sites) < GOSSIPED_LOAD_SITES_MAX
 
     @property
@@ -255,7 +258,7 @@ class SiteState:
         raise Unreachable("no model worker has the model now", why="it is being loaded again")
 
     def _is_quiet(self, first: WorkerLink) -> bool:
-        """Whether few runs would be under way with one more in this worker."""
+        """Whether the site would still count as quiet with one more run in the first worker."""
         if not (most := self.limits.quiet_runs):
             return False
         if self.admission.in_flight <= most:
@@ -316,9 +319,10 @@ class SiteState:
 
 
 def _can_start(view: View) -> bool:
-    """Whether a model is ready here, or none is to be waited for.
+    """Whether a model is ready here, or there is no model to wait for.
 
-    A model server beside the site may stay down for long, and other sites can answer.
+    Upstream models are not waited for: a model server beside the site may stay down for long, and other sites can
+    answer.
     """
     known = map(view.known.get, view.local)
     is_loading = any(model is None or not model.name_at_upstream for model in known)

@@ -153,7 +153,7 @@ class Shutdown:
 
 @dataclass(slots=True)
 class _Request:
-    """The block of ``Shutdown.request``. A generator would take longer than all that it does."""
+    """The context manager of ``Shutdown.request``; a class, because a generator's overhead would exceed its work."""
 
     shutdown: Shutdown
     has_begun: bool

@@ -108,7 +108,10 @@ class WorkerLink:
         self._number = 0
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = math.inf
-        """One timer serves all calls: nearly all end long before it, and timers are slow to make."""
+        """When the one timer of all calls fires.
+
+        Timers are slow to create, and nearly all calls end long before theirs.
+        """
         self._is_closed = False
         self._is_blameless: asyncio.Future[bool] = self._loop.create_future()
         self._loop.add_reader(doorbell.fileno(), self._read_doorbell)
@@ -348,7 +351,7 @@ class WorkerLink:
             raise WorkerGone from error
 
     def _read_doorbell(self) -> None:
-        """Read the messages that have come: a turn of the loop for each would cost a tenth of a small request."""
+        """Read all messages that have arrived. A turn of the loop per message would add a tenth to a small request."""
         for _ in range(max(1, len(self._calls))):  # each call has one message at a time
             try:
                 packet = self._doorbell.recv(RING_BYTES_MAX)

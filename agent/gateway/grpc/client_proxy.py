@@ -22,7 +22,7 @@ from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.grpc.goaway import GoawayInserter
 
 CONNECTIONS_MAX = 2048
-"""Further ones are closed at once. Each takes three descriptors."""
+"""Most client connections; further connections are closed at once. Each takes three descriptors."""
 CROWDED = 1024
 """As many connections as the HTTP port allows; beyond this, silent connections are closed."""
 SPACIOUS = 768
@@ -33,17 +33,20 @@ LOOK_EVERY_S = 1.0
 FIRST_CALL_S = 0.2
 """A new client is asked to leave only after this time, so that the call for which it has connected is on its way."""
 LEAVE_S_MAX = 10.0
-"""Longest wait for a client that keeps sending, as all new clients wait meanwhile. Requests that have been read get more."""
+"""Longest wait for a client that keeps sending, because all new clients wait meanwhile.
+
+Requests that have already been read get more time.
+"""
 CLOSE_S = 1.0
 """Time for the last answers to reach their clients after the library has stopped."""
 SCHEME = "unix-abstract:"
-"""Of the library's address and of its peers, as it writes them."""
+"""The prefix with which the gRPC library writes its own address and the addresses of its peers."""
 
 _log = logging.getLogger(__name__)
 
 
 class _End(asyncio.Protocol):
-    """One of the two connections of a client; when it cannot be written, the other is not read."""
+    """One of a client's two connections. While it cannot be written to, the other connection is not read."""
 
     def __init__(self) -> None:
         self.transport: asyncio.Transport | None = None

@@ -22,11 +22,11 @@ class GoawayInserter:
     def __init__(self) -> None:
         self.is_wanted = False
         self.is_sent = False
-        """Also by the library, after whose GOAWAY none may name a higher stream."""
+        """Whether a GOAWAY was sent, here or by the library. A later GOAWAY must not name a higher stream."""
         self._head = b""
         self._payload_left = 0
         self._may_follow = False
-        """False before the server's SETTINGS, and within a block of headers."""
+        """Whether a GOAWAY may come next: not before the server's SETTINGS, and not within a block of headers."""
 
     def pass_on(self, data: bytes) -> bytes:
         """Return the server's next bytes, which may be none, with the GOAWAY at the first possible place if it is wanted."""

@@ -37,7 +37,10 @@ _CONTENTS: Mapping[str, tuple[str, str]] = {
 16-bit floats are sent raw only. Tensors are little-endian, as is every machine that this runs on."""
 _LENGTH = struct.Struct("<I")
 FIELDS_MAX = 1 << 15
-"""Fields of a request, without the elements of tensors. An empty tensor is two bytes of a message, and 500 in the gateway."""
+"""Most fields of a request, not counting the elements of tensors.
+
+An empty tensor takes two bytes in a message, but 500 bytes in the gateway's memory.
+"""
 _INPUTS, _OUTPUTS, _SHAPE = 5, 6, 3
 """Field numbers of ``ModelInferRequest`` and its tensors; no other request has messages at these numbers."""
 

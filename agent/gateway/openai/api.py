@@ -54,7 +54,7 @@ from agent.wire.gateway_control_messages import KnownModel
 
 TOKEN_START = "Bearer atoll_"  # noqa: S105 - how every token begins
 KEY_HEADER, VERSION_HEADER = "x-api-key", "anthropic-version"
-"""Anthropic's clients send their key in the first, and can be recognized by the second."""
+"""Anthropic's clients send their key in ``KEY_HEADER``, and can be recognized by ``VERSION_HEADER``."""
 LIST_S = 1.0
 """A list of models waits this long for the signature of each model with code."""
 _Handler = Callable[[web.Request, Application], Awaitable[web.StreamResponse]]

@@ -23,10 +23,13 @@ from agent.serving.language.translation.recent_items import RecentItems, items_o
 from agent.serving.language.translation.routes import NATIVE, Route, server_request, site_request, upstream_request
 
 ENVELOPE_BYTES: Final = 1024
-"""More than the tensor's JSON adds to a request."""
+"""An upper bound for the bytes that the tensor's JSON adds to a request."""
 EXPIRE_EVERY_S: Final = 60.0
 CALLER_TOKEN: Final[web.RequestKey[bytes]] = web.RequestKey("caller_token", bytes)
-"""The hash of the request's token, which is the same for all requests without one. Names of tokens can be given again."""
+"""The hash of the request's token; all requests without a token share one value.
+
+A token's name would not identify the caller, because names can be reused.
+"""
 
 
 class ItemMemory:

@@ -34,7 +34,10 @@ READ_BYTES = 256 << 10
 
 @dataclass(slots=True, eq=False)
 class _Reading:
-    """One body, and the block of ``BodyReader.body``. An asynchronous generator would take longer than to read a small one."""
+    """The reading of one body, as the context manager of ``BodyReader.body``.
+
+    It is a class because an asynchronous generator's overhead would exceed the time to read a small body.
+    """
 
     reader: "BodyReader"
     request: web.Request

@@ -85,7 +85,7 @@ class BlobEndpoints:
         self._store = BlobStore(directory)
         self._readers = Readers()
         self._ways = Readers()
-        """The same by ``_way``, because each relay needs an audit entry."""
+        """The readers again, by ``_way``, because a reader needs an audit entry for each relay that it uses."""
         self._reads = asyncio.Semaphore(READS_AT_ONCE)
 
     def limit_rate(self, bytes_per_s: float) -> None:

@@ -39,7 +39,7 @@ def model_document(signature: Signature, *, is_token_required: bool) -> Schema:
 
 
 def _add_names(names: ModelNames, request: Schema, response: Schema) -> None:
-    """Put the rows that a trained model takes before its tensors, and likewise its answers."""
+    """Add a trained model's rows to the request's schema and its answers to the response's, before the tensors."""
     request[JSON]["schema"] = {"anyOf": [*one_or_several(row_schema(names)), request[JSON]["schema"]]}
     request[MULTIPART]["schema"] = row_schema(names, is_form=True)
     types = [one.type for one in names.columns]

@@ -21,7 +21,7 @@ from agent.wire.membership_records import Identifier, Name, Site
 from agent.wire.messagepack_codec import Range
 
 ADMISSIONS_MAX = 100_000
-"""Ten times the largest cluster; they are kept for ever."""
+"""Ten times the size of the largest cluster, because admissions are kept for ever."""
 COLLECT_S = 7 * 86_400.0
 """How long an accepted machine may fetch its certificate; as long as a token may be valid."""
 AUTOMATIC_DIGITS = 8
@@ -65,7 +65,10 @@ class Terms:
         return cls(key, f"copy of {original.claims.name}", original.claims)
 
     def automatic_name(self, site: SiteId) -> str:
-        """Not a running number, which issuers that cannot reach each other would give twice."""
+        """Return a name for the machine.
+
+        It is no running number, which two disconnected issuers could both give out.
+        """
         pattern = "site-*" if self.names == "*" else self.names
         return pattern.replace("*", site.hex()[:AUTOMATIC_DIGITS])
 
@@ -83,7 +86,10 @@ def revocation_of(key: EnrolmentKey) -> EnrolmentKey:
 
 
 def keys_in_force(documents: Sequence[EnrolmentKey]) -> list[EnrolmentKey]:
-    """The keys among these documents. One stays revoked though an admin who had not heard of that has changed it."""
+    """Return the keys among these documents.
+
+    A revoked key stays revoked, even if an admin who had not heard of the revocation has changed the key since.
+    """
     revoked = {one.public_key for one in documents if not one.is_active}
     keys = (one for one in documents if one.name != revocation_of(one).name)
     return [replace(one, is_active=False) if one.public_key in revoked else one for one in keys]
@@ -112,13 +118,13 @@ class Admission:
     name: Name
     at_s: Annotated[float, Range(0.0, 1e12)]
     replaces: bool = False
-    """It takes the place of the site that has this name."""
+    """Whether the machine replaces the site that has this name."""
     is_own: bool = True
     """False: copied from another issuer."""
 
 
 class Admissions:
-    """All that this issuer knows of."""
+    """All admissions that this issuer knows of."""
 
     def __init__(self, stored: Iterable[Admission] = ()) -> None:
         self._all: dict[tuple[bytes, SiteId], Admission] = {}
@@ -126,7 +132,7 @@ class Admissions:
         self.used: Counter[bytes] = Counter()
         """Number of machines by key."""
         self.in_order: list[Admission] = []
-        """As they were added, so that another issuer can ask for the new ones."""
+        """The admissions in the order of their addition, so that another issuer can ask for only the new entries."""
         for one in stored:
             self.add(one)
 

@@ -24,7 +24,7 @@ from agent.wire.messagepack_codec import AtMost, Range, pack
 
 PREFIX = "atollkey1."
 ADDRESSES_MAX = 8
-"""Of issuers, in a key and in a reply; eight of the longest names fit into the text of a key."""
+"""Issuers' addresses in a key and in a reply; eight of the longest names fit into the text of a key."""
 FACT_CHARS_MAX = 64
 HARDWARE_CHARS_MAX = 160
 AGAIN_S_MAX = 120.0
@@ -74,7 +74,7 @@ class EnrolRequest:
     """Asks for a certificate; the machine repeats it until an admin has decided."""
 
     asked: Site
-    """Any other site refuses the request."""
+    """The site that is asked; any other site refuses the request."""
     site_public_key: Identifier
     gossip_public_key: Identifier
     machine: MachineDescription
@@ -102,7 +102,7 @@ class EnrolReply:
 
 
 def is_enrolment_key(text: str) -> bool:
-    """Whether ``text`` is meant as one, and not as a join token."""
+    """Whether ``text`` is meant as an enrolment key, and not as a join token."""
     return compacted(text).startswith(PREFIX)
 
 

@@ -14,12 +14,12 @@ from agent.identity.enrolment.requests import AGAIN_S_MAX, EnrolRequest
 WAITING_MACHINES_MAX = 1000
 """Their list fits into one answer to an admin."""
 FORGET_S = 2.5 * AGAIN_S_MAX
-"""A machine that has not asked for so long is switched off."""
+"""A machine that has not asked for this long is taken to be switched off."""
 AGAIN_S = (2.0, 30.0)
 """Least and longest pause of a machine while few wait; it grows with the wait, because links may be metered."""
 WAIT_PER_PAUSE = 20
 REQUESTS_PER_S = 10.0
-"""Of all waiting machines together: a fifth of the handshakes that strangers may make."""
+"""Requests per second of all waiting machines together: a fifth of the handshakes that strangers may make."""
 
 
 @dataclass(slots=True)
@@ -33,7 +33,7 @@ class WaitingMachine:
     since_s: float
     heard_s: float
     is_rejected: bool = False
-    """It is not listed. It still asks, so that a mistake needs no visit to its site."""
+    """A rejected machine is not listed. It keeps asking, so that a mistake can be undone without visiting it."""
 
 
 class WaitingMachines:
@@ -43,7 +43,7 @@ class WaitingMachines:
         self._machines: dict[SiteId, WaitingMachine] = {}
 
     def listed(self, now_s: float) -> dict[SiteId, WaitingMachine]:
-        """Those that still ask, the first to come first."""
+        """Return the machines that still ask, in the order of their arrival."""
         self._machines = {site: one for site, one in self._machines.items() if now_s - one.heard_s < FORGET_S}
         return self._machines
 
@@ -81,7 +81,7 @@ class WaitingMachines:
         return known
 
     def remove(self, site: SiteId) -> None:
-        """It was admitted, or cannot be any more."""
+        """Remove a machine that was admitted, or can no longer be admitted."""
         self._machines.pop(site, None)
 
     def again_s(self, machine: WaitingMachine) -> float:
@@ -91,7 +91,7 @@ class WaitingMachines:
         return min(AGAIN_S_MAX, max(least, own, len(self._machines) / REQUESTS_PER_S))
 
     def _make_room(self, key: bytes, address: str, now_s: float) -> None:
-        """Whoever has the most machines waiting loses one, so that one key or one network cannot fill the list."""
+        """If the list is full, drop a machine of the key and address with the most, so that none can fill the list."""
         if len(self._machines) < WAITING_MACHINES_MAX:
             return
         machines = self.listed(now_s)

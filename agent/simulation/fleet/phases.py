@@ -64,7 +64,7 @@ class _Meter:
 
 
 def _agrees(fleet: Fleet) -> Callable[[Process], bool]:
-    """Whether a site sees just those alive that it can reach, with their present boot, homes and models."""
+    """Whether a site sees exactly the sites that it can reach as alive, with their present boot, homes and models."""
 
     def agrees(process: Process) -> bool:
         members = process.site.swim.members()
@@ -155,7 +155,7 @@ def load(fleet: Fleet) -> Figures:
 
 
 def change(fleet: Fleet) -> Figures:
-    """Three documents change, one after the other; the slowest counts, and the one that costs most."""
+    """Three documents change, one after the other; the slowest change and the most costly change are reported."""
     times_s, sent_kb = [], []
     for number in range(3):
         meter, origin = _Meter(fleet), _any_site(fleet)

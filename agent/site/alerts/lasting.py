@@ -1,7 +1,7 @@
-"""What is still wrong at other sites, for a receiver that forgets an alert unless it is repeated (Alertmanager).
+"""Tracks the open alerts of other sites, for Alertmanager, which forgets an alert unless it is repeated.
 
-A site without ``[alerts]`` confirms its open alerts to the site that passes its messages on. So that one stores nothing,
-and another can take its place.
+A site without ``[alerts]`` confirms its open alerts to the site that delivers its messages. The delivering site
+therefore stores nothing, and another site can take its place.
 """
 
 from collections.abc import Iterable, Iterator
@@ -12,14 +12,17 @@ from agent.site.alerts.alerts import DAY_S, Alert
 from agent.site.alerts.messages import CAUSES_SHOWN
 
 REPEAT_S: Final = 120.0
-"""Between two repeats to Alertmanager."""
+"""Pause between two repeats to Alertmanager."""
 CONFIRM_S: Final = 600.0
-"""Between two confirmations by a site; rare, because it may pay for its traffic."""
+"""Pause between two confirmations by a site; long, because the site may pay for its traffic."""
 CONFIRMED_S: Final = 3 * CONFIRM_S
 UNCONFIRMED_S: Final = DAY_S
-"""Sites of earlier releases confirm nothing, and may tell another site that a cause is over."""
+"""How long an alert is repeated without a confirmation.
+
+Sites of earlier releases confirm nothing, and may tell a different site that a cause is over.
+"""
 OVER_S: Final = 300.0
-"""How long it is repeated that a cause is over, as Alertmanager asks of its clients."""
+"""How long the end of an alert is repeated, as Alertmanager asks of its clients."""
 
 
 def is_repeated(alert: Alert, wall_s: float) -> bool:
@@ -40,11 +43,11 @@ class LastingAlerts:
         self._sites: dict[str, dict[str, _Heard]] = {}
 
     def told(self, site: str, alerts: Iterable[Alert], now: float) -> None:
-        """A message of ``site`` says that these have begun or are over."""
+        """Note a message of ``site`` that says that these alerts have begun or are over."""
         self._add(site, alerts, now + UNCONFIRMED_S, now + OVER_S)
 
     def confirmed(self, site: str, alerts: Iterable[Alert], now: float) -> None:
-        """These are all that are open at ``site``."""
+        """Note that these alerts are all that are open at ``site``."""
         known = self._sites.get(site, {})
         self._sites[site] = {key: one for key, one in known.items() if not one.alert.is_open}
         self._add(site, alerts, now + CONFIRMED_S, now + OVER_S)

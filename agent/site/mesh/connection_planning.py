@@ -30,10 +30,15 @@ RETRY_DIRECT_S, HIDDEN_RETRY_DIRECT_S = 30.0, 600.0
 RETRY_UNRELAYED_S: Final = 600.0
 """Pause between trials of a punched or reversed connection with one member; each costs two handshakes."""
 EARLY_TRIALS_MAX: Final = 3
-"""Trials within that pause, each after a relay has won although punching had worked. A busy machine or a lost packet
-causes that; a router that often does is not worth more handshakes."""
+"""Extra trials within that pause, each made when a relay has won although hole punching had worked.
+
+A busy machine or a lost packet can cause that. If a router causes it often, more handshakes are not worth it.
+"""
 SHORTLIST_MEMBERS_MIN, SHORTLIST_S = 64, 10.0
-"""In a larger cluster, relays are chosen from a shortlist of this age at most, so that a connection needs no look at all."""
+"""From this many members on, relays are chosen from a shortlist that is at most this old.
+
+A new connection then need not look at all members.
+"""
 RTT_UNKNOWN_S: Final = 1.0
 """Assumed for a relay that has not answered a ping yet; half of it in this site's region."""
 
@@ -125,9 +130,10 @@ class ConnectionPlanner:
     def home_candidates(
         self, distance_s: Callable[[SiteId], float | None], among: Collection[SiteId] | None = None
     ) -> list[HomeCandidate]:
-        """The members that can be this site's home, of all or only ``among`` some.
+        """The members that can be this site's home, out of all members or only those ``among``.
 
-        Public ones that are gone count while no public one lives, because they cannot call this site when they return.
+        Public members that are gone still count while no public member is alive, because they cannot call this site
+        when they return.
         """
         me, living, gone = self.own().site, [], []
         region = None if (own := self.claims(me)) is None else own.region
@@ -230,7 +236,7 @@ class ConnectionPlanner:
         return allowed[:RELAYS_MAX]
 
     def _living(self, sites: Sequence[SiteId]) -> list[SiteId]:
-        """Those that are alive, then the suspects."""
+        """Return the sites that are alive, followed by the suspects."""
         states = {site: one.state for site in sites if (one := self.members.get(site))}
         return [site for wanted in ("alive", "suspect") for site in states if states[site] == wanted]
 

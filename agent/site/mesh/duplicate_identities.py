@@ -28,13 +28,19 @@ MARK_BYTES = 7
 """Moves, time of the start, and two random bytes. Marks of earlier releases are eight random bytes."""
 RANDOM_BYTES = 2
 RESTORED_STARTS = 1 << 15
-"""A start count that is so much higher comes from ``atoll restore``, which adds twice as much."""
+"""A start count that is higher by this much comes from ``atoll restore``, which adds twice this number."""
 OVERTAKEN_MIN = 3
-"""Records that show a living original. This process outbids each, so a dead one leaves one, or two if members lag."""
+"""Records of the other process that prove that the original is alive.
+
+This process outbids each record, so a dead original leaves only one, or two if members lag behind.
+"""
 CONTEST_S, LOOK_AGAIN_S = 60.0, 3.0
-"""For how long, and how often, a process that has seen a record of the other makes a new record and asks members whether it was outbid.
-Gossip reaches only one of two copies, and the regular syncs are too rare. The other's last record may have the same sequence
-as this one's; no sync shows that, and members would keep the wrong address."""
+"""How long and how often this process competes with the other process, after it has seen a record of it.
+
+Each time it makes a new record, and asks members whether that record was outbid. Gossip reaches only one of two copies,
+and the regular syncs are too rare. Also, the last records of both processes may have the same sequence; no sync shows
+that, and members would keep the wrong address.
+"""
 COPIED = "copied"
 """Reason for barring an identity from voting, as stored in the row ``VOTING_BARRED_KEY``."""
 DUPLICATE = "duplicate identity"

@@ -29,8 +29,11 @@ TIMEOUT_S: Final = 10.0
 OPEN_PAUSE_S, CLOSED_PAUSE_S = 30.0, 10.0
 """Time to the next check after a new result; short, so that an opened port is noticed soon."""
 PAUSE_GROWTH, SETTLED_PAUSE_S = 1.5, 300.0
-"""Each check that finds nothing new makes the pause longer, up to a limit, because it costs three handshakes for each site
-that is asked. So only one is asked to confirm a result. If it finds something else, the others are asked at once."""
+"""Each check that finds nothing new makes the pause longer, up to a limit.
+
+A check costs three handshakes for each site that is asked, so only one site is asked to confirm a result. If that site
+finds something else, the other sites are asked at once.
+"""
 SPREAD_S, CROWD = 0.1, 8
 """The first check is spread over this time for each member beyond ``CROWD`` per site that can be asked: a few hubs may
 serve a thousand hidden sites that start at once."""
@@ -63,7 +66,10 @@ class InboundReachability:
         self._links = links
         self._is_public, self._is_public_asked = is_public, False
         self._is_decided = bool(swim.record.closed)
-        """The result holds for public members. That of neighbours holds only while none of those lives."""
+        """Whether the result comes from public members.
+
+        A result from neighbours holds only while no public member lives.
+        """
         self._swim, self._rng, self._ask, self._changed = swim, rng, ask, changed
         self._next_at = NEVER
         self._waiting = 0
@@ -93,13 +99,14 @@ class InboundReachability:
             self._next_at = now + SOON_S + self._rng.uniform(0.0, SPREAD_S * max(0, crowd - CROWD))
 
     def lagged(self, lag_s: float) -> None:
-        """This process has lost so many seconds."""
+        """Note that this process has stalled for this many seconds."""
         self._lag_s += lag_s
 
     def members_changed(self, now: float, sites: Iterable[SiteId] | None = None) -> None:
-        """Presume the first result of public members: a connection that fails takes longer than a suspicion.
+        """If this site has only private addresses, presume its ports closed as soon as a public member appears.
 
-        ``sites``: those that have changed; None: any.
+        Waiting for a real check would take too long: a failing connection takes longer than a suspicion. ``sites``: the
+        members that have changed; None: any.
         """
         if self._is_decided or not all(is_private(one.host) for one in addresses_of(self._swim.record)):
             return
@@ -154,7 +161,10 @@ class InboundReachability:
             self._count_votes(now)
 
     def _has_guests(self) -> bool:
-        """Guests at a public address outvote members whose own network is at fault, who would cost them their home."""
+        """Whether this site has a public address and guests, which proves that it can be called.
+
+        That outweighs members whose own network is at fault, and whose verdict would cost the guests their home.
+        """
         record = self._swim.record
         is_public = not all(is_private(one.host) for one in addresses_of(record))
         return is_public and any(one not in record.homes for one in self._links)

@@ -21,14 +21,16 @@ from agent.wire.membership_records import Passport, Signed
 from agent.wire.mesh_calls import PARTS, Introduction, MemberHead, SyncReply, SyncRequest
 
 MEMBERS_PER_MESSAGE_MAX = 128
-"""Verifying so many passports and records takes about 50 ms. The rest follows in the next message,
-and gossip is handled in between."""
+"""Verifying this many passports and records takes about 50 ms.
+
+The rest follows in the next message, and gossip is handled in between.
+"""
 PASSPORT_COST = 3
-"""A record with its passport takes as long to verify as so many statements without one."""
+"""A record with its passport takes as long to verify as this many statements without a passport."""
 HEADS_PER_REQUEST = 512
-"""11 kB; about half of them are news for either site when all records have changed."""
+"""Heads in one request, about 11 kB. If all records have changed, about half of them are news for each site."""
 LISTED_MAX = 128
-"""Up to so many members are listed for a site that may be older: 6 kB."""
+"""Up to this many members are listed for a site that may run an older release: 6 kB."""
 NO_PASSPORT = Passport(())
 
 
@@ -196,7 +198,10 @@ class MemberSync:
         return answer
 
     def _is_refused(self, site: SiteId, theirs: Head) -> bool:
-        """A later passport than the refused one may be of an issuer that was not removed."""
+        """Whether this site refuses the member's passport, and the other site has no later passport.
+
+        A later passport may come from an issuer that was not removed.
+        """
         is_later = theirs.issued_at > _issued_at(self._identities.known(site))
         return self._identities.get(site) is None and not is_later
 
@@ -219,7 +224,7 @@ class MemberSync:
         return self._tree
 
     def _lacking(self, pairs: Iterable[tuple[SiteId, Head, Head]], wall_s: float) -> MemberAnswer:
-        """One page for a site that has the second head of each member where this one has the first."""
+        """Return one page of what the other site lacks. Each pair has a member, its head here, and its head there."""
         answer, condemned = MemberAnswer(), []
         room = PASSPORT_COST * MEMBERS_PER_MESSAGE_MAX
         for site, mine, theirs in pairs:
@@ -244,13 +249,16 @@ class MemberSync:
         return answer
 
     def _has_expired(self, site: SiteId, wall_s: float) -> bool:
-        """Whether a member's passport would be refused; many of those would fill every page."""
+        """Whether a member's passport has expired.
+
+        Such passports would be refused, and many of them would fill every page.
+        """
         # The identities may hold a former passport of this site, which renewals do not replace.
         identity = None if site == self._me else self._identities.known(site)
         return identity is not None and identity.not_after.timestamp() < wall_s
 
     def _evidence_against(self, site: SiteId | None) -> list[Introduction]:
-        """A site that is reachable over TCP only would not learn otherwise why others take it for dead."""
+        """Return the accusations against a site. A site that only TCP reaches could not otherwise learn of them."""
         return [] if site is None else self._signed_by(self._swim.evidence_against(site))
 
     def _signed_by(self, statements: Iterable[tuple[SiteId, Signed]]) -> list[Introduction]:

@@ -29,14 +29,19 @@ CONFIGURED_MAX = 160
 ATTEMPTS_MAX = 24
 """Untrusted addresses tried at once; one that does not exist holds its place until the timeout."""
 BOOK_AT_ONCE, BOOK_PER_S = 8.0, 2.0
-"""Attempts at addresses that only the peer book has. One answer tells of all members, and a site that hears nobody because
-it is overloaded must not call them all."""
+"""Burst and rate of attempts at addresses that are known only from the peer book.
+
+One answer tells of all members, and a site that hears nobody because it is overloaded must not call them all.
+"""
 UNTRUSTED_TIMEOUT_S, TIMEOUT_S = 2.0, 10.0
 """A host on this link answers in milliseconds, a busy one later: each failure doubles the
 timeout."""
 SLOW_TIMEOUT_S = 40.0
-"""After a timeout at a configured address: all new sites may be calling there, and an answer that is given up is made
-again. Where nothing accepts the connection, the attempt still fails within seconds."""
+"""The time limit after a call to a configured address has timed out.
+
+All new sites may be calling that address, and an answer that is abandoned has to be computed again. If nothing accepts
+the connection, the attempt still fails within seconds.
+"""
 REPLACED_SHARE = 0.1
 """Chance that a new address replaces an untried one when all places are taken, so that the host
 that announces most cannot keep the others out."""
@@ -243,7 +248,7 @@ class Discovery:
         return ready
 
     def _paced(self, due: list[Hint], now: float) -> list[Hint]:
-        """Those to try now; the rest of the peer book's addresses get their turns, the least recently tried first."""
+        """Return the addresses to try now; the peer book's other addresses follow later, least recently tried first."""
         book = [one for one in due if one.mechanisms == {"book"}]
         self._rng.shuffle(book)  # all sites have the same book
         book.sort(key=lambda one: -NEVER if one.last_at is None else one.last_at)

@@ -35,7 +35,10 @@ def relays(site: SiteId, members: Mapping[SiteId, Member], jurisdiction: Callabl
 def shortlist(
     me: SiteId, members: Mapping[SiteId, Member], jurisdiction: Callable[[SiteId], str]
 ) -> dict[str, list[SiteId]]:
-    """Twice as many relays as one connection tries, for each jurisdiction and for ``ANYWHERE``; other ones at each site."""
+    """Return twice as many relays as one connection tries, for each jurisdiction and for ``ANYWHERE``.
+
+    Each site gets a different selection.
+    """
     found: dict[str, list[SiteId]] = {}
     for site in relays(me, members, jurisdiction):
         record = members[site].record

@@ -17,7 +17,7 @@ from agent.wire.catalog_documents import Body, Document, Review, Submitter
 from agent.wire.documents.kinds import key_of
 
 TAKEOVER_S = 15.0
-"""A removal may arrive before the documents that were signed again; so long a site waits for the next page of them."""
+"""How long a site waits for the next page of documents that were signed again; a removal may arrive before them."""
 
 
 class RemovedKeys:

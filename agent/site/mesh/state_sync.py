@@ -334,7 +334,7 @@ class StateSync:
         return sorted(enumerate(documents), key=lambda one: (one[1].author not in signers, one[1].author not in former))
 
     def come_back(self) -> list[Key]:
-        """Documents that were replaced here once, and came back when an earlier release dropped their successor."""
+        """Return documents that were replaced here, and came back when an earlier release dropped their successor."""
         return [
             one.head.key
             for one in (self._catalog if self._trust.removed_admins() else ())

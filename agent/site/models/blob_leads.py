@@ -96,7 +96,11 @@ class BlobLeads:
         return [one.site for one in members if not one.ready.isdisjoint(keys)]
 
     def _guesses(self, version: ModelVersion) -> Iterator[SiteId]:
-        """Sites that refuse the version or serve another one may have its files; else, where others were pushed."""
+        """Yield sites that may have the version's files.
+
+        These are the sites that refuse this version or serve any version of the model; without such sites, the sites
+        where models were pushed.
+        """
         key = model_key(version.name, version.version)
         others = (one for one in self._catalog.of_kind(ModelVersion) if one.name == version.name)
         found = self._serving(*(model_key(one.name, one.version) for one in others))

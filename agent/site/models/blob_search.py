@@ -27,16 +27,16 @@ from agent.wire.mesh_calls import Have, HaveReply
 from agent.wire.residency_matching import is_within
 
 SOURCES_MAX = 16
-"""Sites from which one blob may be fetched. So many sites fetch from the origin, each another part."""
+"""Sites from which one blob may be fetched. As many sites fetch from the origin, each a different part."""
 PARENTS = 4
-"""Sources of a site further back: some may be slow or gone."""
+"""Sources of a site that is further back in the order; several, because some may be slow or gone."""
 RETRY_S = 1.0
 """Time for the sites in front to hear of the file and begin to fetch it."""
 ASKED_AT_ONCE_MAX = 16
 """Open ``Have`` calls of one search; each may need a handshake."""
 ASK_TIMEOUT_S = 5.0
 RESUMED_MAX = 1000
-"""Missing blobs for which it is remembered who was asked last; a search for any other starts over."""
+"""Missing blobs for which the last asked member is remembered; the search for any other blob starts over."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Leads:
     holders: Callable[[], Sequence[SiteId]] = tuple
     """Sites that say that they use it."""
     fetchers: Sequence[SiteId] = ()
-    """Sites that want it, in an order on which they agree; empty: only this one."""
+    """Sites that want the file, in an order on which they agree; empty: only this site."""
     guesses: Callable[[], Iterable[SiteId]] = tuple
     """Sites that are more likely to have it than others."""
 
@@ -62,7 +62,7 @@ class _Asked:
     up_to: int
     """Position among the members at which the next search continues."""
     holders: deque[SiteId] = field(default_factory=lambda: deque(maxlen=PARENTS))
-    """They have it, but the fetch failed: they are tried again, and the search goes on for others."""
+    """Sites that have the blob, but from which the fetch failed. They are tried again while the search goes on."""
 
 
 @dataclass(slots=True)
@@ -72,7 +72,7 @@ class _Search:
     tries: int = 0
     retry_at: float = NEVER
     sources: Sequence[SiteId] = ()
-    """Those of the last try."""
+    """The sources of the last try."""
     has_tried_holders: bool = False
     unasked: deque[SiteId] = field(default_factory=deque)
     open_calls: int = 0
@@ -179,7 +179,7 @@ class BlobSearch:
         self.fetch(digest, sources, search.bytes_max)
 
     def _best(self, sites: Sequence[SiteId], count: int) -> list[SiteId]:
-        """The cheapest to reach among a random sample, so that no site is everybody's choice."""
+        """Return the sites that are cheapest to reach in a random sample, so that no site is everybody's choice."""
         members = self._swim.members()
 
         def cost(site: SiteId) -> tuple[bool, bool, float]:
@@ -208,7 +208,10 @@ class BlobSearch:
         self._ask_next(digest, search)
 
     def _ask_next(self, digest: Digest, search: _Search) -> None:
-        """Ask two more for each that lacks it: mostly one of the first has it."""
+        """Ask two more sites for each site that lacks the blob.
+
+        The search starts small, as one of the first often has it.
+        """
         most = min(search.open_calls + 2, ASKED_AT_ONCE_MAX)
         while search.unasked and search.open_calls < most:
             for site in self._living([search.unasked.popleft()]):

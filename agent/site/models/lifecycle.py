@@ -57,7 +57,7 @@ class ModelState:
     is_forbidden: bool = False
     """It is code that the operator has not allowed here."""
     judged: Judged | None = None
-    """What it had to reach when it was loaded last."""
+    """The accuracy that the version had to reach when it was last loaded."""
 
     @property
     def is_stuck(self) -> bool:
@@ -202,7 +202,7 @@ class SiteModels:
         return [LoadModel(key, item.version, item.judged)]
 
     def measure_again(self, keys: Collection[bytes], now: float) -> list[SiteEffect]:
-        """Load those of these versions anew that were loaded before their rollout asked for accuracy, as a job's model is."""
+        """Reload the versions that were loaded before their rollout asked for accuracy, as happens to a job's model."""
         effects: list[SiteEffect] = []
         is_any = False
         for key in keys:

@@ -38,7 +38,7 @@ class MemberNews:
     is_for_rollouts: bool
     is_for_replicas: bool
     is_first_or_last: bool
-    """A model is served for the first time or no longer, or the same holds for a stage of a rollout."""
+    """Whether a model has got its first serving member or lost its last, or a stage of a rollout likewise."""
 
 
 class MemberIndex:

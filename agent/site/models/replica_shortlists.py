@@ -18,7 +18,7 @@ VERSIONS_MAX = 2
 
 
 class ReplicaShortlists:
-    """A changed member is compared with the shortlist alone, unless it is on it."""
+    """The shortlists. A changed member is compared only with the shortlist, unless it is on the shortlist itself."""
 
     def __init__(self, swim: Swim, identities: KnownIdentities, index: MemberIndex) -> None:
         """Consumes ``index.changed_for_replicas``."""
@@ -29,12 +29,15 @@ class ReplicaShortlists:
         self._valid_for = (index.has_older, identities.groups)
 
     def takes_replicas(self, record: SiteRecord) -> bool:
-        """Older sites place no replicas at hidden ones, and all sites must compute the same placement."""
+        """Whether a member can get replicas.
+
+        Older sites place no replicas at hidden sites, and all sites must compute the same placement.
+        """
         is_callable = not record.closed if self._index.has_older else is_reachable(record)
         return record.status == "alive" and is_callable
 
     def of(self, deployment: Deployment, model: ModelVersion) -> Sequence[PlacementCandidate]:
-        """The members that are chosen if this site is not."""
+        """Return the members that would get the deployment's replicas if this site were left out."""
         self._catch_up()
         lists, wanted = self._lists.setdefault(deployment.model, {}), (deployment, model)
         if (found := lists.get(wanted)) is None:

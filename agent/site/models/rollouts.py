@@ -102,7 +102,7 @@ class Rollouts:
         self.counts_all = False
         """Whether an upgrade needs the requests of all models."""
         self.counts_for_settings = False
-        """Whether a change of settings needs them."""
+        """Whether the requests to all models are counted because a change of settings needs those counts."""
 
     # --- reading ---------------------------------------------------------------------------------
     def running(self) -> list[Deployment]:
@@ -331,7 +331,7 @@ class Rollouts:
         return found
 
     def _peers(self, deployment: Deployment, holders: Iterable[SiteId], among: Iterable[SiteId]) -> _Peers:
-        """Those of ``among`` that are in the rollout, and any other that reports a failure."""
+        """Return the sites of ``among`` that are in the rollout, and any other site that reports a failure."""
         version = self._catalog.model(deployment.model, deployment.version)
         chosen, members, groups = set(holders), self._swim.members(), self._identities.groups
         trials = self._index.trials(rollout_id(deployment))

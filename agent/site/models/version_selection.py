@@ -77,14 +77,17 @@ class ModelVersions:
         return found
 
     def _loads_in_use(self) -> list[ModelVersion]:
-        """The versions with a job's code that any site has found necessary; only a model's file tells that."""
+        """Return the versions with a job's code that are loaded here or ready at any site.
+
+        Only a model's file tells whether the model needs its job's code.
+        """
         if not (loads := load_versions(self._catalog)):
             return []
         used = self._ready().union(self._site_models.items)
         return [one for one in loads.values() if model_key(one.name, one.version) in used]
 
     def _loads_for(self, versions: Sequence[ModelVersion]) -> list[ModelVersion]:
-        """The version with its job's code for each of these that has been loaded, and needs it."""
+        """For each of these models that has been loaded and needs its job's code, return the version with that code."""
         items = self._site_models.items
         needing = [
             (one.name, one.version)

@@ -49,7 +49,7 @@ class DocumentKind(Generic[B]):
     """Whether it starts work, lets in the holder of a secret, or forbids something. This decides what remains of it
     when its signer is removed (``catalog/orphans.py``)."""
     needs: Callable[[B], Feature] = lambda _: NO_FEATURE
-    """A state sync withholds the document from sites without this feature. A new kind as such needs none."""
+    """A state sync withholds the document from sites without this feature. Being a new kind does not require one."""
 
     table: type | None = None
     """The keys of ``[KIND.NAME]`` in catalog files, each named as a field of the body; None: files cannot hold it."""

@@ -18,7 +18,7 @@ from agent.foundation.errors import AtollError, NotFound, UsageError
 
 FORM: Final = "hf:OWNER/NAME[@REVISION][/FILE]"
 TIMEOUT_S: Final = 60.0
-"""For the list of files."""
+"""Time limit for fetching the list of files."""
 REASON_CHARS_MAX: Final = 300
 _PUSH: Final = SizeCheck()
 _REFERENCE: Final = re.compile(r"hf:/*(\w[\w.-]*/\w[\w.-]*)(?:@(refs/(?:pr|convert)/[^/]+|[^/]+))?(?:/(.+))?")

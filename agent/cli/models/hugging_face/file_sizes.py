@@ -20,7 +20,7 @@ from agent.training.safetensors_header import FILE_BYTES_MAX
 from agent.wire.limits import BLOB_BYTES_MAX, MODEL_FILES_MAX
 
 BITS_MIN, BITS_MAX = 4, 32
-"""Of a weight in a converted model."""
+"""Fewest and most bits that a weight has in a converted model."""
 _GGUF_BITS: Final = re.compile(r"(?:^|[-_.])(?:i?q|b?f|fp)(\d{1,2})(?=[-_.])", re.IGNORECASE)
 """As in ``Q4_K_M``, ``IQ3_XS`` or ``BF16``."""
 _SMALLER: Final = "choose a smaller model, or run it in vLLM, Ollama or llama.cpp and push it with --upstream"
@@ -84,7 +84,10 @@ class SizeCheck:
 
     @property
     def _bits(self) -> int:
-        """Of a weight of a text generator. By default, one that is too large gets the fewest."""
+        """Return the bits per weight of a converted text generator.
+
+        Without a given precision the fewest bits are assumed, because a model that is too large gets those by default.
+        """
         return _bits_in(self.precision) or BITS_MIN
 
 

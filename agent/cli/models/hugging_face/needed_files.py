@@ -130,7 +130,10 @@ def _weights(names: Collection[str], folder: Path, place: Path) -> list[str]:
 
 
 def projector_for(name: str, names: Collection[str]) -> str:
-    """Return the file with which a GGUF model reads pictures: beside it or above, and in float16 if there is a choice."""
+    """Return the projector with which a GGUF model reads pictures.
+
+    The file is looked for beside the model and in the folders above; float16 is preferred.
+    """
     places = PurePosixPath(name).parents
     found = [
         (places.index(path.parent), not re.search(r"(?<!b)f16", path.name.lower()), str(path))

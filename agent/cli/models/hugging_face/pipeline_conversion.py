@@ -25,7 +25,8 @@ PACKAGES: Final = ("onnxscript", "torch", "transformers")
 def pipeline_task(path: Path) -> str:
     """Return the task of the model in a folder; empty for anything else.
 
-    A folder for embeddings or reranking, or with an ONNX file or Python code beside ``config.json``, is pushed as that.
+    A folder for embeddings or reranking, or with an ONNX file or Python code beside ``config.json``, is pushed as that
+    kind of model instead.
     """
     if not path.is_dir() or any(path.glob("[!.]*.onnx")) or is_code(path) or encoder_task(path):
         return ""
