@@ -1,9 +1,9 @@
 """OCR throughput and latency: RapidOCR served by Atoll and by BentoML.
 
-Both run the same library with the same three models. In Atoll, the Python model `examples/serving/ocr` calls them as ONNX
-models of the site. BentoML is also measured with one worker per core, which is not its default. All servers stay running and
-are loaded in turn, with one connection per client. Their settings are in the functions `atoll` and `bentoml` of
-`benchmarks/bench_code_models.py`.
+Both run the same library with the same three models. In Atoll, the Python model `examples/serving/ocr` calls them as
+ONNX models of the site. BentoML is also measured with one worker per core, which is not its default. All servers stay
+running and are loaded in turn, with one connection per client. Their settings are in the functions `atoll` and
+`bentoml` of `benchmarks/bench_code_models.py`.
 
 Run: make bench-code_models      (or: python benchmarks/bench_code_models.py [--seconds 10] [--rounds 3])
 """

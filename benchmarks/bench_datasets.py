@@ -2,12 +2,13 @@
 
 Run: make bench-datasets        (three minutes)
 
-The trainer is a site's: the same process, sandbox and limits. It lists the folder and checks each file, trains for one epoch
-with the default loop on ``table.dataset``, and evaluates a tenth of the images. The network is tiny, so that reading takes
-most of the time. Memory is the process's peak resident size, PyTorch's libraries included, and time is its CPU time.
+The trainer is a site's: the same process, sandbox and limits. It lists the folder and checks each file, trains for one
+epoch with the default loop on ``table.dataset``, and evaluates a tenth of the images. The network is tiny, so that
+reading takes most of the time. Memory is the process's peak resident size, PyTorch's libraries included, and time is
+its CPU time.
 
-The small images are JPEG files of 128 x 128 pixels; decoded, 50,000 take 2.3 GiB. The photos have 12 megapixels and lie on
-their side, as a phone stores them; decoded, 140 take 4.8 GiB. The files are in the page cache.
+The small images are JPEG files of 128 x 128 pixels; decoded, 50,000 take 2.3 GiB. The photos have 12 megapixels and lie
+on their side, as a phone stores them; decoded, 140 take 4.8 GiB. The files are in the page cache.
 """
 
 import asyncio

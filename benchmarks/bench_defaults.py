@@ -2,10 +2,10 @@
 
 Run: make bench-defaults        (two minutes, on an idle machine)
 
-Plain ONNX Runtime has its default settings, so it uses all cores, and several clients are threads that share one session. It
-pays nothing for HTTP. Atoll is the complete daemon, called over HTTP with binary tensors; it fuses operators where its push has
-allowed that. A second site differs only by ``threads_per_run = 1``. The three take turns, and each ratio is of one turn. The
-clients are threads of the benchmark, on the same machine.
+Plain ONNX Runtime has its default settings, so it uses all cores, and several clients are threads that share one
+session. It pays nothing for HTTP. Atoll is the complete daemon, called over HTTP with binary tensors; it fuses
+operators where its push has allowed that. A second site differs only by ``threads_per_run = 1``. The three take turns,
+and each ratio is of one turn. The clients are threads of the benchmark, on the same machine.
 
 The models: ``det`` detects text in an image, and ``cls`` classifies text orientation in about a millisecond.
 """

@@ -1,20 +1,22 @@
 """What a site pays as the fleet grows, and how the fleet recovers: simulated up to 1,000 sites, and with real ones.
 
-Simulated sites run the whole `Site` machine with `link = "wan"` (`agent/simulation/fleet`). Round trips are 20 to 300 ms
-with 1 % loss, 30 % of the sites are behind NAT, and a commit takes 20 ms. Each packet, call, handshake and signature costs
-the CPU time that it takes at a real site. Eight sites forward requests with the gateway's own router all the time. Bytes
-are a site's mean, with all headers, without the content of blobs and without requests. For a catalog change,
-they are those of the packets that carry or announce it, and of the syncs that fetch it. Elections run with 300 ms on all
-links and 200 ms for a commit, from the submission on. The gateway's figures come from its real code and event loop, with
-made-up members (`fleet_gateway.py`), and so do those of one site with 10,000 members.
+Simulated sites run the whole `Site` machine with `link = "wan"` (`agent/simulation/fleet`). Round trips are 20 to 300
+ms with 1 % loss, 30 % of the sites are behind NAT, and a commit takes 20 ms. Each packet, call, handshake and signature
+costs the CPU time that it takes at a real site. Eight sites forward requests with the gateway's own router all the
+time. Bytes are a site's mean, with all headers, without the content of blobs and without requests. For a catalog
+change, they are those of the packets that carry or announce it, and of the syncs that fetch it. Elections run with 300
+ms on all links and 200 ms for a commit, from the submission on. The gateway's figures come from its real code and event
+loop, with made-up members (`fleet_gateway.py`), and so do those of one site with 10,000 members.
 
-Real sites are whole agents on this machine, whose bytes the kernel counts (`fleet_real.py`). They are compared with as many
-simulated sites that have no NAT, no loss and round trips of 1 ms. Real ones also have their audit logs witnessed, and
-their control process also supervises children, which the simulator leaves out. The machine bears a fleet if all its sites
-start at once, serve, roll out and return from a power cut without a wrong death, a failed request or a killed child. Sizes rise
-until one fails, or until the next would not fit into the memory. Simulated times are read every 0.25 s.
+Real sites are whole agents on this machine, whose bytes the kernel counts (`fleet_real.py`). They are compared with as
+many simulated sites that have no NAT, no loss and round trips of 1 ms. Real ones also have their audit logs witnessed,
+and their control process also supervises children, which the simulator leaves out. The machine bears a fleet if all its
+sites start at once, serve, roll out and return from a power cut without a wrong death, a failed request or a killed
+child. Sizes rise until one fails, or until the next would not fit into the memory. Simulated times are read every 0.25
+s.
 
-Run: make bench-fleet (as root, about two hours), or some parts: bench_fleet.py simulated gateway control compared real most
+Run: make bench-fleet (as root, about two hours), or some parts: bench_fleet.py simulated gateway control compared real
+most
 """
 
 import gc

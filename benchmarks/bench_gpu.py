@@ -1,7 +1,8 @@
 """Serving and training on an NVIDIA GPU, with the same models on the CPU for comparison.
 
-One site with two model workers, in their sandbox, serves the text-recognition models of rapidocr. Another generates text with
-SmolLM2-135M-Instruct. A job with custom code trains in bfloat16. A figure of 0 or 1 says whether something works.
+One site with two model workers, in their sandbox, serves the text-recognition models of rapidocr. Another generates
+text with SmolLM2-135M-Instruct. A job with custom code trains in bfloat16. A figure of 0 or 1 says whether something
+works.
 
 Run: make gpu      (or: python benchmarks/bench_gpu.py; --cpu tests this script without a GPU, and publishes nothing)
 """

@@ -2,10 +2,11 @@
 
 Run: make bench-history
 
-The client sends 1,000 requests for magika, one after the other and each with one to four rows, to a real site, and times them itself. Its
-times include its own work and the way to the site. The costs are those of the history's own code in one process, with a full month
-in the file. Written bytes are what the process passed to the kernel for the file and its journal. The largest file has every
-bucket of both histograms filled for 100 models, with 100 million requests each in four hours.
+The client sends 1,000 requests for magika, one after the other and each with one to four rows, to a real site, and
+times them itself. Its times include its own work and the way to the site. The costs are those of the history's own code
+in one process, with a full month in the file. Written bytes are what the process passed to the kernel for the file and
+its journal. The largest file has every bucket of both histograms filled for 100 models, with 100 million requests each
+in four hours.
 """
 
 import asyncio

@@ -3,10 +3,10 @@
 Run: make bench-idle_traffic      (or: python benchmarks/bench_idle_traffic.py [--minutes 32])
 Needs root (network namespaces), iproute2 and nftables. In less than half an hour only ``link = "wan"`` is measured.
 
-Six complete sites, each in a network namespace of its own: five with ``link = "wan"`` and one with ``link = "metered"``. They
-settle for ten minutes after the start, and are then measured for at least one state sync interval of a metered site. Totals are
-the kernel's byte counts of each site's network interface, in both directions and with all headers. The figures by kind of traffic
-exclude Ethernet headers.
+Six complete sites, each in a network namespace of its own: five with ``link = "wan"`` and one with ``link =
+"metered"``. They settle for ten minutes after the start, and are then measured for at least one state sync interval of
+a metered site. Totals are the kernel's byte counts of each site's network interface, in both directions and with all
+headers. The figures by kind of traffic exclude Ethernet headers.
 """
 
 import json

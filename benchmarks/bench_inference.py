@@ -5,9 +5,10 @@ Run: make bench-inference       (or: python benchmarks/bench_inference.py [--onl
 Installs what it needs: BentoML, MLServer, LitServe and PyTriton in environments of their own, three ONNX models from
 packages, and wrk (as root, from Debian).
 
-The models: ``vad`` detects speech (tiny), ``cls`` classifies text orientation, ``det`` detects text in an image (large). Each
-inference uses one thread without spinning, and two run concurrently. Batching is off except where its gain is measured.
-Atoll is the complete daemon with identity, gateway, sandboxed worker, admission, audit and metrics; see ``inference_servers``.
+The models: ``vad`` detects speech (tiny), ``cls`` classifies text orientation, ``det`` detects text in an image
+(large). Each inference uses one thread without spinning, and two run concurrently. Batching is off except where its
+gain is measured. Atoll is the complete daemon with identity, gateway, sandboxed worker, admission, audit and metrics;
+see ``inference_servers``.
 """
 
 import sys

@@ -1,8 +1,8 @@
 """Inference at a site that trains at the same time: latency with and without a training job.
 
 One site serves magika, a packaged model that takes about 8 ms on one core. A job with custom code continuously trains a
-convolutional network at the same site. Blocks of requests with the trainer running alternate with blocks with the trainer
-suspended, so that background noise affects both equally.
+convolutional network at the same site. Blocks of requests with the trainer running alternate with blocks with the
+trainer suspended, so that background noise affects both equally.
 
 Run: make bench-inference_while_training   (or: python benchmarks/bench_inference_while_training.py [--blocks 20])
 """

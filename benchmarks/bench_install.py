@@ -1,20 +1,20 @@
-"""Size of the Debian package, time until new machines answer, requests lost in an upgrade, and faults that `atoll doctor` diagnoses.
+"""Debian package size, time until new machines answer, requests lost in an upgrade, and faults `atoll doctor` finds.
 
 Run: make bench-install       (as root; up to ten minutes)
 
-The machines are containers with a fresh Debian 12 that runs systemd, each in a network namespace of its own. Their files are in
-memory, so a real machine with a slow disk takes longer.
+The machines are containers with a fresh Debian 12 that runs systemd, each in a network namespace of its own. Their
+files are in memory, so a real machine with a slow disk takes longer.
 
-Two machines install the package at the same time. Then one runs `atoll init` and `atoll token create`, the other `atoll join`,
-and a model is pushed to each. The clock stops when each has served a request forwarded by the other.
+Two machines install the package at the same time. Then one runs `atoll init` and `atoll token create`, the other `atoll
+join`, and a model is pushed to each. The clock stops when each has served a request forwarded by the other.
 
-Five sites serve a model and get a complete package with a higher version number: `atoll upgrade --all --waves 10,50 --observe 10s`.
-At each site, one HTTP client and one gRPC client each send up to 20 requests a second, without retries or failover.
-Every request without a correct answer counts as lost.
+Five sites serve a model and get a complete package with a higher version number: `atoll upgrade --all --waves 10,50
+--observe 10s`. At each site, one HTTP client and one gRPC client each send up to 20 requests a second, without retries
+or failover. Every request without a correct answer counts as lost.
 
-The faults are those of `tests/unit/cli/doctor/test_doctor_planted_faults.py`, which injects them into files, sockets, fake kernel
-responses and a simulated site. A fault counts as diagnosed if `atoll doctor` reports both its cause and its fix. The healthy site is one of the
-five after the upgrade.
+The faults are those of `tests/unit/cli/doctor/test_doctor_planted_faults.py`, which injects them into files, sockets,
+fake kernel responses and a simulated site. A fault counts as diagnosed if `atoll doctor` reports both its cause and its
+fix. The healthy site is one of the five after the upgrade.
 """
 
 import contextlib

@@ -1,6 +1,7 @@
 """Simulated training jobs under faults: safety violations and simulation speed.
 
-Run: make bench-jobs_simulated      (or: python benchmarks/bench_jobs_simulated.py [--jobs N]; about twenty minutes on two cores)
+Run: make bench-jobs_simulated      (or: python benchmarks/bench_jobs_simulated.py [--jobs N])
+It takes about twenty minutes on two cores.
 
 Each seed is one job of 4 to 14 sites (``agent.simulation.job_chaos``) with packet loss, duplicates, partitions,
 pauses, clock jumps, slow disks, killed aggregators, lost disks, and up to four committee members lost one after

@@ -3,11 +3,11 @@
 Run: make bench-language_clients      (or: python benchmarks/bench_language_clients.py [--seconds 60])
 Needs onnx, of atoll-agent[language].
 
-A real site serves SmolLM2-135M-Instruct to 100 clients. Each requests responses of random length, and closes most connections
-at a random moment: while queued, during prompt processing, or during generation. A rejected client retries shortly afterwards.
-At the end, all of the model's batch slots must still be usable, and memory is compared with its level after a fifth of the run.
-The KV cache is reported separately, because the model keeps finished conversations in it. Speed has no goal: on a busy machine,
-some responses time out after a minute without progress.
+A real site serves SmolLM2-135M-Instruct to 100 clients. Each requests responses of random length, and closes most
+connections at a random moment: while queued, during prompt processing, or during generation. A rejected client retries
+shortly afterwards. At the end, all of the model's batch slots must still be usable, and memory is compared with its
+level after a fifth of the run. The KV cache is reported separately, because the model keeps finished conversations in
+it. Speed has no goal: on a busy machine, some responses time out after a minute without progress.
 """
 
 import asyncio
@@ -133,7 +133,10 @@ async def asked(
     body = json.dumps(wanted).encode()
     reader, writer = await asyncio.open_connection(site.host, site.port)
     try:
-        head = f"POST /v1/completions HTTP/1.1\r\nHost: {site.host}\r\nContent-Type: application/json\r\nAtoll-Application: {application}\r\n"
+        head = (
+            f"POST /v1/completions HTTP/1.1\r\nHost: {site.host}\r\nContent-Type: application/json\r\n"
+            f"Atoll-Application: {application}\r\n"
+        )
         writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
         yield reader
     finally:

@@ -4,9 +4,10 @@ Run: make bench-language_defaults       (or: python benchmarks/bench_language_de
 Installs llama.cpp into .cache, and compiles its kernels for this processor, which needs cmake and g++.
 
 The model is SmolLM2-135M-Instruct: pushed without options, and in Q8_0, which agrees with the original as often.
-Both servers get the same requests over HTTP and take turns. No prompt is cached, and the tokens that end an answer are forbidden.
-The differences are no larger than those between runs, in which the ratio has been as low as 0.93 for one stream and for the prompt, and 1.2 for four.
-The last rows show what a site leaves of the machine: how much CPU time a busy loop gets for each core but one while it generates.
+Both servers get the same requests over HTTP and take turns. No prompt is cached, and the tokens that end an answer are
+forbidden. The differences are no larger than those between runs, in which the ratio has been as low as 0.93 for one
+stream and for the prompt, and 1.2 for four. The last rows show what a site leaves of the machine: how much CPU time a
+busy loop gets for each core but one while it generates.
 """
 
 import json
@@ -26,7 +27,10 @@ from llama_cpp_files import native, smollm_gguf
 from report import Row, publish, row
 from smollm import smollm
 
-STORY = "The site manager of a small factory reads the night report. A pump stopped at two, and the gate was opened three times. "
+STORY = (
+    "The site manager of a small factory reads the night report. A pump stopped at two, "
+    "and the gate was opened three times. "
+)
 STORIES = 38
 """They have about 1,000 tokens."""
 TOKENS, STREAMS = 128, 4

@@ -1,19 +1,20 @@
-"""Sites behind NAT: what a relay costs, how soon its loss is overcome, hole punching, failure detection and idle traffic.
+"""Sites behind NAT: a relay's cost, recovery from its loss, hole punching, failure detection and idle traffic.
 
 Run: make bench-networks      (or: python benchmarks/bench_networks.py [--quick] [PART ...])
 Needs root (network namespaces), iproute2 and nftables.
 
-Complete sites run in network namespaces; each shop is behind a router that masquerades. Two public hubs are the shops' homes.
-The *direct* path leads from a shop to a public depot, the *reversed* one from the depot to a shop, and the *relayed* one between two
-shops whose routers choose random ports. Requests enter at the caller's HTTP port, and the paths take turns. The relay's CPU time is
-that of all processes of both hubs. For throughput, every site's link is limited, also the relay's. A pause is the longest time
-between two answers to a client that asks without a break. Hole punching is tried once for each ordered pair of five shops whose routers keep
-ports; it has worked if a large request then passes no hub.
+Complete sites run in network namespaces; each shop is behind a router that masquerades. Two public hubs are the shops'
+homes. The *direct* path leads from a shop to a public depot, the *reversed* one from the depot to a shop, and the
+*relayed* one between two shops whose routers choose random ports. Requests enter at the caller's HTTP port, and the
+paths take turns. The relay's CPU time is that of all processes of both hubs. For throughput, every site's link is
+limited, also the relay's. A pause is the longest time between two answers to a client that asks without a break. Hole
+punching is tried once for each ordered pair of five shops whose routers keep ports; it has worked if a large request
+then passes no hub.
 
-Idle traffic is counted at the network interface, in both directions and with all headers, in a cluster of its own with two hubs.
-The run is too short for the rare costs, so they are provoked afterwards and added: a state sync for each half hour, and for the
-checks that are due every six hours a whole restart of the site, which includes them. The sum is an upper bound, because a
-cluster that is minutes old gossips more than a settled one.
+Idle traffic is counted at the network interface, in both directions and with all headers, in a cluster of its own with
+two hubs. The run is too short for the rare costs, so they are provoked afterwards and added: a state sync for each half
+hour, and for the checks that are due every six hours a whole restart of the site, which includes them. The sum is an
+upper bound, because a cluster that is minutes old gossips more than a settled one.
 """
 
 import contextlib

@@ -1,8 +1,8 @@
 """A data scientist's own PyTorch code at four sites: Atoll, Flower and NVFlare on the same work.
 
-Breast-cancer data that scikit-learn ships: 234, 119, 51 and 22 patients at four sites, 143 held out. Five rounds of five
-epochs with BatchNorm and AdamW (`examples/breast_cancer`). Sites are warm: each framework has completed one run already. A run is
-timed from its submission to the end of the last round; Atoll's also evaluates the result.
+Breast-cancer data that scikit-learn ships: 234, 119, 51 and 22 patients at four sites, 143 held out. Five rounds of
+five epochs with BatchNorm and AdamW (`examples/breast_cancer`). Sites are warm: each framework has completed one run
+already. A run is timed from its submission to the end of the last round; Atoll's also evaluates the result.
 
 Run: make bench-own_code      (or: python benchmarks/bench_own_code.py [--runs 3] [--only atoll])
 """

@@ -3,8 +3,9 @@
 Run: make bench-page
 
 The figures are CPU time of the page's main thread: scripts, styles and layout, without painting, which the GPU
-does. A screen shows a new frame every 17 ms, and people notice a pause of 50 ms. The displayed values change at most once a second.
-The 5,000 members are records in a real site machine; what the daemon computes of them is CPU time of the control process.
+does. A screen shows a new frame every 17 ms, and people notice a pause of 50 ms. The displayed values change at most
+once a second. The 5,000 members are records in a real site machine; what the daemon computes of them is CPU time of the
+control process.
 """
 
 import asyncio

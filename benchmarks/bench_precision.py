@@ -1,12 +1,13 @@
-"""What each ``--precision`` of ``atoll model push`` costs in size and loses of the original, beside llama.cpp's formats.
+"""What each ``--precision`` of ``atoll model push`` costs in size and fidelity, beside llama.cpp's formats.
 
 Run: make bench-precision       (or: python benchmarks/bench_precision.py [--pieces 8])
 Installs llama.cpp into .cache, and compiles its kernels for this processor, which needs cmake and g++.
 
-The model is SmolLM2-135M-Instruct. It reads the Python language reference in pieces of 256 tokens, and predicts the second half of
-each, as llama-perplexity does. Divergence is Kullback-Leibler's, from the probabilities of the original: transformers in float32
-for Atoll, and a GGUF file in float32 for llama.cpp, whose formats are made without an importance matrix. Sizes include the
-tokenizer. The goal for the divergence is llama.cpp's at the same size, interpolated on a logarithmic scale between its formats.
+The model is SmolLM2-135M-Instruct. It reads the Python language reference in pieces of 256 tokens, and predicts the
+second half of each, as llama-perplexity does. Divergence is Kullback-Leibler's, from the probabilities of the original:
+transformers in float32 for Atoll, and a GGUF file in float32 for llama.cpp, whose formats are made without an
+importance matrix. Sizes include the tokenizer. The goal for the divergence is llama.cpp's at the same size,
+interpolated on a logarithmic scale between its formats.
 """
 
 import re

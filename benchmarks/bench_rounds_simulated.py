@@ -2,10 +2,10 @@
 
 Run: make bench-rounds_simulated        (or: python benchmarks/bench_rounds_simulated.py [--most N])
 
-The state machines (``JobMachine`` of the job and of each region) and the averaging (``workers.aggregation.rules.mean``) are real. These are simulated:
-the network (10 ms on average, 1 Gbit/s at each site, where blobs queue), the disks (5 ms) and the training (0.02 s on
-average; some sites take ten times as long). A round's time is virtual, from commit to commit. Its cost is the
-CPU time that this machine needs to simulate all sites.
+The state machines (``JobMachine`` of the job and of each region) and the averaging (``workers.aggregation.rules.mean``)
+are real. These are simulated: the network (10 ms on average, 1 Gbit/s at each site, where blobs queue), the disks (5
+ms) and the training (0.02 s on average; some sites take ten times as long). A round's time is virtual, from commit to
+commit. Its cost is the CPU time that this machine needs to simulate all sites.
 """
 
 import io

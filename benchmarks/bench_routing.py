@@ -4,8 +4,9 @@ Run: make bench-routing     (or: python benchmarks/bench_routing.py; 4 minutes)
      python benchmarks/bench_routing.py FOLDER     (only forwarding, beside the sites of another checkout in FOLDER)
 
 The simulated WAN needs root and /dev/net/tun: five daemons in network namespaces of their own
-(``mesh_coordinates``). paris and lisbon serve magika; frankfurt, madrid and warsaw send requests. The right site is the one with
-the shorter configured round trip. An answer is wrong if it differs from the answer to the same request before the kill.
+(``mesh_coordinates``). paris and lisbon serve magika; frankfurt, madrid and warsaw send requests. The right site is the
+one with the shorter configured round trip. An answer is wrong if it differs from the answer to the same request before
+the kill.
 """
 
 import http.client

@@ -1,10 +1,13 @@
 """What the gateway costs in a fleet: one routing decision, the longest stall of its loop, and one change of a member.
 
-Run: python benchmarks/fleet_gateway.py SITES [MODELS_OF_A_SITE [VERSIONS [BLOBS]]]     (make bench-fleet calls ``measure``)
+Run: python benchmarks/fleet_gateway.py SITES [MODELS_OF_A_SITE [VERSIONS [BLOBS]]]
 
-A real ``Site`` with synthetic members sends its view through the real channel to the real gateway, in a process of its own.
-Then every member changes at once, and the lists of models and the metrics are read over HTTP. All times are CPU time, so other
-work on the machine hardly counts. A stall is the CPU time between two ticks of a timer that is due every millisecond.
+``make bench-fleet`` calls ``measure``.
+
+A real ``Site`` with synthetic members sends its view through the real channel to the real gateway, in a process of its
+own. Then every member changes at once, and the lists of models and the metrics are read over HTTP. All times are CPU
+time, so other work on the machine hardly counts. A stall is the CPU time between two ticks of a timer that is due every
+millisecond.
 """
 
 import asyncio

@@ -13,9 +13,9 @@ Run as root: python benchmarks/fleet_real.py SITES [--phases idle catalog] [--lo
 | power | SIGKILL to all; then all start at once, until views agree and all answer |
 | job | the first sites (``--trainers``) train a model of 0.8 MB for three rounds |
 
-The sites are driven by commands, settings and HTTP. The kernel counts bytes (with IP headers), connections and CPU time,
-and these hold on a busy machine. Seconds do not, as all sites share the cores. No site stops alone, so every death
-that a site logs is wrong.
+The sites are driven by commands, settings and HTTP. The kernel counts bytes (with IP headers), connections and CPU
+time, and these hold on a busy machine. Seconds do not, as all sites share the cores. No site stops alone, so every
+death that a site logs is wrong.
 """
 
 import compileall

@@ -83,7 +83,10 @@ def measure(names: list[str]) -> list[Row]:
 
 
 def small_model() -> list[Row]:
-    """Only the tiny model at concurrency 8, in more slices: each is compared with the minimal server's slice next to it."""
+    """Only the tiny model at concurrency 8, in more slices.
+
+    Each is compared with the minimal server's slice next to it.
+    """
     found: dict[str, list[dict[str, float]]] = {ATOLL: [], FLOOR: []}
     with scratch() as folder:
         servers = [Site(folder / "site", "batch_rows_max = 1"), floor()]

@@ -1,7 +1,7 @@
 """llama.cpp as a fair peer, and SmolLM2-135M-Instruct in its formats; all stays in .cache.
 
-conda-forge's build uses no AVX, and has no script that converts from Hugging Face. So its programs run with a ggml that is
-compiled for this processor, and the first file is written here.
+conda-forge's build uses no AVX, and has no script that converts from Hugging Face. So its programs run with a ggml that
+is compiled for this processor, and the first file is written here.
 """
 
 import json

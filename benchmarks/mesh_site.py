@@ -1,7 +1,8 @@
 """A site's real control process without gateway and model worker, controlled over stdin.
 
 Forty complete sites on two cores would mostly measure how fast Python starts 120 processes. This runs the daemon of
-``atoll run`` itself (identity, SQLite with fsync, gossip, TLS server, mDNS, admin socket) without its children. Commands, one a line:
+``atoll run`` itself (identity, SQLite with fsync, gossip, TLS server, mDNS, admin socket) without its children.
+Commands, one a line:
 
     seed HOST     a seed address becomes known now
     watch         from now on write "rumor NAME STATUS" when another site's record says so, and

@@ -1,8 +1,8 @@
 """One secure sum by Atoll and by Flower's SecAgg+, each in one process: CPU time without network and disk.
 
-16 sites have 5 million values each, and 5 of them drop out after the keys are known. A site's time is that of its key, masks and
-shares; the aggregator's that of adding, combining shares and unmasking. Atoll's include the signatures of keys and survivors. The
-sum is exact if its mean has the bytes of the same integers summed without masks.
+16 sites have 5 million values each, and 5 of them drop out after the keys are known. A site's time is that of its key,
+masks and shares; the aggregator's that of adding, combining shares and unmasking. Atoll's include the signatures of
+keys and survivors. The sum is exact if its mean has the bytes of the same integers summed without masks.
 """
 
 import io

@@ -1,11 +1,11 @@
 """What DP-SGD costs on MNIST, and what an update still tells, with real trainers and gates on one machine.
 
-Accuracy: `atoll job try`'s runner with `examples/private` (fixed features, one linear layer), 8 equal sites that each add all
-the noise, 4 rounds of one epoch, on the 10,000 test images; one run each. "No noise" is the same model and rounds without
-clipping, at the batch and rate that suit it. Membership: the recipe `mnist-2nn`, from parameters that were trained on other
-images; 8 sites of 100 images, one update each, which is one of 10 rounds at epsilon 8. An attacker ranks a site's images and
-1,000 others by how far they lie in the span of the first layer's change, or by how well their gradient agrees with the update.
-Means over the sites.
+Accuracy: `atoll job try`'s runner with `examples/private` (fixed features, one linear layer), 8 equal sites that each
+add all the noise, 4 rounds of one epoch, on the 10,000 test images; one run each. "No noise" is the same model and
+rounds without clipping, at the batch and rate that suit it. Membership: the recipe `mnist-2nn`, from parameters that
+were trained on other images; 8 sites of 100 images, one update each, which is one of 10 rounds at epsilon 8. An
+attacker ranks a site's images and 1,000 others by how far they lie in the span of the first layer's change, or by how
+well their gradient agrees with the update. Means over the sites.
 """
 
 import asyncio

@@ -1,8 +1,9 @@
 """Three bad sites of ten against Atoll's aggregation rules, in one process.
 
-MNIST in ten shares of uneven classes (Dirichlet 0.5), a network of 784-64-10, 20 rounds of 30 steps, accuracy on the 10,000
-test images. The bad sites know the honest changes, and send their mean reversed and ten times as long, or their mean less 1.5
-standard deviations (Baruch et al. 2019). The clean run has ten honest sites and the plain mean. Medians of three seeds.
+MNIST in ten shares of uneven classes (Dirichlet 0.5), a network of 784-64-10, 20 rounds of 30 steps, accuracy on the
+10,000 test images. The bad sites know the honest changes, and send their mean reversed and ten times as long, or their
+mean less 1.5 standard deviations (Baruch et al. 2019). The clean run has ten honest sites and the plain mean. Medians
+of three seeds.
 """
 
 import io

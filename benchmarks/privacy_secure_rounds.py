@@ -1,9 +1,10 @@
 """Rounds with secure sums at real sites on one machine.
 
-The time of a round is that of `make bench-training`: 8 sites, MNIST, one epoch; a plain job and a secure one run at the same sites
-in turn. Then five sites train a line, and in each round the aggregator is killed at another step of the sum. Every round needs
-all five, so the dead site is started again at once if the survivors are not named yet, and otherwise only after the others have
-committed the round. The parameters of each round are compared with those of a job without kills.
+The time of a round is that of `make bench-training`: 8 sites, MNIST, one epoch; a plain job and a secure one run at the
+same sites in turn. Then five sites train a line, and in each round the aggregator is killed at another step of the sum.
+Every round needs all five, so the dead site is started again at once if the survivors are not named yet, and otherwise
+only after the others have committed the round. The parameters of each round are compared with those of a job without
+kills.
 """
 
 import statistics

@@ -1,7 +1,7 @@
 """What updates of 8 and 4 bits save and cost, with real trainers, gates and aggregation on one machine.
 
-`atoll job try`'s runner with the recipe `mnist-2nn`: MNIST at 8 equal sites, 6 rounds of one epoch, accuracy on the 10,000 test
-images. One run each, all from the same seed. Bytes are those of the files that the sites would offer.
+`atoll job try`'s runner with the recipe `mnist-2nn`: MNIST at 8 equal sites, 6 rounds of one epoch, accuracy on the
+10,000 test images. One run each, all from the same seed. Bytes are those of the files that the sites would offer.
 """
 
 import asyncio

@@ -1,9 +1,12 @@
-"""The recipe `trees` at four uneven sites beside XGBoost on their pooled rows, in one process, from CSV files to the ONNX model.
+"""The recipe `trees` at four uneven sites beside XGBoost on their pooled rows.
 
-The sites have 55, 28, 12 and 5 % of the rows, sorted by the first feature, so that their patients differ. Atoll has its defaults: 48 trees
-of depth 5 from 50 sums, a rate of 0.2, and 64 bins. XGBoost 3.2 has the same trees, depth and rate, and its own 256 bins. Each figure is the mean
-over five folds of cross-validation. The tables are real: deaths in the study of serum free light chains (7,874 patients, with missing values
-and categories; from scikit-survival), breast biopsies, the progression of diabetes, and wines (from scikit-learn).
+It runs in one process, from CSV files to the ONNX model.
+
+The sites have 55, 28, 12 and 5 % of the rows, sorted by the first feature, so that their patients differ. Atoll has its
+defaults: 48 trees of depth 5 from 50 sums, a rate of 0.2, and 64 bins. XGBoost 3.2 has the same trees, depth and rate,
+and its own 256 bins. Each figure is the mean over five folds of cross-validation. The tables are real: deaths in the
+study of serum free light chains (7,874 patients, with missing values and categories; from scikit-survival), breast
+biopsies, the progression of diabetes, and wines (from scikit-learn).
 """
 
 import subprocess

@@ -1,7 +1,7 @@
 """The training task of ``bench_training``, the same for every framework, and its plain PyTorch version.
 
-Real MNIST, 8 sites, label-Dirichlet 0.3 (seed 0: 3,781 to 14,597 images a site), McMahan's 2NN (784-200-200-10), FedAvg,
-one local epoch a round, SGD 0.1, batches of 32, one thread a site.
+Real MNIST, 8 sites, label-Dirichlet 0.3 (seed 0: 3,781 to 14,597 images a site), McMahan's 2NN (784-200-200-10),
+FedAvg, one local epoch a round, SGD 0.1, batches of 32, one thread a site.
 """
 
 import struct

@@ -47,7 +47,10 @@ def start(run: Run, who: str) -> Process:
 
 
 def nvflare(rounds: int, *, kill: str = "") -> dict[str, Any]:
-    """Run it; ``kill``: SIGKILL of the ``server`` or a ``client`` in the second round. Returns the keys of ``flower``."""
+    """Run it; ``kill``: SIGKILL of the ``server`` or a ``client`` in the second round.
+
+    Returns the keys of ``flower``.
+    """
     with running_nvflare(APP) as run:
         server = start(run, SERVER)
         clients = [start(run, f"site-{n}") for n in range(SITES)]

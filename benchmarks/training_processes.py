@@ -52,7 +52,10 @@ class Peer:
 
 
 def environment(name: str, packages: Sequence[str], without_needs: Sequence[str] = ()) -> Path:
-    """Install packages into an environment, ``without_needs`` without their dependencies; the folder of its commands."""
+    """Install packages into an environment, and return the folder of its commands.
+
+    ``without_needs`` are installed without their dependencies.
+    """
     place = FOLDER / name
     beside = f"{next((ROOT / '.venv').resolve().glob('lib/python*/site-packages'))}\n"
     ready = [*place.glob("lib/python*/site-packages/beside.pth")]

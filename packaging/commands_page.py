@@ -26,7 +26,10 @@ EXIT_CODES = {
     0: "done",
     1: "it failed, or what it has checked is wrong",
     2: "wrong usage",
-    3: "`atoll diff`: something differs; `atoll join` without a token: the token that was prepared for this machine is refused",
+    3: (
+        "`atoll diff`: something differs; `atoll join` without a token: "
+        "the token that was prepared for this machine is refused"
+    ),
     130: "interrupted",
 }
 COMMON = {"--help", "--config", "--socket", "--json"}

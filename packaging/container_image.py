@@ -1,7 +1,7 @@
 """Writes ``dist/atoll_VERSION_oci.tar``: a container image (OCI image layout) with the agent and little else.
 
-Run: python packaging/container_image.py. Needs apt-get, which fetches the libraries, but neither root nor Docker. Load it
-with ``podman load`` or ``docker load``.
+Run: python packaging/container_image.py. Needs apt-get, which fetches the libraries, but neither root nor Docker. Load
+it with ``podman load`` or ``docker load``.
 """
 
 import gzip

@@ -1,7 +1,8 @@
 """Writes Debian packages into ``dist``: ``python packaging/debian_package.py`` (``make package``).
 
 ``atoll`` has the agent. The others add libraries for all versions of it, as those are large and rarely change:
-``atoll-audio`` FFmpeg, ``atoll-train`` PyTorch, ``atoll-gpu`` ONNX Runtime for NVIDIA's graphics cards, ``atoll-train-gpu`` PyTorch for them.
+``atoll-audio`` FFmpeg, ``atoll-train`` PyTorch, ``atoll-gpu`` ONNX Runtime for NVIDIA's graphics cards,
+``atoll-train-gpu`` PyTorch for them.
 """
 
 import argparse

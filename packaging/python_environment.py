@@ -1,4 +1,4 @@
-"""Makes the folder that the Debian package installs as ``/opt/atoll/versions/VERSION``: a Python of its own with the agent.
+"""Makes the Debian package's folder ``/opt/atoll/versions/VERSION``: a Python of its own with the agent.
 
 That is a copy of this machine's Debian package ``python3.11``, so that the site needs no certain release of Debian or
 Ubuntu. Neither root nor the final path is needed. Equal inputs give equal bytes.
@@ -24,7 +24,10 @@ TRAINING = Path("/opt/atoll/extras/train/site-packages")
 AUDIO = Path("/opt/atoll/extras/audio/site-packages")
 """FFmpeg's libraries, likewise."""
 GPU = Path("/opt/atoll/extras/gpu/site-packages")
-"""ONNX Runtime and PyTorch for NVIDIA's graphics cards, also for all versions. A link, which exists while their files do."""
+"""ONNX Runtime and PyTorch for NVIDIA's graphics cards, also for all versions.
+
+A link, which exists while their files do.
+"""
 PYTHON = "python3.11"
 SYSTEM_PYTHON = Path("/usr/bin", PYTHON)
 SYSTEM_LIBRARIES = Path("/usr/lib", PYTHON)
@@ -117,7 +120,10 @@ def build_manual(folder: Path) -> None:
 
 
 def install(folder: Path, requirements: Iterable[str], *options: str, without: Iterable[str] = ()) -> None:
-    """Install packages for the Python in ``folder``, at the versions of ``constraints.txt``; ``without``: not even if needed."""
+    """Install packages for the Python in ``folder``, at the versions of ``constraints.txt``.
+
+    The packages in ``without`` are left out even if others need them.
+    """
     left_out = BUILD / "left-out.txt"
     left_out.write_text("".join(f"{name}; sys_platform == 'none'\n" for name in (*_NOT_INSTALLED, *without)))
     _run(

@@ -6,8 +6,8 @@ COUNTRIES is ``countries-50m.json`` of the npm package world-atlas 2.0.2: Natura
 which are in the public domain. ZONES is ``zone.tab`` of the time zone database, also in the public domain; it has a
 place in each country, where sites without a place of their own are shown.
 
-The file has lines in Mercator's projection, in units of ``UNIT`` degrees at the equator. A line is its first point and a
-text with two characters for each further one: the steps east and south, as character codes around ``ZERO``.
+The file has lines in Mercator's projection, in units of ``UNIT`` degrees at the equator. A line is its first point and
+a text with two characters for each further one: the steps east and south, as character codes around ``ZERO``.
 """
 
 import json

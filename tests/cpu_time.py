@@ -2,8 +2,8 @@
 
     python -m tests.cpu_time python -m pytest tests/process/mesh
 
-Each file gets a control group (version 2), because the kernel then also counts processes that nobody waits for: those of
-a killed site, and those of a booted system. Making groups needs root; without it, the command runs unmeasured.
+Each file gets a control group (version 2), because the kernel then also counts processes that nobody waits for: those
+of a killed site, and those of a booted system. Making groups needs root; without it, the command runs unmeasured.
 """
 
 import contextlib

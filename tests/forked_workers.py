@@ -2,9 +2,9 @@
 
     python -m pytest -p tests.forked_workers --forks 3 tests/unit
 
-PyTorch, the program and all test files are loaded once, which takes 20 s of CPU time; pytest-xdist loads them in each process.
-A process takes one file after the other, in the order given. A test that ends its process has failed, and another process goes
-on with the rest of the file.
+PyTorch, the program and all test files are loaded once, which takes 20 s of CPU time; pytest-xdist loads them in each
+process. A process takes one file after the other, in the order given. A test that ends its process has failed, and
+another process goes on with the rest of the file.
 """
 
 import contextlib

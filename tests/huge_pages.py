@@ -1,7 +1,8 @@
 """Makes forks of a large process cheap.
 
-A fork copies an entry for each page of the process, and its end frees them again: 40 ms with PyTorch loaded, and the tests
-fork thousands of times. With pages of 2 MiB it takes less than half of that (madvise(2), ``MADV_COLLAPSE``, since Linux 6.1).
+A fork copies an entry for each page of the process, and its end frees them again: 40 ms with PyTorch loaded, and the
+tests fork thousands of times. With pages of 2 MiB it takes less than half of that (madvise(2), ``MADV_COLLAPSE``, since
+Linux 6.1).
 """
 
 import ctypes

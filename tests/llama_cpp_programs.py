@@ -25,7 +25,10 @@ def program(name: str = "llama-server") -> Path:
 
 
 def install(prefix: Path) -> None:
-    """Use micromamba, which knows the machine's mirrors. Debian 12 has no client for conda-forge, but pip has a library."""
+    """Use micromamba, which knows the machine's mirrors.
+
+    Debian 12 has no client for conda-forge, but pip has a library.
+    """
     if shutil.which("micromamba"):
         options = "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"
         subprocess.run(["micromamba", "create", *options, "--prefix", prefix, PACKAGE], check=True)

@@ -1,7 +1,7 @@
 """Adds up the audit log for a chart: what went where under which label, and what was refused and why.
 
-``egress_report`` answers whether a label was ever broken. This one also names the models and jobs that the data belongs to,
-when it left, and what came of it.
+``egress_report`` answers whether a label was ever broken. This one also names the models and jobs that the data belongs
+to, when it left, and what came of it.
 """
 
 from collections import Counter, OrderedDict

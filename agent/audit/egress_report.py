@@ -1,9 +1,9 @@
 """Reports what left a site, summed by kind, label and receiver.
 
-Entries are judged by the facts at the time when they were written: they name the receiver's jurisdiction in its certificate
-of that time, and the name in the label that allowed it. It does not matter if the receiver is revoked, reinstalled or moved
-afterwards. Entries of older versions lack these fields and are judged by the receiver's last known certificate, if there
-is one.
+Entries are judged by the facts at the time when they were written: they name the receiver's jurisdiction in its
+certificate of that time, and the name in the label that allowed it. It does not matter if the receiver is revoked,
+reinstalled or moved afterwards. Entries of older versions lack these fields and are judged by the receiver's last known
+certificate, if there is one.
 """
 
 from collections import deque

@@ -1,8 +1,8 @@
 """Verifies an exported audit log, for which only the cluster's id is needed and no running site.
 
-The export is a file of JSON lines. The first line has the format, the cluster, the site, the root certificate, the site's
-passport (its certificate chain), and the receipts of its witnesses with their passports. Each further line is a row of
-the log as it is stored. Bytes are in base64.
+The export is a file of JSON lines. The first line has the format, the cluster, the site, the root certificate, the
+site's passport (its certificate chain), and the receipts of its witnesses with their passports. Each further line is a
+row of the log as it is stored. Bytes are in base64.
 """
 
 import base64

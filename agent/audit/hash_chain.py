@@ -1,8 +1,8 @@
 """The audit chain: a signed entry for everything that leaves the site, chained by hashes.
 
-An entry is on disk before the data leaves. Each entry has the hash of the one before it, so no entry can be changed, removed
-or inserted without breaking all later ones. Other sites know the number and hash of the last entry (``witnesses``), so
-entries cannot be cut off at the end unnoticed either.
+An entry is on disk before the data leaves. Each entry has the hash of the one before it, so no entry can be changed,
+removed or inserted without breaking all later ones. Other sites know the number and hash of the last entry
+(``witnesses``), so entries cannot be cut off at the end unnoticed either.
 
 The chain keeps ``ENTRIES_MAX`` entries; the oldest is deleted in the transaction that appends the newest. The rest can
 still be verified from its first entry on.

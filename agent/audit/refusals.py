@@ -1,7 +1,7 @@
 """Audit entries for requests and blobs that labels or policies have blocked.
 
-A client may repeat a forbidden request thousands of times, and the audit chain keeps a limited number of entries. So equal
-refusals share an entry: the first is written within seconds, and those that follow once in ``AGAIN_S``.
+A client may repeat a forbidden request thousands of times, and the audit chain keeps a limited number of entries. So
+equal refusals share an entry: the first is written within seconds, and those that follow once in ``AGAIN_S``.
 """
 
 import re

@@ -1,7 +1,7 @@
 """What audit logs say about relays: a site's data that passed one, and what a relay carried for other sites.
 
-A relay copies bytes that it cannot read. Its entries are therefore no data of its own, and have no label. They are of the
-kind ``other``, because earlier releases cannot verify a log with a kind that they do not know.
+A relay copies bytes that it cannot read. Its entries are therefore no data of its own, and have no label. They are of
+the kind ``other``, because earlier releases cannot verify a log with a kind that they do not know.
 """
 
 import re

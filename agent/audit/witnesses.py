@@ -1,15 +1,15 @@
 """Witnesses of audit logs, which keep a site from cutting off or rewriting the end of its own log.
 
-A site sends the signed head of its log (a testimony) to some other sites. They store the latest one for good and return a
-signed receipt. If a later testimony names an earlier entry, or another entry with the same number, it is refused and
-reported as an alarm. The two testimonies are kept: together they prove the manipulation to anyone who has the
-cluster's root certificate, as only the site itself can have signed both.
+A site sends the signed head of its log (a testimony) to some other sites. They store the latest one for good and return
+a signed receipt. If a later testimony names an earlier entry, or another entry with the same number, it is refused and
+reported as an alarm. The two testimonies are kept: together they prove the manipulation to anyone who has the cluster's
+root certificate, as only the site itself can have signed both.
 
-After a site was restored from a backup, its log contradicts what its witnesses have seen, as a manipulated one would. Only
-an admin can tell the difference, and has the witnesses accept the log (``Witness.accept``).
+After a site was restored from a backup, its log contradicts what its witnesses have seen, as a manipulated one would.
+Only an admin can tell the difference, and has the witnesses accept the log (``Witness.accept``).
 
-A dishonest site can still cut off entries that no witness has seen. These are the entries of the last ``TELL_EVERY_S``, if a
-witness can be reached.
+A dishonest site can still cut off entries that no witness has seen. These are the entries of the last ``TELL_EVERY_S``,
+if a witness can be reached.
 """
 
 import hashlib

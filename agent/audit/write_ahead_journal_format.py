@@ -1,11 +1,12 @@
 """Format of the audit journal, where the gateway writes entries of forwarded data before the data leaves.
 
-Writing to a file that already has its size takes one flush. The audit chain in the database takes that and three changes
-of process and thread, for which a forwarded request would have to wait. The control process adds the entries to the chain
-within a second. After a crash it adds those that only the journal has.
+Writing to a file that already has its size takes one flush. The audit chain in the database takes that and three
+changes of process and thread, for which a forwarded request would have to wait. The control process adds the entries to
+the chain within a second. After a crash it adds those that only the journal has.
 
 The journal is written from its start again whenever the chain has all of its records. Records have consecutive numbers
-and a checksum, so the first one that does not follow its predecessor is the end: the rest is older, or was never complete.
+and a checksum, so the first one that does not follow its predecessor is the end: the rest is older, or was never
+complete.
 """
 
 import struct

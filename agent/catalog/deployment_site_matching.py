@@ -116,7 +116,10 @@ def unable(placed: Sequence[Placement]) -> dict[bytes, str]:
 
 
 def selects(deployment: Deployment, residency: tuple[str, ...], place: SiteProperties, groups: Sequence[Group]) -> bool:
-    """Whether a deployment of a model with this label selects a site, by properties that all sites know; resources are ignored."""
+    """Whether a deployment of a model with this label selects a site.
+
+    Only properties that all sites know count; resources are ignored.
+    """
     return not _why_not_selected(deployment, place, groups) and is_within(place.jurisdiction, residency, groups)
 
 
@@ -124,7 +127,8 @@ def as_set(names: tuple[str, ...]) -> Collection[str]:
     """Return a document's list of sites in a form that is quick to search, as that is done for each member."""
     if len(names) < SEARCHED_MAX:
         return names
-    # By identity: hashing the list would take as long as searching it. The cache keeps it alive, so its id stays its own.
+    # By identity: hashing the list would take as long as searching it. The cache keeps it alive, so its id stays its
+    # own.
     if (known := _SETS.get(id(names))) is None:
         if len(_SETS) >= SETS_MAX:
             del _SETS[next(iter(_SETS))]

@@ -7,8 +7,8 @@ A site passes when it has served the new version for ``observe_s`` without a fai
 (``catalog/rollout_gates.py``). The evidence is each site's own signed record; there is no coordinator.
 
 Slow sites are *late* when no further site of their wave has passed for ``observe_s + patience_s``. The rollout goes on
-without them if they are one site or less than half of the wave, and they follow when they can. If a late site is alone in
-its wave, the next site in the order stands in for it, once. Each site measures that time itself.
+without them if they are one site or less than half of the wave, and they follow when they can. If a late site is alone
+in its wave, the next site in the order stands in for it, once. Each site measures that time itself.
 
 Without evidence there is no progress, and a single reported failure makes all sites go back. A site that fails,
 or learns of a failure, stores that before it acts and never starts again in the same attempt. So a partition,

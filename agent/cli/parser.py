@@ -22,8 +22,8 @@ _TYPES = {"int": int, **vars(argument_types)}
 # Two blanks separate the columns of a table. A line that begins with ``#`` is a comment.
 #
 # A command has its words, its function (``-``: it only groups others) and what it does.
-# An argument, indented below its command, has its name with what stands for its value in the help (and ``?``, ``*`` or ``+``,
-# as in ``argparse``), its type, and what it means.
+# An argument, indented below its command, has its name with what stands for its value in the help (and ``?``, ``*`` or
+# ``+``, as in ``argparse``), its type, and what it means.
 #
 # The type is ``flag`` for an option without a value, ``text``, ``int``, ``Path``, ``document_kind`` or a function of
 # ``argument_types``. Besides it or in its place:
@@ -61,7 +61,7 @@ def common() -> argparse.ArgumentParser:
 
 
 class Parser(argparse.ArgumentParser):
-    """A parser whose commands take options also before arguments that may be left out: ``infer MODEL --json NAME=VALUE``.
+    """A parser that accepts options before optional arguments too, as in ``infer MODEL --json NAME=VALUE``.
 
     Python 3.11 would take the arguments as left out at the first option.
     """
@@ -108,7 +108,8 @@ def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
         allow_abbrev=False,
         parents=[common()],
         description="Join many small sites into one decentralized AI cluster.",
-        epilog="Messages cite pages of the manual by paths that begin with docs/. The packages have them in /usr/share/doc/atoll,"
+        epilog="Messages cite pages of the manual by paths that begin with docs/. "
+        "The packages have them in /usr/share/doc/atoll,"
         " and the web UI (atoll ui) shows them under Manual.",
     )
     top.add_argument("--version", action="version", version=f"atoll {__version__}")

@@ -1,7 +1,9 @@
-"""``atoll model push`` as the web UI runs it (``agent/daemon/page/deployment.py``): without a key, because the page signs.
+"""``atoll model push`` as the web UI runs it (``agent/daemon/page/deployment.py``).
 
-What the command prints goes to standard error. Standard output gets lines of JSON: ``{"bodies": [base64]}`` to sign, after which
-a line on standard input says that they are submitted; and ``{"error": {"what", "why", "mend"}}``.
+It has no key, because the page signs.
+
+What the command prints goes to standard error. Standard output gets lines of JSON: ``{"bodies": [base64]}`` to sign,
+after which a line on standard input says that they are submitted; and ``{"error": {"what", "why", "mend"}}``.
 """
 
 import base64

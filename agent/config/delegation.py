@@ -30,7 +30,8 @@ OPEN = _keys(
         "discovery": "mdns",
         "membership": "link transfers expected_sites",
         "serving": "request_bytes_max slots threads threads_per_run fuse_operators workers server_name batch_rows_max"
-        " batch_delay_ms batch_preferred queue_max_s text_max_s text_memory_bytes shares sessions_bytes blob_bytes_per_s"
+        " batch_delay_ms batch_preferred queue_max_s text_max_s text_memory_bytes shares "
+        "sessions_bytes blob_bytes_per_s"
         " gpu_memory_bytes worker_memory_bytes",
         "serving.code": "processes memory_mib log_mib",
         "serving.llama_server": "requests",
@@ -61,7 +62,8 @@ PROTECTING = _keys(
         # A profile allows training, and limits heat.
         "hardware": "profile profiles_dir",
         # Who can connect to the site.
-        "listen": "http_host http_tokens http_certificate http_key http_port http_names grpc_port metrics_port mesh_host"
+        "listen": "http_host http_tokens http_certificate http_key http_port http_names grpc_port "
+        "metrics_port mesh_host"
         " mesh_port data_port announce",
         "page": "host port viewers",
         # Where the site connects to, and what it sends there.
@@ -92,7 +94,10 @@ FILE_ONLY = _keys(
         "alerts.receivers.*": "url_variable key_variable",
     }
 )
-"""With these, an admin could take another identity, delegate to themselves, run any program, or be sent the agent's environment."""
+"""Settings with which an admin could take over a site.
+
+An admin could take another identity, delegate to themselves, run any program, or be sent the agent's environment.
+"""
 
 SECRET = _keys({"alerts": "webhook"})
 """Whoever knows the value can use it, and every member can read the catalog."""

@@ -209,7 +209,10 @@ def named_keys(value: object) -> str | None:
         name, _, key = text.partition("=")
         if not NAME.fullmatch(name) or not re.fullmatch("[0-9a-fA-F]{64}", key):
             # Not shown, as it may be a private key.
-            return "has an entry that is not NAME=PUBLIC, with a name in lower case and the 64 hex digits that `atoll admin key` prints"
+            return (
+                "has an entry that is not NAME=PUBLIC, "
+                "with a name in lower case and the 64 hex digits that `atoll admin key` prints"
+            )
     if len(set(read_named_keys(value).values())) < len(value):
         return "has a name or a key twice"
     return None

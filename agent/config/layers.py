@@ -125,7 +125,10 @@ def _judged(own: OwnFile, body: FleetSettings) -> tuple[list[Setting], str]:
     if outside := [one for one in counting if not is_in_paths(one, fleet, own.given)]:
         return (
             [],
-            f"the path in {_named(one.unit for one in outside)} is not within its [fleet] paths, or its own file uses it",
+            (
+                f"the path in {_named(one.unit for one in outside)} is not within its [fleet] paths, "
+                "or its own file uses it"
+            ),
         )
     return given, ""
 

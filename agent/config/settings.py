@@ -301,7 +301,7 @@ class ReviewPart:
 
 @dataclass(frozen=True, slots=True)
 class UpstreamPart:
-    """``[upstreams.<name>]``: a server with OpenAI's API (vLLM, Ollama, llama.cpp) whose models this site may answer with."""
+    """``[upstreams.<name>]``: a server with OpenAI's API (vLLM, Ollama, llama.cpp) whose models this site may use."""
 
     url: Annotated[str, server_url]
     key_file: Annotated[Path | None, absolute_path] = None

@@ -18,7 +18,11 @@ from agent.foundation.ids import JobId, SiteId
 from agent.wire.catalog_documents import Region
 
 SIZES = (5, 3)
-"""Seven would add round-trip tail and disk commits for a third simultaneous loss; two or four tolerate no more than one or three."""
+"""The possible sizes of a committee.
+
+Seven members would slow round trips and add disk commits, only to survive a third simultaneous loss. Two or four
+members tolerate no more losses than one or three.
+"""
 STEADINESS = {"core": 0, "regional": 1, "edge": 2}
 """Lower is steadier: mains power, wired uplink, staff nearby."""
 

@@ -43,8 +43,11 @@ from agent.wire.boosted_trees import Trees
 from agent.wire.catalog_documents import Correction, Job, OuterOptimizer, Precision, Region, RobustRule
 
 OUTER_RATES = {"adam": 0.02, "yogi": 0.02}
-"""Default of ``outer_rate`` where it is not 1. Adam and Yogi divide each parameter's step by its usual length, so that what is left is about
-the rate itself. Reddi et al. 2021 (appendix D) find the best between 0.01 and 0.1."""
+"""Default of ``outer_rate`` where it is not 1.
+
+Adam and Yogi divide each parameter's step by its usual length, so that what is left is about the rate itself. Reddi et
+al. 2021 (appendix D) find the best between 0.01 and 0.1.
+"""
 ROUND_TIMEOUT_S = 120.0
 ROUND_TIMEOUTS_MAX = 4
 """Training is ended after so many times ``round_timeout_s``, as its author expects rounds of about that length."""
@@ -71,13 +74,16 @@ class JobSpec:
     dataset: Annotated[str, _IS_NAME]
     """The name to which each site's operator binds local data."""
     recipe: Literal["mnist-2nn", "mnist-cnn", "trees"] | None = None
-    """A model with its loss and local training; see ``agent.workers.training.recipes.shipped``. Exactly one of it and ``code``."""
+    """A model with its loss and local training; see ``agent.workers.training.recipes.shipped``.
+
+    Exactly one of it and ``code``.
+    """
     code: str = ""
     """The job's own code: a file or folder beside the job file; for the agent, the digest of its bundle."""
     needs: Annotated[tuple[str, ...], LengthLimit(64), Each(package_requirement)] = ()
     """Packages that the code needs. Wheels of those that sites may lack travel with the job."""
     wheels: str = ""
-    """A folder beside the job file with these wheels, instead of pip's index; for the agent, the digest of their blob."""
+    """A folder beside the job file with these wheels, instead of pip's index; for the agent, their blob's digest."""
     classes: Annotated[dict[str, Any], LengthLimit(64)] = field(default_factory=dict)
     """The classes of each column that has some, in the order of their numbers."""
     types: Annotated[dict[str, Any], LengthLimit(TYPED_COLUMNS_MAX)] = field(default_factory=dict)
@@ -89,7 +95,10 @@ class JobSpec:
     share: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_PATTERN)] = ()
     """Patterns of the parameters that travel; empty: all."""
     base: str = ""
-    """The fixed part of the model: a safetensors file, a model's folder, or ``hf:OWNER/NAME``; for the agent, the digest of its blob."""
+    """The fixed part of the model: a safetensors file, a model's folder, or ``hf:OWNER/NAME``.
+
+    For the agent, it is the digest of its blob.
+    """
     processes: Annotated[int, Between(1, PROCESSES_MAX)] = 1
     """Processes that train together at a site that allows so many (``torch.distributed``)."""
     time_column: Annotated[str, IS_COLUMN] = ""
@@ -103,8 +112,10 @@ class JobSpec:
     proximal: float = 0.0
     """FedProx: how strongly local training is drawn to the round's parameters."""
     start: Annotated[str, LengthLimit(4096)] = ""
-    """The first parameters: a job's id, perhaps with ``:best`` or ``:final``, or a safetensors file beside the job file; for
-    the agent, the digest of their blob."""
+    """The first parameters: a job's id, perhaps with ``:best`` or ``:final``, or a safetensors file.
+
+    The file lies beside the job file. For the agent, this is the digest of the parameters' blob.
+    """
     evaluate_only: bool = False
     """Evaluate the first parameters at the sites, and do not train."""
     patience: int = 0

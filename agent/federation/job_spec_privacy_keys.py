@@ -1,4 +1,7 @@
-"""The keys of a job file that protect updates or change how they travel and count: ``[privacy]``, ``rule``, ``update_bits``."""
+"""The keys of a job file that protect updates or change how they travel and count.
+
+These are ``[privacy]``, ``rule`` and ``update_bits``.
+"""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass

@@ -17,7 +17,10 @@ OF_DATA = ("classes", "types", "time_column", "group_column")
 """Keys of a job's own code that this recipe has too."""
 DEFAULTS: Mapping[str, object] = {"rounds": 50, "learning_rate": 0.2}
 VALUES_MAX = 1 << 23
-"""Of a round's histograms, and of all trees: 32 MiB each. The aggregator needs fifteen times the former to choose splits."""
+"""Of a round's histograms, and of all trees: 32 MiB each.
+
+The aggregator needs fifteen times the former to choose splits.
+"""
 NAMES_BYTES_MAX = 26_000
 """Estimated size of the columns' and classes' names in the model's file, well below ``NOTE_BYTES_MAX``."""
 _IS_COLUMN = Matches(

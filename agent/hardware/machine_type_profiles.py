@@ -93,8 +93,10 @@ class ThermalPart:
     hysteresis_c: Annotated[float, Between(0.5, 50.0)] = 5.0
     """Each step ends this many degrees below its limit."""
     is_relative: bool = False
-    """Whether the limits count from the temperature at which each part slows itself down, as its driver tells: -5 is five
-    degrees below."""
+    """Whether the limits count from the temperature at which each part slows itself down.
+
+    The part's driver tells that temperature: -5 is five degrees below.
+    """
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,9 @@
 """Which profile describes this machine.
 
-All criteria of a profile must hold, and the most specific profile wins: a board's name weighs more than a GPU, a GPU more
-than a vendor, and a vendor more than an amount of memory. Of two profiles with equal weight the one for the stronger machine
-wins, as a server may have GPUs of two kinds. If their ``capacity`` is also equal, the error names both.
+All criteria of a profile must hold, and the most specific profile wins: a board's name weighs more than a GPU, a GPU
+more than a vendor, and a vendor more than an amount of memory. Of two profiles with equal weight the one for the
+stronger machine wins, as a server may have GPUs of two kinds. If their ``capacity`` is also equal, the error names
+both.
 """
 
 from collections.abc import Sequence

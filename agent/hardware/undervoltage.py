@@ -1,7 +1,7 @@
 """Whether the power supply of a Raspberry Pi is too weak.
 
-Source: Linux Documentation/hwmon/raspberrypi-hwmon.rst. Its driver asks the firmware every two seconds whether the voltage
-was too low since.
+Source: Linux Documentation/hwmon/raspberrypi-hwmon.rst. Its driver asks the firmware every two seconds whether the
+voltage was too low since.
 """
 
 from pathlib import Path

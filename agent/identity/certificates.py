@@ -302,7 +302,10 @@ def check_standing(
     if now > identity.not_after + grace:
         raise Refused(
             f"{who} has expired",
-            why=f"it was valid until {identity.not_after.isoformat()}, the clock here says {now.isoformat(timespec='seconds')}",
+            why=(
+                f"it was valid until {identity.not_after.isoformat()}, "
+                f"the clock here says {now.isoformat(timespec='seconds')}"
+            ),
             mend="the site renews it from any issuer; check both clocks",
         )
     if now < identity.not_before:

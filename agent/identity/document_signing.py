@@ -51,7 +51,9 @@ def sign_packed(admin_key: Ed25519PrivateKey, stamp: Stamp, packed: bytes) -> Do
 def check_document(
     document: Document, admins: Mapping[bytes, Ed25519PublicKey], submitters: Iterable[Submitter] = ()
 ) -> Body:
-    """The body of a document signed by an admin, or a job signed by a submitter. A review is valid here only if it is an admin's own.
+    """The body of a document signed by an admin, or a job signed by a submitter.
+
+    A review is valid here only if it is an admin's own.
 
     Args:
         document: as received.

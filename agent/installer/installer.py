@@ -100,7 +100,7 @@ class Installer:
         service: Service,
         switch: type[VersionSwitch] = VersionSwitch,
     ) -> None:
-        """``root``: the folder with all versions; ``certificate``: that of the cluster's root key, in a file of root's."""
+        """``root``: the folder with all versions; ``certificate``: the cluster's root certificate, in root's file."""
         self._settings, self._certificate, self._service = settings, certificate, service
         self._folders = VersionFolders(root)
         self._machine = switch(self._folders.journal())
@@ -283,7 +283,7 @@ class Installer:
 
     @contextmanager
     def _rights_of_agent(self) -> Iterator[None]:
-        """Open and remove files as the agent's user: it gets at nothing through this process that it could not itself."""
+        """Open and remove files as the agent's user, so that this process gives that user no further access."""
         if os.geteuid() != 0 or self._user[0] == 0:
             yield
             return

@@ -80,7 +80,10 @@ class OwnRecord:
 
     @property
     def minor_pause_s(self) -> float:
-        """How long a minor change waits; 0 in a small cluster. It differs by site, so that they do not publish together."""
+        """How long a minor change waits; 0 in a small cluster.
+
+        It differs by site, so that they do not publish together.
+        """
         if self._sites <= SMALL_SITES:
             return 0.0
         return self._settings.minor_pause_s * self._sites * (0.5 + self.record.site[-1] / 256)

@@ -137,7 +137,10 @@ class Roster:
 
     @property
     def size(self) -> int:
-        """Sites that have not left, this one included. The peer book gives it at the start, and a partition does not lower it."""
+        """Sites that have not left, this one included.
+
+        The peer book gives it at the start, and a partition does not lower it.
+        """
         return self.members - self._counts["left"] + 1
 
     @property

@@ -216,6 +216,9 @@ class Settings:
         return min(self.retry_cap_max_s, max(self.retry_cap_min_s, 2.0 * sites))
 
     def sync_period_s(self, sites: int) -> float:
-        """Mean time between periodic syncs; rises above 64 sites, so that the cluster's total cost does not grow with the square of its size."""
+        """Mean time between periodic syncs.
+
+        It rises above 64 sites, so that the cluster's total cost does not grow with the square of its size.
+        """
         stretch = 1 + max(0, math.ceil(math.log2(max(sites, 1) / 64)))
         return self.sync_interval_s * stretch

@@ -30,8 +30,11 @@ URGENT_MAX: Final = 8
 """Concurrent checks of sites with a problem; each may take ``peer_calls.CONNECT_TIMEOUT_S``."""
 RETRY_S: Final = 0.5
 RETRY_S_MAX: Final = 10.0
-"""First and longest pause between checks of a site that does not answer; the longest grows to ``NEW_S`` for each checked
-site, so that a firewall in front of hundreds causes two checks a second."""
+"""First and longest pause between checks of a site that does not answer.
+
+The longest grows to ``NEW_S`` for each checked site, so that a firewall in front of hundreds causes two checks a
+second.
+"""
 ROUTINE_S: Final = 5.0
 """Pause between routine checks: a TLS handshake costs each side some milliseconds."""
 KEPT_S: Final = 20.0
@@ -191,7 +194,7 @@ class HealthCheckSchedule:
         path.pause_s = min(path.pause_s * 2, max(pause_s_max, len(self._paths) * NEW_S))
 
     def _path(self, remote: RemoteSite) -> _Path | None:
-        """The site's entry; None if it has left or moved since: what its old address did says nothing of the new one."""
+        """The site's entry; None if it has left or moved since, as its old address says nothing about the new one."""
         path = self._paths.get(remote.site)
         return path if path is not None and _address(path.remote) == _address(remote) else None
 

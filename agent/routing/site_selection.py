@@ -18,8 +18,8 @@ Pure: time (monotonic seconds) and randomness are passed in.
   (Mitzenmacher 2001), so that not all senders choose the same site from the same old reports.
 - **Home first**: this site answers unless another one is better by ``AWAY_SHARE`` and ``AWAY_MS``. Once
   requests for a model are forwarded, they return only when this site is no slower (hysteresis).
-- **Conversations stay**: a site that has read most of a prompt before answers it unless another one is better by as much.
-  The run time that this saves is in the predictions (``text_length``).
+- **Conversations stay**: a site that has read most of a prompt before answers it unless another one is better by as
+  much. The run time that this saves is in the predictions (``text_length``).
 """
 
 import math
@@ -215,9 +215,9 @@ class SiteLatency:
     ) -> list[tuple[Eligibility, Prediction]]:
         """Return the best of the other eligible sites, in the order in which to try them.
 
-        ``sites``: by the time that the view predicts, suspects last. They are read only until no further one can be clearly
-        better, so beyond ``FEW`` only as many as this sender knows to be failing, busy or late.
-        ``also``: further sites to compare.
+        ``sites``: by the time that the view predicts, suspects last. They are read only until no further one can be
+        clearly better, so beyond ``FEW`` only as many as this sender knows to be failing, busy or late. ``also``:
+        further sites to compare.
         """
         scored = [(one, self.predict(key, one, in_flight.get(one.site, 0), now_s)) for one in also if not one.removed]
         compared, resting, best_ms = 0, 0, math.inf

@@ -22,8 +22,10 @@ NUMBER_MAX: Final = 1 << 31
 ELEMENT_BYTES: Final = 4
 """The length before each text of a binary tensor."""
 _FILE: Final = re.compile(rb"(?<![A-Za-z0-9+/=])[A-Za-z0-9+/=]{1024,}+")
-"""An image or a sound in base64, which takes far fewer tokens than bytes. Without the look behind, a long word would be read
-again from each of its letters."""
+"""An image or a sound in base64, which takes far fewer tokens than bytes.
+
+Without the look behind, a long word would be read again from each of its letters.
+"""
 _FILE_MARKS: Final = (b";base64,", b'"input_audio"')
 _PROMPTS: Final = ("tools", "messages", "prompt", "input", "query", "documents")
 """What a model reads, in this order."""

@@ -26,8 +26,10 @@ class View:
         """Of all models, sorted."""
         self._named: dict[str, SiteId] = {}
         self._labels: defaultdict[int, dict[Digest, str]] = defaultdict(dict)
-        """By the digest's last byte, as one large dict takes milliseconds to grow. The names are joined by commas: the garbage
-        collector skips a dict that holds only bytes and strings."""
+        """By the digest's last byte, as one large dict takes milliseconds to grow.
+
+        The names are joined by commas: the garbage collector skips a dict that holds only bytes and strings.
+        """
         self._readers: dict[Digest, tuple[SiteId, ...]] = {}
         """The readers of the blobs that are updates."""
         self.apply(first)
@@ -108,7 +110,7 @@ class View:
         return tuple(joined.split(",")) if joined else ()
 
     def is_reader(self, digest: Digest, site: SiteId) -> bool:
-        """Whether ``site`` may fetch a blob that its label allows there; an update goes only to sites that aggregate."""
+        """Whether ``site`` may fetch a blob that its label allows there; only sites that aggregate get updates."""
         return site in self._readers.get(digest, (site,))
 
     def set_label(self, label: BlobLabel) -> None:

@@ -197,7 +197,7 @@ def violations(evidence: JobRecording) -> list[str]:
 
 
 def secrecy(evidence: JobRecording) -> Iterator[str]:
-    """Check that each vector is in at most one sum that can be opened, beside enough others; also if aggregators lie."""
+    """Check that each vector is in at most one sum that can be opened, with enough others, even if aggregators lie."""
     yield from evidence.leaks
     for (site, number), cohorts in sorted(evidence.masked_for.items()):
         if len(cohorts) > 1:
@@ -382,7 +382,10 @@ def last_round(evidence: JobRecording) -> int:
 
 
 def rounds_due(evidence: JobRecording) -> int:
-    """As ``last_round``; a job may fail earlier only if a recovery has gone back to a round for which sites have masked."""
+    """As ``last_round``.
+
+    A job may fail earlier only if a recovery has gone back to a round for which sites have masked.
+    """
     for value in (one.value for one in evidence.chosen):
         is_ended = value.state == "failed" and value.recoveries and "subtracted" in value.reason
         if is_ended and any(number > value.round for _, number in evidence.masked_for):

@@ -355,7 +355,7 @@ class FleetChecks(MembershipChecks):
 
     # --- now and then ----------------------------------------------------------------------------
     def audit(self, swims: dict[SiteId, Swim], now: float) -> None:
-        """Check the rules with time limits: detection, spread of changes and queues; ``swims`` are the running sites."""
+        """Check the rules with time limits: detection, spread of changes and queues; ``swims``: the running sites."""
         bounds = self.bounds
         for me, swim in swims.items():
             members = swim.members()

@@ -1,8 +1,8 @@
 """The membership simulation with NAT: hubs at public addresses, and shops behind routers.
 
-Each site also runs the machines that decide about paths: ``GossipPaths``, ``HomeSelection``, ``InboundReachability`` and
-``ConnectionPlanner``. This world stands in for their drivers (``gossip_transport``, ``home_connections``, ``dialer`` and
-``agent.daemon.mesh.network``). It has IPv4 only, and punches no holes.
+Each site also runs the machines that decide about paths: ``GossipPaths``, ``HomeSelection``, ``InboundReachability``
+and ``ConnectionPlanner``. This world stands in for their drivers (``gossip_transport``, ``home_connections``,
+``dialer`` and ``agent.daemon.mesh.network``). It has IPv4 only, and punches no holes.
 """
 
 from collections import Counter

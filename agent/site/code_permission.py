@@ -1,8 +1,9 @@
 """Decides which code of jobs and models may run at this site.
 
 The operator sets this for each data set, and for all models together: no code, code approved by its digest, or all
-signed code. Code is approved by the operator, or by enough of the reviewers that the site names. Code that the operator has revoked
-does not run, whoever has signed it. In every case the site must have the code and the packages that the code needs.
+signed code. Code is approved by the operator, or by enough of the reviewers that the site names. Code that the operator
+has revoked does not run, whoever has signed it. In every case the site must have the code and the packages that the
+code needs.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -110,7 +111,7 @@ class CodePermission:
     def count_reviews(
         self, signed: Mapping[Digest, Iterable[Review]], reviewers: Mapping[bytes, str], needed: int
     ) -> list[Digest]:
-        """Let ``needed`` signatures of ``reviewers`` approve code; returns the digests for which that changes something."""
+        """Let ``needed`` signatures of ``reviewers`` approve code; returns the digests that this affects."""
         before, self.reviewed = self.reviewed, {}
         self._reviews_needed = needed if reviewers else 0
         for digest, reviews in signed.items():
@@ -138,7 +139,8 @@ class CodePermission:
             return f"{operator} has revoked it, and can allow it with atoll code approve {short}"
         if self._reviews_needed:
             return (
-                f"{self._reviews_needed} of this site's reviewers must read it with atoll code show {short} and sign it "
+                f"{self._reviews_needed} of this site's reviewers must read it with atoll code show "
+                f"{short} and sign it "
                 f"with atoll code approve {short} --fleet"
             )
         return f"{operator} can read it with atoll code show {short} and allow it with atoll code approve {short}"

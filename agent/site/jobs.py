@@ -98,7 +98,10 @@ class SiteJobContext:
         catalog: Catalog,
         lost_s: float,
     ) -> None:
-        """``held`` is the site's own set of complete blobs, which it keeps up to date. ``lost_s``: see ``StoredState``."""
+        """``held`` is the site's own set of complete blobs, which it keeps up to date.
+
+        ``lost_s``: see ``StoredState``.
+        """
         self._catalog, self.lost_s = catalog, lost_s
         self.code, self._signer = code, signer
         self._unix_s = unix_s

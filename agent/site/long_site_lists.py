@@ -1,7 +1,8 @@
 """Documents that name more sites than older releases can read, in a cluster that still has such releases.
 
-An older site cannot decode any message that holds such a document, so it is never sent one (``site/mesh/state_sync.py``), and
-goes on with the document before. To prevent that, an admin cannot submit one while an older site is alive.
+An older site cannot decode any message that holds such a document, so it is never sent one
+(``site/mesh/state_sync.py``), and goes on with the document before. To prevent that, an admin cannot submit one while
+an older site is alive.
 """
 
 from collections.abc import Iterable, Sequence

@@ -467,7 +467,7 @@ class Site:
 
     @property
     def is_behind(self) -> bool:
-        """Whether the catalog may have stricter settings than this site runs with, so that nothing of its data may leave."""
+        """Whether the catalog may have stricter settings than this site runs with; none of its data may leave then."""
         return self._has_unread_settings or self._members.is_catching_up
 
     def wall_s(self, now: float) -> float:
@@ -719,7 +719,7 @@ class Site:
         return self._job_context.lacks_approval(of)
 
     def _code_read(self, digest: Digest, data: bytes, now: float) -> None:
-        """If the blob is the code of models or jobs, load the models, and tell the operator which jobs cannot run yet."""
+        """If the blob is the code of models or jobs, load the models, and report which jobs cannot run yet."""
         machines = self.site_jobs.with_code(digest)
         is_of_model = self.site_models.has_code(digest)
         if machines or is_of_model:
@@ -822,7 +822,10 @@ class Site:
                 self._job_effects(effects, now)
 
     def permissions(self, of: Job) -> set[str]:
-        """See ``SiteJobContext.permissions``. The driver asks just before work starts, as that may wait for its files."""
+        """See ``SiteJobContext.permissions``.
+
+        The driver asks just before work starts, as that may wait for its files.
+        """
         return self._job_context.permissions(self.site_jobs.whole_of(of))
 
     def _job_effects(self, effects: Sequence[JobEffect], now: float) -> None:  # noqa: C901, PLR0912 - one case an effect

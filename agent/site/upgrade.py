@@ -176,7 +176,10 @@ class SiteUpgrade:
         self._check_at = min(self._check_at, now)
 
     def allow(self, only: str | None, now: float) -> None:
-        """Take ``UpgradesPart.only``. The installer enforces it; without consent this site asks it for nothing, and holds up no wave."""
+        """Take ``UpgradesPart.only``.
+
+        The installer enforces it; without consent this site asks it for nothing, and holds up no wave.
+        """
         self._only = only
         self.schedule_check(now)
 

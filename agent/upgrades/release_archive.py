@@ -2,8 +2,8 @@
 
 Each file is compressed on its own. Large ones begin at the start of a chunk, and so does each group of small ones: a
 library is always in the same group, and the agent's own files are the last. So an upgrade that leaves the libraries as
-they are sends only the end of the package (``drivers/blobs/chunk_reuse.py``). After the files follow an ``Index`` and the
-length of it in 8 bytes.
+they are sends only the end of the package (``drivers/blobs/chunk_reuse.py``). After the files follow an ``Index`` and
+the length of it in 8 bytes.
 """
 
 import zlib

@@ -30,7 +30,7 @@ P99_MS_MIN = 50.0
 LOOK_S = 1.0
 """Pause between two looks while something is awaited."""
 MEMBERS_PER_S = 500
-"""A look takes about ten microseconds for each member, so looks never use more than half a percent of the event loop."""
+"""A check takes about ten microseconds per member, so checks never use more than half a percent of the event loop."""
 LOOK_PASSED_S = 10.0
 LOOK_UNABLE_S = 60.0
 ANNOUNCED_S = 30.0

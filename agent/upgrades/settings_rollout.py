@@ -1,7 +1,7 @@
 """Rolls out settings from the catalog: one site's machine for all documents that apply to it.
 
-Each change goes through the waves and gates of an upgrade (``release_rollout.py``). A site tries one change at a time, so
-that it knows which one to take back. It keeps the documents that have passed, and runs with those until their
+Each change goes through the waves and gates of an upgrade (``release_rollout.py``). A site tries one change at a time,
+so that it knows which one to take back. It keeps the documents that have passed, and runs with those until their
 successors pass. Removing settings is a change like any other. Only what tightens a protection waits for nothing
 (``agent.config.protections``).
 

@@ -1,4 +1,4 @@
-"""Messages between the control process and the process that measures a model's accuracy (``agent.workers.accuracy``)."""
+"""Messages between the control process and ``agent.workers.accuracy``, which measures a model's accuracy."""
 
 from dataclasses import dataclass
 from typing import Annotated

@@ -81,18 +81,26 @@ class ModelVersion(Body):
     """Whether it is a language model (``serving/language/tasks.py``). Older sites refuse its golden question, which has
     other inputs than the graph."""
     upstream: Annotated[str, AtMost(UPSTREAM_CHARS_MAX)] = omitted("")
-    """``UPSTREAM/MODEL`` if sites answer with a model of the server that they have as ``[upstreams.UPSTREAM]``; the file
-    holds the same text. Empty: sites run the model. Older sites refuse the file, which is no ONNX model. See also
-    ``ModelKind.mark``."""
+    """``UPSTREAM/MODEL`` if sites answer with a model of the server that they have as ``[upstreams.UPSTREAM]``.
+
+    The file holds the same text. Empty: sites run the model. Older sites refuse the file, which is no ONNX model. See
+    also ``ModelKind.mark``.
+    """
     origin: OptionalDigest = omitted(b"")
     """The site where the version was last pushed, which has its files (``site/models/blob_search.py``).
 
     Empty if an older command has signed the document.
     """
     may_fuse: bool = omitted(False)
-    """Whether its push has shown that fused operators change its answers only by rounding. Older sites run it as it is."""
+    """Whether its push has shown that fused operators change its answers only by rounding.
+
+    Older sites run it as it is.
+    """
     more_files: Annotated[tuple[BlobDigest, ...], AtMost(MODEL_FILES_MAX - 2)] = omitted(())
-    """Manifest digests of its third and further files, for a GGUF model in parts. Older sites do not serve that kind."""
+    """Manifest digests of its third and further files, for a GGUF model in parts.
+
+    Older sites do not serve that kind.
+    """
 
     @property
     def digest(self) -> Digest:
@@ -348,19 +356,24 @@ class Job(Body):
     has_seed_zero: bool = omitted(False)
     """The job file sets ``seed`` to 0, which otherwise means that it sets none."""
     sites_per_round: Annotated[int, Range(0, 10_000)] = omitted(0)
-    """Sites that are sampled for each round (``agent.federation.rounds.sampling``); 0: all that can train. Older sites train
-    in every round, and as aggregators count every site."""
+    """Sites that are sampled for each round (``agent.federation.rounds.sampling``); 0: all that can train.
+
+    Older sites train in every round, and as aggregators count every site.
+    """
     origin: OptionalDigest = omitted(b"")
     """The site where the job was submitted, which has ``code``, ``base`` and ``wheels``.
 
     Empty if the job has no such files, or was submitted with an older release.
     """
     publish_as: Name = omitted("")
-    """The kind of the published model (``wire/model_kinds.py``); empty: ONNX. Older sites refuse its file, which is a joined
-    one (``serving/onnx/joined_files.py``), and forward its requests."""
+    """The kind of the published model (``wire/model_kinds.py``); empty: ONNX.
+
+    Older sites refuse its file, which is a joined one (``serving/onnx/joined_files.py``), and forward its requests.
+    """
     patience: Annotated[int, Range(0, 10_000)] = omitted(0)
     """Stop after so many rounds that are no better than the best, which is then the result
-    (``agent.federation.rounds.early_stopping``); 0: never. For this field and the next ones see ``CodeBundle.controls_rounds``."""
+    (``agent.federation.rounds.early_stopping``); 0: never. For this field and the next ones see
+    ``CodeBundle.controls_rounds``."""
     evaluate_only: bool = omitted(False)
     """Its only round evaluates the first parameters, and no site trains."""
     start: OptionalDigest = omitted(b"")
@@ -382,7 +395,7 @@ class Job(Body):
 
     @property
     def is_protected(self) -> bool:
-        """Whether it has keys that older sites would ignore, so that they must not be able to read it (``ProtectedJob``)."""
+        """Whether it has keys that older sites would ignore, so that they must not read it (``ProtectedJob``)."""
         has_own_rule = bool(self.robust_rule or self.trees)
         return self.privacy != NO_PRIVACY or has_own_rule or self.is_quantized
 
@@ -545,7 +558,10 @@ class FleetSettings(Body):
     kind: Literal["settings"]
     name: Name
     values: Annotated[str, AtMost(SETTINGS_CHARS_MAX)]
-    """JSON with the sections and keys of ``atoll.toml``. A site refuses the document if it does not know one of them."""
+    """JSON with the sections and keys of ``atoll.toml``.
+
+    A site refuses the document if it does not know one of them.
+    """
     rollout: Rollout
     sites: SiteNames = ()
     regions: Annotated[tuple[Name, ...], AtMost(64)] = ()

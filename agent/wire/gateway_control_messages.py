@@ -112,8 +112,10 @@ class RemoteSite:
     serving: tuple[Served, ...]
     """Language models, whose times for a token do not fit into ``inventory``."""
     inventory: Annotated[bytes, AtMost(2 * INVENTORY_ENTRY_BYTES * INVENTORY_MAX)] = b""
-    """Its other models, served or refused; packed (``wire/model_inventory.py``). While a long list changes, it has parts
-    of both the old and the new one."""
+    """Its other models, served or refused; packed (``wire/model_inventory.py``).
+
+    While a long list changes, it has parts of both the old and the new one.
+    """
     closed: Text = ""
     """Why others cannot call it, by its own record; empty if they can."""
     is_metered: bool = False
@@ -172,7 +174,10 @@ class ViewChange:
     policies: tuple[Policy, ...] = ()
     """Only active ones."""
     throttled_because: Text = ""
-    """Why the site takes no requests from other sites; empty if it does. The machine is too hot, or draws too much power."""
+    """Why the site takes no requests from other sites; empty if it does.
+
+    The machine is too hot, or draws too much power.
+    """
     refuses_all: bool = False
     """Whether it refuses requests of local applications too."""
     local_gone: tuple[ModelKey, ...] = ()
@@ -198,7 +203,7 @@ class AttachWorker:
     residency: Jurisdictions = ()
     """Residency label of that model version, for calls that the code makes while it is loaded (empty = any)."""
     stays_here: bool = False
-    """The code gets rows of a data set, so its calls go only to this site's models that are neither code nor upstream."""
+    """The code gets rows of a data set, so it may call only local models that are neither code nor upstream."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -574,15 +579,17 @@ class Traffic:
     in_flight_code: Counter = 0
     """Requests that the code of models answers or that wait for it."""
     own_queues: Annotated[tuple[ModelKey, ...], AtMost(DOCUMENTS_MAX)] = ()
-    """Models with code, each with a queue of its own: ``service`` includes the expected wait, ``wait_us`` does not concern
-    them."""
+    """Models with code, each with a queue of its own.
+
+    For them, ``service`` includes the expected wait, ``wait_us`` does not concern them.
+    """
     counted: Annotated[tuple[Counted, ...], AtMost(KNOWN_MAX)] = ()
     token_times: Annotated[tuple[tuple[ModelKey, Counter, Counter], ...], AtMost(DOCUMENTS_MAX)] = ()
     """Microseconds that each language model here takes for a token of the prompt, and for one of the answer."""
     texts: Annotated[tuple[TextAsked, ...], AtMost(KNOWN_MAX)] = ()
     loads: Annotated[tuple[LoadKnown, ...], AtMost(KNOWN_MAX)] = ()
     own_waits: Annotated[tuple[tuple[ModelKey, Counter], ...], AtMost(DOCUMENTS_MAX)] = ()
-    """Expected waits of ``own_queues`` that ``service`` does not include (``GOSSIPED_LOAD_SITES_MAX``), microseconds."""
+    """Expected waits of ``own_queues`` that ``service`` lacks (``GOSSIPED_LOAD_SITES_MAX``), microseconds."""
 
 
 @dataclass(frozen=True, slots=True)

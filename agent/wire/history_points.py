@@ -1,8 +1,8 @@
 """The points of a site's history, as they are stored and sent to other sites.
 
-A point has only sums and maxima, so that points merge exactly: over time, and across sites. It also has the time that was
-really measured, by the monotonic clock. Rates are sums over that time, and so neither a restart nor a change of the wall
-clock distorts them.
+A point has only sums and maxima, so that points merge exactly: over time, and across sites. It also has the time that
+was really measured, by the monotonic clock. Rates are sums over that time, and so neither a restart nor a change of the
+wall clock distorts them.
 """
 
 from dataclasses import dataclass
@@ -12,7 +12,10 @@ from typing import Annotated, Final
 from agent.wire.messagepack_codec import AtMost, Range
 
 BOUNDS_S: Final = tuple(2 ** (step / 4) / 8000 for step in range(93))
-"""Bounds of the latency histogram, from 0.125 ms to 17 minutes, each 19 % above the one before. Stored points depend on them."""
+"""Bounds of the latency histogram, from 0.125 ms to 17 minutes, each 19 % above the one before.
+
+Stored points depend on them.
+"""
 WHOLE_SITE: Final = ""
 """Stands for all models together; no model has this name."""
 POINTS_MAX: Final = 256

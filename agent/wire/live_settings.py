@@ -1,8 +1,8 @@
 """Which settings a running process can change.
 
-The gateway and the workers get their settings as the first message, and may be sent them again. They then apply the fields
-made with ``live``. All others keep their values until the site restarts, because sockets, shared memory and sandboxes were
-made for them.
+The gateway and the workers get their settings as the first message, and may be sent them again. They then apply the
+fields made with ``live``. All others keep their values until the site restarts, because sockets, shared memory and
+sandboxes were made for them.
 """
 
 from dataclasses import Field, field, fields, is_dataclass, replace

@@ -164,7 +164,10 @@ class Feature(IntFlag):
     RELAY = 2
     """Its operator lets it be a home and a relay."""
     DIGESTS = 4
-    """It tells load and digests in probes instead of its record, takes ``CatalogChange``, and compares members by hash tree."""
+    """The site reports load and digests in probes instead of its record.
+
+    It also takes ``CatalogChange``, and compares members by hash tree.
+    """
     JOBS = 8
     """It knows ``Job.sites_per_round``."""
     LONG_LISTS = 16

@@ -378,7 +378,10 @@ class NoticeReply:
     key: SumKey | None = omitted(None)
     """In a job with secure sums: replaces ``metrics`` and ``counts``, which leave only in a sum."""
     fallback: Annotated[str, AtMost(16)] = omitted("")
-    """With ``differs``: only the file's names are wrong, and an export that is limited to this would agree (``agent.bundles.answer_checks``)."""
+    """With ``differs``: only the file's names are wrong, and an export that is limited to this would agree.
+
+    See ``agent.bundles.answer_checks``.
+    """
     rows: Annotated[str, AtMost(16)] = omitted("")
     """The kind of rows on which the file's answers were checked. Older versions compare only its outputs."""
     gave_up_on: BlobDigest | None = omitted(None)
@@ -394,7 +397,7 @@ class Volunteer:
 
 @dataclass(frozen=True, slots=True)
 class Offer:
-    """Offers an update for ``round`` (counted from 1), trained from the parameters ``base``; the receiver fetches it."""
+    """Offers an update for ``round`` (counted from 1), trained from the parameters ``base``, to be fetched."""
 
     job: JobName
     epoch: Counter
@@ -428,7 +431,7 @@ class Withdraw:
     round: Counter
     reason: Annotated[str, AtMost(400)]
     is_final: bool = omitted(False)
-    """Other attempts of this site would fail, too: because of the job's code, or because its data were never readable."""
+    """Further attempts of this site would fail too, because of the job's code or because its data were unreadable."""
     data: DataReport | None = omitted(None)
     """The columns that the code had read when it failed."""
     is_of_region: bool = omitted(False)
@@ -437,7 +440,7 @@ class Withdraw:
 
 @dataclass(frozen=True, slots=True)
 class OfferReply:
-    """``collected``: accepted; ``stale``: the job has moved on, read the register; ``elsewhere``: not the aggregator."""
+    """``collected``: accepted; ``stale``: the job has moved on, read the register; ``elsewhere``: wrong aggregator."""
 
     outcome: Literal["collected", "stale", "elsewhere"]
 

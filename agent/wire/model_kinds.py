@@ -46,7 +46,10 @@ class ModelKind:
 
     # --- its checks ---
     needs_approval: bool = False
-    """Its files are a code bundle and the wheels for it. They run only with the operator's approval, in a complete sandbox."""
+    """Its files are a code bundle and the wheels for it.
+
+    They run only with the operator's approval, in a complete sandbox.
+    """
     needs_torch: bool = False
     """Only sites that have PyTorch serve it, with a single process unless the operator sets a number."""
     needs_upstream: bool = False

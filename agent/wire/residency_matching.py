@@ -50,7 +50,10 @@ def rules_digest(vocabulary: tuple[str, ...], groups: tuple[Group, ...], policie
 
 
 def is_within(jurisdiction: str, label: Sequence[str], groups: Sequence[Group]) -> bool:
-    """Whether a label allows a jurisdiction. An empty label allows any; an empty jurisdiction is only allowed by that."""
+    """Whether a label allows a jurisdiction.
+
+    An empty label allows any; an empty jurisdiction is only allowed by that.
+    """
     return not label or bool(allowing(jurisdiction, label, groups))
 
 

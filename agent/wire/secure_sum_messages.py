@@ -1,4 +1,7 @@
-"""Calls of a secure sum (``agent.federation.rounds.sum_collection``). Keys, masked vectors and shares are opaque here."""
+"""Calls of a secure sum (``agent.federation.rounds.sum_collection``).
+
+Keys, masked vectors and shares are opaque here.
+"""
 
 from dataclasses import dataclass
 from itertools import pairwise

@@ -1,7 +1,7 @@
 """What one site asks the others for the statistics of a data set, and what each contributes.
 
-Every number in ``DataSums`` is an integer that is added to those of other sites, in any order. They leave a site only as the rows
-of secure sums (``agent.training.data_statistics.masked_sums``).
+Every number in ``DataSums`` is an integer that is added to those of other sites, in any order. They leave a site only
+as the rows of secure sums (``agent.training.data_statistics.masked_sums``).
 """
 
 from dataclasses import dataclass

@@ -1,8 +1,8 @@
 """The first message to a worker; ``ModelKind.settings`` says which one it gets.
 
-It is all that a worker reads before its sandbox closes, so it comes from the operator's settings alone, never from a model.
-Each kind gets only its own, because the code of a model can read the memory of its process. ``live_settings`` says what
-happens if it is sent again.
+It is all that a worker reads before its sandbox closes, so it comes from the operator's settings alone, never from a
+model. Each kind gets only its own, because the code of a model can read the memory of its process. ``live_settings``
+says what happens if it is sent again.
 """
 
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""The sum of ``secure_sum_task`` by the stages of Flower's SecAgg+; run in Flower's environment with the number of values.
+"""The sum of ``secure_sum_task`` by Flower's SecAgg+; run it in Flower's environment with the number of values.
 
 Default ranges, and every site is a neighbour of every other, as in Atoll. Messages are passed in memory. Prints JSON.
 """

@@ -1,4 +1,4 @@
-"""Writes clinic.sqlite into the folder given: 442 patients (Efron et al. 2004, shipped by scikit-learn) in two tables."""
+"""Writes clinic.sqlite into the folder given: 442 patients (Efron et al. 2004, from scikit-learn) in two tables."""
 
 import sqlite3
 import sys

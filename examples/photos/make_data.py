@@ -1,6 +1,7 @@
 """Writes JPEG photos into the folder given: photos-1 and photos-2 for two sites, and new for an application.
 
-They are parts of scikit-learn's two sample photos, in many sizes. A second argument gives their number for each class and folder.
+They are parts of scikit-learn's two sample photos, in many sizes. A second argument gives their number for each class
+and folder.
 """
 
 import sys

@@ -1,4 +1,4 @@
-"""Writes made-up patients into the folder given: visits-1.csv and visits-2.csv for two sites, and new.csv for an application.
+"""Writes made-up patients into the folder given: visits-1.csv and visits-2.csv for sites, new.csv for requests.
 
 The first site's patients are younger, so a site that standardized with its own mean would shift their ages.
 """

@@ -320,7 +320,10 @@ MORE: dict[str, Case] = {
         "cls",
         text(name="n" * 1_000_000),
         400,
-        "unknown input 'nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn; the model takes x",
+        (
+            "unknown input 'nnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnnn; "
+            "the model takes x"
+        ),
     ),
     "an input that is text": ("cls", (b'{"inputs":["x"]}', {}), 400, "an input is not a JSON object"),
     "parameters that are a list": ("cls", text(parameters=[]), 400, "parameters of input 'x' are not a JSON object"),
@@ -372,7 +375,10 @@ MORE: dict[str, Case] = {
         "cls",
         (text()[0], {"Atoll-Residency": "DE,,"}),
         400,
-        "Atoll-Residency is not a list of jurisdictions; given 'DE,,'; name at least one, separated by commas, such as DE,FR",
+        (
+            "Atoll-Residency is not a list of jurisdictions; given 'DE,,'; name at least one, separated by commas, "
+            "such as DE,FR"
+        ),
     ),
     "a deadline that is none": (
         "cls",
@@ -384,6 +390,9 @@ MORE: dict[str, Case] = {
         "cls",
         (bytes(4_000_001), {}),
         413,
-        "the body is too large; the limit is 4000000 bytes, after decompression; raise serving.request_bytes_max or send less at once",
+        (
+            "the body is too large; the limit is 4000000 bytes, after decompression; "
+            "raise serving.request_bytes_max or send less at once"
+        ),
     ),
 }

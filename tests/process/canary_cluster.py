@@ -1,7 +1,7 @@
 """Three sites with privacy floors and canaries in their data, and everything that has left them.
 
-A canary is a text, date or number that only one site's files have. tcpdump captures the sites' own addresses on the loopback
-card, and the traffic is decrypted with their keys (``packet_reading``).
+A canary is a text, date or number that only one site's files have. tcpdump captures the sites' own addresses on the
+loopback card, and the traffic is decrypted with their keys (``packet_reading``).
 """
 
 import contextlib

@@ -36,7 +36,10 @@ AIM = """((selector) => {
   for (const type of ["pointerdown", "mousedown", "click"]) addEventListener(type, check, { capture: true, signal: aim.listening.signal });
   return at;
 })"""
-"""Returns the middle of an element that can be clicked now. Until ``aim.listening`` ends, a click elsewhere does nothing."""
+"""Returns the middle of an element that can be clicked now.
+
+Until ``aim.listening`` ends, a click elsewhere does nothing.
+"""
 KEYS = {"Tab": 9, "Enter": 13, "Escape": 27, "ArrowLeft": 37, "ArrowUp": 38, "ArrowRight": 39, "ArrowDown": 40}
 FLAGS = (
     "--headless",

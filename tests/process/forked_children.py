@@ -108,7 +108,10 @@ def open_streams() -> None:
 
 
 def _become(given) -> None:
-    """Take over the descriptors, folder and environment, and forget the control process's loop, signals, heap limit and log."""
+    """Take over the descriptors, folder and environment.
+
+    The control process's loop, signals, heap limit and log are forgotten.
+    """
     from agent.drivers.system.memory_tuning import keep_free  # noqa: PLC0415 - loaded by the server
 
     kept, folder, environment = given[3], given[4], given[5]

@@ -1,10 +1,11 @@
 """``atoll`` from a process that has loaded it already: a start costs milliseconds instead of a second.
 
 A server process, which all test processes share, imports the command line and the agent, and forks for every
-command, daemon, and example in Python. A network namespace is entered as ``ip netns exec`` does. What a test measures of a
-start, or does to the interpreter, needs the real program: ``daemon_cluster.ATOLL``.
+command, daemon, and example in Python. A network namespace is entered as ``ip netns exec`` does. What a test measures
+of a start, or does to the interpreter, needs the real program: ``daemon_cluster.ATOLL``.
 
-Shell scripts run ``preloaded_command.py``, which finds the server by the environment variable ``ATOLL_PRELOADED_SITES``.
+Shell scripts run ``preloaded_command.py``, which finds the server by the environment variable
+``ATOLL_PRELOADED_SITES``.
 """
 
 import atexit
@@ -230,7 +231,7 @@ def become(words: list[str], space: str, folder: str, environment: dict[str, str
 
 
 def enter(space: str) -> None:
-    """Go into a network namespace, with a ``/sys`` that shows its interfaces, and its files in ``/etc`` (ip-netns(8))."""
+    """Enter a network namespace, with a ``/sys`` that shows its interfaces, and its files in ``/etc`` (ip-netns(8))."""
     libc = ctypes.CDLL(None, use_errno=True)
 
     def call(name: str, *arguments: object) -> None:

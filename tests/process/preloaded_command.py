@@ -1,4 +1,7 @@
-"""``atoll`` or ``python FILE`` for shell scripts: the server of ``preloaded.py`` runs the command with this process's streams."""
+"""``atoll`` or ``python FILE`` for shell scripts.
+
+The server of ``preloaded.py`` runs the command with this process's streams.
+"""
 
 import os
 import signal

@@ -1,7 +1,7 @@
 """A language model whose answers are known: its next token depends only on the last one.
 
-It calls a function if it has one and no result yet, and otherwise says ``ANSWER``, after ``THOUGHTS`` if it is told to think.
-Like Gemma's, its template refuses two turns of the user in a row.
+It calls a function if it has one and no result yet, and otherwise says ``ANSWER``, after ``THOUGHTS`` if it is told to
+think. Like Gemma's, its template refuses two turns of the user in a row.
 """
 
 import json
@@ -62,7 +62,10 @@ def scripted_folder(path: Path) -> Path:
 
 
 def scripted_gguf(path: Path) -> Path:
-    """Write the same model as a Llama in a GGUF file. It writes its call in one token, since llama.cpp's grammars allow blanks."""
+    """Write the same model as a Llama in a GGUF file.
+
+    It writes its call in one token, since llama.cpp's grammars allow blanks.
+    """
     call = '{"name": "measure", "arguments": {"room": "cellar"}}'
     follows = FOLLOWS | {"<tool_call>": call, call: "</tool_call>"}
     marks = ["<|start|>", "<|end|>"]

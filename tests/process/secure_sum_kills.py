@@ -103,8 +103,8 @@ def run(
 ) -> Outcome:
     """Run a job of one round for each of ``steps``, at which its aggregator dies; empty: it lives.
 
-    By default every round needs all sites. The dead site is then started again at once if the survivors are not named yet,
-    and otherwise only when the others have committed the round.
+    By default every round needs all sites. The dead site is then started again at once if the survivors are not named
+    yet, and otherwise only when the others have committed the round.
     """
     keys = {"dataset": "line", "rounds": len(steps), "sites_min": len(sites), **keys}
     lines = [f"{key} = {json.dumps(value)}" for key, value in keys.items()]

@@ -37,7 +37,7 @@ def smollm() -> Path:
 
 
 def download() -> Path:
-    """Return the folder with the original files; they come from the network only if they are not in the client's cache."""
+    """Return the folder with the original files, which are downloaded only if the client's cache lacks them."""
     fetch = partial(snapshot_download, MODEL, allow_patterns=["*.json", "*.safetensors"])
     for _ in range(TRIES - 1):
         with contextlib.suppress(Exception):  # which ones depends on the client's HTTP library

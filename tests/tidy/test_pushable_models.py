@@ -8,9 +8,13 @@ PUBLISHING = "process/models/test_publishing_process.py"
 PIPELINES = "unit/workers/pipelines"
 TESTS = {
     "a single `.onnx` file": f"{PUBLISHING}::test_a_classifier_with_dictionaries_answers_with_tensors",
-    "`model.onnx` with external data": f"{PUBLISHING}::test_what_pytorch_exports_is_served_with_its_weights_in_a_second_file",
+    "`model.onnx` with external data": (
+        f"{PUBLISHING}::test_what_pytorch_exports_is_served_with_its_weights_in_a_second_file"
+    ),
     "a folder or ZIP archive": "unit/cli/models/test_model_files.py::test_a_graph_and_its_weights_are_found_together",
-    "a language model from Hugging Face": f"{PUBLISHING}::test_a_language_model_is_pushed_as_a_folder_and_answers_piece_by_piece_at_both_sites",
+    "a language model from Hugging Face": (
+        f"{PUBLISHING}::test_a_language_model_is_pushed_as_a_folder_and_answers_piece_by_piece_at_both_sites"
+    ),
     "a sentence-transformers model": f"{PUBLISHING}::test_embeddings_and_scores_are_the_same_at_both_sites",
     "a cross-encoder": f"{PUBLISHING}::test_embeddings_and_scores_are_the_same_at_both_sites",
     "a text classifier": f"{PIPELINES}/test_classification.py::test_a_text_is_classified_as_by_transformers",
@@ -20,8 +24,12 @@ TESTS = {
     "an object detector": f"{PIPELINES}/test_images.py::test_objects_are_found_as_by_transformers",
     "Whisper": "process/models/test_pipelines_process.py::test_speech_is_transcribed_as_by_transformers",
     "a GGUF model of any": "process/language/test_gguf_process.py::test_a_model_in_parts_reads_pictures_for_every_site",
-    "for other sites, a GGUF": "unit/workers/convert/test_decoder_export.py::test_a_gguf_file_gives_the_scores_of_its_original",
-    "a model on a vLLM": "process/language/test_upstreams_process.py::test_any_site_answers_with_the_nearest_server_that_works",
+    "for other sites, a GGUF": (
+        "unit/workers/convert/test_decoder_export.py::test_a_gguf_file_gives_the_scores_of_its_original"
+    ),
+    "a model on a vLLM": (
+        "process/language/test_upstreams_process.py::test_any_site_answers_with_the_nearest_server_that_works"
+    ),
     "Python code": f"{PUBLISHING}::test_code_around_a_model_answers_everywhere_and_runs_where_it_is_approved",
 }
 """By the beginning of the row, in the order of the table."""

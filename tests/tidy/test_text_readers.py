@@ -29,7 +29,10 @@ READERS = {
     "workers/data/text_encoding_detection.py": {"open_bytes"},
     "drivers/network/model_server_client.py": {"ModelServer.api_key"},
 }
-"""Functions that read what people write; they or their callers decode it with ``decode_text``, ``plain_pem`` or ``encoding_of``."""
+"""Functions that read what people write.
+
+They or their callers decode it with ``decode_text``, ``plain_pem`` or ``encoding_of``.
+"""
 MACHINES = {
     "cli/doctor/machine.py": {"_seccomp"},  # from here on: the kernel
     "cli/shared/standard_streams.py": {"_null"},

@@ -35,7 +35,8 @@ def has_predict(main: SourceFile, files: Sequence[SourceFile], wanted: bool | No
         return bool(wanted)
     if doubt := _doubt(function, files):
         print(
-            f"atoll: predict does not give the model's answers, because {doubt}. If it takes the model and a table of rows,"
+            f"atoll: predict does not give the model's answers, because {doubt}. "
+            "If it takes the model and a table of rows,"
             " write predict = true into the job file; predict = false ends this message",
             file=sys.stderr,
         )

@@ -1,8 +1,8 @@
 """Finds the wheels that a job or model brings, so that sites need not have its packages.
 
-Each package gets the version that is installed here, with which the code was tried; what is missing here, pip resolves. The
-packages of Atoll's own environment are at every site, so pip may not change their versions, and they are not sent. pip then
-fetches the wheels, from the index that its own settings name. Nothing is built, here or at a site.
+Each package gets the version that is installed here, with which the code was tried; what is missing here, pip resolves.
+The packages of Atoll's own environment are at every site, so pip may not change their versions, and they are not sent.
+pip then fetches the wheels, from the index that its own settings name. Nothing is built, here or at a site.
 """
 
 import json
@@ -174,7 +174,7 @@ def _fetched(
 
 
 def _downloaded(wanted: set[tuple[str, Version]], scratch: Path) -> Sequence[Path]:
-    """Have pip download these versions, unless they were needed before: it takes seconds also with a cache of its own."""
+    """Have pip download these versions, unless they were needed before: pip takes seconds even with its own cache."""
     folder = Path(os.environ.get("XDG_CACHE_HOME") or "~/.cache").expanduser() / "atoll" / "wheels"
     try:
         folder.mkdir(parents=True, exist_ok=True)

@@ -387,7 +387,8 @@ class Story:
             raise DemoFailed(f"predict names only {right} of {PICTURES} pictures correctly")
         self._prove(
             f"predict names {right} of {PICTURES} PNG files correctly; before it was published,"
-            f" {job['final']['answers_checked_by']} sites compared its answers with the evaluation, for all their held-out images"
+            f" {job['final']['answers_checked_by']} sites compared its answers with the evaluation, "
+            "for all their held-out images"
         )
 
     def _score(self, triton_client: Any, site: DemoSite) -> tuple[object, ...]:

@@ -165,7 +165,8 @@ def _cuda_in_sandbox() -> Finding:
         )
     return problem(
         f"CUDA starts outside the sandbox, but not inside ({inside}), so models and training run on the CPU",
-        "this driver needs something that Atoll's sandbox refuses: report it with the driver's version and the output of"
+        "this driver needs something that Atoll's sandbox refuses: "
+        "report it with the driver's version and the output of"
         f" `strace -f -Z {sys.executable} -m {CUDA_START} --confined`",
     )
 
@@ -185,7 +186,8 @@ def _training_packages(*, has_data: bool) -> Finding:
     parts = (", ".join(found), f"missing: {', '.join(missing)}" if missing else "")
     return fine(
         "; ".join(filter(None, parts)),
-        "this site can serve but not train; to take part in jobs, install `atoll-train` beside the Debian package, or the extra `train`"
+        "this site can serve but not train; to take part in jobs, install `atoll-train` beside the Debian package, "
+        "or the extra `train`"
         if missing
         else "",
     )

@@ -81,7 +81,8 @@ def _consent(settings: SiteSettings, floors: list[str]) -> Finding:
         return fine("the installer takes only the package that this site's file names")
     where = "here" if not why_fixed(Path(sys.prefix)) else "once Atoll is installed from the Debian package"
     return fine(
-        f"{where}, any admin can replace the agent, and so get around the privacy floor of {abridged(floors, FLOORS_SHOWN)}",
+        f"{where}, any admin can replace the agent, "
+        f"and so get around the privacy floor of {abridged(floors, FLOORS_SHOWN)}",
         "set needs_consent = true in [upgrades], and run atoll reload: see docs/operate/upgrade.md",
     )
 

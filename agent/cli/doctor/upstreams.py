@@ -18,7 +18,10 @@ def upstream_finding(name: str, part: UpstreamPart) -> Finding:
         AtollError: it refuses; says why.
     """
     if part.key_variable and part.key_variable not in os.environ:
-        evidence = f"{part.url} needs ${part.key_variable}, which is set only for the agent: atoll status shows whether the server answers"
+        evidence = (
+            f"{part.url} needs ${part.key_variable}, which is set only for the agent: "
+            "atoll status shows whether the server answers"
+        )
         return fine(evidence)
     try:
         names = ModelServer(part.url, part.key_file, part.key_variable, part.public).models()

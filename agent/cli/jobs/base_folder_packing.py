@@ -68,7 +68,9 @@ def with_settings(bundle: CodeBundle, folder: Path) -> CodeBundle:
 
 
 def pack_weights(folder: Path, out: BinaryIO) -> None:
-    """Write the tensors of all shards and the vocabularies as one safetensors file, the same however the model is sharded.
+    """Write the tensors of all shards and the vocabularies as one safetensors file.
+
+    The file is the same however the model is sharded.
 
     Raises:
         UsageError: the weights are missing, damaged or too large.
@@ -77,7 +79,10 @@ def pack_weights(folder: Path, out: BinaryIO) -> None:
     if not checked_weights(folder):
         raise UsageError(
             f"{folder} has no model.safetensors",
-            mend="download that too; if the model has only pytorch_model.bin, load it with transformers and save it again",
+            mend=(
+                "download that too; if the model has only pytorch_model.bin, "
+                "load it with transformers and save it again"
+            ),
         )
     # Wide types come first, as safetensors writes them: then each tensor is aligned.
     parts = sorted(_parts(folder), key=lambda one: (-TYPE_BYTES[one.stored.dtype], one.name))
@@ -93,7 +98,10 @@ def pack_weights(folder: Path, out: BinaryIO) -> None:
     if LENGTH_BYTES + len(text) > HEAD_BYTES_MAX or len(text) + end >= FILE_BYTES_MAX:
         raise UsageError(
             f"the model in {folder} is too large",
-            why=f"it has {len(parts)} tensors and {end / 2**30:.1f} GiB; the limits are about 8,000 and {FILE_BYTES_MAX >> 30} GiB",
+            why=(
+                f"it has {len(parts)} tensors and {end / 2**30:.1f} GiB; "
+                f"the limits are about 8,000 and {FILE_BYTES_MAX >> 30} GiB"
+            ),
         )
     out.write(len(text).to_bytes(LENGTH_BYTES, "little") + text)
     for part in parts:

@@ -1,4 +1,7 @@
-"""Finds the mistakes of a job that show without data, before it is signed: the code runs once in the sandbox of a site."""
+"""Finds the mistakes of a job that show without data, before it is signed.
+
+The job's code runs once, in the same sandbox as at a site.
+"""
 
 import asyncio
 import tempfile
@@ -49,7 +52,10 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
         raise UsageError(
             "the model cannot be built here, so it is not known what the job publishes",
             why=why,
-            mend='correct that, or write publish_as into the job file: "language", "pipeline" for a text classifier, or "" for ONNX',
+            mend=(
+                'correct that, or write publish_as into the job file: "language", "pipeline" for a text classifier, '
+                'or "" for ONNX'
+            ),
         )
     return spec.publish_as
 

@@ -67,7 +67,9 @@ def _check(spec: JobSpec, bundle: CodeBundle) -> None:
     if best and best not in computed and best not in known:
         raise UsageError(
             f"the code has no metric {best!r}, which `best` refers to",
-            mend=f'return it from evaluate, e.g. {{"{best}": 0.9}}; for built-in metrics, return the logits and targets',
+            mend=(
+                f'return it from evaluate, e.g. {{"{best}": 0.9}}; for built-in metrics, return the logits and targets'
+            ),
         )
 
 

@@ -134,7 +134,9 @@ def _remarks(column: Json, sites: int) -> Iterator[str]:
         yield "jobs cannot read its cells; atoll doctor at the sites says why"
     if column["sites"] < sites:
         others = "".join(f"; {clean(kind)} at {n}" for kind, n in column["other_kinds"].items())
-        yield f"{clean(column['kind'])} at only {column['sites']} of {sites} sites, with {column['rows']:,} rows{others}"
+        yield (
+            f"{clean(column['kind'])} at only {column['sites']} of {sites} sites, with {column['rows']:,} rows{others}"
+        )
 
 
 def _cells(column: Json, *, is_detailed: bool) -> Iterator[str]:

@@ -10,7 +10,9 @@ from agent.serving.onnx.metadata_props import read_notes
 
 UNNAMED = {
     OUTPUTS: "RAW OUTPUTS: the answers have no names, because it could not be confirmed what the model's outputs mean",
-    TENSORS: "RAW INPUTS AND OUTPUTS: applications must prepare the model's inputs as the job's code does, and get no names",
+    TENSORS: (
+        "RAW INPUTS AND OUTPUTS: applications must prepare the model's inputs as the job's code does, and get no names"
+    ),
 }
 REMEDY = "define predict(model, inputs) to say what an answer is (docs/train/predict.md)"
 
@@ -44,7 +46,8 @@ def about_answers(answers: str | None, rows: str | None, sites: int) -> list[str
     if answers and answers != TENSORS:
         if rows == HELD_OUT:
             lines.append(
-                f"requests get the answers that were evaluated, for all held-out rows of {sites} site{'s' * (sites != 1)}"
+                "requests get the answers that were evaluated, "
+                f"for all held-out rows of {sites} site{'s' * (sites != 1)}"
             )
         elif rows:
             lines.append(

@@ -8,7 +8,8 @@ from agent.training.budget.plan import plan_for
 from agent.wire.catalog_documents import Job
 
 WHOLE_SITES = (
-    'unit = "site" costs much accuracy with fewer than 100 sites, and more if they do not share the noise in secure sums.'
+    'unit = "site" costs much accuracy with fewer than 100 sites, '
+    "and more if they do not share the noise in secure sums."
     ' To protect single rows, use "record" or "shard".'
 )
 
@@ -39,7 +40,10 @@ class NoiseCost:
         """For people."""
         privacy, plan = self.job.privacy, plan_for(self.job, self.rows)
         when = f"in each of {plan.steps} steps a round" if privacy.is_dp_sgd else "once a round"
-        yield f"epsilon {privacy.epsilon:g} for rounds = {self.job.rounds} takes noise of {plan.deviation / privacy.clip:.3g} times clip, {when}"
+        yield (
+            f"epsilon {privacy.epsilon:g} for rounds = {self.job.rounds} takes noise of "
+            f"{plan.deviation / privacy.clip:.3g} times clip, {when}"
+        )
         yield f"{'':<12}{'with noise':>12}{'without':>12}"
         for name, value in self.without_noise.items():
             if name in self.with_noise:

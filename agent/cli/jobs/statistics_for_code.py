@@ -1,8 +1,9 @@
 """Puts the statistics that a job asks for into its code, as the file ``statistics.json``.
 
 They are computed once, so every site, every round and the published model have the same numbers, and operators approve
-them with the code that they steer. A copy stays beside the job file, like a lock file: the next submission then has the same
-digest although the data have grown, and a job that continues or evaluates a model standardizes as its training did.
+them with the code that they steer. A copy stays beside the job file, like a lock file: the next submission then has the
+same digest although the data have grown, and a job that continues or evaluates a model standardizes as its training
+did.
 """
 
 import argparse
@@ -115,7 +116,8 @@ def _with_those_of_start(bundle: CodeBundle, spec: JobSpec, job_file: Path) -> C
     is_other = not spec.start.endswith(SUFFIX) and earlier not in kept.get("jobs", ())
     if is_other or any(before.get(key) != asked[key] for key in ("columns", "classes", "types")):
         _tell(
-            f"WARNING: {path} does not have the statistics of start; new ones may differ from those that start was trained with"
+            f"WARNING: {path} does not have the statistics of start; "
+            "new ones may differ from those that start was trained with"
         )
         return None
     if (label := before.get("residency")) and not (spec.residency and {*spec.residency} <= {*label}):

@@ -194,7 +194,8 @@ def _outcome(answer: dict[str, Any]) -> list[str]:
         if one is None or not (metrics := metrics_of(one)):
             continue
         lines.append(
-            f"{label} (round {one['round']}): {listed(metrics, means=means_in(answer))} on {one['images']} samples held out,"
+            f"{label} (round {one['round']}): "
+            f"{listed(metrics, means=means_in(answer))} on {one['images']} samples held out,"
             f" parameters {clean(one['parameters'])[:12]}"
         )
         if "result" in label and one["is_at_chance"]:

@@ -47,9 +47,12 @@ COLUMN = 10
 SERVED = {"language": "merged language model with 8 bits", "pipeline": "merged text classifier"}
 ACROSS_ROWS = (
     "computes across rows: what it makes of a row depends on other rows, as with a fitted scaler, a mean for empty"
-    " cells, or codes for the values that occur. That differs at each site and on the held-out rows, and it is missing in"
-    " the model, which will do worse than reported. Instead, use the statistics of all sites (docs/train/statistics.md),"
-    " nn.BatchNorm1d as the model's first layer or constants, list categories under classes in the job file, and give texts a fixed tokenizer."
+    " cells, or codes for the values that occur. That differs at each site and on the held-out rows, "
+    "and it is missing in"
+    " the model, which will do worse than reported. Instead, "
+    "use the statistics of all sites (docs/train/statistics.md),"
+    " nn.BatchNorm1d as the model's first layer or constants, list categories under classes in the job file, "
+    "and give texts a fixed tokenizer."
 )
 MIXES_ROWS = (
     "the model's answer for a row depends on the other rows of its batch, so single requests may get worse answers than"
@@ -57,7 +60,8 @@ MIXES_ROWS = (
     " transformer layer without batch_first=True."
 )
 REFUTED = (
-    "requests would not get the answers that evaluate has, so the model is published without their names. Move what load and"
+    "requests would not get the answers that evaluate has, so the model is published without their names. "
+    "Move what load and"
     " evaluate do around the model into predict(model, inputs) (docs/train/predict.md)."
 )
 LOAD_UNCHECKED = (
@@ -229,7 +233,8 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         model_size = size(trial.files["model.onnx"].stat().st_size)
         original = "the trees" if trial.has_trees else "PyTorch"
         print(
-            f"ONNX model: {model_size}, differs from {original} by {made.error_max:.0e} of its outputs, and reaches these metrics"
+            f"ONNX model: {model_size}, differs from {original} by {made.error_max:.0e} of its outputs, "
+            "and reaches these metrics"
         )
         if (names := names_in(trial.files["model.onnx"])) is not None:
             print(model_use(names))

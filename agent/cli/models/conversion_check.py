@@ -1,4 +1,7 @@
-"""Compares a converted model with its original, where transformers is installed; ``agent.workers.language.comparison.conversion_check`` does the work."""
+"""Compares a converted model with its original, where transformers is installed.
+
+``agent.workers.language.comparison.conversion_check`` does the work.
+"""
 
 import json
 import sys

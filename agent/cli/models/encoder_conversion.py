@@ -1,7 +1,7 @@
 """Makes models for embeddings and for rating documents out of Hugging Face's folders.
 
-The graph is the folder's own ``onnx/model.onnx``, or PyTorch exports it in a process of its own. Tokenizer and settings are added
-to the graph's file, so that a site needs nothing else (``agent.workers.language.encoders.encoder``).
+The graph is the folder's own ``onnx/model.onnx``, or PyTorch exports it in a process of its own. Tokenizer and settings
+are added to the graph's file, so that a site needs nothing else (``agent.workers.language.encoders.encoder``).
 """
 
 import contextlib
@@ -63,8 +63,8 @@ def encoder_task(path: Path) -> str:
 def golden_of(task: str) -> str:
     """Return the golden question of a version without one.
 
-    Only a site that has embeddings can answer it, so older ones refuse the model. There are no texts in it, so the answer does not
-    depend on the processor.
+    Only a site that has embeddings can answer it, so older ones refuse the model. There are no texts in it, so the
+    answer does not depend on the processor.
     """
     asked, found = ({"input": []}, "data") if task == EMBED else ({"query": "", "documents": []}, "results")
     usage = {"prompt_tokens": 0, "total_tokens": 0}
@@ -101,7 +101,10 @@ def converted_encoder(
         raise UsageError(
             f"{path} cannot be converted",
             why=f"{unsuitable}, and it has no model.safetensors",
-            mend="download that too; if the model has only pytorch_model.bin, load it with transformers and save it again",
+            mend=(
+                "download that too; if the model has only pytorch_model.bin, "
+                "load it with transformers and save it again"
+            ),
         )
     notes = {"atoll.language.encoder": json.dumps(settings), "atoll.language.tokenizer": read_tokenizer(root).text}
     mend = f"if {OWN_GRAPH} was made from other weights, remove it, so that the model is converted anew"
@@ -156,7 +159,8 @@ def _export(path: Path, task: str, file: Path, reason: str) -> None:
         raise UsageError(
             f"{path} has to be converted first, which is not possible here",
             why=f"{reason}, and packages are missing: {', '.join(missing)}",
-            mend=f"download {OWN_GRAPH} too, if the model has one; or install atoll-agent with its extra `language` into this"
+            mend=f"download {OWN_GRAPH} too, if the model has one; "
+            "or install atoll-agent with its extra `language` into this"
             " environment, from the wheel or in a checkout: pip install '.[language]'",
         )
     if sys.stderr.isatty():

@@ -49,7 +49,10 @@ _HARMLESS: Final = frozenset(
 _HARMLESS_ARGUMENTS: Final = frozenset(
     {"trust_remote_code", "add_pooling_layer", "dtype", "torch_dtype", "model_max_length"}
 )
-"""Settings there that are obeyed or do not change the answers, and the same for those that it passes on to transformers."""
+"""``_HARMLESS`` lists the settings of the module Transformer that are obeyed or do not change the answers.
+
+``_HARMLESS_ARGUMENTS`` has such settings among the arguments that the module passes on to transformers.
+"""
 _AFTER_PADDING: Final = ("roberta", "xlm-roberta", "camembert", "mpnet")
 """Model types whose first two positions are not for tokens."""
 
@@ -255,5 +258,7 @@ def _missing(file: Path, why: str) -> UsageError:
     return UsageError(
         f"{file} is missing",
         why=f"{why}, and the answers would be wrong without it",
-        mend="download the whole folder; weights must be safetensors, which SentenceTransformer(FOLDER).save(NEW) writes",
+        mend=(
+            "download the whole folder; weights must be safetensors, which SentenceTransformer(FOLDER).save(NEW) writes"
+        ),
     )

@@ -40,8 +40,8 @@ def is_gguf(path: Path) -> bool:
 def open_gguf(path: Path, projector: Path | None, stack: ExitStack) -> tuple[ModelFile, ...]:
     """Open the first part, the projector if there is one, and the other parts.
 
-    The projector is second, because a command of 0.1 that changes the version keeps only two files. A site notices a missing
-    part, but would not miss a projector.
+    The projector is second, because a command of 0.1 that changes the version keeps only two files. A site notices a
+    missing part, but would not miss a projector.
 
     Args:
         path: a GGUF file, any part of one, or a folder with one model and perhaps its projector.

@@ -1,4 +1,4 @@
-"""Decides whether a GGUF model is published as it is, for llama-server, or converted, so that every site can serve it."""
+"""Decides whether a GGUF model is published as it is, for llama-server, or converted so that all sites can serve it."""
 
 import argparse
 import base64

@@ -1,8 +1,8 @@
 """Converts a language model from Hugging Face's format, or a GGUF file, into the files of a model that sites can serve.
 
 ``agent.workers.convert.decoder_export`` makes the graph, and onnxruntime-genai's model builder does it for
-models that are not like Llama; either in a process of its own. Tokenizer, chat template and limits are added to the graph's
-file, so that a site needs nothing else (``agent.workers.language.generation.tokenizer_and_chat_template``).
+models that are not like Llama; either in a process of its own. Tokenizer, chat template and limits are added to the
+graph's file, so that a site needs nothing else (``agent.workers.language.generation.tokenizer_and_chat_template``).
 """
 
 import contextlib
@@ -201,7 +201,10 @@ def _run(module: str, path: Path, folder: Path, precision: str) -> Outcome:
 
 
 def _show_progress(share: float, text: str) -> None:
-    """Draw a progress bar in the place of the one before. It has no path, since only a line that fits can be overwritten."""
+    """Draw a progress bar in the place of the one before.
+
+    It has no path, since only a line that fits can be overwritten.
+    """
     if sys.stderr.isatty():
         bar = ("#" * round(min(share, 1) * BAR_CHARS)).ljust(BAR_CHARS, ".")
         print(f"\r\033[Katoll: converting [{bar}] {text}", end="", file=sys.stderr, flush=True)
@@ -222,7 +225,10 @@ def _opened(built: Path, source: Path, notes: Mapping[str, str]) -> Iterator[tup
 
 
 def _notes(built: Path, source: Path, *, is_own: bool = False) -> Mapping[str, str]:
-    """Return tokenizer, chat template and limits, as ``agent.workers.language.generation.tokenizer_and_chat_template`` reads them."""
+    """Return tokenizer, chat template and limits.
+
+    ``agent.workers.language.generation.tokenizer_and_chat_template`` reads them.
+    """
     graph = built / "model.onnx"
     if not graph.is_file() or graph.stat().st_size > GRAPH_BYTES_MAX:
         raise UsageError(f"{built} has no model.onnx of at most {GRAPH_BYTES_MAX} bytes")

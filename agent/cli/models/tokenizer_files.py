@@ -58,7 +58,10 @@ def _read(folder: Path, reason: str = "") -> TokenizerFiles:
         raise UsageError(
             f"{folder} has no tokenizer.json",
             why=f"transformers cannot make one: {reason}" if reason else "sites need it to tokenize texts",
-            mend="download it too, or in Python: transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)",
+            mend=(
+                "download it too, or in Python: "
+                "transformers.AutoTokenizer.from_pretrained(FOLDER).save_pretrained(FOLDER)"
+            ),
         )
     config = read_json(folder / "tokenizer_config.json")
     if "added_tokens_decoder" not in config:

@@ -66,8 +66,10 @@ def admin_client(args: argparse.Namespace) -> AdminClient:
             raise Unreachable(
                 "this machine is not a site yet",
                 why=f"there is no {DEFAULT_CONFIG}, and no agent answers on {DEFAULT_SOCKET}",
-                mend="`atoll init` creates a cluster, `atoll join TOKEN` joins one; if it should have joined automatically,"
-                " `journalctl -u atoll-join` says why it did not; if an agent runs with other settings, name its --config",
+                mend="`atoll init` creates a cluster, `atoll join TOKEN` joins one; "
+                "if it should have joined automatically,"
+                " `journalctl -u atoll-join` says why it did not; if an agent runs with other settings, "
+                "name its --config",
             )
         return AdminClient(DEFAULT_SOCKET)
     return AdminClient(settings(args).admin_socket)

@@ -40,7 +40,10 @@ def new_passphrase(source: Path | None, of: str = ROOT_KEY) -> str:
     if len(text) < PASSPHRASE_CHARS_MIN:
         raise UsageError(
             f"the passphrase has {len(text)} characters",
-            why=f"at least {PASSPHRASE_CHARS_MIN} are needed: whoever gets a copy of the file can try passphrases without limit",
+            why=(
+                f"at least {PASSPHRASE_CHARS_MIN} are needed: "
+                "whoever gets a copy of the file can try passphrases without limit"
+            ),
             mend="choose a longer one" + (f" in the first line of {source}" if source else ""),
         )
     if any(unicodedata.category(letter) == "Cc" for letter in text):

@@ -43,10 +43,19 @@ def budget_lines(ledger: Json) -> Iterator[str]:
     if ledger["has_exact"] and (total or ledger["spent"]):
         yield "NOT COVERED: something has also left it without noise, and no epsilon bounds that"
     if ledger["is_in_doubt"]:
-        yield "NOT CONFIRMED: this site was restored, copied or damaged, or has joined again, so the ledger may lack releases"
+        yield (
+            "NOT CONFIRMED: this site was restored, copied or damaged, or has joined again, "
+            "so the ledger may lack releases"
+        )
         for one in ledger["unknown_jobs"]:
-            yield f"  it may lack some of {clean(one['job'])}: {clean(one['protection'])}; up to {one['epsilon']:.2f} here"
-        yield f"  with these jobs it has spent at most epsilon {ledger['spent_max']:.2f}; add lost statistics and deleted jobs"
+            yield (
+                f"  it may lack some of {clean(one['job'])}: {clean(one['protection'])}; "
+                f"up to {one['epsilon']:.2f} here"
+            )
+        yield (
+            f"  with these jobs it has spent at most epsilon {ledger['spent_max']:.2f}; "
+            "add lost statistics and deleted jobs"
+        )
         yield f"  nothing with epsilon leaves until you run: atoll dataset confirm {name} --spent EPSILON"
 
 

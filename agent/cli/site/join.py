@@ -196,7 +196,10 @@ def _admission(args: argparse.Namespace, token: Token, settings: SiteSettings, w
 
 
 def announced(token: Token | PrivateEnrolmentKey, settings: SiteSettings) -> tuple[tuple[str, int], ...]:
-    """Where this network says that the token's issuer is, or for a key any site; at most ``CANDIDATES_MAX`` addresses."""
+    """Return where multicast DNS says that the token's issuer is; for an enrolment key, where any site is.
+
+    At most ``CANDIDATES_MAX`` addresses are returned.
+    """
     if not settings.discovery.mdns:
         return ()
     from agent.drivers.mesh.mdns import browse_once  # noqa: PLC0415 - most joins need no multicast

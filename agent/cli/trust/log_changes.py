@@ -172,12 +172,18 @@ def _lost_with_branches(fork: Fork, kept: Branch) -> list[str]:
     staying = {read_entry(data)[1] for data in kept.entries}
     dropped = {read_entry(data)[1] for one in fork.branches for data in one.entries} - staying
     found = [
-        f"admin {short(id_of(one.key))} was added on another branch; to keep its documents, add it again: atoll admin add {one.key.hex()}"
+        (
+            f"admin {short(id_of(one.key))} was added on another branch; to keep its documents, add it again: "
+            f"atoll admin add {one.key.hex()}"
+        )
         for one in dropped
         if isinstance(one, AddAdmin)
     ]
     found += [
-        f"the issuer at site {short(one.site)} was added on another branch, and admits and renews no more; add it again: atoll issuer add"
+        (
+            f"the issuer at site {short(one.site)} was added on another branch, and admits and renews no more; "
+            "add it again: atoll issuer add"
+        )
         for one in dropped
         if isinstance(one, AddIssuer)
     ]

@@ -36,7 +36,7 @@ class VerifiedTrustLog:
 
     log: TrustLog = field(repr=False)
     sites: tuple[Json, ...]
-    """id, name, issuer and self of each member, also if its certificate has expired; is_away if it cannot be reached."""
+    """id, name, issuer and self of each member, even with an expired certificate; is_away if it is unreachable."""
     issuers: tuple[Json, ...]
     """See ``agent.daemon.trust.log_report.report``."""
     revoked: tuple[Json, ...] = ()

@@ -1,7 +1,7 @@
 """Reads a table of sites as spreadsheets save it: any separator and encoding, a title above, other columns beside.
 
-The columns are found by their names. Their cells are ASCII or names of countries, so a wrong code page cannot change one
-unnoticed.
+The columns are found by their names. Their cells are ASCII or names of countries, so a wrong code page cannot change
+one unnoticed.
 """
 
 import csv
@@ -42,7 +42,9 @@ Cells = Mapping[str, str]
 
 
 def read_sites(path: Path, defaults: Cells, zones: Collection[str]) -> list[dict[str, Any]]:
-    """Name, region, tier, jurisdiction and roles of each site; ``defaults`` stand in for missing columns and empty cells.
+    """Name, region, tier, jurisdiction and roles of each site.
+
+    ``defaults`` stand in for missing columns and empty cells.
 
     Raises:
         UsageError: names each wrong row.

@@ -128,7 +128,10 @@ def _pack(path: Path, archive: BinaryIO, present: str = "") -> tuple[str, Build]
             raise UsageError(
                 f"version {package.version} is older than {clean(present)}, which runs here",
                 why="sites never install a version older than their own",
-                mend="`atoll upgrade back` returns to the previous version; to upgrade sites that run an even older one, name them with --sites",
+                mend=(
+                    "`atoll upgrade back` returns to the previous version; "
+                    "to upgrade sites that run an even older one, name them with --sites"
+                ),
             )
         if sys.stderr.isatty():
             print(f"atoll: compressing {path}, which takes up to a minute", file=sys.stderr)

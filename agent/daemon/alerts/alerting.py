@@ -1,7 +1,7 @@
 """Tells the operator by webhooks and e-mail what is wrong, and when it is over.
 
-What to tell is decided by ``agent.site.alerts.alerts``. Each message is sent by a process of its own, so that no server can hold up
-this one. What was told and what still waits is stored before anything is sent.
+What to tell is decided by ``agent.site.alerts.alerts``. Each message is sent by a process of its own, so that no server
+can hold up this one. What was told and what still waits is stored before anything is sent.
 
 A site without ``[alerts]`` gives its messages to one that has them, if there is any.
 """
@@ -386,7 +386,10 @@ class Alerting:
             raise Refused(
                 "this site has no [alerts]",
                 why=f"its settings name no receiver (alerts: {self.check().evidence})",
-                mend="name a webhook, a mail server or another receiver in [alerts] (docs/operate/alerts.md), and run atoll reload",
+                mend=(
+                    "name a webhook, a mail server or another receiver in [alerts] (docs/operate/alerts.md), "
+                    "and run atoll reload"
+                ),
             )
         name, at_s = self._site.identity.claims.name, wall_s()
         message = {

@@ -55,7 +55,10 @@ class Causes:
         found += gone_sites(self._core.site, [one.site for one, _ in self._core.away()], monotonic_s())
         await self._look_at_gpus()
         if self._gpu_problem:
-            fix = "look at `nvidia-smi` and `dmesg`; a lost GPU comes back with a restart of the machine, if it is not broken"
+            fix = (
+                "look at `nvidia-smi` and `dmesg`; a lost GPU comes back with a restart of the machine, "
+                "if it is not broken"
+            )
             found.append(Cause.of("gpu", f"a GPU is lost: {self._gpu_problem}", fix))
         return found + await asyncio.to_thread(lambda: [*self._of_machine()])
 

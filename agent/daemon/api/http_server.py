@@ -1,6 +1,7 @@
 """The admin API: JSON over HTTP on a Unix socket, for this site's user and root only.
 
-Each part of the agent brings its own ``routes``; the ``feature.py`` of its folder lists them. They all follow these rules:
+Each part of the agent brings its own ``routes``; the ``feature.py`` of its folder lists them. They all follow these
+rules:
 
 - Answers are plain JSON values. Digests and site ids are lower-case hex, instants are seconds of Unix time, and
   ``_ms``, ``_s`` and ``_bytes`` name the unit.

@@ -39,7 +39,10 @@ class SiteFilter:
 
 
 def by_region(rows: Iterable[Json], state_of: Callable[[Json], str]) -> list[Json]:
-    """Sums for each region, by name. Keys: region, jurisdictions (the most common first), sites, states {state: sites}."""
+    """Sums for each region, by name.
+
+    Keys: region, jurisdictions (the most common first), sites, states {state: sites}.
+    """
     regions: dict[str, list[Json]] = {}
     for row in rows:
         regions.setdefault(row["region"], []).append(row)

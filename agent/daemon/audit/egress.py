@@ -56,7 +56,7 @@ def receiver_of(site: Site, receiver: SiteId) -> Receiver | None:
 
 
 def described(site: Site, decision: Decision) -> Decision:
-    """Add the receiver's identity to a decision, the relay's jurisdiction, and the model or job that a blob belongs to."""
+    """Add to a decision the receiver's identity, the relay's jurisdiction, and the model or job of a blob."""
     if decision.relay:
         decision = replace(decision, relay_place=_relay_place(site, decision))
     if decision.kind == "blob" and not decision.detail:

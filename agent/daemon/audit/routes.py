@@ -64,7 +64,8 @@ class AuditOperations(Protocol):
     async def flows(self, selection: Selection) -> Json:
         """What left this site and what was refused, added up for a picture.
 
-        Keys: site, name, jurisdiction (of this site), until, relayed (as in ``report``), and those of ``DataFlows.as_json``.
+        Keys: site, name, jurisdiction (of this site), until, relayed (as in ``report``), and those of
+        ``DataFlows.as_json``.
         """
         ...
 

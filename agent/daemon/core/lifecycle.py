@@ -1,8 +1,8 @@
 """The life of the control process: readiness, signals, defects, and closing what was opened.
 
 On SIGTERM or SIGINT the site answers the requests it has begun and stops; a second signal stops it at once. An
-unexpected exception ends the process with code 1, and systemd restarts it. A restart on request stops in the same way, but
-systemd is not told, because the process goes on (``restart``).
+unexpected exception ends the process with code 1, and systemd restarts it. A restart on request stops in the same way,
+but systemd is not told, because the process goes on (``restart``).
 """
 
 import asyncio

@@ -62,8 +62,8 @@ class PrivacyLedgers:
     ) -> None:
         """``datasets`` is kept up to date by its owner. ``rng`` draws noise, so it must be the system's.
 
-        ``submitted_s``: the Unix time of a job's submission. ``has_joined_again``: the site replaces one of its name, whose
-        ledgers it does not have.
+        ``submitted_s``: the Unix time of a job's submission. ``has_joined_again``: the site replaces one of its name,
+        whose ledgers it does not have.
         """
         self._store, self._jobs, self._datasets, self._rng = store, jobs, datasets, rng
         self._submitted_s, self._has_joined_again = submitted_s, has_joined_again

@@ -60,7 +60,8 @@ async def raise_boot_epoch(store: Store, me: SiteId, *, has_joined_again: bool =
     """Store and return a boot epoch that was never used before; below 2**32.
 
     If the database was damaged, the same transaction bars ``me`` from voting for ever, because its
-    promises may be lost. A new identity in the same folder may vote. ``has_joined_again``: the site replaces one of its name.
+    promises may be lost. A new identity in the same folder may vote. ``has_joined_again``: the site replaces one of its
+    name.
     """
     last = int(await read_meta(store, BOOT_EPOCH) or 0)
     jump = BOOT_EPOCH_JUMP if store.findings else 1
@@ -282,7 +283,7 @@ def _update(row: Row, blobs: BlobStore, packed: bytes | None, report: bytes | No
 
 
 def _parts(digest: Digest, blobs: BlobStore) -> tuple[Digest, ...]:
-    """The parts that an update consists of, if it is divided; its blob then holds a ``UpdateParts`` and not parameters."""
+    """The parts of an update that is divided; its blob then holds an ``UpdateParts`` and not parameters."""
     try:
         if blobs.size(digest) > CUT_BYTES_MAX:
             return ()

@@ -86,7 +86,8 @@ class AdminSettings:
 
         Keys: name, is_active, is_signed (its author is still an admin), is_paused, is_stopped, observe_s, healthy_s,
         waves [[{name, presence, stage, gate, reason}]], late, here {stage, reason, waiting, patience_left_s}. Sites
-        that take no part are at the end of the last wave. If asked for, also warnings [str]: what it selects and no site has.
+        that take no part are at the end of the last wave. If asked for, also warnings [str]: what it selects and no
+        site has.
         """
         view = self._trials.view()
         wanted = [(document, body) for document, body in view.documents if name in ("", body.name)]

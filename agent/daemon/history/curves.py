@@ -63,7 +63,10 @@ class Curves:
         self._totals: list[Json] = []
 
     def add(self, name: str, curve: Curve, now: float) -> None:
-        """Add a site's answer, which arrived at ``now``. If its clock is wrong, its points are moved to this site's time."""
+        """Add a site's answer, which arrived at ``now``.
+
+        If its clock is wrong, its points are moved to this site's time.
+        """
         step_s, ahead_s = self._period.step_s, round(curve.now_s - now)
         ahead_s = ahead_s if abs(ahead_s) >= CLOCK_OFF_S else 0
         moved = {at - step_s * round(ahead_s / step_s): point for at, point in curve.points}
@@ -84,8 +87,8 @@ class Curves:
     def result(self) -> Json:
         """The curves, with None where nothing is known.
 
-        Keys: first_at, step_s, curves {name: [a value for each step]}, total (of the applications' requests in the whole
-        period), by_site [the same for each, with name, received and clock_ahead_s].
+        Keys: first_at, step_s, curves {name: [a value for each step]}, total (of the applications' requests in the
+        whole period), by_site [the same for each, with name, received and clock_ahead_s].
         """
         figures: dict[str, Mapping[int, float | None]] = {**self._figures, "sites": self._recording}
         for origin, requests in (("own", self._own), ("received", self._received)):

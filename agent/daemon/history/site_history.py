@@ -24,7 +24,10 @@ READ_EVERY_S = 15.0
 WRITE_EVERY_S = 300.0
 """Writing rarely spares SD cards. If the agent is killed, up to this much history is lost."""
 UNWRITTEN_MAX = 5000
-"""Points that wait for the disk, a few megabytes: three days of an idle site. Beyond that the oldest minutes are dropped."""
+"""Points that wait for the disk, a few megabytes: three days of an idle site.
+
+Beyond that the oldest minutes are dropped.
+"""
 WAITING_MAX = 8
 """Most reads that wait for the disk, so that a hanging disk does not block all other questions."""
 CLOSE_S = 1.5

@@ -55,9 +55,10 @@ class AdminCode:
         """The code of every job and model, and code that is approved or signed without one.
 
         Keys: digest, author (a submitter's name, or the id of an admin's key), approved_at (Unix time or None),
-        approved_by [names of this site's reviewers, if there are enough], refused (bool: by the operator), reviews [{name, key (its id),
-        counts (bool: here)}], is_here (bool), jobs [{id, dataset, state (``allowed`` | ``refused`` | ``over``), reason (why this site takes
-        no part)}], models [{name, version, state (as in ``atoll status``, or ``elsewhere``), reason}].
+        approved_by [names of this site's reviewers, if there are enough], refused (bool: by the operator), reviews
+        [{name, key (its id), counts (bool: here)}], is_here (bool), jobs [{id, dataset, state (``allowed`` |
+        ``refused`` | ``over``), reason (why this site takes no part)}], models [{name, version, state (as in ``atoll
+        status``, or ``elsewhere``), reason}].
         """
         return self._rows(self._known())
 

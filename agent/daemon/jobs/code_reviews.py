@@ -1,4 +1,4 @@
-"""Tells a reviewer what there is to review: who has signed code, which sites wait for it, and what was approved before it.
+"""Tells a reviewer who has signed code, which sites wait for it, and what was approved before it.
 
 ======  =====================  ===========================================================================
 GET     /1/reviews             ``AdminReviews.overview``
@@ -74,8 +74,8 @@ class AdminReviews:
     async def answer(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - `job show` tells every member as much
         """The code that only lacks approval here, by digest.
 
-        Keys of each: refused (by the operator), missing (number of signatures; 0: the site has no reviewers), reviewers (some
-        who have not signed).
+        Keys of each: refused (by the operator), missing (number of signatures; 0: the site has no reviewers), reviewers
+        (some who have not signed).
         """
         site, permission = self._site, self._site.code_permission
         digests = [
@@ -122,7 +122,8 @@ class AdminReviews:
     async def overview(self) -> Json:
         """All code of jobs and models, at most ``LISTED_MAX``: that for which sites wait first, then the newest.
 
-        Keys: code [as in ``AdminCode.code``, with at (Unix time) and waiting (number of sites)], and those of ``_coverage``.
+        Keys: code [as in ``AdminCode.code``, with at (Unix time) and waiting (number of sites)], and those of
+        ``_coverage``.
         """
         by_site = await self._waiting()
         rows = [row for row in self._code.code() if row["jobs"] or row["models"]]
@@ -135,8 +136,8 @@ class AdminReviews:
     async def review(self, given: str) -> Json:
         """One digest, without its files.
 
-        Keys: those of a row of ``AdminCode.code``, waiting [{site, and the keys of ``answer``}], previous (see ``_previous``),
-        and those of ``_coverage``.
+        Keys: those of a row of ``AdminCode.code``, waiting [{site, and the keys of ``answer``}], previous (see
+        ``_previous``), and those of ``_coverage``.
         """
         digest = self._code.find(given)
         by_site, text = await self._waiting(), digest.hex()

@@ -90,11 +90,10 @@ class AdminJobs:
         """Every training job of the catalog, as it was at most ``age_s`` ago.
 
         Keys of each: id, recipe, code (digest of the job's own, or empty), dataset,
-        state (``waiting`` | ``running`` | ``finished`` | ``failed`` | ``cancelled``), epoch, round (rounds committed), rounds, aggregator (site
-        name or None), reason, metrics ({name: value}; the one that selects the best round first), mean_over_sites (the names
-        of those that are not computed over all held-out rows),
-        trained (share of this site's present training, or None), left_s (seconds until the job is over, or
-        None).
+        state (``waiting`` | ``running`` | ``finished`` | ``failed`` | ``cancelled``), epoch, round (rounds committed),
+        rounds, aggregator (site name or None), reason, metrics ({name: value}; the one that selects the best round
+        first), mean_over_sites (the names of those that are not computed over all held-out rows), trained (share of
+        this site's present training, or None), left_s (seconds until the job is over, or None).
         """
         site_jobs = self._site.site_jobs
         outdated = [
@@ -163,15 +162,14 @@ class AdminJobs:
 
         Keys: those of ``jobs()``, and committee [site name], committee_trouble (why a change of it
         waits), election (None, or why there is no aggregator: see ``agent.daemon.jobs.election``), recoveries,
-        sites_per_round (None: all), value (the register's value as a dict, or None), participants [{site, name, state, reason}],
-        warnings [{site, name, text}] (about its columns or its GPU),
-        rounds_done [{round, epoch, aggregator, parameters, committed_at,
-        counted [{site, name, samples, update, and of a late one round, of a region's region and
-        until, and its metrics by name}], outliers [name], accuracy and loss (or None), metrics}], region (None, or what this site's region does: id, name, aggregator,
-        committee, epoch, round, started_from, alone, activity, waiting_for, participants, election,
-        rounds_done [{round, left_out, outliers}]), changes_took_s (the
-        last changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has
-        found of the last parameters), privacy (see ``AdminPrivacy.of_job``); and what ``watch_job`` says of the result.
+        sites_per_round (None: all), value (the register's value as a dict, or None), participants [{site, name, state,
+        reason}], warnings [{site, name, text}] (about its columns or its GPU), rounds_done [{round, epoch, aggregator,
+        parameters, committed_at, counted [{site, name, samples, update, and of a late one round, of a region's region
+        and until, and its metrics by name}], outliers [name], accuracy and loss (or None), metrics}], region (None, or
+        what this site's region does: id, name, aggregator, committee, epoch, round, started_from, alone, activity,
+        waiting_for, participants, election, rounds_done [{round, left_out, outliers}]), changes_took_s (the last
+        changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has found
+        of the last parameters), privacy (see ``AdminPrivacy.of_job``); and what ``watch_job`` says of the result.
 
         Raises:
             NotFound: no such job in the catalog.
@@ -285,13 +283,13 @@ class AdminJobs:
         committed round (or None): samples, participants (counted updates), and how good its parameters were when it
         began: accuracy, loss, metrics, evaluated_round (that has made them), and sites [{name, samples, metrics}] (up
         to 20). Of what the job has made: final and best (each None, or round, parameters (digest), accuracy, loss,
-        metrics, chance (the accuracy of guesses), held_out (samples; also as images), is_at_chance; of final also is_personal (the
-        metrics need tensors that stay at the sites), checked_by (sites at which the exported file reaches them), and answers,
-        answers_checked_on and answers_checked_by (``agent.bundles.answer_checks``; the first two may be None)),
-        mean_over_sites, best_unknown (why
-        no round can be the best; empty if one can), and published (name:version, or None). Also trained and left_s, and of the
-        job's file: patience (or None), evaluate_only, start (a job's id, ``a file``, or None), rule, bad_sites_max (or None),
-        update_bits, and metrics_noise (rows by which each count of a site is typically off; 0: no metrics leave; None: no epsilon).
+        metrics, chance (the accuracy of guesses), held_out (samples; also as images), is_at_chance; of final also
+        is_personal (the metrics need tensors that stay at the sites), checked_by (sites at which the exported file
+        reaches them), and answers, answers_checked_on and answers_checked_by (``agent.bundles.answer_checks``; the
+        first two may be None)), mean_over_sites, best_unknown (why no round can be the best; empty if one can), and
+        published (name:version, or None). Also trained and left_s, and of the job's file: patience (or None),
+        evaluate_only, start (a job's id, ``a file``, or None), rule, bad_sites_max (or None), update_bits, and
+        metrics_noise (rows by which each count of a site is typically off; 0: no metrics leave; None: no epsilon).
 
         Raises:
             NotFound: no such job; raised by the first step.

@@ -5,7 +5,8 @@ GET     /1/privacy            ``{"datasets": [...]}``: this site's ledgers, as `
 POST    /1/privacy/confirm    ``{"dataset", "spent"}`` -> that data set's ledger
 ======  ====================  ==========================================================================
 
-Every member may ask a site for one job's account and that data set's budget. They follow from the jobs and the numbers of rows.
+Every member may ask a site for one job's account and that data set's budget. They follow from the jobs and the numbers
+of rows.
 """
 
 import asyncio
@@ -59,11 +60,12 @@ class AdminPrivacy:
     def ledgers(self) -> list[Json]:
         """Each data set's ledger.
 
-        Keys: dataset, epsilon_total (None: no budget), delta, spent (epsilon of all that has left with noise), with_reserved
-        (the same once the open jobs are done), room (about the largest epsilon of one more job; None: no budget), has_exact
-        (something has left without noise), is_in_doubt, unknown_jobs [{job, protection, epsilon}] (while in doubt: jobs that
-        may have had more than their accounts say, with the most that each costs), spent_max (``spent`` and all of these),
-        accounts [{name, protection, updates, evaluations, answers, epsilon (None: no noise), first_at, last_at}].
+        Keys: dataset, epsilon_total (None: no budget), delta, spent (epsilon of all that has left with noise),
+        with_reserved (the same once the open jobs are done), room (about the largest epsilon of one more job; None: no
+        budget), has_exact (something has left without noise), is_in_doubt, unknown_jobs [{job, protection, epsilon}]
+        (while in doubt: jobs that may have had more than their accounts say, with the most that each costs), spent_max
+        (``spent`` and all of these), accounts [{name, protection, updates, evaluations, answers, epsilon (None: no
+        noise), first_at, last_at}].
         """
         return [self._described(self._ledgers.ledger(one)) for one in self._ledgers.names()]
 

@@ -1,6 +1,7 @@
 """Writes to the audit log when the signatures of reviewers begin or cease to approve code at this site.
 
-The database keeps what was written last. So a restart repeats nothing, and what changed while the agent was off is written then.
+The database keeps what was written last. So a restart repeats nothing, and what changed while the agent was off is
+written then.
 """
 
 import asyncio

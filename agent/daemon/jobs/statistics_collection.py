@@ -5,7 +5,8 @@ POST    /1/statistics    ``{"request": text, "author", "signature"}`` -> as ``at
 ======  ===============  ==================================================================================
 
 ``request`` is the very text that was signed (``agent.training.data_statistics.request``); the others are hexadecimal.
-All sites first read their data and offer a key. Then each cohort of them runs its secure sums, of which this site opens only the total.
+All sites first read their data and offer a key. Then each cohort of them runs its secure sums, of which this site opens
+only the total.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Gives another site this one's masked sums for the statistics of a data set, if the operator and the label allow it."""
+"""Gives this site's masked sums for a data set's statistics to another site, if the operator and the label allow it."""
 
 import asyncio
 import logging
@@ -173,7 +173,9 @@ class StatisticsContribution:
         return own.offer
 
     def _check_new(self, digest: bytes, request: StatisticsRequest) -> None:
-        """Check that a signature gets one offer. With a second, the asking site could subtract two totals, or use up a budget.
+        """Check that a signature gets one offer.
+
+        With a second, the asking site could subtract two totals, or use up a budget.
 
         Raises:
             Refused: it has got one, or may have before a restart.

@@ -1,8 +1,8 @@
 """Measures a version's accuracy on this site's held-out rows before it is loaded, if its rollout names a ``target``.
 
-The version runs in a worker of its own that ends with the measurement, so its code cannot keep a row for later requests.
-A confined process reads the rows and asks that worker in the gateway's place (``agent.workers.accuracy``); this process
-gets only counts. Calls that the code makes of other models stay at this site.
+The version runs in a worker of its own that ends with the measurement, so its code cannot keep a row for later
+requests. A confined process reads the rows and asks that worker in the gateway's place (``agent.workers.accuracy``);
+this process gets only counts. Calls that the code makes of other models stay at this site.
 """
 
 import asyncio

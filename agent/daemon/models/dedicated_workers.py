@@ -1,10 +1,11 @@
 """The group of workers that are dedicated to one model.
 
-They run a model's code, generate text, ask another model server, or run an ONNX model whose operators may end the process.
+They run a model's code, generate text, ask another model server, or run an ONNX model whose operators may end the
+process.
 
-A worker that runs code or ONNX handles one request at a time, so a model has several. The first one tries the model, and
-the others start when it has loaded it. A worker that ends is started again; that concerns the request that it was running
-and nobody else, so the model is not to blame, unless none of its workers comes up.
+A worker that runs code or ONNX handles one request at a time, so a model has several. The first one tries the model,
+and the others start when it has loaded it. A worker that ends is started again; that concerns the request that it was
+running and nobody else, so the model is not to blame, unless none of its workers comes up.
 """
 
 import asyncio

@@ -12,7 +12,9 @@ from agent.wire.gateway_settings import GatewayLimits, GatewaySettings
 def gateway_settings(
     settings: SiteSettings, data_host: str, kept: Mapping[str, socket.socket], quiet_runs: int = 0
 ) -> GatewaySettings:
-    """``data_host``: where other sites call; empty: nowhere. ``kept``: open sockets for applications (``kept_listener``).
+    """``data_host``: where other sites call; empty: nowhere.
+
+    ``kept``: open sockets for applications (``kept_listener``).
 
     ``quiet_runs``: of the ``WorkerPlan``.
     """

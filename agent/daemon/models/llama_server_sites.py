@@ -21,7 +21,7 @@ def without_llama_server(site: Site) -> list[SiteProperties]:
 
 
 def passed_over(site: Site, version: ModelVersion) -> set[str]:
-    """Return the names of the sites that the version is deployed to, and that do not serve it for want of llama-server."""
+    """Return the names of the sites that the version is deployed to, but that lack llama-server to serve it."""
     entry = site.catalog.get(Key("deployment", version.name))
     deployment = entry.body if entry is not None and version.kind.needs_llama_server else None
     if not isinstance(deployment, Deployment) or deployment.version != version.version:

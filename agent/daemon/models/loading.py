@@ -1,4 +1,4 @@
-"""Shows, loads and unloads the models of this site and explains their routing, for the operator and for applications."""
+"""Shows, loads and unloads this site's models and explains their routing, for the operator and for applications."""
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence

@@ -62,8 +62,8 @@ class AdminPublishing:
         """What each deployment among ``bodies`` would change if it were signed.
 
         Keys: model, expected (names of the living sites that it selects) and losing (names of sites that have
-        the model now and would not). For a model that needs llama-server also lacking: the selected sites without it, which
-        are not among the expected ones.
+        the model now and would not). For a model that needs llama-server also lacking: the selected sites without it,
+        which are not among the expected ones.
         """
         published = self._site.versions.all_versions()
         given = {(b.name, b.version): b for b in bodies if isinstance(b, ModelVersion)}

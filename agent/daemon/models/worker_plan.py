@@ -95,7 +95,8 @@ class WorkerPlan:
         """Return how a worker for this model alone is started.
 
         Raises:
-            NotFound: it is a model of an upstream that this site does not have, or needs llama-server and there is none.
+            NotFound: it is a model of an upstream that this site does not have, or needs llama-server and there is
+                none.
         """
         kind = version.kind
         environment = {"GLIBC_TUNABLES": kind.tunables} if kind.tunables else {}

@@ -1,6 +1,7 @@
 """Supervises all workers of this site, whatever kind of model they run.
 
-Each is a ``WorkerProcess`` in a group: ``SharedWorkers`` for the ONNX models, and ``DedicatedWorkers`` for each other model.
+Each is a ``WorkerProcess`` in a group: ``SharedWorkers`` for the ONNX models, and ``DedicatedWorkers`` for each other
+model.
 """
 
 import asyncio
@@ -307,7 +308,10 @@ class Workers:
         ]
 
     def dedicated_rows(self) -> list[dict[str, Any]]:
-        """Each dedicated worker, as ``processes`` in ``AdminStatus.status``; with the memory of its texts, once it has any."""
+        """Each dedicated worker, as ``processes`` in ``AdminStatus.status``.
+
+        A row also has the memory of the worker's texts, once it has any.
+        """
         most = self._plan.language.cache_bytes
         return [
             one.child.status() | ({"text_bytes": one.text_bytes, "text_bytes_max": most} if one.text_bytes else {})

@@ -2,8 +2,8 @@
 
 A link is for the person who may use the admin socket anyway. Elsewhere a person proves to have a key: the browser signs
 ``sign_in_text`` with it. The text holds the page's address, so a foreign page cannot pass the signature on.
-Sessions go on when the agent restarts, as it does for each upgrade: ``kept`` returns them at its end, without the secrets that
-browsers have, and ``resume`` takes them at its next start. After a crash people sign in again.
+Sessions go on when the agent restarts, as it does for each upgrade: ``kept`` returns them at its end, without the
+secrets that browsers have, and ``resume`` takes them at its next start. After a crash people sign in again.
 """
 
 import hashlib
@@ -136,7 +136,10 @@ class PageAuthentication:
         if key is None:
             raise Refused(
                 f"the key {short(admin)} is not an admin key",
-                why="the cluster's trust log does not name it, or it was removed; nor is it a reviewer's, or among [page] viewers",
+                why=(
+                    "the cluster's trust log does not name it, or it was removed; nor is it a reviewer's, "
+                    "or among [page] viewers"
+                ),
                 mend="choose the file admin.key, or have this key added: atoll admin add PUBLIC",
             )
         try:

@@ -1,7 +1,8 @@
 """Tells whose browser a connection comes from, for sessions that only their owner may use.
 
-All users of a machine have the address 127.0.0.1, and a browser sends its cookies to every port there. So a web server of
-another user could get hold of a session's cookie. Linux tells who has opened a connection of this machine (proc_pid_net(5)).
+All users of a machine have the address 127.0.0.1, and a browser sends its cookies to every port there. So a web server
+of another user could get hold of a session's cookie. Linux tells who has opened a connection of this machine
+(proc_pid_net(5)).
 """
 
 import asyncio
@@ -13,7 +14,10 @@ TABLES = Path("/proc/self/net")
 IPV4_IN_IPV6 = bytes(10) + b"\xff\xff"
 """How an address of IPv4 begins for programs that use IPv6 sockets for everything (RFC 4291, section 2.5.5.2)."""
 READS_MAX = 3
-"""Linux prints a table in pieces, and may leave a socket out if others close meanwhile. That would sign its user out."""
+"""Linux prints a table in pieces, and may leave a socket out if others close meanwhile.
+
+That would sign its user out.
+"""
 _USER, _INODE = 7, 9
 """Columns of the tables."""
 

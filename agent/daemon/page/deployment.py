@@ -8,7 +8,8 @@ POST    /data/deploy/signed    ``{"id"}``: its ``bodies`` are signed and submitt
 POST    /data/deploy/cancel    ``{"id"}``
 ======  =====================  ==========================================================================
 
-The command can open none of the site's files, and gets no key. It hands over its documents (``agent.cli.push_for_page.py``), and the page signs them like all others.
+The command can open none of the site's files, and gets no key. It hands over its documents
+(``agent.cli.push_for_page.py``), and the page signs them like all others.
 """
 
 import asyncio
@@ -70,7 +71,11 @@ class Deployment:
         self.task = asyncio.create_task(self._run(), name="deployment of a model")
 
     def as_json(self) -> Json:
-        """Keys: id, name, state (uploading, running, signing, done or failed), lines, bodies (to sign), is_published, failure."""
+        """Describe the deployment.
+
+        Keys: id, name, state (uploading, running, signing, done or failed), lines, bodies (to sign), is_published,
+        failure.
+        """
         return {
             "id": self.id,
             "name": self._order.name,

@@ -1,4 +1,4 @@
-"""Signs the catalog documents that the web UI drafts: here with the site's own admin key, or in the browser with an admin's.
+"""Signs the documents that the web UI drafts, with the site's own admin key or an admin's key in the browser.
 
 ======  ==============  =====================================================================
 POST    /sign           ``{"bodies": [base64]}`` -> ``{"results"}``; only after ``atoll ui``

@@ -4,8 +4,8 @@
 GET     /data/history   ``?period=hour|day|month&site=S&model=M``; without ``site`` or ``model``: all together
 ======  ==============  =========================================================================================
 
-The answer has the keys of ``Curves.result``, and: site_count (that were meant), asked, missing [{name, why}], sites and models
-(names to choose from). While the first answers are still coming, it has only asked and answered.
+The answer has the keys of ``Curves.result``, and: site_count (that were meant), asked, missing [{name, why}], sites and
+models (names to choose from). While the first answers are still coming, it has only asked and answered.
 """
 
 import asyncio

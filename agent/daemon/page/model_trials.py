@@ -6,8 +6,8 @@ POST    /data/model/ask          the same query; the body as for ``/v2/models/M/
                                  has the header of binary tensors
 ======  =======================  ===================================================================================
 
-The browser cannot ask the gateway itself: it has another port, and may require a token. Routing, residency labels, policies
-and the audit log treat these requests like all others, by the application name ``page``.
+The browser cannot ask the gateway itself: it has another port, and may require a token. Routing, residency labels,
+policies and the audit log treat these requests like all others, by the application name ``page``.
 """
 
 import asyncio

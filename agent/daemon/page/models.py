@@ -26,28 +26,30 @@ class ModelViews(Protocol):
     def models(self, find: str) -> Json:
         """All versions and where they are served.
 
-        Keys: site_count, unit (``site``; in a large fleet each of ``sites`` stands for a ``region`` or a ``jurisdiction``),
-        sites [{name, region, jurisdiction, is_alive}], models [{name, version, kind (``onnx``, ``code``,
-        ``language``, ``upstream`` or ``gguf``), bytes, residency, is_default, is_retired, sites}] with a letter for each site
-        (``.``: none, ``r``: ready, ``l``: loading, ``u``: unloaded by hand, ``x``: refused, ``a``: the site is away),
-        left_out (number of versions), rollouts [{model, version, previous, established, is_stopped, is_paused, waves
-        [{stage: number of sites}]}].
+        Keys: site_count, unit (``site``; in a large fleet each of ``sites`` stands for a ``region`` or a
+        ``jurisdiction``), sites [{name, region, jurisdiction, is_alive}], models [{name, version, kind (``onnx``,
+        ``code``, ``language``, ``upstream`` or ``gguf``), bytes, residency, is_default, is_retired, sites}] with a
+        letter for each site (``.``: none, ``r``: ready, ``l``: loading, ``u``: unloaded by hand, ``x``: refused, ``a``:
+        the site is away), left_out (number of versions), rollouts [{model, version, previous, established, is_stopped,
+        is_paused, waves [{stage: number of sites}]}].
         """
         ...
 
     async def requests(self) -> Json:
         """Requests in the last minutes, of all sites together, or of a sample of a large fleet.
 
-        Keys: window_s, asked (number of sites), silent [site name], models {"name:version": {requests, errors, p99_ms (of the slowest site)}}.
+        Keys: window_s, asked (number of sites), silent [site name], models {"name:version": {requests, errors, p99_ms
+        (of the slowest site)}}.
         """
         ...
 
     async def model(self, name: str, find: str) -> Json:
         """One model, with at most ``LISTED_MAX`` of its sites.
 
-        Keys: window_s, sample_s, versions (as in ``AdminModels.models``; each of their sites also has figures {requests,
-        errors, p99_ms, requests_by_sample, p99_ms_by_sample} or None, and is_silent), rollout (as in ``/1/rollouts``
-        and ``site_listing.shortened``, or None). Each version also has states {state: number of all its sites}.
+        Keys: window_s, sample_s, versions (as in ``AdminModels.models``; each of their sites also has figures
+        {requests, errors, p99_ms, requests_by_sample, p99_ms_by_sample} or None, and is_silent), rollout (as in
+        ``/1/rollouts`` and ``site_listing.shortened``, or None). Each version also has states {state: number of all its
+        sites}.
 
         Raises:
             NotFound: there is no such model.

@@ -41,7 +41,10 @@ _log = logging.getLogger("atoll.page")
 
 
 class AdminPage:
-    """The web UI of one site: on this machine by ``atoll ui``, and for admins elsewhere if ``[page] host`` is not loopback."""
+    """The web UI of one site.
+
+    It is opened on this machine by ``atoll ui``, and by admins elsewhere if ``[page] host`` is not loopback.
+    """
 
     def __init__(
         self,
@@ -155,7 +158,10 @@ class AdminPage:
         return page.host if page.is_local else "127.0.0.1"
 
     async def _serve_here(self, access: "PageAuthentication", former_port: int = 0) -> "PageServer":
-        """Serve the web UI on this machine; at ``former_port`` if that of the settings is in use, perhaps by another site."""
+        """Serve the web UI on this machine.
+
+        It listens at ``former_port`` if the port in the settings is in use, perhaps by another site.
+        """
         if self._local is None:
             try:
                 self._local = await self._serve(access, self._host, self._settings.page.port)

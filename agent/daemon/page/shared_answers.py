@@ -29,8 +29,10 @@ READS_MAX = 64
 STREAMS_MAX = 64
 """Browsers that listen."""
 KEEP_ALIVE_S = 15.0
-"""Seconds between ``alive`` events on an idle stream. They show the browser that the site is there, and the site whether the
-browser is."""
+"""Seconds between ``alive`` events on an idle stream.
+
+They show the browser that the site is there, and the site whether the browser is.
+"""
 
 
 @dataclass(slots=True, eq=False)

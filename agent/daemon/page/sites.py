@@ -164,16 +164,16 @@ class SiteViews:
         page: int = 0,
         first: Sequence[str] = (),
     ) -> Json:
-        """One page of the sites that match and are of this ``kind``: those in ``first``, those in trouble, then by name.
+        """One page of the matching sites of this ``kind``: sites in ``first``, then sites in trouble, then by name.
 
-        Keys: total (sites in the cluster), matching, page, page_size, counts {kind: sites that match but for their kind},
-        regions (the same sites, see ``by_region``; of too many, those with the most trouble), region_count,
-        places {name of a site or region: [latitude, longitude]}, sites [{site, name, region, tier,
-        jurisdiction, is_here, kind (``good``, ``warning``, ``bad``, ``off``), state, causes [str], rtt_ms, load, models
-        (their number), version, power_w, temperature_c, coordinate (milliseconds; the last one is the height), firmware
-        (None until the site has reported: machine, profile, versions by name, differences [str]), connection, via,
-        address, hidden, homes (as in ``AdminMembers.members``), silent_min (whole minutes since it was last heard, or
-        None), last_heard_at (None while it is alive)}].
+        Keys: total (sites in the cluster), matching, page, page_size, counts {kind: sites that match but for their
+        kind}, regions (the same sites, see ``by_region``; of too many, those with the most trouble), region_count,
+        places {name of a site or region: [latitude, longitude]}, sites [{site, name, region, tier, jurisdiction,
+        is_here, kind (``good``, ``warning``, ``bad``, ``off``), state, causes [str], rtt_ms, load, models (their
+        number), version, power_w, temperature_c, coordinate (milliseconds; the last one is the height), firmware (None
+        until the site has reported: machine, profile, versions by name, differences [str]), connection, via, address,
+        hidden, homes (as in ``AdminMembers.members``), silent_min (whole minutes since it was last heard, or None),
+        last_heard_at (None while it is alive)}].
         """
         everybody, reports = self._members.briefs(), self._reports.known
         found = wanted.apply(everybody)

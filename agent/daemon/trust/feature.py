@@ -28,7 +28,10 @@ class TrustFeature(Feature):
     joining: JoinServer
     certificate_checks: Check
     start: Callable[[MeshServer, Callable[[], None]], None]
-    """Starts renewing; takes the server that uses the certificate, and a function that tells the gateway of a new one."""
+    """Starts renewing.
+
+    It takes the server that uses the certificate, and a function that tells the gateway of a new certificate.
+    """
 
 
 def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:

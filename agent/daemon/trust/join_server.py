@@ -220,7 +220,10 @@ class JoinServer:
         if issuers := sorted(name for site, name in names.items() if site in holders):
             return f"create the token at {' or '.join(issuers[:NAMED_MAX])}"
         if names:
-            return f"make a site that can be called an issuer (atoll issuer add {min(names.values())}), and create the token there"
+            return (
+                f"make a site that can be called an issuer (atoll issuer add {min(names.values())}), "
+                "and create the token there"
+            )
         return (
             "let this site be called: [network] inbound = true, an open or forwarded mesh port, and [listen] announce"
         )

@@ -61,7 +61,8 @@ def advice(site: Site) -> list[Finding]:
         Finding(
             "void-revocation",
             "advice",
-            f"a removed admin had revoked {one.name or short(one.site)}, which the removal did not know; that site is admitted",
+            f"a removed admin had revoked {one.name or short(one.site)}, which the removal did not know; "
+            "that site is admitted",
             f"if it is to stay out: atoll site revoke {one.site.hex()}",
         )
         for one in site.trust.lapsed_revocations()[:NAMED_MAX]

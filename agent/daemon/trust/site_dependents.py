@@ -36,7 +36,11 @@ class SiteDependents:
         self._site, self._mesh = site, mesh
 
     async def of(self, target: SiteId) -> Json:
-        """Keys, each a list of names: only_copies and only_served (models), committees (jobs), renewals and guests (sites)."""
+        """Return what depends on the site.
+
+        Keys, each a list of names: only_copies and only_served (models), committees (jobs), renewals and guests
+        (sites).
+        """
         site, members = self._site, self._site.swim.members()
         records = {site.me: site.swim.record} | {key: one.record for key, one in members.items()}
         others = [one for one in records if one != target]

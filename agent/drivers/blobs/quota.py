@@ -57,7 +57,8 @@ class BlobQuota:
             raise StoreFault(
                 "the quota for blobs is used up",
                 why=f"{grows:,} bytes more are needed, {used:,} of {self.bytes_max:,} are used",
-                mend="atoll blobs list shows what uses it; atoll model retire NAME:VERSION frees the space of a version;"
+                mend="atoll blobs list shows what uses it; "
+                "atoll model retire NAME:VERSION frees the space of a version;"
                 " or raise storage.blob_bytes_max",
             )
 
@@ -85,7 +86,9 @@ class BlobQuota:
             raise StoreFault(
                 "the disk is full",
                 why=f"{needed_bytes:,} bytes are needed, {free:,} are free, {self.reserve_bytes:,} stay in reserve",
-                mend="free space on the disk of state_dir; atoll model retire NAME:VERSION frees the space of a version",
+                mend=(
+                    "free space on the disk of state_dir; atoll model retire NAME:VERSION frees the space of a version"
+                ),
             )
 
     def render(self) -> str:

@@ -76,7 +76,10 @@ class HistoryFile:
     """For one thread at a time. Methods raise ``StoreFault`` if the disk refuses, and then have changed nothing."""
 
     def __init__(self, path: Path, site: bytes) -> None:
-        """``site``: its id. Rows that another site wrote, such as the one that a disk image was made of, are ignored."""
+        """``site``: its id.
+
+        Rows that another site wrote, such as the one that a disk image was made of, are ignored.
+        """
         self._path, self._seed = path, zlib.crc32(site)
 
     def add(self, minutes: Steps, now: float) -> None:

@@ -1,7 +1,7 @@
 """Lets a former version of the agent go on with a database that a newer one has changed.
 
-Before a migration, a copy is kept for the former version (``keep_copy``). It is the last resort: what has happened since
-is not in it. Most migrations only add tables, so ``downgrade`` can take over all others as they are.
+Before a migration, a copy is kept for the former version (``keep_copy``). It is the last resort: what has happened
+since is not in it. Most migrations only add tables, so ``downgrade`` can take over all others as they are.
 """
 
 import os

@@ -1,7 +1,8 @@
 """Temperature and power of NVIDIA GPUs, each second, from NVML.
 
-NVML runs in a process of its own, as in ``agent.drivers.hardware.nvml``: ``python -m agent.drivers.hardware.gpu_sensors`` prints a line of
-JSON for each reading, ``[[temperature_c, limit_c, power_w], ...]`` with null for what a GPU does not report.
+NVML runs in a process of its own, as in ``agent.drivers.hardware.nvml``: ``python -m
+agent.drivers.hardware.gpu_sensors`` prints a line of JSON for each reading, ``[[temperature_c, limit_c, power_w],
+...]`` with null for what a GPU does not report.
 
 Source: NVIDIA, NVML API Reference, "Device Queries".
 """

@@ -1,7 +1,7 @@
 """Connects this site with members, for calls, requests and blobs alike, in the ways that ``ConnectionPlanner`` orders.
 
-Every way ends in a bare socket, on which the two sites then run their own TLS. ``agent.drivers.mesh.relay_server`` answers
-the requests that are made here.
+Every way ends in a bare socket, on which the two sites then run their own TLS. ``agent.drivers.mesh.relay_server``
+answers the requests that are made here.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Answers the requests of other sites' dialers (``agent.drivers.mesh.dialer``): as a home, as a relay, and as their target.
+"""Answers other sites' dialers (``agent.drivers.mesh.dialer``): as a home, as a relay, and as their target.
 
 A relay joins two sockets that carry the TLS session of two other sites, so it can neither read nor change their data.
 The gateway copies the bytes.

@@ -1,7 +1,7 @@
 """HTTP client for a server with OpenAI's API that runs beside a site, such as vLLM, Ollama or llama.cpp's.
 
-It follows no redirect and uses no proxy of the environment. Unless the operator allows others, it connects only to addresses
-of this machine and of private networks, and looks at the address itself, not at the name.
+It follows no redirect and uses no proxy of the environment. Unless the operator allows others, it connects only to
+addresses of this machine and of private networks, and looks at the address itself, not at the name.
 
 Source: OpenAI API reference, "Models"; RFC 1918 and RFC 4193 (private addresses).
 """
@@ -210,7 +210,9 @@ class ServerConnection:
         self._response: HTTPResponse | None = None
 
     def ask(self, method: str, path: str, body: bytes | None = None, *, is_beside: bool = False) -> HTTPResponse:
-        """Send the request and return the answer once its headers are there; ``is_beside``: the path is not below ``/v1``.
+        """Send the request and return the answer once its headers are there.
+
+        ``is_beside``: the path is not below ``/v1``.
 
         Raises:
             Unreachable: the server ends the connection without an answer.

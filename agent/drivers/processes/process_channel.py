@@ -1,4 +1,7 @@
-"""A channel between the processes of a site, for asyncio; ``agent.drivers.processes.blocking_channel`` describes its frames."""
+"""A channel between the processes of a site, for asyncio.
+
+``agent.drivers.processes.blocking_channel`` describes its frames.
+"""
 
 import asyncio
 import contextlib

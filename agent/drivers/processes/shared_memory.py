@@ -27,8 +27,10 @@ HEADER_BYTES = 8192
 ALIGNMENT = 64
 """Alignment of tensors for vector instructions."""
 TENSORS_BYTES_MAX = 64 << 20
-"""Room for the tensors of a call by the code of a model: a picture of 640 x 200 becomes 21 MB for a text detector. Memory
-that no tensor fills costs nothing."""
+"""Room for the tensors of a call by the code of a model: a picture of 640 x 200 becomes 21 MB for a text detector.
+
+Memory that no tensor fills costs nothing.
+"""
 KEPT_BYTES = 2 << 20
 """Slots with larger bodies release their memory when they are idle."""
 

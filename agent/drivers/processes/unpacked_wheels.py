@@ -1,8 +1,8 @@
 """Folders with unpacked wheels, for processes that run the code of jobs and models.
 
 Each folder is named by the hashes of its wheels, so all code with the same packages shares one. A process that uses a
-folder holds a lock on it (``agent.workers.bundles.package_path``). Beyond ``KEPT_BYTES_MAX`` the folders that nobody uses are
-deleted, the least recently used first.
+folder holds a lock on it (``agent.workers.bundles.package_path``). Beyond ``KEPT_BYTES_MAX`` the folders that nobody
+uses are deleted, the least recently used first.
 """
 
 import asyncio

@@ -10,7 +10,10 @@ from agent.wire.messagepack_codec import pack, unpack
 JOURNAL = "upgrade.journal"
 VERSIONS = "versions"
 PROVEN = "proven"
-"""Link to the version that the installer runs from. Only the Debian package makes it; container images have no installer."""
+"""Link to the version that the installer runs from.
+
+Only the Debian package makes it; container images have no installer.
+"""
 ORDER = "order"
 HEALTH = "health"
 ROOT_CERTIFICATE = "root.pem"

@@ -177,7 +177,10 @@ def found_cluster(
     if len(passphrase) < PASSPHRASE_CHARS_MIN:
         raise ConfigError(
             "the passphrase of the root key is too short",
-            why=f"it needs {PASSPHRASE_CHARS_MIN} characters; anybody who gets the file can try passphrases without limit",
+            why=(
+                f"it needs {PASSPHRASE_CHARS_MIN} characters; "
+                "anybody who gets the file can try passphrases without limit"
+            ),
             mend="choose a longer one",
         )
     root = make_root(entropy, now)
@@ -349,7 +352,10 @@ def load(directory: Path) -> SiteKeys:
         raise ConfigError(
             f"no identity in {directory}",
             why="chain.pem is missing: this site has neither founded nor joined a cluster",
-            mend="run atoll init, or atoll join with a token; if it was a member, bring it back from its backup: atoll restore FILE",
+            mend=(
+                "run atoll init, or atoll join with a token; if it was a member, bring it back from its backup: "
+                "atoll restore FILE"
+            ),
         )
     site = _load_ed25519(directory / "site.key")
     gossip = _load_x25519(directory / "gossip.key")
@@ -554,7 +560,10 @@ def _damaged(path: Path, why: str) -> ConfigError:
     return ConfigError(
         f"the identity file {path} cannot be used",
         why=why,
-        mend="bring the site back from its backup (atoll restore FILE), or join again with a new token and an empty folder",
+        mend=(
+            "bring the site back from its backup (atoll restore FILE), "
+            "or join again with a new token and an empty folder"
+        ),
     )
 
 

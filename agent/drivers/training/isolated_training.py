@@ -1,8 +1,9 @@
 """Trains a round of a job whose privacy must hold against its own code: ``unit = "shard"`` or ``"site"``.
 
-The job's warm trainer only reads the data, and never runs the code. Each shard, or the whole site, gets a new process with
-a new folder and log, which are gone before the next one starts. Its parameters go to the gate, and nothing else that it
-says is used. In particular its failure counts as no change, because code could fail on purpose when it meets a certain row.
+The job's warm trainer only reads the data, and never runs the code. Each shard, or the whole site, gets a new process
+with a new folder and log, which are gone before the next one starts. Its parameters go to the gate, and nothing else
+that it says is used. In particular its failure counts as no change, because code could fail on purpose when it meets a
+certain row.
 """
 
 import asyncio

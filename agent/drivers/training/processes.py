@@ -156,8 +156,8 @@ class Trainers:
         """``jobs_dir`` is created if missing; ``memory_bytes`` limits each process's private memory.
 
         ``kept_warm_s``: how long the fork server stays after the last job. ``code_limits``: for jobs' own code.
-        ``gpu``: the one that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in ``jobs_dir``.
-        ``secret``: the site's, for the jobs' random numbers. ``is_trial``: as in ``IsolatedRound``.
+        ``gpu``: the one that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in
+        ``jobs_dir``. ``secret``: the site's, for the jobs' random numbers. ``is_trial``: as in ``IsolatedRound``.
         ``is_at_site``: others may read the errors, so the text of those about data goes only to the job's log.
         """
         self._secret, self._is_trial, self._is_at_site = secret, is_trial, is_at_site
@@ -222,7 +222,8 @@ class Trainers:
 
         ``carried``: the state after the previous round, for jobs with SCAFFOLD. ``advanced``: called with the
         progress. ``code``: as for ``warm``. ``whole_round``, ``is_noiseless``: as in ``TrainRequest``.
-        ``pay`` gets the plan of a job with ``epsilon`` before any code sees a row, and before unreadable data are reported.
+        ``pay`` gets the plan of a job with ``epsilon`` before any code sees a row, and before unreadable data are
+        reported.
 
         Raises:
             AttemptFailed: training failed; a later call starts again.
@@ -299,7 +300,7 @@ class Trainers:
         return TrainingResult(update, WEIGHT, ())
 
     async def _require_independent_rows(self, job: Job, trainer: JobTrainer) -> None:
-        """Refuse code that computes across made-up rows: DP-SGD gives it one row at a time, so it would learn nonsense."""
+        """Refuse code that computes across made-up rows: DP-SGD gives it single rows, so it would learn nonsense."""
         if trainer.has_independent_rows or not (job.privacy.is_dp_sgd and trainer.code and trainer.data):
             return
         found = await self.check_load(job, trainer.data, trainer.code.files, is_made_up=True)
@@ -595,7 +596,10 @@ class Trainers:
 
     @contextlib.asynccontextmanager
     async def _withholding(self, job: Job, data: LocalData | None, folder: str = WORK) -> AsyncIterator[None]:
-        """Move the text of an error in the block to the log of ``folder``. Every trainer works only within such a block."""
+        """Move the text of an error in the block to the log of ``folder``.
+
+        Every trainer works only within such a block.
+        """
         try:
             yield
         except AttemptFailed as error:
@@ -677,7 +681,7 @@ class Trainers:
     async def _start(
         self, job: Job, data: LocalData | None, code: OwnCode | None, name: str = WORK, *, is_alone: bool = False
     ) -> JobTrainer:
-        """Start a trainer in the job's subfolder ``name``; ``is_alone``: as one process, also if the job wants several."""
+        """Start a trainer in the job's subfolder ``name``; ``is_alone``: as one process, even if the job wants more."""
         dataset = None if data is None else Path(data.path)
         if dataset is not None and not await asyncio.to_thread(dataset.exists):
             raise AttemptFailed(

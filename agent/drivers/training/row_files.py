@@ -1,6 +1,7 @@
 """The file that lists a job's rows at this site (``agent.workers.data.job_rows``).
 
-It lies beside the trainer's work folder. The trainer gets it as a descriptor, which is closed before the job's code runs.
+It lies beside the trainer's work folder. The trainer gets it as a descriptor, which is closed before the job's code
+runs.
 """
 
 import os

@@ -156,7 +156,10 @@ class SecureSums:
         base: Path | None,
         carried: Path | None,
     ) -> Opened:
-        """Open the sum, and apply the job's rules to the mean; without ``words`` and ``base`` only metrics were summed."""
+        """Open the sum, and apply the job's rules to the mean.
+
+        Without ``words`` and ``base``, only metrics were summed.
+        """
         terms = _Terms(cohort)
 
         def figures() -> tuple[Tally, tuple[Mask, ...], Metrics, MetricCounts | None]:

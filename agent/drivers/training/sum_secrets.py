@@ -1,8 +1,8 @@
 """Keeps a site's secret for each secure sum on disk, with the plain update and metrics that it will hide.
 
 The files lie beside the trainer's ``work`` folder, so the job's code cannot read them, and no backup has them. They are
-durable before the public key leaves, and never change: a restarted site then makes the same masked bytes again, whereas the
-same masks on other numbers would give away their difference.
+durable before the public key leaves, and never change: a restarted site then makes the same masked bytes again, whereas
+the same masks on other numbers would give away their difference.
 """
 
 import os

@@ -137,7 +137,10 @@ class JobTrainer:
         folder: Path,
         rows: RowFiles | None = None,
     ) -> None:
-        """``folder``: the processes' work folder. ``code``: None for a recipe. ``rows``: None takes all rows that there are."""
+        """``folder``: the processes' work folder.
+
+        ``code``: None for a recipe. ``rows``: None takes all rows that there are.
+        """
         self.rows, self._rows_change = rows, ""
         self.workers, self.data, self.code = workers, data, code
         if len(workers) > 1:
@@ -175,7 +178,8 @@ class JobTrainer:
         """Read the data and load the job's code, unless that was done; ``site_secret``: see ``job_secret``.
 
         ``is_loaded``: False leaves own code to the next request. ``before_use`` gets the number of rows to train on
-        before any code sees them, or 0 before the error of unreadable data is raised. ``outline``: for a trainer without data.
+        before any code sees them, or 0 before the error of unreadable data is raised. ``outline``: for a trainer
+        without data.
 
         Raises:
             AttemptFailed: the data or the code is unusable, or this site cannot confine the code.
@@ -331,7 +335,10 @@ class JobTrainer:
         timeout_s: float,
         advanced: Callable[[TrainProgress], object] = lambda _: None,
     ) -> ReplyT:
-        """Ask all processes; return the first one's reply. If one fails, all are ended, because others may wait for it."""
+        """Ask all processes; return the first one's reply.
+
+        If one fails, all are ended, because others may wait for it.
+        """
 
         async def ask(number: int) -> ReplyT:
             report = advanced if number == 0 else lambda _: None

@@ -390,7 +390,8 @@ class SuccessorSearch:
 
     The job's code may fail at one site only, for example because a column is missing there, and a site's data may be
     unreadable. So the job ends when no site takes over. If a site gave no answer or still lacks the job's files, the
-    aggregator tries again first; also if only data are at fault, and another site's operator may still approve the code.
+    aggregator tries again first; also if only data are at fault, and another site's operator may still approve the
+    code.
     """
 
     def __init__(self, env: JobEnv, failed: Callable[[str, float], None]) -> None:

@@ -1,7 +1,7 @@
 """Compares the columns that the sites of a round have read, before their updates are averaged.
 
-Rule: the first round counts the columns that most sites agree on, and each later round those of the round before. A site
-that sends no report, as older versions do, counts unless its last report did not fit.
+Rule: the first round counts the columns that most sites agree on, and each later round those of the round before. A
+site that sends no report, as older versions do, counts unless its last report did not fit.
 
 What differences matter is decided in ``agent.training.column_differences``.
 """

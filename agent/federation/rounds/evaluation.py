@@ -5,8 +5,8 @@ last round, so the aggregator names them in a ``Notice``. A site answers at once
 done. Sites of older versions ignore the field.
 
 Before a model is published, the same sites are asked again, now about the exported file. Each evaluates it and says
-whether it reaches that site's metrics, and whether requests get the answers that were evaluated. If only the names of a model
-without ``predict`` are wrong, it is exported again without them.
+whether it reaches that site's metrics, and whether requests get the answers that were evaluated. If only the names of a
+model without ``predict`` are wrong, it is exported again without them.
 """
 
 from collections.abc import Callable, Collection
@@ -59,7 +59,10 @@ PERSONAL = (
 NOT_PERSONAL = (
     "look for what the model takes from a site's data without sharing it, and for what evaluate changes in it"
 )
-NOT_PREDICTED = "predict must answer each row by itself, without random numbers or anything that load or train has left; atoll job logs names the row"
+NOT_PREDICTED = (
+    "predict must answer each row by itself, without random numbers or anything that load or train has left; "
+    "atoll job logs names the row"
+)
 _UNDER_WAY = NoticeReply(participates=True, is_evaluating=True)
 
 

@@ -1,7 +1,8 @@
 """Tells the sites of a round which other sites help to average their updates.
 
 A site gives its update only to the aggregator, and to the sites that the aggregator names in ``LetFetch``. A helper is
-therefore asked only when these calls have ended, with whatever result: an update that it cannot fetch is missing as any other.
+therefore asked only when these calls have ended, with whatever result: an update that it cannot fetch is missing as any
+other.
 """
 
 from collections import Counter

@@ -3,10 +3,10 @@
 A job has dates by which it must begin and end, so that one which has waited weeks for its data does not start when the
 data comes. Jobs of older versions have none.
 
-A round cannot succeed if sites have given up, none is at work, and updates are missing. Sites without data may get some,
-but a job does not wait for that once others have tried and failed: it ends, and says why. It ends at once if no site can do
-better: the job's own code fails everywhere, or no site's data were ever readable. If the code has worked at one site, the
-job waits for others whose operators may still approve it.
+A round cannot succeed if sites have given up, none is at work, and updates are missing. Sites without data may get
+some, but a job does not wait for that once others have tried and failed: it ends, and says why. It ends at once if no
+site can do better: the job's own code fails everywhere, or no site's data were ever readable. If the code has worked at
+one site, the job waits for others whose operators may still approve it.
 """
 
 from collections import Counter

@@ -130,7 +130,10 @@ class Participant:
 
     @property
     def activity(self) -> str:
-        """What this site does for the job, for people; viewers of the web UI see it, so it has no exception's message."""
+        """What this site does for the job, for people.
+
+        Viewers of the web UI see this text, so it has no exception's message.
+        """
         update, value = self.update, self._value
         is_taken = update and value and self._update_offer.is_taken(update.digest, value)
         return "offered" if is_taken and self._activity == "offering" else self._activity

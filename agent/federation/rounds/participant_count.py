@@ -1,13 +1,13 @@
 """Finds out how many sites a secure sum must hold, by asking the sites that it leaves out whether they take part.
 
-Rule: a sum holds the threshold of the round's sample, whichever sites the aggregator has chosen. The sample is all sites that
-take part or, if a sum has fewer seats, the first of them in the round's order. Two groups of that size have an honest site
-in common, and that site joins one cohort a round, so a round has one sum. No list says who takes part, and the aggregator's
-word is what is in doubt, so each site of a cohort asks for itself. An honest aggregator does the same before it names a
-cohort, and waits if the sites would refuse it.
+Rule: a sum holds the threshold of the round's sample, whichever sites the aggregator has chosen. The sample is all
+sites that take part or, if a sum has fewer seats, the first of them in the round's order. Two groups of that size have
+an honest site in common, and that site joins one cohort a round, so a round has one sum. No list says who takes part,
+and the aggregator's word is what is in doubt, so each site of a cohort asks for itself. An honest aggregator does the
+same before it names a cohort, and waits if the sites would refuse it.
 
-A site counts if it says that it takes part, however slow it is. One that does not answer does not count, or any firewall
-between two members would stop the job.
+A site counts if it says that it takes part, however slow it is. One that does not answer does not count, or any
+firewall between two members would stop the job.
 """
 
 from collections import deque
@@ -56,7 +56,10 @@ class ParticipantCount:
     """One count at a time."""
 
     def __init__(self, env: JobEnv, gave_up_on: Callable[[], Digest | None], done: Callable[[float], None]) -> None:
-        """``gave_up_on``: as in ``NoticeReply``, of this site. ``done`` is called when a count that had to wait has ended."""
+        """``gave_up_on``: as in ``NoticeReply``, of this site.
+
+        ``done`` is called when a count that had to wait has ended.
+        """
         self._job, self._me, self._outbox, self._context = env
         self._gave_up_on, self._done = gave_up_on, done
         self._seats = min(env.job.sites_per_round or SUM_SITES_MAX, SUM_SITES_MAX)

@@ -2,8 +2,8 @@
 
 Each round puts all sites into a random order of its own, and its cohort is the first sites that can train. That is a
 uniform sample of those that can, though no site knows in advance which they are. The order follows from the job and the
-round alone, so a successor of the aggregator finds the same cohort, and with it the updates that were made. The next site
-in the order replaces one that is dead, declines or gives up.
+round alone, so a successor of the aggregator finds the same cohort, and with it the updates that were made. The next
+site in the order replaces one that is dead, declines or gives up.
 
 Source: McMahan et al. 2017, Algorithm 1 (a random set of m clients).
 """

@@ -5,8 +5,8 @@ one part of every update, averages those (``RangeWorker``), and gives the result
 ranges (``RangeCoordinator``). So no link carries all updates.
 
 A round with many whole updates is averaged by a tree of two levels, by the same means. Its updates are divided into
-groups, a site of each group makes the group's mean as a single range, and the aggregator averages these means, each with
-the weight of its group. With n updates, no site fetches much more than the square root of n.
+groups, a site of each group makes the group's mean as a single range, and the aggregator averages these means, each
+with the weight of its group. With n updates, no site fetches much more than the square root of n.
 
 Rules:
 

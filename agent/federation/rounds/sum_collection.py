@@ -392,7 +392,10 @@ class SumCollection:
         reasons = Counter(one.reason for one in self._sites.values() if one.state != "done")
         why = next((reason for reason, _ in reasons.most_common() if reason), "they are gone")
         what = "shares" if self._step.survivors else "masked updates"
-        reason = f"the secure sum has {len(self._done())} of the {self._needed()} {what} that it needs; of the other sites: {why}"
+        reason = (
+            f"the secure sum has {len(self._done())} of the {self._needed()} {what} that it needs; "
+            f"of the other sites: {why}"
+        )
         too_few = "too few sites stayed in the secure sum"
         dropouts = tuple(
             LeftOut(site, _dropped_out(one.reason) if one.reason and one.state != "done" else too_few)

@@ -113,7 +113,10 @@ class SumContribution:
         look: Callable[[float], None],
         gave_up_on: Callable[[], Digest | None],
     ) -> None:
-        """``sources`` returns the sites that may have a tally; ``look`` reads the register; ``gave_up_on``: see ``NoticeReply``."""
+        """``sources`` returns the sites that may have a tally; ``look`` reads the register.
+
+        ``gave_up_on``: see ``NoticeReply``.
+        """
         self.gave_up_on = gave_up_on
         self._count = ParticipantCount(env, gave_up_on, self._counted)
         self._uncounted: list[tuple[SiteId, MaskWanted, Then]] = []

@@ -37,9 +37,12 @@ from agent.wire.messagepack_codec import pack
 
 INVITE_TIMEOUT_S = 5.0
 REMIND_S = 30.0
-"""A sampled round that lacks updates asks its sites this often whether they still train, to replace those that do not."""
+"""A sampled round that lacks updates asks its sites this often whether they still train.
+
+Sites that no longer train are replaced.
+"""
 DECLINED_S = 600.0
-"""A round that lacks updates, and has no site at work, asks again after this time: a site's call may have gone astray."""
+"""A round that lacks updates and has no site at work asks again after this time: a site's call may have been lost."""
 GIVEN_UP_MAX = 32
 """When so many sampled sites have given up and none has an update, no more are drawn: the job's code is at fault."""
 FETCH_TIMEOUT_S = 20.0

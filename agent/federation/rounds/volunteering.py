@@ -1,8 +1,8 @@
 """Tells the aggregator to invite this site again.
 
-An aggregator does not invite a site again that has declined. So the site calls when its answer would be another one: the
-operator has approved the code, files have arrived, the machine has cooled down. A new process does not know what the last
-one has answered, and calls if it could take part, for example with a data set that was just bound.
+An aggregator does not invite a site again that has declined. So the site calls when its answer would be another one:
+the operator has approved the code, files have arrived, the machine has cooled down. A new process does not know what
+the last one has answered, and calls if it could take part, for example with a data set that was just bound.
 """
 
 from agent.federation.rounds.aggregator_watch import NOT_THE_AGGREGATOR

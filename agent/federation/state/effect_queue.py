@@ -60,7 +60,7 @@ class JobContext(Signer, Protocol):
         ...
 
     def needed(self, job: Job) -> tuple[Digest, ...]:
-        """Files without which the job's code does not run here: its model's fixed part, and packages that this site lacks."""
+        """Files that the job's code needs to run here: its model's fixed part, and packages that this site lacks."""
         ...
 
     def awaits_approval(self, job: Job) -> bool:

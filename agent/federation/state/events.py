@@ -198,7 +198,10 @@ class Unmasked:
     bytes: int = 0
     carried: Digest | None = None
     metrics: Metrics = ()
-    """Of all survivors together: weighted means of the job's own metrics and of ``chance``, and the total ``holdout``."""
+    """The metrics of all survivors together.
+
+    These are weighted means of the job's own metrics and of ``chance``, and the total ``holdout``.
+    """
     counts: MetricCounts | None = None
 
 
@@ -387,8 +390,10 @@ class Label:
     """True if the blob was made here without input from other sites. Two jobs may make the same bytes from one seed,
     and each may then label them."""
     readers: tuple[SiteId, ...] | None = None
-    """For a site's update: only these, and the readers of its earlier labels, may fetch it. A blob that any label without
-    readers names is no secret, such as an update that has become the job's parameters."""
+    """For a site's update: only these, and the readers of its earlier labels, may fetch it.
+
+    A blob that any label without readers names is no secret, such as an update that has become the job's parameters.
+    """
 
 
 @dataclass(frozen=True, slots=True)
@@ -563,7 +568,7 @@ class OpenShares:
 
 @dataclass(frozen=True, slots=True)
 class Unmask:
-    """Take the masks off the survivors' sum, and apply it to the cohort's base: ``Unmasked`` or ``WorkFailed`` follows."""
+    """Unmask the survivors' sum, and apply it to the cohort's base: ``Unmasked`` or ``WorkFailed`` follows."""
 
     token: int
     job: Job

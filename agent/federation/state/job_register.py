@@ -417,7 +417,10 @@ class Register:
             self.hear(site, reply, now, is_answer=is_answer)
 
     def _as_written(self, reported: JobValue, reply: mesh_calls.ReadReply) -> JobValue:
-        """Older sites report a value without the fields that they do not know; acceptors have the bytes of its author."""
+        """Return the value as its author wrote it.
+
+        Older sites report a value without the fields that they do not know, but acceptors keep the author's bytes.
+        """
         for data in (reply.value, self._acceptor.state.value):
             with contextlib.suppress(Malformed):
                 one = decode(data)

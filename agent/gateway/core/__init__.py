@@ -1,4 +1,4 @@
-"""What all parts of the gateway share: its state, its metrics, and its links to the control process, workers and other sites.
+"""What all parts of the gateway share: state, metrics, and links to the control process, workers and other sites.
 
 Nothing here knows which protocol an application speaks.
 """

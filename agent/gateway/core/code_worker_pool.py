@@ -1,8 +1,8 @@
 """The processes that run the code of a model, and the requests that wait for them.
 
 Each process handles one request at a time. All processes of a model share one queue, so a request goes to the first one
-that is free and never waits behind one that runs long. Each model has its own admission control: long runs of its code do
-not make the site look busy for other models.
+that is free and never waits behind one that runs long. Each model has its own admission control: long runs of its code
+do not make the site look busy for other models.
 
 A process that has not answered ``GRACE_S`` after the deadline is reported, and the control process ends it. If a
 process ends, only its own request fails, and the request is retried only if the process was ended from outside.

@@ -1,4 +1,7 @@
-"""Exchanges messages with the control process: receives changes of the view and workers, sends audit entries and counters."""
+"""Exchanges messages with the control process.
+
+The gateway receives changes of the view and workers, and sends audit entries and counters.
+"""
 
 import asyncio
 import contextlib
@@ -367,8 +370,8 @@ class ControlChannel:
     def _write(self, entry: Callable[..., AuditForward | AuditBlob], what: str) -> "asyncio.Future[None]":
         """Write an entry to the journal, and send it to the control process; the future is done when it is on disk.
 
-        ``entry`` makes the message from ``call`` and ``journaled``. While the disk is late, only one entry waits for it;
-        others are refused at once.
+        ``entry`` makes the message from ``call`` and ``journaled``. While the disk is late, only one entry waits for
+        it; others are refused at once.
         """
         loop = asyncio.get_running_loop()
         written: asyncio.Future[None] = loop.create_future()

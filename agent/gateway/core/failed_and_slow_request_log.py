@@ -1,7 +1,7 @@
 """Logs inference requests that failed or were slow.
 
-A line has the request's id, by which it is found in other sites' logs and in the audit log, and the caller's trace. At most
-``LINES_MAX`` lines are written in ``EVERY_S``; the next line says how many requests were left out.
+A line has the request's id, by which it is found in other sites' logs and in the audit log, and the caller's trace. At
+most ``LINES_MAX`` lines are written in ``EVERY_S``; the next line says how many requests were left out.
 """
 
 import logging

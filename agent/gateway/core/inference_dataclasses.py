@@ -44,8 +44,10 @@ class InferenceRequest:
     idempotency_key: str | None = None
     """The caller's idempotency key; see ``agent.gateway.requests.idempotency``."""
     text_until: float = 0.0
-    """End of a language model's whole answer, monotonic seconds. Each piece of text extends ``deadline`` up to it. 0: the
-    deadline is fixed."""
+    """End of a language model's whole answer, monotonic seconds.
+
+    Each piece of text extends ``deadline`` up to it. 0: the deadline is fixed.
+    """
     wants_last_only: bool = False
     """The caller gets the last answer only. Those before it just say that the model is at work."""
 

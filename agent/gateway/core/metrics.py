@@ -26,9 +26,11 @@ APPLICATIONS_MAX = 300
 """Applications with counters: as many as a site may have tokens, and some other sites."""
 
 DECISIONS = ("away", "retried", "retry refused", "hedged", "hedge won", "hedge refused", "left silent", "broken")
-"""``away``: forwarded although this site could answer. ``retried``: sent to another site after a failure. ``hedged``: sent
-to another site as the first was late. ``left silent``: the same because the first may be dead. ``broken``: a circuit
-breaker opened."""
+"""``away``: forwarded although this site could answer.
+
+``retried``: sent to another site after a failure. ``hedged``: sent to another site as the first was late. ``left
+silent``: the same because the first may be dead. ``broken``: a circuit breaker opened.
+"""
 
 _COUNTERS: Mapping[str, tuple[str, str]] = {
     "success": ("nv_inference_request_success", "Requests answered"),
@@ -313,7 +315,10 @@ class GatewayMetrics:
 
 
 class QueueMetrics:
-    """Waiting times and refusals by application and priority; applications beyond ``fair_queue.APPLICATIONS_MAX`` count as one."""
+    """Waiting times and refusals by application and priority.
+
+    Applications beyond ``fair_queue.APPLICATIONS_MAX`` count as one.
+    """
 
     def __init__(self) -> None:
         self._names: set[str] = set()

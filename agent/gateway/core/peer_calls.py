@@ -1,7 +1,7 @@
 """Calls between gateways: identifies calling sites, and sends requests to other sites.
 
-A caller is whoever its certificate names. No byte of a request leaves before the receiver has proven with its key that it
-is the intended site.
+A caller is whoever its certificate names. No byte of a request leaves before the receiver has proven with its key that
+it is the intended site.
 """
 
 import asyncio
@@ -52,8 +52,11 @@ CONNECTIONS_PER_SITE_MAX = 16
 """More requests at once would only queue at the site."""
 CONNECTIONS_MAX = 256
 LONG_PER_SITE_MAX, LONG_MAX = 128, 512
-"""Limits of requests for language models and code, which may hold their connection for minutes: twice what a model server
-takes at once. They wait at the other site, which knows how long that takes. Further ones are refused at once."""
+"""Limits of requests for language models and code, which may hold their connection for minutes.
+
+The limits allow twice what a model server takes at once. The requests wait at the other site, which knows how long that
+takes. Further requests are refused at once.
+"""
 LONG_SHARING_PER_SITE_MAX, LONG_SHARING_MAX = CONNECTIONS_PER_SITE_MAX // 4, CONNECTIONS_MAX // 4
 """Long requests may take a quarter of the common pool, which often has a connection open."""
 END_S = 0.1
@@ -228,9 +231,8 @@ class PeerClient:
 
         ``may_repeat``: the request may run twice, so a connection that was closed after it was sent is replaced too.
         ``before_sending``: see ``agent.drivers.network.connection_pool.BEFORE_SENDING``.
-        ``on_answer``: called for each answer but the last, if the site sends several. The next one is read when it returns.
-        ``text_until``: see ``InferenceRequest``.
-        ``is_long``: the answer may take minutes.
+        ``on_answer``: called for each answer but the last, if the site sends several. The next one is read when it
+        returns. ``text_until``: see ``InferenceRequest``. ``is_long``: the answer may take minutes.
 
         Raises:
             NotConnected: the site cannot be reached, has another key, or one of the two refuses the other.

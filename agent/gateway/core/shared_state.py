@@ -1,6 +1,7 @@
 """The gateway's state: the latest view of the cluster, the model workers, the request queue and the metrics.
 
-The control process sends changes of the view. The gateway decides by what it has, also while the control process is busy.
+The control process sends changes of the view. The gateway decides by what it has, also while the control process is
+busy.
 """
 
 from collections.abc import Collection
@@ -175,7 +176,10 @@ class SiteState:
 
     @property
     def answer_us(self) -> dict[bytes, int]:
-        """Typical run times of this site's models, microseconds; in a small cluster, with the wait of models with code."""
+        """Typical run times of this site's models, microseconds.
+
+        In a small cluster, they include the wait of models with code.
+        """
         times_us = self.admission.known_services()
         for key, pool in self.code.pools.items():
             if (run_us := pool.run_us) is not None:

@@ -40,8 +40,10 @@ class Shutdown:
         self._begun = asyncio.Event()
         self._within_s = 0.0
         self._is_followed = False
-        """Whether another gateway starts at once. Then no request is refused: each connection ends after its next answer, and
-        new ones wait for that gateway."""
+        """Whether another gateway starts at once.
+
+        Then no request is refused: each connection ends after its next answer, and new ones wait for that gateway.
+        """
         self.leave_connections: list[Callable[[], None]] = []
         """Called to stop accepting connections of applications, which then wait for the next gateway."""
         self._time_is_up = asyncio.Event()

@@ -3,8 +3,8 @@
 A request keeps its slot until the worker has answered, even if the caller disconnects, as the worker may still write
 there. When the worker ends, all its requests fail at once and the memory is released.
 
-The code of a model may give several answers to a request. It writes each one when the gateway has taken the former out of
-the slot.
+The code of a model may give several answers to a request. It writes each one when the gateway has taken the former out
+of the slot.
 """
 
 import asyncio

@@ -37,8 +37,8 @@ def response_of(remote: RemoteSite, answer: PeerResponse) -> InferenceResponse:
 class ForwardedAnswers:
     """The answers of one site to one request.
 
-    A task of its own reads them, one ahead of the caller, so that everything that belongs to the forward lasts as long as
-    its answers: the audit entry's outcome, the deadline, and the watch over the site.
+    A task of its own reads them, one ahead of the caller, so that everything that belongs to the forward lasts as long
+    as its answers: the audit entry's outcome, the deadline, and the watch over the site.
     """
 
     def __init__(self, remote: RemoteSite, *, wants_last_only: bool = False) -> None:

@@ -182,7 +182,8 @@ class Forwarding:
     async def stream(self, request: InferenceRequest) -> AsyncGenerator[InferenceResponse, None]:
         """Have another site answer the request, and yield its answers, one or several.
 
-        If a site fails before its first answer, or before the last if the caller wants no other, another one takes over.
+        If a site fails before its first answer, or before the last if the caller wants no other, another one takes
+        over.
 
         Raises:
             AtollError: as ``run``; ``RequestLost`` if the site fails after some answers.

@@ -1,4 +1,7 @@
-"""Runs health checks and polls (``agent.routing``: ``health_check_schedule``, ``wait_poll_schedule``) over the connections that requests use."""
+"""Runs health checks and polls over the connections that requests use.
+
+``health_check_schedule`` and ``wait_poll_schedule`` of ``agent.routing`` decide when.
+"""
 
 import asyncio
 import os

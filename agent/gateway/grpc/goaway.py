@@ -1,8 +1,8 @@
 """Asks a gRPC client to send its next calls over a new connection, while the library still accepts calls on this one.
 
 The library sends HTTP/2's GOAWAY frame only once it is stopping. From then on it cancels every call that no handler has
-taken yet, also those that the client has sent before it could know (github.com/grpc/grpc/issues/41785). So the gateway puts a GOAWAY
-of its own among the library's frames, and stops the library after the clients have left.
+taken yet, also those that the client has sent before it could know (github.com/grpc/grpc/issues/41785). So the gateway
+puts a GOAWAY of its own among the library's frames, and stops the library after the clients have left.
 
 Source: RFC 9113, sections 3.4, 4.1, 4.3 and 6.8.
 """
@@ -29,7 +29,7 @@ class GoawayInserter:
         """Whether a GOAWAY may come next: not before the server's SETTINGS, and not within a block of headers."""
 
     def pass_on(self, data: bytes) -> bytes:
-        """Return the server's next bytes, which may be none, with the GOAWAY at the first possible place if it is wanted."""
+        """Return the server's next bytes, if any; a GOAWAY that is wanted is put at the first possible place."""
         at = 0
         while not self.is_sent:
             skipped = min(self._payload_left, len(data) - at)

@@ -1,10 +1,10 @@
 """Serves OpenAI's and Anthropic's APIs for language models, at this site or the nearest one that has the model.
 
-Only the form is translated: a request goes the same way as one to ``/v2/models/M/infer``, with the same tokens, residency
-labels, audit entries and counters.
+Only the form is translated: a request goes the same way as one to ``/v2/models/M/infer``, with the same tokens,
+residency labels, audit entries and counters.
 
-Source: OpenAI API reference, "Chat Completions", "Completions", "Embeddings", "Audio" and "Models"; Jina AI API reference,
-"Rerank".
+Source: OpenAI API reference, "Chat Completions", "Completions", "Embeddings", "Audio" and "Models"; Jina AI API
+reference, "Rerank".
 """
 
 import asyncio

@@ -1,6 +1,7 @@
 """The OpenAPI document of the routes below ``/v1``, which follow OpenAI's and Anthropic's APIs.
 
-It describes the most important fields; ``agent.serving.language.text_request`` and ``agent.serving.language.encoder_request`` have all.
+It describes the most important fields; ``agent.serving.language.text_request`` and
+``agent.serving.language.encoder_request`` have all.
 
 Source: OpenAPI Specification 3.1.1; OpenAI API reference; Claude API reference.
 """

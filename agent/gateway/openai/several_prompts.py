@@ -1,4 +1,7 @@
-"""Answers a completion with a list of prompts, as evaluation harnesses and LangChain send it: each is a request of its own."""
+"""Answers a completion with a list of prompts, as evaluation harnesses and LangChain send it.
+
+Each prompt becomes a request of its own.
+"""
 
 import asyncio
 from collections.abc import Iterator

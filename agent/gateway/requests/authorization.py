@@ -4,9 +4,9 @@ Every admitted request has the name of an application: that of its token, ``loca
 was sent, and ``site NAME`` if another site sent it. Tokens never leave this site: a forwarded request is authenticated
 by the certificate of this site instead.
 
-A wrong token costs one SHA-256 and is refused before the body is read. Tokens have 2^256 possible values, so there is no
-lock-out after wrong ones, which would also affect other clients with the same address. Refusals are counted, and logged
-once a minute at most, never with the token.
+A wrong token costs one SHA-256 and is refused before the body is read. Tokens have 2^256 possible values, so there is
+no lock-out after wrong ones, which would also affect other clients with the same address. Refusals are counted, and
+logged once a minute at most, never with the token.
 """
 
 import logging

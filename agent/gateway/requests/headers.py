@@ -1,10 +1,10 @@
 """Reads what the gateway needs of an inference request: its headers, and the parameters ``priority`` and ``timeout``.
 
 Priority and application decide the request's place in the queue (``serving.fair_queue``). The priority is in the header
-``Atoll-Priority`` (in gRPC: metadata of that name) or in the parameter, as Triton's clients send it. The gateway does not
-decode large JSON bodies, so it reads parameters only from a JSON part of at most ``PARSED_BYTES_MAX``. Requests with
-binary tensors stay below that. With a larger JSON body, clients must use the header; the worker only checks that the
-parameter is valid.
+``Atoll-Priority`` (in gRPC: metadata of that name) or in the parameter, as Triton's clients send it. The gateway does
+not decode large JSON bodies, so it reads parameters only from a JSON part of at most ``PARSED_BYTES_MAX``. Requests
+with binary tensors stay below that. With a larger JSON body, clients must use the header; the worker only checks that
+the parameter is valid.
 
 The application is the one that the token names. A client that needs no token may name itself.
 """

@@ -1,12 +1,12 @@
 """Runs the model at most once for each idempotency key, and repeats the response for repeated requests.
 
 A key belongs to one application at one site. It is on disk before the request goes to a worker or another site, so it
-survives a restart of this process and of the site. It is released if the request certainly did not run (it was refused, or
-there was no room). A request with a key continues when its caller disconnects, as the caller will repeat it. It is not
-hedged, and not given to a second worker or site if the first may have begun to run it (``inference``).
+survives a restart of this process and of the site. It is released if the request certainly did not run (it was refused,
+or there was no room). A request with a key continues when its caller disconnects, as the caller will repeat it. It is
+not hedged, and not given to a second worker or site if the first may have begun to run it (``inference``).
 
-If the response is no longer kept, a repeated request is refused (409) and does not run again. After ``ONCE_KEYS_MAX`` newer
-keys, a key is forgotten, and its request would run again.
+If the response is no longer kept, a repeated request is refused (409) and does not run again. After ``ONCE_KEYS_MAX``
+newer keys, a key is forgotten, and its request would run again.
 
 Source: draft-ietf-httpapi-idempotency-key-header-07.
 """

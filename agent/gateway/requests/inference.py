@@ -67,8 +67,8 @@ class InferenceHandler:
     async def stream(self, request: InferenceRequest) -> AsyncGenerator[InferenceResponse, None]:
         """Yield every answer of a model that gives several, and the only one of any other model.
 
-        The last answer has ``is_last`` and may be without outputs. The model makes the next one when the caller asks for
-        it. Use ``contextlib.aclosing``, so that the model stops when the caller leaves.
+        The last answer has ``is_last`` and may be without outputs. The model makes the next one when the caller asks
+        for it. Use ``contextlib.aclosing``, so that the model stops when the caller leaves.
 
         Raises:
             AtollError: as ``answer``; also after some answers.
@@ -128,7 +128,7 @@ class InferenceHandler:
     async def _stream_here(
         self, request: InferenceRequest, pool: CodeWorkerPool, *, is_patient: bool = False
     ) -> AsyncGenerator[InferenceResponse, None]:
-        """Yield the answers of this site's code; ``is_patient``: also if its queue is long, or its process starts again."""
+        """Yield the answers of this site's code; ``is_patient``: even if its queue is long or its process restarts."""
         header_bytes = header_length(request.header, len(request.body))
         admission, ticket = self._admit(request, is_patient=is_patient)
         run_us = None

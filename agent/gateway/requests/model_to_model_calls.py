@@ -1,12 +1,12 @@
 """Answers the calls that the code of a model makes to other models.
 
-A call takes the path of any request: this site's workers, or the nearest site that may answer. It belongs to the request
-that the code is answering, and has its application, priority, deadline and trace. It may be answered only where both that
-request and the code's model version may be. A chain of models with code is limited, also across sites, and a model cannot
-call itself: each call would take one more of its processes, until all wait for each other.
+A call takes the path of any request: this site's workers, or the nearest site that may answer. It belongs to the
+request that the code is answering, and has its application, priority, deadline and trace. It may be answered only where
+both that request and the code's model version may be. A chain of models with code is limited, also across sites, and a
+model cannot call itself: each call would take one more of its processes, until all wait for each other.
 
-Code that is being loaded (its golden question, or a trial before it is published) calls for the operator of the site. The
-models that it needs may still be loading themselves, so its calls are repeated until one can answer.
+Code that is being loaded (its golden question, or a trial before it is published) calls for the operator of the site.
+The models that it needs may still be loading themselves, so its calls are repeated until one can answer.
 """
 
 import asyncio

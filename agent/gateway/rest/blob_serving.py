@@ -1,8 +1,9 @@
 """Serves blobs to other sites, as manifests and chunks, within their residency labels.
 
 Only blobs that the view lists are served, and only to sites whose certificate places them in a jurisdiction that the
-blob's label allows; an update only to its readers. A blob that is still being fetched is served as far as it is complete. An audit entry is on disk
-before a site gets the first part of a blob, and again before it resumes after ``READER_S``.
+blob's label allows; an update only to its readers. A blob that is still being fetched is served as far as it is
+complete. An audit entry is on disk before a site gets the first part of a blob, and again before it resumes after
+``READER_S``.
 """
 
 import asyncio

@@ -2,8 +2,8 @@
 
 Limits for clients: the number and duration of connections (``connection_limits``); 30 s between requests, including the
 headers of the next one, as aiohttp's keep-alive timer runs until they are complete; 64 header lines of 8 KiB; the size
-and rate of bodies (``agent.gateway.requests.bodies``). ``agent.drivers.network.tls_handshake_limits`` limits TLS connections until their
-handshake is done.
+and rate of bodies (``agent.gateway.requests.bodies``). ``agent.drivers.network.tls_handshake_limits`` limits TLS
+connections until their handshake is done.
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Which machines were admitted with which enrolment key, and whether one more may be.
 
-Every issuer records its own admissions and copies those of the others, so the set only grows and needs no order. What it
-has copied counts towards limits and reserves names, but never leads to a certificate: a stolen issuer must not leave
+Every issuer records its own admissions and copies those of the others, so the set only grows and needs no order. What
+it has copied counts towards limits and reserves names, but never leads to a certificate: a stolen issuer must not leave
 admissions behind that outlive its removal.
 """
 

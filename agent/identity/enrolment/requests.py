@@ -1,12 +1,12 @@
 """Enrolment keys, and the request with which a machine asks to become a site (``POST /enrol/1``).
 
-An enrolment key is an Ed25519 key. Images hold its private half. The catalog holds the public half with the terms, signed
-by an admin, so every issuer can check a request, and no site can make one.
+An enrolment key is an Ed25519 key. Images hold its private half. The catalog holds the public half with the terms,
+signed by an admin, so every issuer can check a request, and no site can make one.
 
 A copy of a site's disk needs no such key: it signs with the key of its original, and shows that site's certificate.
 
-Unlike a token, a key names no issuer. The machine accepts any site of the cluster as its partner, because the request tells
-that site no secret, is valid nowhere else, and only an issuer can answer it with a certificate.
+Unlike a token, a key names no issuer. The machine accepts any site of the cluster as its partner, because the request
+tells that site no secret, is valid nowhere else, and only an issuer can answer it with a certificate.
 """
 
 from dataclasses import dataclass, field, replace

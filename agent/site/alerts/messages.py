@@ -1,7 +1,7 @@
 """Messages to the operator, and those that still have to be delivered.
 
-A message waits until its receivers have it, also across restarts. If the site ends between a delivery and the moment when
-that is stored, the message is sent again with the same id.
+A message waits until its receivers have it, also across restarts. If the site ends between a delivery and the moment
+when that is stored, the message is sent again with the same id.
 """
 
 import hashlib
@@ -74,7 +74,8 @@ class Message:
 def compose(changed: Iterable[Alert], site: str, to: Sequence[str], per_cause: Sequence[str] = ()) -> list[Message]:
     """One message for each cause, or group of causes, that has begun or ended.
 
-    ``per_cause``: those of ``to`` that follow each cause by itself; they also get the causes that a message only counts.
+    ``per_cause``: those of ``to`` that follow each cause by itself; they also get the causes that a message only
+    counts.
     """
     parts: dict[tuple[str, bool], list[Alert]] = {}
     for alert in changed:
@@ -112,7 +113,10 @@ class AlertOutbox:
         self._use(channels, stored, ())
 
     def set_channels(self, channels: Sequence[str]) -> None:
-        """Try again at once, as the settings have changed. What waits for a channel that is gone goes to the new ones."""
+        """Try again at once, as the settings have changed.
+
+        What waits for a channel that is gone goes to the new ones.
+        """
         added = tuple(name for name in channels if name not in self._channels)
         self._use(channels, self.waiting, added)
 

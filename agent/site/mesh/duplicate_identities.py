@@ -156,7 +156,7 @@ class DuplicateIdentities:
         return DuplicateFinding(self.text, self.text != former, must_leave, call)
 
     def take_look(self, now: float) -> bool:
-        """Whether to make a new record now and sync with members, in case the other process has outbid this one again."""
+        """Whether to make a new record now and sync with members, in case the other process has outbid this again."""
         if self.state == "left" or not self._looks_at <= now < self._contested_until:
             return False
         self._looks_at = now + LOOK_AGAIN_S

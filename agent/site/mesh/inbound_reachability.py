@@ -38,7 +38,7 @@ SPREAD_S, CROWD = 0.1, 8
 """The first check is spread over this time for each member beyond ``CROWD`` per site that can be asked: a few hubs may
 serve a thousand hidden sites that start at once."""
 LAG_S_MAX: Final = 2.0
-"""If this process has lost more time during a check, it may have answered too late, so a closed port is not believed."""
+"""After a longer stall during a check, a closed port is not believed: this process may have answered late."""
 METERED_PAUSE_S: Final = 6 * 3600.0
 """The same for a site on a metered link: a check costs some twenty kilobytes."""
 SOON_S: Final = 1.0

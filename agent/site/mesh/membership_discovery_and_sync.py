@@ -90,7 +90,10 @@ class MembersHost(Protocol):
         """Announce the digest of catalog and trust log, and update the wanted models."""
 
     def member_changed(self, site: SiteId) -> None:
-        """A site's state, record or passport changed; ``members_changed`` or ``records_changed`` follows, once for many."""
+        """Note that a site's state, record or passport changed.
+
+        One call of ``members_changed`` or ``records_changed`` follows for many such changes.
+        """
 
     def members_changed(self, now: float) -> None:
         """A member joined, left, died or came back."""

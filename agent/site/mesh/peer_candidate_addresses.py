@@ -128,7 +128,7 @@ class Discovery:
         return list(self._hints.values())
 
     def found_at(self, site: SiteId) -> list[Address]:
-        """The seeds and the token's addresses at which a member has answered; its record may name only a private one."""
+        """The seeds and token addresses at which a member has answered; its record may have only a private address."""
         return [
             Address(hint.endpoint.host, hint.endpoint.mesh_port)
             for hint in self._hints.values()

@@ -21,7 +21,7 @@ ANYWHERE: Final = "*"
 
 
 def relays(site: SiteId, members: Mapping[SiteId, Member], jurisdiction: Callable[[SiteId], str]) -> tuple[SiteId, ...]:
-    """The living members that others can call, in the order to try them: first those in the jurisdiction of ``site``."""
+    """The living members that others can call, in the order to try them: first in the jurisdiction of ``site``."""
     home = jurisdiction(site)
     able = [one for one in members.values() if one.state == "alive" and one.site != site and not one.record.closed]
 

@@ -1,7 +1,8 @@
 """What becomes of the documents of a key that may sign no more.
 
-Whoever removes a key first signs its documents again (``agent.cli.trust.takeover``). From then on no site takes a document
-of that key, whatever its stamp says. Those that are left in a site's catalog become orphans (``agent.catalog.orphans``).
+Whoever removes a key first signs its documents again (``agent.cli.trust.takeover``). From then on no site takes a
+document of that key, whatever its stamp says. Those that are left in a site's catalog become orphans
+(``agent.catalog.orphans``).
 """
 
 from collections.abc import Iterator

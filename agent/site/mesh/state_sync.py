@@ -209,7 +209,7 @@ class StateSync:
         return (Push(members, documents, entries) if something else None), is_all
 
     def _readable(self, documents: tuple[Document, ...], site: SiteId | None) -> tuple[Document, ...]:
-        """Leave out what an older site cannot read, for which it would drop the whole message, and what it would refuse."""
+        """Leave out what an older site would refuse, and what it cannot read: it would drop the whole message."""
         member = None if site is None else self._swim.members().get(site)
         catalog, features = self._catalog, 0 if member is None else member.record.features
 
@@ -243,7 +243,7 @@ class StateSync:
         return writes
 
     def submit(self, entries: Sequence[bytes]) -> tuple[list[Write], tuple[str, ...]]:
-        """Take an operator's entries; returns the rows to store, and for each entry why it was refused (empty: taken)."""
+        """Take an operator's entries; returns the rows to store, and why each entry was refused (empty: taken)."""
         writes: list[Write] = []
         reasons: list[str] = []
         for entry in entries:

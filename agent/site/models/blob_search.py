@@ -112,7 +112,10 @@ class BlobSearch:
         return self._living(dict.fromkeys(likely))[:SOURCES_MAX]
 
     def ask_if_held(self, site: SiteId, digest: Digest, then: Callable[..., None]) -> None:
-        """Ask a member whether it has the complete blob; ``then(now, is_held=...)`` follows, with False if it is silent."""
+        """Ask a member whether it has the complete blob.
+
+        ``then(now, is_held=...)`` follows, with False if the member is silent.
+        """
 
         def answered(ended: CallEnded, now: float) -> None:
             then(now, is_held=ended.reply == HaveReply((True,)))

@@ -248,7 +248,10 @@ class SiteModels:
         return [*effects, *self.advance(now)]
 
     def _is_measured_without_approval(self, item: ModelState) -> bool:
-        """Whether held-out rows may be going to code that has lost its approval, although the site may still serve the model."""
+        """Whether held-out rows may be going to code that has lost its approval.
+
+        The site may still be allowed to serve the model.
+        """
         if item.stage != "loading" or item.judged is None or not item.judged.is_approved:
             return False
         wanted = self._accuracy_required(item.version)

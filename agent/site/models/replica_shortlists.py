@@ -1,4 +1,4 @@
-"""The members that rank highest for each deployment with replicas, so that placement need not rank all of them again."""
+"""The members that rank highest for each deployment with replicas, so that placement need not rank everybody again."""
 
 from collections.abc import Sequence
 

@@ -1,4 +1,7 @@
-"""Reads the lines of text in a picture. RapidOCR prepares the pixels and decodes; its three models run as `det`, `cls`, `rec`."""
+"""Reads the lines of text in a picture.
+
+RapidOCR prepares the pixels and decodes; its three models run as `det`, `cls`, `rec`.
+"""
 
 import numpy as np
 from PIL.Image import Image

@@ -437,7 +437,8 @@ async def test_the_way_to_each_site_is_listed_and_explained(browser: Chromium, p
     await browser.until("document.querySelector('.site-details').innerText.includes('Last heard')")
     await browser.until("!!document.querySelector('.site-picture td')")
     lines = await browser.run(
-        "[...document.querySelectorAll('.site-picture tr')].map((row) => [...row.cells].map((one) => one.textContent).join('\\t'))"
+        "[...document.querySelectorAll('.site-picture tr')].map((row) => [...row.cells].map((one) => "
+        "one.textContent).join('\\t'))"
     )
     (line,) = (one for one in lines if one.startswith(f"{row['name']}\t"))
     assert f"relayed by {row['via']}\t{row['address']}\t" in line
@@ -521,7 +522,10 @@ async def test_curves_keep_their_gaps_and_name_the_sites_that_are_missing(
 ) -> None:
     for row in page.sites.rows:
         row["status"] = "dead" if row["name"] == "hub-berlin-3" else "alive"
-    lines = "[...document.querySelectorAll('.plot:first-child path.series')].map((one) => one.getAttribute('d').split('M').length - 1)"
+    lines = (
+        "[...document.querySelectorAll('.plot:first-child path.series')].map((one) => "
+        "one.getAttribute('d').split('M').length - 1)"
+    )
     latest = (
         "[...document.querySelector('.plot tbody tr:last-child').cells].slice(1).map((one) => one.textContent).join()"
     )

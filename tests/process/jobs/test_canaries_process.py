@@ -1,6 +1,9 @@
-"""No text, date or number of a site's rows, and no name of its files, leaves it; ``canary_cluster`` says how that is watched.
+"""No text, date or number of a site's rows, and no name of its files, leaves it.
 
-``make prove`` adds more kinds of jobs and rollouts, and shows that the same search finds the leaks of an earlier release.
+``canary_cluster`` says how that is watched.
+
+``make prove`` adds more kinds of jobs and rollouts, and shows that the same search finds the leaks of an earlier
+release.
 """
 
 import pytest
@@ -95,7 +98,8 @@ def more_work(cluster: Watched) -> None:
     cluster.submit("unclear", CODE.replace('"age"', '"dose"'), dataset="open")
     cluster.submit(
         "metric",
-        f'{CODE}\ndef load(table):\n    global NAME\n    NAME = table["name"][0]\n    return table["age"][:, None], table["ill"].long()\ndef evaluate(model, data):\n    return {{NAME: 1.0}}',
+        f'{CODE}\ndef load(table):\n    global NAME\n    NAME = table["name"][0]\n    return table["age"][:, None], '
+        f'table["ill"].long()\ndef evaluate(model, data):\n    return {{NAME: 1.0}}',
         dataset="open",
     )
     cluster.submit(

@@ -23,7 +23,7 @@ def load(table):
 
 
 def bind(site: Daemon) -> None:
-    """Berlin has another name for the age; rome has a column that the code does not read, and a GPU that is not there."""
+    """Berlin has another name for the age; rome has a column that the code does not read, and a missing GPU."""
     features = np.random.default_rng(len(site.name)).normal(size=(600, 3)).round(4)
     names = f"patient,{'years' if site.name == 'berlin' else 'age'},bmi,glucose,outcome"
     lines = [f"{400_100_000 + at},{a},{b},{c},{int(a - b + c > 0)}" for at, (a, b, c) in enumerate(features)]

@@ -1,7 +1,8 @@
 """Audits the ledgers of real sites from outside: a job's result must not tell more of its rows than they have charged.
 
 Each canary row has a parameter of its own, which the job's code raises as far as it can if the row is in. The auditor
-submits the job, fetches its result, and guesses from those parameters. Mutants of the agent show that it would notice a fault.
+submits the job, fetches its result, and guesses from those parameters. Mutants of the agent show that it would notice a
+fault.
 """
 
 import random
@@ -227,7 +228,10 @@ def ledger(site: Daemon, dataset: str) -> dict:
 
 
 def found_and_charged(sites: list[Daemon], audit: Audit, name: str = "audit") -> tuple[float, float]:
-    """The audit's lower bound, and the least that a ledger has charged. No row is in two data sets, so charges do not add."""
+    """The audit's lower bound, and the least that a ledger has charged.
+
+    No row is in two data sets, so charges do not add.
+    """
     holders, runs, spent = sites[1 : 1 + audit.sites], [], []
     for _ in range(audit.jobs):
         dataset, is_in = plant(holders, audit)

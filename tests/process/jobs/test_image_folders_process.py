@@ -13,7 +13,10 @@ from tests.tidy.examples import examples
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
 
-JOB = 'name = "a"\ncode = "a.py"\ndataset = "a"\nrounds = 2\nepochs = 4\nbatch = 8\nclasses = { label = ["left", "top"] }\n'
+JOB = (
+    'name = "a"\ncode = "a.py"\ndataset = "a"\nrounds = 2\nepochs = 4\nbatch = 8\nclasses = { label = ["left", '
+    '"top"] }\n'
+)
 LAZY = """
 import random
 from pathlib import Path

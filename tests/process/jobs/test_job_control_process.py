@@ -1,7 +1,7 @@
 """The round's number, early stopping, ``start`` and ``evaluate_only`` on real sites, one of which runs 0.1.
 
-Full-batch gradient descent on a linear model makes the mean of the sites' steps the step on the pooled rows, so plain PyTorch
-tells what every round must give.
+Full-batch gradient descent on a linear model makes the mean of the sites' steps the step on the pooled rows, so plain
+PyTorch tells what every round must give.
 """
 
 import json

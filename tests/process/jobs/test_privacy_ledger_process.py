@@ -1,4 +1,4 @@
-"""Real sites keep a budget through statistics, a job with a kill, a job that asks too much, a restoration and a new join."""
+"""Real sites keep a budget through statistics, a killed job, a job that asks too much, a restore and a new join."""
 
 import json
 import runpy

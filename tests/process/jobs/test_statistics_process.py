@@ -1,7 +1,7 @@
 """Real sites describe their data together: on the command line, in a browser, and for a job's code.
 
-Berlin and Paris accept no connections, so they reach each other through a relay. Paris keeps its statistics in France. Oslo runs
-an earlier release.
+Berlin and Paris accept no connections, so they reach each other through a relay. Paris keeps its statistics in France.
+Oslo runs an earlier release.
 """
 
 import base64

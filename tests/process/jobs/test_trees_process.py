@@ -1,4 +1,4 @@
-"""The example of trees at real sites that approve no code: from their files, through secure sums, to an application's request."""
+"""The example of trees at real sites that approve no code: from files, through secure sums, to a request."""
 
 import csv
 import json

@@ -1,8 +1,8 @@
 """Real clients with only a base URL, against every kind of language model, at a site beside one of a released commit.
 
-``here`` runs in the engine of the site that is asked, and ``far`` in that of the released one. ``gguf`` is the same model in the
-site's llama-server, ``converted`` that file in the engine, and ``upstream`` in a llama-server of the operator. For ``plain-...``,
-both sites have an upstream with chat completions only.
+``here`` runs in the engine of the site that is asked, and ``far`` in that of the released one. ``gguf`` is the same
+model in the site's llama-server, ``converted`` that file in the engine, and ``upstream`` in a llama-server of the
+operator. For ``plain-...``, both sites have an upstream with chat completions only.
 """
 
 import json

@@ -204,7 +204,10 @@ def test_a_schema_beyond_the_limits_is_refused_and_other_requests_go_on(
 
 
 def test_a_template_beyond_the_limits_is_refused_and_no_process_stays(tmp_path: Path) -> None:
-    template = "{{ ('a' * size | default(1))[0] }}{% for a in range(rounds | default(0)) %}{% for b in range(rounds) %}{% endfor %}{% endfor %}"
+    template = (
+        "{{ ('a' * size | default(1))[0] }}{% for a in range(rounds | default(0)) %}{% for b in range(rounds) %}{% "
+        "endfor %}{% endfor %}"
+    )
     worker = Worker(tmp_path / "log")
     worker.load(small_decoder(notes=language_notes() | {"atoll.language.chat_template": template}))
     (server,) = psutil.Process(worker.child.pid).children()

@@ -1,4 +1,7 @@
-"""What the manual promises an operator, with a hub in a cloud and shops that nobody can call. Only ``make prove`` runs it."""
+"""What the manual promises an operator, with a hub in a cloud and shops that nobody can call.
+
+Only ``make prove`` runs it.
+"""
 
 import json
 import shutil

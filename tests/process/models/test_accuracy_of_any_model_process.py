@@ -1,4 +1,4 @@
-"""``accuracy_min`` with a ``target``: each kind of model gets the accuracy that its own library finds on the held-out rows.
+"""``accuracy_min`` with a ``target``: each kind of model gets the held-out accuracy that its own library finds.
 
 ``make test`` judges ONNX models, a job's among them, and Python models; ``make prove`` all kinds.
 """

@@ -326,7 +326,7 @@ if PROVES:
         )
 
     def test_detr_finds_what_it_finds_with_the_backbone_of_timm(site: Daemon) -> None:
-        """The expected answer is that of the pipeline of transformers 5.27.1 with timm 1.0.32, which tests do not have."""
+        """The expected answer is from the pipeline of transformers 5.27.1 with timm 1.0.32, which tests lack."""
         push(site, "facebook/detr-resnet-50", "detr")
         assert ask(site, "detr", image=PHOTOGRAPHS[0].read_bytes(), threshold=0.85) == like(
             [

@@ -214,7 +214,10 @@ GRPC: dict[str, tuple[Any, str, str]] = {
     "raw and typed contents": (
         mixed(),
         "INVALID_ARGUMENT",
-        "contents field must not be specified when using raw_input_contents for 'x' for model 'cls'; raw_input_contents holds every input or none",
+        (
+            "contents field must not be specified when using raw_input_contents for 'x' for model 'cls'; "
+            "raw_input_contents holds every input or none"
+        ),
     ),
     "too few typed values": (
         asked(contents={"fp32_contents": [0.0]}),

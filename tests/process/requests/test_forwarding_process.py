@@ -36,7 +36,10 @@ LAST = {"status": "suspect"}
 
 
 def once() -> dict[str, str]:
-    """A header with which only one site is asked at a time: a near site that is late for once would lose to a far one."""
+    """A header with which only one site is asked at a time.
+
+    Without it, a near site that is late for once would lose to a far one.
+    """
     return {"Idempotency-Key": os.urandom(8).hex()}
 
 

@@ -1,4 +1,4 @@
-"""A caller's trace context reaches the site that answers, over HTTP and gRPC, and no other; a collector gets the spans."""
+"""A caller's trace context reaches only the site that answers, over HTTP and gRPC; a collector gets the spans."""
 
 import contextlib
 import json

@@ -1,7 +1,9 @@
-"""Shops behind NAT boot from one image and train, and nobody types a command at any of them. Only ``make prove`` runs it.
+"""Shops behind NAT boot from one image and train, and nobody types a command at any of them.
 
-The systems have the real package. PyTorch is that of this checkout, mounted where ``atoll-train`` puts it, because building
-that package takes minutes. The tests build on each other.
+Only ``make prove`` runs it.
+
+The systems have the real package. PyTorch is that of this checkout, mounted where ``atoll-train`` puts it, because
+building that package takes minutes. The tests build on each other.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""Settings from the catalog at real sites: two shops behind routers, a hub that delegates nothing, and a released site."""
+"""Settings from the catalog at real sites: two shops behind routers, a hub that delegates nothing, an older site."""
 
 import socket
 

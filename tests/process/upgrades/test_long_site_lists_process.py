@@ -1,4 +1,7 @@
-"""Documents that a released site cannot take, with such a site in the cluster: a deployment that names too many sites, and a review."""
+"""Documents that a released site cannot take, with such a site in the cluster.
+
+They are a deployment that names too many sites, and a review.
+"""
 
 import pytest
 from daemon_cluster import admit, found, running, scratch, wait_for

@@ -1,8 +1,8 @@
 """What the pages of ``docs/operate/index.md`` tell an operator, typed at systems that have only just been installed.
 
-The commands come from those pages. ``test_examples_process.py`` tries those of models, jobs and policies, which need no systemd.
-Three parts cannot run here: the installation by hand needs a package registry, graphics cards are missing, and containers do not start
-within these systems.
+The commands come from those pages. ``test_examples_process.py`` tries those of models, jobs and policies, which need no
+systemd. Three parts cannot run here: the installation by hand needs a package registry, graphics cards are missing, and
+containers do not start within these systems.
 """
 
 import contextlib

@@ -6,7 +6,8 @@ from contextlib import suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 TOO_LONG = (
-    "This model's maximum context length is 64 tokens. However, you requested 99 tokens in the messages, Please reduce the"
+    "This model's maximum context length is 64 tokens. However, you requested 99 tokens in the messages, "
+    "Please reduce the"
     " length of the messages."
 )
 

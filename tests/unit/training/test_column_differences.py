@@ -26,7 +26,10 @@ def columns(text: str) -> list[ColumnInfo]:
             "!day",
             "!day:date",
             True,
-            "numbers in column 'day' where other sites have dates; correct the data, or set types = { day = \"excel_date\" }",
+            (
+                "numbers in column 'day' where other sites have dates; correct the data, "
+                'or set types = { day = "excel_date" }'
+            ),
         ),
         ("!code", "!code:text", True, 'types = { code = "text" }'),
         ("!code:empty", "!code:text", True, "has empty cells"),

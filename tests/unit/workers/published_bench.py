@@ -80,7 +80,10 @@ class Published:
             return trainer.answer(request, [stack.enter_context(one.open("rb")).fileno() for one in files])
 
     def publish(self, *, has_data=True, fallback=""):
-        """Return the last verdict. Without data, the export and the check have only the columns that the site reports."""
+        """Return the last verdict.
+
+        Without data, the export and the check have only the columns that the site reports.
+        """
         data = self.data if has_data else None
         reported = tuple(one for one in self.site._use.columns if one.name in self.site._use._reads[1])
         export = ExportRequest("model.onnx", columns=reported, fallback=fallback)

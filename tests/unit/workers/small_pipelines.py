@@ -1,4 +1,7 @@
-"""Tiny models of real architectures with random weights, saved by transformers, and the comparison of answers with its own."""
+"""Tiny models of real architectures with random weights, saved by transformers.
+
+Their answers are compared with those of transformers.
+"""
 
 import string
 import warnings

@@ -1,4 +1,7 @@
-"""Tiny GGUF models with random weights that llama.cpp runs and Atoll's converter refuses. They write only small letters."""
+"""Tiny GGUF models with random weights that llama.cpp runs and Atoll's converter refuses.
+
+They write only small letters.
+"""
 
 import base64
 import io
@@ -13,7 +16,11 @@ WIDTH, HEADS, LAYERS, EXPERTS, CONTEXT = 64, 2, 6, 4, 512
 _SHOWN = [*range(33, 127), *range(161, 173), *range(174, 256)]
 TOKENS = ["<s>", "</s>", *map(chr, _SHOWN), *(chr(256 + n) for n in range(256 - len(_SHOWN))), "ĠĠ"]
 """Bytes as GPT-2 spells them, and one merge."""
-TEMPLATE = "{% for one in messages %}{{ one.role }}: {{ one.content }}\n{% endfor %}{% if add_generation_prompt %}assistant:{% if enable_thinking is false and messages[0].content == 'Why?' %}<think></think>{% endif %}{% endif %}"
+TEMPLATE = (
+    "{% for one in messages %}{{ one.role }}: {{ one.content }}\n{% endfor %}{% if add_generation_prompt "
+    "%}assistant:{% if enable_thinking is false and messages[0].content == 'Why?' "
+    "%}<think></think>{% endif %}{% endif %}"
+)
 
 _SQUARE, _ROW, _HEAD = (WIDTH, WIDTH), (WIDTH,), (WIDTH // HEADS,)
 _QKV = dict.fromkeys(("attn_q", "attn_k", "attn_v"), _SQUARE)
@@ -44,7 +51,10 @@ _LAYERS = {
 
 
 def generator(path: Path, architecture: str = "gemma3", *, seed: int = 0, part_tensors: int = 0) -> Path:
-    """Write a model that generates text; the converter takes only ``llama``. An unknown architecture gets its tensors."""
+    """Write a model that generates text; the converter takes only ``llama``.
+
+    An unknown architecture gets its tensors.
+    """
     writer = _begin(path, architecture, part_tensors)
     writer.add_layer_norm_rms_eps(1e-5)
     writer.add_chat_template(TEMPLATE)

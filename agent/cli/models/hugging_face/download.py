@@ -1,4 +1,7 @@
-"""Downloads ``hf:OWNER/NAME[@REVISION][/FILE]`` with Hugging Face's client, which has the cache, the token and the progress bars."""
+"""Downloads ``hf:OWNER/NAME[@REVISION][/FILE]`` with Hugging Face's client.
+
+That client provides the cache, the token and the progress bars.
+"""
 
 import contextlib
 import os

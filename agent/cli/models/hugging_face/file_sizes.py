@@ -78,7 +78,9 @@ class SizeCheck:
         if least > BLOB_BYTES_MAX:
             raise UsageError(
                 f"{root} is too large",
-                why=f"converted, it would have about {size(least)} or more, and a model may have {size(BLOB_BYTES_MAX)}",
+                why=(
+                    f"converted, it would have about {size(least)} or more, and a model may have {size(BLOB_BYTES_MAX)}"
+                ),
                 mend="choose a lower --precision, or push a GGUF file in parts" if is_rounded else _SMALLER,
             )
 

@@ -51,7 +51,10 @@ def fetch_needed(names: Collection[str], wanted: str, fetch: Callable[[Iterable[
         if not wanted.endswith((".gguf", ".onnx", ".zip")):
             raise UsageError(
                 f"{folder / wanted} is no GGUF, ONNX or ZIP file",
-                mend="leave the file out to push the whole model; download Python code yourself, and read it before you push it",
+                mend=(
+                    "leave the file out to push the whole model; download Python code yourself, "
+                    "and read it before you push it"
+                ),
             )
         files = _with_companions(wanted, names)
         fetch(files)

@@ -1,4 +1,7 @@
-"""Recognizes the folder of a model for one of transformers' pipelines; ``agent.workers.pipelines.export`` converts it."""
+"""Recognizes the folder of a model for one of transformers' pipelines.
+
+``agent.workers.pipelines.export`` converts it.
+"""
 
 import contextlib
 import sys
@@ -74,7 +77,10 @@ def converted_pipeline(
         raise UsageError(
             f"{path} cannot be converted",
             why="it has no model.safetensors",
-            mend="download that too; if the model has only pytorch_model.bin, load it with transformers and save it again",
+            mend=(
+                "download that too; if the model has only pytorch_model.bin, "
+                "load it with transformers and save it again"
+            ),
         )
     needed = (*PACKAGES, *TASKS[task].packages)
     if missing := [name for name in needed if find_spec(name) is None]:

@@ -1,4 +1,4 @@
-"""``agent.cli.jobs.base_model_checks``: what sites get of a base, and mistakes that are told before anything is uploaded."""
+"""``agent.cli.jobs.base_model_checks``: what sites get of a base, and mistakes that are reported before uploads."""
 
 import json
 from dataclasses import replace

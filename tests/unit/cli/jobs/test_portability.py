@@ -30,7 +30,10 @@ def test_only_packages_that_a_site_may_lack_are_named() -> None:
 
 async def test_classes_that_the_job_does_not_declare(tmp_path: Path) -> None:
     rows = (
-        f"{n},{'ill' if n % 3 else 'well' if n else 'n/a'},name {n},{'a' if n % 2 else 'b'},{'east' if n % 2 else 'west'}"
+        (
+            f"{n},{'ill' if n % 3 else 'well' if n else 'n/a'},name "
+            f"{n},{'a' if n % 2 else 'b'},{'east' if n % 2 else 'west'}"
+        )
         for n in range(90)
     )
     path = tmp_path / "sample.csv"

@@ -1,4 +1,4 @@
-"""``agent.cli.shared.catalog_document_submission``: what is signed, and what the operator is told of the site's clock."""
+"""``agent.cli.shared.catalog_document_submission``: what is signed, and what is said about the site's clock."""
 
 from pathlib import Path
 from typing import TYPE_CHECKING

@@ -1,4 +1,4 @@
-"""Trying a model on the page: the request goes to the gateway with the page's token, and its answer comes back in pieces."""
+"""Trying a model on the page: the request goes to the gateway with the page's token, and is answered in pieces."""
 
 from collections.abc import AsyncIterator
 from pathlib import Path

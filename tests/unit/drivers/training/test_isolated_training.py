@@ -194,7 +194,10 @@ def load(table):
 
 
 async def test_held_out_rows_do_not_reach_the_update(site: Site) -> None:
-    source = "def evaluate(model, data):\n    model.weight.data += data[0].mean(0)\n    return {'logits': model(data[0]), 'targets': data[1]}\n"
+    source = (
+        "def evaluate(model, data):\n    model.weight.data += data[0].mean(0)\n    return {'logits': model(data[0]), "
+        "'targets': data[1]}\n"
+    )
     await site.begin(source, RECORD)
     with pytest.raises(AttemptFailed, match="may change no buffer"):
         await site.train()

@@ -150,7 +150,8 @@ def test_an_output_without_one_row_for_each_is_no_batch() -> None:
         ),
         "s = Shape(x)\no = ConstantOfShape(s)\ny = Add(x, o)",
         (
-            "w = Constant<value = float[4,4] {1,2,3,4,5,6,7,8,9,1,2,3,4,5,6,7}>()\nb = Constant<value_floats = [1.0]>()\n"
+            "w = Constant<value = float[4,4] {1,2,3,4,5,6,7,8,9,1,2,3,4,5,6,7}>()\n"
+            "b = Constant<value_floats = [1.0]>()\n"
             "y = Gemm<transB = 1>(x, w, b)"
         ),
     ],

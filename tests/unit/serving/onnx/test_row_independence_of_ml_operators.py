@@ -5,7 +5,8 @@ import pytest
 from tests.unit.serving.onnx.row_graphs import why
 
 BY_TREE = (
-    "nodes_nodeids = [0, 1, 2], nodes_treeids = [0, 0, 0], nodes_featureids = [0, 0, 0], nodes_values = [0.5, 0.0, 0.0],"
+    "nodes_nodeids = [0, 1, 2], nodes_treeids = [0, 0, 0], nodes_featureids = [0, 0, 0], nodes_values = [0.5, "
+    "0.0, 0.0],"
     ' nodes_modes = ["BRANCH_LEQ", "LEAF", "LEAF"], nodes_truenodeids = [1, 0, 0], nodes_falsenodeids = [2, 0, 0]'
 )
 
@@ -14,7 +15,8 @@ BY_TREE = (
     "body",
     [
         (
-            "y, z = ai.onnx.ml.LinearClassifier<coefficients = [1.0, -1.0], intercepts = [0.0, 0.0], classlabels_ints = [0, 1],"
+            "y, z = ai.onnx.ml.LinearClassifier<coefficients = [1.0, -1.0], intercepts = [0.0, 0.0], "
+            "classlabels_ints = [0, 1],"
             ' post_transform = "SOFTMAX">(x)'
         ),
         (

@@ -96,7 +96,7 @@ def load(folder: Path, *, is_exact: bool = True, **more) -> Decoder:
 
 
 def check(decoder: Decoder, expected, distance_max: float = 1e-4) -> None:
-    """Compare every answer's scores: prompts in pieces, three texts at once, and a kept prefix that is longer than a window."""
+    """Compare every answer's scores: prompts in pieces, three texts at once, a kept prefix longer than a window."""
     generation, under_way, found = TextGeneration(decoder), {}, []
     prompts = [TOKENS[:100], TOKENS[100:103], TOKENS[103:120], [*TOKENS[:70], *TOKENS[120:]]]
     while prompts or under_way:

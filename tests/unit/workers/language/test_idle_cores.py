@@ -52,7 +52,10 @@ def test_the_kernel_counts_at_least_this_thread() -> None:
 
 
 def helpers_work() -> None:
-    """Print the CPU time of the session's own threads, relative to the caller's: while others want all cores, and afterwards."""
+    """Print the CPU time of the session's own threads, relative to the caller's.
+
+    It is measured while others want all cores, and afterwards.
+    """
     x, y = (helper.make_tensor_value_info(one, TensorProto.FLOAT, [512, 512]) for one in "xy")
     graph = helper.make_graph([helper.make_node("MatMul", ["x", "x"], ["y"])], "square", [x], [y])
     model = helper.make_model(graph, opset_imports=[helper.make_opsetid("", 21)], ir_version=10)

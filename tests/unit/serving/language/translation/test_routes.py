@@ -1,4 +1,4 @@
-"""What is sent for a model at an upstream, and that no request makes the translation fail in another way than by name."""
+"""What is sent for a model at an upstream, and that the translation of any request fails only with a named error."""
 
 import contextlib
 import copy

@@ -38,7 +38,9 @@ def boxes(folder: Path, classes=CLASSES) -> list[list[tuple[int, list[float]]]]:
 
 LAYOUTS = {
     "ultralytics": {
-        "data.yaml": "path: /home/anna/streets\ntrain: images/day\nval: [images/night]\nnames:\n  1: bicycle\n  0: car\n",
+        "data.yaml": (
+            "path: /home/anna/streets\ntrain: images/day\nval: [images/night]\nnames:\n  1: bicycle\n  0: car\n"
+        ),
         "images/day/a.1.jpg": None,
         "labels/day/a.1.txt": CAR,
         "images/night/a.jpg": None,
@@ -48,7 +50,9 @@ LAYOUTS = {
         "labels/day.cache": "",
     },
     "roboflow": {
-        "data.yaml": "train: ../train/images\nval: ../valid/images\ntest: ../test/images\nnc: 2\nnames: ['car', 'bicycle']\n",
+        "data.yaml": (
+            "train: ../train/images\nval: ../valid/images\ntest: ../test/images\nnc: 2\nnames: ['car', 'bicycle']\n"
+        ),
         "train/images/a.jpg": None,
         "train/labels/a.txt": CAR,
         "valid/images/a.jpg": None,

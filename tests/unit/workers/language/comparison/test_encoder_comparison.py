@@ -1,4 +1,4 @@
-"""Converted encoders give the vectors and scores of sentence-transformers, and the comparison notices if they do not."""
+"""Converted encoders give the vectors and scores of sentence-transformers, and the comparison notices if not."""
 
 import json
 import shutil

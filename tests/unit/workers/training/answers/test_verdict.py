@@ -51,8 +51,8 @@ ORDERS = {
     "shuffled": "torch.randperm(t.count)",
     "filtered": "(t['age'] < 70).nonzero()[:, 0]",
 }
-# For each part: the target, what is evaluated for the model m, its inputs x and the columns c, the same in the unit or order of
-# the data, and whether names are to be expected.
+# For each part: the target, what is evaluated for the model m, its inputs x and the columns c, the same in the unit or
+# order of the data, and whether names are to be expected.
 VALUES = {
     "plain": ("t['sales']", "m(x)[:, 0]", "y", True),
     "scaled": ("(t['sales'] - 500) / 200", "m(x)[:, 0]", "y * 200 + 500", True),

@@ -1,4 +1,4 @@
-"""First parameters and exports under a floor, in real trainers: which code still works, and that no cell gets into a file."""
+"""First parameters and exports under a floor, in real trainers: which code works, and that no cell gets into a file."""
 
 import struct
 from collections.abc import AsyncIterator
@@ -90,7 +90,10 @@ async def test_shared_parameters_that_depend_on_cells_are_refused(site: Site, li
 
 
 async def test_a_buffer_that_is_not_shared_may_be_fitted_to_the_cells(site: Site) -> None:
-    source = 'def model(table):\n    made = nn.Linear(2, 3)\n    made.register_buffer("mean", table["weight"].mean())\n    return made'
+    source = (
+        'def model(table):\n    made = nn.Linear(2, 3)\n    made.register_buffer("mean", table["weight"].mean())\n'
+        "    return made"
+    )
     assert {*await site.begin(source, share=("weight", "bias"))} == {"weight", "bias"}
 
 
@@ -144,7 +147,8 @@ def model(table):
 async def test_the_text_of_an_error_about_rows_is_only_in_the_jobs_log(site: Site) -> None:
     with pytest.raises(AttemptFailed) as raised:
         await site.begin(
-            'KNOWN, OTHER = {}, "ward0 ward1".split() + ["ward0", "ward1"]\ndef load(table):\n    return KNOWN[table["ward"][0]]'
+            'KNOWN, OTHER = {}, "ward0 ward1".split() + ["ward0", "ward1"]\ndef load(table):\n'
+            '    return KNOWN[table["ward"][0]]'
         )
     assert str(raised.value).startswith("KeyError at main.py:8")
     assert "ward" not in str(raised.value)

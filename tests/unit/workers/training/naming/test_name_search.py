@@ -151,7 +151,10 @@ LINEAR = {
     "standardized": (f"({STACK} - torch.tensor([27., 55.])) / torch.tensor([4.1, 13.])", 2, ["age", "bmi"]),
     "a date": ("torch.stack([(t['day'] - 19800) / 30, 1 - t['age']], 1)", 2, ["age", "day"]),
     "missing cells": (
-        "torch.stack([t['sugar'].nan_to_num(90), t['sugar'].isnan().float(), torch.where(t['bmi'].isnan(), 25, t['bmi'])], 1)",
+        (
+            "torch.stack([t['sugar'].nan_to_num(90), t['sugar'].isnan().float(), torch.where(t['bmi'].isnan(), 25, "
+            "t['bmi'])], 1)"
+        ),
         3,
         ["bmi", "sugar"],
     ),

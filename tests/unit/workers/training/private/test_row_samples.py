@@ -41,7 +41,10 @@ REFUSED = {
         ACROSS_ROWS,
     ),
     "as few of each class": (
-        "n = y.bincount(minlength=2).min(); rows = torch.cat([(y == c).nonzero()[:n, 0] for c in (0, 1)]); return x[rows], y[rows]",
+        (
+            "n = y.bincount(minlength=2).min(); rows = torch.cat([(y == c).nonzero()[:n, 0] for c in (0, 1)]); "
+            "return x[rows], y[rows]"
+        ),
         ACROSS_ROWS,
     ),
     "repeats a class": ("return x.repeat_interleave(1 + (y == 1), 0), y.repeat_interleave(1 + (y == 1))", MORE_SAMPLES),

@@ -32,7 +32,10 @@ PLACES = {
     "filled cache": "S = functools.cache(lambda: [])\nS()\ndef add(x):\n S().append(x); return sum(S())",
     "other file": "import kept\ndef add(x):\n kept.S += x; return kept.S",
     "late import": "def add(x):\n import kept; kept.S += x; return kept.S",
-    "scaler": "from sklearn.preprocessing import MaxAbsScaler\nS = MaxAbsScaler()\ndef add(x):\n return S.partial_fit([[x]]).max_abs_[0]",
+    "scaler": (
+        "from sklearn.preprocessing import MaxAbsScaler\nS = MaxAbsScaler()\ndef add(x):\n"
+        " return S.partial_fit([[x]]).max_abs_[0]"
+    ),
 }
 
 

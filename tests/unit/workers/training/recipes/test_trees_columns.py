@@ -56,7 +56,10 @@ def xgboost_outputs(
 
 @pytest.mark.parametrize(("shape", "offset", "step"), CASES if PROVES else CASES[::5])
 def test_a_column_is_fitted_as_xgboost_fits_its_ranks(shape: str, offset: float, step: float, tmp_path: Path) -> None:
-    """Ranks, because XGBoost rounds to float32. Some columns also have a filler for unknown values, or are sorted by site."""
+    """Ranks, because XGBoost rounds to float32.
+
+    Some columns also have a filler for unknown values, or are sorted by site.
+    """
     random = np.random.default_rng(CASES.index((shape, offset, step)))
     x = offset + step * SHAPES[shape](random).astype(np.float64)
     x[random.random(ROWS) < random.choice([0, 0.02, 0.7])] = random.choice([0, -1, 99_999_999])
