@@ -39,7 +39,7 @@ ZOOM = f"""new Promise((resolve) => {{
     requestAnimationFrame(zoom);
   }};
   zoom();
-}})"""
+}})"""  # noqa: E501 - embedded source keeps its own lines
 VIEWS = (
     ("map", "sites", "map", ".mark[transform]"),
     ("latency graph", "sites", "latency", ".mark[transform]"),

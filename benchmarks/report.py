@@ -32,13 +32,13 @@ HEAD = """\
 
 ![Atoll beside other programs on the same work](peers.svg)
 
-All of this ran on the CPU of one small machine. *aiohttp + uvloop + thread* and *plain PyTorch* are baselines that do the bare
-work, without a cluster; the packaged model servers are in the plots, and [compared below](#other-servers).
-*PyTriton* is Triton in front of a Python function; Triton's own ONNX Runtime backend was not measured.
-Flower, NVFlare and p2pfl ran as separate processes, not in their simulators.
+All of this ran on the CPU of one small machine. *aiohttp + uvloop + thread* and *plain PyTorch* are baselines that do
+the bare work, without a cluster; the packaged model servers are in the plots, and [compared below](#other-servers).
+*PyTriton* is Triton in front of a Python function; Triton's own ONNX Runtime backend was not measured. Flower, NVFlare
+and p2pfl ran as separate processes, not in their simulators.
 
-This page is generated from the `.json` files in this folder. Each table below gives the command that produced it, the date, the
-commit and the machine.
+This page is generated from the `.json` files in this folder. Each table below gives the command that produced it, the
+date, the commit and the machine.
 
 A figure is the median of its runs unless its name says otherwise; their range follows in parentheses. All sites run on
 one machine, over loopback or between network namespaces. Shared machines vary in speed by up to a half from day to day,

@@ -72,7 +72,7 @@ _PATHS = f"""\
 import os, sys; sys.path += {{"{GPU}" if os.path.isdir("{GPU}") else f"{{sitedir}}/{CPU_RUNTIME.name}"}}.difference(sys.path)
 {TRAINING}
 {AUDIO}
-"""
+"""  # noqa: E501 - embedded source keeps its own lines
 """Read by Python's module ``site``, which sets ``sitedir`` and may do so twice."""
 _ONLY_FOR_PROGRAMS_IN_C = "onnxruntime/capi/libonnxruntime.so.*"
 _RARELY_USED = r"/(pip|pygments|idlelib|ensurepip|distutils|f2py|transformers|quantization|tools)/"

@@ -29,8 +29,9 @@ of the file are told at once, each with its line and, for a mistyped key, the ne
       line 2: unknown key 'site.nme'; did you mean 'name'?
       line 6: listen.mesh_port is 70000; it must be from 1 to 65535
 
-Keys marked *Reloadable* change with `atoll reload`, the others at the next start ([how](operate/reload.md)). Sizes are in bytes, times in seconds. The jurisdiction, region, tier and
-roles of a site are not here: they are in its certificate, which an issuer of the cluster signed.
+Keys marked *Reloadable* change with `atoll reload`, the others at the next start ([how](operate/reload.md)). Sizes are
+in bytes, times in seconds. The jurisdiction, region, tier and roles of a site are not here: they are in its
+certificate, which an issuer of the cluster signed.
 """
 
 _TAIL = """\
@@ -50,18 +51,20 @@ _TAIL = """\
 A profile is a TOML file that says how a kind of machine is recognised and how the agent treats it. The shipped ones are
 in `firmware_profiles`; files in `hardware.profiles_dir` are added to them. All given conditions of `[match]` must hold;
 the profile with the weightiest conditions wins (a board's own name counts more than a GPU, a GPU more than a vendor, a
-vendor more than an amount of memory). Of two that match equally well, the one with more `capacity` wins; if that is equal too, set `hardware.profile`.
-A machine that no profile describes is `generic`: it serves on the CPU.
+vendor more than an amount of memory). Of two that match equally well, the one with more `capacity` wins; if that is
+equal too, set `hardware.profile`. A machine that no profile describes is `generic`: it serves on the CPU.
 
-`atoll hw` lists what is known of a machine, by the names that `fact` takes. A profile of your own, in `hardware.profiles_dir`:
+`atoll hw` lists what is known of a machine, by the names that `fact` takes. A profile of your own, in
+`hardware.profiles_dir`:
 
 ```toml
 schema = 1
 name = "attic-box"
 title = "Fanless box in the attic"
 
-[match]                              # all keys: dt_compatible, dmi_sys_vendor, dmi_product_name, dmi_board_name, cpu_architecture,
-dmi_product_name = ["NUC12*"]        # cpu_model, cpu_flags, pci_ids, gpu_names, gpus_min, has_no_gpu, memory_min_gib, memory_max_gib
+[match]                              # all keys: dt_compatible, dmi_sys_vendor, dmi_product_name, dmi_board_name,
+dmi_product_name = ["NUC12*"]        # cpu_architecture, cpu_model, cpu_flags, pci_ids, gpu_names, gpus_min, has_no_gpu,
+                                     # memory_min_gib, memory_max_gib
 
 [thermal]
 zones = ["coretemp"]                 # as in /sys/class/hwmon/*/name or /sys/class/thermal/*/type; "nvidia" for GPUs

@@ -23,7 +23,7 @@ printf '#!%s/bin/python3.11\\n%s\\nfrom agent.cli.main import main\\nraise Syste
 chmod 755 $top/bin/*
 printf 'Package: atoll\\nVersion: %s\\nArchitecture: amd64\\nMaintainer: x\\nDescription: x\\n' $version > /root/made/DEBIAN/control
 dpkg-deb -Znone --build /root/made /root/$version.deb
-"""
+"""  # noqa: E501 - embedded source keeps its own lines
 """Makes a package of another version, which shares Python and the libraries with the installed one."""
 ASKING = """
 import http.client, os, time

@@ -35,7 +35,7 @@ AIM = """((selector) => {
   };
   for (const type of ["pointerdown", "mousedown", "click"]) addEventListener(type, check, { capture: true, signal: aim.listening.signal });
   return at;
-})"""
+})"""  # noqa: E501 - embedded source keeps its own lines
 """Returns the middle of an element that can be clicked now.
 
 Until ``aim.listening`` ends, a click elsewhere does nothing.

@@ -30,7 +30,7 @@ FOLLOWS = {
 TEMPLATE = """{% for m in messages %}{% if not loop.first and m.role == "user" and messages[loop.index0 - 1].role == "user" %}{{ raise_exception("roles must alternate") }}{% endif %}{% endfor %}{% for t in tools or [] %}{{ t | tojson }}{% endfor %}{% for m in messages %}<|start|>{{ m.role }}
 {% if m.reasoning_content %}<think>{{ m.reasoning_content }}</think>{% endif %}{{ m.content }}{% for c in m.tool_calls or [] %}<tool_call>{"name": "{{ c.function.name }}", "arguments": {{ c.function.arguments | tojson }}}</tool_call>{% endfor %}<|end|>
 {% endfor %}{% if add_generation_prompt %}<|start|>assistant
-{% if enable_thinking and not tools %}?{% elif not tools or messages[-1].role == "tool" %}={% endif %}{% endif %}"""
+{% if enable_thinking and not tools %}?{% elif not tools or messages[-1].role == "tool" %}={% endif %}{% endif %}"""  # noqa: E501 - embedded source keeps its own lines
 
 
 def scripted_folder(path: Path) -> Path:

@@ -122,7 +122,7 @@ _TABLES = """
 6  once_keys           1  kept  key BLOB, sequence INTEGER
 7  rollouts            1  kept  model TEXT, rollout BLOB, stage INTEGER, gate INTEGER, reason TEXT
 8  tombstones          1  kept  job BLOB, content BLOB
-"""
+"""  # noqa: E501 - a row of the table is one line
 """A line for each table: schema version, name, number of key columns, ``kept`` if it outlives damage, and columns.
 ``application_tokens`` does not, because the lost rows might include a revocation."""
 

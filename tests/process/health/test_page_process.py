@@ -384,7 +384,7 @@ async def test_a_rollout_that_begins_moves_nothing(browser: Chromium, page: Simu
           new PerformanceObserver((list) => {
             for (const { sources } of list.getEntries()) moved.push(...sources.filter(isMoved).map((one) => one.node?.textContent));
           }).observe({ type: "layout-shift" });
-        })()"""
+        })()"""  # noqa: E501 - embedded source keeps its own lines
     )
     page.views.has_rollouts = True
     page.tell("/data/model?name=model-11")

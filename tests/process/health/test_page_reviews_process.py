@@ -185,7 +185,7 @@ async def test_the_difference_of_any_two_files_leads_from_one_to_the_other(sites
             const without = (kind) => `${compared(before, after).filter((one) => one.kind !== kind).map((one) => one.text)}`;
             return without("added") === `${before}` && without("removed") === `${after}`;
           });
-        })"""
+        })"""  # noqa: E501 - embedded source keeps its own lines
     )
 
 
@@ -288,7 +288,7 @@ async def test_one_deployment_runs_at_a_time_and_takes_only_its_files(browser) -
           for (const [path, body] of [["other", "abc"], ["m.onnx", "abcd"], ["m.onnx", "ab"]]) failures.push(await ask("PUT", `/file?id=${id}&path=${path}`, body));
           await ask("POST", "/cancel", JSON.stringify({ id }));
           return [...failures.map((one) => one.error.what), (await ask("GET", "")).deployment.failure.what];
-        })()"""
+        })()"""  # noqa: E501 - embedded source keeps its own lines
     )
     assert answers == [
         "this site's disk is too full for the model",

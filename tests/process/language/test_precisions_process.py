@@ -24,7 +24,7 @@ for folder in map(pathlib.Path, sys.argv[2:]):
         (folder / "model.onnx").read_bytes(), weights, context_max=512, head_size=32, rows=1, threads=1, cache_bytes=8 << 20
     )
     print(*decoder.run(np.array([[2, 3, 4, 5]]), 0, [0])[0])
-"""
+"""  # noqa: E501 - embedded source keeps its own lines
 CONFINED = """
 from agent.workers.language import idle_cores, language_worker
 language_worker.enter_sandbox(0)

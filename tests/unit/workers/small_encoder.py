@@ -34,7 +34,7 @@ def small_encoder(task: str = "embedding") -> bytes:
             if task == "embedding"
             else "text = Squeeze (mean, one) logits = MatMul (text, head)"
         }
-        }}"""
+        }}"""  # noqa: E501 - embedded source keeps its own lines
     )
     random = np.random.default_rng(7)
     for name, shape in (("words", (len(WORDS), WIDTH)), ("types", (2, WIDTH)), ("head", (WIDTH, 1))):

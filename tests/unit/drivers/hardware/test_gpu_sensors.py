@@ -19,7 +19,7 @@ typedef struct { unsigned version; int margin; } Margin;
 int nvmlDeviceGetMarginTemperature(void *h, Margin *m) { if (h != (void *)1) return 3; m->margin = 15; return 0; }
 int nvmlDeviceGetTemperatureThreshold(void *h, unsigned k, unsigned *t) { if (h == (void *)1) return 3; *t = 88; return 0; }
 int nvmlDeviceGetPowerUsage(void *h, unsigned *mw) { if (h == (void *)1) return 3; *mw = 61500; return 0; }
-"""
+"""  # noqa: E501 - embedded source keeps its own lines
 
 
 @pytest.fixture

@@ -18,7 +18,7 @@ decoder (float[B,N,64] x, float[B,2,P,32] past_key, float[B,2,P,32] past_value, 
   z, key, value = com.microsoft.GroupQueryAttention <num_heads = 2, kv_num_heads = 2> (x, x, x, past_key, past_value, last, total)
   y = Add(z, x)
 }
-"""
+"""  # noqa: E501 - embedded source keeps its own lines
 
 
 def answers(model: bytes, dtype: type[np.floating]) -> list[np.ndarray]:

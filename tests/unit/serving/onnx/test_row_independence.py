@@ -103,7 +103,7 @@ def test_training_and_statistics_of_the_batch(axis: int) -> None:
 
 def test_graphs_inside_of_graphs() -> None:
     body = """c = Constant<value = bool {1}>()
-    y = If(c) <then_branch = t () => (float[N,4] p) { p = Relu(x) }, else_branch = e () => (float[N,4] q) { q = Neg(x) }>"""
+    y = If(c) <then_branch = t () => (float[N,4] p) { p = Relu(x) }, else_branch = e () => (float[N,4] q) { q = Neg(x) }>"""  # noqa: E501 - embedded source keeps its own lines
     assert "graph of its own" in why(body)
 
 

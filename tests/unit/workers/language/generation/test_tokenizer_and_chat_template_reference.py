@@ -78,7 +78,7 @@ CHAT = """{{- bos_token if bos_token is defined else '' }}
 {% if documents is not none %}{{ documents | tojson }}{{ sep_token }}{{ image_token }}{% endif %}
 {% if add_generation_prompt %}<|im_start|>assistant
 {% if enable_thinking %}<think>
-{% endif %}{% endif %}"""
+{% endif %}{% endif %}"""  # noqa: E501 - embedded source keeps its own lines
 JSON_CALL = """<tool_call>
 {"name": "{{ call.function.name }}", "arguments": {{ call.function.arguments | tojson }}}
 </tool_call>"""

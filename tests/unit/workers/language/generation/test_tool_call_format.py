@@ -33,13 +33,13 @@ LLAMA = (
 MISTRAL = (
     HEAD
     + """{% if m.tool_calls %}[TOOL_CALLS] [{% for c in m.tool_calls %}{{ (c.function | tojson)[:-1] }}, "id": "{{ c.id }}"}
-{%- if not loop.last %}, {% endif %}{% endfor %}]{% else %}[INST]{{ m.content }}[/INST]{% endif %}<|end|>{% endfor %}"""
+{%- if not loop.last %}, {% endif %}{% endfor %}]{% else %}[INST]{{ m.content }}[/INST]{% endif %}<|end|>{% endfor %}"""  # noqa: E501 - embedded source keeps its own lines
 )
 GLM = (
     HEAD
     + """<|start|>{{ m.role }}{% for c in m.tool_calls or [] %}
 {{ c.function.name }}
-{{ c.function.arguments | tojson }}{% endfor %}{{ m.content }}<|end|>{% endfor %}{% if add_generation_prompt %}<|start|>assistant{% endif %}"""
+{{ c.function.arguments | tojson }}{% endfor %}{{ m.content }}<|end|>{% endfor %}{% if add_generation_prompt %}<|start|>assistant{% endif %}"""  # noqa: E501 - embedded source keeps its own lines
 )
 """As in GLM-4: nothing but a new line stands before the name of a function."""
 CODER = (

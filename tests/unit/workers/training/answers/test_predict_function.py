@@ -66,7 +66,7 @@ def published(tmp_path, source, data, classes=CLASSES):
 
 def test_tensor_operations_are_in_the_file_and_the_metrics_are_those_of_its_answers(tmp_path, data) -> None:
     answer = """{'cost': y[:, :1].exp() + inputs['age'][:, None] / 10, 'ill': y[:, 1].sigmoid() > 0.4, 'ward': y.softmax(1),
-        'labels': {'cough': y[:, 0] > 0, 'fever': y[:, 2].sigmoid()}}"""
+        'labels': {'cough': y[:, 0] > 0, 'fever': y[:, 2].sigmoid()}}"""  # noqa: E501 - embedded source keeps its own lines
     job = published(tmp_path, TABLE.format(answer), data)
     assert not job.names.code
     assert [(one.name, one.may_be_missing) for one in job.names.columns] == [("age", False), ("sugar", True)]
