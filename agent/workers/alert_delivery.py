@@ -58,7 +58,7 @@ class Order:
     channel: str
     """``mail``, ``webhook`` or ``receiver NAME``."""
     settings: Mapping[str, Any]
-    """Those for mail that ``agent.daemon.alerts.delivery`` passes on, or the fields of a ``ReceiverPart``."""
+    """The mail settings that ``agent.daemon.alerts.delivery`` passes on, or the fields of a ``ReceiverPart``."""
     message: alert_forms.Message
     events: Sequence[Mapping[str, Any]] = ()
     """The fields of each ``alert_forms.Event``."""

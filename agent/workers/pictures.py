@@ -14,7 +14,7 @@ from PIL import Image, ImageOps
 from agent.foundation.errors import UsageError
 
 PIXELS_MAX: Final = 64_000_000
-"""Of a picture in a request. A small file can unpack to any size, and a pixel takes 4 bytes."""
+"""Most pixels of a picture in a request. A small file can unpack to any size, and a pixel takes 4 bytes."""
 _ORIENTED: Final = ("exif", "Raw profile type exif", "xmp", "XML:com.adobe.xmp")
 """Keys of ``Image.info`` that may say how a picture is to be turned."""
 

@@ -30,7 +30,7 @@ from agent.workers.sandbox.sandbox import confine
 ROWS_MAX = 2000
 """Enough for an accuracy within one percentage point."""
 TEXTS_MAX = 200
-"""For a language model, which takes seconds for each."""
+"""Most rows for a language model, which takes seconds for each row."""
 FAILED_FIRST_MAX = 20
 """If this many rows fail before any is answered, the other rows would fail too."""
 LOGGED_MAX = 3

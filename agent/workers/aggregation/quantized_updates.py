@@ -36,7 +36,7 @@ class _Tensor(NamedTuple):
     """Index of its first value among all."""
     size: int
     offset: int
-    """Of its bytes in the update."""
+    """Where its bytes begin in the update."""
     blocks: int
     """0: it is float32."""
 

@@ -64,7 +64,7 @@ class RobustRule(Rule):
         return (self.count - 1) // 2
 
     def mixed(self, values: Reals) -> Reals:
-        """Return what takes the place of these values, of which each update has a row."""
+        """Return the values that the rule uses in place of ``values``, which has a row for each update."""
         return values
 
     def aggregate(self, at: slice, out: Floats, buffers: Buffers) -> None:  # noqa: ARG002

@@ -87,7 +87,7 @@ class Updates:
         self._like = base if like is None else like
         self._updates: list[_Update | _QuantizedUpdate] = []
         self.weights: list[int] = []
-        """Of each update, in the order in which they were included."""
+        """The weight of each update, in the order in which the updates were included."""
         self.weight = 0
         """Their sum."""
 

@@ -22,7 +22,10 @@ BLOCK: Final = 32
 BLOCKS_AT_ONCE: Final = 2048
 """This many blocks, and what is computed from them, fit into a processor's cache."""
 _SPANS: Final = (14.0, 14.5, 15.0, 15.4, 15.8, 16.2, 16.6, 17.2)
-"""Steps between a block's least and greatest weight. Beyond 15 these two are cut off, and the others come closer."""
+"""Numbers of steps to try between a block's least and greatest weight.
+
+With more than 15, these two weights are clipped, and the other weights are rounded more finely.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -40,7 +40,7 @@ class Cells:
         self.rows_packed = max(1, CELLS_UNPACKED_MAX // max(1, len(names)))
         """Rows that are packed together."""
         self.keys = array("Q")
-        """Of each row; see ``key_of``."""
+        """The key of each row; see ``key_of``."""
         self._numbers = array("Q")
         self._rows: list[Sequence[Cell]] = []
 
@@ -85,7 +85,7 @@ class Cells:
 
 
 def key_of(row: Sequence[object]) -> int:
-    """Return a digest of a row's cells. Empty ones at its end do not count, so that a new column changes no row."""
+    """Return a digest of a row's cells. Empty cells at its end do not count, so that a new column changes no digest."""
     end = len(row)
     while end and row[end - 1] in (None, ""):
         end -= 1

@@ -70,7 +70,7 @@ def read_for_job(
 
 
 def _merge_others(table: ColumnTable, classes: Mapping[str, Sequence[str]]) -> None:
-    """Give the class of missing values, or else the first, to the cells whose number follows those of ``classes``."""
+    """Give cells that are in none of the job's ``classes`` the class of missing values, or else the first class."""
     for name, names in classes.items():
         number, told = (names.index(""), "missing") if "" in names else (0, "the first")
         with suppress(KeyError, ColumnUnclear):

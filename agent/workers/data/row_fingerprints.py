@@ -147,5 +147,5 @@ def _folded(numbers: NDArray[Any]) -> NDArray[np.float64]:
 
 @lru_cache(maxsize=16)
 def _weights(count: int) -> NDArray[np.float64]:
-    """Irregular weights from 1 to 2; those of a longer row begin with those of a shorter one."""
+    """Irregular weights from 1 to 2; the weights of a longer row begin with the weights of a shorter row."""
     return np.asarray(1 + np.sqrt(np.arange(count) * 1009.0 + 2) % 1)

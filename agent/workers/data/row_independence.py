@@ -39,7 +39,7 @@ SINGLE_COLUMNS_MAX = 12
 TOLERANCE = 2e-5
 """Vector instructions may round a row differently in another place."""
 RANDOM_SHARE_MIN = 0.6
-"""Share of changed rows that shifted random numbers do not explain: those reach only the last third."""
+"""If a larger share of rows changes, shifted random numbers are not the cause: they reach only the last third."""
 GAP_EVERY = 7
 NEW_LETTERS, WORD_CHARS = "!0a~", 3
 """New texts repeat one of these, which sort before and after most others. Vocabularies often skip shorter words."""

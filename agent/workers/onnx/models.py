@@ -342,7 +342,7 @@ class ModelLoader:
         return 0 if known is None else known.cost_bytes
 
     def _evict_idle(self) -> None:
-        """Evict idle sessions, and all second ones, if the machine is short of memory."""
+        """Evict idle sessions, and all second sessions, if the machine is short of memory."""
         if self._memory.available_share() > LOW_MEMORY_SHARE:
             return
         idle_since = time.monotonic() - IDLE_AFTER_S

@@ -22,7 +22,7 @@ LABELS_MAX: Final = 1000
 TEMPLATE_CHARS_MAX: Final = 10_000
 """A template is one sentence."""
 _TEMPLATE: Final = re.compile(r"(?:[^{}]|{{|}})*\{0?\}(?:[^{}]|{{|}})*")
-"""One plain field. With others, ``str.format`` would read attributes, or pad a label to gigabytes."""
+"""A template may have one plain field. With other fields, ``str.format`` could read attributes, or pad to gigabytes."""
 
 
 class ZeroShotClassification(TextPipeline):

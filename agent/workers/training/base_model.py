@@ -156,7 +156,7 @@ class BaseModel:
 
 
 def _is_learned(tensor: Tensor) -> bool:
-    """Whether a new model cannot have these values by itself, as it has those of buffers and constants."""
+    """Whether the tensor holds learned values, which a new model would not have, unlike buffers and constants."""
     return isinstance(tensor, nn.Parameter) and tensor.dim() > 1 and bool(tensor.min() < tensor.max())
 
 

@@ -44,8 +44,9 @@ class Exporter:
     loaded: Sequence[Any]
     """What ``load`` has made of the held-out rows and of the others; empty without data."""
     sample: Callable[[Sequence[int]], Sample]
-    """Returns a few rows of the site, or made-up ones for a model whose first input has this shape; raises
-    ``Unproven``.
+    """Returns a few of the site's rows, or made-up rows for a model whose first input has this shape.
+
+    It may raise ``Unproven``.
     """
     inputs: Inputs
     """Without data: made-up inputs with the shapes that a site's rows give; empty if those are not known."""

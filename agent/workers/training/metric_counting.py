@@ -101,7 +101,7 @@ def _rows(logits: Tensor, targets: Tensor) -> tuple[Tensor, Tensor]:
 
 
 def _keys(logs: Tensor, targets: Tensor) -> Tensor:
-    """Return the histogram's key of each row and class; of two classes only the second has one."""
+    """Return the histogram's key for each row and class; with two classes, only the second class has keys."""
     # log(1 - p) loses its digits for the most likely class, so there the others are summed.
     top = logs.argmax(1, keepdim=True)
     of_others = logs.scatter(1, top, -math.inf).logsumexp(1, keepdim=True)

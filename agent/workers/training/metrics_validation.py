@@ -16,7 +16,7 @@ from agent.workers.training.metric_counting import count_classes, count_values
 EXAMPLE = 'return a dict from evaluate, such as {"logits": model(inputs), "targets": labels} or {"dice": 0.9}'
 OUTPUTS = ("logits", "probabilities", "values")
 OWN_MAX = METRICS_MAX - 3
-"""Metrics of the code beside the built-in ones, of which three travel as numbers."""
+"""Metrics that the code may report beside the built-in metrics, three of which are sent as numbers too."""
 DIFFERENCE_MAX = 0.02
 """Share by which a metric of the same model may differ: other hardware rounds differently, and so turns some answers.
 """

@@ -71,7 +71,7 @@ def cut_places(rows: list[int], cuts: int, rows_min: int) -> Integers:
 
 
 def _rows_of_a_bin(rows: list[int], bins: int) -> float:
-    """Return the rows of each bin that is left after every cell with more rows has got one."""
+    """Return the rows per remaining bin, after each cell with more rows than that has got a bin of its own."""
     remaining = sum(rows)
     for count in sorted(rows, reverse=True)[: min(bins, len(rows)) - 1]:
         if count * bins < remaining:

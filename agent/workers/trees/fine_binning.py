@@ -22,12 +22,12 @@ from agent.workers.trees.forest import Integers, Reals, value_of
 FINE_CELLS: Final = (CELLS - 1) // 3
 """Each has a count and two coordinates. The last number of a column counts its dates."""
 MOST: Final = float(np.finfo(np.float32).max)
-"""Larger values count as this one."""
+"""Larger values are clipped to this value."""
 CROWDED: Final = 2.0
 """A cell with the rows of this many bins is worth another round."""
 SHORTER: Final = 1e-5
 SUM_ERROR: Final = 1e-7
-"""Rounding may shorten a cell's sum by these shares of its own rows, and of all rows."""
+"""Rounding may shorten a cell's sum by ``SHORTER`` of its own rows, and by ``SUM_ERROR`` of all rows."""
 _ODD: Final = np.uint64(0x9E3779B97F4A7C15)
 """2^64 divided by the golden ratio (Knuth's multiplicative hashing)."""
 

@@ -108,7 +108,7 @@ class Forest:
         return forest
 
     def extended(self, more: int) -> "Forest":
-        """Return a copy with room for so many more trees, and without sums."""
+        """Return a copy with room for this many more trees, and without sums."""
         longer = Forest.empty(self.trees, self.count + more, is_fine=self.is_fine)
         for name, tensor in self.tensors.items():
             part = slice(self.count + self.trees.depth if name in BY_TREE else None)

@@ -25,7 +25,7 @@ CROWDING: Final = 3.0
 LOGIT_STEP_MAX: Final = 4.0
 """Newton's step for a rare class is the reciprocal of its probability, which is far too long."""
 VALUE_STEP_MAX: Final = 1000.0
-"""In deviations of the target; only a wrong sum comes near."""
+"""Largest step of a regression, in standard deviations of the target; only a wrong sum comes near it."""
 BINNING_ROUNDS_MAX: Final = 8
 """A sum adds up to three digits, and float64 has sixteen."""
 MISPLACED_MAX: Final = 0.005

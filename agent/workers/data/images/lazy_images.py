@@ -34,4 +34,4 @@ class LazyImages(ABC):
 
     @abstractmethod
     def sample(self, rows: Sequence[int], bytes_max: int) -> Column:
-        """Return some images; of one that has more than ``bytes_max``, only every nth row and column of pixels."""
+        """Return some images; an image with more than ``bytes_max`` keeps only every nth row and column of pixels."""

@@ -127,7 +127,7 @@ def _names(folder: Path, files: Sequence[Path], settings: Mapping[str, Any]) -> 
 def _splits(
     folder: Path, described: Path, settings: Mapping[str, Any], files: Collection[Path], images: Sequence[Path]
 ) -> dict[Path, str]:
-    """Return the split of each image that the YAML file names; one that is trained on is never held out."""
+    """Return the split of each image that the YAML file names; an image that is trained on is never held out."""
     below: dict[Path, list[Path]] = {}
     for image in images:
         for place in (image, *image.parents):

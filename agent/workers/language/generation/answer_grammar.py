@@ -23,7 +23,7 @@ LEXER_FUEL: Final = 10_000_000
 """Work for the patterns of a grammar. llguidance's default ends at 500 whole numbers, which a list of tools may have.
 """
 _POSITION = re.compile(r"^at \d+\(\d+\): ")
-"""In our grammar, which the client has not seen."""
+"""The position that an error gives. It refers to our grammar, which the client has not seen."""
 
 Advance = Callable[[int, int], bytes]
 """Takes the number of an answer and its next token; returns a bit for each token that may follow, or none at the end.

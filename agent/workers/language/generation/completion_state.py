@@ -192,7 +192,7 @@ class Completion:
         return True
 
     def _written(self, token: int) -> bytes:
-        """Return the bytes of a token; of a special one only if it marks thoughts or calls."""
+        """Return the bytes of a token; a special token has bytes only if it marks thoughts or calls."""
         vocabulary, thinking = self._language.vocabulary, self._thinking
         found = vocabulary.written(token)
         is_tag = (thinking.part, found) in (("beginning", thinking.begin), ("thoughts", thinking.end))

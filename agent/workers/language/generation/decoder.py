@@ -150,7 +150,10 @@ class Decoder:
         self._options = ort.RunOptions()
 
     def share_cores(self, threads: int) -> None:
-        """From now on, use only those of its ``threads`` that have a core. It must last as long as its process."""
+        """From now on, use only as many of ``threads`` as have a core.
+
+        The decoder must then last as long as its process.
+        """
         self._with_cores = IdleCores(self._session, threads).run
 
     def _memory(self, heads: int, head_size: int) -> CacheMemory:

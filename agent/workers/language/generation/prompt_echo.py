@@ -33,7 +33,7 @@ class PromptEcho:
             self._note({"token": first, "logprob": None, "top_logprobs": []})
 
     def take(self, sequence: TokenSequence, scores: Scores) -> bool:
-        """Rate the prompt's next token and add it to the sequence; False if the scores are those after the last one."""
+        """Rate the prompt's next token and add it to the sequence; False if the prompt has no further token."""
         if len(sequence.tokens) == len(self._prompt):
             return False
         token = self._prompt[len(sequence.tokens)]
@@ -46,7 +46,7 @@ class PromptEcho:
 
 
 def described_token(vocabulary: Vocabulary, request: TextRequest, token: int, scores: Scores) -> dict[str, Any]:
-    """Return the log probability of a token, with those of the most probable ones."""
+    """Return the log probability of a token, and the log probabilities of the most probable tokens."""
     logarithms = log_probabilities(scores)
     name = vocabulary.written if request.echoes else vocabulary.content
 

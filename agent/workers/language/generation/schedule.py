@@ -17,8 +17,9 @@ BESIDE_S, ALONE_S = 0.15, 0.4
 PIECE_MIN, PIECE_MAX = 8, 128
 """Fewest and most tokens of a piece: shorter ones take almost as long, and longer ones need more memory."""
 GPU_PIECE_MAX = 512
-"""The same on a GPU, which is busy only with hundreds of tokens, and whose attention takes little memory; llama.cpp's
-default.
+"""Most tokens of a prompt in one run on a GPU; llama.cpp's default.
+
+A GPU needs hundreds of tokens to be busy, and its attention takes little memory.
 """
 TOKEN_S = ALONE_S / 128
 """Duration of a prompt token that is assumed until it was measured."""
@@ -47,7 +48,7 @@ class TokenSequence:
         return self.left > 1
 
     def rewind(self, length: int) -> None:
-        """Keep so many tokens; the last one is computed again, for the scores of the next."""
+        """Keep this many tokens; the last of them is computed again, to get the scores of the next token."""
         del self.tokens[length:]
         self.cached = length - 1
 

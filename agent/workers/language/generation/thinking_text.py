@@ -6,7 +6,9 @@ from typing import Final, Literal
 from agent.workers.language.generation.generated_text import partial_match_length
 
 TAGS: Final = (("<think>", "</think>"), ("[THINK]", "[/THINK]"), ("<seed:think>", "</seed:think>"))
-"""Around thoughts: of Qwen, DeepSeek and most others, of Mistral, and of Seed. Some chat templates write the first one.
+"""The tags around thoughts: of Qwen, DeepSeek and most others, of Mistral, and of Seed.
+
+Some chat templates write the opening tag themselves.
 """
 
 

@@ -38,7 +38,9 @@ class Sampler:
         self._has_penalties = bool(wanted.frequency_penalty or wanted.presence_penalty)
 
     def draw(self, scores: Scores, biased: Sequence[int] | None = None) -> int:
-        """Return a token; a score of minus infinity excludes one. ``biased``: ``logit_bias`` applies only to these.
+        """Return a token; a token with a score of minus infinity is never drawn.
+
+        ``biased``: the only tokens to which ``logit_bias`` applies.
 
         Raises:
             RunFailed: the model has calculated with numbers that were too large for it.

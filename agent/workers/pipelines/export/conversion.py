@@ -22,7 +22,7 @@ from agent.workers.runtime.session import ModelSession
 
 GRAPH, WEIGHTS = "model.onnx", "model.onnx.data"
 INLINE_BYTES_MAX: Final = 256
-"""Smaller tensors stay in the graph: ONNX Runtime needs those that are shapes before it reads the data file."""
+"""Smaller tensors stay in the graph: ONNX Runtime needs the tensors that hold shapes before it reads the data file."""
 ERROR_MAX: Final = 2e-3
 """Largest allowed difference, relative to the largest number. Sums in another order make up to 4e-4 in DETR's scores,
 and one level of a pixel makes 4e-3 or more.

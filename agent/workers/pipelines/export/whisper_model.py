@@ -75,7 +75,7 @@ _NEUTRAL: Final = {
     "no_speech_threshold": NO_SPEECH_MAX,
     "logprob_threshold": LOGPROB_MIN,
 }
-"""The values with which these settings change nothing; for all others that is 0 or empty."""
+"""The values with which these settings change nothing; for all other settings, that value is 0 or empty."""
 _UNSET_LENGTH: Final = 20
 """The ``max_length`` that transformers' trainer writes if there is none."""
 

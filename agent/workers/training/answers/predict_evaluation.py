@@ -99,7 +99,7 @@ class Predictor:
     def scored(
         self, returned: Returned, table: ColumnTable, rows: Sequence[int], entries: Sequence[Entry]
     ) -> list[Block]:
-        """Pair the first of ``entries`` that has a column with it, and likewise the later ones of its kind.
+        """Pair each of ``entries`` with its column of targets, keeping the pairs that have the shape of the first pair.
 
         Rows without a target are left out, and so are those that get no number because an input is missing.
         """

@@ -110,7 +110,7 @@ def _fitted(inputs: Inputs, wanted: Mapping[str, tuple[torch.dtype, list[int]]],
 
 
 class _Response:
-    """The model's outputs for one call of each row that has made so many."""
+    """The model's outputs for one batch of calls, which are handed out a few rows at a time."""
 
     def __init__(self, outputs: list[Tensor]) -> None:
         self._outputs, self._taken = outputs, 0

@@ -48,7 +48,7 @@ def generated_tables(names: ModelNames, shape: Sequence[int]) -> list[ColumnTabl
 
 
 class Judge:
-    """One model at one site, and what its rows have got."""
+    """Judges the answers of one model at one site."""
 
     def __init__(
         self,
@@ -67,7 +67,10 @@ class Judge:
         self._load: Callable[[ColumnTable], Any] = code.function("load") or (lambda table: table)
 
     def load_as_in_training(self) -> None:
-        """For a process without data: let code that keeps something of its training rows show that."""
+        """Run ``load`` on generated training rows, in a process without data.
+
+        Code that keeps something of its training rows then shows that.
+        """
         table = generated_tables(self._names, self._shape)[-1]
         table.is_training = True
         with quietly():

@@ -29,7 +29,7 @@ from agent.workers.training.model_outputs import named_tensors
 ERROR_MAX = 2e-3
 """Allowed difference after merging, as a share of the largest output. Sums in another order make about 1e-5."""
 HALF_ERROR_MAX = 3e-2
-"""The same if the job computes in half precision, which has also rounded constants of the model."""
+"""As ``ERROR_MAX``, if the job computes in half precision, which has also rounded constants of the model."""
 UNNAMED = "LABEL_"
 """What transformers puts before the number of a class without a name."""
 _COPIED = ("preprocessor_config.json", "processor_config.json")

@@ -23,7 +23,7 @@ from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.naming.row_tables import column_of, made_up_rows, table_of
 
 LARGEST = (2, 100)
-"""Of the numbers in the usual table and in the other one."""
+"""The largest number in the usual made-up table, and the largest in the other table."""
 
 
 def made_up_table(outline: DataOutline, bundle: CodeBundle, *, is_other: bool = False) -> ColumnTable:

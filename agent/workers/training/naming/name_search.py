@@ -124,7 +124,7 @@ class _Search:
         self._row = self._known[0][0]
         self._targets = Targets(self._code, self._table, model, self._output(self._row), self._row)
         self._unfitted = Preprocessing(imported_anew().function, tuple(example))
-        """It never gets a site's row, so no number that it gives depends on one."""
+        """A second import of the code. It never gets a site's row, so no number that it gives depends on real data."""
 
     def names(self, digest: str) -> ModelNames:
         """Return the note, with terms if they can be proven and are few enough."""

@@ -33,10 +33,10 @@ class Targets:
     def __init__(
         self, code: Preprocessing, table: Callable[[Row], ColumnTable], model: nn.Module, output: object, row: Row
     ) -> None:
-        """``table`` makes one of a row. ``output``: what ``model`` returns for ``row``."""
+        """``table`` makes a table out of a row. ``output``: what ``model`` returns for ``row``."""
         self._code, self._table, self._model, self._output, self._row = (code, table, model, output, row)
         self._place = -1
-        """Of the prediction among the outputs; -1: it is not clear."""
+        """The position of the prediction among the outputs; -1: it is not clear."""
         self._scores = torch.zeros(1, 0)
         with suppress(AttemptFailed):
             self._scores = prediction(output).clone()
@@ -130,7 +130,7 @@ def _targets_in(loaded: Any) -> Any:
 
 
 def class_order(column: Column, count: int, row: Row, targets_of: Callable[[Row], Tensor | None]) -> tuple[str, ...]:
-    """Return the class for each of the ``count`` numbers that targets have; none unless that is exactly one."""
+    """Return the class for each of the ``count`` numbers that targets have; empty unless each has exactly one class."""
     cells = dict(enumerate(column.classes))
     if column.type in (NUMBER, INTEGER):  # classes that the data has as numbers
         cells = {number: str(number) for number in range(-1, count + 2)}

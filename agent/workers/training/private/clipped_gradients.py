@@ -144,7 +144,10 @@ class _LossModule(nn.Module):
 
 @contextmanager
 def unchanged(model: nn.Module) -> Iterator[None]:
-    """Refuse a model that changes in this block, where it sees a made-up row: it could keep nothing of real ones."""
+    """Refuse a model that changes in this block, where it sees a made-up row.
+
+    A model must not keep anything of real rows.
+    """
 
     def tensors() -> list[Tensor]:
         return [one.detach() for one in (*model.parameters(), *model.buffers())]

@@ -94,9 +94,9 @@ class PrivateData:
             self._advanced((step + 1) / plan.steps)
 
     def _batches(self, rows: list[int]) -> Iterator[Pair]:
-        """Yield the rows' samples.
+        """Yield the rows' samples in batches.
 
-        Only those of one shape and type are joined, because padding would change a row by another.
+        Only samples of one shape and type are joined, because padding would make one row depend on another.
         """
         for at in range(0, len(rows), ROWS_AT_ONCE):
             alike: dict[object, list[Pair]] = {}

@@ -20,7 +20,7 @@ from agent.workers.data.images.lazy_images import LazyImages
 
 ROWS, IMAGE_ROWS = 96, 12
 SIDE, SIDE_MAX = 64, 512
-"""Of an image where the site's differ in size; and the most, because all are in memory."""
+"""The side of a made-up image if the site's images differ in size, and the largest side, as all are in memory."""
 WORDS = ("the", "a", "good", "Bad", "day", "7")
 TEXT_CHARS_MAX = 40
 """A longer string in the source is no value of a cell."""

@@ -44,7 +44,7 @@ class RowSamples:
         """
         self._load, self._table, self._has_told = load, table, False
         self.count = table.count
-        """Of the rows."""
+        """The number of rows."""
         self.trial: Pair | None = None
         """The sample of a made-up row, if any has one."""
         self.is_dataset = False
@@ -55,7 +55,10 @@ class RowSamples:
             raise AttemptFailed(KEEPS_ITERATOR, summary=KEEPS_ITERATOR)
 
     def of(self, rows: Iterable[int], *, is_strict: bool = False) -> list[Pair]:
-        """Return a batch of one for each of these rows that has a sample. ``is_strict``: raise the errors of rows."""
+        """Return a batch of size 1 for each of these rows that has a sample.
+
+        ``is_strict``: raise the errors of rows.
+        """
         state, found = SavedState(self._load), []
         for row in rows:
             try:
@@ -124,7 +127,7 @@ def _more_samples() -> AttemptFailed:
 
 
 def _is_of_code(error: BaseException) -> bool:
-    """Whether real rows would fail alike. Made-up ones may also fail because the code expects other cells."""
+    """Whether real rows would fail in the same way. Made-up rows may also fail because the code expects other cells."""
     if isinstance(error, KeyError):
         return hasattr(error, "__notes__")  # of a missing column, which lists the others
     if isinstance(error, AttributeError | TypeError):

@@ -77,7 +77,7 @@ class SavedState:
         self._contents = [*chain.from_iterable(self._views)]
 
     def _save(self, one: Any) -> list[object]:  # noqa: PLR0911 - one for each kind of object
-        """Save an object, and return those that it holds."""
+        """Save an object, and return the objects that it holds."""
         kind = type(one)
         if issubclass(kind, ModuleType | Logger | IOBase) or one is vars(sys.modules["builtins"]):
             return []

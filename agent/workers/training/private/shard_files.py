@@ -19,10 +19,7 @@ ANY_TEXT = "surrogatepass"
 
 
 def rows_of_shard(count: int, shards: int, number: int, key: bytes) -> list[int]:
-    """Return the rows of shard ``number``.
-
-    Each row falls into one by a draw of its own, which no other row can move.
-    """
+    """Return the rows of shard ``number``. Each row's shard is drawn independently, so no other row can change it."""
     draws = np.frombuffer(shake_256(key).digest(8 * count), np.uint64)
     return [int(one) for one in np.flatnonzero(draws % shards == number)]
 

@@ -84,7 +84,7 @@ class _Ensemble:
                 self._add_tree(output)
 
     def attributes(self) -> dict[str, Any]:
-        """Return those of the operator."""
+        """Return the attributes of the ONNX operator."""
         lists = {f"nodes_{name}": [one[name] for one in self._nodes] for name in self._nodes[0]}
         real = self._forest.input_type
         outputs, values = zip(*self._leaves, strict=True)
