@@ -81,7 +81,7 @@ class TextPipeline(Pipeline):
 
 
 def windows(tokens: list[Token], text: int, length: int, overlap: int) -> list[list[Token]]:
-    """Cut one of the texts into overlapping parts, so that each has ``length`` tokens together with all others."""
+    """Cut one of the texts into overlapping parts; with the rest of the input, each part has ``length`` tokens."""
     before, inside, after = _split(tokens, text)
     room = length - len(before) - len(after)
     starts = range(0, max(len(inside) - overlap, 1), room - overlap)

@@ -110,7 +110,7 @@ class CellCounts:
         return np.asarray((self.ends[:-1, 1] + self.ends[1:, 0]) / 2)
 
     def _rows_of_a_bin(self) -> float:
-        """Return the rows of each bin that is left after every single value with more rows has got one."""
+        """Return the rows per remaining bin, after each value with more rows than that has got a bin of its own."""
         remaining, bins = int(self.rows.sum()), self.bins
         for count in sorted(self.rows[~self.is_mixed].tolist(), reverse=True)[: bins - 1]:
             if count * bins < remaining:

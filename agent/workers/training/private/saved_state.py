@@ -118,7 +118,7 @@ class SavedState:
         return [*saved.values(), *kind.__bases__]
 
     def _save_cache(self, function: Any) -> list[object]:
-        """Keep the results that it has, such as a tokenizer, until it gets a new one."""
+        """Keep a function's cached results, such as a tokenizer; the cache is cleared only if it gets a new result."""
         misses = function.cache_info().misses
 
         def reset() -> None:
