@@ -52,13 +52,15 @@ class Decoder:
     def __init__(self, pipeline: Pipeline, features: Array) -> None:
         """Run the encoder, which gives keys and values of the window for each layer."""
         self._pipeline = pipeline
-        self._heard = pipeline.run({"features": np.ascontiguousarray(features[None])})
+        heard = pipeline.run({"features": np.ascontiguousarray(features[None])})
+        self._heads, _, self._width = heard[1].shape
+        self._heard = [pipeline.sessions[1].on_device(one) for one in heard]
+        """Every step reads them, and they take half a gigabyte in the largest model."""
         self._written: list[Array] = []
 
     def begin(self, tokens: list[int]) -> Array:
         """Begin one new text with these tokens; return the log-probabilities of the next one."""
-        heads, _, width = self._heard[1].shape
-        self._written = [np.zeros((1, heads, 0, width), np.float32)] * len(self._heard)
+        self._written = [np.zeros((1, self._heads, 0, self._width), np.float32)] * len(self._heard)
         return self.extend(tokens)
 
     def extend(self, tokens: list[int]) -> Array:

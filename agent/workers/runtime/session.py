@@ -179,6 +179,14 @@ class ModelSession:
         self.has_run = True
         return found
 
+    def on_device(self, array: Array) -> Any:
+        """Return an input for many runs, in the memory of the device that computes. Each run would copy an array."""
+        device = "cuda" if self.providers[0] in (CUDA_PROVIDER, TENSORRT_PROVIDER) else "cpu"
+        try:
+            return ort.OrtValue.ortvalue_from_numpy(array, device, 0)
+        except Exception as error:  # noqa: BLE001 - as above
+            raise RunFailed(f"model {self.name!r} failed on this input", why=_first_line(error)) from None
+
     def _is_caused_by_input(self, error: Exception, feeds: dict[str, Array]) -> bool:
         """Whether the input caused the error, judged by its type.
 
@@ -187,7 +195,7 @@ class ModelSession:
         model.
         """
         kind, text = type(error).__name__, str(error)
-        if kind == "InvalidArgument" or any(array.size == 0 for array in feeds.values()):
+        if kind == "InvalidArgument" or any(isinstance(one, np.ndarray) and not one.size for one in feeds.values()):
             return True
         return (
             self.has_run
