@@ -37,7 +37,8 @@ _CAVEATS: Final[Mapping[str, tuple[str, str]]] = {
     DAMAGED_FILES: ("damaged files are left out; at the site, atoll doctor and the job's log name them", ""),
 }
 """What each caveat means, and the types that avoid it."""
-GpuState = Literal["", "no cuda", "unavailable", "unused"]
+GpuState = Literal["", "no cuda", "unavailable", "unused", "used"]
+IDLE_GPU: Final = "was given a GPU, but trains on the CPU"
 _IDLE_GPU: Final[Mapping[str, str]] = {
     "no cuda": "its PyTorch is built without CUDA; see docs/operate/install.md",
     "unavailable": "CUDA does not start, or there is no GPU with the number in [training] gpu; run atoll doctor there",
@@ -77,7 +78,7 @@ def caveat_warnings(columns: Iterable[ColumnInfo]) -> Iterator[str]:
 def gpu_warning(state: str) -> str:
     """Describe ``DataReport.gpu``; empty if there is nothing to say."""
     cause = _IDLE_GPU.get(state)
-    return f"was given a GPU, but trains on the CPU: {cause}" if cause else ""
+    return f"{IDLE_GPU}: {cause}" if cause else ""
 
 
 def listed_columns(names: list[str]) -> str:

@@ -211,6 +211,6 @@ def _stages(record: SiteRecord) -> list[tuple[bytes, int]]:
     return [(trial.rollout, trial.stage) for trial in record.trials]
 
 
-def _models(serving: tuple[Served, ...]) -> list[tuple[bytes, bool]]:
-    """Which models are served or refused, without their run times."""
-    return [(served.key, served.is_refused) for served in serving]
+def _models(serving: tuple[Served, ...]) -> list[tuple[bytes, bool, int]]:
+    """Which models are served or refused, and on which devices, without their run times."""
+    return [(served.key, served.is_refused, served.device) for served in serving]

@@ -101,6 +101,8 @@ class SiteCapabilities:
     """Why it cannot train, for a person."""
     capacity: float
     """Relative computing power, > 0."""
+    cpu_capacity: float = float("inf")
+    """The same without its GPUs."""
     dataset_labels: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """Where results learned from a data set may be stored; a data set that is missing here allows
     any place."""

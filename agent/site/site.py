@@ -363,8 +363,9 @@ class Site:
                 self._job_effects(self.site_jobs.blob(event, now), now)
             case JobEventReceived(job_id, job_event):
                 self._job_effects(self.site_jobs.step(job_id, job_event, now), now)
-            case ModelReady(key, providers, metadata, service_us):
+            case ModelReady(key, providers, metadata, service_us, device, fallback):
                 self._outbox += self.site_models.ready(key, providers, metadata, service_us)
+                self.site_blobs.runs_on(key, device, fallback, self.settings, now)
                 if self.versions.is_awaiting_successor or needs_code(metadata):
                     self.site_blobs.update_models(now)
                 self.site_blobs.schedule_rollout_check(now)

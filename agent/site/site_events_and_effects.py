@@ -19,7 +19,7 @@ from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.catalog_documents import Body, Document, ModelVersion
 from agent.wire.installer_messages import Journal
 from agent.wire.limits import BLOB_BYTES_MAX
-from agent.wire.membership_records import Address, Endpoint, Passport
+from agent.wire.membership_records import Address, Device, Endpoint, Passport
 from agent.wire.mesh_calls import Call, Reply
 
 # These mean the same to a job and to every other part of a site.
@@ -146,12 +146,15 @@ class JobEventReceived:
 
 @dataclass(frozen=True, slots=True)
 class ModelReady:
-    """A model worker has loaded the model and run it once."""
+    """A model worker has loaded the model and run it once. It is repeated if the device changes."""
 
     key: bytes
     providers: tuple[str, ...]
     metadata: str
     service_us: int
+    device: Device = Device.UNKNOWN
+    fallback: str = ""
+    """Why it does not run on the GPU, or only in part."""
 
 
 @dataclass(frozen=True, slots=True)

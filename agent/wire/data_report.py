@@ -59,12 +59,14 @@ class DataReport:
     columns: Columns
     """In the order in which it first read them."""
     gpu: Word = omitted("")
-    """Why it trained on the CPU although the site gave it a GPU (``column_kinds.GpuState``); else empty."""
+    """Whether it used the GPU that the site gave it, or why not (``column_kinds.GpuState``); empty: it got none."""
     misfits: Misfits = omitted(())
     warnings: Warnings = omitted(())
     """In a region's report: what it has found about its sites."""
     rows: Word = omitted("")
     """How the data have changed since the site first trained (``column_kinds.ROWS_CHANGED``); empty: not at all."""
+    gpu_sites: Misfits = omitted(())
+    """In a region's report: as in ``DataCheck``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,3 +78,5 @@ class DataCheck:
     misfits: Misfits = ()
     """Sites and regions whose last report had other columns."""
     warnings: Warnings = ()
+    gpu_sites: Misfits = omitted(())
+    """Sites that trained on a GPU when they last took part."""

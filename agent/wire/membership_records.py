@@ -61,6 +61,18 @@ class Address:
 Addresses = Annotated[tuple[Address, ...], AtMost(ADDRESSES_MAX)]
 
 
+class Device(IntEnum):
+    """What computes a model's answers at a site."""
+
+    UNKNOWN = 0
+    CPU = 1
+    GPU = 2
+    SPLIT = 3
+    """Some layers, or some workers, are on the GPU and the others on the CPU."""
+    FALLBACK = 4
+    """The CPU, although the model should run on the site's GPU."""
+
+
 @dataclass(frozen=True, slots=True)
 class Served:
     """One model version that a site serves or refuses."""
@@ -76,6 +88,8 @@ class Served:
     (``agent.serving.language.token_cost``)."""
     answer_token_us: Counter = omitted(0)
     """Time to generate a token; 0 if it was not measured."""
+    device: Annotated[int, Range(0, 127)] = omitted(0)
+    """A ``Device``; a later release may add some."""
 
 
 class Stage(IntEnum):

@@ -39,6 +39,8 @@ class ModelKind:
     """
     tries_gpu: bool = False
     """A process of its own is given a GPU, until it crashes while it loads the model there."""
+    spans_gpus: bool = False
+    """That process sees all GPUs, and may divide the model among them."""
     keeps_trying: bool = False
     """A process that refuses the model for now goes on, and reports when it can serve it."""
     tunables: str = ""
@@ -112,6 +114,8 @@ GGUF: Final = ModelKind(
     worker="agent.workers.upstream.llama_server_worker",
     settings="llama_server",
     is_concurrent=True,
+    tries_gpu=True,
+    spans_gpus=True,
     keeps_trying=True,
     needs_llama_server=True,
     takes_golden=False,

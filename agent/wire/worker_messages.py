@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from agent.wire.limits import GOLDEN_CHARS_MAX
-from agent.wire.membership_records import Counter, Identifier, Name
+from agent.wire.membership_records import Counter, Device, Identifier, Name
 from agent.wire.messagepack_codec import AtMost, Length, Tagged
 from agent.wire.worker_settings import (
     CodeSettings,
@@ -109,6 +109,8 @@ class ModelLoaded:
     """Requests that the process of a language model answers at once."""
     may_fuse: bool = False
     """See ``catalog_documents.ModelVersion``; only a trial finds it out."""
+    device: Device = Device.UNKNOWN
+    """Set by workers whose ``providers`` do not tell it."""
 
 
 @dataclass(frozen=True, slots=True)

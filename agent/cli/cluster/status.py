@@ -63,6 +63,8 @@ def lines(answer: dict[str, Any]) -> list[str]:
         "model",
         [
             f"{clean(row['name'])}:{clean(row['version'])} {clean(row['state'])}"
+            + (f" on {clean(row['device'])}" if row.get("device") else "")
+            + (f"  {clean(row['fallback'])}" if row.get("fallback") else "")
             + (f"  {clean(row['reason'])}" if row.get("reason") else "")
             for row in sorted(answer["models"], key=lambda row: bool(row["state"] == "ready"))
         ],

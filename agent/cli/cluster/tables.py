@@ -169,13 +169,19 @@ def _places(sites: list[dict[str, Any]]) -> list[str]:
         return [_place(site) for site in sites]
     states: dict[str, list[str]] = {}
     for site in sites:
-        states.setdefault(site["state"], []).append(site["name"])
+        states.setdefault(_state(site), []).append(site["name"])
     return [
-        f"{len(names)} {state}" + ("" if state == "ready" else f" ({abridged(names, NAMES_MAX)})")
+        f"{len(names)} {state}" + ("" if state in ("ready", "ready on gpu") else f" ({abridged(names, NAMES_MAX)})")
         for state, names in sorted(states.items())
     ]
 
 
 def _place(site: dict[str, Any]) -> str:
-    reason = f" ({site['reason']})" if site["reason"] else ""
-    return f"{site['name']} {site['state']}{reason}"
+    reason = site["reason"] or site.get("fallback")
+    return f"{site['name']} {_state(site)}" + (f" ({reason})" if reason else "")
+
+
+def _state(site: dict[str, Any]) -> str:
+    """With the device, unless that is the CPU as intended."""
+    device = site.get("device", "")
+    return f"{site['state']} on {device}" if device not in ("", "cpu") else str(site["state"])

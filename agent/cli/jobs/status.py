@@ -126,6 +126,8 @@ def _settings(answer: dict[str, Any]) -> Iterator[str]:
         yield f"rule: {clean(rule)}" + (f", bad_sites_max = {most}" if most else "")
     if (bits := answer.get("update_bits", UPDATE_BITS[0])) != UPDATE_BITS[0]:
         yield f"updates: {bits} bits for each value"
+    if on_gpu := answer.get("gpu_sites"):
+        yield f"on a GPU: {clean(on_gpu)}"
     if start := answer.get("start"):
         yield f"{'only evaluates' if answer['evaluate_only'] else 'starts from'}: {clean(start)}"
     if sampled := answer.get("sites_per_round"):

@@ -49,6 +49,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         can_train=not why_not,
         why_not=why_not,
         capacity=hardware.capacity,
+        cpu_capacity=float(hardware.cores),
         unnamed_s=settings.storage.unnamed_blob_s,
         sends_alerts=settings.alerts.is_on,
         listens=settings.network.inbound,

@@ -94,6 +94,9 @@ def _checks(core: Core) -> Iterator[Finding]:
     barred, remedy = core.site.site_jobs.barred_because, "drain this site, remove its state folder and join again"
     yield Finding("voting", problem_if(barred), barred or "this site votes in training jobs", remedy)
     yield from for_each("trainers", "problem", core.trainers.memory.reports(), needs_ready=True)
+    if fault := core.trainers.gpu_fault:
+        remedy = "atoll doctor --gpu at this site tests its GPU; docs/operate/gpus.md explains the causes"
+        yield Finding("training-fallback", "advice", f"jobs train on the CPU instead of the GPU: {fault}", remedy)
     # After such a takeover, the rounds that only the lost members knew are lost.
     recovered = (
         f"job {one.job.id} was taken over by an operator after its committee had lost its majority"

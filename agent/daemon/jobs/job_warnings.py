@@ -9,25 +9,26 @@ from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.job_register_transitions import Contributions
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
-from agent.wire.data_report import SiteWarning
+from agent.wire.data_report import DataCheck
 from agent.wire.messagepack_codec import unpack
 
 
-async def job_warnings(machine: JobMachine, blobs: BlobStore, name: Callable[[SiteId], str]) -> list[Json]:
-    """A row for each warning about a site or region."""
-    return [
+async def job_warnings(machine: JobMachine, blobs: BlobStore, name: Callable[[SiteId], str]) -> Json:
+    """``warnings``, with a row for each about a site or region, and the names of the ``gpu_sites``."""
+    check = await _last_check(machine, blobs) or DataCheck(())
+    warnings = [
         {"site": one.site.hex(), "name": f"region {one.region}" if one.region else name(one.site), "text": one.text}
-        for one in await _warnings(machine, blobs)
+        for one in check.warnings
     ]
+    return {"warnings": warnings, "gpu_sites": sorted(map(name, check.gpu_sites))}
 
 
-async def _warnings(machine: JobMachine, blobs: BlobStore) -> tuple[SiteWarning, ...]:
+async def _last_check(machine: JobMachine, blobs: BlobStore) -> DataCheck | None:
     rounds = machine.history.rounds
     if not rounds:
-        return ()
+        return None
     try:  # from the disk, because a job that is over keeps only summaries in memory
         path = await blobs.verified_path(rounds[max(rounds)].contributions)
-        check = unpack(Contributions, await asyncio.to_thread(path.read_bytes)).data
+        return unpack(Contributions, await asyncio.to_thread(path.read_bytes)).data
     except (AtollError, OSError):
-        return ()
-    return () if check is None else check.warnings
+        return None

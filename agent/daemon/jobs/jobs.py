@@ -169,7 +169,8 @@ class AdminJobs:
         what this site's region does: id, name, aggregator, committee, epoch, round, started_from, alone, activity,
         waiting_for, participants, election, rounds_done [{round, left_out, outliers}]), changes_took_s (the last
         changes of the register from this site, seconds each), final_sites [{name, metrics}] (what each site has found
-        of the last parameters), privacy (see ``AdminPrivacy.of_job``); and what ``watch_job`` says of the result.
+        of the last parameters), privacy (see ``AdminPrivacy.of_job``), gpu_sites [name] (that train on a GPU); and
+        what ``watch_job`` says of the result.
 
         Raises:
             NotFound: no such job in the catalog.
@@ -200,7 +201,7 @@ class AdminJobs:
             "end_by": machine.job.end_by_s or None,
             "value": None if value is None else _plain(asdict(value)),
             "participants": participants,
-            "warnings": await job_warnings(machine, self._blobs, self._name),
+            **await job_warnings(machine, self._blobs, self._name),
             "waiting_for": waiting_for,
             "rounds_done": rounds,
             **outcome(machine),

@@ -12,12 +12,14 @@ import asyncio
 import logging
 from collections import deque
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Literal, assert_never
 
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.trainer_client import check_confined
+from agent.site.models.devices import model_ready
 from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.worker_messages import ModelLoaded, ModelRefused, ModelUnreadable, WorkerReady
@@ -192,12 +194,13 @@ class DedicatedWorkers:
             _log.warning("model %s runs on %s: %s", self.label, message.providers[0], reason)
         worker.links.connect(message.requests, worker.child)
         worker.links.hold((message.key,))  # before the view that calls it ready
-        if self._ready is not None:
+        before, ready = self._ready, model_ready([replace(message, passed_over=self._passed_over)])
+        if before is not None and (before.device, before.fallback) == (ready.device, ready.fallback):
             return
-        self._ready = ModelReady(message.key, message.providers, message.metadata, message.service_us)
+        self._ready = ready
         if self._is_wanted:
-            self._site.feed(self._ready)
-        for _ in range(1, self._count):
+            self._site.feed(ready)
+        for _ in range(1, self._count if before is None else 1):
             self._start_worker(self)
 
     def ended(self, worker: WorkerProcess, end: WorkerEnd) -> None:

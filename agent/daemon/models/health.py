@@ -32,7 +32,7 @@ def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
     yield Finding("sandbox", problem_if("none" in sandbox), sandbox, remedy, reasons=reasons, needs_ready=True)
     remedy = "its log says why: atoll model logs"
     yield from for_each("code-of-models", "problem", workers.crash_loops(now), remedy, needs_ready=True)
-    remedy = "is the GPU there (nvidia-smi), and do `gpu` above and the model's notes say what it lacks?"
+    remedy = "atoll doctor --gpu at this site tests its GPU; docs/operate/gpus.md explains the causes"
     yield from for_each("fallback", "advice", workers.fallbacks(), remedy, needs_ready=True)
     remedy = "start that server, or correct its address in [upstreams]; for llama-server see atoll model logs"
     yield from for_each("model-servers", "advice", workers.waiting(), remedy, needs_ready=True)

@@ -25,6 +25,7 @@ from agent.serving.fair_queue import is_application_name
 from agent.serving.token_authentication import LOCAL
 from agent.site.gateway_view import known_models, view_of
 from agent.site.model_load_overrides import ALL
+from agent.site.models.devices import device_name
 from agent.site.models.lifecycle import ModelState
 from agent.site.site_events_and_effects import ModelOverridden, ModelReleased
 from agent.wire.catalog_documents import ModelVersion
@@ -36,6 +37,7 @@ LOADS_MAX = 64
 """Load requests that may wait at once; each holds a task and a connection."""
 OPERATOR = "the operator"
 """Named as the one who loads or unloads a model over the admin socket."""
+_NO_DEVICE: Json = {"device": "", "fallback": ""}
 
 
 class AdminModels:
@@ -58,6 +60,7 @@ class AdminModels:
                 "reason": self._reason(item),
                 "digest": item.version.manifest.hex(),
                 "providers": list(item.providers),
+                **_device(item),
             }
             for item in site.site_models.items.values()
         ]
@@ -70,6 +73,7 @@ class AdminModels:
                 "reason": self._decided(one),
                 "digest": one.manifest.hex(),
                 "providers": [],
+                **_NO_DEVICE,
             }
             for one in site.versions.planned()
             if overrides.is_unloaded(one.name, one.version)
@@ -80,7 +84,8 @@ class AdminModels:
 
         Keys of each: name, version, digest, bytes, residency [str], source,
         deployed (bool: this version answers requests that name none),
-        sites [{name, state, reason, service_us}] for every member that is to serve it or does;
+        sites [{name, state, reason, service_us, device, fallback}] for every member that is to serve it or does;
+        device: see ``device_name``; fallback: why this site does not use its GPU for it;
         state: ``waiting`` | ``fetching`` | ``loading`` | ``ready`` | ``refused`` | ``unloaded``
         (by a decision at this site).
         """
@@ -150,7 +155,7 @@ class AdminModels:
         lacking = passed_over(self._driver.site, version)
         found = [one for one in (*self._own_place(version), *others) if one["name"] not in lacking]
         found += [{"name": name, "state": "refused", "reason": NO_LLAMA_SERVER, "service_us": 0} for name in lacking]
-        return sorted(found, key=itemgetter("name"))
+        return sorted((_NO_DEVICE | one for one in found), key=itemgetter("name"))
 
     def _own_place(self, version: ModelVersion) -> list[Json]:
         site, key = self._driver.site, model_key(version.name, version.version)
@@ -158,6 +163,7 @@ class AdminModels:
         if (item := site.site_models.items.get(key)) is not None:
             found.append(
                 {"name": own, "state": shown(item.stage), "reason": self._reason(item), "service_us": item.service_us}
+                | _device(item)
             )
         elif site.site_blobs.overrides.is_unloaded(version.name, version.version):
             found.append({"name": own, "state": "unloaded", "reason": self._decided(version), "service_us": 0})
@@ -183,7 +189,8 @@ class AdminModels:
                     state, reason = "refused", f"atoll status at {name} says why"
                 elif why := closed.get(member.site):
                     reason = f"cannot be called from here: {why}"
-                found[one.key].append({"name": name, "state": state, "reason": reason, "service_us": one.service_us})
+                place = {"name": name, "state": state, "reason": reason, "service_us": one.service_us}
+                found[one.key].append(place | {"device": device_name(one.device)})
         return found
 
     def _reason(self, item: ModelState) -> str:
@@ -350,6 +357,10 @@ def _checked_name(model: object) -> str:
     if not isinstance(model, str) or not all(map(MODEL.fullmatch, model.split(":", 1))):
         raise UsageError(f"{model!r:.80} names no model", mend="give NAME or NAME:VERSION")
     return model
+
+
+def _device(item: ModelState) -> Json:
+    return {"device": device_name(item.device), "fallback": item.fallback} if item.stage == "ready" else _NO_DEVICE
 
 
 def _named(item: ModelState) -> str:

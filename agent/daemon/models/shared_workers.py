@@ -14,7 +14,9 @@ from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, W
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.serving.model_worker_assignment import LoadInWorker, Pool
-from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady, WorkerDown, WorkerUp
+from agent.site.models.devices import model_ready
+from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, WorkerDown, WorkerUp
+from agent.wire.membership_records import Device
 from agent.wire.worker_messages import TO_WORKER, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel, WorkerReady
 
 _log = logging.getLogger("atoll.processes")
@@ -37,8 +39,10 @@ class SharedWorkers:
         self._sources: dict[bytes, LoadModel] = {}
         self._used: list[set[str]] = [set() for _ in range(count)]
         """The execution providers that the models of each worker use."""
-        self._passed_over: list[dict[bytes, list[str]]] = [{} for _ in range(count)]
-        """Why models of each worker do not run on the preferred provider."""
+        self._reports: list[dict[bytes, ModelLoaded]] = [{} for _ in range(count)]
+        """What each worker has said of its models."""
+        self._told: dict[bytes, Device] = {}
+        """The device of each model, as the site knows it."""
         self.workers = [
             WorkerProcess(
                 f"model-worker-{index}" if count > 1 else "model-worker",
@@ -58,7 +62,8 @@ class SharedWorkers:
     @property
     def fallbacks(self) -> list[str]:
         """Why models run on a slower execution provider than wanted, each a sentence."""
-        found = (text for one in self._passed_over for texts in one.values() for text in texts)
+        reports = (report for one in self._reports for report in one.values())
+        found = (f"a model runs on {one.providers[0]}: {reason}" for one in reports for reason in one.passed_over)
         return [*dict.fromkeys(found)]
 
     @property
@@ -110,7 +115,7 @@ class SharedWorkers:
                 "atoll_worker_fallbacks",
                 "gauge",
                 "Models not on the execution provider wanted first",
-                lambda index: len(self._passed_over[index]),
+                lambda index: sum(bool(one.passed_over) for one in self._reports[index].values()),
             ),
         )
         return "".join(
@@ -129,9 +134,11 @@ class SharedWorkers:
         if self._sources.pop(key, None) is None:
             return
         self._pool.withdraw(key)
+        self._told.pop(key, None)
+        for reports in self._reports:
+            reports.pop(key, None)
         for index in self._pool.up:
             self._send_models(index)
-            self._passed_over[index].pop(key, None)
             self.workers[index].child.post(TO_WORKER.pack(UnloadModel(key)))
 
     def _send_models(self, index: int) -> None:
@@ -167,7 +174,7 @@ class SharedWorkers:
         match message:
             case WorkerReady():
                 self._used[index].clear()
-                self._passed_over[index].clear()
+                self._reports[index].clear()
                 _log.info("%s: %s, sandbox %s", worker.child.name, message.runtime, message.sandbox)
                 loads = self._pool.came_up(index)
                 self._send_models(index)
@@ -194,17 +201,21 @@ class SharedWorkers:
     def _loaded(self, index: int, message: ModelLoaded) -> None:
         provider = message.providers[0]
         self._used[index].add(provider)
-        self._passed_over[index].pop(message.key, None)
+        self._reports[index].pop(message.key, None)
+        others = [one[message.key] for one in self._reports if message.key in one]
+        if message.key in self._sources:
+            self._reports[index][message.key] = message
         for reason in message.passed_over:
-            text = f"a model runs on {provider}: {reason}"
-            _log.warning("%s", text)
-            self._passed_over[index].setdefault(message.key, []).append(text)
+            _log.warning("a model runs on %s: %s", provider, reason)
         if message.alone:
             _log.info("a model runs each request by itself: %s", message.alone)
         is_first, loads = self._pool.loaded(index, message.key)
         self._send_models(index)  # before the view that calls it ready
-        if is_first:
-            self._site.feed(ModelReady(message.key, message.providers, message.metadata, message.service_us))
+        ready = model_ready([*others, message])
+        has_moved = message.key in self._sources and self._told.get(message.key, ready.device) != ready.device
+        if is_first or (has_moved and message.key not in self._site.unloads):
+            self._told[message.key] = ready.device
+            self._site.feed(ready)
         self._start_loads(loads)
 
     async def _refused(self, message: ModelRefused) -> None:

@@ -222,7 +222,7 @@ class Workers:
             return
         version = group.source.version
         launch = self._plan.dedicated(version)
-        if version.kind.tries_gpu and len(self._plan.gpus) > 1:
+        if version.kind.tries_gpu and not version.kind.spans_gpus and len(self._plan.gpus) > 1:
             launch = replace(launch, environment={**launch.environment, DEVICE: next(self._gpus)})
         worker = WorkerProcess(
             f"{version.kind.name} {group.label}", launch, self._links(version, launch), group, self._log_of(version)

@@ -165,6 +165,8 @@ class Trainers:
         self._packages = UnpackedWheels(packages_dir or self._jobs_dir / ".packages")
         self._threads, self._code_limits = threads, code_limits
         self._memory_bytes, self._has_gpu = memory_bytes, gpu >= 0
+        self.gpu_fault = ""
+        """Why the trainer of the latest round could not use its GPU; empty if it could, or got none."""
         self.memory = TrainerMemoryLimits(memory_bytes)
         self.logs = JobLogs(self._jobs_dir)
         self._fork_server = ForkServerClient(
@@ -378,6 +380,7 @@ class Trainers:
             if slot.trainer is None or not all(one.is_alive for one in slot.trainer.workers):
                 return None
             policy = self._policy(job, slot.trainer.data)
+            self.gpu_fault = next((one.passed_over for one in slot.trainer.workers if one.passed_over), "")
             with contextlib.suppress(AttemptFailed):
                 return await slot.trainer.report(policy, has_gpu=self._has_gpu)
         return None

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 
-from agent.bundles.column_kinds import ROWS_CHANGED, caveat_warnings, gpu_warning
+from agent.bundles.column_kinds import IDLE_GPU, ROWS_CHANGED, caveat_warnings, gpu_warning
 from agent.foundation.ids import SiteId
 from agent.training.column_differences import Difference, cause_of_failure, difference
 from agent.wire.data_report import (
@@ -85,7 +85,15 @@ class DataComparison:
         renewed = {one.site for one in warnings} | {*counted}
         warnings += [one for one in before.warnings if one.site not in renewed]
         misfits = sorted(({*before.misfits, *objections} - {*counted}).union(*(one.misfits for one in regions)))
-        return DataCheck(self._lists[usual], tuple(misfits[:MISFITS_MAX]), tuple(warnings[:WARNINGS_MAX]))
+        on_gpu = {place for place, one in self._reported.items() if one.report.gpu == "used"}
+        gone = {*counted, *(one.site for one in warnings if one.text.startswith(IDLE_GPU))}
+        on_gpu = on_gpu.union({*before.gpu_sites} - gone, *(one.gpu_sites for one in regions))
+        return DataCheck(
+            self._lists[usual],
+            tuple(misfits[:MISFITS_MAX]),
+            tuple(warnings[:WARNINGS_MAX]),
+            tuple(sorted(on_gpu)[:MISFITS_MAX]),
+        )
 
     def _objection(self, one: _Reported, usual: int, *, was_misfit: bool) -> str:
         if one.columns is None:

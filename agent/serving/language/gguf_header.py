@@ -22,7 +22,7 @@ LIST_MAX: Final = 1024
 _NUMBERS: Final = dict(zip((0, 1, 2, 3, 4, 5, 6, 7, 10, 11, 12), "BbHhIif?Qqd", strict=True))
 _TEXT, _LIST = 8, 9
 _VERSIONS: Final = (2, 3)
-_POOLING_RANK: Final = 4
+_POOLING_LAST, _POOLING_RANK = 3, 4
 _CACHED_NUMBER_BYTES: Final = 2
 
 
@@ -59,6 +59,16 @@ class GgufHeader:
         return self._setting("context_length")
 
     @property
+    def is_causal(self) -> bool:
+        """Whether a token depends only on those before it."""
+        return bool(self.values.get(f"{self.architecture}.attention.causal", True))
+
+    @property
+    def embeds_in_pieces(self) -> bool:
+        """Whether llama-server can read a text in several steps to embed it (``server_slot::can_split``)."""
+        return self.is_causal and self._setting("pooling_type") == _POOLING_LAST
+
+    @property
     def token_bytes(self) -> int:
         """Memory that a token takes in the KV cache at most: with sliding windows or recurrent layers it is less."""
         heads = self._setting("attention.head_count")
@@ -84,8 +94,7 @@ def task_of(parts: Sequence[GgufHeader]) -> str:
     # Most files of rerankers name no pooling; they have a classifier.
     if pooling == _POOLING_RANK or any(one.startswith("cls.") for part in parts for one in part.tensors):
         return RERANK
-    is_causal = first.values.get(f"{first.architecture}.attention.causal", True)
-    return EMBED if pooling or not is_causal else GENERATE
+    return EMBED if pooling or not first.is_causal else GENERATE
 
 
 def read_header(descriptor: int) -> GgufHeader:

@@ -18,6 +18,7 @@ from agent.site.site_events_and_effects import Judged, LoadModel, Noted, Persist
 from agent.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import BEING_LOADED, BEING_READ, model_key
+from agent.wire.membership_records import Device
 
 CRASHES_MAX = 3
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 30.0
@@ -40,6 +41,9 @@ class ModelState:
     stage: Stage = "fetching"
     reason: str = ""
     providers: tuple[str, ...] = ()
+    device: Device = Device.UNKNOWN
+    fallback: str = ""
+    """Why it does not run on the GPU, or only in part."""
     metadata: str = ""
     service_us: int = 0
     token_times: tuple[int, int] = (0, 0)

@@ -38,6 +38,7 @@ from agent.site.models.member_index import MemberIndex
 from agent.site.models.rollouts import Rollouts
 from agent.site.models.trained_versions import load_versions
 from agent.site.models.version_selection import ModelVersions
+from agent.site.restored_state import SiteCapabilities
 from agent.site.site_events_and_effects import (
     AskSite,
     GatewayChanged,
@@ -53,7 +54,7 @@ from agent.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import BLOB_BYTES_MAX
-from agent.wire.membership_records import Served
+from agent.wire.membership_records import Device, Served
 
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: many members change at once when a cluster is in trouble."""
@@ -202,6 +203,21 @@ class SiteBlobs:
         self._update_record(LocalChanged(serving=self._serving(), trials=self.rollouts.trials()), now)
         self._emit(GatewayChanged())
 
+    def runs_on(self, key: bytes, device: Device, fallback: str, site: SiteCapabilities, now: float) -> None:
+        """Note what computes a model. If models fall back and none uses the GPU, the site has its CPU's capacity.
+
+        Only a model on the GPU restores the capacity. If unloading did, the replica that has left would come back.
+        """
+        items = self.site_models.items
+        if key not in items:
+            return
+        items[key].device, items[key].fallback = device, fallback
+        devices = {one.device for one in items.values() if one.stage == "ready"}
+        if devices & {Device.GPU, Device.SPLIT}:
+            self._update_record(LocalChanged(capacity=site.capacity), now)
+        elif device is Device.FALLBACK:
+            self._update_record(LocalChanged(capacity=min(site.capacity, site.cpu_capacity)), now)
+
     def gateway_answers(self, models: frozenset[bytes], now: float) -> None:
         """Announce the models that the gateway answers for since its last view."""
         self._answered = models
@@ -210,7 +226,7 @@ class SiteBlobs:
     def _serving(self) -> tuple[Served, ...]:
         items = sorted(self.site_models.items.items())
         serving = [
-            Served(key, item.service_us, False, *item.token_times)
+            Served(key, item.service_us, False, *item.token_times, int(item.device))
             for key, item in items
             if item.stage == "ready" and key in self._answered
         ]

@@ -115,9 +115,9 @@ class DataUse:
         numbers = {one.name: at for at, one in enumerate(self._infos)}
         reads = [pair for one in self._reads for pair in one.items() if pair[0] in numbers]
         read = tuple(dict.fromkeys(numbers[name] for name, _ in reads))
-        gpu = _idle_gpu() if has_gpu else ""
+        gpu = _gpu_state() if has_gpu else ""
         warnings = [*caveat_warnings(self._infos[at] for at in read)]
-        for warning in [*warnings, f"this site {gpu_warning(gpu)}"] if gpu else warnings:
+        for warning in [*warnings, f"this site {gpu_warning(gpu)}"] if gpu_warning(gpu) else warnings:
             if warning not in self._logged:
                 self._logged.add(warning)
                 print(f"warning: {warning}")  # noqa: T201 - into the job's log
@@ -125,10 +125,10 @@ class DataUse:
         return UseReply(read, tuple(by_name), gpu, any(one.is_copied for one in self._reads))
 
 
-def _idle_gpu() -> GpuState:
+def _gpu_state() -> GpuState:
     if not torch.cuda.is_available():
         return "unavailable" if torch.backends.cuda.is_built() else "no cuda"  # type: ignore[no-untyped-call]
-    return "" if torch.cuda.memory_stats().get("allocated_bytes.all.peak") else "unused"
+    return "used" if torch.cuda.memory_stats().get("allocated_bytes.all.peak") else "unused"
 
 
 def _shortened(name: str) -> str:

@@ -16,6 +16,7 @@ from agent.wire.worker_settings import LlamaServerSettings
 from agent.workers.upstream.picture_conversion import converted
 
 PROJECTOR: Final = "projector.gguf"
+CONTEXT: Final = "LLAMA_ARG_CTX_SIZE"
 CACHE_TOKENS_MIN, CACHE_TOKENS_MAX = 512, 32_768
 """The server takes all memory of its cache at the start, also on a GPU, and some models are trained for a million
 tokens.
@@ -58,6 +59,7 @@ class LlamaServerModel:
             found["MMPROJ"] = f"{folder}/{PROJECTOR}"
         if self.task != GENERATE:
             found["EMBEDDINGS" if self.task == EMBED else "RERANKING"] = 1
+        if self.task == RERANK or (self.task == EMBED and not self.header.embeds_in_pieces):
             found["BATCH"] = found["UBATCH"] = min(longest, tokens, ENCODER_TOKENS_MAX)
         return {f"LLAMA_ARG_{key}": str(value) for key, value in found.items()}
 

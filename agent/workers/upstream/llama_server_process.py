@@ -28,7 +28,8 @@ from agent.foundation.errors import AtollError, Unreachable
 from agent.wire.worker_settings import LlamaServerSettings
 from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import LoadRefused
-from agent.workers.upstream.llama_server_model import LlamaServerModel
+from agent.workers.upstream.llama_server_model import CONTEXT, LlamaServerModel
+from agent.workers.upstream.llama_server_placement import VERBOSITY, Placement
 
 SANDBOX: Final = "agent.workers.upstream.llama_server_sandbox"
 SOCKET: Final = "server.sock"
@@ -41,6 +42,8 @@ POLL_S: Final = 0.05
 LINE_BYTES_MAX: Final = 4096
 _FAULT: Final = re.compile(r"(?:error|failed|unknown|invalid|GGML_ASSERT)\b.*", re.IGNORECASE)
 """The first line with one of these words names the cause; those after it only say that loading has failed."""
+_LEVEL: Final = re.compile(r"(?:[\d.]+ )?([DIWE]) ")
+"""Begins a message: its time and level. Further lines of a message have neither."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,15 +85,38 @@ class LlamaServerProcess:
         self._fault = ""
         """What the server has printed about why it fails."""
         self._last_line: deque[str] = deque(maxlen=1)
+        self.placement = Placement()
+        """Where the latest server has the model."""
+        self._is_listening = threading.Event()
+        """The server's output has been read up to the end of loading."""
 
-    def start(self, name: str, model: LlamaServerModel, on_end: Callable[[], None]) -> None:
+    def start(self, name: str, model: LlamaServerModel, on_end: Callable[[], None], *, has_gpu: bool = False) -> None:
         """Start the server, and wait until it has loaded the model. It ends with the calling thread.
 
         ``name``: the model's name in answers. ``on_end`` is called by another thread when the server has ended.
+        ``has_gpu``: the server may find one, so ``placement`` is read from its output.
 
         Raises:
             LoadRefused: it has ended, or takes too long.
         """
+        options = VERBOSITY if has_gpu else ()
+        tokens = self._start(name, model, on_end, options, has_context=True)
+        if self.placement.oversized_context == tokens:
+            # llama.cpp never reduces a context that is set, and moves layers to the CPU instead. Leaving it unset
+            # from the start would let one model take all of the GPU's memory.
+            self.stop()
+            self._start(name, model, on_end, options, has_context=False)
+
+    def _start(
+        self,
+        name: str,
+        model: LlamaServerModel,
+        on_end: Callable[[], None],
+        options: tuple[str, ...],
+        *,
+        has_context: bool,
+    ) -> int:
+        """Start one server; return the context that the site's settings allow."""
         # Those limits are for this process's numpy.
         inherited = {key: one for key, one in os.environ.items() if not key.endswith("_NUM_THREADS")}
         settings = self._settings
@@ -102,11 +128,13 @@ class LlamaServerProcess:
                 folder,
                 str(settings.memory_bytes),
                 settings.program,
+                *options,
                 *settings.options,
                 "--host",
                 f"{folder}/{SOCKET}",
             )
             environment = inherited | model.environment(name, folder, settings) | {"HOME": folder}
+            tokens = int(environment[CONTEXT] if has_context else environment.pop(CONTEXT))
             # It does not work in the folder: Intel's MKL ends a process whose working folder is deleted.
             self._process = process = subprocess.Popen(
                 command,
@@ -118,7 +146,8 @@ class LlamaServerProcess:
                 stderr=subprocess.STDOUT,
             )
             self._has_ended, self._fault = threading.Event(), ""
-            start_thread("output", self._copy_output, process, on_end)
+            self._is_listening, self.placement = threading.Event(), Placement()
+            start_thread("output", partial(self._copy_output, process, on_end, is_verbose=bool(options)))
             until = time.monotonic() + LOAD_S_MAX
             while not self._has_loaded(Path(folder, SOCKET)):
                 if self._has_ended.wait(POLL_S):
@@ -126,6 +155,9 @@ class LlamaServerProcess:
                 if time.monotonic() > until:
                     self.stop()
                     raise LoadRefused(f"llama-server has not loaded it in {LOAD_S_MAX:g} s")
+        if options:
+            self._is_listening.wait(END_S)  # it logs in a thread, which may lag behind
+        return tokens
 
     def stop(self) -> str:
         """End the server, unless it has ended; return how it has."""
@@ -162,15 +194,29 @@ class LlamaServerProcess:
             mend="a newer llama.cpp may know it" if is_old else "atoll model logs shows its output",
         )
 
-    def _copy_output(self, process: "subprocess.Popen[bytes]", on_end: Callable[[], None]) -> None:
+    def _copy_output(self, process: "subprocess.Popen[bytes]", on_end: Callable[[], None], *, is_verbose: bool) -> None:
         """Copy the server's output to the model's log, until it ends."""
         assert process.stdout is not None
+        level = ""
         with process:
             for line in iter(partial(process.stdout.readline, LINE_BYTES_MAX), b""):
+                text = line.decode("utf-8", "replace").strip()
+                level = found[1] if (found := _LEVEL.match(text)) else level
+                if is_verbose and not self._is_listening.is_set():
+                    self.placement.read(text)
+                    if "listening on" in text:
+                        self._is_listening.set()
+                if is_verbose and level == "D" and not _asks_for_debug(self._settings.options):
+                    continue  # it may quote a request
                 with suppress(OSError):  # a full disk must not end the server
                     os.write(sys.stderr.fileno(), line)
-                self._last_line.append(text := line.decode("utf-8", "replace").strip())
-                if not self._fault and (found := _FAULT.search(text)):
+                self._last_line.append(text)
+                if not self._fault and not (found and level == "I") and (found := _FAULT.search(text)):
                     self._fault = found[0]
         self._has_ended.set()
         on_end()
+
+
+def _asks_for_debug(options: tuple[str, ...]) -> bool:
+    """Whether the operator has chosen what the server logs."""
+    return any(one in ("-v", "-lv") or "verbos" in one for one in options)

@@ -7,17 +7,26 @@ it is like the worker of an upstream model. Only the server is confined, because
 import os
 import sys
 import time
+from dataclasses import replace
+from typing import Final
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError
 from agent.serving.language.model_interface import language_signature
+from agent.wire.membership_records import Device
 from agent.wire.worker_messages import LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import LlamaServerSettings
 from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread
+from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.upstream.llama_server_model import LlamaServerModel, read_model
 from agent.workers.upstream.llama_server_process import LlamaServerProcess
 from agent.workers.upstream.model_server_proxy import ASSUMED_US, CHECK_EVERY_S, RETRY_EVERY_S, ModelServerWorker
 from agent.workers.upstream.model_server_requests import ServerRequests
+
+SLOWER: Final = {Device.SPLIT: 3, Device.CPU: 10}
+"""A model that has fallen back is assumed to be this many times slower, until requests have measured it and whenever it
+has been idle for long. Otherwise it would draw requests away from the sites whose GPUs work.
+"""
 
 
 class LlamaServerWorker(ModelServerWorker):
@@ -44,22 +53,30 @@ class LlamaServerWorker(ModelServerWorker):
             on_cut_off=self._end_if_crashed,
         )
         loaded = ModelLoaded(message.key, ("llama-server",), signature.metadata().decode(), ASSUMED_US)
-        start_thread("server", self._keep_running, message.name, model, loaded)
+        start_thread("server", self._keep_running, message, model, loaded)
         start_thread("requests", self._requests.watch)
 
-    def _keep_running(self, name: str, model: LlamaServerModel, loaded: ModelLoaded) -> None:
+    def _keep_running(self, message: LoadModel, model: LlamaServerModel, loaded: ModelLoaded) -> None:
         """Start the server again and again, until it fails to load the model; then the site checks the files."""
+        wants_gpu = any(one != "CPUExecutionProvider" for one in message.providers)
         while True:
             try:
-                self._process.start(name, model, self._has_failed.set)
+                self._process.start(message.name, model, self._has_failed.set, has_gpu=wants_gpu or bool(gpu_devices()))
             except (AtollError, OSError) as error:
                 self._control.send(refusal(loaded.key, error))
                 return
-            self._control.send(loaded)
+            self._control.send(self._placed(loaded, wants_gpu=wants_gpu))
             self._wait_for_silence()
             reason = f"llama-server has ended ({self._process.stop()}), and is started again"
             self._control.send(ModelRefused(loaded.key, reason, is_temporary=True))
             time.sleep(RETRY_EVERY_S)
+
+    def _placed(self, loaded: ModelLoaded, *, wants_gpu: bool) -> ModelLoaded:
+        """Add where the server has put the model, and why not on the GPU."""
+        device, cause = self._process.placement.device, self._process.placement.cause
+        if device is Device.GPU or (device is Device.CPU and not wants_gpu):
+            return replace(loaded, device=device)
+        return replace(loaded, device=device, passed_over=(cause,), service_us=ASSUMED_US * SLOWER[device])
 
     def _end_if_crashed(self) -> None:
         """End this process if the server has crashed during a request.

@@ -89,6 +89,15 @@ def encoder(path: Path, *, reranks: bool = False, has_marks: bool = False) -> Pa
     return _end(path, writer, _random(tables) | _random(biased, has_biases=True))
 
 
+def causal_encoder(path: Path, context: int) -> Path:
+    """Write a Llama whose embedding is that of the last token."""
+    writer = _begin(path, "llama", context=context)
+    writer.add_layer_norm_rms_eps(1e-5)
+    writer.add_pooling_type(PoolingType.LAST)
+    shapes = {"token_embd": (len(TOKENS), WIDTH), "output_norm": _ROW}
+    return _end(path, writer, _random(shapes | _layers(_LAYERS["llama"])))
+
+
 def projector(path: Path) -> Path:
     """Write the projector of ``gemma3``, which makes four tokens of a picture."""
     writer = GGUFWriter(path, "clip")
@@ -134,10 +143,10 @@ def about(url: str, text: str = "") -> list[dict]:
     return [{"role": "user", "content": parts}]
 
 
-def _begin(path: Path, architecture: str, part_tensors: int = 0) -> GGUFWriter:
+def _begin(path: Path, architecture: str, part_tensors: int = 0, context: int = CONTEXT) -> GGUFWriter:
     writer = GGUFWriter(path, architecture, split_max_tensors=part_tensors)
     writer.add_block_count(LAYERS)
-    writer.add_context_length(CONTEXT)
+    writer.add_context_length(context)
     writer.add_embedding_length(WIDTH)
     writer.add_feed_forward_length(WIDTH)
     writer.add_head_count(HEADS)

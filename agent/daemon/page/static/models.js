@@ -207,6 +207,7 @@ function showModel(place, site, name) {
       { title: "Site", value: (row) => row.name },
       { title: "Version", value: (row) => row.version },
       { title: "State", value: (row) => row.state, show: (row) => state(row) },
+      { title: "Device", value: (row) => row.device ?? "", show: (row) => device(row) },
       { title: "Requests/s", numeric: true, value: (row) => row.rate, show: (row) => withLine(row, "requests_by_sample", row.is_silent ? "not told" : rate(row.rate)) },
       { title: "Errors", numeric: true, value: (row) => row.errors, show: (row) => (row.errors ? share(row.errors) : "–") },
       { title: "p99", numeric: true, value: (row) => row.p99, show: (row) => (row.p99 ? number(row.p99, "ms") : "–") },
@@ -282,6 +283,11 @@ function series(one, key, convert, { sample_s, versions }) {
 function state(row) {
   const shown = badge(STATES[row.state] ?? "warning", row.state);
   return row.reason ? element("div", {}, shown, element("span", { class: "why" }, row.reason)) : shown;
+}
+
+function device(row) {
+  const shown = row.device?.includes(" ") ? badge("warning", row.device) : row.device || "–";
+  return row.fallback ? element("div", {}, shown, element("span", { class: "why" }, row.fallback)) : shown;
 }
 
 function withLine(row, key, text) {

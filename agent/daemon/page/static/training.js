@@ -136,6 +136,7 @@ function showJob(place, site, id) {
     ];
     told.push(["Protection", job.privacy.protection]);
     accounts.update(job.privacy);
+    if (job.gpu_sites?.length) told.push(["On a GPU", job.gpu_sites.join(", ")]);
     if (job.sites_per_round) told.push(["Sites per round", `${job.sites_per_round}, drawn at random`]);
     if (job.start) told.push([job.evaluate_only ? "Only evaluates" : "Starts from", job.start]);
     if (job.patience && job.best) told.push(["Early stopping", `after ${job.patience} rounds without progress; the result is the best round, ${job.best.round}`]);

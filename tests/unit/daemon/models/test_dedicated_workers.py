@@ -12,6 +12,7 @@ from agent.site.site_events_and_effects import LoadModel, ModelFailed, ModelRead
 from agent.wire import gateway_control_messages as local
 from agent.wire import worker_messages
 from agent.wire.catalog_documents import ModelVersion
+from agent.wire.membership_records import Device
 from tests.unit.daemon.models.fake_workers import Supervised
 
 KEY = local.model_key("reader", "1")
@@ -55,7 +56,7 @@ async def test_the_first_process_tries_the_model_and_the_others_follow(rig):
     assert rig.to_gateway == [local.AttachWorker(1000, is_dedicated=True, residency=("DE",))]
     first.says(LOADED)
     assert rig.to_gateway[-1] == local.WorkerHolds(1000, (KEY,))
-    assert rig.events == [ModelReady(KEY, ("python",), '{"name": "reader"}', 100)]
+    assert rig.events == [ModelReady(KEY, ("python",), '{"name": "reader"}', 100, Device.CPU)]
     assert len(rig.children) == 3
     assert {child.log.name for child in rig.children} == {"reader.log"}
     await rig.workers.stop()

@@ -84,6 +84,8 @@ async def test_a_load_is_answered_when_the_model_is_ready_and_the_gateway_knows(
             "digest": model().manifest.hex(),
             "reason": "unloaded by me at 2026-05-01 12:00:00 UTC",
             "providers": [],
+            "device": "",
+            "fallback": "",
         }
     ]
     assert rig.admin.models()[0]["sites"][0]["state"] == "unloaded"

@@ -338,3 +338,14 @@ async def test_the_memory_of_each_worker_is_told(rig: Rig, monkeypatch: pytest.M
     monkeypatch.setattr("agent.daemon.models.shared_workers.resident_bytes", lambda _: 4096)
     assert 'atoll_worker_memory_bytes{worker="0"} 4096' in rig.workers.render().splitlines()
     await rig.workers.stop()
+
+
+async def test_the_site_hears_when_one_of_its_workers_falls_back(pair: Rig) -> None:
+    for index in range(2):
+        await pair.says(index, READY)
+    key = await pair.load()
+    await pair.says(0, replace(loaded(key), providers=("CUDAExecutionProvider",)))
+    await pair.says(1, replace(loaded(key), providers=("CPUExecutionProvider",), passed_over=("no memory",)))
+    told = [(one.device.name, one.fallback) for one in pair.events if isinstance(one, ModelReady)]
+    assert told == [("GPU", ""), ("SPLIT", "no memory")]
+    await pair.workers.stop()

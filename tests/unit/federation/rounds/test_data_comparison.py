@@ -105,3 +105,13 @@ def test_a_region_passes_on_what_it_has_found_about_its_sites() -> None:
     assert rounds.offer(ANNA, YEARS) == {CARL}
     rounds.commit()
     assert rounds.cohort.fitting([ANNA, BERT, CARL], 3) == [CARL]
+
+
+def test_a_round_names_the_sites_that_last_trained_on_a_gpu() -> None:
+    rounds, on_gpu = Rounds(), DataReport(AGE.columns, "used")
+    for site, report in ((ANNA, on_gpu), (BERT, on_gpu), (CARL, AGE)):
+        rounds.offer(site, report)
+    check = rounds.commit()
+    assert ({*check.gpu_sites}, check.warnings) == ({ANNA, BERT}, ())
+    rounds.offer(ANNA, DataReport(AGE.columns, "unavailable"))
+    assert rounds.commit().gpu_sites == (BERT,)
