@@ -13,7 +13,8 @@ import subprocess
 import tarfile
 from pathlib import Path
 
-from python_environment import BUILD, CURRENT, MADE_AT, MANUAL, ROOT, VERSIONS, build, version
+from architectures import ROOT
+from python_environment import BUILD, CURRENT, MADE_AT, MANUAL, VERSIONS, build, version
 
 LIBRARIES = (
     "libbz2-1.0",

@@ -2,7 +2,7 @@
 
 ``atoll`` has the agent. The others add libraries for all versions of it, as those are large and rarely change:
 ``atoll-audio`` FFmpeg, ``atoll-train`` PyTorch, ``atoll-gpu`` ONNX Runtime for NVIDIA's graphics cards,
-``atoll-train-gpu`` PyTorch for them.
+``atoll-train-gpu`` PyTorch for them. The last two exist only for amd64; the others also for arm64.
 """
 
 import argparse
@@ -16,16 +16,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 
 import command_line_files
+from architectures import AMD64, ARCHITECTURES, ROOT, Architecture
+from binary_requirements import unmet_requirements
 from python_environment import (
     AUDIO,
-    BUILD,
     CURRENT,
     GPU,
     HERE,
     MADE_AT,
     MANUAL,
     PACKAGES,
-    ROOT,
     TRAINING,
     VERSIONS,
     build,
@@ -36,12 +36,7 @@ from python_environment import (
 
 DIST = ROOT / "dist"
 SCRIPTS = ("preinst", "postinst", "prerm", "postrm")
-ABOUT = {
-    "Maintainer": "The Atoll project <atoll@example.org>",
-    "Architecture": "amd64",
-    "Section": "net",
-    "Priority": "optional",
-}
+ABOUT = {"Maintainer": "The Atoll project <atoll@example.org>", "Section": "net", "Priority": "optional"}
 SITE = {
     "Package": "atoll",
     "Depends": "libbz2-1.0, libc6 (>= 2.35), libcrypt1, libexpat1, liblzma5, libssl3 | libssl3t64, libstdc++6,"
@@ -74,7 +69,6 @@ BYTES_MAX = 80_000_000
 """Sites may have slow links."""
 GPU_FILES = GPU.with_name("packages")
 NOT_NEEDED = (
-    "bin",
     "share",
     "**/tests",
     "onnx/test",
@@ -96,13 +90,13 @@ LINKS = {
 }
 
 
-def site_package(folder: Path = DIST, *, is_quick: bool = False) -> Path:
+def site_package(folder: Path = DIST, architecture: Architecture = AMD64, *, is_quick: bool = False) -> Path:
     """Write the package of the agent; ``is_quick``: without compression, for tests."""
-    tree = BUILD / "atoll"
+    tree = architecture.build / "atoll"
     shutil.rmtree(tree, ignore_errors=True)
     place = tree / str(VERSIONS / version()).removeprefix("/")
     place.parent.mkdir(parents=True)
-    shutil.copytree(build(), place, symlinks=True, copy_function=os.link)
+    shutil.copytree(build(architecture), place, symlinks=True, copy_function=os.link)
     for name, target in LINKS.items():
         path = tree / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -125,33 +119,38 @@ def site_package(folder: Path = DIST, *, is_quick: bool = False) -> Path:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(gzip.compress(text.encode(), mtime=0) if name.endswith(".gz") else text.encode())
     scripts = {name: _script(name).replace("@VERSION@", version()) for name in SCRIPTS}
+    _check_binaries(tree, architecture)
     # Not zstd: `atoll upgrade` reads the package with Python's own modules.
-    package = write(tree, folder, SITE, scripts, "-Znone" if is_quick else "-Zxz")
+    package = write(tree, folder, architecture, SITE, scripts, "-Znone" if is_quick else "-Zxz")
     size = package.stat().st_size
     assert is_quick or size <= BYTES_MAX, f"{package} has {size} bytes"
     return package
 
 
-def library_packages(folder: Path = DIST, *, is_quick: bool = False, is_for_gpu: bool = True) -> Iterator[Path]:
+def library_packages(
+    folder: Path = DIST, architecture: Architecture = AMD64, *, is_quick: bool = False, is_for_gpu: bool = True
+) -> Iterator[Path]:
     """Write the packages with libraries, each without what those have on which it depends."""
     compression = ("-Znone",) if is_quick else ("-Zzstd", "-z9")
     restart = dict.fromkeys(("postinst", "postrm"), _script("restart"))
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
-    site = build()
-    own = _names(site / PACKAGES)
-    tree, _ = _libraries(site, AUDIO, extras["audio"], own)
-    yield write(tree, folder, HEAR, restart, *compression)
-    tree, trained = _libraries(site, TRAINING, extras["train"], own, *_torch_for_cpu())
+    own = _names(build(architecture) / PACKAGES)
+    tree, _ = _libraries(architecture, AUDIO, extras["audio"], own)
+    _check_binaries(tree, architecture)
+    yield write(tree, folder, architecture, HEAR, restart, *compression)
+    options = _torch_for_cpu() if architecture == AMD64 else ()
+    tree, trained = _libraries(architecture, TRAINING, extras["train"], own, *options)
     if any(name.startswith("nvidia") for name in trained):
         sys.exit("PIP_FIND_LINKS names no PyTorch for the CPU; without it, pytorch.org's is taken")
-    yield write(tree, folder, TRAIN, restart, *compression)
-    if is_for_gpu:
-        tree, served = _libraries(site, GPU_FILES, extras["gpu"], own)
+    _check_binaries(tree, architecture)
+    yield write(tree, folder, architecture, TRAIN, restart, *compression)
+    if is_for_gpu and architecture == AMD64:
+        tree, served = _libraries(architecture, GPU_FILES, extras["gpu"], own)
         yield gpu_package(tree, folder, *compression)
         others = (own | trained | served | {*NO_COMPILER}) - {"torch"}
-        tree, _ = _libraries(site, GPU_FILES, ["torch"], others)
-        yield write(tree, folder, TRAIN_ON_GPU, restart, *compression)
+        tree, _ = _libraries(architecture, GPU_FILES, ["torch"], others)
+        yield write(tree, folder, AMD64, TRAIN_ON_GPU, restart, *compression)
     shutil.rmtree(tree)
 
 
@@ -159,16 +158,16 @@ def gpu_package(tree: Path, folder: Path, *compression: str) -> Path:
     """Write ``atoll-gpu``, whose Python packages lie below ``tree`` in ``GPU_FILES``."""
     _copy(ROOT / "systemd/gpu.conf", tree / GPU.parent.relative_to("/"))
     scripts = {name: _script(f"gpu-{name}") + _script("restart") for name in ("postinst", "prerm")}
-    return write(tree, folder, SERVE_ON_GPU, scripts, *compression)
+    return write(tree, folder, AMD64, SERVE_ON_GPU, scripts, *compression)
 
 
 def _libraries(
-    site: Path, place: Path, wanted: Iterable[str], others: Iterable[str], *options: str
+    architecture: Architecture, place: Path, wanted: Iterable[str], others: Iterable[str], *options: str
 ) -> tuple[Path, set[str]]:
     """Install packages and what they need, without ``others``, as files of a Debian package.
 
     Args:
-        site: folder with the Python that will use them.
+        architecture: of the sites that will use them.
         place: folder for them on a site.
         wanted: requirements.
         others: names of packages that are there anyway.
@@ -177,15 +176,20 @@ def _libraries(
     Returns:
         The folder with the files, and the names of what is installed.
     """
-    tree = BUILD / "libraries-of-python"
+    tree = architecture.build / "libraries-of-python"
     shutil.rmtree(tree, ignore_errors=True)
     packages = tree / place.relative_to("/")
-    install(site, wanted, f"--target={packages}", *options, without=others)
+    install(architecture, packages, wanted, *options, without=others)
     for pattern in NOT_NEEDED:
         for path in [*packages.glob(pattern)]:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
-    compile_modules(site, packages, tree, Path("/"))
+    compile_modules(packages, tree, Path("/"))
     return tree, _names(packages)
+
+
+def _check_binaries(tree: Path, architecture: Architecture) -> None:
+    if faults := unmet_requirements(tree, architecture):
+        sys.exit("\n".join(("The package would not run on every system that it is for:", *faults)))
 
 
 def _names(packages: Path) -> set[str]:
@@ -202,12 +206,19 @@ def _script(name: str) -> str:
     return (HERE / "debian" / name).read_text()
 
 
-def write(tree: Path, folder: Path, about: Mapping[str, str], scripts: Mapping[str, str], *compression: str) -> Path:
+def write(
+    tree: Path,
+    folder: Path,
+    architecture: Architecture,
+    about: Mapping[str, str],
+    scripts: Mapping[str, str],
+    *compression: str,
+) -> Path:
     """Write a package with the files of ``tree``."""
     control = tree / "DEBIAN"
     control.mkdir()
     size = sum(path.lstat().st_size for path in tree.rglob("*")) >> 10
-    fields = {**about, **ABOUT, "Version": version(), "Installed-Size": str(size)}
+    fields = {**about, **ABOUT, "Architecture": architecture.name, "Version": version(), "Installed-Size": str(size)}
     order = sorted(fields, key=lambda key: (key != "Package", key == "Description", key))
     (control / "control").write_text("".join(f"{key}: {fields[key]}\n" for key in order))
     for name, text in scripts.items():
@@ -237,7 +248,9 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="do not compress, for trials")
     parser.add_argument("--no-gpu", action="store_true", help="only what sites without NVIDIA graphics cards need")
+    parser.add_argument("--architecture", choices=ARCHITECTURES, help="only the packages for this one")
     args = parser.parse_args()
-    print(site_package(is_quick=args.quick))
-    for package in library_packages(is_quick=args.quick, is_for_gpu=not args.no_gpu):
-        print(package)
+    for name in [args.architecture] if args.architecture else ARCHITECTURES:
+        print(site_package(DIST, ARCHITECTURES[name], is_quick=args.quick))
+        for package in library_packages(DIST, ARCHITECTURES[name], is_quick=args.quick, is_for_gpu=not args.no_gpu):
+            print(package)

@@ -1,7 +1,8 @@
 """Makes the Debian package's folder ``/opt/atoll/versions/VERSION``: a Python of its own with the agent.
 
-That is a copy of this machine's Debian package ``python3.11``, so that the site needs no certain release of Debian or
-Ubuntu. Neither root nor the final path is needed. Equal inputs give equal bytes.
+That is a copy of Debian's package ``python3.11``, so that the site needs no certain release of Debian or Ubuntu. No
+program in the folder is run, so it can be made for another architecture. Neither root nor the final path is needed.
+Equal inputs give equal bytes.
 """
 
 import hashlib
@@ -14,9 +15,10 @@ import tomllib
 from collections.abc import Iterable
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[1]
+from architectures import AMD64, ROOT, Architecture, unpack_debian_packages
+
 HERE = Path(__file__).parent
-BUILD = ROOT / "build/package"
+BUILD = AMD64.build
 VERSIONS = Path("/opt/atoll/versions")
 CURRENT = VERSIONS.with_name("current")
 TRAINING = Path("/opt/atoll/extras/train/site-packages")
@@ -30,7 +32,9 @@ A link, which exists while their files do.
 """
 PYTHON = "python3.11"
 SYSTEM_PYTHON = Path("/usr/bin", PYTHON)
-SYSTEM_LIBRARIES = Path("/usr/lib", PYTHON)
+"""Installs and compiles for every architecture: bytecode is the same for all."""
+DEBIAN_PACKAGES = (f"{PYTHON}-minimal", f"lib{PYTHON}-minimal", f"lib{PYTHON}-stdlib", "libffi8", "libsqlite3-0")
+"""Those that have Python and ``OWN_LIBRARIES``."""
 OWN_LIBRARIES = {"_ctypes": "libffi.so.8", "_sqlite3": "libsqlite3.so.0"}
 """Those of Python's modules that a small system may lack."""
 BASE = "python"
@@ -86,27 +90,25 @@ def version() -> str:
     return found[1]
 
 
-def build() -> Path:
+def build(architecture: Architecture = AMD64) -> Path:
     """Make the folder, and return it. What the agent needs is made anew only if it has changed."""
-    folder = BUILD / "version"
-    mark = BUILD / "made-of"
+    folder = architecture.build / "version"
+    mark = architecture.build / "made-of"
     made_of = _fingerprint()
     is_known = mark.is_file() and mark.read_text() == made_of
     if not is_known:
-        shutil.rmtree(BUILD, ignore_errors=True)
-        BUILD.mkdir(parents=True)
-        _copy_python(folder)
-    _set_home(folder, folder)
-    if not is_known:
+        shutil.rmtree(architecture.build, ignore_errors=True)
+        architecture.build.mkdir(parents=True)
+        _copy_python(_system_with_python(architecture), folder)
         table = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
         extras = [one for name in SMALL_EXTRAS for one in table["optional-dependencies"][name]]
-        install(folder, [*_for_cpu(table["dependencies"]), *extras])
-        _finish(folder)
-        compile_modules(folder, folder, folder, CURRENT)
+        install(architecture, folder / PACKAGES, [*_for_cpu(table["dependencies"]), *extras])
+        _finish(architecture, folder)
+        compile_modules(folder, folder, CURRENT)
         mark.write_text(made_of)
-    _install_agent(folder)
+    _install_agent(architecture, folder)
     build_manual(folder / MANUAL)
-    _set_home(folder, VERSIONS / version())
+    (folder / "pyvenv.cfg").write_text(f"home = {VERSIONS / version()}/{BASE}/bin\n")
     for path in (*folder.rglob("*"), folder):
         os.utime(path, (MADE_AT, MADE_AT), follow_symlinks=False)
     return folder
@@ -119,13 +121,17 @@ def build_manual(folder: Path) -> None:
     _run(sys.executable, "-m", "mkdocs", "build", f"--config-file={ROOT}/mkdocs.yml", f"--site-dir={folder}")
 
 
-def install(folder: Path, requirements: Iterable[str], *options: str, without: Iterable[str] = ()) -> None:
-    """Install packages for the Python in ``folder``, at the versions of ``constraints.txt``.
+def install(
+    architecture: Architecture, packages: Path, requirements: Iterable[str], *options: str, without: Iterable[str] = ()
+) -> None:
+    """Install into ``packages`` at the versions of ``constraints.txt``.
 
     The packages in ``without`` are left out even if others need them.
     """
-    left_out = BUILD / "left-out.txt"
-    left_out.write_text("".join(f"{name}; sys_platform == 'none'\n" for name in (*_NOT_INSTALLED, *without)))
+    overrides, constraints = architecture.build / "overrides.txt", architecture.build / "constraints.txt"
+    overrides.write_text("".join(f"{name}; sys_platform == 'none'\n" for name in (*_NOT_INSTALLED, *without)))
+    pins = (*(ROOT / "constraints.txt").read_text().splitlines(), *architecture.pins)
+    constraints.write_text("\n".join({line.partition("==")[0]: line for line in pins}.values()))
     _run(
         sys.executable,
         "-m",
@@ -133,34 +139,54 @@ def install(folder: Path, requirements: Iterable[str], *options: str, without: I
         "pip",
         "install",
         "--quiet",
-        f"--python={folder}/bin/{PYTHON}",
+        f"--python={SYSTEM_PYTHON}",
+        f"--python-platform={architecture.machine}-manylinux_2_35",
+        "--only-binary=:all:",
+        "--no-binary=atoll-agent",
+        f"--target={packages}",
         "--link-mode=copy",
-        f"--constraint={ROOT}/constraints.txt",
+        f"--constraint={constraints}",
         f"--build-constraint={ROOT}/constraints.txt",
-        f"--override={left_out}",
+        f"--override={overrides}",
         *options,
         *requirements,
     )
+    shutil.rmtree(packages / "bin", ignore_errors=True)  # these programs would start this machine's Python
+    (packages / ".lock").unlink(missing_ok=True)
 
 
 def _fingerprint() -> str:
-    parts = (ROOT / "pyproject.toml", ROOT / "constraints.txt", SYSTEM_PYTHON, Path(__file__))
+    if not Path("/usr/lib", PYTHON, "ssl.py").exists():
+        sys.exit(f"{SYSTEM_PYTHON} is missing; on Debian 12: apt-get install python3.11")
+    parts = (
+        ROOT / "pyproject.toml",
+        ROOT / "constraints.txt",
+        SYSTEM_PYTHON,
+        HERE / "architectures.py",
+        Path(__file__),
+    )
     digest = hashlib.sha256(version().encode())
     for path in parts:
         digest.update(path.read_bytes())
     return digest.hexdigest()
 
 
-def _copy_python(folder: Path) -> None:
-    if not (SYSTEM_LIBRARIES / "ssl.py").exists():
-        sys.exit(f"{SYSTEM_PYTHON} is missing; on Debian 12: apt-get install python3.11")
+def _system_with_python(architecture: Architecture) -> Path:
+    """The root folder of files among which is Debian's Python for this architecture."""
+    if not architecture.is_foreign:
+        return Path("/")
+    unpack_debian_packages(architecture, DEBIAN_PACKAGES, architecture.build / "debian")
+    return architecture.build / "debian"
+
+
+def _copy_python(system: Path, folder: Path) -> None:
     base = folder / BASE
     (base / "bin").mkdir(parents=True)
-    shutil.copy(SYSTEM_PYTHON, base / "bin")
+    shutil.copy(system / "usr/bin" / PYTHON, base / "bin")
     libraries = base / "lib" / PYTHON
-    shutil.copytree(SYSTEM_LIBRARIES, libraries, ignore=shutil.ignore_patterns(*_UNUSED))
+    shutil.copytree(system / "usr/lib" / PYTHON, libraries, ignore=shutil.ignore_patterns(*_UNUSED))
     for name, library in OWN_LIBRARIES.items():
-        (found,) = Path("/usr/lib").glob(f"*/{library}")
+        (found,) = system.glob(f"usr/lib/*/{library}")
         shutil.copy(found, libraries / "lib-dynload")
         (module,) = libraries.glob(f"lib-dynload/{name}.*")
         _run(Path(sys.executable).with_name("patchelf"), "--set-rpath", "$ORIGIN", module)
@@ -169,26 +195,18 @@ def _copy_python(folder: Path) -> None:
     (folder / "bin" / PYTHON).symlink_to(f"../{BASE}/bin/{PYTHON}")
 
 
-def _set_home(folder: Path, place: Path) -> None:
-    """Tell the virtual environment where its Python is."""
-    (folder / "pyvenv.cfg").write_text(f"home = {place}/{BASE}/bin\n")
-
-
 def _for_cpu(requirements: Iterable[str]) -> list[str]:
     """The same without ONNX Runtime for GPUs, which is a package of its own."""
     names = (one.partition(";")[0] for one in requirements)
     return [name for name in names if not name.startswith("onnxruntime-gpu")]
 
 
-def _finish(folder: Path) -> None:
+def _finish(architecture: Architecture, folder: Path) -> None:
     for path in (folder / PACKAGES).glob(_ONLY_FOR_PROGRAMS_IN_C):
         path.unlink()
     for path in [*(folder / PACKAGES).rglob("tests")]:
         shutil.rmtree(path)
     (folder / PACKAGES / "atoll-extras.pth").write_text(_PATHS)
-    for path in (folder / "bin").iterdir():
-        if path.name != PYTHON:
-            path.unlink()
     for name in ("python", "python3"):
         # Through a link to this folder, Python would not find its packages.
         _write_program(folder / "bin" / name, f'#!/bin/sh\nexec {VERSIONS / version()}/bin/{PYTHON} "$@"\n')
@@ -197,7 +215,7 @@ def _finish(folder: Path) -> None:
         # strip(1) breaks modules that patchelf has changed, as in wheels that bring libraries.
         if not package.with_name(f"{package.name}.libs").exists() and package.suffix != ".libs":
             programs += package.rglob("*.so")
-    _run("strip", "--strip-unneeded", *programs)
+    _run(f"{architecture.machine}-linux-gnu-strip", "--strip-unneeded", *programs)
     (folder / CPU_RUNTIME).mkdir()
     for path in (folder / PACKAGES / "onnxruntime", *(folder / PACKAGES).glob("onnxruntime-*.*")):
         path.rename(folder / CPU_RUNTIME / path.name)
@@ -208,11 +226,11 @@ def _write_program(path: Path, text: str) -> None:
     path.chmod(0o755)
 
 
-def _install_agent(folder: Path) -> None:
+def _install_agent(architecture: Architecture, folder: Path) -> None:
     packages = folder / PACKAGES
     for path in (packages / "agent", *packages.glob("atoll_agent-*")):
         shutil.rmtree(path, ignore_errors=True)
-    install(folder, [str(ROOT)], "--no-deps", "--reinstall-package=atoll-agent")
+    install(architecture, packages, [str(ROOT)], "--no-deps", "--reinstall-package=atoll-agent")
     shutil.rmtree(packages / "agent/simulation")  # for work on the code; no site imports it
     for name in ("direct_url.json", "uv_cache.json", "uv_build.json"):
         for path in packages.glob(f"*.dist-info/{name}"):
@@ -221,7 +239,7 @@ def _install_agent(folder: Path) -> None:
         folder / "bin/atoll",
         f"#!{VERSIONS / version()}/bin/{PYTHON}\nimport sys\n\nfrom agent.cli.main import main\n\nsys.exit(main())\n",
     )
-    compile_modules(folder, packages / "agent", folder, CURRENT)
+    compile_modules(packages / "agent", folder, CURRENT)
     for record in packages.glob("**/*.dist-info/RECORD"):
         lines = record.read_text().splitlines()
         there = [line for line in lines if _is_there(record.parents[1], line)]
@@ -233,15 +251,15 @@ def _is_there(packages: Path, line: str) -> bool:
     return not name.startswith("..") and (packages / name).exists()
 
 
-def compile_modules(folder: Path, what: Path, top: Path, place: Path) -> None:
-    """Compile modules with the Python in ``folder``: the agent's user could not keep what Python compiles.
+def compile_modules(what: Path, top: Path, place: Path) -> None:
+    """Compile modules: the agent's user could not keep what Python compiles.
 
     They depend neither on times nor on the version, so that an upgrade need not send them again. Python corrects their
     paths when it loads them. ``top``: will be at ``place``.
     """
     done = subprocess.run(
         [
-            folder / BASE / "bin" / PYTHON,
+            SYSTEM_PYTHON,
             "-m",
             "compileall",
             "-q",

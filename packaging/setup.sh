@@ -56,6 +56,7 @@ need_for_tests() {
   need e2fsprogs "tests only: a disk whose power is cut" sbin_has mkfs.ext4
   need gcc "tests only: a stand-in for NVIDIA's library" has gcc
   need libc6-dev "tests only: the same" has_libc_headers
+  need binutils-aarch64-linux-gnu "make package: the packages for arm64" has aarch64-linux-gnu-strip
   need systemd "tests only: checks the unit file" has systemd-analyze
   need mmdebstrap "tests only: systems on which the package is installed" has mmdebstrap
   need systemd-container "tests only: the same" has systemd-nspawn
