@@ -36,6 +36,7 @@ nav:
   - Operate:
       - operate/index.md
       - operate/install.md
+      - operate/platforms.md
       - operate/join.md
       - operate/enrol.md
       - operate/removing-keys.md

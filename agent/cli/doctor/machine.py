@@ -144,12 +144,18 @@ def _gpu() -> Finding:
     if done.failure:
         return fine("there is a GPU, but ONNX Runtime does not start")
     missing = done.text.strip()
-    what = (
-        "NVIDIA's driver" if missing == "libcuda.so.1" else "`atoll-gpu` beside the Debian package, or the extra `gpu`"
-    )
+    if missing == "libcuda.so.1":
+        what = "NVIDIA's driver (docs/operate/install.md)"
+    elif platform.machine() == "x86_64":
+        what = "`atoll-gpu` beside the Debian package, or the extra `gpu` (docs/operate/install.md)"
+    else:
+        python = ".".join(platform.python_version_tuple()[:2])
+        what = (
+            f"CUDA, cuDNN 9 and an onnxruntime-gpu built for this GPU and Python {python} (docs/operate/platforms.md)"
+        )
     return fine(
         f"CUDA's {missing} is missing" if missing else "CUDA's libraries are installed",
-        f"models run on the CPU: install {what} (docs/operate/install.md)" if missing else "",
+        f"models run on the CPU: install {what}" if missing else "",
     )
 
 

@@ -77,6 +77,8 @@ def test_a_missing_library_of_cuda_is_named(monkeypatch: pytest.MonkeyPatch) -> 
     found = findings()["gpu"]
     assert found.evidence == "CUDA's libcublas.so.13 is missing"
     assert "`atoll-gpu`" in found.mend
+    monkeypatch.setattr(machine.platform, "machine", lambda: "aarch64")  # which has no such package
+    assert f"built for this GPU and Python 3.{sys.version_info.minor} " in findings()["gpu"].mend
 
 
 def test_a_driver_that_hangs_does_not_end_the_doctor(monkeypatch: pytest.MonkeyPatch) -> None:
