@@ -39,7 +39,7 @@ ARCHITECTURES = {one.name: one for one in (AMD64, ARM64)}
 
 
 def unpack_debian_packages(architecture: Architecture, names: Sequence[str], tree: Path) -> None:
-    """Fetch packages from this machine's sources and unpack them into ``tree``; needs no root, and runs none of them."""
+    """Fetch packages from this machine's sources and unpack them into ``tree``; needs no root, and runs nothing."""
     state = tree.with_name(f"{tree.name}-apt")
     (state / "lists/partial").mkdir(parents=True)
     settings = {

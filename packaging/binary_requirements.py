@@ -1,4 +1,4 @@
-"""Checks that the programs and libraries of a package can be loaded on the oldest system that it is for, Ubuntu 22.04."""
+"""Checks that the binaries of a package can be loaded on the oldest system that it is for, Ubuntu 22.04."""
 
 import re
 import subprocess
