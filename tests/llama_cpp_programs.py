@@ -24,20 +24,20 @@ def program(name: str = "llama-server") -> Path:
     return prefix / "bin" / name
 
 
-def install(prefix: Path) -> None:
+def install(prefix: Path, package: str = PACKAGE) -> None:
     """Use micromamba, which knows the machine's mirrors.
 
     Debian 12 has no client for conda-forge, but pip has a library.
     """
     if shutil.which("micromamba"):
         options = "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"
-        subprocess.run(["micromamba", "create", *options, "--prefix", prefix, PACKAGE], check=True)
+        subprocess.run(["micromamba", "create", *options, "--prefix", prefix, package], check=True)
         return
     import rattler  # noqa: PLC0415 - most machines never need it
 
     async def solve_and_install() -> None:
         machine = rattler.VirtualPackage.detect()
-        records = await rattler.solve(["conda-forge"], [PACKAGE], virtual_packages=machine)
+        records = await rattler.solve(["conda-forge"], [package], virtual_packages=machine)
         await rattler.install(records, prefix, show_progress=False)
 
     asyncio.run(solve_and_install())

@@ -95,7 +95,7 @@ class AuditJournal:
         if not self._fault:
             try:
                 for place, records in _joined(group):
-                    _write_all(descriptor, records, place, os.RWF_DSYNC)
+                    _write_all(descriptor, records, place)
             except OSError as fault:
                 self._fault = f"the audit journal cannot be written: {fault.strerror}"
                 _log.warning("%s; until a restart, forwarded requests take longer", self._fault)
@@ -131,13 +131,13 @@ def _joined(group: list[tuple[int, bytes, Done]]) -> list[tuple[int, bytes]]:
     return pieces
 
 
-def _write_all(descriptor: int, content: bytes, place: int, flags: int = 0) -> None:
+def _write_all(descriptor: int, content: bytes, place: int) -> None:
     """Write all of ``content``: a disk that becomes full may take a part of it without an error.
 
-    ``RWF_DSYNC`` in ``flags`` also flushes it. A second call for that would have to wait for the interpreter once more,
+    The file's ``O_DSYNC`` also flushes it. A second call for that would have to wait for the interpreter once more,
     which the loop keeps busy.
     """
-    if os.pwritev(descriptor, [content], place, flags) < len(content):
+    if os.pwrite(descriptor, content, place) < len(content):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
@@ -146,7 +146,7 @@ def _open(path: Path) -> int:
 
     The content stays, since the chain may lack its last records.
     """
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_DSYNC, 0o600)
     try:
         size = os.fstat(descriptor).st_size
         if size < JOURNAL_BYTES:

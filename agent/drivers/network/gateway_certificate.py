@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+from agent.drivers.system.linux_calls import memfd_create
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import plain_pem
 
@@ -93,7 +94,7 @@ def _as_files(*contents: bytes) -> Iterator[list[str]]:
     with ExitStack() as opened:
         paths = []
         for content in contents:
-            file = opened.enter_context(os.fdopen(os.memfd_create("pem"), "wb"))
+            file = opened.enter_context(os.fdopen(memfd_create("pem"), "wb"))
             file.write(content)
             file.flush()
             paths.append(f"/proc/self/fd/{file.fileno()}")

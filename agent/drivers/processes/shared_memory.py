@@ -17,6 +17,14 @@ import socket
 import struct
 from typing import Self
 
+from agent.drivers.system.linux_calls import (
+    F_ADD_SEALS,
+    F_GET_SEALS,
+    F_SEAL_GROW,
+    F_SEAL_SEAL,
+    F_SEAL_SHRINK,
+    memfd_create,
+)
 from agent.foundation.errors import Malformed
 from agent.serving.shared_memory_doorbell import RING_BYTES_MAX
 
@@ -43,7 +51,7 @@ _KEY_BYTES = 8
 _NO_KEY = bytes(_KEY_BYTES)
 _NUMBER = struct.Struct("<Q")
 _CANCELS_AT = _NOTES_AT + SLOTS_MAX * _KEY_BYTES
-_SEALS = fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL
+_SEALS = F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL
 
 
 def slot_bytes(request_bytes_max: int) -> int:
@@ -71,10 +79,10 @@ class SharedSlots:
         slot_bytes = -(-slot_bytes // mmap.PAGESIZE) * mmap.PAGESIZE
         if not 0 < slots <= SLOTS_MAX or not 0 < slot_bytes <= SLOT_BYTES_MAX:
             raise ValueError(f"{slots} slots of {slot_bytes} bytes")
-        descriptor = os.memfd_create("atoll-slots", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        descriptor = memfd_create("atoll-slots", may_seal=True)
         os.ftruncate(descriptor, HEADER_BYTES + slots * slot_bytes)
         os.pwrite(descriptor, _GEOMETRY.pack(_MAGIC, slots, slot_bytes), 0)
-        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, _SEALS)
+        fcntl.fcntl(descriptor, F_ADD_SEALS, _SEALS)
         return cls(descriptor)
 
     def fileno(self) -> int:
@@ -138,7 +146,7 @@ class SharedSlots:
 
 def _check(descriptor: int) -> tuple[int, int]:
     try:
-        is_sealed = fcntl.fcntl(descriptor, fcntl.F_GET_SEALS) & _SEALS == _SEALS
+        is_sealed = fcntl.fcntl(descriptor, F_GET_SEALS) & _SEALS == _SEALS
         magic, slots, slot_bytes = _GEOMETRY.unpack(os.pread(descriptor, _GEOMETRY.size, 0))
         size = os.fstat(descriptor).st_size
     except (OSError, struct.error) as error:

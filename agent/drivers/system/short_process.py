@@ -19,6 +19,7 @@ import psutil
 
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.cpu_starvation import cpu_wait_s
+from agent.drivers.system.linux_calls import memfd_create
 from agent.drivers.system.python_command import without_python_settings
 from agent.foundation.hang_criteria import PATIENCE_MAX
 
@@ -94,7 +95,7 @@ def _start(command: Sequence[str], options: dict[str, Any]) -> Popen[bytes] | Ou
     try:
         with ExitStack() as stack:
             if isinstance(given := options["stdin"], bytes):  # unlike a pipe, a file in memory takes all at once
-                options["stdin"] = file = stack.enter_context(os.fdopen(os.memfd_create("input"), "wb"))
+                options["stdin"] = file = stack.enter_context(os.fdopen(memfd_create("input"), "wb"))
                 file.write(given)
                 file.seek(0)
             return Popen(command, **options)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Literal, TypeVar
 
 from agent.drivers.processes.process_channel import Channel
+from agent.drivers.system.linux_calls import pidfd_open, pidfd_send_signal
 from agent.drivers.training.worker_process import WorkerProcess, channel_and_log
 from agent.training.gate_messages import FROM_GATE, TO_GATE
 from agent.training.trainer_messages import (
@@ -94,7 +95,7 @@ class ForkedChild:
             if self._pidfd is None:
                 os.kill(self.pid, number)
             else:
-                signal.pidfd_send_signal(self._pidfd, number)
+                pidfd_send_signal(self._pidfd, number)
 
     async def _is_gone_within(self, patience_s: float | None) -> bool:
         with contextlib.suppress(TimeoutError):
@@ -316,7 +317,7 @@ class ForkServerClient:
 def _open_pidfd(pid: int) -> int | None:
     """Open a pidfd; None before Linux 5.3."""
     try:
-        return os.pidfd_open(pid)
+        return pidfd_open(pid)
     except OSError:
         return None
 
