@@ -116,6 +116,7 @@ nav:
       - design/decisions.md
       - design/protocol.md
       - design/egress.md
+      - design/sandbox.md
       - design/nat.md
       - design/enrolment.md
       - design/site-changes.md

@@ -30,6 +30,10 @@ def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
     sandbox, remedy = workers.shared.sandbox, "use a kernel with Landlock (5.13 or later) and seccomp"
     reasons = [f"the model worker is not confined: {sandbox}"]
     yield Finding("sandbox", problem_if("none" in sandbox), sandbox, remedy, reasons=reasons, needs_ready=True)
+    if "mount namespace:" in sandbox:  # the doctor's own trial runs outside the service, where it may succeed
+        remedy = "allow the service user namespaces; under systemd, with the drop-in without-landlock.conf"
+        evidence = "the workers are not confined to files, so Python models and jobs with their own code are refused"
+        yield Finding("sandbox-files", "advice", evidence, remedy, readers=Reader.DOCTOR)
     remedy = "its log says why: atoll model logs"
     yield from for_each("code-of-models", "problem", workers.crash_loops(now), remedy, needs_ready=True)
     remedy = "atoll doctor --gpu at this site tests its GPU; docs/operate/gpus.md explains the causes"

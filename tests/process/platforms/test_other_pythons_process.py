@@ -85,9 +85,7 @@ def installation(request: pytest.FixtureRequest, shared: Path, tmp_path: Path) -
             shutil.copy(name, root / name.lstrip("/"))
     else:
         root, python, version = Path("/"), f"{tmp_path}/conda/bin/python", request.param.split()[1]
-        install(
-            tmp_path / "conda", f"python {version}.* *_cp{version.replace('.', '')}"
-        )  # the build with the GIL
+        install(tmp_path / "conda", f"python {version}.* *_cp{version.replace('.', '')}")  # the build with the GIL
     made = Installation(root, shared)
     made.type(f"{python} -m venv /mnt/venv")
     yield made

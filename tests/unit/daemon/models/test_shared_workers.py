@@ -334,6 +334,16 @@ async def test_a_model_that_falls_back_to_another_provider_is_an_alarm_until_it_
     await rig.workers.stop()
 
 
+async def test_the_doctor_names_the_drop_in_if_the_service_may_make_no_mount_namespace(rig: Rig) -> None:
+    def remedies() -> str:
+        return " ".join(one.remedy for one in worker_checks(rig.workers, 0.0))
+
+    assert "without-landlock.conf" not in remedies()
+    await rig.says(0, replace(READY, sandbox="seccomp (not: landlock: off; mount namespace: unshare: refused)"))
+    assert "without-landlock.conf" in remedies()
+    await rig.workers.stop()
+
+
 async def test_the_memory_of_each_worker_is_told(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("agent.daemon.models.shared_workers.resident_bytes", lambda _: 4096)
     assert 'atoll_worker_memory_bytes{worker="0"} 4096' in rig.workers.render().splitlines()
