@@ -37,6 +37,7 @@ nav:
       - operate/index.md
       - operate/install.md
       - operate/platforms.md
+      - operate/gpus.md
       - operate/join.md
       - operate/enrol.md
       - operate/removing-keys.md

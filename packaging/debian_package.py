@@ -58,6 +58,7 @@ TRAIN = {
 SERVE_ON_GPU = {
     "Package": "atoll-gpu",
     "Depends": "atoll",
+    "Recommends": "strace",
     "Description": "CUDA, with which a site of Atoll serves models on NVIDIA graphics cards",
 }
 TRAIN_ON_GPU = {

@@ -2,41 +2,46 @@
 
 import asyncio
 import fcntl
+import os
 import shutil
 import subprocess
 from pathlib import Path
 
 BUILD = "9222"
-PACKAGE = f"llama.cpp =={BUILD} cpu_*"
+CUDA_BUILD = "7700"
 CACHE = Path(__file__).parents[1] / ".cache"
 
 
-def program(name: str = "llama-server") -> Path:
-    """Return one of its programs."""
+def program(name: str = "llama-server", *, for_cuda: bool = False) -> Path:
+    """Return one of its programs; the build for CUDA takes 600 MB."""
     CACHE.mkdir(exist_ok=True)
-    prefix = CACHE.resolve() / f"llama.cpp-{BUILD}"
+    prefix = CACHE.resolve() / (f"llama.cpp-{CUDA_BUILD}-cuda" if for_cuda else f"llama.cpp-{BUILD}")
     with (CACHE / "llama.cpp.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # another test process may install it, too
         if not (prefix / "complete").exists():
             shutil.rmtree(prefix, ignore_errors=True)
-            install(prefix)
+            install(prefix, f"llama.cpp =={CUDA_BUILD} cuda130*" if for_cuda else f"llama.cpp =={BUILD} cpu_*")
             (prefix / "complete").touch()
     return prefix / "bin" / name
 
 
-def install(prefix: Path, package: str = PACKAGE) -> None:
+def install(prefix: Path, package: str) -> None:
     """Use micromamba, which knows the machine's mirrors.
 
     Debian 12 has no client for conda-forge, but pip has a library.
     """
     if shutil.which("micromamba"):
         options = "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"
-        subprocess.run(["micromamba", "create", *options, "--prefix", prefix, package], check=True)
+        subprocess.run(
+            ["micromamba", "create", *options, "--prefix", prefix, package],
+            check=True,
+            env=os.environ | {"CONDA_OVERRIDE_CUDA": "13.0"},
+        )
         return
     import rattler  # noqa: PLC0415 - most machines never need it
 
     async def solve_and_install() -> None:
-        machine = rattler.VirtualPackage.detect()
+        machine = rattler.VirtualPackage.detect(rattler.VirtualPackageOverrides(cuda=rattler.Override.string("13.0")))
         records = await rattler.solve(["conda-forge"], [package], virtual_packages=machine)
         await rattler.install(records, prefix, show_progress=False)
 

@@ -5,6 +5,7 @@ from pathlib import Path
 
 from agent.config.delegation import problems_of_fleet
 from agent.config.field_validators import is_loopback, is_nobodys, split_host_port
+from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.settings import AlertsPart, ReceiverPart, SiteSettings
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
@@ -98,6 +99,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from _problems_of_page(settings)
     yield from _problems_of_alerts(settings.alerts)
     yield from _problems_of_review(settings)
+    yield from problems_of_sandbox(settings)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
     for name in sorted({one for one in names if names.count(one) > 1}):
         yield Problem(("serving", "shares"), f"serving.shares has {name!r} twice; give it once")

@@ -64,7 +64,7 @@ title = "Fanless box in the attic"
 
 [match]                              # all keys: dt_compatible, dmi_sys_vendor, dmi_product_name, dmi_board_name,
 dmi_product_name = ["NUC12*"]        # cpu_architecture, cpu_model, cpu_flags, pci_ids, gpu_names, gpus_min, has_no_gpu,
-                                     # memory_min_gib, memory_max_gib
+                                     # memory_min_gib, memory_max_gib, is_manual (only by `hardware.profile`)
 
 [thermal]
 zones = ["coretemp"]                 # as in /sys/class/hwmon/*/name or /sys/class/thermal/*/type; "nvidia" for GPUs

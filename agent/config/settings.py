@@ -51,6 +51,7 @@ from agent.training.data_statistics.request import Columns
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import LocalData
 from agent.wire.limits import ADDRESSES_MAX, ALERT_RECEIVERS_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
+from agent.wire.worker_settings import DeviceSettings
 
 STATE_DIR = Path("/var/lib/atoll")
 RUNTIME_DIR = Path("/run/atoll")
@@ -65,6 +66,8 @@ PLACES_MAX = 1000
 """More towns than a map shows apart."""
 RUN_THREADS_MAX = 64
 """Threads of one run of a model: its operators are too small to divide among more."""
+SANDBOX_PATHS_MAX = 64
+"""A driver needs a few, and a folder counts as one."""
 SMTPS_PORT = 465
 """For TLS from the start (RFC 8314, section 3.3)."""
 UPSTREAMS_MAX = 32
@@ -318,6 +321,14 @@ class HardwarePart:
     profiles_dir: Annotated[Path | None, absolute_path] = None
     power_supply_w: Annotated[float, Between(0.0, 1e6)] = 0.0
     power_budget_w: Annotated[float, Between(0.0, 1e6)] = 0.0
+    require_gpu: bool = False
+    sandbox_paths: Annotated[tuple[Path, ...], LengthLimit(SANDBOX_PATHS_MAX), Each(absolute_path)] = ()
+    sandbox_devices: Annotated[tuple[Path, ...], LengthLimit(SANDBOX_PATHS_MAX), Each(absolute_path)] = ()
+
+    def device_settings(self, providers: tuple[str, ...] = ()) -> DeviceSettings:
+        """Return how a worker opens its GPU."""
+        paths, devices = (tuple(map(str, some)) for some in (self.sandbox_paths, self.sandbox_devices))
+        return DeviceSettings(providers, paths, devices, self.require_gpu)
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,6 +55,8 @@ class MatchPart:
     """No NVIDIA GPU with a working driver is present."""
     memory_min_gib: Annotated[float, Between(0.0, 1e6)] = 0.0
     memory_max_gib: Annotated[float, Between(0.0, 1e6)] = 0.0
+    is_manual: bool = False
+    """No machine matches: only the setting ``hardware.profile`` selects the profile."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -67,7 +67,7 @@ def recognise(facts: Facts, profiles: Sequence[Profile], wanted: str = "auto") -
     matching: list[tuple[tuple[int, float], Profile, str]] = []
     for profile in profiles:
         criteria = _criteria(profile.match, facts)
-        if all(criterion.holds for criterion in criteria):
+        if not profile.match.is_manual and all(criterion.holds for criterion in criteria):
             why = ", ".join(criterion.text for criterion in criteria)
             weight = sum(criterion.weight for criterion in criteria)
             matching.append(((weight, profile.capacity), profile, why))

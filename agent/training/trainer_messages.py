@@ -21,6 +21,7 @@ from agent.wire.data_report import COLUMNS_MAX, ColumnInfo, Columns
 from agent.wire.membership_records import Counter
 from agent.wire.mesh_calls import MetricCounts
 from agent.wire.messagepack_codec import AtMost, Range, Tagged, omitted
+from agent.wire.worker_settings import NO_DEVICE, DeviceSettings
 
 Text = Annotated[str, AtMost(1000)]
 FileName = Annotated[str, AtMost(80)]
@@ -517,6 +518,7 @@ class ForkRequest:
     """The weights of a base that is a folder, which the code may open; empty: there is none."""
     has_code: bool = False
     """It may be asked to run a job's own code, for which it narrows its sandbox."""
+    device: DeviceSettings = NO_DEVICE
 
 
 @dataclass(frozen=True, slots=True)

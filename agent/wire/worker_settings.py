@@ -14,6 +14,25 @@ REQUESTS_MAX = 8
 
 Each additional request makes the others a little slower.
 """
+GPU_START_S_MAX = 240.0
+"""Time to open a GPU: gigabytes of libraries may come from a cold SD card, first for a rehearsal."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeviceSettings:
+    """How a worker opens its GPU."""
+
+    providers: tuple[str, ...] = ()
+    """The execution providers to start before the sandbox closes."""
+    paths: tuple[str, ...] = ()
+    devices: tuple[str, ...] = ()
+    """Further files to read and devices to use, as ``hardware.sandbox_paths`` and ``hardware.sandbox_devices``."""
+    is_required: bool = False
+    """Whether it refuses work instead of falling back to the CPU."""
+
+
+NO_DEVICE = DeviceSettings()
+GPU_REQUIRED = "it cannot use the GPU, which hardware.require_gpu demands"
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +65,7 @@ class OnnxSettings:
     """Folder that keeps TensorRT's engines; empty: none."""
     has_extensions: bool = False
     """Whether it runs models that may end the process."""
+    device: DeviceSettings = NO_DEVICE
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +95,7 @@ class LanguageSettings:
     """Of the process; 0: unbounded."""
     gpu_memory_bytes: int = 0
     """Of the model; 0: unbounded."""
+    device: DeviceSettings = NO_DEVICE
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +126,7 @@ class LlamaServerSettings:
     """The operator's arguments for the program."""
     memory_bytes: int = 0
     """Private memory of the server; 0: unbounded."""
+    device: DeviceSettings = NO_DEVICE
 
 
 WorkerSettings = OnnxSettings | CodeSettings | LanguageSettings | UpstreamSettings | LlamaServerSettings

@@ -90,6 +90,9 @@ MACHINES = {
     "workers/training/checkpoints.py": {"Checkpoints._write"},
     "workers/training/recipes/shipped.py": {"bundle_of"},
     "workers/bundles/bundle_module.py": {"BundleModule.run"},  # Python decodes its source itself
+    "workers/sandbox/device_opening.py": {"OpenDevices.start"},
+    "workers/sandbox/native_threads.py": {"_is_asleep"},
+    "workers/upstream/llama_server_rehearsal.py": {"rehearse"},
     "workers/onnx/models.py": {"MemoryReader.__init__"},  # of its own process
     "cli/models/encoder_settings.py": {"_step"},
     "cli/models/folder_files.py": {"read_json", "tensor_names"},

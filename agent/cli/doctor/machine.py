@@ -18,6 +18,7 @@ from agent.drivers.processes.file_confinement import why_no_mount_namespace
 from agent.drivers.processes.landlock_version import landlock_abi
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
+from agent.wire.worker_settings import GPU_START_S_MAX
 
 PYTHON_MIN = (3, 11)
 SQLITE_MIN = (3, 37, 0)
@@ -53,7 +54,7 @@ DEMO_STAMP = ".ready-for-demo"
 TRAINING_PACKAGES = ("torch", "safetensors", "onnx", "onnxscript")
 GPU_PACKAGE = "/opt/atoll/extras/gpu/site-packages"
 """On Python's path if `atoll-gpu` is installed."""
-CUDA_START = "agent.workers.sandbox.cuda_start_check"
+CUDA_START = "agent.workers.onnx.device_start"
 GPU_S_MAX = 60.0
 """CUDA's libraries are read from a cold disk."""
 FILES_MIN = 4096
@@ -160,29 +161,12 @@ def _gpu() -> Finding:
 
 
 def _cuda_in_sandbox() -> Finding:
-    """Start CUDA in the workers' sandbox; if that fails, also outside, to tell whether the sandbox is the cause."""
-    if not (inside := _cuda_failure("--confined")):
-        return fine("CUDA starts in the sandbox")
-    if outside := _cuda_failure():
-        return fine(
-            f"CUDA does not start, even outside the sandbox ({outside})",
-            "models and training run on the CPU: check NVIDIA's driver with nvidia-smi, and that /dev/nvidia0 and"
-            " /dev/nvidia-uvm exist (systemd/gpu.conf makes them)",
-        )
-    return problem(
-        f"CUDA starts outside the sandbox, but not inside ({inside}), so models and training run on the CPU",
-        "this driver needs something that Atoll's sandbox refuses: "
-        "report it with the driver's version and the output of"
-        f" `strace -f -Z {sys.executable} -m {CUDA_START} --confined`",
-    )
-
-
-def _cuda_failure(*options: str) -> str:
-    """Why CUDA does not start in a new process; empty if it does."""
-    done = run_process(module_command(CUDA_START, *options), GPU_S_MAX)
-    if done.failure or not done.text:
-        return done.failure or "libcuda.so.1 is missing"
-    return "" if done.text == "0" else f"cuInit returns error {done.text}"
+    """Start CUDA as a worker does, and compute in the sandbox."""
+    done = run_process(module_command(CUDA_START, "CUDAExecutionProvider"), GPU_START_S_MAX)
+    if not (cause := done.reason or done.text):
+        return fine("CUDA computes in the sandbox")
+    mend = "models and training run on the CPU: docs/operate/gpus.md explains each cause"
+    return problem(cause, mend) if "outside the sandbox" in cause else fine(cause, mend)
 
 
 def _training_packages(*, has_data: bool) -> Finding:

@@ -17,6 +17,7 @@ def trainers_of(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Tr
         memory_bytes=part.memory_bytes or None,
         kept_warm_s=part.kept_warm_s,
         gpu=part.gpu,
+        device=settings.hardware.device_settings(),
         code_limits=_code_limits(part.code),
         is_at_site=True,
     )

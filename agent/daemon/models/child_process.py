@@ -68,6 +68,8 @@ class Callbacks:
     """Message that a healthy child answers at once; empty: it is not checked for hanging."""
     working_looks: int = 60
     """See ``Liveness``."""
+    start_looks: int = 0
+    """Added to ``START_LOOKS``."""
 
 
 class ChildProcess:
@@ -186,7 +188,8 @@ class ChildProcess:
         if self._is_ended():
             await self._end(process)
         self.state, self._hang = "running", ""
-        self._liveness = Liveness(START_LOOKS, max(START_LOOKS, self._callbacks.working_looks))
+        looks = START_LOOKS + self._callbacks.start_looks
+        self._liveness = Liveness(looks, max(looks, self._callbacks.working_looks))
         self._is_pinged = True  # the first message comes from the child, when it has started
         self._callbacks.started()
         watching = asyncio.create_task(self._watch(process))

@@ -47,6 +47,7 @@ class ModelTrial:
         process does not start. ``mend``: what helps if the model ends it.
         """
         self._connect, self._needs_sandbox, self._needs, self._mend = (connect, needs_sandbox, needs, mend)
+        self._gpu_start_s = launch.gpu_start_s
         loop = asyncio.get_running_loop()
         self._spawned: asyncio.Future[None] = loop.create_future()
         self._ready: asyncio.Future[None] = loop.create_future()
@@ -100,7 +101,7 @@ class ModelTrial:
     async def _await_result(self, message: worker_messages.LoadModel, descriptors: Sequence[int]) -> TrialResult:
         try:
             await asyncio.wait((self._spawned, self._ready), return_when=asyncio.FIRST_COMPLETED)
-            async with patient_timeout(START_TIMEOUT_S, self._child.pid):
+            async with patient_timeout(START_TIMEOUT_S + self._gpu_start_s, self._child.pid):
                 await self._ready
             self._child.post(worker_messages.TO_WORKER.pack(message), descriptors)
             async with patient_timeout(TRIAL_TIMEOUT_S, self._child.pid):

@@ -18,6 +18,7 @@ from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import live
 from agent.wire.model_kinds import LOAD, ONNX
 from agent.wire.worker_settings import (
+    GPU_START_S_MAX,
     CodeSettings,
     LanguageSettings,
     LlamaServerSettings,
@@ -45,6 +46,12 @@ class Launch:
     """Added to the minimal one."""
     requests: int = 1
     """Requests that a dedicated worker handles at once, as far as that is known before it has loaded its model."""
+
+    @property
+    def gpu_start_s(self) -> float:
+        """The time that it may take to open a GPU before it is ready."""
+        wanted = self.settings.device.providers if isinstance(self.settings, OnnxSettings | LanguageSettings) else ()
+        return 0.0 if {"CPUExecutionProvider"}.issuperset(wanted) else GPU_START_S_MAX
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,7 +135,10 @@ class WorkerPlan:
     def trial(self, version: ModelVersion) -> Launch:
         """Return how the worker is started that tries a model before it is published; raises as ``dedicated``."""
         if not version.kind.is_shared:
-            return self.dedicated(version)
+            launch = self.dedicated(version)
+            if isinstance(given := launch.settings, LanguageSettings | LlamaServerSettings):  # the CPU can try it
+                return replace(launch, settings=replace(given, device=replace(given.device, is_required=False)))
+            return launch
         alone = replace(
             self.onnx,
             workers=1,
@@ -138,6 +148,7 @@ class WorkerPlan:
             has_extensions=True,
             fuse_operators=False,
             compares_fusion=True,
+            device=replace(self.onnx.device, is_required=False),
         )
         return replace(self.shared(-1), settings=alone)
 
@@ -171,12 +182,14 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             batch_preferred=serving.batch_preferred,
             batch_models=serving.batch_models,
             engines=str(settings.state_dir / "engines") if has_engines else "",
+            device=settings.hardware.device_settings(hardware.providers),
         ),
         code=CodeSettings(code.memory_mib << 20, code.log_mib << 20, str(settings.packages_dir)),
         language=LanguageSettings(
             cache_bytes=text_bytes,
             threads=serving.threads or hardware.run_threads,
             gpu_memory_bytes=serving.gpu_memory_bytes,
+            device=settings.hardware.device_settings(hardware.providers if hardware.gpus else ()),
         ),
         upstreams={name: _upstream(part) for name, part in settings.upstreams.items()},
         llama_server=LlamaServerSettings(
@@ -186,6 +199,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             llama.requests,
             llama.options,
             serving.worker_memory_bytes,
+            device=settings.hardware.device_settings(),
         ),
         devices=_devices(count, hardware.gpus),
         slots=-(-serving.slots // count),

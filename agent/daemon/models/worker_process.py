@@ -13,7 +13,7 @@ from agent.daemon.models.worker_gateway_links import GatewayLinks
 from agent.daemon.models.worker_plan import Launch
 from agent.drivers.processes import oom_kills
 from agent.foundation.errors import AtollError, Corruption, NotFound
-from agent.foundation.hang_criteria import STOPPED
+from agent.foundation.hang_criteria import LOOK_S, STOPPED
 from agent.site.site_events_and_effects import BlobDamaged, Judged, ModelFailed, SiteEvent
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import ModelVersion
@@ -81,7 +81,11 @@ class WorkerProcess:
         """Start nothing yet. ``log``: as for ``ChildProcess``."""
         self.links, self._group = links, group
         callbacks = Callbacks(
-            self._received, self._gone, ping=TO_WORKER.pack(LivenessCheck()), working_looks=group.working_looks
+            self._received,
+            self._gone,
+            ping=TO_WORKER.pack(LivenessCheck()),
+            working_looks=group.working_looks,
+            start_looks=round(launch.gpu_start_s / LOOK_S),
         )
         self.child = ChildProcess(
             name, launch.module, TO_WORKER.pack(launch.settings), callbacks, launch.environment, log

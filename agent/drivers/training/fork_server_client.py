@@ -31,6 +31,7 @@ from agent.training.trainer_messages import (
     ReapReply,
     ReapRequest,
 )
+from agent.wire.worker_settings import GPU_REQUIRED, GPU_START_S_MAX, NO_DEVICE, DeviceSettings
 
 ValueT = TypeVar("ValueT")
 Kind = Literal["trainer", "aggregation", "gate"]
@@ -127,7 +128,16 @@ class ForkedChild:
 class ForkServerClient:
     """Starts the fork server on demand and stops it some time after the last worker."""
 
-    def __init__(self, *, folder: Path, python: str, threads: int, kept_s: float, gpu: int = -1) -> None:
+    def __init__(
+        self,
+        *,
+        folder: Path,
+        python: str,
+        threads: int,
+        kept_s: float,
+        gpu: int = -1,
+        device: DeviceSettings = NO_DEVICE,
+    ) -> None:
         """Store the settings; nothing is started yet.
 
         Args:
@@ -136,9 +146,10 @@ class ForkServerClient:
             threads: limit for numerical libraries in each worker.
             kept_s: how long it stays without workers.
             gpu: the one that trainers may use; -1: none.
+            device: how trainers open it.
         """
         self._folder, self._python, self._threads, self._kept_s = folder, python, threads, kept_s
-        self._gpu = gpu
+        self._gpu, self._device = gpu, device
         self._process: WorkerProcess | None = None
         self._lock = asyncio.Lock()
         self._forking = 0
@@ -199,6 +210,7 @@ class ForkServerClient:
             str(packages or ""),
             base=str(base or ""),
             has_code=has_code,
+            device=self._device,
         )
         self._forking += 1
         try:
@@ -208,7 +220,10 @@ class ForkServerClient:
             except asyncio.CancelledError:
                 forking.add_done_callback(self._end_unwanted)
                 raise
-            await worker.wait_ready(began)
+            await worker.wait_ready(began, GPU_START_S_MAX if request.gpu >= 0 else None)
+            if worker.passed_over and self._device.is_required:
+                await worker.end()
+                raise AttemptFailed(GPU_REQUIRED, why=worker.passed_over)
         finally:
             self._forking -= 1
             self.ended(None)

@@ -71,6 +71,7 @@ from agent.training.trainer_messages import (
 from agent.wire.catalog_documents import Job
 from agent.wire.data_report import ColumnInfo, DataReport
 from agent.wire.mesh_calls import MetricCounts
+from agent.wire.worker_settings import NO_DEVICE, DeviceSettings
 
 TRAINERS_MAX = 8
 """Warm trainers: some 100 MiB each, besides PyTorch's memory, which they share. The least recently used is
@@ -148,6 +149,7 @@ class Trainers:
         kept_warm_s: float = 0.0,
         code_limits: CodeLimits = LIMITS,
         gpu: int = -1,
+        device: DeviceSettings = NO_DEVICE,
         packages_dir: Path | None = None,
         secret: bytes = b"",
         is_trial: bool = False,
@@ -170,7 +172,12 @@ class Trainers:
         self.memory = TrainerMemoryLimits(memory_bytes)
         self.logs = JobLogs(self._jobs_dir)
         self._fork_server = ForkServerClient(
-            folder=self._jobs_dir / "fork-server", python=python, threads=threads, kept_s=kept_warm_s, gpu=gpu
+            folder=self._jobs_dir / "fork-server",
+            python=python,
+            threads=threads,
+            kept_s=kept_warm_s,
+            gpu=gpu,
+            device=device,
         )
         self._slots: dict[str, _Slot] = {}
         self.aggregation = AggregationProcess(self._start_aggregation, self._folder)

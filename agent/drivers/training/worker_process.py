@@ -166,13 +166,13 @@ class WorkerProcess:
                 raise AttemptFailed(f"the {name} did not start", why=str(error)) from None
         return cls(name, SpawnedChild(process), Channel(ours), log, tags, log_start)
 
-    async def wait_ready(self, began: float) -> None:
+    async def wait_ready(self, began: float, limit_s: float | None = None) -> None:
         """Wait until it is ready; ``began``: start of the request (monotonic, seconds).
 
         Raises:
             AttemptFailed: it did not start; the text contains its last output.
         """
-        ready = await self._reply(TrainerReady, START_S_MAX)
+        ready = await self._reply(TrainerReady, limit_s or START_S_MAX)
         self.sandbox, self.runtime = ready.sandbox, ready.runtime
         self.device, self.passed_over = ready.device, ready.passed_over
         self.start_s = time.monotonic() - began

@@ -128,7 +128,7 @@ class DataUse:
 def _gpu_state() -> GpuState:
     if not torch.cuda.is_available():
         return "unavailable" if torch.backends.cuda.is_built() else "no cuda"  # type: ignore[no-untyped-call]
-    return "used" if torch.cuda.memory_stats().get("allocated_bytes.all.peak") else "unused"
+    return "used" if torch.cuda.memory_stats().get("allocation.all.allocated") else "unused"
 
 
 def _shortened(name: str) -> str:

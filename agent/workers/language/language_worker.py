@@ -9,6 +9,7 @@ import os
 import threading
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from mmap import mmap
 from queue import SimpleQueue
 from typing import NoReturn, TypeAlias
@@ -24,7 +25,7 @@ from agent.serving.language.model_interface import REQUEST, language_signature
 from agent.serving.language.token_cost import ANSWER_TOKEN_COST, ANSWER_TOKENS, PROMPT_TOKENS
 from agent.serving.onnx.metadata_props import read_notes
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
-from agent.wire.worker_settings import LanguageSettings
+from agent.wire.worker_settings import NO_DEVICE, DeviceSettings, LanguageSettings
 from agent.workers.language.encoders.encoder import NOTE as ENCODER
 from agent.workers.language.encoders.encoder import Encoder, read_settings
 from agent.workers.language.encoders.request_loop import EncoderRequests
@@ -36,14 +37,14 @@ from agent.workers.language.generation.text_generation import TextGeneration
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.language.idle_cores import LOAD
 from agent.workers.language.providers import decoders_differ, encoders_differ, open_model
+from agent.workers.onnx.device_start import confine_with_devices
+from agent.workers.onnx.providers import check_required
 from agent.workers.onnx.scheduler import end_process
 from agent.workers.runtime.control_channel import ControlChannel, refusal, unexpected
 from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import GatewayConnection
 from agent.workers.runtime.session import CPU_PROVIDER, RUNTIME, ModelSession
-from agent.workers.sandbox.gpu_files import gpu_devices
-from agent.workers.sandbox.sandbox import confine
 
 STANDARD_COST = PROMPT_TOKENS + ANSWER_TOKENS * ANSWER_TOKEN_COST
 """A standard request takes as long as a prompt of this many tokens."""
@@ -62,11 +63,12 @@ class LanguageWorker:
         threads: int,
         cache_bytes: int,
         gpu_memory_bytes: int,
+        device: DeviceSettings = NO_DEVICE,
     ) -> None:
         """``gpu_memory_bytes`` is the limit of ``GpuMemory``; ``Decoder`` describes the other numbers."""
         self._control, self._language = control, language
         self._rows, self._threads, self._cache_bytes = rows, threads, cache_bytes
-        self._gpu = GpuMemory(gpu_memory_bytes)
+        self._gpu, self._device = GpuMemory(gpu_memory_bytes), device
         self._provider = CPU_PROVIDER
         self._passed_over: tuple[str, ...] = ()
         """Why the model does not run on the GPU although it should."""
@@ -181,6 +183,7 @@ class LanguageWorker:
 
     def _adopt(self, model: Decoder | Encoder) -> None:
         """Note that this is the model that answers."""
+        check_required(self._device, model.provider, self._passed_over)
         self._provider = model.provider
         if model.provider == CPU_PROVIDER and self._threads > 1:
             model.share_cores(self._threads)
@@ -200,10 +203,11 @@ class LanguageWorker:
                 raise unexpected(message)
 
 
-def enter_sandbox(memory_bytes: int) -> str:
-    """Confine this process, and return what does so; ``memory_bytes``: 0 for no limit."""
+def enter_sandbox(memory_bytes: int, device: DeviceSettings = NO_DEVICE) -> str:
+    """Start CUDA if it is wanted, confine this process, and return what does so; ``memory_bytes``: 0 for no limit."""
     read = [LOAD] if LOAD.exists() else []
-    return confine(read=read, devices=gpu_devices(), memory_bytes=memory_bytes or None)
+    cuda = tuple(one for one in device.providers if one == GpuMemory.provider)
+    return confine_with_devices(replace(device, providers=cuda), memory_bytes, read=read)
 
 
 def main() -> NoReturn:
@@ -215,11 +219,12 @@ def main() -> NoReturn:
     threading.excepthook = end_process
     control = ControlChannel(BlockingChannel.from_descriptor(channel))
     given = control.settings(LanguageSettings)
-    # Before the first thread: Landlock confines only the calling thread and its children.
-    sandbox = enter_sandbox(given.memory_bytes)
+    sandbox = enter_sandbox(given.memory_bytes, given.device)
     threads = given.threads or len(os.sched_getaffinity(0))
     control.send_ready(RUNTIME, sandbox)
-    LanguageWorker(control, language, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes).run()
+    LanguageWorker(
+        control, language, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes, given.device
+    ).run()
 
 
 if __name__ == "__main__":

@@ -9,14 +9,13 @@ from typing import TypeVar
 
 import numpy as np
 import numpy.typing as npt
-import onnxruntime as ort
 
 from agent.workers.language.encoders.encoder import Encoder, Tokens
 from agent.workers.language.generation.decoder import Decoder
 from agent.workers.language.generation.schedule import Move
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.onnx.providers import DIFFERENCE_MAX as ENCODER_DIFFERENCE_MAX
-from agent.workers.onnx.providers import missing_library
+from agent.workers.onnx.providers import missing_library, unusable
 
 DIFFERENCE_MAX = 0.2
 """Largest allowed difference between scores, relative to their spread. With weights of 4 bits, the CPU's own ways to
@@ -53,9 +52,8 @@ def open_model(
     on_cpu = build(None)
     if gpu.provider not in wanted:
         return on_cpu, ()
-    if gpu.provider not in ort.get_available_providers():
-        return on_cpu, (f"{gpu.provider}: this build of ONNX Runtime has none",)
-    why = ""
+    if why := unusable(gpu.provider):
+        return on_cpu, (f"{gpu.provider}: {why}",)
     for way in filter(None, (build_faster, build)):
         try:
             why = differ(on_gpu := way(gpu), on_cpu)

@@ -19,9 +19,11 @@ from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_
 from agent.foundation.errors import AtollError, Malformed
 from agent.serving.batch_selection import BatchSettings
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel
-from agent.wire.worker_settings import OnnxSettings
+from agent.wire.worker_settings import DeviceSettings, OnnxSettings
+from agent.workers.onnx.device_start import confine_with_devices
 from agent.workers.onnx.holdout_accuracy_check import check_accuracy
 from agent.workers.onnx.models import MemoryReader, ModelLoader
+from agent.workers.onnx.providers import check_required
 from agent.workers.onnx.scheduler import Runner, end_process
 from agent.workers.onnx.session_opening import SessionOpener
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, ControlChannel, refusal, unexpected
@@ -30,8 +32,6 @@ from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.onnx_extensions import NeedsOwnProcess
 from agent.workers.runtime.request_state import open_connection
 from agent.workers.runtime.session import RUNTIME
-from agent.workers.sandbox.gpu_files import gpu_devices
-from agent.workers.sandbox.sandbox import confine
 
 METADATA_CHARS_MAX = 65_536
 SESSIONS_PART = 0.4
@@ -44,8 +44,8 @@ MACHINE_BYTES = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
 class ModelWorker:
     """Handles the control process's messages; models load while others serve."""
 
-    def __init__(self, control: ControlChannel, runner: Runner, models: ModelLoader) -> None:
-        self._control = control
+    def __init__(self, control: ControlChannel, runner: Runner, models: ModelLoader, device: DeviceSettings) -> None:
+        self._control, self._device = control, device
         self._runner = runner
         self._models = models
         models.on_unreadable = lambda key: control.send(ModelUnreadable(key))
@@ -83,13 +83,14 @@ class ModelWorker:
     def _add(self, message: LoadModel, source: Source, holdout: Sequence[int]) -> ModelLoaded | ModelRefused:
         opened = self._models.add(message.key, source)
         session = opened.session
-        if holdout:
-            try:
+        try:
+            check_required(self._device, session.providers[0], opened.skipped)
+            if holdout:
                 images, labels = holdout
                 check_accuracy(session, images, labels, message.accuracy_min, hides_accuracy=message.hides_accuracy)
-            except LoadRefused:
-                self._models.remove(message.key)
-                raise
+        except LoadRefused:
+            self._models.remove(message.key)
+            raise
         metadata = session.signature.metadata().decode()
         if len(metadata) > METADATA_CHARS_MAX:
             self._models.remove(message.key)
@@ -120,10 +121,7 @@ def main() -> None:
     if engines:
         engines.mkdir(parents=True, exist_ok=True)
     memory = MemoryReader()
-    # Before the first thread: Landlock confines only the calling thread and its children.
-    sandbox = confine(
-        read=(), write=[engines] if engines else (), devices=gpu_devices(), memory_bytes=given.memory_bytes or None
-    )
+    sandbox = confine_with_devices(given.device, given.memory_bytes, write=[engines] if engines else ())
     batching = BatchSettings(given.batch_delay_s, tuple(sorted(given.batch_preferred)))
     runner = Runner(given.threads, batching=batching)
     opener = SessionOpener(
@@ -150,7 +148,7 @@ def main() -> None:
 
     control.follow(given, configure)
     control.send_ready(RUNTIME, sandbox)
-    ModelWorker(control, runner, models).serve()
+    ModelWorker(control, runner, models, given.device).serve()
 
 
 if __name__ == "__main__":

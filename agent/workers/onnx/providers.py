@@ -11,8 +11,10 @@ from collections.abc import Callable, Sequence
 import numpy as np
 import onnxruntime as ort
 
+from agent.wire.worker_settings import GPU_REQUIRED, DeviceSettings
 from agent.workers.onnx.batch_safety import random_inputs
 from agent.workers.runtime.exceptions import LoadRefused
+from agent.workers.runtime.plugin_providers import is_plugin
 from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER, TENSORRT_PROVIDER, ModelSession, zero_inputs
 from agent.workers.runtime.tensors import Array
 from agent.workers.sandbox import cuda_libraries
@@ -20,6 +22,9 @@ from agent.workers.sandbox import cuda_libraries
 DIFFERENCE_MAX = 0.02
 """Largest allowed difference from the CPU's output, relative to its largest value: TF32 and FP16 kernels stay
 well below."""
+
+UNUSABLE: dict[str, str] = {}
+"""Why providers do not work in this process, as ``device_start`` has found."""
 
 Build = Callable[[bytes, str, str, Sequence[str]], ModelSession]
 
@@ -44,8 +49,8 @@ def open_session(
     for provider in dict.fromkeys(wanted):
         if provider == CPU_PROVIDER:
             break
-        if provider not in ort.get_available_providers():
-            skipped.append(f"{provider}: this build of ONNX Runtime has none")
+        if why := unusable(provider):
+            skipped.append(f"{provider}: {why}")
             continue
         try:
             session = build(model, name, version, (provider,))
@@ -64,6 +69,24 @@ def open_session(
             continue
         return session, tuple(skipped)
     return on_cpu or build(model, name, version, (CPU_PROVIDER,)), tuple(skipped)
+
+
+def unusable(provider: str) -> str:
+    """Say why no model can use a provider; empty if it is worth trying."""
+    is_there = is_plugin(provider) or provider in ort.get_available_providers()
+    return UNUSABLE.get(provider, "" if is_there else "this build of ONNX Runtime has none")
+
+
+def check_required(device: DeviceSettings, provider: str, passed_over: Sequence[str]) -> None:
+    """Refuse a model that has ended up on the CPU, if the operator demands the GPU.
+
+    Raises:
+        LoadRefused: says why the GPU is not used.
+    """
+    if device.is_required and provider == CPU_PROVIDER:
+        has_none = {CPU_PROVIDER}.issuperset(device.providers)
+        other = "the site has found no GPU for it" if has_none else "its operators need the CPU, or it has crashed"
+        raise LoadRefused(GPU_REQUIRED, why="; ".join(passed_over) or other)
 
 
 def missing_library(provider: str) -> str:

@@ -17,7 +17,8 @@ from agent.foundation.errors import AtollError
 from agent.serving.onnx.metadata_props import read_notes
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
 from agent.wire.worker_settings import LanguageSettings
-from agent.workers.onnx.providers import open_session
+from agent.workers.onnx.device_start import confine_with_devices
+from agent.workers.onnx.providers import check_required, open_session
 from agent.workers.pipelines.pipeline import open_pipeline
 from agent.workers.pipelines.request_loop import PipelineRequests
 from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread, unexpected
@@ -25,8 +26,6 @@ from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import GatewayConnection
 from agent.workers.runtime.session import RUNTIME, ModelSession
-from agent.workers.sandbox.gpu_files import gpu_devices
-from agent.workers.sandbox.sandbox import confine
 
 
 class PipelineWorker:
@@ -74,6 +73,7 @@ class PipelineWorker:
                 pipeline = open_pipeline(model, read_notes(model), open_graph)
         finally:
             source.close()
+        check_required(self._settings.device, pipeline.sessions[0].providers[0], passed_over)
         requests = PipelineRequests(pipeline, message.name, message.version, message.site)
         check_golden(requests, message.golden)
         return requests, ModelLoaded(
@@ -100,8 +100,7 @@ def main() -> NoReturn:
     exit_with_parent()
     control = ControlChannel(BlockingChannel.from_descriptor(inherited_descriptor()))
     given = control.settings(LanguageSettings)
-    # Before the first thread: Landlock confines only the calling thread and its children.
-    sandbox = confine(read=(), devices=gpu_devices(), memory_bytes=given.memory_bytes or None)
+    sandbox = confine_with_devices(given.device, given.memory_bytes)
     control.send_ready(RUNTIME, sandbox)
     PipelineWorker(control, given).run()
 

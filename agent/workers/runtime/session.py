@@ -28,6 +28,7 @@ from agent.serving.onnx.external_data import weights_file
 from agent.serving.onnx.non_onnx_file_detection import advice, wrong_file_type
 from agent.serving.request import InferRequest, WantedOutput
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed, Terminated
+from agent.workers.runtime.plugin_providers import is_plugin, plugin_gpu
 from agent.workers.runtime.tensors import Array, numpy_type
 from agent.workers.runtime.triton_classification import best_classes, labels_in
 from agent.workers.sandbox import cuda_libraries
@@ -107,7 +108,7 @@ class ModelSession:
             self._session = ort.InferenceSession(
                 model,
                 sess_options=options,
-                providers=session_providers(providers, gpu_memory_bytes, engine_cache),
+                providers=_choose(options, providers, gpu_memory_bytes, engine_cache),
                 enable_fallback=0,  # it would silently change the provider, even while serving
             )
         except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
@@ -335,6 +336,26 @@ def _options(threads_per_run: int) -> Any:
     options.add_session_config_entry("session.force_spinning_stop", is_spinning)
     options.add_session_config_entry("session.inter_op.allow_spinning", "0")
     return options
+
+
+def trial_session(model: bytes, provider: str) -> Any:
+    """Return a plain session with this provider; errors are ONNX Runtime's own."""
+    options = _options(1)
+    chosen = _choose(options, (provider,), 0, {})
+    session = ort.InferenceSession(model, sess_options=options, providers=chosen, enable_fallback=0)
+    if session.get_providers()[0] != provider:
+        raise LoadRefused("ONNX Runtime does not load this provider")
+    return session
+
+
+def _choose(
+    options: Any, wanted: Sequence[str], gpu_memory_bytes: int, engine_cache: Mapping[str, str]
+) -> list[str | tuple[str, dict[str, str]]] | None:
+    """Return ``session_providers``; None for a plugin, which is chosen by its device in ``options``."""
+    if wanted and is_plugin(wanted[0]):
+        options.add_provider_for_devices([plugin_gpu(wanted[0])], {})
+        return None
+    return session_providers(wanted, gpu_memory_bytes, engine_cache)
 
 
 def session_providers(

@@ -1,18 +1,24 @@
-"""The files that CUDA opens, for the sandbox of workers that use a GPU.
+"""The files that the driver of a GPU uses, for the sandbox.
 
-Since driver 570, ``cuInit`` fails with error 304 if it cannot name its threads (``/proc/self/task/N/comm``) or read the
-driver's folders in ``/proc/driver``. A Jetson's GPU is part of its processor and has device files of its own.
+Libraries and device files are those that a process really uses once it has started the driver. The lists here add what
+a driver may open later, and all that llama-server needs, because it starts its driver inside the sandbox. Since driver
+570, ``cuInit`` fails with error 304 if it cannot name its threads (``/proc/self/task/N/comm``) or read the driver's
+folders in ``/proc/driver``. A Jetson's GPU is part of its processor and has device files of its own.
 
 Sources: nolabs-ai/nono pull requests 673 and 1001; NVIDIA/OpenShell issues 1486 and 1696; canonical/snapd
 ``interfaces/builtin/opengl.go``; for Jetson, NVIDIA's ``nvgpu`` driver.
 """
 
-from collections.abc import Sequence
+import contextlib
+import os
+import re
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
 _COMMON_DEVICES: Final = ("nvidiactl", "nvidia-uvm", "nvidia-uvm-tools", "nvidia-modeset", "nvidia-caps")
 _JETSON_DEVICES: Final = ("nvmap", "nvgpu", "nvhost-*", "host1x-fence", "nvsciipc", "dri/renderD*")
+_RENDER_DEVICES: Final = ("dri/renderD*", "kfd", "dxg")
 _READ: Final = (
     "proc/driver/nvidia",
     "proc/driver/nvidia-uvm",
@@ -20,12 +26,23 @@ _READ: Final = (
     "proc/devices",
     "sys/bus/pci/devices",
     "sys/devices/system/memory/block_size_bytes",
-    "usr/local/cuda*",
 )
-"""The last is where NVIDIA's installers put CUDA, and the only place on a Jetson."""
+_GRAPHICS_READ: Final = (
+    *(f"{folder}/{name}" for folder in ("etc", "usr/share", "usr/local/share") for name in ("vulkan", "glvnd")),
+    "etc/OpenCL",
+    "usr/share/libdrm",
+    "usr/share/drirc.d",
+    "sys/class/drm",
+    "sys/class/drm/renderD*/device",
+    "sys/dev/char",
+    "sys/devices/virtual/kfd",
+)
+_LIBRARY: Final = re.compile(r" (/.*\.so[.\d]*)$", re.MULTILINE)
 
 THREADS: Final = Path("/proc/self/task")
 """Landlock has rules for folders only. What else can be written there concerns this process alone."""
+LISTED: Final = Path("/dev/dri")
+"""Drivers find their devices by the names in this folder."""
 
 
 def gpu_devices(number: int | None = None, folder: Path = Path("/dev")) -> Sequence[Path]:
@@ -41,9 +58,45 @@ def gpu_devices(number: int | None = None, folder: Path = Path("/dev")) -> Seque
         names = ("nvidia[0-9]*", *_COMMON_DEVICES) if (folder / "nvidiactl").exists() else ()
     else:
         names = (f"nvidia{number}", *_COMMON_DEVICES) if (folder / f"nvidia{number}").exists() else ()
-    return tuple(path for name in names for path in sorted(folder.glob(name)))
+    return _found(folder, names)
+
+
+def render_devices(folder: Path = Path("/dev")) -> Sequence[Path]:
+    """The device files that Vulkan, OpenCL and ROCm compute with. They give no access to the screen."""
+    return _found(folder, _RENDER_DEVICES)
 
 
 def readable(root: Path = Path("/")) -> Sequence[Path]:
-    """The files and folders that CUDA reads beside the system's libraries."""
-    return tuple(path for name in _READ for path in sorted(root.glob(name)))
+    """The files and folders that drivers read beside their libraries."""
+    return _found(root, (*_READ, *_GRAPHICS_READ))
+
+
+def libraries_beside(loaded: Iterable[Path]) -> Sequence[Path]:
+    """All libraries in the folders of these, because drivers load parts of themselves later; no other files."""
+    folders = {place.parent for one in loaded for place in (one, one.resolve())}
+    return tuple(one for folder in sorted(folders) for one in sorted(folder.glob("lib*.so*")) if one.is_file())
+
+
+def libraries_in(listing: str) -> Sequence[Path]:
+    """The libraries whose paths end a line, as in ``/proc/self/maps`` and the dynamic loader's log."""
+    return tuple(map(Path, dict.fromkeys(_LIBRARY.findall(listing))))
+
+
+def open_devices() -> set[Path]:
+    """The device files that this process has open."""
+    found = set()
+    for descriptor in Path("/proc/self/fd").iterdir():
+        with contextlib.suppress(OSError):  # the descriptor of the listing itself
+            if descriptor.is_char_device():
+                found.add(descriptor.readlink())
+    return found
+
+
+def character_devices(paths: Iterable[str]) -> Sequence[Path]:
+    """The devices that an operator has named, or that are in a named folder; never a disk or a plain file."""
+    found = (one for path in map(Path, paths) for one in (path, *path.rglob("*")))
+    return tuple(one for one in found if one.is_char_device())
+
+
+def _found(folder: Path, patterns: Iterable[str]) -> Sequence[Path]:
+    return tuple(path for one in patterns for path in sorted(folder.glob(one)) if os.access(path, os.F_OK))

@@ -5,17 +5,16 @@ Theory of operation. A worker starts as an ordinary process, opens and imports w
 
 - open a file outside the paths given (Landlock; descriptors already open, or received over an
   inherited socket, keep working),
-- make, connect, bind or accept a socket; inherited sockets keep working, and CUDA may listen on one that
-  nobody is accepted from (seccomp),
+- make, connect, bind or accept a socket; inherited sockets keep working (seccomp),
 - start a program or (without ``may_fork``) a process, trace or signal others, mount, load kernel code (seccomp),
 - gain privileges by a set-user-id file (``no_new_privs``), dump core, or hold unbounded memory.
 
 ``confine_server`` does the same for another program, which may also listen on a Unix socket. Protections that the
 kernel lacks are listed in the result, so that the caller can report them.
 
-Landlock confines only the calling thread and its future children, so ``confine`` must run before the first
-thread. numpy's OpenBLAS starts threads on import unless ``OPENBLAS_NUM_THREADS=1`` is set. Threads that exist
-already are reported as a gap. The system-call filter covers all of them (``SECCOMP_FILTER_FLAG_TSYNC``).
+Landlock confines only the calling thread and its future children. The threads that a library has started before, as a
+GPU's driver does, are confined one by one (``agent.workers.sandbox.native_threads``). Older threads of Python are
+reported as a gap. The system-call filter covers all of them (``SECCOMP_FILTER_FLAG_TSYNC``).
 
 On a kernel without Landlock, a mount namespace shows the same paths and hides all others
 (``agent.workers.sandbox.mount_namespace``). A process that must start threads first calls ``prepare_for_threads``.
@@ -40,6 +39,7 @@ from agent.drivers.processes.landlock_version import CREATE_RULESET, landlock_ab
 from agent.foundation.errors import ConfigError
 from agent.workers.sandbox import gpu_files, mount_namespace
 from agent.workers.sandbox.mount_namespace import Access
+from agent.workers.sandbox.native_threads import run_in_native_threads
 from agent.workers.sandbox.system_call_filter import (
     AUDIT_ARCH,
     CUDA_CALLS,
@@ -51,6 +51,7 @@ from agent.workers.sandbox.system_call_filter import (
     TCP_CALLS,
     filter_program,
 )
+from agent.workers.sandbox.user_namespace import drop_capabilities
 
 OPEN_FILES_MAX = 8192
 """Open files of a worker: a channel, a doorbell, shared memory, some libraries and data files, and one for each
@@ -108,6 +109,10 @@ _SYSTEM_READ = (
 ``PIL.ImageFont``. None of these contain secrets."""
 
 _libc = ctypes.CDLL(None, use_errno=True)
+_pinned: list[int] = []
+"""Descriptors of the paths in rules, which give no access by themselves (``O_PATH``)."""
+_PINNED_MAX = 256
+"""Several times the paths of the system, which come first. A data set may add thousands of images."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,7 +160,7 @@ def confine(
     Args:
         read: readable files or folders; each must exist.
         write: files or folders in which the process may also create, change and remove files; each must exist.
-        devices: device files of accelerators (``gpu_files``); with any, the files that CUDA needs are open as well.
+        devices: device files of accelerators (``gpu_files``); with any, the files of drivers are open as well.
         memory_bytes: limit of private writable memory (``RLIMIT_DATA``: touched or not, without read-only
             mappings, shared memory and reservations).
         file_bytes_max: size limit of written files; beyond it a write fails with ``EFBIG``.
@@ -176,8 +181,8 @@ def confine(
     gaps = _no_new_privileges()
     if has_own_network:
         denied = {name: numbers for name, numbers in denied.items() if name not in TCP_CALLS}
-    if devices:
-        denied = {name: numbers for name, numbers in denied.items() if name not in CUDA_CALLS}
+    if devices:  # drivers share memory with a GPU through files in memory
+        denied = {name: numbers for name, numbers in denied.items() if name != "memfd_create"}
     if may_fork:
         denied = {name: numbers for name, numbers in denied.items() if name != "socketpair"}
     files = _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network, may_narrow=may_narrow)
@@ -185,9 +190,7 @@ def confine(
         denied = {name: numbers for name, numbers in denied.items() if name not in MOUNT_CALLS}
     elif files == _MOUNTS:
         denied = {**denied, **SPECIAL_FILES}
-    is_filtered = _filter_calls(
-        gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices), may_fork=may_fork
-    )
+    is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices), may_fork=may_fork)
     return Confinement(files, is_filtered, tuple(gaps)).describe()
 
 
@@ -233,7 +236,7 @@ def confine_files(folder: Path, *, read: Sequence[Path], listed: Path) -> str:
 def confine_child(memory_bytes: int) -> None:
     """Limit the memory of a process that was forked in the sandbox, and end its right to fork."""
     _limit(memory_bytes, None)
-    _filter_calls([], {"socketpair": DENIED["socketpair"]}, has_devices=False, has_cuda_socket=False)
+    _filter_calls([], {"socketpair": DENIED["socketpair"]}, has_devices=False)
 
 
 def confine_further(
@@ -247,20 +250,7 @@ def confine_further(
     gaps: list[str] = []
     if _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network) == _MOUNTS:
         denied = {name: DENIED[name] for name in MOUNT_CALLS} | dict(SPECIAL_FILES)
-        _filter_calls(gaps, denied, has_devices=bool(devices), has_cuda_socket=bool(devices))
-    return "; ".join(gaps)
-
-
-def refuse_cuda_socket() -> str:
-    """Refuse further Unix sockets, once CUDA has started in a process with devices and a network of its own.
-
-    Such a process may call ``connect``, and would otherwise reach the sockets in this machine's file system.
-
-    Returns:
-        Why it can still make them; empty if it cannot.
-    """
-    gaps: list[str] = []
-    _filter_calls(gaps, {}, has_devices=True, has_cuda_socket=False)
+        _filter_calls(gaps, denied, has_devices=bool(devices))
     return "; ".join(gaps)
 
 
@@ -274,11 +264,12 @@ def runtime_paths() -> tuple[Path, ...]:
 
 def _rights(read: Sequence[Path], write: Sequence[Path], devices: Sequence[Path]) -> list[tuple[Path, int]]:
     wanted = [(path, _READ) for path in runtime_paths() if path.exists()]
-    wanted += [(path, _READ) for path in read]
-    wanted += [(path, _WRITE) for path in write]
     if devices:
         wanted += [(path, _READ) for path in gpu_files.readable()]
-        wanted.append((gpu_files.THREADS, _WRITE_FILE | _TRUNCATE))
+        special = ((gpu_files.THREADS, _WRITE_FILE | _TRUNCATE), (gpu_files.LISTED, _READ_DIR))
+        wanted += [(path, rights) for path, rights in special if path.exists()]
+    wanted += [(path, _WRITE) for path in write]
+    wanted += [(path, _READ) for path in read]
     return wanted + [(path, _DEVICE) for path in (Path(os.devnull), *devices)]
 
 
@@ -320,11 +311,22 @@ def _restrict(
         os.close(_open_path(path))
         shown[path] = max(_access(path, rights), shown.get(path, Access.PASS))
     try:
+        mount_namespace.enter()
+        # Capabilities belong to each thread. The threads are hidden once the first view is in place.
+        if gpu_files.THREADS.exists() and (older := run_in_native_threads(_drop_capabilities)):
+            gaps.append(f"{older} threads keep their capabilities")
         mount_namespace.show_only(shown, program=program, may_narrow=may_narrow)
     except OSError as error:
         gaps += [no_landlock, f"{_MOUNTS}: {error.strerror}"]
         return ""
     return _MOUNTS
+
+
+def _drop_capabilities() -> bool:
+    with contextlib.suppress(OSError):
+        drop_capabilities()
+        return True
+    return False
 
 
 def _access(path: Path, rights: int) -> Access:
@@ -350,14 +352,19 @@ def _apply_landlock(abi: int, wanted: Iterable[tuple[Path, int]], gaps: list[str
     try:
         for path, rights in wanted:
             _allow(rules, path, rights & handled)
-        if older := len(list(Path("/proc/self/task").iterdir())) - 1:
+        if older := run_in_native_threads(lambda: not _no_new_privileges() and _enforce(rules)):
             gaps.append(f"landlock for {older} threads started before")
-        if _libc.syscall(_LANDLOCK_RESTRICT_SELF, rules, 0) != 0:
+        if not _enforce(rules):
             gaps.append(f"landlock: {os.strerror(ctypes.get_errno())}")
             return 0
     finally:
         os.close(rules)
     return abi
+
+
+def _enforce(rules: int) -> bool:
+    """Confine the calling thread."""
+    return bool(_libc.syscall(_LANDLOCK_RESTRICT_SELF, rules, 0) == 0)
 
 
 def _open_path(path: Path) -> int:
@@ -380,6 +387,11 @@ def _allow(rules: int, path: Path, rights: int) -> None:
         kind = _LANDLOCK_RULE_PATH_BENEATH
         outcome = _libc.syscall(_LANDLOCK_ADD_RULE, rules, kind, beneath, 0)
         assert outcome == 0, f"landlock rule for {path}: {os.strerror(ctypes.get_errno())}"
+        # A rule belongs to an inode. /proc and other file systems without a disk make a new inode for a name that the
+        # kernel has dropped from its cache, unless the name is in use. That must also hold for a program started here.
+        if os.major(os.fstat(place).st_dev) == 0 and len(_pinned) < _PINNED_MAX and not path.is_char_device():
+            _pinned.append(os.dup(place))
+            os.set_inheritable(_pinned[-1], True)
     finally:
         os.close(place)
 

@@ -184,8 +184,8 @@ one kind that lists the network's interfaces (getifaddrs(3)).
 """
 
 CUDA_CALLS = frozenset({"memfd_create", "socket", "bind", "listen"})
-"""``cuInit`` fails without them: it listens on an abstract Unix socket, ``@cuda-uvmfd-*`` (canonical/snapd,
-``interfaces/builtin/opengl.go``). Without ``connect`` and ``accept``, no data pass through such a socket."""
+"""For llama-server, which starts CUDA in its sandbox. ``cuInit`` fails without them: it listens on an abstract Unix
+socket, ``@cuda-uvmfd-*`` (canonical/snapd, ``interfaces/builtin/opengl.go``)."""
 
 SERVER_CALLS = frozenset({"execve", "socket", "bind", "listen", "accept", "accept4"})
 """Calls with which a process becomes a server on a Unix socket. Landlock decides which program, and where the socket

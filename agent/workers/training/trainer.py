@@ -79,12 +79,14 @@ from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.bundles.package_path import add_packages
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
+from agent.workers.runtime.control_channel import TEXT_CHARS_MAX
+from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.freed_memory_wiping import overwritten
 from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
-from agent.workers.sandbox.sandbox import confine, confine_further, refuse_cuda_socket
+from agent.workers.sandbox.sandbox import confine, confine_further
 from agent.workers.sandbox.system_call_filter import DENIED, UNCOUNTED
-from agent.workers.training import checkpoints, scaffold
+from agent.workers.training import checkpoints, gpu_start, scaffold
 from agent.workers.training.answers.answer_numbers import unpacked
 from agent.workers.training.answers.predict_evaluation import Predictor, evaluate_with_predict
 from agent.workers.training.answers.verdict import Judge, names_to_check
@@ -759,10 +761,13 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     folder, dataset = Path(wanted.folder), Path(wanted.dataset) if wanted.dataset else None
     # Each of several processes has a GPU of its own, and sees all of them, as with torchrun.
     gpus = range(wanted.gpu, wanted.gpu + wanted.rank.processes) if wanted.gpu >= 0 else (-1,)
-    devices = tuple(dict.fromkeys(path for one in gpus for path in gpu_devices(one)))
     os.environ.update(CUDA_DEVICE_ORDER="PCI_BUS_ID", CUDA_VISIBLE_DEVICES=",".join(map(str, gpus)))
     if is_rank := wanted.rank.processes > 1:
         prepare_rank(wanted.rank, channel.fileno())
+    opened, device = OpenDevices(gpu_start.__name__, wanted.device), f"cuda:{wanted.rank.number}"
+    if wanted.gpu >= 0:
+        opened.open(device, (path for one in gpus for path in gpu_devices(one)))
+    devices = opened.files
     packages = (Path(wanted.packages),) if wanted.packages else ()
     for one in packages:
         add_packages(one)
@@ -776,7 +781,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     for one in base:
         link_weights(source, one)
     sandbox = confine(
-        read=(*(() if dataset is None else paths_read(dataset)), *packages, *base),
+        read=(*(() if dataset is None else paths_read(dataset)), *packages, *base, *opened.read),
         write=(folder,),
         devices=devices,
         memory_bytes=wanted.memory_bytes or None,
@@ -786,15 +791,20 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         may_narrow=wanted.has_code,
     )
 
+    opened.check()
+    if passed_over := opened.failures.get(device, "")[:TEXT_CHARS_MAX]:
+        gpu_start.hide_gpu()
+        print(f"warning: this site's GPU is not used: {passed_over}")  # noqa: T201 - into the job's log
+
     def seal(images: Sequence[Path]) -> None:
         """Close a data file to the job's code, which then sees only the table."""
         folders = (dataset,) if dataset is not None and dataset.is_dir() else ()
         gap = confine_further(
-            read=(*folders, *images, *packages, *base), write=(folder,), devices=devices, has_own_network=is_rank
+            read=(*folders, *images, *packages, *base, *opened.read),
+            write=(folder,),
+            devices=devices,
+            has_own_network=is_rank,
         )
-        if is_rank and devices and not gap:
-            torch.cuda.is_available()  # calls cuInit
-            gap = refuse_cuda_socket()
         if gap:
             raise AttemptFailed("own code of jobs is not run at this site", why=f"it cannot be confined: {gap}")
 
@@ -802,7 +812,8 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     sys.path.insert(0, str(source))
     load_without_workers()
     torch.set_num_threads(1)  # others that ran before ``seal`` would keep their access to files
-    channel.send(FROM_TRAINER.pack(TrainerReady(f"torch {torch.__version__}", sandbox)))
+    used = device if devices and not passed_over else "cpu"
+    channel.send(FROM_TRAINER.pack(TrainerReady(f"torch {torch.__version__}", sandbox, used, passed_over)))
     trainer = Trainer(
         folder, lambda progress: channel.send(FROM_TRAINER.pack(progress)), seal, wanted.threads, wanted.rank
     )

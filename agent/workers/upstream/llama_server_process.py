@@ -18,7 +18,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Final
 
@@ -30,8 +30,8 @@ from agent.workers.runtime.control_channel import start_thread
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.upstream.llama_server_model import CONTEXT, LlamaServerModel
 from agent.workers.upstream.llama_server_placement import VERBOSITY, Placement
+from agent.workers.upstream.llama_server_rehearsal import SANDBOX, Rehearsal, rehearse
 
-SANDBOX: Final = "agent.workers.upstream.llama_server_sandbox"
 SOCKET: Final = "server.sock"
 """The ending tells llama-server that this is not a host's name."""
 LOAD_S_MAX: Final = 3600.0
@@ -127,6 +127,7 @@ class LlamaServerProcess:
                 SANDBOX,
                 folder,
                 str(settings.memory_bytes),
+                self.rehearsal.files,
                 settings.program,
                 *options,
                 *settings.options,
@@ -158,6 +159,11 @@ class LlamaServerProcess:
         if options:
             self._is_listening.wait(END_S)  # it logs in a thread, which may lag behind
         return tokens
+
+    @cached_property
+    def rehearsal(self) -> Rehearsal:
+        """What the program has shown in runs without a model; raises as ``rehearse``."""
+        return rehearse(self._settings.program, self._settings.device)
 
     def stop(self) -> str:
         """End the server, unless it has ended; return how it has."""

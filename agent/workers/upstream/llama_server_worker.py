@@ -15,8 +15,9 @@ from agent.foundation.errors import AtollError
 from agent.serving.language.model_interface import language_signature
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import LoadModel, ModelLoaded, ModelRefused
-from agent.wire.worker_settings import LlamaServerSettings
+from agent.wire.worker_settings import GPU_REQUIRED, LlamaServerSettings
 from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread
+from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.upstream.llama_server_model import LlamaServerModel, read_model
 from agent.workers.upstream.llama_server_process import LlamaServerProcess
@@ -33,7 +34,7 @@ class LlamaServerWorker(ModelServerWorker):
     """Handles the control process's messages, while other threads keep the server running and pass requests on."""
 
     def __init__(self, control: ControlChannel, settings: LlamaServerSettings) -> None:
-        self._process = LlamaServerProcess(settings)
+        self._process, self._is_gpu_required = LlamaServerProcess(settings), settings.device.is_required
         super().__init__(control, self._process.server)
 
     def _load(self, message: LoadModel, descriptors: list[int]) -> None:
@@ -61,19 +62,28 @@ class LlamaServerWorker(ModelServerWorker):
         wants_gpu = any(one != "CPUExecutionProvider" for one in message.providers)
         while True:
             try:
+                wants_gpu |= self._is_gpu_required or self._process.rehearsal.has_gpu
                 self._process.start(message.name, model, self._has_failed.set, has_gpu=wants_gpu or bool(gpu_devices()))
+                placed = self._placed(loaded, wants_gpu=wants_gpu)
             except (AtollError, OSError) as error:
                 self._control.send(refusal(loaded.key, error))
                 return
-            self._control.send(self._placed(loaded, wants_gpu=wants_gpu))
+            self._control.send(placed)
             self._wait_for_silence()
             reason = f"llama-server has ended ({self._process.stop()}), and is started again"
             self._control.send(ModelRefused(loaded.key, reason, is_temporary=True))
             time.sleep(RETRY_EVERY_S)
 
     def _placed(self, loaded: ModelLoaded, *, wants_gpu: bool) -> ModelLoaded:
-        """Add where the server has put the model, and why not on the GPU."""
-        device, cause = self._process.placement.device, self._process.placement.cause
+        """Add where the server has put the model, and why not on the GPU.
+
+        Raises:
+            LoadRefused: it is on the CPU, and the operator demands the GPU.
+        """
+        device, cause = self._process.placement.device, self._process.rehearsal.fault or self._process.placement.cause
+        if device is Device.CPU and self._is_gpu_required:
+            self._process.stop()
+            raise LoadRefused(GPU_REQUIRED, why=cause)
         if device is Device.GPU or (device is Device.CPU and not wants_gpu):
             return replace(loaded, device=device)
         return replace(loaded, device=device, passed_over=(cause,), service_us=ASSUMED_US * SLOWER[device])

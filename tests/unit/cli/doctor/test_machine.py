@@ -3,7 +3,6 @@
 import re
 import resource
 import sqlite3
-import subprocess
 import sys
 import tomllib
 from importlib.metadata import PackageNotFoundError
@@ -97,28 +96,6 @@ def test_libraries_for_a_gpu_that_is_not_there_are_told(monkeypatch: pytest.Monk
 
 
 @pytest.mark.process
-@pytest.mark.parametrize(
-    ("result", "is_ok", "evidence"),
-    [
-        ("0", True, "CUDA starts in the sandbox"),
-        ('open("/etc/passwd", O_RDONLY) < 0 ? 304 : 0', False, "but not inside (cuInit returns error 304)"),
-        ("100", True, "even outside the sandbox (cuInit returns error 100)"),
-    ],
-)
-def test_cuda_is_started_inside_and_outside_the_sandbox(
-    result: str, evidence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_ok: bool
-) -> None:
-    source = f"#include <fcntl.h>\nint cuInit(unsigned flags) {{ return {result}; }}"
-    build = ["gcc", "-shared", "-fPIC", "-x", "c", "-o", tmp_path / "libcuda.so.1", "-"]
-    subprocess.run(build, input=source, text=True, check=True)
-    monkeypatch.setenv("LD_LIBRARY_PATH", str(tmp_path))
-    monkeypatch.setattr(machine, "_has_gpu", lambda: True)
-    monkeypatch.setattr(machine, "_gpu", lambda: machine.fine(""))
-    found = findings()["gpu: sandbox"]
-    assert evidence in found.evidence
-    assert found.ok == is_ok
-
-
 def test_both_runtimes_at_once_are_advised_against(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "version", lambda _: "1")
     found = findings()["onnxruntime"]

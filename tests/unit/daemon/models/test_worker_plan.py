@@ -12,7 +12,7 @@ from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, PIPELINE, UPSTREAM, ModelKind
 from agent.wire.worker_messages import TO_WORKER
-from agent.wire.worker_settings import OnnxSettings, UpstreamSettings
+from agent.wire.worker_settings import DeviceSettings, OnnxSettings, UpstreamSettings
 
 VERSION = ModelVersion("m", "1", bytes(32), 1, "onnx", ())
 BIG = UpstreamPart("http://127.0.0.1:1/v1", Path("/key"), "BIG_KEY", requests=7, public=True)
@@ -27,7 +27,7 @@ def plan(threads: int = 1, gpus: Sequence[str] = (), providers: Sequence[str] = 
 def test_threads_and_slots_are_shared_among_the_workers() -> None:
     found = plan(7, workers=3, slots=16)
     assert (len(found.devices), found.slots) == (3, 6)
-    assert found.onnx == OnnxSettings(threads=2, workers=3, quiet_threads=8)
+    assert found.onnx == OnnxSettings(threads=2, workers=3, quiet_threads=8, device=DeviceSettings(("CPU",)))
 
 
 def test_few_runs_at_once_may_use_all_cores() -> None:
@@ -58,7 +58,7 @@ def test_the_operators_wishes_reach_the_shared_workers() -> None:
         "sessions_bytes": 5,
     }
     found = plan(batch_delay_ms=2.5, worker_memory_bytes=6, **same).shared(0).settings
-    assert found == OnnxSettings(batch_delay_s=0.0025, memory_bytes=6, **same)
+    assert found == OnnxSettings(batch_delay_s=0.0025, memory_bytes=6, device=DeviceSettings(("CPU",)), **same)
 
 
 def test_a_small_machine_has_one_worker_and_a_large_one_several() -> None:
@@ -94,7 +94,12 @@ def test_the_worker_that_decodes_the_files_of_clients_has_the_operators_memory_l
 def test_a_trial_has_the_limits_of_the_shared_workers_and_one_thread() -> None:
     found = plan(16, worker_memory_bytes=6).trial(VERSION).settings
     assert found == OnnxSettings(
-        memory_bytes=6, batch_rows_max=1, has_extensions=True, fuse_operators=False, compares_fusion=True
+        memory_bytes=6,
+        batch_rows_max=1,
+        has_extensions=True,
+        fuse_operators=False,
+        compares_fusion=True,
+        device=DeviceSettings(("CPU",)),
     )
 
 

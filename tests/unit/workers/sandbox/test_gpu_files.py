@@ -27,7 +27,7 @@ def test_the_gpu_of_a_jetson_has_files_of_its_own(tmp_path: Path) -> None:
     assert gpu_devices(-1, tmp_path) == ()
 
 
-def test_the_toolkit_and_the_drivers_folders_can_be_read(tmp_path: Path) -> None:
-    for name in ("proc/driver/nvidia", "usr/local/cuda-13.0", "usr/local/share"):
+def test_the_folders_of_drivers_can_be_read(tmp_path: Path) -> None:
+    for name in ("proc/driver/nvidia", "usr/share/vulkan", "usr/local/share"):
         (tmp_path / name).mkdir(parents=True)
-    assert [one.name for one in readable(tmp_path)] == ["nvidia", "cuda-13.0"]
+    assert [one.name for one in readable(tmp_path)] == ["nvidia", "vulkan"]

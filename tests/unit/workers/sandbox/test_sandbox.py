@@ -243,22 +243,18 @@ def test_only_a_worker_with_a_gpu_may_name_its_threads_as_cuda_does(tmp_path: Pa
 WITH_GPU = """
     plain = confine
     confine = lambda **given: plain(**given, devices=[Path("/dev/zero")], has_own_network={})
-    name = f"\\0cuda-uvmfd-test-{{os.getpid()}}"
     made = lambda flags=0: socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | flags)
 """
 
 
-def test_a_worker_with_a_gpu_may_listen_as_cuda_does_and_reaches_nobody(tmp_path: Path) -> None:
+def test_a_worker_with_a_gpu_reads_the_files_of_cuda_and_makes_no_socket(tmp_path: Path) -> None:
     needed = [
-        "own = made(socket.SOCK_NONBLOCK); own.bind(name); own.listen(128)",
         "open('/proc/sys/vm/mmap_min_addr').read()",
         "open('/proc/devices').read()",
         *(f"os.close(os.open({path!r}, os.O_RDONLY))" for path in OF_HARDWARE if Path(path).exists()),
     ]
     refused = [
-        "made().connect(name)",
-        "own.accept()",
-        *["made().bind(str(folder / 'write' / 's'))"] * bool(landlock_abi()),  # a writable mount allows it
+        "made()",
         "socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)",
         "socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)",
         "socket.socket(socket.AF_INET, socket.SOCK_STREAM)",
@@ -269,19 +265,13 @@ def test_a_worker_with_a_gpu_may_listen_as_cuda_does_and_reaches_nobody(tmp_path
     ]
     found = outcomes([*needed, *refused], tmp_path, WITH_GPU.format(False))
     assert found == dict.fromkeys(needed, "done") | dict.fromkeys(refused, "PermissionError")
-    without = ["socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)", *needed[1:]]
+    without = ["socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)", *needed]
     assert {*outcomes(without, tmp_path).values()} == {"PermissionError"}
 
 
-def test_a_process_that_may_connect_makes_no_unix_socket_after_cuda_has_started(tmp_path: Path) -> None:
-    steps = [
-        "own = made(); own.bind(name); own.listen(128)",
-        "from agent.workers.sandbox.sandbox import refuse_cuda_socket; assert not refuse_cuda_socket()",
-        "made()",
-        "socket.socket().close()",
-    ]
-    found = outcomes(steps, tmp_path, WITH_GPU.format(True))
-    assert list(found.values()) == ["done", "done", "PermissionError", "done"]
+def test_a_process_with_a_gpu_that_may_connect_makes_no_unix_socket(tmp_path: Path) -> None:
+    found = outcomes(["made()", "socket.socket().close()"], tmp_path, WITH_GPU.format(True))
+    assert list(found.values()) == ["PermissionError", "done"]
 
 
 def test_a_thread_that_is_older_is_named_as_a_gap(tmp_path: Path) -> None:

@@ -1,0 +1,96 @@
+/* A stand-in for NVIDIA's driver, CUDA's runtime and cuBLAS; see stand_in_cuda.py.
+   The GPU's memory is the host's, cuBLAS multiplies on the CPU, and all other kernels do nothing. */
+#define _GNU_SOURCE
+#include <fcntl.h>
+#include <pthread.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <unistd.h>
+
+enum { OPERATING_SYSTEM = 304, NO_KERNEL_IMAGE = 209 };
+static int started, last_error, orders[2], answers[2];
+
+static int can_read(const char *path) {
+    int file = open(path, O_RDONLY);
+    return file >= 0 && !close(file);
+}
+
+/* The driver's own thread blocks all signals, and opens what it is told to, as code that took it over would. */
+static void *serve(void *unused) {
+    sigset_t all;
+    sigfillset(&all);
+    pthread_sigmask(SIG_SETMASK, &all, 0);
+    for (const char *path; read(orders[0], &path, sizeof path) > 0;) {
+        char answer = can_read(path);
+        if (write(answers[1], &answer, 1) != 1) break;
+    }
+    return unused;
+}
+
+int driver_thread_reads(const char *path) {
+    char answer = -1;
+    if (write(orders[1], &path, sizeof path) < 0 || read(answers[0], &answer, 1) < 0) return -1;
+    return answer;
+}
+
+/* Its start needs a file and a socket that no sandbox allows, and does not survive a fork. */
+int cuInit(unsigned flags) {
+    pthread_t thread;
+    if (started) return started == getpid() ? 0 : 3;
+    if (!can_read("/etc/passwd") || close(socket(AF_UNIX, SOCK_DGRAM, 0))) return OPERATING_SYSTEM;
+    if (pipe(orders) || pipe(answers) || pthread_create(&thread, 0, serve, 0)) return OPERATING_SYSTEM;
+    started = getpid();
+    return driver_thread_reads("/dev/null") != 1;
+}
+
+int cudaLaunchKernel(void) {
+    if (CRASHES) abort();
+    if (MAJOR < 8) return last_error = NO_KERNEL_IMAGE;
+    if (*LATER && !can_read(LATER)) return last_error = OPERATING_SYSTEM;
+    if (NEEDS_SOCKET && close(socket(AF_UNIX, SOCK_DGRAM, 0))) return last_error = OPERATING_SYSTEM;
+    return 0;
+}
+int __cudaLaunchKernel(void) { return cudaLaunchKernel(); }
+int cudaPeekAtLastError(void) { return last_error; }
+int cudaGetLastError(void) { int error = last_error; last_error = 0; return error; }
+const char *cudaGetErrorString(int error) {
+    return error == NO_KERNEL_IMAGE ? "no kernel image is available for execution on the device" : "OS call failed";
+}
+const char *cudaGetErrorName(int error) { return "cudaError"; }
+
+int cuDeviceGetName(char *name, int size, int device) { return !strncpy(name, "Stand-in GPU", size); }
+int cuDeviceGetAttribute(int *value, int which, int device) {
+    *value = which == 75 ? MAJOR : which == 76 ? 0 : 1024;
+    return 0;
+}
+int cudaDeviceGetAttribute(int *value, int which, int device) { return cuDeviceGetAttribute(value, which, device); }
+int cudaGetDeviceProperties(int *properties, int device) { /* cudaDeviceProp of CUDA 13, as 252 ints */
+    for (int at = 0; at < 252; at++) properties[at] = at < 76 ? 0 : 1024;
+    properties[90] = MAJOR, properties[91] = 0;
+    return cuInit(0);
+}
+int cudaGetDeviceCount(int *count) { *count = 1; return cuInit(0); }
+int cudaSetDevice(int device) { return cuInit(0); }
+int cudaGetDevice(int *device) { return *device = 0; }
+int cudaMemGetInfo(size_t *unused, size_t *total) { *unused = *total = 1L << 30; return 0; }
+int cudaMalloc(void **place, size_t size) { return posix_memalign(place, 256, size); }
+int cudaMallocHost(void **place, size_t size) { return cudaMalloc(place, size); }
+int cudaMemcpy(void *to, const void *from, size_t size) { memmove(to, from, size); return 0; }
+int cudaMemcpyAsync(void *to, const void *from, size_t size) { return cudaMemcpy(to, from, size); }
+int cudaStreamCreateWithFlags(void **stream) { *stream = &started; return 0; }
+int cublasCreate_v2(void **handle) { *handle = &started; return 0; }
+
+int cublasSgemm_v2(void *handle, int turn_a, int turn_b, int m, int n, int k, const float *alpha, const float *a,
+                   int step_a, const float *b, int step_b, const float *beta, float *c, int step_c) {
+    for (int row = 0; row < m; row++)
+        for (int column = 0; column < n; column++) {
+            float sum = 0, *place = &c[row + column * step_c];
+            for (int at = 0; at < k; at++)
+                sum += a[turn_a ? at + row * step_a : row + at * step_a] *
+                       b[turn_b ? column + at * step_b : at + column * step_b];
+            *place = *alpha * sum + (*beta ? *beta * *place : 0);
+        }
+    return 0;
+}
