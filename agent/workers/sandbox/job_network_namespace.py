@@ -7,7 +7,7 @@ process makes it and the others enter it, before each confines itself.
 An ordinary user may make a network namespace inside a user namespace of its own, if the system allows that. There it
 has all capabilities, which each process gives up again.
 
-Sources: namespaces(7), user_namespaces(7), netdevice(7).
+Sources: namespaces(7), user_namespaces(7), netdevice(7), ioctl_ns(2).
 """
 
 import ctypes
@@ -15,10 +15,12 @@ import fcntl
 import os
 import socket
 import struct
+from pathlib import Path
 
 from agent.workers.sandbox.user_namespace import CLONE_NEWUSER, check, drop_capabilities, enter_user_namespace
 
 _CLONE_NEWNET = 0x40000000
+_NS_GET_USERNS = 0xB701
 _SIOCSIFFLAGS, _IFF_UP = 0x8914, 0x1
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -42,10 +44,8 @@ def enter_network(pid: int) -> None:
     Raises:
         OSError: the system does not allow it.
     """
-    for name, kind in (("user", CLONE_NEWUSER), ("net", _CLONE_NEWNET)):
-        namespace = os.open(f"/proc/{pid}/ns/{name}", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            check("setns", _libc.setns(namespace, kind))
-        finally:
-            os.close(namespace)
+    # The network's owner, and not that process's user namespace: without Landlock it has entered a further one.
+    with Path(f"/proc/{pid}/ns/net").open("rb") as network, os.fdopen(fcntl.ioctl(network, _NS_GET_USERNS)) as owner:
+        check("setns", _libc.setns(owner.fileno(), CLONE_NEWUSER))
+        check("setns", _libc.setns(network.fileno(), _CLONE_NEWNET))
     drop_capabilities()

@@ -23,6 +23,7 @@ __test__ = PROVES
 pytestmark = [pytest.mark.process, pytest.mark.root, pytest.mark.timeout(1800)]
 
 PROLOGUE = """
+unset PYTHONDONTWRITEBYTECODE  # pip has compiled nothing
 ip link set lo up
 mount -t tmpfs tmpfs /srv
 cd /mnt/source

@@ -7,6 +7,7 @@ from pathlib import Path
 PROGRAM = """
 import os, socket
 from agent.workers.sandbox.job_network_namespace import enter_network, make_network
+from agent.workers.sandbox.user_namespace import enter_user_namespace
 
 def outcome(there):
     with socket.socket() as connection:
@@ -20,6 +21,7 @@ first = os.fork()
 if not first:
     os.close(ended)
     make_network()
+    enter_user_namespace(0)  # as its sandbox does on a kernel without Landlock
     inside = socket.create_server(("127.0.0.1", 29500))
     os.write(made, b"1")
     os.read(over, 1)
