@@ -44,6 +44,8 @@ LATE_S = 10.0 if IS_BUSY else 0.0
 POLL_S, POLL_S_MAX = 0.02, 0.5 if IS_BUSY else 0.05
 """Pauses between questions. They become longer while tests run beside each other, as each question costs CPU time."""
 CLI_S_MAX = 60.0 * PATIENCE
+WITH_TRAINERS = {("job", "submit"), ("job", "try")}
+"""Commands that start trainers, and so are forked from the process that has loaded PyTorch."""
 T = TypeVar("T")
 
 _addresses = count(1)
@@ -134,12 +136,12 @@ class Daemon:
         return self.admin.get(path, **query)
 
     def cli(
-        self, *arguments: str, ok: bool = True, text: str = "", timeout_s: float = CLI_S_MAX
+        self, *arguments: str, ok: bool = True, text: str = "", timeout_s: float = CLI_S_MAX, is_fresh: bool = False
     ) -> subprocess.CompletedProcess[str]:
-        """Run a verb of the command line against this site."""
+        """Run a verb of the command line against this site; ``is_fresh``: in a Python that has loaded nothing yet."""
         self.wait_for_orphans()
         words = [*arguments, "--config", str(self.config)]
-        if Daemon.program:
+        if Daemon.program or is_fresh:
             done = subprocess.run(
                 [*self.within, *ATOLL, *words],
                 cwd=ROOT,
@@ -150,7 +152,7 @@ class Daemon:
                 check=False,
             )
         else:
-            done = preloaded().run(words, self.space, text, timeout_s)
+            done = preloaded(for_sites=arguments[:2] in WITH_TRAINERS).run(words, self.space, text, timeout_s)
         if ok:
             assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}\n{self.log()}"
         return done

@@ -14,6 +14,7 @@ import runpy
 import signal
 import subprocess
 import sys
+import tempfile
 import traceback
 import warnings
 from collections.abc import Callable, Sequence
@@ -27,6 +28,7 @@ MODULES = (
     "agent.workers.aggregation.aggregation",
     "agent.workers.data.dataset_summary",
     "agent.workers.dataset_sums",
+    "agent.workers.sandbox.confined_converter",
 )
 IMPORTED_LATE = ("agent.gateway.grpc.server", "sklearn.datasets", "sklearn.metrics")
 """What they import when they run, and the code of examples."""
@@ -45,11 +47,11 @@ def load() -> None:
     os.environ |= {"OPENBLAS_NUM_THREADS": "1", "ORT_DISABLE_TELEMETRY": "1"}
     for name in (*MODULES, *IMPORTED_LATE):
         importlib.import_module(name)
-    _export_a_model()
+    export_a_model()
     subprocess._fork_exec = fork_module
 
 
-def _export_a_model() -> None:
+def export_a_model() -> None:
     """PyTorch's exporter loads half of itself at its first use. One thread: others would not survive a fork."""
     import torch  # noqa: PLC0415 - loaded by the server
     from torch.onnx._internal.exporter._registration import ONNXRegistry  # noqa: PLC0415
@@ -131,6 +133,7 @@ def _become(given) -> None:
     if environment is not None:
         os.environ.clear()
         os.environ.update(os.fsdecode(one).split("=", 1) for one in environment)
+    tempfile.tempdir = None  # the environment may name another one
     signal.set_wakeup_fd(-1)
     for number in (signal.SIGTERM, signal.SIGCHLD):
         signal.signal(number, signal.SIG_DFL)

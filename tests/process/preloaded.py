@@ -124,7 +124,7 @@ def preloaded(*, for_sites: bool = False) -> Preloaded:
     """The server for commands, or for sites; it ends when the process does that started it.
 
     Test processes inherit the servers of the one that started them. A process with PyTorch takes five times as long to
-    fork, so commands have a server without it.
+    fork, so commands that start no trainer have a server without it.
     """
     variable = "ATOLL_PRELOADED_SITES" if for_sites else "ATOLL_PRELOADED"
     if variable not in os.environ:

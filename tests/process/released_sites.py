@@ -1,6 +1,9 @@
 """Sites that run a released commit, taken from the git history, until they are upgraded to this checkout."""
 
+import compileall
+import fcntl
 import io
+import shutil
 import subprocess
 import sys
 import tarfile
@@ -16,15 +19,28 @@ FIRST_RELEASED = "4ffc3cd"
 
 
 def released_program(folder: Path, commit: str = RELEASED) -> tuple[str, ...]:
-    """Unpack the release into ``folder``, and return its ``atoll`` command."""
-    words = ["git", "archive", commit, "agent", "firmware_profiles"]
-    done = subprocess.run(words, cwd=ROOT, capture_output=True, check=False)
-    assert done.returncode == 0, f"this test needs the git history: {done.stderr.decode()}"
-    with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
-        archive.extractall(folder)
+    """Put the release into ``folder``, and return its ``atoll`` command."""
+    shutil.copytree(_compiled(commit), folder, dirs_exist_ok=True)
     place = ("-C", str(folder)) if commit == FIRST_RELEASED else ()  # its children start without -P
     variables = (f"PYTHONPATH={folder}", "PYTHONDONTWRITEBYTECODE=")
     return "env", *place, *variables, sys.executable, "-P", "-m", "agent"
+
+
+def _compiled(commit: str) -> Path:
+    """Return a folder with the release and its bytecode, made once: each site would compile it for seconds."""
+    folder = ROOT / ".cache" / f"release-{commit}-{sys.implementation.cache_tag}"
+    folder.parent.mkdir(exist_ok=True)
+    with (folder.parent / "release.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # another test process may make it, too
+        if not (folder / "complete").exists():
+            words = ["git", "archive", commit, "agent", "firmware_profiles"]
+            done = subprocess.run(words, cwd=ROOT, capture_output=True, check=False)
+            assert done.returncode == 0, f"this test needs the git history: {done.stderr.decode()}"
+            with tarfile.open(fileobj=io.BytesIO(done.stdout)) as archive:
+                archive.extractall(folder)
+            assert compileall.compile_dir(folder / "agent", quiet=1)
+            (folder / "complete").touch()
+    return folder
 
 
 class ReleasedSite(NetworkSite):

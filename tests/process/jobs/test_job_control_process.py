@@ -197,7 +197,9 @@ def test_job_try_stops_starts_and_evaluates_as_a_cluster_does(sites: list[Daemon
     hub = sites[0]
     given = ("--data", str(hub.folder / "rows.csv"), "--sites", "1", "--holdout", "0.2")
     file = job_file(hub, rounds=20, patience=2, best="-loss")
-    tried = hub.json("job", "try", file, *given, "--out", str(hub.folder / "tried"))
+    # The one trainer that imports PyTorch and its exporter itself, as users' trainers do.
+    done = hub.cli("job", "try", file, *given, "--out", str(hub.folder / "tried"), "--json", is_fresh=True)
+    tried = json.loads(done.stdout)
     assert (len(tried["rounds"]), tried["best"]) == (6, 3)
     inputs, targets = pooled(sites[:1], 1)
     session = onnxruntime.InferenceSession(hub.folder / "tried/model.onnx")

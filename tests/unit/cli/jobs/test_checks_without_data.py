@@ -9,7 +9,7 @@ from agent.cli.jobs.code_bundling import make_bundle
 from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.usefixtures("forks")]
 
 MODEL = "import torch\ndef model():\n    return torch.nn.Linear(2, 2)\n"
 

@@ -73,6 +73,7 @@ def test_a_cross_encoder_rates_documents(tmp_path: Path) -> None:
     assert best == {**results[0], "document": {"text": documents[results[0]["index"]]}}
 
 
+@pytest.mark.usefixtures("forks")
 def test_what_the_files_of_a_folder_mean(tmp_path: Path) -> None:
     folder = encoder_folder(tmp_path / "small")
     assert settings(folder) == EncoderSettings("embedding", CONTEXT, 0, is_normalized=True)
@@ -97,6 +98,7 @@ def test_what_the_files_of_a_folder_mean(tmp_path: Path) -> None:
     assert encoder_task(rates) == ""
 
 
+@pytest.mark.usefixtures("forks")
 def test_what_cannot_be_served_is_refused_with_the_reason(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     folder = encoder_folder(tmp_path / "small")
     (folder / "onnx/model.onnx").unlink()

@@ -73,6 +73,7 @@ def test_a_converted_folder_gets_what_a_site_needs(tmp_path: Path) -> None:
         ({"rope_scaling": {"long_factor": []}, "original_max_position_embeddings": 700}, -1, 700, "LongRoPE"),
     ],
 )
+@pytest.mark.usefixtures("forks")
 def test_texts_are_limited_to_what_the_builders_graph_answers_rightly(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], config: dict, window: int, context: int, told: str
 ) -> None:

@@ -83,6 +83,7 @@ def test_the_comparison_finds_that_the_builder_computes_olmo_wrongly(tmp_path: P
 
 
 @pytest.mark.timeout(600)  # two processes import PyTorch
+@pytest.mark.usefixtures("forks")
 def test_a_push_hands_over_to_the_builder_and_compares_the_result(tmp_path: Path) -> None:
     tiny_generator(tmp_path, "mistral3", is_rounded=False, **MODELS["mistral3"])
     add_tokenizer(tmp_path)
