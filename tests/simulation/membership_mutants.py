@@ -211,17 +211,17 @@ MUTANTS: dict[str, MembershipUnderTest] = {
 
 SHOWN_BY = {
     "sender by address": 8,
-    "one member may speak for another": 24,
+    "one member may speak for another": 15,
     "sequence not kept over restarts": 2,
-    "suspicion too short": 3,
-    "dead never retried": 47,
+    "suspicion too short": 4,
+    "dead never retried": 8,
     "boot epoch not synced to disk": 3,
-    "signature unchecked": 24,
+    "signature unchecked": 15,
     "revoked key accepted": 2,
-    "incarnation taken from others": 15,
+    "incarnation taken from others": 10,
     "left overwritten by an old record": 6,
-    "own stall ignored": 20,
-    "rumors not passed on": 15,
-    "no sync after the first": 8,
+    "own stall ignored": 15,
+    "rumors not passed on": 135,
+    "no sync after the first": 13,
 }
 """A seed that shows the mutant's fault; seed 1 does for the others. The test tries all seeds if it no longer does."""

@@ -411,7 +411,8 @@ def test_jobs_that_are_buried_at_once_end_everywhere_alike() -> None:
 
 def test_a_site_that_forgets_its_tombstones_is_caught() -> None:
     """It votes in a register that it has given up, as if it had never held it."""
-    found = (simulate(seed, BURIED, JobsUnderTest(tombstones=lambda _: {})) for seed in range(1, 1001))
+    seeds = (93, *range(1, 1001))  # first one that is known to show it
+    found = (simulate(seed, BURIED, JobsUnderTest(tombstones=lambda _: {})) for seed in seeds)
     assert any("went back" in one for report in found for one in report.violations)
 
 
