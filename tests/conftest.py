@@ -1,6 +1,7 @@
 """Settings of all tests."""
 
 import gc
+import os
 import subprocess
 from collections.abc import Iterator
 
@@ -10,6 +11,10 @@ from hypothesis import HealthCheck, settings
 from tests import cpu_time
 from tests.effort import PROVES, portion
 from tests.process import forked_children
+
+# Before PyTorch and numpy are loaded. Their threads wait for each other by spinning, which on cores that other tests
+# use as well takes many times the CPU time of the work. Forked trainers, which choose their own number, sleep instead.
+os.environ |= {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", "OMP_WAIT_POLICY": "PASSIVE"}
 
 settings.register_profile(
     "atoll",
@@ -30,6 +35,13 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Leave out the tests that are marked ``prove``, unless ``make prove`` runs or the option ``-m`` names the mark."""
+    if not PROVES and "prove" not in config.getoption("markexpr"):
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("prove")])
+        items[:] = [item for item in items if not item.get_closest_marker("prove")]
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -9,10 +9,12 @@ import pytest
 from daemon_cluster import ROOT, patient
 from preloaded import preloaded
 
+from tests.effort import only_first
+
 
 @pytest.mark.process
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize("has_npm", [True, False], ids=["mnist", "digits"])
+@pytest.mark.parametrize("has_npm", only_first(1, [True, False]), ids=["mnist", "digits"])
 def test_the_demo_shows_what_it_claims(tmp_path: Path, *, has_npm: bool) -> None:
     figures = tmp_path / "figures.json"
     words = ["demo", "--rounds", "4", "--figures", str(figures)]

@@ -1,4 +1,4 @@
-"""Whole sites together: 100 of them, and 1,000 in ``make prove``."""
+"""Whole sites together: 40 of them, and 100 and 1,000 in ``make prove``."""
 
 import pytest
 
@@ -7,7 +7,7 @@ from agent.simulation.fleet.gossip import Gossip
 from agent.simulation.fleet.phases import PHASES, has_failed, run_phase
 from agent.simulation.fleet.scenario import FleetScenario
 from agent.simulation.fleet.world import Fleet
-from tests.effort import PROVES
+from tests.effort import PROVES, only_first
 
 pytestmark = pytest.mark.slow
 
@@ -30,8 +30,8 @@ def run(plan, *names):
 
 
 @pytest.mark.timeout(7200 if PROVES else 600)
-def test_a_large_fleet_meets_the_goals_and_pays_little_more_than_a_small_one():
-    sites = 1000 if PROVES else 100
+@pytest.mark.parametrize("sites", only_first(1, [40, 100, 1000]))
+def test_a_large_fleet_meets_the_goals_and_pays_little_more_than_a_small_one(sites):
     _, found = run(FleetScenario(sites), *list(PHASES)[1:])
     assert {name: one for name, one in found.items() if has_failed(one)} == {}
     missed = {

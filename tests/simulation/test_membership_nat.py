@@ -16,7 +16,7 @@ from agent.simulation.membership_nat_chaos import ROUTERS, hubs_and_shops, live_
 from agent.simulation.membership_nat_world import NatWorld
 from agent.wire.gossip import Ack, Ping
 from agent.wire.membership_records import Address
-from tests.effort import PROVES, portion
+from tests.effort import PROVES, only_first, portion
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(1200)]
 SEEDS = range(1, 1 + portion(5))
@@ -99,7 +99,7 @@ def test_metered_shops_stay_alive_and_quiet(router, hubs, plain):
         assert (site.bytes_sent + site.bytes_received - earlier) * DAY_S / for_s < 6e6
 
 
-@pytest.mark.parametrize(("homes", "sites"), [(10, 100), (2, 300)] if PROVES else [(3, 30)])
+@pytest.mark.parametrize(("homes", "sites"), only_first(1, [(3, 30), (10, 100), (2, 300)]))
 def test_a_home_forwards_a_few_packets_a_second_for_each_guest(homes, sites):
     world, hubs, shops = hubs_and_shops(homes, sites - homes, 1)
     assert world.until_converged(120.0, 1.0) is not None

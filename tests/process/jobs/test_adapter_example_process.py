@@ -29,6 +29,7 @@ def shorten(path: Path, shipped: str, tested: str) -> None:
     path.write_text(text.replace(shipped, tested))
 
 
+@pytest.mark.prove
 def test_one_percent_of_a_transformer_travels(tmp_path: Path) -> None:
     example, out = tmp_path / "adapter", tmp_path / "out"
     shutil.copytree(EXAMPLES / "adapter", example)

@@ -162,19 +162,18 @@ def test_no_canary_leaves_its_site() -> None:
     }
 
 
-if PROVES:
-
-    def test_the_search_finds_the_leaks_of_an_earlier_release() -> None:
-        with scratch() as folder, watched(folder, LEAKING) as cluster:
-            search(cluster)
-            cluster.decrypt()
-        leaks = cluster.leaks()
-        print({place: (len(found), sorted(found)[:3]) for place, found in leaks.items()})  # noqa: T201 - shown with -s
-        assert {
-            "the traffic",
-            "the web UI",
-            "the support bundle",
-            "the result's final.safetensors",
-            "the result's model.onnx",
-        } <= {*leaks}
-        assert all(f"atoll logs {name}" in leaks for name in WEIGHTS)
+@pytest.mark.prove
+def test_the_search_finds_the_leaks_of_an_earlier_release() -> None:
+    with scratch() as folder, watched(folder, LEAKING) as cluster:
+        search(cluster)
+        cluster.decrypt()
+    leaks = cluster.leaks()
+    print({place: (len(found), sorted(found)[:3]) for place, found in leaks.items()})  # noqa: T201 - shown with -s
+    assert {
+        "the traffic",
+        "the web UI",
+        "the support bundle",
+        "the result's final.safetensors",
+        "the result's model.onnx",
+    } <= {*leaks}
+    assert all(f"atoll logs {name}" in leaks for name in WEIGHTS)

@@ -15,7 +15,7 @@ import pytest
 from daemon_cluster import Daemon, make_founder, make_member, running, scratch, start_together, wait_for
 from safetensors.numpy import load_file
 
-from tests.effort import PROVES
+from tests.effort import PROVES, only_first
 from tests.epsilon_audit import audited_epsilon, lower_bound
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
@@ -144,19 +144,24 @@ def together(audit: Audit, keys: str = "rounds = 1") -> Audit:
 
 
 FEW_SHARDS = replace(SHARD, privacy=SHARD.privacy.replace("96", "8"), canaries=24)
-HONEST = {"record, batches mix": MIXING, "record, code remembers": REMEMBERING, "shard": SHARD}
-FAULTY = {"shard": ("tenth", SHARD), "record, code remembers": ("remembers", REMEMBERING)}
-if PROVES:
-    HONEST |= {
-        "record": RECORD,
-        "record, sampled": replace(RECORD, keys="rounds = 3\nepochs = 2\nbatch = 100"),
-        "record, secure sums": together(MIXING, "rounds = 2"),
-        "record, region": together(RECORD, f"{REGION}rounds = 2"),
-        "shard, region": replace(together(FEW_SHARDS, f"{REGION}rounds = 1"), jobs=4),
-        "site, secure sums": together(SITE),
-        "site, region": replace(together(SITE, f"{REGION}rounds = 1"), jobs=12),
-    }
-    FAULTY |= {"record": ("tenth", RECORD), "site, secure sums": ("tenth", together(SITE))}
+HONEST = {
+    "record, batches mix": MIXING,
+    "record, code remembers": REMEMBERING,
+    "shard": SHARD,
+    "record": RECORD,
+    "record, sampled": replace(RECORD, keys="rounds = 3\nepochs = 2\nbatch = 100"),
+    "record, secure sums": together(MIXING, "rounds = 2"),
+    "record, region": together(RECORD, f"{REGION}rounds = 2"),
+    "shard, region": replace(together(FEW_SHARDS, f"{REGION}rounds = 1"), jobs=4),
+    "site, secure sums": together(SITE),
+    "site, region": replace(together(SITE, f"{REGION}rounds = 1"), jobs=12),
+}
+FAULTY = {
+    "record, code remembers": ("remembers", REMEMBERING),
+    "shard": ("tenth", SHARD),
+    "record": ("tenth", RECORD),
+    "site, secure sums": ("tenth", together(SITE)),
+}
 DISTURBED = {
     "record": together(RECORD, "rounds = 3"),
     "shard": together(FEW_SHARDS, "rounds = 2"),
@@ -252,13 +257,13 @@ def test_the_bound_is_that_of_randomized_response() -> None:
     assert lower_bound(100, 100, 55, DELTA) == 0
 
 
-@pytest.mark.parametrize("name", HONEST)
+@pytest.mark.parametrize("name", only_first(2, HONEST))
 def test_the_result_tells_no_more_than_the_ledger_says(sites: list[Daemon], name: str) -> None:
     found, charged = found_and_charged(sites, HONEST[name])
     assert found <= charged
 
 
-@pytest.mark.parametrize("name", FAULTY)
+@pytest.mark.parametrize("name", only_first(1, FAULTY))
 def test_the_audit_catches_a_mutant(sites: list[Daemon], name: str) -> None:
     mutant, audit = FAULTY[name]
     found, charged = found_and_charged(sites, audit, mutant)
@@ -266,6 +271,7 @@ def test_the_audit_catches_a_mutant(sites: list[Daemon], name: str) -> None:
 
 
 @pytest.mark.parametrize("unit", DISTURBED)
+@pytest.mark.prove
 def test_a_kill_and_a_restoration_release_nothing_for_free(sites: list[Daemon], unit: str) -> None:
     holders, audit = sites[1:], DISTURBED[unit]
     (dataset, is_in), site = plant(holders, audit), holders[0]
@@ -292,6 +298,3 @@ def test_a_kill_and_a_restoration_release_nothing_for_free(sites: list[Daemon], 
     found, charged = told(scores, is_in, min(ledger(one, dataset)["spent"] for one in holders))
     assert found <= charged
     assert charged > before
-
-
-test_a_kill_and_a_restoration_release_nothing_for_free.__test__ = PROVES

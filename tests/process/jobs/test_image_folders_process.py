@@ -8,7 +8,6 @@ import pytest
 from PIL import Image
 from preloaded import preloaded
 
-from tests.effort import PROVES
 from tests.tidy.examples import examples
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
@@ -101,25 +100,28 @@ def test_a_lazy_dataset_is_trained_evaluated_and_exported(photos: Path) -> None:
     assert "could not find out" not in done.stderr
 
 
-if PROVES:  # these fetch packages from pip's index
+@pytest.mark.prove  # it fetches packages from pip's index
+def test_timm_and_torchvision_come_with_the_job(photos: Path) -> None:
+    job = JOB.replace("epochs = 4", "epochs = 20")
+    done = try_job(photos, WITH_TIMM, f'{job}publish = "a"\nneeds = ["timm", "torchvision"]\n')
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert json.loads(done.stdout)["rounds"][-1]["metrics"]["accuracy"] == 1.0
 
-    def test_timm_and_torchvision_come_with_the_job(photos: Path) -> None:
-        job = JOB.replace("epochs = 4", "epochs = 20")
-        done = try_job(photos, WITH_TIMM, f'{job}publish = "a"\nneeds = ["timm", "torchvision"]\n')
-        assert done.returncode == 0, done.stdout + done.stderr
-        assert json.loads(done.stdout)["rounds"][-1]["metrics"]["accuracy"] == 1.0
 
-    def test_the_transforms_of_the_manual_train(photos: Path) -> None:
-        (shown,) = [one for one in examples() if one.language == "python" and "torchvision" in one.text]
-        model = "model = lambda: torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(3 * 224 * 224, 2))"
-        done = try_job(photos, f"{shown.text}\n{model}\n", f'{JOB}needs = ["torchvision"]\n')
-        assert done.returncode == 0, done.stdout + done.stderr
-        assert json.loads(done.stdout)["samples"] == [19]
+@pytest.mark.prove  # it fetches packages from pip's index
+def test_the_transforms_of_the_manual_train(photos: Path) -> None:
+    (shown,) = [one for one in examples() if one.language == "python" and "torchvision" in one.text]
+    model = "model = lambda: torch.nn.Sequential(torch.nn.Flatten(), torch.nn.Linear(3 * 224 * 224, 2))"
+    done = try_job(photos, f"{shown.text}\n{model}\n", f'{JOB}needs = ["torchvision"]\n')
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert json.loads(done.stdout)["samples"] == [19]
 
-    def test_boxes_move_with_the_image_and_a_missing_operator_is_explained(photos: Path) -> None:
-        for file in photos.glob("*/*/*.jpg"):
-            file.with_suffix(".txt").write_text("0 0.25 0.5 0.5 0.5")
-        job = JOB.replace('label = ["left", "top"]', 'labels = ["0"]')
-        done = try_job(photos, WITH_BOXES, f'{job}needs = ["torchvision"]\n')
-        assert "flipped [[24.0, 12.0, 48.0, 36.0]]" in done.stderr
-        assert "kept [0]" in done.stderr or "bring the wheel that fits" in done.stderr
+
+@pytest.mark.prove  # it fetches packages from pip's index
+def test_boxes_move_with_the_image_and_a_missing_operator_is_explained(photos: Path) -> None:
+    for file in photos.glob("*/*/*.jpg"):
+        file.with_suffix(".txt").write_text("0 0.25 0.5 0.5 0.5")
+    job = JOB.replace('label = ["left", "top"]', 'labels = ["0"]')
+    done = try_job(photos, WITH_BOXES, f'{job}needs = ["torchvision"]\n')
+    assert "flipped [[24.0, 12.0, 48.0, 36.0]]" in done.stderr
+    assert "kept [0]" in done.stderr or "bring the wheel that fits" in done.stderr

@@ -57,6 +57,7 @@ def test_sites_without_a_direct_way_are_connected_by_others(five: tuple[Network,
     all_are_counted(sites)
 
 
+@pytest.mark.prove
 def test_data_of_a_site_that_only_calls_out_is_counted(five: tuple[Network, list[Daemon]]) -> None:
     net, sites = five
     ports = "tcp dport { 7411, 7412 }"

@@ -95,6 +95,7 @@ def test_a_site_that_binds_the_data_later_comes_in_and_groups_make_the_mean(site
     sites[0].cli("job", "cancel", job)
 
 
+@pytest.mark.prove
 def test_a_released_aggregator_counts_all_sites_of_a_sampled_job(sites) -> None:
     with scratch() as folder:
         every = new, *old = [Daemon(folder, name) for name in ("new", "old-1", "old-2")]

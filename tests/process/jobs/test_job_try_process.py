@@ -6,6 +6,8 @@ from pathlib import Path
 import pytest
 from preloaded import preloaded
 
+from tests.effort import only_first
+
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
@@ -27,12 +29,15 @@ def try_job(*words: object, ok: bool = True) -> str:
 
 @pytest.mark.parametrize(
     ("name", "data", "more", "metric", "least"),
-    [
-        ("breast_cancer", "patients.csv", (), "auc", 0.97),
-        ("diabetes", "clinic.sqlite", ("--query", SELECTED), "-mae", -56),
-        ("text", "texts.jsonl", (), "accuracy", 0.85),
-        ("images", "scans", (), "accuracy", 0.9),
-    ],
+    only_first(
+        1,
+        [
+            ("breast_cancer", "patients.csv", (), "auc", 0.97),
+            ("diabetes", "clinic.sqlite", ("--query", SELECTED), "-mae", -56),
+            ("text", "texts.jsonl", (), "accuracy", 0.85),
+            ("images", "scans", (), "accuracy", 0.9),
+        ],
+    ),
 )
 def test_an_example_learns(
     name: str, data: str, more: tuple[str, ...], metric: str, least: float, tmp_path: Path

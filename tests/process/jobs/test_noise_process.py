@@ -10,6 +10,8 @@ from daemon_cluster import Daemon, make_founder, make_member, running, scratch, 
 from preloaded import preloaded
 from safetensors.numpy import load_file
 
+from tests.effort import only_first
+
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 CODE = """
@@ -97,7 +99,7 @@ def test_a_job_learns_and_publishes_a_model_with_names(sites: list[Daemon], unit
     wait_for(lambda: unit in json.dumps(hub.json("model", "list")), 120, "it is published", sites)
 
 
-@pytest.mark.parametrize("where", ["load", "gate"])
+@pytest.mark.parametrize("where", only_first(1, ["gate", "load"]))
 def test_an_attempt_that_fails_is_charged_once(sites: list[Daemon], where: str) -> None:
     hub = sites[0]
     file = Path(job_file(hub.folder, "record"))

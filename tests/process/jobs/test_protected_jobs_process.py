@@ -103,27 +103,26 @@ def test_an_update_of_any_job_goes_only_to_the_aggregator(sites: Sites) -> None:
     sites["a"].cli("job", "cancel", job)
 
 
-if PROVES:  # restarts sites
+@pytest.mark.prove  # restarts sites
+def test_a_waiting_job_goes_on_with_a_site_that_is_upgraded_and_one_whose_floor_is_lowered(sites: Sites) -> None:
+    old, strict = sites["old"], sites["strict"]
+    bind(strict, "[datasets.digits.privacy]\nsecure_sum = true")
+    strict.cli("reload")
+    job = submit_job(sites["a"], rule="median", update_bits=4, sites_min=4)
 
-    def test_a_waiting_job_goes_on_with_a_site_that_is_upgraded_and_one_whose_floor_is_lowered(sites: Sites) -> None:
-        old, strict = sites["old"], sites["strict"]
-        bind(strict, "[datasets.digits.privacy]\nsecure_sum = true")
-        strict.cli("reload")
-        job = submit_job(sites["a"], rule="median", update_bits=4, sites_min=4)
+    def has_reasons() -> bool:
+        shown = sites["a"].cli("job", "show", job).stdout
+        return "too old for this job" in shown and "[privacy] secure_sum = true" in shown
 
-        def has_reasons() -> bool:
-            shown = sites["a"].cli("job", "show", job).stdout
-            return "too old for this job" in shown and "[privacy] secure_sum = true" in shown
-
-        wait_for(has_reasons, 120, "the job says what it lacks", sites.values())
-        bind(strict, FLOOR)
-        strict.cli("reload")
-        old.stop()
-        released = old.program
-        del old.program
-        old.start().wait_ready(240)
-        assert counted(finished(sites["a"], job)) == {*NEW, "old"}
-        old.stop()
-        old.program = released
-        old.start().wait_ready(240)
-        assert job not in {one["id"] for one in old.get("/1/jobs")["jobs"]}
+    wait_for(has_reasons, 120, "the job says what it lacks", sites.values())
+    bind(strict, FLOOR)
+    strict.cli("reload")
+    old.stop()
+    released = old.program
+    del old.program
+    old.start().wait_ready(240)
+    assert counted(finished(sites["a"], job)) == {*NEW, "old"}
+    old.stop()
+    old.program = released
+    old.start().wait_ready(240)
+    assert job not in {one["id"] for one in old.get("/1/jobs")["jobs"]}

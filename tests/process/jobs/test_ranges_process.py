@@ -7,7 +7,7 @@ import pytest
 from daemon_cluster import Daemon, digits, patient, submit_job, that_met, wait_for
 from rounds_faults import view
 
-from tests.effort import PROVES
+from tests.effort import PROVES, only_first
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(240)]
 
@@ -70,7 +70,7 @@ def test_what_ranges_were_made_of_is_gone_when_the_job_is_over(sites: list[Daemo
     assert len(expected) == 64
 
 
-@pytest.mark.parametrize("more", [{"outer": "momentum", "correction": "scaffold"}, *([{}] if PROVES else [])], ids=str)
+@pytest.mark.parametrize("more", only_first(1, [{"outer": "momentum", "correction": "scaffold"}, {}]), ids=str)
 def test_one_aggregator_ranges_and_a_successor_make_the_same_bytes(sites: list[Daemon], more: dict[str, str]) -> None:
     calm = submitted(sites, **more)
     expected = parameters(sites, calm)

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 from daemon_cluster import Daemon, that_met, wait_for
 
-from tests.effort import PROVES
+from tests.effort import only_first
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -71,7 +71,7 @@ def trained(sites: list[Daemon], rule: str) -> tuple[dict, str]:
     return wait_for(ended, 180, "the job ends", sites), site.cli("job", "show", job).stdout
 
 
-@pytest.mark.parametrize("rule", ["trimmed", "median"] if PROVES else ["trimmed"])
+@pytest.mark.parametrize("rule", only_first(1, ["trimmed", "median"]))
 def test_a_robust_rule_learns_the_line_and_names_the_broken_site(sites, rule) -> None:
     found, shown = trained(sites, rule)
     assert found["final"]["metrics"]["error"] < 0.05

@@ -7,13 +7,12 @@ import pytest
 from rounds_faults import Tally, five_sites, trouble
 from rounds_power import cuts
 
-from tests.effort import portion
-
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
-FAULTS = portion(20, 3)
+FAULTS = 20
 
 
+@pytest.mark.prove
 def test_no_update_is_lost_or_counted_twice_when_aggregators_die_or_stop() -> None:
     tally = Tally()
     with five_sites() as sites:

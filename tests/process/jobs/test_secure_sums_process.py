@@ -15,12 +15,6 @@ KILLED_AT = [*(STEPS if PROVES else ["MaskWanted", "SharesWanted"]), ""]
 UNDISTURBED = [""] * len(KILLED_AT)
 
 
-def long_form(test):
-    """Leave it to ``make prove``: each job costs seconds at every site."""
-    test.__test__ = PROVES
-    return test
-
-
 @pytest.fixture(scope="module")
 def sites() -> Iterator[list[Daemon]]:
     with five_sites() as every:
@@ -58,7 +52,7 @@ def test_no_key_or_plain_update_is_left_when_the_jobs_are_over(sites, undisturbe
     wait_for(is_tidy, 60, "the secrets are deleted", sites)
 
 
-@long_form
+@pytest.mark.prove
 def test_an_aggregator_that_stays_away_is_a_dropout_of_its_own_sum(sites):
     found = run(sites, ["", "MaskWanted"], sites_min=4)
     counted = {one["name"] for one in found.job["rounds_done"][1]["counted"]}
@@ -66,7 +60,7 @@ def test_an_aggregator_that_stays_away_is_a_dropout_of_its_own_sum(sites):
     assert found.trained_again == 0
 
 
-@long_form
+@pytest.mark.prove
 def test_the_remedy_for_a_change_beyond_the_range_reaches_the_job_s_author(sites):
     file = sites[0].folder / "job.toml"
     keys = 'name = "far"\ncode = "line.py"\ndataset = "line"\nrounds = 1'
@@ -80,7 +74,7 @@ def test_the_remedy_for_a_change_beyond_the_range_reaches_the_job_s_author(sites
     assert "raise change_max" in wait_for(failure, 90, "the job fails", sites)
 
 
-@long_form
+@pytest.mark.prove
 @pytest.mark.parametrize(
     "keys",
     [
@@ -95,7 +89,7 @@ def test_ranges_and_regions_reach_the_metrics_of_a_plain_job(sites, keys):
     assert secure["final"]["metrics"] == pytest.approx(plain["final"]["metrics"], 1e-5)
 
 
-@long_form
+@pytest.mark.prove
 def test_a_restored_site_leaves_the_job_and_takes_part_in_the_next(sites):
     def restore(site: Daemon) -> None:
         (passphrase := site.folder / "passphrase").write_text(PASSPHRASE)

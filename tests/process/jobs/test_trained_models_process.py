@@ -238,30 +238,32 @@ def load(table):
     return table.dataset(timm.data.create_transform(32, is_training=table.is_training))
 """
 
-if PROVES:  # each imports PyTorch in further processes, and one fetches packages from pip's index
 
-    def test_texts_are_answered_also_after_a_restart(sites: list[Daemon], work: Path) -> None:
-        (work / "texts.py").write_text(TEXTS)
-        (work / "texts.toml").write_text(
-            'name = "texts"\ncode = "texts.py"\ndataset = "visits"\npublish = "texts"\nrounds = 1\n'
-            f"classes = {{ risk = {json.dumps(RISKS)} }}"
-        )
-        submitted, shop = trained(sites, work / "texts.toml"), sites[2]
-        shop.cli("code", "approve", submitted["code"][:12])
-        shop.stop()
-        shop.start().wait_ready()
-        wait_for(lambda: curl(shop, "texts/ask", "-d", "daily")[0] == 200, 200, "answered", sites)
-        never, daily = curl(shop, "texts/ask", "-d", '["never", "daily"]')[1]
-        assert never["probabilities"]["high"] < daily["probabilities"]["high"]
-        assert "goes with" in shop.cli("model", "retire", f"texts:{submitted['id']}-load", ok=False).stderr
+@pytest.mark.prove
+def test_texts_are_answered_also_after_a_restart(sites: list[Daemon], work: Path) -> None:
+    (work / "texts.py").write_text(TEXTS)
+    (work / "texts.toml").write_text(
+        'name = "texts"\ncode = "texts.py"\ndataset = "visits"\npublish = "texts"\nrounds = 1\n'
+        f"classes = {{ risk = {json.dumps(RISKS)} }}"
+    )
+    submitted, shop = trained(sites, work / "texts.toml"), sites[2]
+    shop.cli("code", "approve", submitted["code"][:12])
+    shop.stop()
+    shop.start().wait_ready()
+    wait_for(lambda: curl(shop, "texts/ask", "-d", "daily")[0] == 200, 200, "answered", sites)
+    never, daily = curl(shop, "texts/ask", "-d", '["never", "daily"]')[1]
+    assert never["probabilities"]["high"] < daily["probabilities"]["high"]
+    assert "goes with" in shop.cli("model", "retire", f"texts:{submitted['id']}-load", ok=False).stderr
 
-    def test_the_packages_of_the_job_prepare_a_photo(sites: list[Daemon], work: Path) -> None:
-        (work / "timm_job.py").write_text(WITH_TIMM)
-        (work / "timm_job.toml").write_text(
-            'name = "timm"\ncode = "timm_job.py"\ndataset = "photos"\npublish = "timm"\nrounds = 1\n'
-            f'needs = ["timm"]\nclasses = {{ label = {json.dumps(SCENES)} }}'
-        )
-        submitted, shop = trained(sites, work / "timm_job.toml"), sites[2]
-        shop.cli("code", "approve", submitted["code"][:12])
-        photo = ("--data-binary", f"@{next(work.glob('new/*/*.jpg'))}")
-        wait_for(lambda: curl(shop, "timm/ask", *photo)[1]["class"] in SCENES, 200, "answered", sites)
+
+@pytest.mark.prove  # it fetches packages from pip's index
+def test_the_packages_of_the_job_prepare_a_photo(sites: list[Daemon], work: Path) -> None:
+    (work / "timm_job.py").write_text(WITH_TIMM)
+    (work / "timm_job.toml").write_text(
+        'name = "timm"\ncode = "timm_job.py"\ndataset = "photos"\npublish = "timm"\nrounds = 1\n'
+        f'needs = ["timm"]\nclasses = {{ label = {json.dumps(SCENES)} }}'
+    )
+    submitted, shop = trained(sites, work / "timm_job.toml"), sites[2]
+    shop.cli("code", "approve", submitted["code"][:12])
+    photo = ("--data-binary", f"@{next(work.glob('new/*/*.jpg'))}")
+    wait_for(lambda: curl(shop, "timm/ask", *photo)[1]["class"] in SCENES, 200, "answered", sites)

@@ -13,7 +13,7 @@ from daemon_cluster import ROOT, Daemon, that_met, wait_for
 from released_sites import released_program
 from test_trained_models_process import curl, trained, visits
 
-from tests.effort import PROVES
+from tests.effort import PROVES, only_first
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1200)]
 
@@ -68,6 +68,7 @@ def test_trees_from_secure_sums_answer_by_names(sites: list[Daemon], work: Path)
     assert (work / "result/model.onnx").exists()
 
 
+@pytest.mark.prove
 def test_days_that_float32_merges_are_learned_and_served_apart(sites: list[Daemon], work: Path) -> None:
     text = 'name = "sales"\nrecipe = "trees"\ndataset = "sales"\npublish = "sales"\nrounds = 8\nlearning_rate = 0.9'
     table = '[trees]\ntarget = "sales"\nfeatures = ["day"]\ndepth = 2\n[privacy]\nsecure_sum = true'
@@ -80,7 +81,7 @@ def test_days_that_float32_merges_are_learned_and_served_apart(sites: list[Daemo
 REGIONS = 'regions = ["region-north", "region-south"]\nregion_sites_min = 1'
 
 
-@pytest.mark.parametrize("keys", [REGIONS, "sites_per_round = 2"] if PROVES else [REGIONS])
+@pytest.mark.parametrize("keys", only_first(1, [REGIONS, "sites_per_round = 2"]))
 def test_a_regression_goes_on_from_an_earlier_job(sites: list[Daemon], work: Path, keys: str):
     text = EXAMPLE.replace('target = "risk"', 'target = "age"').replace('["age",', '["risk",')
     text = text.replace('publish = "risk"\n', "")
@@ -110,19 +111,18 @@ def test_a_table_is_closed_to_trees_until_its_operator_opens_it(sites: list[Daem
     sites[0].cli("job", "cancel", job)
 
 
-if PROVES:
+@pytest.mark.prove
+def test_a_site_with_coarse_bins_still_grows_trees_with_newer_ones(work: Path, tmp_path: Path) -> None:
+    def bind(site: Daemon) -> None:
+        site.configure(f'[datasets.visits]\npath = "{work}/north.csv"\ntrees = ["*"]')
+        if site.name == "old":
+            site.program = released_program(tmp_path, "e815cd27")
 
-    def test_a_site_with_coarse_bins_still_grows_trees_with_newer_ones(work: Path, tmp_path: Path) -> None:
-        def bind(site: Daemon) -> None:
-            site.configure(f'[datasets.visits]\npath = "{work}/north.csv"\ntrees = ["*"]')
-            if site.name == "old":
-                site.program = released_program(tmp_path, "e815cd27")
-
-        with that_met({"new": "DE", "old": "DE"}, bind) as (new, old):
-            keys, text = "rounds = 4\nsites_min = 2", EXAMPLE.replace('publish = "risk"\n', "")
-            weighted = job_file(work, keys, "class_weights = { high = 3 }", text)
-            assert "older Atoll runs at old" in new.cli("job", "submit", str(weighted), ok=False).stderr
-            done = new.cli("job", "submit", str(job_file(work, keys, text=text)), "--json")
-            assert "only the first four digits" in done.stderr
-            path = f"/1/jobs/{json.loads(done.stdout)['id']}"
-            wait_for(lambda: new.get(path)["state"] == "finished", 300, "it ends", [new, old])
+    with that_met({"new": "DE", "old": "DE"}, bind) as (new, old):
+        keys, text = "rounds = 4\nsites_min = 2", EXAMPLE.replace('publish = "risk"\n', "")
+        weighted = job_file(work, keys, "class_weights = { high = 3 }", text)
+        assert "older Atoll runs at old" in new.cli("job", "submit", str(weighted), ok=False).stderr
+        done = new.cli("job", "submit", str(job_file(work, keys, text=text)), "--json")
+        assert "only the first four digits" in done.stderr
+        path = f"/1/jobs/{json.loads(done.stdout)['id']}"
+        wait_for(lambda: new.get(path)["state"] == "finished", 300, "it ends", [new, old])

@@ -7,10 +7,7 @@ from daemon_cluster import wait_for
 from nat_networks import NEEDS_ROUTERS, Firewall, internet
 from network_scenarios import member
 
-from tests.effort import PROVES
-
-__test__ = PROVES
-pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(400)]
+pytestmark = [*NEEDS_ROUTERS, pytest.mark.prove, pytest.mark.timeout(400)]
 
 
 @pytest.mark.parametrize("original_is", ["running", "off", "unplugged"])

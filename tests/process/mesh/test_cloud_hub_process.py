@@ -20,7 +20,7 @@ from network_scenarios import (
     with_data,
 )
 
-from tests.effort import PROVES
+from tests.effort import PROVES, only_first
 
 pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(1200 if PROVES else 600)]
 HUB = "hub.example.org"
@@ -71,7 +71,7 @@ def test_all_shops_serve_each_other_through_the_hub(sites):
     assert (row["connection"], row["via"]) == ("relayed", "hub")
 
 
-@pytest.mark.parametrize("name", SHOPS)
+@pytest.mark.parametrize("name", only_first(1, SHOPS))
 def test_a_shop_streams_a_language_models_answer(sites, name):
     push_language_model(sites["hub"], sites[name])
     for caller in ("hub", SHOPS[SHOPS.index(name) - 1]):

@@ -18,11 +18,9 @@ from network_scenarios import all_meet, answers, is_declared_dead, member, post,
 from rounds_faults import view
 from serving_site import times_model
 
-from tests.effort import PROVES
 from tests.unit.cli.debian_packages import package
 
-__test__ = PROVES
-pytestmark = [*NEEDS_ROUTERS, pytest.mark.timeout(600)]
+pytestmark = [*NEEDS_ROUTERS, pytest.mark.prove, pytest.mark.timeout(600)]
 HUB = "hub.example.org"
 SHOPS = ("ordinary", "strict", "proxied")
 ONE = {"inputs": [{"name": "x", "datatype": "FP32", "shape": [1], "data": [1]}]}

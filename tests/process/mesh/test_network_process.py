@@ -14,6 +14,8 @@ from daemon_cluster import make_cluster, patient, running, scratch, wait_for
 from namespaces import MUST_RUN, Machine, Site, lan, tool, why_not
 from serving_site import MAGIKA
 
+from tests.effort import only_first
+
 FLOOD = Path(__file__).parents[1] / "mdns_flood.py"
 WHY_NOT = why_not("nft")
 pytestmark = [
@@ -211,7 +213,7 @@ def test_half_a_connection_is_named(what: str, cause: str, folder: Path, machine
         wait_for(lambda: beta.alive() == BOTH, 20, "both are alive", [alpha, beta])
 
 
-@pytest.mark.parametrize("senders", [1, 200])
+@pytest.mark.parametrize("senders", only_first(1, [200, 1]))
 def test_ten_thousand_false_announcements_hide_nobody(senders: int, folder: Path, machines: dict[str, Machine]) -> None:
     machines["alpha"].add("10.98.0.1/16")
     machines["beta"].add("10.98.0.2/16")

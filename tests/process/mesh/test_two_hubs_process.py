@@ -60,12 +60,14 @@ def test_the_tower_and_sites_with_ipv4_serve_each_other(sites, name):
     answers(sites[name], sites["tower"])
 
 
+@pytest.mark.prove
 def test_the_tower_streams_a_language_models_answer(sites):
     push_language_model(sites["both"], sites["tower"])
     for name in ("both", "one"):
         streams(sites[name], sites["tower"])
 
 
+@pytest.mark.prove
 def test_the_tower_trains_with_sites_that_have_no_ipv6(sites):
     assert all_train(list(sites.values()))["aggregator"] in ("both", "four", "tower")
 

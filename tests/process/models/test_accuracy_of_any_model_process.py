@@ -21,7 +21,7 @@ from sklearn.linear_model import LogisticRegression
 
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
-from tests.effort import PROVES
+from tests.effort import PROVES, only_first
 from tests.llama_cpp_programs import program
 from tests.unit.drivers.small_model_server import SmallModelServer
 
@@ -317,8 +317,7 @@ def upstream(site: Daemon, _: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    "kind",
-    [with_names, *([with_its_code, with_predict, pictures, pipeline, language, gguf, upstream] if PROVES else [])],
+    "kind", only_first(1, [with_names, with_its_code, with_predict, pictures, pipeline, language, gguf, upstream])
 )
 def test_the_accuracy_is_that_of_the_models_own_answers(
     sites: list[Daemon], kind: Callable[[Daemon, Path], None], tmp_path: Path

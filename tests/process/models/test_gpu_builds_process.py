@@ -21,13 +21,11 @@ from serving_site import save_model, times_model
 from agent.cli.doctor import machine
 from agent.wire.worker_settings import DeviceSettings
 from agent.workers.sandbox.device_opening import rehearse
-from tests.effort import PROVES
 from tests.llama_cpp_programs import program
 from tests.stand_in_cuda import build_cuda, compile_c, needed_functions
 from tests.unit.workers.tiny_gguf_models import generator
 
-__test__ = PROVES
-pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.timeout(900)]
 
 NVIDIA = '[hardware]\nprofile = "generic-nvidia"\n'
 CUDA, CPU = "CUDAExecutionProvider", "CPUExecutionProvider"

@@ -104,8 +104,9 @@ def test_speech_is_transcribed_as_by_transformers(site: Daemon, hears: Any) -> N
             assert ask(site, "whisper", audio=speech, **options) == like(hears(speech, **options))
 
 
-@pytest.mark.parametrize("beams", [1, 5] if PROVES else [1])
+@pytest.mark.parametrize("beams", [1, 5])
 @pytest.mark.usefixtures("whisper")
+@pytest.mark.prove
 def test_a_long_recording_gets_the_times_of_transformers(site: Daemon, hears: Any, beams: int) -> None:
     speech, options = long_speech(), {"return_timestamps": True, "num_beams": beams}
     answer = ask(site, "whisper", audio=speech, **options)
@@ -170,6 +171,7 @@ def test_silence_noise_and_hum_have_no_words_and_no_language(site: Daemon) -> No
 
 
 @pytest.mark.usefixtures("whisper")
+@pytest.mark.prove
 def test_the_probabilities_of_a_segment_are_those_of_transformers(site: Daemon) -> None:
     speech = SPEECH.read_bytes()
     (segment,) = ask(site, "whisper", audio=speech, verbose_json=True, language="en", num_beams=1)["segments"]
@@ -256,83 +258,88 @@ def test_models_of_other_kinds_are_pushed_by_their_names(site: Daemon) -> None:
         push(site, model, name, "--no-check")
 
 
-if PROVES:
+@pytest.mark.parametrize(
+    ("task", "model", "options"),
+    [
+        ("text-classification", "distilbert/distilbert-base-uncased-finetuned-sst-2-english", {"top_k": None}),
+        ("token-classification", "dslim/bert-base-NER", {"aggregation_strategy": "first"}),
+        ("image-classification", "microsoft/resnet-50", {"top_k": 2}),
+        ("image-classification", "google/vit-base-patch16-224", {"top_k": 2}),
+    ],
+)
+@pytest.mark.prove
+def test_a_real_model_answers_as_its_pipeline(site: Daemon, task: str, model: str, options: dict) -> None:
+    push(site, model, name := model.partition("/")[2][:20])
+    theirs = transformers.pipeline(task, model)
+    for given in PHOTOGRAPHS if task.startswith("image") else (TEXT, "Dull, said Tom."):
+        field = {"image": given.read_bytes()} if isinstance(given, Path) else {"text": given}
+        for more in ({}, options):
+            assert ask(site, name, **field, **more) == like(theirs(str(given), **more))
 
-    @pytest.mark.parametrize(
-        ("task", "model", "options"),
+
+@pytest.mark.timeout(3600)  # the model has 400 million weights
+@pytest.mark.prove
+def test_labels_of_the_request_are_rated_as_by_transformers_and_a_released_site_forwards(site: Daemon) -> None:
+    task, model = "zero-shot-classification", "facebook/bart-large-mnli"
+    old = admit(site, "earlier", extra=f'[discovery]\nseeds = ["{site.host}:7411"]\n')
+    old.program = released_program(old.folder / "released", "e815cd27")  # it has pipelines, but not this task
+    with running(old):
+        old.start().wait_ready(120)
+        wait_for(lambda: "earlier" in site.cli("members").stdout, 120, "it has joined", (site, old))
+        options = "--name", "bart", "--task", task, "--sites", "new,earlier", "--timeout", "15m"
+        said = site.cli("model", "push", f"hf:{model}", *options, ok=False, timeout_s=3000)
+        print(said.stdout, said.stderr)  # noqa: T201 - shown with a failure
+        assert "compared with transformers: the same" in said.stdout
+        assert "earlier refuses bart:1" in said.stderr
+        assert f"this site does not have the task '{task}'" in said.stderr
+        assert "until that site is upgraded" in said.stderr
+        wait_for(lambda: post(old, "bart", text="A", candidate_labels="b").is_success, 600, "served", (site, old))
+        forwarded = post(old, "bart", text=TEXT, candidate_labels="politics, cooking")
+    theirs = transformers.pipeline(task, model)
+    assert forwarded.headers["Atoll-Served-By"] == "new"
+    assert forwarded.json() == like(theirs(TEXT, "politics, cooking"))
+    for text, options in (
+        (TEXT, {"candidate_labels": ["travel", "cooking", "industry"], "multi_label": True}),
+        ("Dull </s> said Tom.", {"candidate_labels": ["bored", "glad"], "hypothesis_template": "Tom is {}."}),
+    ):
+        wanted = like(theirs(text, **options))
+        assert ask(site, "bart", text=text, **options) == wanted
+        url = f"http://{site.http}/v2/models/bart/ask"
+        assert httpx.post(url, json={"text": text, **options}, timeout=600, trust_env=False).json() == wanted
+    for wrong, told in (
+        ({"text": TEXT}, "candidate_labels: expected"),
+        ({"text": TEXT, "candidate_labels": []}, "not a list of one or more texts"),
+        ({"text": TEXT, "candidate_labels": "a", "hypothesis_template": "{:>999999999}"}, "with one {}"),
+        ({"text": TEXT * 60, "candidate_labels": "a"}, "the model takes 1024; send truncation=true"),
+    ):
+        answer = post(site, "bart", **wrong)
+        assert (answer.status_code, told in answer.text) == (400, True), answer.text
+
+
+@pytest.mark.prove
+def test_questions_are_answered_as_by_the_pipeline_of_transformers_4(site: Daemon) -> None:
+    """The expected answers are those of version 4.57.6; version 5 has no such pipeline."""
+    push(site, "distilbert/distilbert-base-cased-distilled-squad", "squad")
+    answer = ask(site, "squad", question="Where did Merkel meet the engineers?", context=TEXT)
+    assert answer == like({"score": 0.719805, "start": 42, "end": 51, "answer": "São Paulo"})
+    context = "The truck brings parcels on Thursday. " * 90 + TEXT
+    assert ask(site, "squad", question="Whom did Merkel meet?", context=context, top_k=2) == like(
         [
-            ("text-classification", "distilbert/distilbert-base-uncased-finetuned-sst-2-english", {"top_k": None}),
-            ("token-classification", "dslim/bert-base-NER", {"aggregation_strategy": "first"}),
-            ("image-classification", "microsoft/resnet-50", {"top_k": 2}),
-            ("image-classification", "google/vit-base-patch16-224", {"top_k": 2}),
-        ],
+            {"score": 0.542016, "start": 3438, "end": 3458, "answer": "engineers of Siemens"},
+            {"score": 0.332423, "start": 3438, "end": 3471, "answer": "engineers of Siemens in São Paulo"},
+        ]
     )
-    def test_a_real_model_answers_as_its_pipeline(site: Daemon, task: str, model: str, options: dict) -> None:
-        push(site, model, name := model.partition("/")[2][:20])
-        theirs = transformers.pipeline(task, model)
-        for given in PHOTOGRAPHS if task.startswith("image") else (TEXT, "Dull, said Tom."):
-            field = {"image": given.read_bytes()} if isinstance(given, Path) else {"text": given}
-            for more in ({}, options):
-                assert ask(site, name, **field, **more) == like(theirs(str(given), **more))
 
-    @pytest.mark.timeout(3600)  # the model has 400 million weights
-    def test_labels_of_the_request_are_rated_as_by_transformers_and_a_released_site_forwards(site: Daemon) -> None:
-        task, model = "zero-shot-classification", "facebook/bart-large-mnli"
-        old = admit(site, "earlier", extra=f'[discovery]\nseeds = ["{site.host}:7411"]\n')
-        old.program = released_program(old.folder / "released", "e815cd27")  # it has pipelines, but not this task
-        with running(old):
-            old.start().wait_ready(120)
-            wait_for(lambda: "earlier" in site.cli("members").stdout, 120, "it has joined", (site, old))
-            options = "--name", "bart", "--task", task, "--sites", "new,earlier", "--timeout", "15m"
-            said = site.cli("model", "push", f"hf:{model}", *options, ok=False, timeout_s=3000)
-            print(said.stdout, said.stderr)  # noqa: T201 - shown with a failure
-            assert "compared with transformers: the same" in said.stdout
-            assert "earlier refuses bart:1" in said.stderr
-            assert f"this site does not have the task '{task}'" in said.stderr
-            assert "until that site is upgraded" in said.stderr
-            wait_for(lambda: post(old, "bart", text="A", candidate_labels="b").is_success, 600, "served", (site, old))
-            forwarded = post(old, "bart", text=TEXT, candidate_labels="politics, cooking")
-        theirs = transformers.pipeline(task, model)
-        assert forwarded.headers["Atoll-Served-By"] == "new"
-        assert forwarded.json() == like(theirs(TEXT, "politics, cooking"))
-        for text, options in (
-            (TEXT, {"candidate_labels": ["travel", "cooking", "industry"], "multi_label": True}),
-            ("Dull </s> said Tom.", {"candidate_labels": ["bored", "glad"], "hypothesis_template": "Tom is {}."}),
-        ):
-            wanted = like(theirs(text, **options))
-            assert ask(site, "bart", text=text, **options) == wanted
-            url = f"http://{site.http}/v2/models/bart/ask"
-            assert httpx.post(url, json={"text": text, **options}, timeout=600, trust_env=False).json() == wanted
-        for wrong, told in (
-            ({"text": TEXT}, "candidate_labels: expected"),
-            ({"text": TEXT, "candidate_labels": []}, "not a list of one or more texts"),
-            ({"text": TEXT, "candidate_labels": "a", "hypothesis_template": "{:>999999999}"}, "with one {}"),
-            ({"text": TEXT * 60, "candidate_labels": "a"}, "the model takes 1024; send truncation=true"),
-        ):
-            answer = post(site, "bart", **wrong)
-            assert (answer.status_code, told in answer.text) == (400, True), answer.text
 
-    def test_questions_are_answered_as_by_the_pipeline_of_transformers_4(site: Daemon) -> None:
-        """The expected answers are those of version 4.57.6; version 5 has no such pipeline."""
-        push(site, "distilbert/distilbert-base-cased-distilled-squad", "squad")
-        answer = ask(site, "squad", question="Where did Merkel meet the engineers?", context=TEXT)
-        assert answer == like({"score": 0.719805, "start": 42, "end": 51, "answer": "São Paulo"})
-        context = "The truck brings parcels on Thursday. " * 90 + TEXT
-        assert ask(site, "squad", question="Whom did Merkel meet?", context=context, top_k=2) == like(
-            [
-                {"score": 0.542016, "start": 3438, "end": 3458, "answer": "engineers of Siemens"},
-                {"score": 0.332423, "start": 3438, "end": 3471, "answer": "engineers of Siemens in São Paulo"},
-            ]
-        )
-
-    def test_detr_finds_what_it_finds_with_the_backbone_of_timm(site: Daemon) -> None:
-        """The expected answer is from the pipeline of transformers 5.27.1 with timm 1.0.32, which tests lack."""
-        push(site, "facebook/detr-resnet-50", "detr")
-        assert ask(site, "detr", image=PHOTOGRAPHS[0].read_bytes(), threshold=0.85) == like(
-            [
-                {"score": 0.872211, "label": "boat", "box": {"xmin": 13, "ymin": 280, "xmax": 20, "ymax": 285}},
-                {"score": 0.856683, "label": "bird", "box": {"xmin": 422, "ymin": 276, "xmax": 426, "ymax": 281}},
-                {"score": 0.975916, "label": "boat", "box": {"xmin": 67, "ymin": 295, "xmax": 75, "ymax": 302}},
-            ]
-        )
-        assert ask(site, "detr", image=PHOTOGRAPHS[1].read_bytes()) == []
+@pytest.mark.prove
+def test_detr_finds_what_it_finds_with_the_backbone_of_timm(site: Daemon) -> None:
+    """The expected answer is from the pipeline of transformers 5.27.1 with timm 1.0.32, which tests lack."""
+    push(site, "facebook/detr-resnet-50", "detr")
+    assert ask(site, "detr", image=PHOTOGRAPHS[0].read_bytes(), threshold=0.85) == like(
+        [
+            {"score": 0.872211, "label": "boat", "box": {"xmin": 13, "ymin": 280, "xmax": 20, "ymax": 285}},
+            {"score": 0.856683, "label": "bird", "box": {"xmin": 422, "ymin": 276, "xmax": 426, "ymax": 281}},
+            {"score": 0.975916, "label": "boat", "box": {"xmin": 67, "ymin": 295, "xmax": 75, "ymax": 302}},
+        ]
+    )
+    assert ask(site, "detr", image=PHOTOGRAPHS[1].read_bytes()) == []

@@ -15,12 +15,10 @@ from booted_system import MIRROR
 from daemon_cluster import ROOT
 from namespaces import tool
 
-from tests.effort import PROVES
 from tests.llama_cpp_programs import install
 from tests.tidy.examples import examples
 
-__test__ = PROVES
-pytestmark = [pytest.mark.process, pytest.mark.root, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.root, pytest.mark.timeout(1800)]
 
 PROLOGUE = """
 unset PYTHONDONTWRITEBYTECODE  # pip has compiled nothing

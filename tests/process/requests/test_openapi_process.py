@@ -13,6 +13,8 @@ import pytest
 from serving_models import echo_model
 from serving_site import ServingSite, found, image_model, open_site
 
+from tests.effort import only_first
+
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 EXAMPLES = 12
@@ -38,7 +40,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ServingSite]:
         yield opened
 
 
-@pytest.mark.parametrize("names", ["", KNOWN], ids=["any names", "a known model"])
+@pytest.mark.parametrize("names", only_first(1, [KNOWN, ""]), ids=["a known model", "any names"])
 def test_no_generated_request_gets_an_answer_that_the_document_does_not_know(
     site: ServingSite, tmp_path: Path, names: str
 ) -> None:

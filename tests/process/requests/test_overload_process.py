@@ -198,6 +198,7 @@ def test_what_an_edge_site_cannot_bear_goes_to_a_regional_one_and_stays_at_home_
     wait_for(is_home, 30, "the edge answers alone again", list(cluster.sites.values()))
 
 
+@pytest.mark.prove
 def test_others_avoid_the_nearest_site_while_it_is_busy_and_come_back(cluster: Cluster) -> None:
     def is_edge_first() -> bool:
         """The edge's own applications ask too; else it would stay known for its run times while it was busy."""

@@ -23,15 +23,13 @@ from daemon_cluster import PASSPHRASE, ROOT, wait_for
 from namespaces import MUST_RUN, why_not
 from nat_networks import NEEDS_ROUTERS, internet
 
-from tests.effort import PROVES
-
 sys.path.append(str(ROOT / "packaging"))
 from debian_package import site_package
 from python_environment import TRAINING
 
-__test__ = PROVES
 pytestmark = [
     *NEEDS_ROUTERS,
+    pytest.mark.prove,
     pytest.mark.timeout(900),
     pytest.mark.skipif(bool(why_not(*TOOLS)) and not MUST_RUN, reason=why_not(*TOOLS)),
 ]

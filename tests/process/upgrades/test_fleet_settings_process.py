@@ -158,23 +158,24 @@ def test_a_shop_that_crashes_and_then_cannot_start_with_a_change_goes_back(sites
         assert starts(shop) == before
 
 
-if PROVES:
+@pytest.mark.prove
+def test_a_setting_that_stops_a_model_is_taken_back(sites):
+    hub, shop = sites["hub"], sites["b"]
+    push_doubling(hub, shop)
+    answers(shop, shop)
+    apply(sites, "memory", 'sites = ["b"]\nserving.worker_memory_bytes = 1000000', healthy_s=8)
+    wait_until(sites, "memory", b="failed")
+    answers(shop, shop)
 
-    def test_a_setting_that_stops_a_model_is_taken_back(sites):
-        hub, shop = sites["hub"], sites["b"]
-        push_doubling(hub, shop)
-        answers(shop, shop)
-        apply(sites, "memory", 'sites = ["b"]\nserving.worker_memory_bytes = 1000000', healthy_s=8)
-        wait_until(sites, "memory", b="failed")
-        answers(shop, shop)
 
-    def test_an_upgraded_site_takes_what_it_has_passed_on_and_a_rollback_goes_back(sites):
-        apply(sites, "all", "serving.text_max_s = 100")
-        wait_until(sites, "all", a="ended", b="ended", hub="ended", old="older")
-        sites["old"].upgrade()
-        wait_until(sites, "all", old="ended")
-        apply(sites, "all", "is_active = false")
-        wait_for(lambda: not stages(sites, "all") and shown(sites, "old")["serving.text_max_s"][1] == "default", 90)
-        sites["hub"].cli("rollback", "settings", "all")
-        wait_until(sites, "all", a="ended", b="ended", hub="ended", old="ended")
-        assert shown(sites, "old")["serving.text_max_s"] == (100, "settings.all")
+@pytest.mark.prove
+def test_an_upgraded_site_takes_what_it_has_passed_on_and_a_rollback_goes_back(sites):
+    apply(sites, "all", "serving.text_max_s = 100")
+    wait_until(sites, "all", a="ended", b="ended", hub="ended", old="older")
+    sites["old"].upgrade()
+    wait_until(sites, "all", old="ended")
+    apply(sites, "all", "is_active = false")
+    wait_for(lambda: not stages(sites, "all") and shown(sites, "old")["serving.text_max_s"][1] == "default", 90)
+    sites["hub"].cli("rollback", "settings", "all")
+    wait_until(sites, "all", a="ended", b="ended", hub="ended", old="ended")
+    assert shown(sites, "old")["serving.text_max_s"] == (100, "settings.all")

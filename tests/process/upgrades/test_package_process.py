@@ -481,6 +481,7 @@ def test_a_version_that_does_not_start_is_gone_after_seconds(systems):
     assert present(system) == "9.2.0"
 
 
+@pytest.mark.prove
 def test_after_a_power_failure_the_upgrade_goes_on(systems):
     system, version = systems[0], "9.4.0"
     begin(system, version)
@@ -491,6 +492,7 @@ def test_after_a_power_failure_the_upgrade_goes_on(systems):
     wait_for(lambda: ended(system, version, "ended"), 120, "it is installed")
 
 
+@pytest.mark.prove
 def test_a_package_installed_by_hand_ends_the_trial_of_another_version(systems, packages):
     system, _ = systems
     silent = "import agent.drivers.system.installer_files as i; i.OrderFiles.report_health = lambda *_: None"

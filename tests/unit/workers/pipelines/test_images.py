@@ -12,7 +12,7 @@ from agent.foundation.errors import UsageError
 from agent.workers.pipelines.export.image_models import PROCESSORS, image_settings
 from agent.workers.pipelines.export.original import Unsupported
 from agent.workers.pipelines.images import pixel_values
-from tests.effort import PROVES
+from tests.effort import only_first
 from tests.unit.workers.small_pipelines import SIZES, converted, image_folder, labels, like, photograph
 
 pytestmark = pytest.mark.slow
@@ -102,7 +102,7 @@ def test_an_image_is_classified_as_by_transformers(tmp_path: Path) -> None:
         assert ours.answer(image, **options) == like(theirs(image, **options))
 
 
-@pytest.mark.parametrize("name", [*DETECTORS][: 2 if PROVES else 1])
+@pytest.mark.parametrize("name", only_first(1, [*DETECTORS][:2]))
 def test_objects_are_found_as_by_transformers(tmp_path: Path, name: str) -> None:
     folder = image_folder(
         tmp_path, f"{name}ForObjectDetection", processor(name, **BOUNDED), **DETECTORS[name], **labels(*"abc")

@@ -32,7 +32,7 @@ from agent.workers.language.encoders.encoder import NOTE, POOLING, Encoder, read
 from agent.workers.language.encoders.tokenizer import NOTE as TOKENIZER
 from agent.workers.language.encoders.tokenizer import EncoderTokenizer
 from agent.workers.runtime.session import ModelSession
-from tests.effort import PROVES
+from tests.effort import only_first
 
 # PyTorch's exporter warns about its own code.
 pytestmark = [
@@ -119,10 +119,10 @@ def check(folder: Path, tokenizer: str = "") -> Encoder:
 
 
 OTHERS = [("xlm-roberta", "rerank"), ("mpnet", "embedding")]
-OTHERS += [(kind, "embedding") for kind in ("xlm-roberta", "distilbert", "electra", "albert") if PROVES]
+OTHERS += [(kind, "embedding") for kind in ("xlm-roberta", "distilbert", "electra", "albert")]
 
 
-@pytest.mark.parametrize(("kind", "task"), OTHERS)
+@pytest.mark.parametrize(("kind", "task"), only_first(1, OTHERS))
 def test_other_architectures_and_tokenizers_agree(tmp_path: Path, kind: str, task: str) -> None:
     check(exported(tmp_path, kind, task))
 
@@ -175,6 +175,7 @@ def test_a_checkpoint_without_its_head_is_not_exported_with_a_random_one(bert: P
         export("rerank", bert, tmp_path / "model.onnx")
 
 
+@pytest.mark.usefixtures("forks")
 def test_a_push_refuses_an_onnx_file_of_other_weights(bert: Path, tmp_path: Path) -> None:
     folder = shutil.copytree(bert, tmp_path / "tuned")
     tensors = load_file(bert / "model.safetensors")
