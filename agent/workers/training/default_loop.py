@@ -159,10 +159,16 @@ def count_of(data: object) -> int:
             raise _not_pairs()
 
 
+def _rows_of(tensor: Tensor, rows: Tensor | slice) -> Tensor:
+    if tensor.dtype == torch.uint16:  # which PyTorch 2.9 cannot index
+        return tensor.view(torch.int16)[rows].view(torch.uint16)
+    return tensor[rows]
+
+
 def pairs_of(data: Any, rows: Tensor | slice) -> tuple[Tensor, Tensor]:
     """Return the inputs and targets of some rows."""
     if not is_dataset(data):
-        return data[0][rows], data[1][rows]
+        return _rows_of(data[0], rows), _rows_of(data[1], rows)
     samples = [data[row] for row in (range(len(data))[rows] if isinstance(rows, slice) else rows.tolist())]
     if not all(isinstance(one, tuple | list) and len(one) == 2 for one in samples):  # noqa: PLR2004 - pairs
         raise _not_pairs()

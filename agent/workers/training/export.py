@@ -177,10 +177,13 @@ class _Flat(nn.Module):
         super().__init__()
         self.model, self._inputs = model, tuple(inputs)
 
-    def forward(self, *given: Tensor) -> tuple[Tensor, ...]:
+    def forward(self, given: tuple[Tensor, ...]) -> tuple[Tensor, ...]:
         """Return the tensors among the model's outputs."""
         output = call(self.model, dict(zip(self._inputs, given, strict=True)))
-        return tuple(one for _, one in named_tensors(output))
+        found: list[Tensor] = []
+        for _, one in named_tensors(output):  # PyTorch 2.9 confuses the names of a tensor that has several
+            found.append(one.clone() if any(one is other for other in (*given, *found)) else one)
+        return tuple(found)
 
 
 def as_float32(tensor: Tensor) -> Tensor:
@@ -204,14 +207,16 @@ def _exported(model: nn.Module, inputs: Inputs, output: str) -> bytes:
     names = list(inputs)
     for name, _ in found:  # an autoencoder may call its output like its input
         names.append(next(one for one in (name + "_out" * n for n in itertools.count()) if one not in names))
+    # PyTorch 2.9 cannot prove for every model that one row works like several. ``_difference`` tries that.
+    rows = torch.export.Dim("n", min=2 if torch.__version__.startswith("2.9.") else None)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the exporter warns about its own code
         program = torch.onnx.export(
             _Flat(model, inputs).eval(),
-            tuple(torch.zeros_like(one) for one in batch.values()),
+            (tuple(torch.zeros_like(one) for one in batch.values()),),
             input_names=list(inputs),
             output_names=names[len(inputs) :],
-            dynamic_shapes=(({0: torch.export.Dim("n")},) * len(inputs),),
+            dynamic_shapes=(({0: rows},) * len(inputs),),
             dynamo=True,
             verbose=False,
         )
