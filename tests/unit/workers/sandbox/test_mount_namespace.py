@@ -76,7 +76,8 @@ report(unmount)
 print(Path("/proc/self/status").read_text().split("CapPrm:")[1].split()[0])
 """
     first, narrowed = "ENOENT done done done done", "ENOENT ENOENT done done EROFS EPERM"
-    assert printed(code, tmp_path) == ["mount namespace, seccomp", first, narrowed, "0" * 16]
+    held = "mount namespace, seccomp (not: 1 threads keep their capabilities)"  # only native threads drop them
+    assert printed(code, tmp_path) == [held, first, narrowed, "0" * 16]
 
 
 def test_a_process_that_has_not_kept_the_right_to_narrow_reports_a_gap(tmp_path: Path) -> None:
