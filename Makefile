@@ -80,7 +80,7 @@ bench-%: $(READY) $(MNIST) ## one benchmark: bench-mesh runs benchmarks/bench_me
 gpu: $(READY) ## serving and training on this machine's NVIDIA GPU
 	@test -e /dev/nvidiactl -o -e /dev/nvmap || { echo "there is no NVIDIA GPU here"; exit 1; }
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt --editable '.[gpu]'
-	$(BIN)/python benchmarks/bench_gpu.py
+	$(BIN)/atoll doctor --gpu
 
 clean: ## remove caches and the virtual environment; the data in .cache stays
 	rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache build dist

@@ -15,15 +15,35 @@ from agent.cli.doctor.machine import machine_findings
 from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings, own_config, settings
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
-from agent.foundation.errors import AtollError, ConfigError, Unreachable
+from agent.foundation.errors import AtollError, ConfigError, Unreachable, UsageError
 
 
 def doctor(args: argparse.Namespace) -> int:
     """Print every finding; 1 if there is a problem; advice does not count."""
-    findings = run_checks(args) if args.site is None else _of_other_site(args)
+    if args.gpu:
+        return _gpu(args)
+    if args.report is not None:
+        raise UsageError("--report does nothing without --gpu", mend="add --gpu, or run atoll support-bundle")
+    return _print(run_checks(args) if args.site is None else _of_other_site(args), args)
+
+
+def _gpu(args: argparse.Namespace) -> int:
+    if args.site is not None:
+        raise UsageError("--gpu tests only this machine", mend="run it at that site, without --site")
+    from agent.cli.doctor.gpu.check import check_gpu  # noqa: PLC0415 - a package may be missing
+
+    findings, report = check_gpu(args)
+    status = _print(findings, args, report=str(report))
+    if not args.json:
+        print(f"The report is in {report}. It has no keys and none of your data or models. Nothing was sent.")
+    return status
+
+
+def _print(findings: list[Finding], args: argparse.Namespace, **more: str) -> int:
+    """``more``: further keys for ``--json``."""
     problems = [finding for finding in findings if not finding.ok]
     if args.json:
-        print_json({"checks": [asdict(finding) for finding in findings]})
+        print_json({"checks": [asdict(finding) for finding in findings], **more})
         return 1 if problems else 0
     for finding in findings:
         if args.problems and finding.ok and not finding.mend:

@@ -1,0 +1,163 @@
+"""Runs the steps of ``atoll doctor --gpu`` at two temporary sites, and writes the report.
+
+Of the machine's own site, the check takes only the settings that concern the GPU, and counts the devices of its models.
+So the report cannot contain that site's names, keys or data.
+"""
+
+import argparse
+import json
+import os
+import platform
+import signal
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, suppress
+from dataclasses import asdict, replace
+from functools import partial
+from importlib.metadata import distributions
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any, Final
+
+from agent import __version__
+from agent.cli.demo.cluster import DemoFailed
+from agent.cli.doctor.findings import Finding, fine, fine_if
+from agent.cli.doctor.gpu import steps
+from agent.cli.doctor.gpu.trial_site import Sections, TrialSite
+from agent.cli.doctor.machine import machine_findings
+from agent.cli.shared.config_lookup import admin_client, config_path, effective_settings
+from agent.cli.shared.service_user import service_user
+from agent.cli.shared.text_files import create_private, unwritable
+from agent.config.settings import SiteSettings
+from agent.drivers.hardware.detect import read_machine
+from agent.drivers.system.clock import wall
+from agent.foundation.errors import AtollError
+from agent.foundation.secret_redaction import redacted
+
+LOG_LINES: Final = 300
+"""Of each log in the report; llama-server prints about as many while it loads a model."""
+_PACKAGES: Final = ("onnxruntime", "torch", "nvidia", "cuda", "tensorrt", "openvino", "numpy")
+"""How the names of the packages in the report begin. Others may be the operator's own."""
+_MACHINE_CHECKS: Final = ("onnxruntime", "gpu", "sandbox")
+
+Step = Callable[[TrialSite, TrialSite], steps.Results]
+
+
+def check_gpu(args: argparse.Namespace) -> tuple[list[Finding], Path]:
+    """Return the findings, and the file of the report."""
+    is_site = args.config is not None or config_path(args).exists()
+    own = effective_settings(args) if is_site else SiteSettings()
+    user = service_user(own, config_path(args)) if is_site and os.geteuid() == 0 else None
+    path = args.report or Path(f"atoll-gpu-{wall():%Y%m%d-%H%M%S}.json")
+    for number in (signal.SIGTERM, signal.SIGHUP):  # the temporary sites must not outlive the command
+        signal.signal(number, lambda found, _: sys.exit(128 + found))
+    with ExitStack() as stack:
+        try:
+            file = stack.enter_context(create_private(path))
+        except OSError as error:
+            raise unwritable(path, error, "name a new file with --report") from error
+        stack.push(lambda failure, *_: path.unlink() if failure else None)
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="atoll-gpu-")))
+        folder.chmod(0o711)  # the agent's user must reach its state folder
+        gpu, cpu = TrialSite("gpu", folder), TrialSite("cpu", folder)
+        for site in (gpu, cpu):
+            stack.callback(site.stop)
+        findings = [one for one in machine_findings(has_data=False) if one.check.startswith(_MACHINE_CHECKS)]
+        findings += [*_running_site(args), *_trials(gpu, cpu, own, user)]
+        file.write(json.dumps(_report(findings, gpu), indent=1).encode() + b"\n")
+    return findings, path
+
+
+def _trials(gpu: TrialSite, cpu: TrialSite, own: SiteSettings, user: tuple[int, int] | None) -> Iterator[Finding]:
+    program = own.serving.llama_server.find_program()
+    # Each step, and why it cannot run here.
+    planned: dict[str, tuple[Step, str]] = {
+        "ONNX model": (steps.images, ""),
+        "language model": (
+            partial(steps.texts, "text", "text", ()),
+            "" if find_spec("tokenizers") else "the package tokenizers is not installed",
+        ),
+        "GGUF model": (
+            partial(steps.texts, "gguf", "text.gguf", ("--as-is",)),
+            "" if program else "there is no llama-server",
+        ),
+        "training": (steps.training, _why_no_training(own)),
+    }
+    name = "temporary sites"
+    try:
+        _progress(name)
+        gpu.begin(_gpu_settings(own, program, steps.write_job(gpu.config.parent)), user)
+        llama = {"program": program or None, "options": ("--device", "none")}
+        cpu.begin({"hardware": {"profile": "generic"}, "serving": _SERVING, "serving.llama_server": llama}, user)
+    except (AtollError, DemoFailed) as error:
+        yield Finding(name, ok=False, evidence=str(error), mend="run `atoll doctor`; the report has the site's log")
+        return
+    for name, (step, why_not) in planned.items():
+        if why_not:
+            yield replace(fine(f"not tested: {why_not}"), check=name)
+            continue
+        _progress(name)
+        try:
+            for aspect, finding in step(gpu, cpu):
+                yield replace(finding, check=f"{name}: {aspect}")
+        except (AtollError, DemoFailed) as error:
+            yield Finding(name, ok=False, evidence=str(error), mend=steps.SEND)
+
+
+_SERVING: Final = {"threads": 2, "slots": 32, "queue_max_s": 60.0, "text_memory_bytes": 64 << 20}
+"""A small share of the machine. Requests wait, because a GPU's first runs are slow."""
+
+
+def _gpu_settings(own: SiteSettings, program: str, data: Path) -> Sections:
+    # A model that is refused for want of the GPU would leave its answers untested.
+    hardware = {**asdict(own.hardware), "require_gpu": None, "power_supply_w": None, "power_budget_w": None}
+    return {
+        "hardware": hardware,
+        "serving": {**_SERVING, "workers": 2, "batch_delay_ms": 5, "gpu_memory_bytes": steps.GPU_MEMORY_MIB << 20},
+        "serving.llama_server": {"program": program or None},
+        "training": {"gpu": max(0, own.training.gpu), "threads": 1},
+        "datasets.trial": {"path": data, "code": "signers"},
+    }
+
+
+def _why_no_training(own: SiteSettings) -> str:
+    if not own.training.enabled:
+        return "training is switched off"
+    return "" if find_spec("torch") else "PyTorch is not installed"
+
+
+def _running_site(args: argparse.Namespace) -> Iterator[Finding]:
+    """Count the devices of its models. Only they show what the limits of the systemd unit allow."""
+    with suppress(AtollError):
+        counts = Counter(one["device"] for one in admin_client(args).get("/1/status")["models"] if one.get("device"))
+        evidence = ", ".join(f"{count} on {device}" for device, count in sorted(counts.items()))
+        is_fine = counts.keys() <= {"cpu", "gpu"}
+        finding = fine_if(is_fine, evidence or "none says what computes it", "`atoll status` names the causes")
+        yield replace(finding, check="models of the running site")
+
+
+def _progress(name: str) -> None:
+    print(f"atoll: testing the GPU: {name}", file=sys.stderr, flush=True)
+
+
+def _report(findings: list[Finding], gpu: TrialSite) -> dict[str, Any]:
+    packages = (one.metadata for one in distributions())
+    logs = {"agent": gpu.log.read_text(errors="replace") if gpu.log.exists() else ""}
+    profile = ""
+    with suppress(AtollError):
+        status = gpu.status()
+        profile = status["hardware"]["profile"]
+        logs |= {one["name"]: gpu.admin.get(f"/1/models/{one['name']}/log")["log"] for one in status["models"]}
+    facts, _ = read_machine()
+    return {
+        "atoll": __version__,
+        "python": platform.python_version(),
+        "system": platform.platform(),
+        "packages": {one["Name"]: one["Version"] for one in packages if one["Name"].lower().startswith(_PACKAGES)},
+        "profile": profile,
+        "gpu": {name: one for name, one in facts.values.items() if name.startswith(("gpu.", "firmware.jetson"))},
+        "checks": [asdict(replace(one, evidence=redacted(one.evidence))) for one in findings],
+        "logs": {name: redacted(text).splitlines()[-LOG_LINES:] for name, text in logs.items()},
+    }

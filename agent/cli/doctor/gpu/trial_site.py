@@ -1,0 +1,114 @@
+"""A temporary site for the check of the GPU. It is a cluster of its own, and listens only on loopback."""
+
+import json
+import os
+import secrets
+import socket
+from collections.abc import Mapping
+from contextlib import ExitStack, closing
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from typing import Any, Final
+
+from agent.cli.demo.cluster import DemoSite, DemoSiteProperties, until
+from agent.cli.shared.client import read_body
+from agent.foundation.errors import AtollError, UsageError
+
+MODELS: Final = Path(__file__).with_name("models")
+"""Written by ``packaging/gpu_check_models.py``."""
+HOST: Final = "127.0.0.1"
+START_S: Final = 180.0
+LOAD_S: Final = 900.0
+"""TensorRT, or a driver that compiles the kernels for its GPU, takes minutes."""
+ANSWER_S: Final = 120.0
+ANSWER_BYTES_MAX: Final = 1 << 20
+"""The longest answer has a few dozen tokens with their alternatives."""
+
+Sections = Mapping[str, Mapping[str, Any]]
+
+
+class TrialSite(DemoSite):
+    """A real agent with its confined workers."""
+
+    def __init__(self, name: str, folder: Path) -> None:
+        """``folder`` gets its settings, its log and its state folder."""
+        super().__init__(DemoSiteProperties(name, "edge", "trial", "DE"), folder, HOST)
+        self._port = 0
+
+    def begin(self, sections: Sections, user: tuple[int, int] | None) -> None:
+        """Found the site and start it; ``user``: who runs it, if not this process's user."""
+        self._port, page, mesh, data = _free_ports(4)
+        ports = {"http_port": self._port, "grpc_port": 0, "metrics_port": 0, "mesh_port": mesh, "data_port": data}
+        own: Sections = {
+            "site": {"state_dir": self.folder},
+            "listen": {"mesh_host": HOST, **ports},
+            "discovery": {"mdns": False},
+            "page": {"port": page},
+        }
+        self.config.write_text(_toml({**own, **sections}))
+        self.config.chmod(0o644)
+        self.folder.mkdir(0o700)
+        if user is not None:
+            os.chown(self.folder, *user)  # root's agent becomes the owner of its state folder
+        passphrase = self.config.with_suffix(".passphrase")
+        passphrase.touch(0o600)
+        passphrase.write_text(secrets.token_urlsafe(24))
+        place = "--name", self.name, "--region", "trial", "--tier", "edge", "--jurisdiction", "DE"
+        self.atoll("init", *place, "--passphrase-file", str(passphrase))
+        self.start()
+        until("the temporary site starts", START_S, lambda: self.status()["state"] == "ready" or None)
+
+    def status(self) -> dict[str, Any]:
+        """As ``atoll status --json``."""
+        return self.admin.get("/1/status")
+
+    def serve(self, name: str, file: str, *options: str) -> None:
+        """Publish one of ``MODELS``, and wait until it is ready.
+
+        Raises:
+            UsageError: the site refuses it.
+        """
+        self.atoll("model", "push", str(MODELS / file), "--name", name, "--no-check", "--no-wait", *options)
+
+        def settled() -> dict[str, Any] | None:
+            return found if (found := self.model(name)).get("state") in ("ready", "refused") else None
+
+        model, _ = until("the model loads", LOAD_S, settled)
+        if model["state"] == "refused":
+            raise UsageError("the model is refused", why=model["reason"])
+
+    def model(self, name: str) -> dict[str, Any]:
+        """Return a model's row of the status; empty if there is none yet."""
+        return next((one for one in self.status()["models"] if one["name"] == name), {})
+
+    def ask(self, path: str, request: Any = None) -> Any:
+        """Send a request as an application does.
+
+        Raises:
+            AtollError: it has failed.
+        """
+        body = None if request is None else json.dumps(request, separators=(",", ":")).encode()
+        try:
+            with closing(HTTPConnection(HOST, self._port, timeout=ANSWER_S)) as connection:
+                connection.request("POST" if body else "GET", path, body, {"Content-Type": "application/json"})
+                response = connection.getresponse()
+                answer = read_body(response, ANSWER_BYTES_MAX)
+        except (OSError, HTTPException) as error:
+            raise AtollError("a request gets no answer", why=str(error)) from None
+        if response.status != 200:  # noqa: PLR2004 - OK
+            raise AtollError(f"a request fails with status {response.status}", why=answer.decode(errors="replace"))
+        return json.loads(answer)
+
+
+def _free_ports(count: int) -> list[int]:
+    with ExitStack() as stack:
+        return [stack.enter_context(socket.create_server((HOST, 0))).getsockname()[1] for _ in range(count)]
+
+
+def _toml(sections: Sections) -> str:
+    """Write the values as JSON, which TOML reads too. None stands for the default."""
+    lines = []
+    for name, section in sections.items():
+        values = ((key, one) for key, one in section.items() if one is not None)
+        lines += [f"[{name}]", *(f"{key} = {json.dumps(one, default=str, ensure_ascii=False)}" for key, one in values)]
+    return "\n".join([*lines, ""])

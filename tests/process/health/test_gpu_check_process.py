@@ -1,0 +1,85 @@
+"""``atoll doctor --gpu`` on a machine without a GPU, beside a running site. Only ``make prove`` also trains."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+
+from agent.cli.doctor.gpu import steps
+from agent.cli.doctor.gpu.trial_site import TrialSite
+from tests.effort import PROVES
+from tests.llama_cpp_programs import program
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
+
+MODELS = ("ONNX model", "language model", "GGUF model")
+
+
+@pytest.mark.parametrize("profile", ["generic-nvidia", "generic"][: 1 + PROVES])
+def test_every_step_runs_and_says_that_the_gpu_is_not_used(profile: str, tmp_path_factory) -> None:
+    folder = tmp_path_factory.mktemp("gpu")
+    (temporary := folder / "t").mkdir()
+    own = TrialSite("confidential", folder)
+    settings = {
+        "hardware": {"profile": profile},
+        "serving": {"workers": 1},
+        "serving.llama_server": {"program": program()},
+        "training": {"enabled": PROVES},
+    }
+    try:
+        own.begin(settings, None)
+        own.serve("private-model", "images.onnx")
+        before = own.status()["processes"]
+        done = subprocess.run(
+            [sys.executable, "-m", "agent", "doctor", "--gpu", "--json", "--config", own.config],
+            cwd=folder,
+            env=os.environ | {"TMPDIR": str(temporary), "PYTHONPATH": str(Path(__file__).parents[3])},
+            capture_output=True,
+            check=False,
+        )
+        assert [one["pid"] for one in own.status()["processes"]] == [one["pid"] for one in before]
+        listed = own.atoll("model", "list"), own.atoll("status")
+    finally:
+        own.stop()
+    assert done.returncode == 1, done.stderr
+    answer = json.loads(done.stdout)
+    checks = {one["check"]: one for one in answer["checks"]}
+    has_fallen_back = profile != "generic"
+    assert [("ready on cpu fallback" in one) for one in listed] == [has_fallen_back] * 2
+    assert checks["models of the running site"]["ok"] != has_fallen_back
+    for name in MODELS:
+        assert checks[f"{name}: answers"]["ok"], checks
+        assert not checks[f"{name}: device"]["ok"]
+        assert checks[f"{name}: device"]["evidence"].startswith("cpu fallback: " if has_fallen_back else "cpu: no GPU")
+    if PROVES:
+        assert checks["training: result"]["ok"], checks
+        assert not checks["training: device"]["ok"]
+        assert "trains on the CPU" in checks["training: device"]["evidence"]
+    report = (folder / answer["report"]).read_text()
+    assert json.loads(report)["logs"]["gguf"]
+    assert not [word for word in ("confidential", "private-model", "PRIVATE KEY") if word in report]
+    assert not [*temporary.glob("atoll-gpu-*")]
+    assert not [one for one in psutil.process_iter(["cmdline"]) if str(temporary) in str(one.info["cmdline"])]
+
+
+if PROVES:
+
+    def test_the_tolerance_admits_another_engine_and_not_another_prompt(tmp_path_factory) -> None:
+        site = TrialSite("one", tmp_path_factory.mktemp("gpu"))
+        try:
+            site.begin({"serving.llama_server": {"program": program()}, "serving": {"queue_max_s": 60.0}}, None)
+            site.serve("text", "text")
+            site.serve("gguf", "text.gguf", "--as-is")
+            prompts = [f"{'Tell of ships. ' * number}Count" for number in range(8)]
+            own, other = ([steps.generate(site, name, one) for one in prompts] for name in ("text", "gguf"))
+            assert max(map(steps.logprob_difference, own, other)) < steps.LOGPROB_DIFFERENCE_MAX
+            assert steps.logprob_difference(own[0], other[1]) > steps.LOGPROB_DIFFERENCE_MAX
+            site.serve("images", "images.onnx")
+            found = steps.memory_limit(site)
+            assert found.evidence.endswith("is answered"), "the CPU has no such limit"
+        finally:
+            site.stop()
