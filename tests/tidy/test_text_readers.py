@@ -47,6 +47,7 @@ MACHINES = {
     "hardware/sysfs_facts.py": {"text_of"},
     "daemon/page/connection_owner.py": {"_user"},
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
+    "cli/doctor/gpu/check.py": {"_report"},
     "cli/jobs/model_use.py": {"names_in"},
     "config/stored_documents.py": {"read_state"},
     "cli/site/backup.py": {"_database", "back_up"},

@@ -196,7 +196,7 @@ class ModelSession:
         model.
         """
         kind, text = type(error).__name__, str(error)
-        if kind == "InvalidArgument" or any(isinstance(one, np.ndarray) and not one.size for one in feeds.values()):
+        if kind == "InvalidArgument" or any(getattr(one, "size", None) == 0 for one in feeds.values()):
             return True
         return (
             self.has_run

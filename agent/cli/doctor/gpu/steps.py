@@ -163,11 +163,12 @@ def device_finding(model: dict[str, Any]) -> Finding:
     return problem(f"{model['device']}: {cause}", SEND)
 
 
-def output_difference(found: Sequence[float], expected: Sequence[float]) -> float:
+def output_difference(found: Sequence[Any], expected: Sequence[float]) -> float:
     """Return the largest difference, relative to the largest expected value."""
     if len(found) != len(expected) or not all(isinstance(one, int | float) and math.isfinite(one) for one in found):
         return math.inf
-    return max(abs(one - other) for one, other in zip(found, expected, strict=True)) / max(map(abs, expected))
+    largest: float = max(abs(one - other) for one, other in zip(found, expected, strict=True))
+    return largest / max(abs(one) for one in expected)
 
 
 def logprob_difference(found: Sequence[dict[str, Any]], expected: Sequence[dict[str, Any]]) -> float:
