@@ -43,6 +43,8 @@ MACHINES = {
     "drivers/processes/oom_kills.py": {"kills"},
     "drivers/processes/hang_detection.py": {"Progress._is_traced", "stat_fields"},
     "drivers/training/code_resource_monitor.py": {"_fields", "_queued_bytes"},
+    "workers/sandbox/job_network_namespace.py": {"enter_network"},
+    "workers/sandbox/mount_namespace.py": {"_open_folders"},
     "workers/language/idle_cores.py": {"runnable_threads"},
     "hardware/sysfs_facts.py": {"text_of"},
     "daemon/page/connection_owner.py": {"_user"},
