@@ -52,7 +52,8 @@ def refused(*kind):
         return True
 
 def inherited():
-    for number in map(int, os.listdir("/proc/self/fd")):
+    # Not by /proc/self/fd, which a mount namespace hides.
+    for number in [one for one in range(os.sysconf("SC_OPEN_MAX")) if os.path.exists(one)]:
         with contextlib.suppress(OSError):
             yield socket.socket(fileno=os.dup(number))
 
