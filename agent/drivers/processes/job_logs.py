@@ -4,6 +4,7 @@ A trainer appends to the log beside its work folder. When the job ends that fold
 is kept in ``.logs``.
 """
 
+import threading
 from contextlib import suppress
 from pathlib import Path
 
@@ -22,19 +23,23 @@ class JobLogs:
 
     def __init__(self, jobs_dir: Path) -> None:
         self._jobs_dir, self._kept = jobs_dir, jobs_dir / KEPT
+        self._moving = threading.RLock()
+        """Held while a log is read or moved, so that a reader sees each line once."""
 
     def read(self, job_id: str) -> str:
         """Return the end of a job's log; empty if it has printed nothing here."""
         assert JOB_ID.fullmatch(job_id), "it names a file"
         kept, current = self._kept / f"{job_id}.log", self._jobs_dir / job_id / "work.log"
-        return (end_of(kept) + end_of(current))[-KEPT_BYTES:].decode(errors="replace")
+        with self._moving:
+            return (end_of(kept) + end_of(current))[-KEPT_BYTES:].decode(errors="replace")
 
     def keep(self, job_id: str) -> None:
         """Keep the end of the log of a job whose folder is deleted next. A full disk does not prevent that."""
-        if not (text := self.read(job_id)):
-            return
-        with suppress(OSError):
+        with self._moving, suppress(OSError):
+            if not (text := self.read(job_id)):
+                return
             self._kept.mkdir(exist_ok=True)
+            (self._jobs_dir / job_id / "work.log").unlink(missing_ok=True)
             (self._kept / f"{job_id}.log").write_text(text)
             logs = sorted(self._kept.iterdir(), key=lambda path: path.stat().st_mtime)
             for path in logs[:-LOGS_MAX]:

@@ -17,13 +17,20 @@ def test_the_end_of_a_log_outlives_its_job_and_what_comes_later_follows(tmp_path
     monkeypatch.setattr(job_logs, "KEPT_BYTES", 10)
     logs = JobLogs(tmp_path)
     assert logs.read("a-00000001") == ""
-    path = log_of(tmp_path, "a-00000001", "0123456789abcdef")
+    log_of(tmp_path, "a-00000001", "0123456789abcdef")
     assert logs.read("a-00000001") == "6789abcdef"
     logs.keep("a-00000001")
-    path.unlink()
     assert logs.read("a-00000001") == "6789abcdef"
     log_of(tmp_path, "a-00000001", "XY")  # an export after its end
     assert logs.read("a-00000001") == "89abcdefXY"
+
+
+def test_no_line_is_shown_twice_while_the_job_s_folder_is_deleted(tmp_path):
+    logs = JobLogs(tmp_path)
+    log_of(tmp_path, "a-00000001", "round 1")
+    for _ in range(2):
+        logs.keep("a-00000001")
+        assert logs.read("a-00000001") == "round 1"
 
 
 def test_the_oldest_logs_go_and_jobs_without_output_have_none(tmp_path, monkeypatch):
