@@ -72,7 +72,7 @@ class WholeJobLink:
         is_here = all(context.is_held(blob) for blob in blobs)
         found = None if first is None else first.round_metrics
         check = first.content.data if isinstance(first, CommittedRound) else None
-        data = check and DataReport(check.columns, "", check.misfits, check.warnings, "", check.gpu_sites)
+        data = DataReport(check.columns, "", check.misfits, check.warnings, "", check.gpu_sites) if check else None
         metrics = () if found is None else found.metrics
         if found is not None and found.is_pooled:
             metrics = tuple(one for one in metrics if one[0] not in NOT_AVERAGED)

@@ -181,7 +181,7 @@ def logprob_difference(found: Sequence[dict[str, Any]], expected: Sequence[dict[
         same = next((top["logprob"] for top in other["top_logprobs"] if top["token"] == one["token"]), math.inf)
         if not isinstance(one["logprob"], int | float) or math.isnan(one["logprob"]):
             return math.inf
-        largest = max(largest, abs(one["logprob"] - same), abs(one["logprob"] - other["logprob"]))
+        largest = max(largest, abs(one["logprob"] - float(same)), abs(one["logprob"] - float(other["logprob"])))
         if one["token"] != other["token"]:
             return largest
     return largest if len(found) == len(expected) > 0 else math.inf
