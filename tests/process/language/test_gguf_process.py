@@ -211,8 +211,9 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(sites: list[
     wait_until_ready(sites, "phi", WITH)
 
     # The server fails to start again, so the site checks the files and fetches the damaged one.
+    (server := server_of(berlin, "phi:1")).suspend()  # it would crash by itself if it read the missing part
     os.truncate(damaged := blob(berlin, row["more_files"][-1]), 100)
-    server_of(berlin, "phi:1").kill()
+    server.kill()
     wait_for(lambda: damaged.exists() and damaged.stat().st_size > 100, 60, of=sites)
     wait_until_ready(sites, "phi", WITH)
 

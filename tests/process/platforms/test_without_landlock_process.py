@@ -25,7 +25,7 @@ from debian_package import site_package
 from python_environment import TRAINING
 
 __test__ = PROVES
-pytestmark = [pytest.mark.process, pytest.mark.root, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.root, pytest.mark.timeout(1800)]
 
 KEYS = "/var/lib/atoll/identity"
 DROP_INS = "etc/systemd/system/atoll.service.d"
