@@ -42,7 +42,7 @@ class ModelKind:
     spans_gpus: bool = False
     """That process sees all GPUs, and may divide the model among them."""
     keeps_trying: bool = False
-    """A process that refuses the model for now goes on, and reports when it can serve it."""
+    """A process that cannot serve the model yet keeps running, and reports when it can."""
     tunables: str = ""
     """Settings of the C library."""
 

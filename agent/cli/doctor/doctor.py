@@ -29,7 +29,7 @@ def doctor(args: argparse.Namespace) -> int:
 
 def _gpu(args: argparse.Namespace) -> int:
     if args.site is not None:
-        raise UsageError("--gpu tests only this machine", mend="run it at that site, without --site")
+        raise UsageError("--gpu tests only this machine", mend="run `atoll doctor --gpu` at that site")
     from agent.cli.doctor.gpu.check import check_gpu  # noqa: PLC0415 - a package may be missing
 
     findings, report = check_gpu(args)
