@@ -20,7 +20,6 @@ from namespace_client import Ask, ask_within
 from namespaces import MUST_RUN, Machine, lan, why_not
 from safetensors.numpy import load_file
 
-from tests.effort import PROVES
 from tests.unit.cli.debian_packages import package
 
 sys.path.append(str(ROOT / "packaging"))
@@ -28,9 +27,9 @@ from architectures import ARM64
 from debian_package import library_packages, site_package
 from python_environment import compile_modules, install
 
-__test__ = PROVES
 pytestmark = [
     pytest.mark.process,
+    pytest.mark.prove,
     pytest.mark.root,
     pytest.mark.timeout(3600),
     pytest.mark.skipif(bool(why_not("mmdebstrap")) and not MUST_RUN, reason=why_not("mmdebstrap")),

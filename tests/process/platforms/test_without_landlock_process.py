@@ -17,14 +17,12 @@ from daemon_cluster import ROOT, wait_for
 from namespace_client import Ask, ask_within
 from namespaces import lan
 
-from tests.effort import PROVES
 from tests.without_landlock import LANDLOCK_CALLS, fail_calls
 
 sys.path.append(str(ROOT / "packaging"))
 from debian_package import site_package
 from python_environment import TRAINING
 
-__test__ = PROVES
 pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.root, pytest.mark.timeout(1800)]
 
 KEYS = "/var/lib/atoll/identity"
