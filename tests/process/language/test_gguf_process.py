@@ -80,6 +80,12 @@ def server_of(site: Daemon, model: str) -> psutil.Process:
     return server
 
 
+def suspend(server: psutil.Process) -> None:
+    """Stop all threads: the others go on until the first has had the CPU time to take the signal."""
+    server.suspend()
+    wait_for(lambda: server.status() == psutil.STATUS_STOPPED)
+
+
 def has_request(worker: psutil.Process) -> bool:
     """Whether the worker has sent a request, and not only a check, that its stopped server has not read."""
     sockets = subprocess.run(["ss", "-xnpH"], capture_output=True, text=True, check=True).stdout
@@ -195,7 +201,7 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(sites: list[
     # A request that crashes a server is not tried at the next one.
     servers = {site: server_of(site, "phi:1") for site in (berlin, munich)}
     for server in servers.values():
-        server.suspend()
+        suspend(server)
     with ThreadPoolExecutor() as pool:
         asked = pool.submit(ask, berlin, "phi", prompt=PROMPT, user="x" * 2 * CHECK_BYTES_MAX)
         (chosen,) = wait_for(lambda: [site for site, one in servers.items() if has_request(one.parent())], 30, of=sites)
@@ -211,7 +217,7 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(sites: list[
     wait_until_ready(sites, "phi", WITH)
 
     # The server fails to start again, so the site checks the files and fetches the damaged one.
-    (server := server_of(berlin, "phi:1")).suspend()  # it would crash by itself if it read the missing part
+    suspend(server := server_of(berlin, "phi:1"))  # it would crash by itself if it read the missing part
     os.truncate(damaged := blob(berlin, row["more_files"][-1]), 100)
     server.kill()
     wait_for(lambda: damaged.exists() and damaged.stat().st_size > 100, 60, of=sites)
