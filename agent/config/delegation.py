@@ -69,7 +69,7 @@ PROTECTING = _keys(
         # Where the site connects to, and what it sends there.
         "network": "inbound proxy proxy_user proxy_password_file no_proxy relay_in",
         "discovery": "interfaces deny_interfaces seeds",
-        "upstreams.*": "url key_file requests public",
+        "upstreams.*": "url key_file requests public more_urls",
         "tracing": "collector",
         "alerts": "webhook_secret_file mail_to mail_from mail_server mail_tls mail_user mail_password_file after_s",
         "alerts.receivers.*": "format url url_file key_file user",
@@ -146,6 +146,8 @@ def is_secret(one: Setting) -> bool:
     """Whether the value is a secret, or has one in a place where people paste them."""
     if one.rule == "serving.llama_server.options":
         return any(_KEY_OPTION.match(word) for word in one.value)
+    if one.rule == "upstreams.*.more_urls":
+        return any(is_secret(one._replace(rule="upstreams.*.url", value=url)) for url in one.value)
     if not one.rule.endswith((".url", ".collector")):
         return one.rule in SECRET
     parts = urlsplit(one.value.strip())

@@ -50,7 +50,13 @@ from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.training.data_statistics.request import Columns
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import LocalData
-from agent.wire.limits import ADDRESSES_MAX, ALERT_RECEIVERS_MAX, RELAY_PLACE_CHARS_MAX, RELAY_PLACES_MAX
+from agent.wire.limits import (
+    ADDRESSES_MAX,
+    ALERT_RECEIVERS_MAX,
+    RELAY_PLACE_CHARS_MAX,
+    RELAY_PLACES_MAX,
+    UPSTREAM_SERVERS_MAX,
+)
 from agent.wire.worker_settings import DeviceSettings
 
 STATE_DIR = Path("/var/lib/atoll")
@@ -311,6 +317,7 @@ class UpstreamPart:
     key_variable: Annotated[str, IS_VARIABLE] = ""
     requests: Annotated[int, Between(1, UPSTREAM_REQUESTS_MAX)] = 4
     public: bool = False
+    more_urls: Annotated[tuple[str, ...], LengthLimit(UPSTREAM_SERVERS_MAX), Each(server_url)] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -221,6 +221,9 @@ class WorkerHolds:
 
     index: int
     models: Annotated[tuple[ModelKey, ...], AtMost(DOCUMENTS_MAX)]
+    server_group: Text = ""
+    places: Counter = 0
+    """For an upstream model: ``server_group`` and ``requests`` of ``ModelLoaded``."""
 
 
 @dataclass(frozen=True, slots=True)

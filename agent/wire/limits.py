@@ -112,6 +112,8 @@ Sites of the first release use only 1,024 of them."""
 GOLDEN_CHARS_MAX = 24 << 10
 """Size of a golden request with its expected answer; older sites read documents of 32 KiB."""
 
+UPSTREAM_SERVERS_MAX = 64
+"""Further URLs of an upstream, and addresses of each: more servers than a rack holds. A thread checks each."""
 UPSTREAM_CHARS_MAX = 256
 """Names of an upstream and its model; Hugging Face's have at most 96 letters."""
 

@@ -7,7 +7,7 @@ defining a message takes time, and a worker should start quickly.
 from dataclasses import dataclass
 from typing import Annotated
 
-from agent.wire.limits import GOLDEN_CHARS_MAX
+from agent.wire.limits import GOLDEN_CHARS_MAX, UPSTREAM_SERVERS_MAX
 from agent.wire.membership_records import Counter, Device, Identifier, Name
 from agent.wire.messagepack_codec import AtMost, Length, Tagged
 from agent.wire.worker_settings import (
@@ -111,6 +111,12 @@ class ModelLoaded:
     """See ``catalog_documents.ModelVersion``; only a trial finds it out."""
     device: Device = Device.UNKNOWN
     """Set by workers whose ``providers`` do not tell it."""
+    server_group: Text = ""
+    """Equal for those models of an upstream that the same servers have. They share ``requests``, which may change."""
+    servers_down: Annotated[
+        tuple[tuple[Text, Text], ...], AtMost((1 + UPSTREAM_SERVERS_MAX) * UPSTREAM_SERVERS_MAX)
+    ] = ()
+    """Each server of the upstream that is down, and why."""
 
 
 @dataclass(frozen=True, slots=True)

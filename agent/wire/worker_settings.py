@@ -108,7 +108,8 @@ class UpstreamSettings:
     key_variable: str = ""
     """The process has this variable in its environment."""
     requests: int = 1
-    """Passed on at once."""
+    """Passed on to each server at once."""
+    more_urls: tuple[str, ...] = live(default=())
 
 
 @dataclass(frozen=True, slots=True)

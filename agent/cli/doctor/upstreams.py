@@ -1,31 +1,46 @@
 """Checks that the model servers of a site answer."""
 
 import os
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
 
-from agent.cli.doctor.findings import Finding, fine, problem
+from agent.cli.doctor.findings import Finding, fine, guarded, problem
 from agent.cli.shared.output import abridged
 from agent.config.settings import UpstreamPart
 from agent.drivers.network.model_server_client import ModelServer
 from agent.foundation.errors import Unreachable
 
 NAMES_SHOWN = 8
+ASKED_AT_ONCE = 32
+"""A server that hangs takes half a minute."""
 
 
 def upstream_finding(name: str, part: UpstreamPart) -> Finding:
-    """Ask the server for its models.
-
-    Raises:
-        AtollError: it refuses; says why.
-    """
+    """Ask each server for its models. While one of them answers, the others are only advice."""
     if part.key_variable and part.key_variable not in os.environ:
         evidence = (
             f"{part.url} needs ${part.key_variable}, which is set only for the agent: "
             "atoll status shows whether the server answers"
         )
         return fine(evidence)
+    servers: list[ModelServer] = []
+    for url in dict.fromkeys((part.url, *part.more_urls)):
+        some = [ModelServer(url, part.key_file, part.key_variable, part.public)]
+        with suppress(OSError):  # asking it says why
+            some = some[0].servers()
+        servers += some
+    with ThreadPoolExecutor(ASKED_AT_ONCE) as threads:
+        found = list(threads.map(lambda one: guarded("", partial(_server_finding, name, one)), servers))
+    evidence = "; ".join(dict.fromkeys(one.evidence for one in found))
+    mend = next((one.mend for one in found if one.mend), "")
+    return fine(evidence, mend) if any(one.ok for one in found) else problem(evidence, mend)
+
+
+def _server_finding(name: str, server: ModelServer) -> Finding:
     try:
-        names = ModelServer(part.url, part.key_file, part.key_variable, part.public).models()
+        names = server.models()
     except Unreachable as error:
         mend = error.mend or f"start that server, or correct url in [upstreams.{name}]"
         return problem(f"{error.what}: {error.why}", mend)
-    return fine(f"{part.url} has {abridged(names, NAMES_SHOWN) or 'no model'}")
+    return fine(f"{server.label} has {abridged(names, NAMES_SHOWN) or 'no model'}")

@@ -71,6 +71,8 @@ class DedicatedWorkers:
         """Why its next worker does not try the GPU."""
         self.waits_because = ""
         """Why the server that has the model does not answer now."""
+        self.servers_down: dict[str, str] = {}
+        """Why servers of its upstream are down while others have the model, by server."""
         self._ends: deque[tuple[float, str]] = deque(maxlen=ENDS_SHOWN)
         """When and why its workers ended last."""
 
@@ -177,7 +179,7 @@ class DedicatedWorkers:
         failed = ModelFailed(self.source.key, message.reason, is_temporary=True)
         if self._kind.keeps_trying and message.is_temporary:
             _log.warning("model %s is not served here: %s", self.label, message.reason)
-            self.waits_because, self._ready = message.reason, None
+            self.waits_because, self._ready, self.servers_down = message.reason, None, {}
             self._site.feed(failed)
         elif message.is_temporary or self.loaded:
             _log.warning("model %s is loaded again: %s", self.label, message.reason)
@@ -193,7 +195,12 @@ class DedicatedWorkers:
         for reason in self._passed_over:
             _log.warning("model %s runs on %s: %s", self.label, message.providers[0], reason)
         worker.links.connect(message.requests, worker.child)
-        worker.links.hold((message.key,))  # before the view that calls it ready
+        for server, why in message.servers_down:
+            if server not in self.servers_down:
+                _log.warning("model %s does without a server: %s", self.label, why)
+        self.servers_down = dict(message.servers_down)
+        places = message.requests if message.server_group else 0
+        worker.links.hold((message.key,), message.server_group, places)  # before the view that calls it ready
         before, ready = self._ready, model_ready([replace(message, passed_over=self._passed_over)])
         if before is not None and (before.device, before.fallback) == (ready.device, ready.fallback):
             return

@@ -53,6 +53,7 @@ class GatewayLinks:
         """By index of the connection."""
         self._held: tuple[bytes, ...] | None = None
         """The models that the gateway was told of; None: it was told nothing."""
+        self._servers = ("", 0)
 
     @property
     def is_connected(self) -> bool:
@@ -96,15 +97,15 @@ class GatewayLinks:
             worker.post(TO_WORKER.pack(AttachGateway(first.slots, first.slot_bytes)), theirs)
             self._to_gateway(AttachWorker(index, len(memories) > 1, self._residency), ours)
 
-    def hold(self, keys: tuple[bytes, ...]) -> None:
-        """Let the gateway send requests for these models, and for no others."""
-        self._held = keys
+    def hold(self, keys: tuple[bytes, ...], server_group: str = "", places: int = 0) -> None:
+        """Let the gateway send requests for these models, and for no others; the rest as in ``WorkerHolds``."""
+        self._held, self._servers = keys, (server_group, places)
         self._repeat_held()
 
     def _repeat_held(self) -> None:
         if self._held is not None:
             for index in self._memories:
-                self._to_gateway(WorkerHolds(index, self._held), ())
+                self._to_gateway(WorkerHolds(index, self._held, *self._servers), ())
 
     def running(self) -> frozenset[bytes]:
         """Return the models that the worker is running, or was when it ended."""

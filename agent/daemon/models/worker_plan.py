@@ -228,7 +228,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
 
 def _upstream(part: UpstreamPart) -> UpstreamSettings:
     key_file = "" if part.key_file is None else str(part.key_file)
-    return UpstreamSettings(part.url, key_file, part.public, part.key_variable, part.requests)
+    return UpstreamSettings(part.url, key_file, part.public, part.key_variable, part.requests, part.more_urls)
 
 
 def _devices(count: int, gpus: Sequence[str]) -> tuple[str, ...]:

@@ -307,6 +307,15 @@ class Workers:
             if group.waits_because
         ]
 
+    def servers_down(self) -> list[str]:
+        """The servers of upstreams that are down while others serve, one sentence each."""
+        found = {
+            f"server {server} of upstream {group.source.version.upstream_name} is down": why
+            for group in self._dedicated.values()
+            for server, why in group.servers_down.items()
+        }
+        return [f"{what}: {why}" for what, why in found.items()]
+
     def dedicated_rows(self) -> list[dict[str, Any]]:
         """Each dedicated worker, as ``processes`` in ``AdminStatus.status``.
 

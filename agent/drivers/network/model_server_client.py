@@ -6,11 +6,12 @@ addresses of this machine and of private networks, and looks at the address itse
 Source: OpenAI API reference, "Models"; RFC 1918 and RFC 4193 (private addresses).
 """
 
+import errno
 import os
 import socket
 import ssl
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from http.client import HTTPConnection, HTTPException, HTTPResponse, IncompleteRead
 from ipaddress import IPv6Address, ip_address, ip_network
@@ -24,6 +25,7 @@ from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.text_file_encoding import decode_text
 from agent.serving.error_responses import PromptTooLong
 from agent.serving.language.server_model_names import is_same_model
+from agent.wire.limits import UPSTREAM_SERVERS_MAX
 
 CONNECT_TIMEOUT_S: Final = 5.0
 """Servers beside the site accept within milliseconds."""
@@ -40,6 +42,15 @@ _NEAR: Final = tuple(
     ip_network(one) for one in ("127.0.0.0/8", "::1/128", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
 )
 """Private networks. Link-local addresses are left out, because clouds serve credentials there."""
+_NO_HOST: Final = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH)
+
+
+class Silent(Unreachable):
+    """The server hangs or its host is gone, so nothing will end the connections that it has."""
+
+
+class LacksModel(Unreachable):
+    """The server answers, but does not list the model."""
 
 
 @cache
@@ -68,6 +79,34 @@ class ModelServer:
     """Environment variable with the API key, if there is no file."""
     is_public: bool = False
     """Whether it may have a public address."""
+    address: str = ""
+    """The one address of the URL's host that is meant; empty: any. TLS and the Host header still use the name."""
+
+    @property
+    def label(self) -> str:
+        """Names the server in messages."""
+        return f"{self.url} ({self.address})" if self.address else self.url
+
+    def servers(self) -> list[Self]:
+        """Return a server for each address if the URL's host has several private ones, and otherwise only this one.
+
+        One IP version counts, because ``localhost`` and many hosts have an address in each. Public addresses are a
+        provider's entrances to one service.
+
+        Raises:
+            OSError: the name server does not answer now.
+        """
+        try:
+            found = sorted(set(self._addresses(urlsplit(self.url).hostname or "", 0)))
+        except (OSError, Refused) as error:
+            if isinstance(error, OSError) and error.errno == socket.EAI_AGAIN:
+                raise
+            return [self]  # connecting says what is wrong
+        for version in (4, 6):
+            some = [one for one in found if ip_address(one).version == version]
+            if len(some) > 1 and all(map(is_near, some)):
+                return [replace(self, address=one) for one in some[:UPSTREAM_SERVERS_MAX]]
+        return [self]
 
     def connect(self, timeout_s: float | None = None) -> "ServerConnection":
         """Return a new connection, for one request.
@@ -83,7 +122,7 @@ class ModelServer:
         port = parts.port or (443 if is_tls else 80)
         failure = OSError("it has no address")
         try:
-            for address in self._addresses(host, port):
+            for address in self._addresses(self.address or host, port):
                 try:
                     connected = socket.create_connection((address, port), CONNECT_TIMEOUT_S)
                 except OSError as error:
@@ -106,19 +145,19 @@ class ModelServer:
         allowed = [one for one in found if self.is_public or is_near(one)]
         if found and not allowed:
             raise Refused(
-                f"the model server at {self.url} is not used",
+                f"the model server at {self.label} is not used",
                 why=f"{found[0]} is neither an address of this machine nor a private one",
                 mend="if requests may leave this site for it, set public = true beside its url",
             )
         return allowed
 
-    def models(self) -> tuple[str, ...]:
+    def models(self, timeout_s: float = LIST_TIMEOUT_S) -> tuple[str, ...]:
         """Return the names of the server's models.
 
         Raises:
             AtollError: it does not say; the text says why.
         """
-        with self.connect(LIST_TIMEOUT_S) as connection:
+        with self.connect(timeout_s) as connection:
             response = connection.ask("GET", "/models")
             try:
                 content = response.read(LIST_BYTES_MAX)
@@ -126,7 +165,7 @@ class ModelServer:
                 raise self.unreachable(error) from None
         if response.status != OK:
             raise Unreachable(
-                f"the model server at {self.url} does not list its models", why=refusal(response.status, content)[0]
+                f"the model server at {self.label} does not list its models", why=refusal(response.status, content)[0]
             )
         try:
             rows = orjson.loads(content)["data"] or ()
@@ -134,13 +173,13 @@ class ModelServer:
             is_atoll = any(one.get("owned_by") == "atoll" for one in rows)
         except (orjson.JSONDecodeError, LookupError, TypeError):
             raise Unreachable(
-                f"what listens at {self.url} is not a model server",
+                f"what listens at {self.label} is not a model server",
                 why="GET /models does not return a list in the form of OpenAI's API",
                 mend="for most servers the url must end with /v1",
             ) from None
         if is_atoll:  # requests would go round in circles
             raise Unreachable(
-                f"what listens at {self.url} is Atoll itself",
+                f"what listens at {self.label} is Atoll itself",
                 mend="vLLM has the same default port 8000: start it with another --port",
             )
         return names
@@ -151,16 +190,16 @@ class ModelServer:
             return connection.ask("GET", "/models").getheader("Server") == "llama.cpp"
         return False
 
-    def require(self, model: str) -> None:
+    def require(self, model: str, timeout_s: float = LIST_TIMEOUT_S) -> None:
         """Check that the server has a model.
 
         Raises:
             AtollError: it has not, or cannot be asked.
         """
-        found = self.models()
+        found = self.models(timeout_s)
         if not any(is_same_model(one, model) for one in found):
-            raise Unreachable(
-                f"the model server at {self.url} has no model {model!r}",
+            raise LacksModel(
+                f"the model server at {self.label} has no model {model!r}",
                 why=f"it has {', '.join(found)[:500] or 'none'}",
             )
 
@@ -192,11 +231,13 @@ class ModelServer:
         """Return the error that says why the server cannot be reached."""
         if isinstance(error, IncompleteRead):
             return Unreachable(
-                f"the model server at {self.url} closed the connection before the end of its answer",
+                f"the model server at {self.label} closed the connection before the end of its answer",
                 mend="its log may say why; ask again",
             )
         why = (error.strerror if isinstance(error, OSError) else "") or str(error)
-        return Unreachable(f"the model server at {self.url} cannot be reached", why=why or type(error).__name__)
+        is_silent = isinstance(error, TimeoutError) or getattr(error, "errno", None) in _NO_HOST
+        kind = Silent if is_silent else Unreachable
+        return kind(f"the model server at {self.label} cannot be reached", why=why or type(error).__name__)
 
 
 class ServerConnection:

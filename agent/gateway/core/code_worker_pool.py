@@ -9,12 +9,13 @@ process ends, only its own request fails, and the request is retried only if the
 """
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping, MutableMapping
 from contextlib import aclosing
+from weakref import WeakValueDictionary
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, Unreachable
-from agent.gateway.core.fair_places import FairPlaces
+from agent.gateway.core.fair_places import FairPlaces, ServerPlaces
 from agent.gateway.core.inference_dataclasses import InferenceRequest, extended_deadline
 from agent.gateway.core.model_to_model_connection import CallsLink
 from agent.gateway.core.worker_link import Reply, WorkerGone, WorkerLink
@@ -69,7 +70,7 @@ class CodeProcess:
 class CodeWorkerPool:
     """The processes of one model version."""
 
-    def __init__(self, key: bytes, admission: Admission, servers: dict[str, FairPlaces[None]]) -> None:
+    def __init__(self, key: bytes, admission: Admission, servers: MutableMapping[str, ServerPlaces]) -> None:
         """Needs a running loop when it is used.
 
         ``servers``: places of the requests to each model server beside the site, whose models share them.
@@ -86,6 +87,9 @@ class CodeWorkerPool:
         self._servers = servers
         self._upstream = ""
         """Name of the server that has the model; empty if it runs here."""
+        self._server_group, self._places_max = "", 0
+        self._shared: ServerPlaces | None = None
+        """Keeps the queue in ``servers``, which forgets those that no model uses."""
         self._processes: set[CodeProcess] = set()
         self._restart: asyncio.TimerHandle | None = None
         """Set while there is no process and the next one is expected."""
@@ -93,7 +97,7 @@ class CodeWorkerPool:
     @property
     def runners(self) -> int:
         """How many requests run at once; at least 1."""
-        return max(1, len(self._processes))
+        return max(1, min(len(self._processes), self._places_max or len(self._processes)))
 
     @property
     def is_up(self) -> bool:
@@ -160,22 +164,26 @@ class CodeWorkerPool:
         process.link.on_change = lambda: self._changed(process)
         self._places.add(process)
 
-    def _server(self) -> FairPlaces[None] | None:
-        """Return the queue of the model's upstream server, with as many places as one model has connections to it."""
-        if not self._upstream:
-            return None
-        if (server := self._servers.get(self._upstream)) is None:
-            server = self._servers[self._upstream] = FairPlaces()
-        while len(server) < self.runners:
-            server.add(None)
-        return server
+    def limit(self, server_group: str, places: int) -> None:
+        """Take what ``WorkerHolds`` says of the upstream's servers."""
+        self._server_group, self._places_max = server_group, places
+        self._server()
+
+    def _server(self) -> ServerPlaces | None:
+        """Return the queue that the model shares with the other models of the same servers."""
+        if self._upstream:
+            key = self._upstream + self._server_group
+            self._shared = self._servers[key] if key in self._servers else ServerPlaces()
+            self._servers[key] = self._shared
+            if self._processes:
+                self._shared.resize(self.runners)
+        return self._shared
 
     def retire(self, process: CodeProcess) -> None:
         """As ``remove``, but permanently, so that the limits are derived from the remaining processes."""
         if process in self._processes:
             self.remove(process)
             if self._upstream:
-                self._servers.pop(self._upstream, None)
                 self._places.limit_flows(flow_requests_max)
 
     def remove(self, process: CodeProcess) -> None:
@@ -247,7 +255,7 @@ class CodeWorkerPool:
             raise _no_process()
         if self.meter is None:
             return
-        if self._places.are_reserved(turn):
+        if self._places.are_reserved(turn) or (self._shared is not None and self._shared.are_reserved(turn)):
             raise self._busy("the last free place is for other applications")
         if not any(one.link.has_room for one in self._processes):
             raise self._busy("the requests in progress leave no memory for this one")
@@ -320,7 +328,7 @@ class CodeModels:
         self.processes: dict[int, CodeProcess] = {}
         self.pools: dict[bytes, CodeWorkerPool] = {}
         """By key of the model version."""
-        self._servers: dict[str, FairPlaces[None]] = {}
+        self._servers: MutableMapping[str, ServerPlaces] = WeakValueDictionary()
 
     @property
     def in_flight(self) -> int:
@@ -331,7 +339,7 @@ class CodeModels:
         """Connect a new process, which loads its model first."""
         self.processes[process.link.index] = process
 
-    def hold(self, index: int, models: frozenset[bytes]) -> None:
+    def hold(self, index: int, models: frozenset[bytes], server_group: str = "", places: int = 0) -> None:
         """Set the models that a process has loaded: one, or none if it gets no more requests."""
         process = self.processes[index]
         for key, pool in self.pools.items():
@@ -341,6 +349,7 @@ class CodeModels:
             process.calls.end()
             if key not in self.pools:
                 self.pools[key] = CodeWorkerPool(key, self._new_admission(), self._servers)
+            self.pools[key].limit(server_group, places)
             self.pools[key].add(process)
 
     def detach(self, index: int, *, is_blameless: bool) -> None:

@@ -250,7 +250,7 @@ class ControlChannel:
                 case AttachWorker():
                     self._attach(message, descriptors)
                 case WorkerHolds():
-                    state.hold(message.index, frozenset(message.models))
+                    state.hold(message.index, frozenset(message.models), message.server_group, message.places)
                 case DetachWorker():
                     state.metrics.workers_lost += message.index in state.workers
                     state.detach(message.index, is_blameless=message.is_blameless)

@@ -134,5 +134,21 @@ class FairPlaces(Generic[Place]):
                 waiter.set_result(self._free.popleft())
 
 
+class ServerPlaces(FairPlaces[None]):
+    """The places at the servers of an upstream. They are all alike, and their number follows the healthy servers."""
+
+    def resize(self, total: int) -> None:
+        """Change the number of places; requests beyond it go on."""
+        if total != self._total:
+            self._total, self._held_max = total, self._flow_max(total)
+            self._free = deque([None] * (total - sum(self._held.values())))
+            self._assign()
+
+    def give_back(self, turn: QueueTurn, place: None, *, is_removed: bool = False, used_us: int | None = None) -> None:
+        """As ``FairPlaces.give_back``."""
+        is_removed |= sum(self._held.values()) > self._total
+        super().give_back(turn, place, is_removed=is_removed, used_us=used_us)
+
+
 def _flow(application: int, priority: Priority) -> int:
     return application << 2 | priority

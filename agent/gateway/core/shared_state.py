@@ -282,10 +282,10 @@ class SiteState:
             for name, text, value in gauges
         )
 
-    def hold(self, index: int, models: frozenset[bytes]) -> None:
-        """Set the models that a worker has loaded."""
+    def hold(self, index: int, models: frozenset[bytes], server_group: str = "", places: int = 0) -> None:
+        """Set the models that a worker has loaded; the rest as in ``WorkerHolds``."""
         if index in self.code:
-            self.code.hold(index, models)
+            self.code.hold(index, models, server_group, places)
             self.code.follow(self.router.view.local)
         elif (link := self.workers.get(index)) is not None:
             link.models = models

@@ -6,6 +6,7 @@ it is like the worker of an upstream model. Only the server is confined, because
 
 import os
 import sys
+import threading
 import time
 from dataclasses import replace
 from typing import Final
@@ -21,8 +22,9 @@ from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.sandbox.gpu_files import gpu_devices
 from agent.workers.upstream.llama_server_model import LlamaServerModel, read_model
 from agent.workers.upstream.llama_server_process import LlamaServerProcess
-from agent.workers.upstream.model_server_proxy import ASSUMED_US, CHECK_EVERY_S, RETRY_EVERY_S, ModelServerWorker
+from agent.workers.upstream.model_server_proxy import ASSUMED_US, ModelServerWorker
 from agent.workers.upstream.model_server_requests import ServerRequests
+from agent.workers.upstream.server_pool import CHECK_EVERY_S, RETRY_EVERY_S
 
 SLOWER: Final = {Device.SPLIT: 3, Device.CPU: 10}
 """A model that has fallen back is assumed to be this many times slower, until requests have measured it and whenever it
@@ -35,7 +37,8 @@ class LlamaServerWorker(ModelServerWorker):
 
     def __init__(self, control: ControlChannel, settings: LlamaServerSettings) -> None:
         self._process, self._is_gpu_required = LlamaServerProcess(settings), settings.device.is_required
-        super().__init__(control, self._process.server)
+        self._has_failed = threading.Event()
+        super().__init__(control, (self._process.server,))
 
     def _load(self, message: LoadModel, descriptors: list[int]) -> None:
         try:
@@ -45,11 +48,11 @@ class LlamaServerWorker(ModelServerWorker):
             return
         signature = language_signature(message.name, message.version, (), model.task)
         self._requests = ServerRequests(
-            self._server,
+            self.pool,
             message.name,
             signature,
             message.site,
-            self._has_failed.set,
+            on_unreachable=self._has_failed.set,
             prepare=model.prepare,
             on_cut_off=self._end_if_crashed,
         )
@@ -102,7 +105,7 @@ class LlamaServerWorker(ModelServerWorker):
             self._has_failed.wait(CHECK_EVERY_S)
             self._has_failed.clear()
             try:
-                self._server.models()
+                self._process.server.models()
             except AtollError:
                 return
 

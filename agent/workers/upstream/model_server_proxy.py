@@ -4,12 +4,12 @@
 such model. It speaks the model workers' protocol, so the gateway treats the model like any other. The file of the model
 is the text ``UPSTREAM/MODEL``. No foreign code runs here, so unlike the other workers the process may use the network.
 
-Whenever the server begins or ceases to have the model, the control process is told, and other sites with it.
+Whenever a server begins or ceases to have the model, the control process is told. Other sites hear if none has it.
 """
 
 import os
 import sys
-import threading
+from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
 from typing import Final
@@ -19,20 +19,16 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 from agent.drivers.network.model_server_client import ModelServer
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
-from agent.foundation.errors import AtollError
 from agent.serving.language.model_interface import SERVER_MODEL, UPSTREAM, language_signature
 from agent.wire.limits import UPSTREAM_CHARS_MAX
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused
 from agent.wire.worker_settings import UpstreamSettings
-from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread, unexpected
+from agent.workers.runtime.control_channel import ControlChannel, start_thread, unexpected
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import GatewayConnection
 from agent.workers.upstream.model_server_requests import ServerRequests
+from agent.workers.upstream.server_pool import ServerPool
 
-CHECK_EVERY_S: Final = 10.0
-"""Interval of checks while the server has the model. Few suffice: requests that fail are noticed at once."""
-RETRY_EVERY_S: Final = 1.0
-"""The interval of checks while the server lacks the model."""
 ASSUMED_US: Final = 2_000_000
 """Assumed run time of a standard request (``serving.language.token_cost``) before the first one. It is not measured at
 the start, because the server might unload another model for that.
@@ -42,13 +38,13 @@ the start, because the server might unload another model for that.
 class ModelServerWorker:
     """Handles the control process's messages, while other threads pass requests on."""
 
-    def __init__(self, control: ControlChannel, server: ModelServer) -> None:
-        """``server``: answers all requests."""
-        self._control, self._server = control, server
+    def __init__(self, control: ControlChannel, urls: Iterable[ModelServer], requests: int = 1) -> None:
+        """``urls`` lead to the servers, each of which handles ``requests`` at once."""
+        self._control, self._requests_each = control, requests
+        self.pool = ServerPool(urls)
         self._requests: ServerRequests | None = None
         self._links: list[GatewayConnection] = []
         """Connections to the gateway that were made before the model was known."""
-        self._has_failed = threading.Event()
 
     def run(self) -> None:
         """Serve until the control process closes the channel."""
@@ -63,43 +59,31 @@ class ModelServerWorker:
             while self._requests is not None and self._links:
                 start_thread("gateway", self._requests.serve, self._links.pop())
 
-    def use(self, server: ModelServer) -> None:
-        """Send further requests to another server, and check at once that it has the model."""
-        self._server = server
-        if self._requests is not None:
-            self._requests.server = server
-        self._has_failed.set()
-
     def _load(self, message: LoadModel, descriptors: list[int]) -> None:
         with closing(Source.from_message(message, descriptors)) as source:
             content = source.read(UPSTREAM_CHARS_MAX)
         upstream, _, model = content.decode().partition("/")
         signature = language_signature(message.name, message.version, ((UPSTREAM, upstream), (SERVER_MODEL, model)))
-        self._requests = ServerRequests(self._server, model, signature, message.site, self._has_failed.set)
+        self._requests = ServerRequests(self.pool, model, signature, message.site)
         metadata = signature.metadata().decode()
         loaded = ModelLoaded(message.key, (upstream,), metadata, ASSUMED_US)
-        start_thread("server", self._watch, model, loaded)
+        self.pool.watch(model, self._requests.end_silent)
+        start_thread("reports", self._report, loaded)
         start_thread("requests", self._requests.watch)
 
-    def _watch(self, model: str, loaded: ModelLoaded) -> None:
-        """Tell the control process whether the server has the model, and each change."""
-        reported: ModelLoaded | ModelRefused | None = None
+    def _report(self, loaded: ModelLoaded) -> None:
+        """Tell the control process whether a server has the model, and each change."""
+        found: ModelLoaded | ModelRefused | None = None
         while True:
-            try:
-                self._server.require(model)
-                found: ModelLoaded | ModelRefused = loaded
-            except AtollError as error:
-                found = refusal(loaded.key, error, is_temporary=True)
-            if found != reported and not self._control.send(found):
+            found = self.pool.next_report(loaded, self._requests_each, found)
+            if not self._control.send(found):
                 return  # the agent has ended, and so does this process
-            reported = found
-            self._has_failed.wait(CHECK_EVERY_S if found is loaded else RETRY_EVERY_S)
-            self._has_failed.clear()
 
 
-def _server(settings: UpstreamSettings) -> ModelServer:
+def _urls(settings: UpstreamSettings) -> list[ModelServer]:
     key_file = Path(settings.key_file) if settings.key_file else None
-    return ModelServer(settings.url, key_file, settings.key_variable, settings.is_public)
+    urls = (settings.url, *settings.more_urls)
+    return [ModelServer(url, key_file, settings.key_variable, settings.is_public) for url in urls]
 
 
 def main() -> None:
@@ -107,8 +91,8 @@ def main() -> None:
     exit_with_parent()
     control = ControlChannel(BlockingChannel.from_descriptor(inherited_descriptor()))
     given = control.settings(UpstreamSettings)
-    worker = ModelServerWorker(control, _server(given))
-    control.follow(given, lambda settings: worker.use(_server(settings)))
+    worker = ModelServerWorker(control, _urls(given), given.requests)
+    control.follow(given, lambda settings: worker.pool.use(_urls(settings)))
     control.send_ready("model server", "none: not needed")
     worker.run()
 

@@ -2,7 +2,7 @@
 
 A thread for each connection to the gateway handles one request at a time. One more thread ends requests that are over,
 by closing their connection, so that the server stops working on them. It also tells the gateway of requests that take
-long.
+long. If a server fails before its answer has begun, the request goes to another server of the upstream.
 """
 
 import re
@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn
 import orjson
 
 from agent.drivers.network.model_server_client import OK, ModelServer, ServerConnection, refusal
-from agent.foundation.errors import AtollError, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Refused, Unreachable, UsageError
 from agent.serving.error_responses import PromptTooLong, error_body
 from agent.serving.language.model_interface import UPSTREAM
 from agent.serving.language.repeated_turns import has_repeated_turns, joined_turns
@@ -34,6 +34,7 @@ from agent.workers.language.request_json import element, receive_requests
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.tensors import send_answer
+from agent.workers.upstream.server_pool import ServerPool
 from agent.workers.upstream.server_tokenizer import check_token_ids
 from agent.workers.upstream.stop_sequences import StopSequences
 
@@ -44,9 +45,13 @@ ERROR_BYTES_MAX: Final = 64 << 10
 PATHS: Final = {EMBED: "/embeddings", RERANK: "/rerank"}
 """By task; without one, text is generated."""
 NOT_TAKEN: Final = frozenset({401, 403, 404, 429, 502, 503})
-"""Statuses that do not concern the request: the server lacks the model, has no room or refuses this site. Another site
-may answer.
+"""Statuses that do not concern the request: the server lacks the model, has no room or refuses this site. Another
+server or site may answer.
 """
+FAULTS: Final = frozenset({401, 502, 503})
+"""Statuses for which a server counts as down. A client could cause the others of ``NOT_TAKEN``."""
+CUT_OFFS_MAX: Final = 3
+"""A request fails once this many servers were lost while they had it, because it may be what crashes them."""
 NO_ROUTE: Final = frozenset({404, 405, 501})
 """Statuses of a server that does not have the path."""
 TEMPLATE_REFUSES: Final = frozenset({400, 500})
@@ -59,12 +64,41 @@ _LAST_EVENT: Final = re.compile(rb"\[DONE\]|message_stop|response\.(completed|in
 
 
 @dataclass(slots=True, eq=False)
-class _Exchange:
-    """A request that the server has."""
+class _Attempt:
+    """A request's turn at one server."""
 
     work: Work
     request: InferRequest
+    tried: tuple[ModelServer, ...]
+    """The request's servers so far, the present one last."""
+    is_cut_off: bool = False
+    is_final: bool = False
+    """Whether the answer has begun, so that no other server may be tried."""
+    failure: str | None = None
+    """As for ``ServerPool.give_back``."""
+
+    @property
+    def server(self) -> ModelServer:
+        return self.tried[-1]
+
+
+class _TooLarge(Unreachable):
+    """The answer does not fit the slot, and no other server's would."""
+
+
+class _NotTaken(Unreachable):
+    """The server has answered with a status of ``NOT_TAKEN``, and there is another server."""
+
+
+@dataclass(slots=True, eq=False)
+class _Exchange:
+    """A request that the server has."""
+
+    attempt: _Attempt
+    work: Work
     connection: ServerConnection
+    heard_at: float = field(default_factory=time.monotonic)
+    """When the request was sent, or the last piece of a stream came."""
     writing: threading.Lock = field(default_factory=threading.Lock)
     """Held by the thread that uses the slot or reads the doorbell."""
     first_at: float = 0.0
@@ -80,19 +114,19 @@ class ServerRequests:
 
     def __init__(
         self,
-        server: ModelServer,
+        pool: ServerPool,
         model: str,
         signature: Signature,
         site: str,
-        on_unreachable: Callable[[], None],
         *,
+        on_unreachable: Callable[[], None] = lambda: None,
         prepare: Callable[[dict[str, Any]], None] = lambda _: None,
         on_cut_off: Callable[[], None] = lambda: None,
     ) -> None:
         """Prepare to answer.
 
         Args:
-            server: has the model.
+            pool: the servers that have the model.
             model: its name there.
             signature: as ``language_signature`` returns it.
             site: this site's name, for answers.
@@ -100,7 +134,7 @@ class ServerRequests:
             prepare: changes a request before it is passed on, or raises.
             on_cut_off: called when the server has dropped a request, which still counts as running.
         """
-        self.server, self._model, self._signature = server, model, signature
+        self._pool, self._model, self._signature = pool, model, signature
         self._site, self._on_unreachable = site, on_unreachable
         self._prepare, self._on_cut_off = prepare, on_cut_off
         self._is_upstream = UPSTREAM in dict(signature.notes)
@@ -126,6 +160,12 @@ class ServerRequests:
                     if _is_over(one.work):
                         one.connection.end()
 
+    def end_silent(self, server: ModelServer, since: float) -> None:
+        """End the connections to a server on which nothing has come since then, so that their requests move on."""
+        for one in tuple(self._running):
+            if one.attempt.server == server and one.heard_at < since and not (one.events and one.work.is_paused):
+                one.connection.end()
+
     def _check(self, one: _Exchange) -> None:
         """Check whether the gateway has taken the last piece, and send a keepalive if one is due."""
         if one.work.is_paused:
@@ -135,22 +175,24 @@ class ServerRequests:
                 self._write(one, KEEPALIVE, is_last=False)
 
     @contextmanager
-    def _exchange(self, work: Work, request: InferRequest) -> Iterator[_Exchange]:
+    def _exchange(self, attempt: _Attempt) -> Iterator[_Exchange]:
         """Connect to the server until the request is answered or over.
 
         Raises:
             Terminated: the request is over.
         """
+        work = attempt.work
         try:
-            with self.server.connect() as connection:
-                one = _Exchange(work, request, connection)
+            with attempt.server.connect() as connection:
+                one = _Exchange(attempt, work, connection)
                 work.begin_run()
                 self._running.add(one)
                 self._has_begun.set()
                 try:
                     yield one
-                except (Unreachable, OSError, HTTPException):
-                    if not _is_over(work):
+                except (Unreachable, OSError, HTTPException) as error:
+                    if not _is_over(work) and not isinstance(error, _NotTaken):
+                        attempt.is_cut_off = True
                         self._on_cut_off()
                     raise
                 finally:
@@ -161,7 +203,7 @@ class ServerRequests:
         except (AtollError, OSError, HTTPException) as error:
             if _is_over(work):
                 raise Terminated("the request is over") from None
-            found = error if isinstance(error, AtollError) else self.server.unreachable(error)
+            found = error if isinstance(error, AtollError) else attempt.server.unreachable(error)
             if isinstance(found, Unreachable):
                 self._on_unreachable()
             raise found from None
@@ -174,6 +216,25 @@ class ServerRequests:
         if not isinstance(content, dict):
             raise UsageError("the request is not a JSON object")
         self._prepare(content)
+        tried, cut_offs, last = tuple[ModelServer, ...](), 0, None
+        while cut_offs < CUT_OFFS_MAX and (server := self._pool.take(tried)) is not None:
+            tried += (server,)
+            attempt = _Attempt(work, request, tried)
+            try:
+                self._try(attempt, dict(content))
+            except (Unreachable, Refused) as error:
+                if not isinstance(error, _NotTaken | _TooLarge):
+                    attempt.failure = str(error)
+                if attempt.is_final or isinstance(error, _TooLarge):
+                    raise
+                cut_offs, last = cut_offs + attempt.is_cut_off, error
+            else:
+                return
+            finally:
+                self._pool.give_back(server, attempt.failure)
+        raise last or self._pool.unreachable()
+
+    def _try(self, attempt: _Attempt, content: dict[str, Any]) -> None:
         task = content.pop("task", "")
         is_llama_cpp = not self._is_upstream
         if self._is_upstream and (original := read_original(task)) is not None:
@@ -181,41 +242,38 @@ class ServerRequests:
             task = ROUTES[path].task(content)
             # Its Responses lack fields that clients need, and its Messages say end_turn at a stop sequence.
             needs_more = task == NAME_STOP or path == "/responses"
-            is_llama_cpp = needs_more and not untranslated and self.server.is_llama_cpp()
-            if not is_llama_cpp and self._ask_natively(work, request, path, given, untranslated):
+            is_llama_cpp = needs_more and not untranslated and attempt.server.is_llama_cpp()
+            if not is_llama_cpp and self._ask_natively(attempt, path, given, untranslated):
                 return
         if task == EMBED:
-            check_token_ids(self.server, self._model, content.get("input"))
+            check_token_ids(attempt.server, self._model, content.get("input"))
         path = PATHS.get(str(task), "/chat/completions" if "messages" in content else "/completions")
         stop = None
         if task == NAME_STOP and is_llama_cpp:
             stop = StopSequences(content, read_stop(content.get("stop")))
-        ask = partial(self._ask, work, request, path, content, is_count=task == COUNT, stop=stop)
+        ask = partial(self._ask, attempt, path, content, is_count=task == COUNT, stop=stop)
         if has_repeated_turns(content.get("messages")):
             if ask(unless=TEMPLATE_REFUSES):
                 return
             content["messages"] = joined_turns(content["messages"])
         ask()
 
-    def _ask_natively(
-        self, work: Work, request: InferRequest, path: str, given: dict[str, Any], untranslated: str
-    ) -> bool:
+    def _ask_natively(self, attempt: _Attempt, path: str, given: dict[str, Any], untranslated: str) -> bool:
         """Ask in the client's API; return False if the translation is needed. ``untranslated``: why there is none."""
         is_repeated = has_repeated_turns(given.get("messages") or given.get("input"))
         unless = NO_ROUTE | TEMPLATE_REFUSES if is_repeated and not untranslated else NO_ROUTE
         # It is tried each time: that costs a round trip, and the server may have been upgraded.
-        if self._ask(work, request, path, given, unless=unless, is_native=True):
+        if self._ask(attempt, path, given, unless=unless, is_native=True):
             return True
         if untranslated:
             # 404 may also mean that the server lacks the model, and then another site is asked.
-            self.server.require(self._model)
+            attempt.server.require(self._model)
             raise UsageError(untranslated)
         return False
 
     def _ask(
         self,
-        work: Work,
-        request: InferRequest,
+        attempt: _Attempt,
         path: str,
         content: dict[str, Any],
         *,
@@ -226,10 +284,15 @@ class ServerRequests:
     ) -> bool:
         """Answer with what the server says; return False instead if its status is among ``unless``."""
         content["model"] = self._model
-        with self._exchange(work, request) as one:
+        with self._exchange(attempt) as one:
             response = one.connection.ask("POST", path, orjson.dumps(content))
             if response.status in unless:
                 return False
+            said = f"the model server at {attempt.server.label} answers with status {response.status}"
+            if response.status in FAULTS:
+                attempt.failure = said
+            if response.status in NOT_TAKEN and self._pool.has_other(attempt.tried):
+                raise _NotTaken(said)
             one.is_native = is_native
             if response.status != OK:
                 error = response.read(ERROR_BYTES_MAX)
@@ -245,9 +308,11 @@ class ServerRequests:
                     with one.writing:
                         self._write(one, events, usage, is_last=is_last)
             else:
-                text, usage = _read_body(response, work.link.slots.slot_bytes)
+                text, usage = _read_body(response, one.work.link.slots.slot_bytes)
                 with one.writing:
                     self._write(one, text, usage)
+        if response.status == OK:
+            attempt.failure = ""
         return True
 
     def _refuse(self, one: _Exchange, status: int, content: bytes) -> None:
@@ -290,7 +355,8 @@ class ServerRequests:
             waiting = (waiting + piece).replace(b"\r\n", b"\n")
             events, blank, rest = waiting.rpartition(b"\n\n")
             events, usage = events + blank, usage | _usage(events)
-            one.first_at = one.first_at or time.monotonic()
+            one.heard_at = time.monotonic()
+            one.first_at = one.first_at or one.heard_at
             one.events += events.count(b"\n\n")
             # Without chunks or a length, the end of the connection does not show whether the answer is whole.
             is_complete = response.chunked or response.length == 0
@@ -314,10 +380,11 @@ class ServerRequests:
         if work.is_cancelled:
             raise Terminated("the client no longer waits")
         work.ended_at = time.monotonic()
+        one.attempt.is_final |= text is not KEEPALIVE
         native = {NATIVE: True} if one.is_native else {}
         written = element({"written": text.decode("utf-8", "replace"), **native})
         ran = _stats(one, usage)
-        send_answer(work, one.request, [written], self._signature, self._site, ran, is_last=is_last)
+        send_answer(work, one.attempt.request, [written], self._signature, self._site, ran, is_last=is_last)
 
 
 def _is_over(work: Work) -> bool:
@@ -344,7 +411,7 @@ def _read_body(response: HTTPResponse, bytes_max: int) -> tuple[bytes, Any]:
         return text, orjson.loads(text).get("usage")
     except (orjson.JSONDecodeError, AttributeError):
         # ``read`` does not say whether the connection has ended early.
-        raise Unreachable(
+        raise (Unreachable if len(text) < bytes_max else _TooLarge)(
             "the model server's answer is cut off or is not a JSON object", why=f"it has {len(text)} bytes"
         ) from None
 

@@ -146,6 +146,7 @@ def test_a_document_that_does_not_fit_the_others_is_left_out() -> None:
     [
         'alerts.webhook = "https://chat.example.com/hooks/Sesame"',
         'upstreams.a.url = "http://127.0.0.1/Sesame0123456789abcdefgh/v1"',
+        'upstreams.a = {url = "http://a", more_urls = ["http://127.0.0.1/Sesame0123456789abcdefgh/v1"]}',
         'alerts.receivers.a.url = "https://hooks.example.com/h/Sesame"',
         'serving.llama_server.options = ["--api-key", "Sesame"]',
     ],

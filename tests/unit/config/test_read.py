@@ -90,6 +90,7 @@ def test_all_problems_are_told_at_once_each_with_its_line() -> None:
         ("[upstreams.big]\nurl = 'ollama:11434'", "it must be the address of a server"),
         ("[upstreams.big]\nurl = 'http://me:secret@127.0.0.1/v1'", "has a user or password"),
         ("[upstreams.big]\nurl = 'http://127.0.0.1/v1?key=a'", "it must be the address of a server"),
+        ("[upstreams.big]\nurl = 'http://a'\nmore_urls = ['http://me:secret@b']", "element 1 has a user or password"),
         ("[upstreams.big]\nrequests = 2", "has no url"),
         ("[hardware]\nprofile = 1979-05-27", "a date or time"),
         ("[site", "not valid TOML"),

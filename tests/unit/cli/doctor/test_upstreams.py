@@ -20,3 +20,12 @@ def test_a_server_whose_key_only_the_agent_has_is_not_asked() -> None:
     with SmallModelServer("llama3.2:3b") as small:
         found = upstream_finding("a", UpstreamPart(small.url, key_variable="ATOLL_TEST_NO_KEY"))
     assert (found.ok, "needs $ATOLL_TEST_NO_KEY" in found.evidence) == (True, True)
+
+
+def test_a_server_that_is_down_while_another_answers_is_advice() -> None:
+    with SmallModelServer("a") as up:
+        with SmallModelServer("a") as down:
+            part = UpstreamPart(up.url, more_urls=(down.url,))
+        found = upstream_finding("a", part)
+    assert (found.ok, bool(found.mend)) == (True, True)
+    assert f"{up.url} has a; the model server at {down.url} cannot be reached" in found.evidence

@@ -10,7 +10,7 @@ import pytest
 from agent.foundation.errors import Busy, Unreachable
 from agent.gateway.core import code_worker_pool
 from agent.gateway.core.code_worker_pool import CodeEnded, CodeWorkerPool
-from agent.gateway.core.fair_places import FairPlaces
+from agent.gateway.core.fair_places import ServerPlaces
 from agent.gateway.core.inference_dataclasses import InferenceRequest
 from agent.gateway.core.worker_link import Reply
 from agent.routing.site_eligibility import RoutingRequest
@@ -277,7 +277,7 @@ async def test_code_that_is_at_work_gets_more_time_and_so_do_its_calls(rig: Rig)
 
 
 async def test_the_models_of_a_server_share_its_places() -> None:
-    servers = {"big": FairPlaces[None]()}
+    servers = {"big": ServerPlaces()}
     rigs = [Rig(servers), Rig(servers)]
     metadata = language_signature("smol", "1", ((UPSTREAM, "big"),)).metadata().decode()
     for rig in rigs:
@@ -300,6 +300,25 @@ async def test_the_models_of_a_server_share_its_places() -> None:
             script.close()
         if rig.pool._restart is not None:
             rig.pool._restart.cancel()
+
+
+async def test_the_places_of_an_upstream_follow_its_healthy_servers(rig: Rig) -> None:
+    metadata = language_signature("smol", "1", ((UPSTREAM, "big"),)).metadata().decode()
+    first, second = rig.start(), rig.start()
+    rig.pool.describe(LocalModel(KEY, "smol", "1", True, "", (), metadata, 1000))
+    places = rig.pool._servers["big"]
+    asked = [rig.ask(b"a", application=number) for number in range(3)]
+    rings = await first.heard(), await second.heard()
+    rig.pool.limit("", 1)
+    first.answer(rings[0])
+    await asked[0]
+    assert (rig.pool.runners, places.waiting) == (1, 1)
+    rig.pool.limit("", 2)
+    first.answer(await first.heard())
+    second.answer(rings[1])
+    await asyncio.gather(*asked)
+    rig.pool.limit("other servers", 2)
+    assert rig.pool._server() is not places
 
 
 async def test_a_server_has_as_many_places_as_the_worker_that_replaces_another(rig: Rig) -> None:

@@ -18,7 +18,7 @@ from agent.serving.language.translation.routes import ROUTES, upstream_request
 from agent.wire.worker_messages import FROM_WORKER, TO_WORKER, AttachGateway, LoadModel, ModelLoaded, ModelRefused
 from agent.workers.runtime import request_state
 from agent.workers.runtime.control_channel import ControlChannel
-from agent.workers.upstream import model_server_proxy
+from agent.workers.upstream import server_pool
 from agent.workers.upstream.model_server_proxy import ModelServerWorker
 from tests.unit.drivers.small_model_server import TOO_LONG, Handler, SmallModelServer
 from tests.unit.workers.fake_gateway import TURN, text_request
@@ -30,11 +30,12 @@ QUESTION = {"messages": [{"role": "user", "content": "one two three"}], "tools":
 class Worker:
     """Plays the control process and the gateway."""
 
-    def __init__(self, url):
+    def __init__(self, *urls):
         ours, theirs = pair()
         self.channel = BlockingChannel(ours)
         self.its_channel = BlockingChannel(theirs)
-        worker = ModelServerWorker(ControlChannel(self.its_channel), ModelServer(url))
+        worker = ModelServerWorker(ControlChannel(self.its_channel), map(ModelServer, urls))
+        self.pool = worker.pool
         self.thread = threading.Thread(target=worker.run)
         self.thread.start()
         doorbell, other = doorbell_pair()
@@ -76,11 +77,12 @@ def content(reply):
 
 
 @asynccontextmanager
-async def answering(small, upstream="big/llama3.2:3b"):
-    worker = Worker(small.url)
+async def answering(small, upstream="big/llama3.2:3b", urls=()):
+    worker = Worker(*(urls or [small.url]))
     try:
         yield worker, await worker.load(upstream)
     finally:
+        worker.pool.use(())
         worker.link.close()
         worker.channel.close()
         worker.thread.join()
@@ -185,7 +187,7 @@ async def test_its_errors_keep_status_and_text(small, status, told, text, has_ru
 
 
 async def test_a_server_that_goes_away_is_told_and_asked_until_it_is_back(small, monkeypatch) -> None:
-    monkeypatch.setattr(model_server_proxy, "RETRY_EVERY_S", 0.02)
+    monkeypatch.setattr(server_pool, "RETRY_EVERY_S", 0.02)
     async with answering(small) as (worker, loaded):
         small.stop()
         ((status, found),) = await worker.answer(**QUESTION)

@@ -1,0 +1,144 @@
+"""Looks up and checks the servers of an upstream, each in a thread of its own, and lends them to requests."""
+
+import hashlib
+import resource
+import threading
+import time
+from collections.abc import Callable, Collection, Iterable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, LacksModel, ModelServer, Silent
+from agent.foundation.errors import AtollError, Unreachable
+from agent.serving.server_choice import ServerChoice
+from agent.wire.worker_messages import ModelLoaded, ModelRefused
+from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, refusal, start_thread
+
+CHECK_EVERY_S: Final = 10.0
+"""Interval of checks while an only server has the model. Few suffice: requests that fail are noticed at once."""
+RETRY_EVERY_S: Final = 1.0
+"""The interval of checks while a server is down or lacks the model."""
+SEVERAL_EVERY_S: Final = 2.0
+SILENT_S: Final = 10.0
+"""Interval and time-out of checks if there are several servers: another one could take the requests of a silent one."""
+PLACES_MAX: Final = 256
+"""Requests of one model at once. Each needs a connection to the gateway, and all are announced in one burst."""
+FILES_PER_PLACE: Final = 16
+"""A connection takes four open files in the gateway, and one model may take a quarter of those that are allowed."""
+
+
+class ServerPool:
+    """The servers of one model; any thread may call it."""
+
+    def __init__(self, urls: Iterable[ModelServer]) -> None:
+        """Check nothing before ``watch``."""
+        self._choice = ServerChoice[ModelServer]()
+        self._choice.configure(urls)
+        self._changed = threading.Condition()
+        self._watched: dict[ModelServer, threading.Event] = {}
+        """The servers that have a thread, which checks at once if its event is set."""
+        self._model = ""
+        self._on_silent: Callable[[ModelServer, float], None] = lambda _server, _since: None
+
+    def watch(self, model: str, on_silent: Callable[[ModelServer, float], None]) -> None:
+        """Begin the checks. ``on_silent`` gets a server that is silent while others serve, and since when."""
+        with self._changed:
+            self._model, self._on_silent = model, on_silent
+            self._follow()
+
+    def use(self, urls: Iterable[ModelServer]) -> None:
+        """Send further requests only to these servers."""
+        with self._changed:
+            self._choice.configure(urls)
+            self._follow()
+
+    def take(self, tried: Collection[ModelServer]) -> ModelServer | None:
+        """Return the server for a request, which must be given back; None if none is left."""
+        with self._changed:
+            if len(self._choice.listed) > 1 or tried:
+                self._changed.wait_for(lambda: self._choice.usable(tried) or not self._choice.is_checking, SILENT_S)
+            return self._choice.take(tried, time.monotonic())
+
+    def has_other(self, tried: Collection[ModelServer]) -> bool:
+        """Whether a further server has the model."""
+        with self._changed:
+            return bool(self._choice.usable(tried))
+
+    def give_back(self, server: ModelServer, failure: str | None) -> None:
+        """As ``ServerChoice.give_back``; a server that has failed is checked at once."""
+        with self._changed:
+            self._choice.give_back(server, failure, time.monotonic())
+            if failure and server in self._watched:
+                self._watched[server].set()
+
+    def unreachable(self) -> Unreachable:
+        """Return the error that says why no server has the model."""
+        with self._changed:
+            faults = [state.fault for state in self._choice.listed.values() if state.fault]
+        return Unreachable("; ".join(faults) or "no model server answers")
+
+    def next_report(
+        self, loaded: ModelLoaded, requests: int, former: ModelLoaded | ModelRefused | None
+    ) -> ModelLoaded | ModelRefused:
+        """Wait until there is news for the control process. ``requests``: what each server handles at once."""
+        with self._changed:
+            while (found := self._report(loaded, requests)) is None or found == former:
+                self._changed.wait()
+            return found
+
+    def _report(self, loaded: ModelLoaded, requests: int) -> ModelLoaded | ModelRefused | None:
+        choice = self._choice
+        if not choice.usable():
+            return None if choice.is_checking else refusal(loaded.key, self.unreachable(), is_temporary=True)
+        down = choice.down(time.monotonic()) if len(choice.listed) > 1 else {}
+        places_max = min(PLACES_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // FILES_PER_PLACE)
+        others = sorted(one.label for one, state in choice.listed.items() if state.lacks_model)
+        return replace(
+            loaded,
+            requests=max(requests, min(requests * len(choice.usable(down)), places_max)),
+            server_group=hashlib.sha256(" ".join(others).encode()).hexdigest(),
+            servers_down=tuple((one.label[:TEXT_CHARS_MAX], why[:TEXT_CHARS_MAX]) for one, why in down.items()),
+        )
+
+    def _follow(self) -> None:
+        """Start the threads that are missing, and wake those that wait for a change."""
+        for server in (*self._choice.by_url, *self._choice.listed):
+            if self._model and server not in self._watched:
+                self._watched[server] = wake = threading.Event()
+                start_thread("server", self._keep_checking, server, wake)
+        self._changed.notify_all()
+
+    def _keep_checking(self, server: ModelServer, wake: threading.Event) -> None:
+        choice = self._choice
+        while True:
+            wake.clear()
+            if server in choice.by_url:
+                with suppress(OSError):  # the name server does not answer, so the known addresses stay
+                    found = server.servers()
+                    with self._changed:
+                        choice.resolved(server, found)
+                        self._follow()
+            with self._changed:
+                is_used, is_several = server in choice.states, len(choice.listed) > 1
+                if not is_used and server not in choice.by_url:
+                    del self._watched[server]
+                    return
+            if is_used and not self._check(server, SILENT_S if is_several else LIST_TIMEOUT_S):
+                wake.wait(RETRY_EVERY_S)
+            else:
+                wake.wait(SEVERAL_EVERY_S if is_several else CHECK_EVERY_S)
+
+    def _check(self, server: ModelServer, timeout_s: float) -> bool:
+        begun, fault = time.monotonic(), None
+        try:
+            server.require(self._model, timeout_s)
+        except AtollError as error:
+            fault = error
+        with self._changed:
+            self._choice.checked(server, str(fault or ""), lacks_model=isinstance(fault, LacksModel))
+            self._changed.notify_all()
+        # A server that refuses connections may still finish its requests before it stops.
+        if isinstance(fault, Silent) and self.has_other((server,)):
+            self._on_silent(server, begun)
+        return fault is None

@@ -1,0 +1,18 @@
+"""The choice among the servers of an upstream."""
+
+from agent.serving.server_choice import DOUBT_S, REST_S, ServerChoice
+
+
+def test_the_least_busy_server_is_chosen_unless_it_has_just_failed() -> None:
+    choice = ServerChoice[str]()
+    choice.configure("ab")
+    assert choice.take((), 0) is None, "an unchecked server may have another model"
+    for one in "ab":
+        choice.checked(one, "")
+    assert [choice.take((), now) for now in (1, 2, 3)] == ["a", "b", "a"]
+    choice.give_back("b", "status 503", 4)
+    assert (choice.take((), 5), choice.take((), 4 + REST_S)) == ("a", "b")
+    assert (choice.down(5), choice.down(4 + DOUBT_S)) == ({"b": "status 503"}, {})
+    choice.configure("b")
+    choice.give_back("a", "", 20)
+    assert (choice.take((), 21), choice.take("b", 22)) == ("b", None)

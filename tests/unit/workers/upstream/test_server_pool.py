@@ -1,0 +1,127 @@
+"""The worker of an upstream with several small servers."""
+
+import socket
+import threading
+from contextlib import asynccontextmanager
+
+import pytest
+
+from agent.drivers.network.model_server_client import ModelServer
+from agent.workers.upstream import server_pool
+from tests.unit.drivers.small_model_server import Handler, SmallModelServer
+from tests.unit.workers.upstream.test_model_server_requests import QUESTION, answering
+
+MODEL = "llama3.2:3b"
+
+
+@pytest.fixture
+def two(monkeypatch):
+    for name in ("SEVERAL_EVERY_S", "RETRY_EVERY_S", "CHECK_EVERY_S"):
+        monkeypatch.setattr(server_pool, name, 0.05)
+    with SmallModelServer(MODEL) as one, SmallModelServer(MODEL, host="127.0.0.2", port=one.port) as other:
+        yield one, other
+
+
+@pytest.fixture
+def addresses(monkeypatch):
+    """Those of the name rack.test."""
+    found, real = ["127.0.0.1", "127.0.0.2"], socket.getaddrinfo
+
+    def look_up(host, *more, **options):
+        return [row for one in (found if host == "rack.test" else [host]) for row in real(one, *more, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", look_up)
+    return found
+
+
+async def told(worker, is_awaited):
+    while not is_awaited(found := await worker.told()):
+        pass
+    return found
+
+
+@asynccontextmanager
+async def with_both(*urls):
+    async with answering(None, urls=urls) as (worker, first):
+        if first.requests != 2:
+            await told(worker, lambda one: one.requests == 2)
+        yield worker
+
+
+async def statuses(worker, count=2, **more):
+    return {status for _ in range(count) for status, _ in await worker.answer(left_s=60, **QUESTION, **more)}
+
+
+@pytest.mark.parametrize("is_stream", [True, False])
+@pytest.mark.parametrize("status", [502, 503])
+async def test_a_server_that_answers_with_a_fault_is_named_and_fails_no_request(two, status, is_stream) -> None:
+    two[0].refusal = status, b"secret"
+    async with with_both(two[0].url, two[1].url) as worker:
+        assert await statuses(worker, stream=is_stream) == {200}
+        found = await told(worker, lambda one: one.servers_down)
+        why = f"the model server at {two[0].url} answers with status {status}"
+        assert (found.requests, found.servers_down) == (1, ((two[0].url, why),))
+        two[1].refusal = two[0].refusal
+        assert await statuses(worker) == {status}
+
+
+async def test_a_stream_moves_on_only_before_its_first_event(two) -> None:
+    events = []
+
+    def cut_off(handler):
+        handler.send_response(200)
+        handler.send_header("Transfer-Encoding", "chunked")
+        handler.end_headers()
+        for one in events:
+            handler.event(one)
+
+    two[0].routes["/v1/chat/completions"] = cut_off
+    async with with_both(two[0].url, two[1].url) as worker:
+        assert await statuses(worker, 1, stream=True) == {200}
+    events.append("{}")
+    async with with_both(two[0].url, two[1].url) as worker:
+        assert await statuses(worker, 1, stream=True) == {200, 503}
+    assert [len(one.asked) for one in two] == [2, 1]
+
+
+async def test_the_request_of_a_server_that_hangs_goes_to_another(two, monkeypatch) -> None:
+    over, listing = threading.Event(), Handler.do_GET
+
+    def list_or_hang(handler):
+        return over.wait() if handler.server.small is two[0] and two[0].asked else listing(handler)
+
+    monkeypatch.setattr(Handler, "do_GET", list_or_hang)
+    two[0].routes["/v1/chat/completions"] = lambda _: over.wait()
+    monkeypatch.setattr(server_pool, "SILENT_S", 2.0)
+    try:
+        async with with_both(two[0].url, two[1].url) as worker:
+            assert await statuses(worker) == {200}
+            assert two[0].asked
+    finally:
+        over.set()
+
+
+async def test_a_server_with_other_models_gets_no_request_and_is_not_down(two) -> None:
+    async with with_both(two[0].url, two[1].url) as worker:
+        two[0].models = ("qwen",)
+        assert (await told(worker, lambda one: one.requests == 1)).servers_down == ()
+        assert (await statuses(worker), two[0].asked) == ({200}, [])
+
+
+async def test_each_address_of_a_name_is_a_server_for_as_long_as_the_name_has_it(two, addresses) -> None:
+    host = f"rack.test:{two[0].port}"
+    async with with_both(f"http://{host}/v1") as worker:
+        assert await statuses(worker) == {200}
+        assert [headers["Host"] for one in two for _, headers, _ in one.asked] == [host, host]
+        del addresses[0]
+        await told(worker, lambda one: one.requests == 1)
+        assert await statuses(worker) == {200}
+        assert [len(one.asked) for one in two] == [1, 3]
+
+
+def test_only_private_addresses_of_one_ip_version_are_separate_servers(addresses) -> None:
+    addresses.append("192.0.2.1")  # only looked at, never connected to
+    assert [one.address for one in ModelServer("http://rack.test").servers()] == addresses[:2]
+    assert [one.address for one in ModelServer("http://rack.test", is_public=True).servers()] == [""]
+    addresses[:] = "127.0.0.1", "::1"
+    assert [one.address for one in ModelServer("http://rack.test").servers()] == [""]
