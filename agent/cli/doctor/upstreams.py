@@ -41,6 +41,6 @@ def _server_finding(name: str, server: ModelServer) -> Finding:
     try:
         names = server.models()
     except Unreachable as error:
-        mend = error.mend or f"start that server, or correct url in [upstreams.{name}]"
+        mend = error.mend or f"start that server, or correct its address in [upstreams.{name}]"
         return problem(f"{error.what}: {error.why}", mend)
     return fine(f"{server.label} has {abridged(names, NAMES_SHOWN) or 'no model'}")

@@ -6,7 +6,6 @@ addresses of this machine and of private networks, and looks at the address itse
 Source: OpenAI API reference, "Models"; RFC 1918 and RFC 4193 (private addresses).
 """
 
-import errno
 import os
 import socket
 import ssl
@@ -42,11 +41,6 @@ _NEAR: Final = tuple(
     ip_network(one) for one in ("127.0.0.0/8", "::1/128", "10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "fc00::/7")
 )
 """Private networks. Link-local addresses are left out, because clouds serve credentials there."""
-_NO_HOST: Final = (errno.EHOSTUNREACH, errno.EHOSTDOWN, errno.ENETUNREACH)
-
-
-class Silent(Unreachable):
-    """The server hangs or its host is gone, so nothing will end the connections that it has."""
 
 
 class LacksModel(Unreachable):
@@ -235,9 +229,7 @@ class ModelServer:
                 mend="its log may say why; ask again",
             )
         why = (error.strerror if isinstance(error, OSError) else "") or str(error)
-        is_silent = isinstance(error, TimeoutError) or getattr(error, "errno", None) in _NO_HOST
-        kind = Silent if is_silent else Unreachable
-        return kind(f"the model server at {self.label} cannot be reached", why=why or type(error).__name__)
+        return Unreachable(f"the model server at {self.label} cannot be reached", why=why or type(error).__name__)
 
 
 class ServerConnection:

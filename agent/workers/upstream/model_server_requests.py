@@ -161,9 +161,10 @@ class ServerRequests:
                         one.connection.end()
 
     def end_silent(self, server: ModelServer, since: float) -> None:
-        """End the connections to a server on which nothing has come since then, so that their requests move on."""
+        """End a server's connections so that their requests move on, except streams that have flowed since then."""
         for one in tuple(self._running):
-            if one.attempt.server == server and one.heard_at < since and not (one.events and one.work.is_paused):
+            is_flowing = one.attempt.is_final and (one.heard_at >= since or one.work.is_paused)
+            if one.attempt.server == server and not is_flowing:
                 one.connection.end()
 
     def _check(self, one: _Exchange) -> None:

@@ -1,6 +1,7 @@
 """Looks up and checks the servers of an upstream, each in a thread of its own, and lends them to requests."""
 
 import hashlib
+import math
 import resource
 import threading
 import time
@@ -9,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
-from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, LacksModel, ModelServer, Silent
+from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, LacksModel, ModelServer
 from agent.foundation.errors import AtollError, Unreachable
 from agent.serving.server_choice import ServerChoice
 from agent.wire.worker_messages import ModelLoaded, ModelRefused
@@ -21,7 +22,8 @@ RETRY_EVERY_S: Final = 1.0
 """The interval of checks while a server is down or lacks the model."""
 SEVERAL_EVERY_S: Final = 2.0
 SILENT_S: Final = 10.0
-"""Interval and time-out of checks if there are several servers: another one could take the requests of a silent one."""
+"""Interval and time-out of checks if there are several servers. Once the checks of a server have failed for
+``SILENT_S``, another server takes its requests: llama-server, for one, may keep them forever after SIGTERM."""
 PLACES_MAX: Final = 256
 """Requests of one model at once. Each needs a connection to the gateway, and all are announced in one burst."""
 FILES_PER_PLACE: Final = 16
@@ -42,7 +44,7 @@ class ServerPool:
         self._on_silent: Callable[[ModelServer, float], None] = lambda _server, _since: None
 
     def watch(self, model: str, on_silent: Callable[[ModelServer, float], None]) -> None:
-        """Begin the checks. ``on_silent`` gets a server that is silent while others serve, and since when."""
+        """Begin the checks. ``on_silent`` gets a server that stays down while others serve, and a recent time."""
         with self._changed:
             self._model, self._on_silent = model, on_silent
             self._follow()
@@ -110,7 +112,7 @@ class ServerPool:
         self._changed.notify_all()
 
     def _keep_checking(self, server: ModelServer, wake: threading.Event) -> None:
-        choice = self._choice
+        choice, down_at = self._choice, math.inf
         while True:
             wake.clear()
             if server in choice.by_url:
@@ -124,13 +126,15 @@ class ServerPool:
                 if not is_used and server not in choice.by_url:
                     del self._watched[server]
                     return
-            if is_used and not self._check(server, SILENT_S if is_several else LIST_TIMEOUT_S):
-                wake.wait(RETRY_EVERY_S)
-            else:
-                wake.wait(SEVERAL_EVERY_S if is_several else CHECK_EVERY_S)
+            begun = time.monotonic()
+            fault = self._check(server, SILENT_S if is_several else LIST_TIMEOUT_S) if is_used else None
+            down_at = math.inf if fault is None or isinstance(fault, LacksModel) else min(down_at, begun)
+            if down_at <= (since := time.monotonic() - SILENT_S) and self.has_other((server,)):
+                self._on_silent(server, since)
+            wake.wait(RETRY_EVERY_S if fault else SEVERAL_EVERY_S if is_several else CHECK_EVERY_S)
 
-    def _check(self, server: ModelServer, timeout_s: float) -> bool:
-        begun, fault = time.monotonic(), None
+    def _check(self, server: ModelServer, timeout_s: float) -> AtollError | None:
+        fault = None
         try:
             server.require(self._model, timeout_s)
         except AtollError as error:
@@ -138,7 +142,4 @@ class ServerPool:
         with self._changed:
             self._choice.checked(server, str(fault or ""), lacks_model=isinstance(fault, LacksModel))
             self._changed.notify_all()
-        # A server that refuses connections may still finish its requests before it stops.
-        if isinstance(fault, Silent) and self.has_other((server,)):
-            self._on_silent(server, begun)
-        return fault is None
+        return fault

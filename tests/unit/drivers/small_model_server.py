@@ -35,8 +35,10 @@ class SmallModelServer:
     def url(self):
         return f"http://{self.host}:{self.port}/v1"
 
-    def start(self):
+    def start(self, tls=None):
         self.http = ThreadingHTTPServer((self.host, self.port), Handler)
+        if tls is not None:
+            self.http.socket = tls.wrap_socket(self.http.socket, server_side=True)
         self.http.daemon_threads, self.http.small = True, self
         self.port = self.http.server_port
         self.thread = threading.Thread(target=self.http.serve_forever, args=(0.01,), daemon=True)

@@ -1,13 +1,17 @@
 """The worker of an upstream with several small servers."""
 
 import socket
+import ssl
 import threading
 from contextlib import asynccontextmanager
 
 import pytest
 
+from agent.drivers.network import model_server_client
 from agent.drivers.network.model_server_client import ModelServer
+from agent.foundation.errors import Unreachable
 from agent.workers.upstream import server_pool
+from tests.process.certificates import certificate
 from tests.unit.drivers.small_model_server import Handler, SmallModelServer
 from tests.unit.workers.upstream.test_model_server_requests import QUESTION, answering
 
@@ -24,11 +28,15 @@ def two(monkeypatch):
 
 @pytest.fixture
 def addresses(monkeypatch):
-    """Those of the name rack.test."""
+    """Those of the names rack.test and localhost."""
     found, real = ["127.0.0.1", "127.0.0.2"], socket.getaddrinfo
 
     def look_up(host, *more, **options):
-        return [row for one in (found if host == "rack.test" else [host]) for row in real(one, *more, **options)]
+        return [
+            row
+            for one in (found if host in ("rack.test", "localhost") else [host])
+            for row in real(one, *more, **options)
+        ]
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     return found
@@ -84,6 +92,7 @@ async def test_a_stream_moves_on_only_before_its_first_event(two) -> None:
     assert [len(one.asked) for one in two] == [2, 1]
 
 
+@pytest.mark.slow
 async def test_the_request_of_a_server_that_hangs_goes_to_another(two, monkeypatch) -> None:
     over, listing = threading.Event(), Handler.do_GET
 
@@ -92,7 +101,20 @@ async def test_the_request_of_a_server_that_hangs_goes_to_another(two, monkeypat
 
     monkeypatch.setattr(Handler, "do_GET", list_or_hang)
     two[0].routes["/v1/chat/completions"] = lambda _: over.wait()
-    monkeypatch.setattr(server_pool, "SILENT_S", 2.0)
+    monkeypatch.setattr(server_pool, "SILENT_S", 4.0)
+    try:
+        async with with_both(two[0].url, two[1].url) as worker:
+            assert await statuses(worker) == {200}
+            assert two[0].asked
+    finally:
+        over.set()
+
+
+@pytest.mark.slow
+async def test_a_server_that_stops_listening_does_not_keep_its_request(two, monkeypatch) -> None:
+    over = threading.Event()
+    two[0].routes["/v1/chat/completions"] = lambda _: (two[0].stop(), over.wait())
+    monkeypatch.setattr(server_pool, "SILENT_S", 4.0)
     try:
         async with with_both(two[0].url, two[1].url) as worker:
             assert await statuses(worker) == {200}
@@ -125,3 +147,18 @@ def test_only_private_addresses_of_one_ip_version_are_separate_servers(addresses
     assert [one.address for one in ModelServer("http://rack.test", is_public=True).servers()] == [""]
     addresses[:] = "127.0.0.1", "::1"
     assert [one.address for one in ModelServer("http://rack.test").servers()] == [""]
+
+
+@pytest.mark.usefixtures("addresses")
+def test_the_certificate_of_each_address_must_have_the_name(two, tmp_path, monkeypatch) -> None:
+    chain, key = certificate(tmp_path)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(chain, key)
+    for one in two:
+        one.stop()
+        one.start(context)
+    monkeypatch.setattr(model_server_client, "_tls", lambda: ssl.create_default_context(cafile=chain))
+    servers = ModelServer(f"https://localhost:{two[0].port}").servers()
+    assert [one.models() for one in servers] == [(MODEL,)] * 2
+    with pytest.raises(Unreachable, match="mismatch"):
+        ModelServer(f"https://rack.test:{two[0].port}").servers()[0].models()
