@@ -100,6 +100,17 @@ fetch_part() { # program, package, part, why
   rm -rf "$folder"
 }
 
+# Unpacks Slurm into .cache/slurm, for the same reason.
+fetch_slurm() {
+  if [ -e .cache/slurm ] || ! has apt-get; then return 0; fi
+  local folder packages=(slurmctld slurmd slurm-client slurm-wlm-basic-plugins munge libmunge2 libhwloc15 libnuma1)
+  mkdir -p .cache && folder=$(mktemp -d "$PWD/.cache/slurm.XXXXXX")
+  (cd "$folder" && { apt-get -q download "${packages[@]}" || { apt-get -q update && apt-get -q download "${packages[@]}"; }; } &&
+    for package in *.deb; do dpkg-deb --extract "$package" root || exit; done) && mv "$folder/root" .cache/slurm ||
+    say "  missing: Slurm (tests only: a site of many machines)"
+  rm -rf "$folder"
+}
+
 # --- Python -----------------------------------------------------------------------------------------
 is_usable() { "$1" -c 'import sys, ensurepip, venv; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; }
 
@@ -214,6 +225,7 @@ main() {
       install_system_packages
       fetch_part promtool prometheus usr/bin/promtool "alert rules"
       fetch_part prometheus-alertmanager prometheus-alertmanager usr "a receiver of alerts"
+      fetch_slurm
     fi
     make_venv
     install_everything

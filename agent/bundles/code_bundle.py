@@ -50,6 +50,8 @@ sites.
 """
 PROCESSES_MAX: Final = 16
 """The most GPUs that a machine usually has."""
+RANKS_MAX: Final = 1024
+"""Processes on all hosts of a site. Each has a connection to every other one."""
 
 Text = Annotated[str, AtMost(TEXT_CHARS_MAX)]
 
@@ -108,6 +110,8 @@ class CodeBundle:
     """The job's base is a model's folder, whose settings are among ``files`` (``agent.bundles.base_folder``)."""
     has_predict: bool = omitted(False)
     """Its ``predict`` gives the model's answers. Other code may have a function of that name for its own use."""
+    many_processes: Annotated[int, Range(0, RANKS_MAX)] = omitted(0)
+    """Only in the packed form: ``processes``, if that is more than older versions read. They get ``PROCESSES_MAX``."""
 
     def packed(self) -> bytes:
         """The blob's bytes."""
@@ -118,7 +122,8 @@ class CodeBundle:
             NEEDS_BASE_FOLDER: self.has_base_folder,
             NEEDS_PREDICT: self.has_predict,
         }
-        return pack(replace(self, needs=(*self.needs, *filter(used.get, used))))
+        needs, many = (*self.needs, *filter(used.get, used)), self.processes if self.processes > PROCESSES_MAX else 0
+        return pack(replace(self, needs=needs, processes=min(self.processes, PROCESSES_MAX), many_processes=many))
 
 
 def parse_bundle(content: bytes) -> CodeBundle:
@@ -141,6 +146,8 @@ def parse_bundle(content: bytes) -> CodeBundle:
         raise Malformed(f"the code names the type {min(unknown)!r}", why="a newer version may know it")
     return replace(
         bundle,
+        processes=max(bundle.processes, bundle.many_processes),
+        many_processes=0,
         needs=tuple(
             one
             for one in bundle.needs

@@ -90,6 +90,7 @@ FILE_ONLY = _keys(
         "fleet": "labels delegate paths",
         "upgrades": "needs_consent consent",
         "serving.llama_server": "program",
+        "training.launcher": "command folder processes threads wait_minutes network",
         "hardware": "require_gpu sandbox_paths sandbox_devices",
         "upstreams.*": "key_variable",
         "alerts.receivers.*": "url_variable key_variable",

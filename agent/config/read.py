@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from agent.config.delegation import problems_of_fleet
-from agent.config.field_validators import is_loopback, is_nobodys, split_host_port
+from agent.config.field_validators import is_loopback, is_nobodys, program_name, split_host_port
 from agent.config.sandbox_paths import problems_of_sandbox
-from agent.config.settings import AlertsPart, ReceiverPart, SiteSettings
+from agent.config.settings import AlertsPart, LauncherPart, ReceiverPart, SiteSettings
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
@@ -100,6 +100,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from _problems_of_alerts(settings.alerts)
     yield from _problems_of_review(settings)
     yield from problems_of_sandbox(settings)
+    yield from _problems_of_launcher(settings)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
     for name in sorted({one for one in names if names.count(one) > 1}):
         yield Problem(("serving", "shares"), f"serving.shares has {name!r} twice; give it once")
@@ -135,6 +136,24 @@ def _problems_of_page(settings: SiteSettings) -> Iterator[Problem]:
         yield Problem(
             ("page", "host"), "page.host needs listen.http_certificate: other machines reach the web UI over TLS only"
         )
+
+
+def _problems_of_launcher(settings: SiteSettings) -> Iterator[Problem]:
+    part, section = settings.training.launcher, ("training", "launcher")
+    if part == LauncherPart():
+        return
+    if not part.command or part.folder is None:
+        yield Problem(section, "training.launcher needs both command and folder; see docs/operate/many-machines.md")
+        return
+    if problem := program_name(part.command[0]):
+        yield Problem((*section, "command"), f"the program in training.launcher.command {problem}")
+    if part.processes > 1 and not any("{processes}" in one for one in part.command):
+        told = "training.launcher.command lacks {processes}, which stands for the number of ranks that it must start"
+        yield Problem((*section, "command"), told)
+    for other in (settings.state_dir, *(one.path for one in settings.datasets.values())):
+        if part.folder.is_relative_to(other) or other.is_relative_to(part.folder):
+            told = f"training.launcher.folder overlaps {other}; name a folder that holds neither keys nor data sets"
+            yield Problem((*section, "folder"), told)
 
 
 def _problems_of_review(settings: SiteSettings) -> Iterator[Problem]:

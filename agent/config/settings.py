@@ -13,7 +13,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Annotated, Literal
 
-from agent.bundles.code_bundle import PROCESSES_MAX
+from agent.bundles.code_bundle import PROCESSES_MAX, RANKS_MAX
 from agent.config.field_validators import (
     IS_JURISDICTION,
     IS_MODEL_OR_STAR,
@@ -263,6 +263,18 @@ class CodePart:
 
 
 @dataclass(frozen=True, slots=True)
+class LauncherPart:
+    """``[training.launcher]``: the command that starts a round of training on the hosts of this site."""
+
+    command: Annotated[tuple[str, ...], LengthLimit(2 * RANKS_MAX)] = ()
+    folder: Annotated[Path | None, absolute_path] = None
+    processes: Annotated[int, Between(1, RANKS_MAX)] = 1
+    threads: Annotated[int, Between(1, 512)] = 1
+    wait_minutes: Annotated[float, Between(0.1, 10_000)] = 30.0
+    network: Literal["sealed", "open"] = "sealed"
+
+
+@dataclass(frozen=True, slots=True)
 class TrainingPart:
     """``[training]``: federated learning at this site."""
 
@@ -273,6 +285,7 @@ class TrainingPart:
     kept_warm_s: Annotated[float, Between(0.0, 86_400.0)] = 600.0
     jobs_kept: Annotated[int, Between(0, 10_000)] = 500
     code: CodePart = field(default_factory=CodePart)
+    launcher: LauncherPart = field(default_factory=LauncherPart)
 
 
 @dataclass(frozen=True, slots=True)
@@ -292,7 +305,8 @@ class DatasetPart:
 
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""
-        return LocalData(str(self.path), self.query, self.holdout, has_floor=self.privacy.is_set)
+        has_floor, needs_approval = self.privacy.is_set, self.code == "approved"
+        return LocalData(str(self.path), self.query, self.holdout, has_floor=has_floor, needs_approval=needs_approval)
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, fields, replace
 from typing import Annotated, Any, Literal
 
-from agent.bundles.code_bundle import PROCESSES_MAX, RECIPE, TYPED_COLUMNS_MAX, Classes, CodeBundle, SourceFile
+from agent.bundles.code_bundle import RANKS_MAX, RECIPE, TYPED_COLUMNS_MAX, Classes, CodeBundle, SourceFile
 from agent.federation.job_spec_code_keys import IS_COLUMN, IS_METRIC, IS_PATTERN, package_requirement, problems_of_code
 from agent.federation.job_spec_privacy_keys import (
     PrivacyTable,
@@ -99,7 +99,7 @@ class JobSpec:
 
     For the agent, it is the digest of its blob.
     """
-    processes: Annotated[int, Between(1, PROCESSES_MAX)] = 1
+    processes: Annotated[int, Between(1, RANKS_MAX)] = 1
     """Processes that train together at a site that allows so many (``torch.distributed``)."""
     time_column: Annotated[str, IS_COLUMN] = ""
     """For time series: the column by which rows are sorted, and the last ones held out."""

@@ -950,7 +950,7 @@ class JobMachine:
         awaits_approval = bool(reason) and self._context.awaits_approval(self.job)
         reply = mesh_calls.NoticeReply(not reason, reason, awaits_approval=awaits_approval)
         if not reason and (progress := self.participant.progress) is not None:
-            reply = replace(reply, samples=progress.samples, done=progress.done)
+            reply = replace(reply, samples=progress.samples, done=progress.done, is_queued=progress.is_queued)
         if not notice.epoch and self.job.privacy.secure_sum:
             reply = replace(reply, gave_up_on=self._gave_up_on())
         if notice.evaluate is not None and not reason:

@@ -139,6 +139,7 @@ class SiteCapabilities:
     """Whether the operator gets messages from here."""
     listens: bool = True
     """False: it has no port for other sites."""
+    has_launcher: bool = False
     relays: bool = True
     relay_in: tuple[str, ...] = ()
     """See ``SiteRecord``."""

@@ -186,6 +186,7 @@ class Site:
                 | Feature.SETTINGS
                 | Feature.PRIVACY
                 | Feature.FINE_TREES
+                | (Feature.LAUNCHER if settings.has_launcher else 0)
                 | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)
             ),
         )

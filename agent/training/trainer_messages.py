@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Annotated, Literal
 
 from agent.bundles.answer_checks import AnswerForm, CheckedRows
-from agent.bundles.code_bundle import PROCESSES_MAX
+from agent.bundles.code_bundle import RANKS_MAX
 from agent.bundles.code_failure_location import CodeFault
 from agent.bundles.column_kinds import GpuState
 from agent.bundles.error_summary import Cause
@@ -63,6 +63,8 @@ class LocalData:
     """The file was written for ``ShardRequest``, and all its rows are trained on."""
     has_floor: bool = omitted(False)
     """Whether the operator demands some protection for the data set (``agent.training.egress_policy``)."""
+    needs_approval: bool = omitted(False)
+    """Only code that this site has approved may run on the data."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -404,6 +406,8 @@ class TrainProgress:
     samples: Samples
     is_guess: bool = omitted(False)
     """Nothing is known of the steps yet: the share only says that the trainer is at work."""
+    is_queued: bool = omitted(False)
+    """The site waits for its engine to provide hosts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -486,10 +490,14 @@ class Averaged:
 class Rank:
     """The place of a trainer among the processes that train one model together (``torch.distributed``)."""
 
-    number: Annotated[int, Range(0, PROCESSES_MAX - 1)] = 0
-    processes: Annotated[int, Range(1, PROCESSES_MAX)] = 1
+    number: Annotated[int, Range(0, RANKS_MAX - 1)] = 0
+    processes: Annotated[int, Range(1, RANKS_MAX)] = 1
     first: Counter = 0
     """The process id of the trainer with rank 0, which the other trainers need."""
+    network: Literal["private", "sealed", "open"] = "private"
+    """Processes of the agent's machine have a private network. The other two are those of ``[training.launcher]``."""
+    local: Counter = 0
+    """Its number among the processes of its machine."""
 
 
 # --- control -> fork server ----------------------------------------------------------------------

@@ -194,6 +194,8 @@ class Feature(IntFlag):
     """It reads a ``ProtectedJob``, and sends ``LetFetch`` when it aggregates."""
     FINE_TREES = 4096
     """It knows ``Trees.has_fine_bins`` and ``Trees.class_weights``."""
+    LAUNCHER = 8192
+    """It trains on the hosts of an engine, so its rounds may wait in a queue."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -386,6 +386,8 @@ class NoticeReply:
     """The kind of rows on which the file's answers were checked. Older versions compare only its outputs."""
     gave_up_on: BlobDigest | None = omitted(None)
     """In a job with secure sums, if the notice has no epoch: the parameters for which this site will offer no key."""
+    is_queued: bool = omitted(False)
+    """The site waits for its engine to provide hosts. ``done`` then only shows that the site is not hung."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,8 @@ SUPERVISED = {
     "daemon/models/child_process.py": 1,  # the gateway and the workers of models
     "daemon/page/deployment.py": 1,  # a push, which converses with the web UI
     "drivers/hardware/gpu_sensors.py": 1,
+    "drivers/launcher/attempt.py": 1,  # the guard, which outlives the agent
+    "drivers/launcher/guard.py": 1,  # the operator's launcher
     "drivers/training/worker_process.py": 1,
     "workers/upstream/llama_server_process.py": 1,
 }

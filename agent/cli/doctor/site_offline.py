@@ -13,6 +13,7 @@ from pathlib import Path
 from agent.cli.doctor.addresses import address_finding, ports_finding, proxy_finding, seeds_finding
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
+from agent.cli.doctor.launcher import launcher_finding
 from agent.cli.doctor.upstreams import upstream_finding
 from agent.cli.shared.output import size
 from agent.config.settings import SiteSettings
@@ -58,6 +59,8 @@ def site_findings(settings: SiteSettings, *, is_running: bool, config: Path | No
         yield guarded("proxy", partial(proxy_finding, settings))
     for name, bound in settings.datasets.items():
         yield guarded(f"dataset {name}", partial(dataset_finding, name, bound))
+    if settings.training.launcher.command:
+        yield guarded("launcher", partial(launcher_finding, settings))
     if settings.tracing.collector is not None:
         yield guarded("tracing", partial(_tracing, settings))
     for name, part in settings.upstreams.items():

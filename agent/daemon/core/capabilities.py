@@ -53,6 +53,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         unnamed_s=settings.storage.unnamed_blob_s,
         sends_alerts=settings.alerts.is_on,
         listens=settings.network.inbound,
+        has_launcher=bool(settings.training.launcher.command),
         relays=settings.relay.enabled,
         relay_in=settings.network.relay_in,
         abilities=Abilities(

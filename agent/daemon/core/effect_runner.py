@@ -429,7 +429,7 @@ class EffectRunner:
             seed = int.from_bytes(self._me[:4], "big")
 
             def advanced(said: TrainProgress) -> None:
-                progress = job.Advanced(effect.round, said.done, said.samples, said.is_guess)
+                progress = job.Advanced(effect.round, said.done, said.samples, said.is_guess, said.is_queued)
                 self._feed(JobEventReceived(the_job.id, progress))
 
             def train(pay: Pay) -> Awaitable[TrainingResult]:

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.reachability import own_reasons
@@ -13,6 +14,7 @@ from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.membership.member import Member
 from agent.site.site import Site
+from agent.wire.membership_records import Feature
 from agent.wire.mesh_calls import CohortReport, CohortReportEntry, CohortWanted, Notice, NoticeReply
 
 ASKED_MAX = 64
@@ -32,6 +34,7 @@ class JobCohorts:
     async def participants(self, machine: JobMachine) -> tuple[list[Json], str]:
         """A row for each participant and each site that is offline, and what the aggregator is waiting for."""
         rows, waiting_for = await self._reported(machine)
+        await self._mark_queued(machine, rows)
         offline = self._rows(self._offline(machine), {})
         # The aggregator's list still has a site that stopped during the round; an update that has arrived counts.
         fetched = {one["name"] for one in rows if one["state"] == "fetched"}
@@ -41,6 +44,23 @@ class JobCohorts:
             offline = [one for one in offline if one["site"] in needed]
         names = {one["name"] for one in offline}
         return [one for one in rows if one["name"] not in names] + offline, waiting_for
+
+    async def _mark_queued(self, machine: JobMachine, rows: list[Json]) -> None:
+        """Ask the training sites with a launcher whether they wait for hosts, which the aggregator does not know."""
+        me, members = self._site.me, self._site.swim.members()
+
+        async def ask(row: Json, member: Member) -> None:
+            with suppress(AtollError):
+                notice = Notice(machine.job.id, 0, 0, me)
+                _, reply = await self._mesh.call(member.site, member.record.endpoint, notice, ASK_TIMEOUT_S)
+                if isinstance(reply, NoticeReply) and reply.is_queued:
+                    row["state"] = "queued"
+
+        training = {SiteId(bytes.fromhex(row["site"])): row for row in rows if row["state"] == "training"}
+        if (own := training.pop(me, None)) and machine.participant.activity == "queued":
+            own["state"] = "queued"
+        racks = [members[one] for one in training if one in members and members[one].record.features & Feature.LAUNCHER]
+        await asyncio.gather(*(ask(training[one.site], one) for one in racks[:ASKED_MAX]))
 
     def _offline(self, machine: JobMachine) -> list[CohortReportEntry]:
         """Return the offline members that the open round lacks, as seen from here; the aggregator may be among them."""

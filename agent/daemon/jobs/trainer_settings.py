@@ -1,9 +1,13 @@
 """Makes the site's trainers with the limits of its settings."""
 
 from agent.config.settings import CodePart, SiteSettings, TrainingPart
+from agent.drivers.launcher.attempt import Launcher
+from agent.drivers.system.python_command import without_python_settings
 from agent.drivers.training.code_resource_monitor import CodeLimits
 from agent.drivers.training.processes import Trainers
 from agent.hardware.runtime_settings import Hardware
+
+OF_SYSTEMD = ("NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_", "CREDENTIALS_DIRECTORY")
 
 
 def trainers_of(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Trainers:
@@ -20,7 +24,24 @@ def trainers_of(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Tr
         device=settings.hardware.device_settings(),
         code_limits=_code_limits(part.code),
         is_at_site=True,
+        launcher=launcher_of(settings),
     )
+
+
+def launcher_of(settings: SiteSettings) -> Launcher | None:
+    """Return the site's launcher, if it has one. Engines pass its environment to the hosts, so that has no secrets."""
+    part = settings.training.launcher
+    if part.folder is None:
+        return None
+    secret = {one.key_variable for one in settings.upstreams.values()}
+    secret |= {name for one in settings.alerts.receivers.values() for name in (one.url_variable, one.key_variable)}
+    kept = {
+        name: text
+        for name, text in without_python_settings().items()
+        if name not in secret and not name.startswith(OF_SYSTEMD)
+    }
+    is_open, wait_s = part.network == "open", 60.0 * part.wait_minutes
+    return Launcher(part.command, part.folder, part.processes, part.threads, wait_s, is_open, kept)
 
 
 def limit_trainers(trainers: Trainers, part: TrainingPart) -> None:

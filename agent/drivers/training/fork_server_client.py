@@ -9,7 +9,7 @@ import contextlib
 import os
 import signal
 import time
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Mapping
 from pathlib import Path
 from typing import Any, Literal, TypeVar
 
@@ -137,6 +137,7 @@ class ForkServerClient:
         kept_s: float,
         gpu: int = -1,
         device: DeviceSettings = NO_DEVICE,
+        environment: Mapping[str, str] | None = None,
     ) -> None:
         """Store the settings; nothing is started yet.
 
@@ -147,9 +148,10 @@ class ForkServerClient:
             kept_s: how long it stays without workers.
             gpu: the one that trainers may use; -1: none.
             device: how trainers open it.
+            environment: further variables of all workers.
         """
         self._folder, self._python, self._threads, self._kept_s = folder, python, threads, kept_s
-        self._gpu, self._device = gpu, device
+        self._gpu, self._device, self._environment = gpu, device, environment
         self._process: WorkerProcess | None = None
         self._lock = asyncio.Lock()
         self._forking = 0
@@ -196,7 +198,6 @@ class ForkServerClient:
         Raises:
             AttemptFailed: it did not start; the text says why.
         """
-        began = time.monotonic()
         request = ForkRequest(
             kind,
             str(folder),
@@ -212,15 +213,20 @@ class ForkServerClient:
             has_code=has_code,
             device=self._device,
         )
+        return await self.start(request, folder.with_suffix(".log"))
+
+    async def start(self, request: ForkRequest, log: Path) -> WorkerProcess:
+        """As ``fork``, for a complete request."""
+        began, is_slow = time.monotonic(), request.gpu >= 0 or request.rank.network != "private"
         self._forking += 1
         try:
-            forking = self.spawn(self._forked(request, folder.with_suffix(".log")))
+            forking = self.spawn(self._forked(request, log))
             try:
                 worker = await asyncio.shield(forking)
             except asyncio.CancelledError:
                 forking.add_done_callback(self._end_unwanted)
                 raise
-            await worker.wait_ready(began, GPU_START_S_MAX if request.gpu >= 0 else None)
+            await worker.wait_ready(began, GPU_START_S_MAX if is_slow else None)
             if worker.passed_over and self._device.is_required:
                 await worker.end()
                 raise AttemptFailed(GPU_REQUIRED, why=worker.passed_over)
@@ -296,6 +302,7 @@ class ForkServerClient:
                 folder=self._folder,
                 threads=self._threads,
                 tags=(TO_FORK_SERVER, FROM_FORK_SERVER),
+                environment=self._environment,
             )
             try:
                 self._check_open()

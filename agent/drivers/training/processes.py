@@ -11,16 +11,19 @@ starts a new process.
 
 import asyncio
 import contextlib
+import hmac
 import os
 import shutil
 import stat
 import sys
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 
 from agent.bundles.answer_checks import FALLBACKS, NAMES, PREDICT, TENSORS, AnswerForm, CheckedRows
+from agent.drivers.launcher.attempt import Launcher, delete_earlier_attempts
 from agent.drivers.processes.files_passed_to_workers import opened
 from agent.drivers.processes.job_logs import JobLogs, append
 from agent.drivers.processes.unpacked_wheels import UnpackedWheels
@@ -29,6 +32,7 @@ from agent.drivers.training.code_resource_monitor import LIMITS, CodeLimits
 from agent.drivers.training.fork_server_client import ForkServerClient
 from agent.drivers.training.gate_process import Gate
 from agent.drivers.training.isolated_training import READER, WEIGHT, IsolatedRound
+from agent.drivers.training.launched_round import launched_round
 from agent.drivers.training.row_files import RowFiles
 from agent.drivers.training.secure_sums import SecureSums
 from agent.drivers.training.sum_secrets import SumSecrets
@@ -82,6 +86,7 @@ recipes would have it too."""
 EXPORT_S_MAX = 300.0
 """Typically 6 s on a desktop, forty times that on a busy small board."""
 FILE_BYTES_MAX = 9 << 30
+ON_THIS_MACHINE = "also with a launcher, the agent's machine must hold the data set and one copy of the model"
 WORK, SERVING, RESULT = "work", "work.serving", "work.result"
 """The folders of a job's trainers, which all print to ``work.log``. No process with rows can write to ``RESULT``."""
 
@@ -154,6 +159,7 @@ class Trainers:
         secret: bytes = b"",
         is_trial: bool = False,
         is_at_site: bool = False,
+        launcher: Launcher | None = None,
     ) -> None:
         """``jobs_dir`` is created if missing; ``memory_bytes`` limits each process's private memory.
 
@@ -161,7 +167,11 @@ class Trainers:
         ``gpu``: the one that trainers may use; -1: none. ``packages_dir``: for packages that jobs bring; None: in
         ``jobs_dir``. ``secret``: the site's, for the jobs' random numbers. ``is_trial``: as in ``IsolatedRound``.
         ``is_at_site``: others may read the errors, so the text of those about data goes only to the job's log.
+        ``launcher``: trains the rounds of own code on the site's hosts, unless the job has ``epsilon``.
         """
+        self._launcher, self._device = launcher, device
+        self._attempt_prefix = f"{hmac.digest(secret, b'launcher', 'sha256').hex()[:8]}-{os.urandom(4).hex()}-"
+        """Names this site and this run of its agent in the shared folder, which other sites may use too."""
         self._secret, self._is_trial, self._is_at_site = secret, is_trial, is_at_site
         self._jobs_dir = jobs_dir.absolute()
         self._packages = UnpackedWheels(packages_dir or self._jobs_dir / ".packages")
@@ -265,16 +275,7 @@ class Trainers:
                 await _keep_rows(trainer)
                 return isolated
             await self._require_independent_rows(job, trainer)
-            with contextlib.ExitStack() as files:
-                given = [files.enter_context(opened(one)) for one in (base, carried) if one]
-                async with _time_for_round(job):
-                    reply = await trainer.ask(
-                        request,
-                        given,
-                        expect=TrainReply,
-                        timeout_s=max(job.round_timeout_s, SILENCE_S_MIN),
-                        advanced=advanced,
-                    )
+            reply = await self._train(job, trainer, request, (base, carried), advanced)
             update = self._result(job, request.file)
             await trainer.check_update(update, base, has_controls=job.correction != "none")
             metrics = (*trainer.checked(reply.metrics), ("train_s", reply.train_s))
@@ -283,6 +284,25 @@ class Trainers:
             if EgressPolicy.of(job, data).is_guarded:
                 update = await self.gate.release(job, round, update, base)
         return TrainingResult(update, trainer.samples, metrics, reply.counts)
+
+    async def _train(
+        self,
+        job: Job,
+        trainer: JobTrainer,
+        request: TrainRequest,
+        parameters: tuple[Path, Path | None],
+        advanced: Callable[[TrainProgress], object],
+    ) -> TrainReply:
+        if self._launcher is not None and trainer.code is not None and not job.privacy.epsilon:
+            site = (self._launcher, self._attempt_prefix, self._device)
+            # In this order, so that the time in the engine's queue does not count as training.
+            async with launched_round(*site, trainer, request, parameters, advanced) as launched, _time_for_round(job):
+                return await launched.train(request)
+        with contextlib.ExitStack() as files:
+            given = [files.enter_context(opened(one)) for one in parameters if one]
+            async with _time_for_round(job):
+                timeout_s = max(job.round_timeout_s, SILENCE_S_MIN)
+                return await trainer.ask(request, given, expect=TrainReply, timeout_s=timeout_s, advanced=advanced)
 
     async def _train_isolated(
         self,
@@ -387,7 +407,8 @@ class Trainers:
             if slot.trainer is None or not all(one.is_alive for one in slot.trainer.workers):
                 return None
             policy = self._policy(job, slot.trainer.data)
-            self.gpu_fault = next((one.passed_over for one in slot.trainer.workers if one.passed_over), "")
+            faults = (one.passed_over for one in slot.trainer.workers if one.passed_over)
+            self.gpu_fault = next(faults, slot.trainer.gpu_fault_on_hosts)
             with contextlib.suppress(AttemptFailed):
                 return await slot.trainer.report(policy, has_gpu=self._has_gpu)
         return None
@@ -522,6 +543,10 @@ class Trainers:
         for name in await asyncio.to_thread(_folders, self._jobs_dir):
             if name not in keep and JOB_ID.fullmatch(name):
                 await self.release(name)
+        if self._launcher is not None:  # not awaited, because a shared folder whose server is down blocks for ever
+            threading.Thread(
+                target=delete_earlier_attempts, args=(self._launcher.folder, self._attempt_prefix), daemon=True
+            ).start()
 
     async def close(self) -> None:
         """End all processes; current and later calls fail."""
@@ -577,6 +602,8 @@ class Trainers:
                     raise
                 self._check_open()  # a stopping site also kills its trainers, which looks like an out-of-memory kill
                 self.memory.lost(job.id, error)
+                if self._launcher is not None and code is not None:
+                    error.why = "; ".join(filter(None, (error.why, ON_THIS_MACHINE)))
                 raise self.memory.with_remedy(error) from None
             self.memory.succeeded(job.id)
 
@@ -703,7 +730,7 @@ class Trainers:
             )
         folder, limits = self._folder(job.id, name) / name, None if code is None else code.limits
         bytes_max = [one for one in (self._memory_bytes, limits and limits.memory_bytes) if one]
-        processes = 1 if code is None or is_alone or job.privacy.epsilon else code.processes
+        processes = 1 if code is None or is_alone or job.privacy.epsilon or self._launcher else code.processes
         start = partial(
             self._fork_server.fork,
             "trainer",
@@ -824,7 +851,7 @@ async def _start_together(start: Callable[..., Awaitable[WorkerProcess]], proces
     try:
         for number in range(processes):
             first = workers[0].pid if workers else 0
-            workers.append(await start(rank=Rank(number, processes, first)))
+            workers.append(await start(rank=Rank(number, processes, first, local=number)))
     except OutOfMemory:
         raise
     except AttemptFailed as error:

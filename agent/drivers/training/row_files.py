@@ -22,6 +22,11 @@ class RowFiles:
         self._new = folder / "rows.new" if may_change else Path(os.devnull)
         self._is_kept = not may_change
 
+    @property
+    def newest(self) -> Path:
+        """The file with the rows that the trainer has read."""
+        return self._kept if self._is_kept else self._new
+
     @contextmanager
     def opened(self) -> Iterator[tuple[int, ...]]:
         """Open them for ``PrepareRequest.row_files``.

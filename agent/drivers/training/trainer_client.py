@@ -155,6 +155,10 @@ class JobTrainer:
         self._job: Job | None = None
         self.folder = folder
         self._training_cpu_s = 0.0
+        self.prepared: PrepareRequest | None = None
+        self.training_s, self.gpu_fault_on_hosts = 0.0, ""
+        self.use_on_hosts: UseReply | None = None
+        """With a launcher: the request that the ranks repeat, and what is known of their last round."""
 
     def fits(self, job: Job, data: LocalData | None, code: OwnCode | None) -> bool:
         """Whether it runs and can be used for this job: own code is not trusted to start afresh."""
@@ -191,7 +195,7 @@ class JobTrainer:
         for one in self.workers if self.code else ():
             check_confined(one.sandbox)
         files = (self.code.files.code, self.code.files.base) if self.code else ()
-        request = PrepareRequest(job, self.data, job_secret(site_secret, job), outline)
+        self.prepared = request = PrepareRequest(job, self.data, job_secret(site_secret, job), outline)
         with ExitStack() as opening:
             given = [opening.enter_context(opened(one)) for one in files if one is not None]
             try:
@@ -225,6 +229,8 @@ class JobTrainer:
         if self._job is not None and self._job.privacy.is_enforced:
             # Which columns the code reads could depend on a row, so it counts as having copied all.
             use = UseReply(tuple(range(len(self._columns))), (), is_copied=True)
+        elif self.use_on_hosts is not None:
+            use = self.use_on_hosts
         else:
             use = await self.ask(UseRequest(has_gpu), expect=UseReply, timeout_s=PREPARE_S_MAX)
         words = None if self.code is None else self.code.words
@@ -296,9 +302,7 @@ class JobTrainer:
                     summary=NO_MEMORY,
                     mend="raise memory_mib in [training.code], or give the machine more memory",
                 ) from None
-            summary = summary_for_others(error, code.bundle, code.words)
-            cause = "code" if is_of_code(error) else error.cause
-            raise AttemptFailed(error.what, why=error.why, mend=error.mend, summary=summary, cause=cause) from None
+            raise self.filtered(error) from None
         finally:
             self._each(WorkerProcess.suspend)
             for task in (asking, watching):
@@ -307,6 +311,13 @@ class JobTrainer:
         if isinstance(reply, TrainReply):
             self._training_cpu_s = watch.cpu_s
         return reply
+
+    def filtered(self, error: AttemptFailed) -> AttemptFailed:
+        """Return an error of the job's own code with a ``summary`` that other sites may see."""
+        assert self.code is not None, "only own code is not trusted"
+        summary = summary_for_others(error, self.code.bundle, self.code.words)
+        cause = "code" if is_of_code(error) else error.cause
+        return AttemptFailed(error.what, why=error.why, mend=error.mend, summary=summary, cause=cause)
 
     def _each(self, change: Callable[[WorkerProcess], None]) -> None:
         for one in self.workers:
@@ -400,13 +411,18 @@ class JobTrainer:
             raise AttemptFailed("the update cannot be read", why=str(error)) from None
 
 
+def is_confined(sandbox: str) -> bool:
+    """Whether the kernel confines a process completely; ``sandbox``: as a worker reports it."""
+    return bool(re.fullmatch(r"(landlock \d+|mount namespace), seccomp", sandbox))
+
+
 def check_confined(sandbox: str) -> None:
-    """Check that the kernel confines a process completely; ``sandbox``: as a worker reports it.
+    """Check ``is_confined``.
 
     Raises:
         AttemptFailed: it does not, so this site runs no own code.
     """
-    if not re.fullmatch(r"(landlock \d+|mount namespace), seccomp", sandbox):
+    if not is_confined(sandbox):
         what = "this site runs no own code: its kernel cannot confine a process completely"
         raise AttemptFailed(what, why=f"it has {sandbox}", mend="atoll doctor says what to do", summary=what)
 

@@ -132,7 +132,15 @@ class WorkerProcess:
 
     @classmethod
     async def start(
-        cls, module: str, *, name: str, python: str, folder: Path, threads: int, tags: tuple[Tagged, Tagged]
+        cls,
+        module: str,
+        *,
+        name: str,
+        python: str,
+        folder: Path,
+        threads: int,
+        tags: tuple[Tagged, Tagged],
+        environment: Mapping[str, str] | None = None,
     ) -> Self:
         """Start ``python -m module``; call ``wait_ready`` next.
 
@@ -143,6 +151,7 @@ class WorkerProcess:
             folder: for temporary files; the log is ``folder.log`` beside it.
             threads: for numerical libraries.
             tags: message types of requests and replies.
+            environment: further variables.
 
         Raises:
             AttemptFailed: the program does not exist.
@@ -159,7 +168,7 @@ class WorkerProcess:
                     stdout=asyncio.subprocess.DEVNULL,
                     stderr=errors,
                     cwd="/",
-                    env=_environment(folder, threads),
+                    env={**(environment or {}), **_environment(folder, threads)},
                     process_group=0,
                 )
             except OSError as error:

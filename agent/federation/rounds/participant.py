@@ -134,6 +134,8 @@ class Participant:
 
         Viewers of the web UI see this text, so it has no exception's message.
         """
+        if self._activity == "training" and self.progress is not None and self.progress.is_queued:
+            return "queued"
         update, value = self.update, self._value
         is_taken = update and value and self._update_offer.is_taken(update.digest, value)
         return "offered" if is_taken and self._activity == "offering" else self._activity

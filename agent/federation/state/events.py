@@ -93,6 +93,8 @@ class Advanced:
     """Number of samples that it trains on."""
     is_guess: bool = False
     """``done`` only says that the trainer is at work."""
+    is_queued: bool = False
+    """The site waits for its engine to provide hosts."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -71,7 +71,7 @@ _EXECUTE, _MAKE_SOCK, _MAKE_SYM = 1 << 0, 1 << 9, 1 << 12
 _FILESYSTEM_RIGHTS = {1: 13, 2: 14, 3: 15, 4: 15}
 """Number of file-system rights by Landlock ABI (16 from ABI 5 on)."""
 _NETWORK_SINCE, _SCOPE_SINCE = 4, 6
-_NETWORK_RIGHTS, _SCOPES = 0b11, 0b11
+_NETWORK_RIGHTS, _SCOPES, _SIGNAL_SCOPE = 0b11, 0b11, 0b10
 """TCP bind and connect; abstract Unix sockets and signals to other processes."""
 
 _READ = _READ_FILE | _READ_DIR
@@ -154,6 +154,7 @@ def confine(
     has_own_network: bool = False,
     may_fork: bool = False,
     may_narrow: bool = False,
+    has_nccl: bool = False,
 ) -> str:
     """Drop all access except to the given paths, the Python runtime and open descriptors.
 
@@ -169,6 +170,7 @@ def confine(
         (``agent.workers.sandbox.job_network_namespace``).
         may_fork: it may fork, and make pairs of sockets for its children, which call ``confine_child``.
         may_narrow: it will call ``confine_further``, before it runs anybody's code.
+        has_nccl: with ``has_own_network``, it may also use the Unix sockets and files in memory that NCCL needs.
 
     Returns:
         What confines the process: ``landlock 7, seccomp``, with what is missing in brackets; ``none: why`` if
@@ -183,14 +185,18 @@ def confine(
         denied = {name: numbers for name, numbers in denied.items() if name not in TCP_CALLS}
     if devices:  # drivers share memory with a GPU through files in memory
         denied = {name: numbers for name, numbers in denied.items() if name != "memfd_create"}
+    if has_nccl:
+        denied = {name: numbers for name, numbers in denied.items() if name not in ("memfd_create", "fallocate")}
     if may_fork:
         denied = {name: numbers for name, numbers in denied.items() if name != "socketpair"}
-    files = _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network, may_narrow=may_narrow)
+    files = _restrict(
+        _rights(read, write, devices), gaps, has_own_network=has_own_network, may_narrow=may_narrow, has_nccl=has_nccl
+    )
     if files == _MOUNTS and may_narrow:
         denied = {name: numbers for name, numbers in denied.items() if name not in MOUNT_CALLS}
     elif files == _MOUNTS:
         denied = {**denied, **SPECIAL_FILES}
-    is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices), may_fork=may_fork)
+    is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices), may_fork=may_fork, has_nccl=has_nccl)
     return Confinement(files, is_filtered, tuple(gaps)).describe()
 
 
@@ -240,7 +246,12 @@ def confine_child(memory_bytes: int) -> None:
 
 
 def confine_further(
-    *, read: Sequence[Path], write: Sequence[Path], devices: Sequence[Path] = (), has_own_network: bool = False
+    *,
+    read: Sequence[Path],
+    write: Sequence[Path],
+    devices: Sequence[Path] = (),
+    has_own_network: bool = False,
+    has_nccl: bool = False,
 ) -> str:
     """Drop the access to all other paths that ``confine`` has left; it must have been given ``may_narrow``.
 
@@ -248,9 +259,9 @@ def confine_further(
         Why other files can still be opened; empty if they cannot.
     """
     gaps: list[str] = []
-    if _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network) == _MOUNTS:
+    if _restrict(_rights(read, write, devices), gaps, has_own_network=has_own_network, has_nccl=has_nccl) == _MOUNTS:
         denied = {name: DENIED[name] for name in MOUNT_CALLS} | dict(SPECIAL_FILES)
-        _filter_calls(gaps, denied, has_devices=bool(devices))
+        _filter_calls(gaps, denied, has_devices=bool(devices), has_nccl=has_nccl)
     return "; ".join(gaps)
 
 
@@ -301,10 +312,12 @@ def _restrict(
     has_own_network: bool,
     program: Path | None = None,
     may_narrow: bool = False,
+    has_nccl: bool = False,
 ) -> str:
     """Confine the process to these paths and rights; return by what, or nothing."""
     if abi := landlock_abi():
-        return f"landlock {abi}" if _apply_landlock(abi, wanted, gaps, has_own_network=has_own_network) else ""
+        network, scopes = 0 if has_own_network else _NETWORK_RIGHTS, _SIGNAL_SCOPE if has_nccl else _SCOPES
+        return f"landlock {abi}" if _apply_landlock(abi, wanted, gaps, network, scopes) else ""
     no_landlock = f"landlock: {os.strerror(ctypes.get_errno())}"
     shown: dict[Path, Access] = {}
     for path, rights in wanted:
@@ -338,13 +351,13 @@ def _access(path: Path, rights: int) -> Access:
     return Access.READ if rights & _READ_FILE else Access.PASS
 
 
-def _apply_landlock(abi: int, wanted: Iterable[tuple[Path, int]], gaps: list[str], *, has_own_network: bool) -> int:
+def _apply_landlock(abi: int, wanted: Iterable[tuple[Path, int]], gaps: list[str], network: int, scopes: int) -> int:
     handled = (1 << _FILESYSTEM_RIGHTS.get(abi, 16)) - 1
     attributes = struct.pack("<Q", handled)
     if abi >= _NETWORK_SINCE:
-        attributes += struct.pack("<Q", 0 if has_own_network else _NETWORK_RIGHTS)
+        attributes += struct.pack("<Q", network)
     if abi >= _SCOPE_SINCE:
-        attributes += struct.pack("<Q", _SCOPES)
+        attributes += struct.pack("<Q", scopes)
     rules = int(_libc.syscall(CREATE_RULESET, attributes, ctypes.c_size_t(len(attributes)), 0))
     if rules < 0:
         gaps.append(f"landlock: {os.strerror(ctypes.get_errno())}")
@@ -404,6 +417,7 @@ def _filter_calls(
     has_cuda_socket: bool = False,
     may_fork: bool = False,
     is_server: bool = False,
+    has_nccl: bool = False,
 ) -> bool:
     machine = platform.machine()
     if machine not in AUDIT_ARCH:
@@ -417,6 +431,7 @@ def _filter_calls(
         has_cuda_socket=has_cuda_socket,
         may_fork=may_fork,
         is_server=is_server,
+        has_nccl=has_nccl,
     )
     instructions = ctypes.create_string_buffer(program, len(program))
 

@@ -209,7 +209,7 @@ SECCOMP: Mapping[str, int] = {"x86_64": 317, "aarch64": 277}
 
 AF_UNIX, AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_TCP = 1, 2, 10, 0, 6
 AF_NETLINK, NETLINK_ROUTE = 16, 0
-SOCK_STREAM, SOCK_SEQPACKET = 1, 5
+SOCK_STREAM, SOCK_DGRAM, SOCK_SEQPACKET = 1, 2, 5
 SOCKET_FLAGS = (0, 0x800, 0x80000, 0x80800)
 """``SOCK_NONBLOCK`` and ``SOCK_CLOEXEC``, which are added to a socket's type."""
 X32_BIT = 0x40000000
@@ -274,6 +274,7 @@ def filter_program(
     may_fork: bool = False,
     has_cuda_socket: bool = False,
     is_server: bool = False,
+    has_nccl: bool = False,
 ) -> bytes:
     """Return the BPF program (8 bytes per instruction).
 
@@ -286,6 +287,8 @@ def filter_program(
         has_cuda_socket: whether it may make the Unix socket that CUDA needs to start; ``denied`` must lack
             ``CUDA_CALLS``.
         is_server: whether it may make Unix stream sockets; ``denied`` must lack ``SERVER_CALLS``.
+        has_nccl: whether it may make the Unix sockets of NCCL and CUDA. Stream sockets are still refused, because
+            they reach the agent's admin socket and the engine's authentication.
     """
     column = 0 if machine == "x86_64" else 1
     code = [_op(_LOAD, _ARCH), _op(_JUMP_EQUAL, AUDIT_ARCH[machine], 1, 0), _op(_RETURN, _KILL_PROCESS)]
@@ -312,7 +315,7 @@ def filter_program(
             ],
         )
     if "socket" not in denied:
-        unix = [SOCK_SEQPACKET] * has_cuda_socket + [SOCK_STREAM] * is_server
+        unix = [SOCK_SEQPACKET] * (has_cuda_socket or has_nccl) + [SOCK_STREAM] * is_server + [SOCK_DGRAM] * has_nccl
         code += _when(SOCKET[machine], _sockets(unix, has_tcp="connect" not in denied))
     if may_fork:
         code += _when(

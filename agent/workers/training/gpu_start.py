@@ -5,10 +5,14 @@ CUDA does not survive a fork, so the fork server never touches it: each trainer 
 Source: PyTorch ``torch/cuda/__init__.py``.
 """
 
+import os
+from pathlib import Path
+
 import torch
 
 from agent.workers.sandbox.cuda_driver import cuda_started
 from agent.workers.sandbox.device_opening import Unsupported
+from agent.workers.sandbox.gpu_files import gpu_devices
 
 
 def compute(device: str) -> None:
@@ -21,6 +25,15 @@ def compute(device: str) -> None:
         del ones
         torch.cuda.empty_cache()
         torch.cuda.reset_accumulated_memory_stats(device)  # they tell later whether the job has used the GPU
+
+
+def provided_gpus() -> int:
+    """Return the number of GPUs that the engine of a site has given to this process."""
+    if not gpu_devices():
+        return 0
+    if (visible := os.environ.get("CUDA_VISIBLE_DEVICES")) is not None:
+        return sum(one not in ("", "-1", "NoDevFiles") for one in visible.split(","))
+    return max(1, sum(1 for _ in Path("/dev").glob("nvidia[0-9]*")))
 
 
 def hide_gpu() -> None:

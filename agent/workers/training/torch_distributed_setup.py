@@ -6,11 +6,14 @@ Source: "Environment Variables" in PyTorch's documentation of torchrun.
 import os
 import resource
 import socket
+from pathlib import Path
 
 from torch import distributed
 
 from agent.training.trainer_messages import AttemptFailed, Rank
+from agent.workers.sandbox.host_network import close_unconnected_sockets, interface
 from agent.workers.sandbox.job_network_namespace import enter_network, make_network
+from agent.workers.sandbox.sandbox import prepare_for_threads
 
 PORT = 29500
 """torchrun's default. Nothing else is in the processes' network."""
@@ -18,6 +21,7 @@ PORT = 29500
 
 OPEN_FILES_MAX = 1024
 """Each may be a connection, whose buffers are the kernel's memory."""
+_NEEDS_OPEN_NETWORK = "its operator can open the network for approved code: see docs/operate/many-machines.md"
 
 
 def prepare_rank(rank: Rank, channel: int) -> None:
@@ -56,3 +60,46 @@ def prepare_rank(rank: Rank, channel: int) -> None:
     if distributed.is_gloo_available():
         # The first device lists the machine's PCI devices, which the sandbox does not allow later.
         distributed.ProcessGroupGloo.create_default_device()
+
+
+def join_hosts(rank: Rank, folder: Path) -> None:
+    """Meet the ranks on the site's other hosts through a file in ``folder``, and set what torchrun sets.
+
+    Sealed ranks also connect now, because the sandbox will leave them only the connections that they have.
+    """
+    name, address = interface()
+    os.environ.setdefault("GLOO_SOCKET_IFNAME", name)
+    store = distributed.FileStore(str(folder / ".meeting"), rank.processes)  # type: ignore[attr-defined]
+    if rank.number == 0:
+        with socket.create_server((address, 0)) as free:
+            store.set("master", f"{address} {free.getsockname()[1]}")
+    store.set(f"host {rank.number}", socket.gethostname())
+    hosts = [store.get(f"host {number}") for number in range(rank.processes)]
+    master, port = store.get("master").decode().split()
+    os.environ.update(
+        RANK=str(rank.number),
+        LOCAL_RANK=str(rank.local),
+        WORLD_SIZE=str(rank.processes),
+        LOCAL_WORLD_SIZE=str(hosts.count(hosts[rank.number])),
+        MASTER_ADDR=master,
+        MASTER_PORT=port,
+    )
+    prepare_for_threads()
+    if rank.network == "open":
+        distributed.ProcessGroupGloo.create_default_device()  # as in ``prepare_rank``
+        return
+    distributed.init_process_group("gloo", store=store, rank=rank.number, world_size=rank.processes)
+    distributed.barrier()
+    close_unconnected_sockets()
+    for module in (distributed, distributed.distributed_c10d):
+        vars(module).update(init_process_group=_use_existing_group, destroy_process_group=lambda *_, **__: None)
+        vars(module).update(new_group=_refuse_new_group)
+
+
+def _use_existing_group(backend: str | None = None, *_: object, **__: object) -> None:
+    if backend is not None and "gloo" not in backend.lower():
+        raise ValueError(f"this site allows only gloo, not {backend}; {_NEEDS_OPEN_NETWORK}")
+
+
+def _refuse_new_group(*_: object, **__: object) -> None:
+    raise ValueError(f"this site allows only the default process group; {_NEEDS_OPEN_NETWORK}")

@@ -82,7 +82,8 @@ from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX
 from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.freed_memory_wiping import overwritten
-from agent.workers.sandbox.gpu_files import gpu_devices
+from agent.workers.sandbox.gpu_files import character_devices, gpu_devices
+from agent.workers.sandbox.host_network import INFINIBAND, NCCL_READS, SHARED_MEMORY
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.sandbox.sandbox import confine, confine_further
 from agent.workers.sandbox.system_call_filter import DENIED, UNCOUNTED
@@ -126,7 +127,7 @@ from agent.workers.training.state_dicts import (
     set_parameters,
 )
 from agent.workers.training.tensors_kept_between_rounds import KeptTensors
-from agent.workers.training.torch_distributed_setup import prepare_rank
+from agent.workers.training.torch_distributed_setup import join_hosts, prepare_rank
 
 ROUNDS_MAX = 10_000
 """As ``Job.rounds``."""
@@ -162,7 +163,7 @@ class Trainer:
         """
         self._folder, self._on_progress, self._seal, self._threads = (folder, on_progress, seal, threads)
         self._rank, self._is_first = rank, rank.number == 0
-        self._source = folder / f"{CODE_PREFIX}{os.getpid()}"
+        self._source = _source_folder(folder, rank)
         self._reported_at = 0.0
         self._job: Job | None = None
         self._bundle: CodeBundle | None = None
@@ -687,7 +688,7 @@ class Trainer:
         """This process's GPU if the site lets training use one; a function of the job's code moves the model itself."""
         if own is not None or not torch.cuda.is_available():
             return torch.device("cpu")
-        return torch.device("cuda", self._rank.number)
+        return torch.device("cuda", self._rank.local)
 
     def _report_progress(self, done: float) -> None:
         """Also while the files of a folder are read, which may take longer than any time-out."""
@@ -755,41 +756,67 @@ def _base(descriptor: int, *, is_folder: bool) -> BaseModel:
         raise AttemptFailed(what, why=str(error), summary=BASE_DIFFERS) from None
 
 
+def _source_folder(folder: Path, rank: Rank) -> Path:
+    """Processes on different hosts may have the same id."""
+    return folder / f"{CODE_PREFIX}{os.getpid() if rank.network == 'private' else f'rank{rank.number}'}"
+
+
+def _join_others(wanted: ForkRequest, channel: int) -> tuple[Rank, Sequence[Path] | None]:
+    """Join the processes that train the same model; return this one's place, and its GPU's files if it gets one."""
+    rank, folder = wanted.rank, Path(wanted.folder)
+    if rank.network != "private":
+        if count := gpu_start.provided_gpus():
+            rank = replace(rank, local=rank.local % count)
+        if rank.processes > 1:
+            join_hosts(rank, folder)
+        return rank, gpu_devices() if count else None
+    # Each of several processes has a GPU of its own, and sees all of them, as with torchrun.
+    gpus = range(wanted.gpu, wanted.gpu + rank.processes) if wanted.gpu >= 0 else (-1,)
+    os.environ.update(CUDA_DEVICE_ORDER="PCI_BUS_ID", CUDA_VISIBLE_DEVICES=",".join(map(str, gpus)))
+    if rank.processes > 1:
+        prepare_rank(rank, channel)
+    for old in folder.glob(f"{CODE_PREFIX}*"):
+        if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
+            shutil.rmtree(old, ignore_errors=True)
+    return rank, [path for one in gpus for path in gpu_devices(one)] if wanted.gpu >= 0 else None
+
+
 def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     """Confine the process, then serve ``channel`` until it closes; called after the fork."""
     os.nice(NICENESS)
     folder, dataset = Path(wanted.folder), Path(wanted.dataset) if wanted.dataset else None
-    # Each of several processes has a GPU of its own, and sees all of them, as with torchrun.
-    gpus = range(wanted.gpu, wanted.gpu + wanted.rank.processes) if wanted.gpu >= 0 else (-1,)
-    os.environ.update(CUDA_DEVICE_ORDER="PCI_BUS_ID", CUDA_VISIBLE_DEVICES=",".join(map(str, gpus)))
-    if is_rank := wanted.rank.processes > 1:
-        prepare_rank(wanted.rank, channel.fileno())
-    opened, device = OpenDevices(gpu_start.__name__, wanted.device), f"cuda:{wanted.rank.number}"
-    if wanted.gpu >= 0:
-        opened.open(device, (path for one in gpus for path in gpu_devices(one)))
-    devices = opened.files
+    rank, gpu_files = _join_others(wanted, channel.fileno())
+    opened, device = OpenDevices(gpu_start.__name__, wanted.device), f"cuda:{rank.local}"
+    if gpu_files is not None:
+        opened.open(device, gpu_files)
     packages = (Path(wanted.packages),) if wanted.packages else ()
     for one in packages:
         add_packages(one)
-    for old in folder.glob(f"{CODE_PREFIX}*"):
-        if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
-            shutil.rmtree(old, ignore_errors=True)
-    source = folder / f"{CODE_PREFIX}{os.getpid()}"
+    source = _source_folder(folder, rank)
     shutil.rmtree(source, ignore_errors=True)
     source.mkdir()
     base = (Path(wanted.base),) if wanted.base else ()
     for one in base:
         link_weights(source, one)
+    readable, writable, devices = [*packages, *base, *opened.read], [folder], [*opened.files]
+    has_network = rank.processes > 1 and rank.network != "sealed"
+    if has_nccl := has_network and rank.network == "open":
+        readable += [path for one in NCCL_READS if (path := Path(one)).exists()]
+        writable += [SHARED_MEMORY] * SHARED_MEMORY.exists()
+        devices += character_devices([INFINIBAND])
     sandbox = confine(
-        read=(*(() if dataset is None else paths_read(dataset)), *packages, *base, *opened.read),
-        write=(folder,),
+        read=(*(() if dataset is None else paths_read(dataset)), *readable),
+        write=writable,
         devices=devices,
         memory_bytes=wanted.memory_bytes or None,
         file_bytes_max=wanted.file_bytes or FILE_BYTES_MAX,
         denied={**DENIED, **UNCOUNTED},
-        has_own_network=is_rank,
+        has_own_network=has_network,
         may_narrow=wanted.has_code,
+        has_nccl=has_nccl,
     )
+    if rank.processes > 1 and rank.network == "sealed":
+        distributed.barrier()  # no rank runs the job's code while another one can still make connections
 
     opened.check()
     if passed_over := opened.failures.get(device, "")[:TEXT_CHARS_MAX]:
@@ -800,10 +827,11 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         """Close a data file to the job's code, which then sees only the table."""
         folders = (dataset,) if dataset is not None and dataset.is_dir() else ()
         gap = confine_further(
-            read=(*folders, *images, *packages, *base, *opened.read),
-            write=(folder,),
+            read=(*folders, *images, *readable),
+            write=writable,
             devices=devices,
-            has_own_network=is_rank,
+            has_own_network=has_network,
+            has_nccl=has_nccl,
         )
         if gap:
             raise AttemptFailed("own code of jobs is not run at this site", why=f"it cannot be confined: {gap}")
@@ -812,9 +840,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     sys.path.insert(0, str(source))
     load_without_workers()
     torch.set_num_threads(1)  # others that ran before ``seal`` would keep their access to files
-    used = device if devices and not passed_over else "cpu"
+    used = device if opened.files and not passed_over else "cpu"
     channel.send(FROM_TRAINER.pack(TrainerReady(f"torch {torch.__version__}", sandbox, used, passed_over)))
-    trainer = Trainer(
-        folder, lambda progress: channel.send(FROM_TRAINER.pack(progress)), seal, wanted.threads, wanted.rank
-    )
+    trainer = Trainer(folder, lambda progress: channel.send(FROM_TRAINER.pack(progress)), seal, wanted.threads, rank)
     serve_requests(channel, TO_TRAINER, FROM_TRAINER, trainer.answer)

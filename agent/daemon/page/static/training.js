@@ -8,6 +8,7 @@ const KINDS = { running: "good", finished: "good", waiting: "off", paused: "warn
 const DOING = {
   invited: ["off", "invited"],
   waiting: ["off", "waiting"],
+  queued: ["off", "queued for hosts"],
   training: ["good", "training"],
   offering: ["good", "has trained"],
   offered: ["good", "has trained"],
@@ -16,7 +17,7 @@ const DOING = {
   out: ["warning", "takes no part"],
   offline: ["bad", "offline"],
 };
-const OUTSTANDING = ["invited", "waiting", "training", "offering", "offered", "offline"];
+const OUTSTANDING = ["invited", "waiting", "queued", "training", "offering", "offered", "offline"];
 const NAMED_MAX = 5;
 const ENDED = ["finished", "failed", "cancelled"];
 const ENDS = { finished: "all rounds are done", cancelled: "an admin has cancelled it" };

@@ -1,0 +1,346 @@
+"""Three sites, one of which hands its rounds to a rack under Debian's Slurm or torchrun.
+
+The reference is the same job at the same sites, with as many processes on the agent's machine.
+"""
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import numpy as np
+import pytest
+from daemon_cluster import ROOT, Daemon, make_cluster, running, scratch, start_together, wait_for
+from namespaces import MUST_RUN, why_not
+from rack import ADDRESSES, NODES, Rack, pretended_rack
+from safetensors.numpy import load_file
+
+pytestmark = [
+    pytest.mark.process,
+    pytest.mark.root,
+    pytest.mark.timeout(900),
+    pytest.mark.skipif(bool(why_not()) and not MUST_RUN, reason=why_not()),
+]
+
+SRUN = ("--nodes=1-2", "--ntasks={processes}", "--ntasks-per-node=1", "--kill-on-bad-exit")
+SERVER = (ADDRESSES["login"], 8099)
+MODEL = """
+import os, socket, time
+from pathlib import Path
+import torch
+from torch import distributed, nn
+
+def model():
+    return nn.Sequential(nn.Linear(4, 16), nn.ReLU(), nn.Linear(16, 2))
+
+def load(table):
+    return torch.stack([table[name] for name in "abcd"], 1), table["y"].long()
+"""
+OWN_LOOP = f"""{MODEL}
+def tell(name, action):
+    try:
+        action()
+        print(name, "works on", os.uname().nodename)
+    except Exception as error:
+        print(name, "fails on", os.uname().nodename, type(error).__name__)
+
+def sharded(inputs):
+    from torch.distributed.fsdp import fully_shard
+    fully_shard(model())(inputs).sum().backward()
+
+def as_nccl():
+    Path("/dev/shm", f"nccl-test-{{os.getpid()}}").touch(), Path("/dev/shm", f"nccl-test-{{os.getpid()}}").unlink()
+    socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).bind("")
+
+def train(net, data, round, held_in=0, fails=False):
+    rank, count = int(os.environ.get("RANK", 0)), int(os.environ.get("WORLD_SIZE", 1))
+    inputs, targets = (one[rank::count] for one in data)
+    if count > 1:
+        distributed.init_process_group("gloo")
+        net = nn.parallel.DistributedDataParallel(net)
+    optimizer = torch.optim.SGD(net.parameters(), lr=0.1)
+    if os.uname().nodename in {NODES}:
+        if fails and rank == 1:
+            raise KeyError(float(inputs[0, 0]))
+        while round == held_in and not (Path.home() / "go-on").exists():
+            (Path.home() / f"held-{{rank}}").touch()
+            time.sleep(0.05)
+    for _ in range(5):
+        optimizer.zero_grad()
+        nn.functional.cross_entropy(net(inputs), targets).backward()
+        optimizer.step()
+    if os.uname().nodename in {NODES} and round == 1:
+        tell("connect", lambda: socket.create_connection({SERVER}, 30).close())
+        tell("other file", lambda: open("/etc/passwd").close())
+        tell("Unix stream", lambda: socket.socket(socket.AF_UNIX))
+        tell("fully_shard", lambda: sharded(inputs))
+        tell("new_group", distributed.new_group)
+        tell("NCCL's calls", as_nccl)
+"""
+
+
+@pytest.fixture(scope="module")
+def rack() -> Iterator[Rack]:
+    with scratch() as folder, pretended_rack(folder) as found:
+        found.start_slurm()
+        found.start("login", sys.executable, "-m", "http.server", "-d", found.folder / "login", "-b", *SERVER)
+        reach = [sys.executable, "-c", f"import socket; socket.create_connection({SERVER}, 30)"]
+        wait_for(lambda: subprocess.run(found.on("n1", *reach), check=False).returncode == 0, 30, "the server listens")
+        yield found
+
+
+@pytest.fixture(scope="module")
+def sites(rack: Rack) -> Iterator[list[Daemon]]:
+    random = np.random.default_rng(0)
+    with scratch() as folder:
+        every = [Daemon(folder, name) for name in ("hub", "shop", "core")]
+        make_cluster(every)
+        for site in every:
+            rows = random.normal(size=(200, 4))
+            table = np.c_[rows, rows[:, 0] > rows[:, 1]]
+            np.savetxt(site.folder / "rows.csv", table, "%.4f", ",", header="a,b,c,d,y", comments="")
+            site.configure(dataset(site))
+        every[2].configure(f"{dataset(every[2])}[training.code]\nprocesses = 2")
+        with running(*every):
+            start_together(*every)
+            yield every
+
+
+def dataset(site: Daemon, code: str = "signers") -> str:
+    return f'[datasets.data]\npath = "{site.folder}/rows.csv"\ncode = "{code}"\n'
+
+
+def use(sites: list[Daemon], settings: str, code: str = "signers") -> None:
+    """Restart the third site, unless it has these settings."""
+    core, before = sites[2], sites[2].config.read_text()
+    core.configure(dataset(core, code) + settings)
+    if core.config.read_text() != before or core.process is None:
+        if core.process is not None:
+            core.stop()
+        core.start().wait_ready()
+        wait_for(lambda: all(len(one.alive()) == len(sites) for one in sites), 60, "the sites meet", sites)
+
+
+def submit(hub: Daemon, source: str = OWN_LOOP, more: str = "", rounds: int = 2, processes: int = 32) -> str:
+    (hub.folder / "job.py").write_text(source)
+    keys = f"rounds = {rounds}\nprocesses = {processes}\nseed = 1\nsites_min = 3\n{more}\n[privacy]\nsecure_sum = true"
+    (hub.folder / "job.toml").write_text(f'name = "job"\ncode = "job.py"\ndataset = "data"\n{keys}')
+    return hub.json("job", "submit", str(hub.folder / "job.toml"))["id"]
+
+
+def ended(sites: list[Daemon], job: str) -> dict:
+    def shown() -> dict:
+        found = sites[0].get(f"/1/jobs/{job}")
+        return found if found["state"] in ("finished", "failed") else {}
+
+    return wait_for(shown, 250, "the job ends", sites)
+
+
+def result(sites: list[Daemon], job: str) -> bytes:
+    found = ended(sites, job)
+    assert found["state"] == "finished", f"{found['reason']}\n{log_of(sites[2], job)}"
+    sites[0].cli("job", "result", job, "--out", str(sites[0].folder / job))
+    tensors = load_file(sites[0].folder / job / "final.safetensors")
+    return b"".join(tensors[name].tobytes() for name in sorted(tensors))
+
+
+def log_of(site: Daemon, job: str) -> str:
+    return site.get(f"/1/jobs/{job}/log")["log"]
+
+
+def checks(site: Daemon, job: str) -> set[tuple[str, str, str]]:
+    return set(re.findall(r"^(.+) (works|fails) on (n\d)", log_of(site, job), re.MULTILINE))
+
+
+def held(rack: Rack, sites: list[Daemon], but: Path | None = None) -> Path:
+    """The work folder of an attempt in which both ranks wait for the test."""
+
+    def found() -> list[Path]:
+        return [
+            one.parent
+            for one in rack.shared.glob("*/work/held-0")
+            if one.with_name("held-1").exists() and one.parent != but
+        ]
+
+    return wait_for(found, 120, "both ranks train", sites)[0]
+
+
+def wait_until_empty(rack: Rack) -> None:
+    wait_for(lambda: not rack.slurm("squeue", "-h") and not [*rack.shared.iterdir()], 30, "the rack holds nothing")
+    assert not [one for node in NODES for one in rack.trainers_on(node)]
+
+
+def state_of_core(site: Daemon, job: str) -> str:
+    return next(one["state"] for one in site.json("job", "show", job)["participants"] if one["name"] == "core")
+
+
+def launcher_check(site: Daemon) -> dict:
+    found = json.loads(site.cli("doctor", "--json", ok=False, is_fresh=True).stdout)["checks"]
+    return next(one for one in found if one["check"] == "launcher")
+
+
+@pytest.fixture(scope="module")
+def reference(sites: list[Daemon]) -> bytes:
+    use(sites, "[training.code]\nprocesses = 2")
+    return result(sites, submit(sites[0]))
+
+
+def test_slurm_gives_the_result_of_local_processes_also_after_a_queue_and_a_killed_rank(
+    sites: list[Daemon], rack: Rack, reference: bytes
+) -> None:
+    use(sites, rack.settings(rack.srun(*SRUN)))
+    rack.slurm("scontrol", "update", "PartitionName=train", "State=DOWN")
+    job = submit(sites[0], more="arguments = { held_in = 2 }")
+    for site in sites:
+        wait_for(lambda site=site: state_of_core(site, job) == "queued", 120, f"{site.name} shows the queue", sites)
+    rack.slurm("scontrol", "update", "PartitionName=train", "State=UP")
+    first = held(rack, sites)
+    wait_for(lambda: state_of_core(sites[0], job) == "training", 30, "the queue is over", sites)
+    (victim,) = rack.trainers_on("n2")
+    victim.kill()
+    (held(rack, sites, but=first) / "go-on").touch()
+    assert result(sites, job) == reference
+    refused = ("connect", "other file", "Unix stream", "new_group", "NCCL's calls")
+    wanted = {(name, "fails" if name in refused else "works") for name in (*refused, "fully_shard")}
+    assert checks(sites[2], job) == {(*one, node) for one in wanted for node in NODES}
+    wait_until_empty(rack)
+
+
+def test_the_rack_holds_nothing_after_the_agent_s_death_and_after_a_cancellation(
+    sites: list[Daemon], rack: Rack
+) -> None:
+    use(sites, rack.settings(rack.srun(*SRUN)))
+    job = submit(sites[0], more="arguments = { held_in = 1 }")
+    held(rack, sites)
+    sites[2].kill()
+    wait_until_empty(rack)
+    use(sites, rack.settings(rack.srun(*SRUN)))
+    held(rack, sites)
+    sites[0].cli("job", "cancel", job)
+    wait_until_empty(rack)
+
+
+def test_the_doctor_tries_the_launcher_and_names_a_host_without_the_data(sites: list[Daemon], rack: Rack) -> None:
+    use(sites, rack.settings(rack.srun(*SRUN)))
+    found = launcher_check(core := sites[2])
+    assert found["ok"], found
+    assert "2 ranks have started and connected on n1, n2" in found["evidence"]
+    hide = f'[ $(hostname) = n1 ] || mount -t tmpfs none {core.folder}; exec "$@"'
+    core.configure(dataset(core) + rack.settings(rack.srun(*SRUN, "unshare", "--mount", "sh", "-c", hide, "-")))
+    found = launcher_check(core)
+    assert (found["ok"], found["evidence"]) == (False, f"{core.folder}/rows.csv cannot be read on n2")
+    wait_until_empty(rack)
+
+
+@pytest.mark.prove
+def test_the_doctor_names_other_versions_hosts_without_a_sandbox_and_a_wrong_command(
+    sites: list[Daemon], rack: Rack, tmp_path: Path
+) -> None:
+    core = sites[2]
+
+    def evidence(*command: str) -> str:
+        core.configure(dataset(core) + rack.settings([*command]))
+        found = launcher_check(core)
+        assert not found["ok"], found
+        return found["evidence"]
+
+    shutil.copytree(ROOT / "agent", tmp_path / "agent")
+    with (tmp_path / "agent/__init__.py").open("a") as file:
+        file.write('__version__ = "9.9"\n')
+    other = f'[ $(hostname) = n1 ] || export PYTHONPATH={tmp_path}; exec "$@"'
+    assert re.fullmatch(r"Atoll 9.9 instead of \S+ is on n2", evidence(*rack.srun(*SRUN, "sh", "-c", other, "-")))
+    refuse = "strace -f -o /dev/null --seccomp-bpf -e trace=landlock_restrict_self -e inject=all:error=EPERM"
+    unconfined = f'[ $(hostname) = n1 ] || exec {refuse} "$@"; exec "$@"'
+    assert "the sandbox is incomplete on n2" in evidence(*rack.srun(*SRUN, "sh", "-c", unconfined, "-"))
+    assert "nvalid partition" in evidence(*rack.srun(*SRUN, "--partition=none"))
+    assert "cannot run no-such-engine" in evidence("no-such-engine", "{processes}")
+    assert "must give each rank its number" in evidence("env", "N={processes}")
+    wait_until_empty(rack)
+
+
+@pytest.mark.prove
+def test_an_error_of_the_code_reaches_its_author_without_the_cell(sites: list[Daemon], rack: Rack) -> None:
+    use(sites, rack.settings(rack.srun(*SRUN)))
+    job = submit(sites[0], more="arguments = { fails = true }")
+    assert re.search(r"\(KeyError at job.py:\d+\)", ended(sites, job)["reason"])
+    assert re.search(r"rank 1 on n2: .*KeyError", log_of(sites[2], job))
+    wait_until_empty(rack)
+
+
+@pytest.mark.prove
+def test_a_lost_host_fails_one_attempt(sites: list[Daemon], rack: Rack, reference: bytes) -> None:
+    use(sites, rack.settings(rack.srun(*SRUN)))
+    job = submit(sites[0], more="arguments = { held_in = 2 }")
+    first = held(rack, sites)
+    frozen = [one for one in rack.running_on("n2") if "python" in one.exe()]
+    for process in frozen:
+        process.suspend()
+    (held(rack, sites, but=first) / "go-on").touch()
+    assert result(sites, job) == reference
+    assert "a rank on n2 has been silent" in log_of(sites[2], job)
+
+
+@pytest.mark.prove
+def test_a_site_skips_the_round_when_the_queue_is_too_long(sites: list[Daemon], rack: Rack) -> None:
+    use(sites, rack.settings(rack.srun(*SRUN, "--hold"), "processes = 2\nwait_minutes = 0.2"))
+    job = submit(sites[0], more="round_timeout_s = 2")  # training may take 8 s, which is less than the wait
+    assert "engine did not provide the hosts in time" in ended(sites, job)["reason"]
+    wait_until_empty(rack)
+
+
+@pytest.mark.prove
+@pytest.mark.parametrize("processes", [1, 2])
+def test_the_default_loop_keeps_personal_layers_and_control_variates(
+    sites: list[Daemon], rack: Rack, processes: int
+) -> None:
+    results = []
+    for settings in ("[training.code]\nprocesses = 2", rack.settings(rack.srun(*SRUN))):
+        use(sites, settings)
+        for more in ('share = ["0.*"]', 'correction = "scaffold"'):
+            job = submit(sites[0], MODEL, more, 3, processes)
+            results.append((result(sites, job), ended(sites, job)["final"]["loss"]))
+    assert results[:2] == results[2:]
+
+
+@pytest.mark.prove
+def test_the_network_is_open_only_for_approved_code(sites: list[Daemon], rack: Rack, reference: bytes) -> None:
+    settings = rack.settings(rack.srun(*SRUN), 'processes = 2\nnetwork = "open"')
+    use(sites, settings)
+    result(sites, job := submit(sites[0], rounds=1))
+    assert ("connect", "fails", "n1") in checks(sites[2], job)
+    use(sites, settings, "approved")
+    job = submit(sites[0])
+    digest = sites[0].get(f"/1/jobs/{job}")["code"]
+    wait_for(lambda: sites[2].cli("code", "approve", digest), 60, of=sites)
+    assert result(sites, job) == reference
+    assert {name for name, outcome, _ in checks(sites[2], job) if outcome == "fails"} == {"other file", "Unix stream"}
+    assert len(checks(sites[2], job)) == 6 * len(NODES)
+
+
+@pytest.mark.prove
+def test_torchrun_gives_the_result_of_local_processes(sites: list[Daemon], rack: Rack, reference: bytes) -> None:
+    (programs := rack.folder / "bin").mkdir()
+    hosts = "\n".join(f'{node}) exec {shlex.join(rack.on(node, "sh", "-c"))} "$5";;' for node in NODES)
+    (programs / "ssh").write_text(
+        f"#!/bin/sh\n# Stands for ssh -n -o OPTION HOST COMMAND.\ncase $4 in\n{hosts}\nesac\n"
+    )
+    (programs / "ssh").chmod(0o755)
+    over_ssh = [str(ROOT / "examples/launchers/torchrun_over_ssh.sh"), "{processes}", *NODES, "--"]
+    alone = [
+        sys.executable,
+        "-m",
+        "torch.distributed.run",
+        "--standalone",
+        "--nproc-per-node={processes}",
+        "--no-python",
+    ]
+    for command in (["env", f"PATH={programs}:{os.environ['PATH']}", *over_ssh], rack.on("n1", *alone)):
+        use(sites, rack.settings(command))
+        assert result(sites, job := submit(sites[0])) == reference
+        assert ("connect", "fails", "n1") in checks(sites[2], job)
+        wait_until_empty(rack)
