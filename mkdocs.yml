@@ -38,6 +38,7 @@ nav:
       - operate/install.md
       - operate/platforms.md
       - operate/gpus.md
+      - operate/many-machines.md
       - operate/join.md
       - operate/enrol.md
       - operate/removing-keys.md

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from agent import __version__
 from agent.cli.doctor.findings import Finding, fine, problem
+from agent.cli.doctor.service import lacks_launcher_drop_in
 from agent.config.settings import SiteSettings
 from agent.daemon.jobs.trainer_settings import launcher_of
 from agent.drivers.launcher.attempt import LOOK_S, Attempt, Launcher
@@ -27,6 +28,8 @@ def launcher_finding(settings: SiteSettings) -> Finding:
     """Start as many ranks as a job may get."""
     launcher = launcher_of(settings)
     assert launcher is not None, "checked by the caller"
+    if lacks_launcher_drop_in(launcher.folder):
+        return problem(f"the agent's systemd unit has no drop-in launcher.conf that names {launcher.folder}", MANUAL)
     with tempfile.TemporaryDirectory() as name:
         log = Path(name, "log")
         try:

@@ -183,6 +183,16 @@ def may_open_low_ports() -> bool:
     return SYSTEMD.exists() and "cap_net_bind_service" in _output("systemctl", "show", UNIT, shown)
 
 
+def lacks_launcher_drop_in(folder: Path) -> bool:
+    """Whether the agent's unit keeps it from writing to ``folder``, or from cleaning up after it is killed."""
+    if _unit() is None:
+        return False
+    paths, mode = (
+        _output("systemctl", "show", UNIT, "--value", f"--property={one}") for one in ("ReadWritePaths", "KillMode")
+    )
+    return mode.strip() != "process" or not any(folder.is_relative_to(one.lstrip("-+")) for one in paths.split())
+
+
 def _journal() -> str:
     lines = _output("journalctl", "-u", UNIT, "-n", JOURNAL_LINES, "-o", "cat", "--no-pager")
     return " / ".join(line.strip() for line in lines.splitlines())[-400:]

@@ -70,3 +70,9 @@ def test_the_main_file_is_utf_8_whatever_its_name():
     bundle = CodeBundle("train.txt", (SourceFile("train.txt", b"# coding: utf-7\n"),))
     with pytest.raises(Malformed, match="another encoding"):
         parse_bundle(bundle.packed())
+
+
+def test_older_sites_read_a_job_with_many_processes_as_one_with_sixteen():
+    bundle = CodeBundle("a.py", (SourceFile("a.py", b""),), processes=32)
+    assert unpack(CodeBundle, bundle.packed()).processes == 16
+    assert parse_bundle(bundle.packed()) == bundle

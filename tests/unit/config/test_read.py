@@ -202,3 +202,17 @@ def test_mails_are_encrypted_unless_the_server_is_here(server: str, expected: st
 def test_one_reviewer_cannot_count_twice(entries: list[str], needed: int, said: str) -> None:
     with pytest.raises(ConfigError, match=said):
         parse(f"[review]\nreviewers = {entries}\nneeded = {needed}")
+
+
+@pytest.mark.parametrize(
+    ("keys", "told"),
+    [
+        ('command = ["srun"]', "needs both command and folder"),
+        ('folder = "/shared"', "needs both command and folder"),
+        ('command = ["./run"]\nfolder = "/shared"', "a name on PATH or an absolute path"),
+        ('command = ["srun", "-n", "4"]\nfolder = "/shared"\nprocesses = 4', "lacks {processes}"),
+        ('command = ["srun"]\nfolder = "/var/lib"', "overlaps /var/lib/atoll"),
+    ],
+)
+def test_a_launcher_that_cannot_work_or_would_share_the_keys_is_refused(keys: str, told: str) -> None:
+    assert told in refusal(f"[training.launcher]\n{keys}")
