@@ -6,7 +6,7 @@ from pathlib import Path
 from agent.config.delegation import problems_of_fleet
 from agent.config.field_validators import is_loopback, is_nobodys, program_name, split_host_port
 from agent.config.sandbox_paths import problems_of_sandbox
-from agent.config.settings import AlertsPart, LauncherPart, ReceiverPart, SiteSettings
+from agent.config.settings import AlertsPart, ReceiverPart, SiteSettings
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
@@ -140,10 +140,10 @@ def _problems_of_page(settings: SiteSettings) -> Iterator[Problem]:
 
 def _problems_of_launcher(settings: SiteSettings) -> Iterator[Problem]:
     part, section = settings.training.launcher, ("training", "launcher")
-    if part == LauncherPart():
+    if not part.command:
         return
-    if not part.command or part.folder is None:
-        yield Problem(section, "training.launcher needs both command and folder; see docs/operate/many-machines.md")
+    if part.folder is None:
+        yield Problem(section, "training.launcher lacks folder, which this machine and all hosts must share")
         return
     if problem := program_name(part.command[0]):
         yield Problem((*section, "command"), f"the program in training.launcher.command {problem}")

@@ -31,7 +31,7 @@ def trainers_of(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Tr
 def launcher_of(settings: SiteSettings) -> Launcher | None:
     """Return the site's launcher, if it has one. Engines pass its environment to the hosts, so that has no secrets."""
     part = settings.training.launcher
-    if part.folder is None:
+    if not part.command or part.folder is None:
         return None
     secret = {one.key_variable for one in settings.upstreams.values()}
     secret |= {name for one in settings.alerts.receivers.values() for name in (one.url_variable, one.key_variable)}

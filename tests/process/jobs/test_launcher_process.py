@@ -95,7 +95,7 @@ def rack() -> Iterator[Rack]:
 
 
 @pytest.fixture(scope="module")
-def sites(rack: Rack) -> Iterator[list[Daemon]]:
+def sites() -> Iterator[list[Daemon]]:
     random = np.random.default_rng(0)
     with scratch() as folder:
         every = [Daemon(folder, name) for name in ("hub", "shop", "core")]

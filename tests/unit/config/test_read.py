@@ -207,8 +207,7 @@ def test_one_reviewer_cannot_count_twice(entries: list[str], needed: int, said: 
 @pytest.mark.parametrize(
     ("keys", "told"),
     [
-        ('command = ["srun"]', "needs both command and folder"),
-        ('folder = "/shared"', "needs both command and folder"),
+        ('command = ["srun"]', "lacks folder"),
         ('command = ["./run"]\nfolder = "/shared"', "a name on PATH or an absolute path"),
         ('command = ["srun", "-n", "4"]\nfolder = "/shared"\nprocesses = 4', "lacks {processes}"),
         ('command = ["srun"]\nfolder = "/var/lib"', "overlaps /var/lib/atoll"),
