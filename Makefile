@@ -37,9 +37,10 @@ docs: $(READY) ## the manual as a site, which the web UI then serves, too
 	$(BIN)/python -m mkdocs build
 	@echo "open $(CURDIR)/$(VENV)/share/atoll/docs/index.html"
 
-package: $(READY) ## the Debian packages and the container image, into dist
+package: $(READY) ## the Debian packages and the container images, into dist
 	$(BIN)/python packaging/debian_package.py
 	$(BIN)/python packaging/container_image.py
+	$(BIN)/python packaging/container_image.py train
 
 format: $(READY) ## rewrite the sources in the project's format
 	$(BIN)/ruff format .

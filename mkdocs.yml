@@ -36,6 +36,7 @@ nav:
   - Operate:
       - operate/index.md
       - operate/install.md
+      - operate/kubernetes.md
       - operate/platforms.md
       - operate/gpus.md
       - operate/many-machines.md

@@ -2,20 +2,28 @@
 
 Run: python packaging/container_image.py. Needs apt-get, which fetches the libraries, but neither root nor Docker. Load
 it with ``podman load`` or ``docker load``.
+
+With the argument ``train`` or ``gpu``, it writes ``dist/atoll_VERSION-train_oci.tar`` or ``...-gpu_oci.tar``. These
+images also have the Debian packages with PyTorch or CUDA from ``dist``, each as a layer.
 """
 
+import argparse
 import gzip
 import hashlib
-import io
 import json
 import shutil
 import subprocess
+import sys
 import tarfile
 from pathlib import Path
 
 from architectures import ROOT
-from python_environment import BUILD, CURRENT, MADE_AT, MANUAL, VERSIONS, build, version
+from python_environment import BUILD, CURRENT, GPU, HERE, MADE_AT, MANUAL, VERSIONS, build, version
 
+DIST = ROOT / "dist"
+VARIANTS = {"train": ("atoll-train",), "gpu": ("atoll-train", "atoll-gpu", "atoll-train-gpu")}
+"""The Debian packages that each adds."""
+LAUNCHER = "usr/share/atoll/kubernetes_launcher.py"
 LIBRARIES = (
     "libbz2-1.0",
     "libc6",
@@ -52,65 +60,101 @@ CONFIG = {
 }
 
 
-def image() -> Path:
+def image(variant: str = "") -> Path:
     """Write the image, and return its file."""
-    tree = BUILD / "image"
-    shutil.rmtree(tree, ignore_errors=True)
+    packages = [DIST / f"{name}_{version()}_amd64.deb" for name in VARIANTS.get(variant, ())]
+    if missing := [str(one) for one in packages if not one.exists()]:
+        sys.exit(f"{', '.join(missing)} must be built first: python packaging/debian_package.py")
+    agent = build()  # first, because it may empty BUILD
+    tree, layout, archive = BUILD / "image", BUILD / "layout", BUILD / "layer.tar"
+    for folder in (tree, layout):
+        shutil.rmtree(folder, ignore_errors=True)
+    (layout / "blobs/sha256").mkdir(parents=True)
+    layers = []
+    for package in packages:  # below the agent, so that a node keeps them through upgrades
+        with archive.open("wb") as file:
+            subprocess.run(["dpkg-deb", "--fsys-tarfile", package], stdout=file, check=True)  # noqa: S607
+        layers.append(_layer(layout, archive))
+    # The package's script would make this link.
+    _make_system(tree, LINKS | {str(GPU.relative_to("/")): "packages"} if variant == "gpu" else LINKS)
+    with tarfile.open(archive, "w") as tar:
+        _add(tar, tree, Path())
+        _add(tar, agent, VERSIONS.relative_to("/") / version())
+    layers.append(_layer(layout, archive))
+    tag = f"{version()}-{variant}" if variant else version()
+    _describe(layout, f"atoll:{tag}", layers)
+    path = DIST / f"atoll_{tag}_oci.tar"
+    DIST.mkdir(exist_ok=True)
+    with tarfile.open(path, "w") as tar:
+        _add(tar, layout, Path())
+    shutil.rmtree(layout)
+    return path
+
+
+def _make_system(tree: Path, links: dict[str, str]) -> None:
+    """Write the files around the agent."""
     _unpack_libraries(tree)
-    for name, target in LINKS.items():
+    for name, target in links.items():
         path = tree / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.unlink(missing_ok=True)
         path.symlink_to(target)
-    for name in FOLDERS:
+    for name in (*FOLDERS, str(Path(LAUNCHER).parent)):
         (tree / name).mkdir(parents=True, exist_ok=True)
+    shutil.copyfile(HERE / "kubernetes/launcher.py", tree / LAUNCHER)
     (tree / "etc/passwd").write_text(f"root:x:0:0::/root:/bin/sh\natoll:x:{USER}:{USER}::/var/lib/atoll:/bin/sh\n")
     (tree / "etc/group").write_text(f"root:x:0:\natoll:x:{USER}:\n")
-    plain, packed = hashlib.sha256(), io.BytesIO()
-    with gzip.GzipFile(fileobj=packed, mode="wb", mtime=0, compresslevel=6) as layer:
-        archive = io.BytesIO()
-        with tarfile.open(fileobj=archive, mode="w") as tar:
-            _add(tar, tree, Path())
-            _add(tar, build(), VERSIONS.relative_to("/") / version())
-        plain.update(archive.getbuffer())
-        layer.write(archive.getbuffer())
-    blobs: dict[str, bytes] = {}
 
-    def blob(kind: str, data: bytes) -> dict[str, object]:
-        digest = hashlib.sha256(data).hexdigest()
-        blobs[f"blobs/sha256/{digest}"] = data
-        return {"mediaType": f"application/vnd.oci.image.{kind}", "digest": f"sha256:{digest}", "size": len(data)}
 
-    layers = [blob("layer.v1.tar+gzip", packed.getvalue())]
+def _layer(layout: Path, archive: Path) -> tuple[str, dict[str, object]]:
+    """Move a tar file into the layout, compressed; return the digest of its content, and its descriptor."""
+    digest, packed = _digest(archive), layout / "blob"
+    with archive.open("rb") as plain, packed.open("wb") as file, gzip.GzipFile("", "wb", 6, file, mtime=0) as layer:
+        shutil.copyfileobj(plain, layer)
+    archive.unlink()
+    return digest, _blob(layout, "layer.v1.tar+gzip", packed)
+
+
+def _describe(layout: Path, name: str, layers: list[tuple[str, dict[str, object]]]) -> None:
+    """Write the image's configuration, manifest and index."""
+
+    def written(file: str, content: object) -> Path:
+        (layout / file).write_text(json.dumps(content))
+        return layout / file
+
+    contents, descriptors = zip(*layers, strict=True)
     about = {
         "architecture": "amd64",
         "os": "linux",
         "config": CONFIG,
-        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{plain.hexdigest()}"]},
+        "rootfs": {"type": "layers", "diff_ids": contents},
     }
-    config = blob("config.v1+json", json.dumps(about).encode())
+    config = _blob(layout, "config.v1+json", written("blob", about))
     manifest = {
         "schemaVersion": 2,
         "mediaType": "application/vnd.oci.image.manifest.v1+json",
         "config": config,
-        "layers": layers,
+        "layers": descriptors,
     }
-    entry = blob("manifest.v1+json", json.dumps(manifest).encode())
-    entry["annotations"] = {"org.opencontainers.image.ref.name": f"atoll:{version()}"}
-    blobs["index.json"] = json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode()
-    blobs["oci-layout"] = b'{"imageLayoutVersion": "1.0.0"}'
+    entry = _blob(layout, "manifest.v1+json", written("blob", manifest))
+    entry["annotations"] = {"org.opencontainers.image.ref.name": name}
+    written("index.json", {"schemaVersion": 2, "manifests": [entry]})
+    written("oci-layout", {"imageLayoutVersion": "1.0.0"})
     # `docker load` reads this file instead, unless it stores images in containerd.
-    places = [f"blobs/{str(one['digest']).replace(':', '/')}" for one in (config, *layers)]
-    tags = {"Config": places[0], "RepoTags": [f"atoll:{version()}"], "Layers": places[1:]}
-    blobs["manifest.json"] = json.dumps([tags]).encode()
-    path = ROOT / f"dist/atoll_{version()}_oci.tar"
-    path.parent.mkdir(exist_ok=True)
-    with tarfile.open(path, "w") as tar:
-        for name, data in sorted(blobs.items()):
-            info = tarfile.TarInfo(name)
-            info.size, info.mtime = len(data), MADE_AT
-            tar.addfile(info, io.BytesIO(data))
-    return path
+    places = [f"blobs/{str(one['digest']).replace(':', '/')}" for one in (config, *descriptors)]
+    written("manifest.json", [{"Config": places[0], "RepoTags": [name], "Layers": places[1:]}])
+
+
+def _blob(layout: Path, kind: str, file: Path) -> dict[str, object]:
+    """Name a file by its digest, and return its descriptor."""
+    digest = _digest(file)
+    size = file.rename(layout / "blobs" / digest.replace(":", "/")).stat().st_size
+    return {"mediaType": f"application/vnd.oci.image.{kind}", "digest": digest, "size": size}
+
+
+def _digest(path: Path) -> str:
+    with path.open("rb") as file:
+        return f"sha256:{hashlib.file_digest(file, 'sha256').hexdigest()}"
 
 
 def libraries(folder: Path) -> list[Path]:
@@ -150,4 +194,6 @@ def _add(tar: tarfile.TarFile, tree: Path, place: Path) -> None:
 
 
 if __name__ == "__main__":
-    print(image())
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("variant", nargs="?", choices=VARIANTS, help="add PyTorch, or PyTorch and CUDA")
+    print(image(parser.parse_args().variant or ""))

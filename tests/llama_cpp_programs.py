@@ -25,7 +25,7 @@ def program(name: str = "llama-server", *, for_cuda: bool = False) -> Path:
     return prefix / "bin" / name
 
 
-def install(prefix: Path, package: str) -> None:
+def install(prefix: Path, *packages: str) -> None:
     """Use micromamba, which knows the machine's mirrors.
 
     Debian 12 has no client for conda-forge, but pip has a library.
@@ -33,7 +33,7 @@ def install(prefix: Path, package: str) -> None:
     if shutil.which("micromamba"):
         options = "--yes", "--quiet", "--override-channels", "--channel", "conda-forge"
         subprocess.run(
-            ["micromamba", "create", *options, "--prefix", prefix, package],
+            ["micromamba", "create", *options, "--prefix", prefix, *packages],
             check=True,
             env=os.environ | {"CONDA_OVERRIDE_CUDA": "13.0"},
         )
@@ -42,7 +42,7 @@ def install(prefix: Path, package: str) -> None:
 
     async def solve_and_install() -> None:
         machine = rattler.VirtualPackage.detect(rattler.VirtualPackageOverrides(cuda=rattler.Override.string("13.0")))
-        records = await rattler.solve(["conda-forge"], [package], virtual_packages=machine)
+        records = await rattler.solve(["conda-forge"], packages, virtual_packages=machine)
         await rattler.install(records, prefix, show_progress=False)
 
     asyncio.run(solve_and_install())

@@ -105,6 +105,8 @@ def test_the_changelog_and_the_names_of_packages_have_this_version() -> None:
     # The page on upgrades makes up a version from 1 on.
     named = {one for page in PAGES for one in re.findall(r"\batoll[a-z-]*[_:](0\.\d+\.\d+)", page.read_text())}
     assert named == {__version__}
+    chart = (ROOT / "packaging/kubernetes/chart/Chart.yaml").read_text()
+    assert re.findall(r"(?m)^(?:version|appVersion): (.*)", chart) == [__version__] * 2
 
 
 def test_the_figures_of_the_readme_are_those_that_were_measured() -> None:

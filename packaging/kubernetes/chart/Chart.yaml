@@ -1,0 +1,6 @@
+apiVersion: v2
+name: atoll
+description: One site of an Atoll cluster
+version: 0.3.0
+appVersion: 0.3.0
+kubeVersion: ">=1.31.0-0"
