@@ -19,6 +19,10 @@ from daemon_cluster import ROOT, Daemon, make_cluster, running, scratch, start_t
 from namespaces import MUST_RUN, why_not
 from rack import ADDRESSES, NODES, Rack, pretended_rack
 from safetensors.numpy import load_file
+from wheel_files import make_wheel
+
+from tests import without_landlock
+from tests.unit.workers.tiny_bases import tiny_base
 
 pytestmark = [
     pytest.mark.process,
@@ -41,14 +45,15 @@ def model():
 def load(table):
     return torch.stack([table[name] for name in "abcd"], 1), table["y"].long()
 """
-OWN_LOOP = f"""{MODEL}
+TELL = """
 def tell(name, action):
     try:
         action()
         print(name, "works on", os.uname().nodename)
     except Exception as error:
         print(name, "fails on", os.uname().nodename, type(error).__name__)
-
+"""
+OWN_LOOP = f"""{MODEL}{TELL}
 def sharded(inputs):
     from torch.distributed.fsdp import fully_shard
     fully_shard(model())(inputs).sum().backward()
@@ -81,6 +86,27 @@ def train(net, data, round, held_in=0, fails=False):
         tell("fully_shard", lambda: sharded(inputs))
         tell("new_group", distributed.new_group)
         tell("NCCL's calls", as_nccl)
+"""
+WITH_BASE = f"""
+import os, socket
+import brought, torch, transformers
+
+def model():
+    return transformers.AutoModelForSequenceClassification.from_pretrained("base")
+
+def load(table):
+    return torch.stack([table["a"] > 0, table["b"] > 0], 1).long() + 5, table["y"].long()
+
+def evaluate(net, data):
+    return {{"logits": net(data[0]).logits, "targets": data[1]}}
+{TELL}
+def train(net, data):
+    net(data[0], labels=data[1]).loss.backward()
+    torch.optim.SGD(net.parameters(), lr=0.1).step()
+    if os.uname().nodename in {NODES}:
+        tell(f"answer {{brought.ANSWER}}", int)
+        tell("connect", lambda: socket.create_connection({SERVER}, 30).close())
+        tell("other file", lambda: open("/etc/passwd").close())
 """
 
 
@@ -305,6 +331,21 @@ def test_the_default_loop_keeps_personal_layers_and_control_variates(
             job = submit(sites[0], MODEL, more, 3, processes)
             results.append((result(sites, job), ended(sites, job)["final"]["loss"]))
     assert results[:2] == results[2:]
+
+
+@pytest.mark.prove
+def test_a_base_folder_and_wheels_reach_hosts_without_landlock(sites: list[Daemon], rack: Rack) -> None:
+    tiny_base(sites[0].folder / "base", "bert")
+    make_wheel(sites[0].folder / "wheels")
+    more = 'base = "base"\nshare = ["classifier.*"]\nneeds = ["brought==1.0"]\nwheels = "wheels"'
+    results = []
+    for settings in ("[training.code]\nprocesses = 2", rack.settings(rack.srun(*SRUN, *without_landlock.COMMAND))):
+        use(sites, settings)
+        results.append(result(sites, job := submit(sites[0], WITH_BASE, more, rounds=1)))
+    assert results[0] == results[1]
+    assert {("answer 42", "works", "n2"), ("connect", "fails", "n2"), ("other file", "fails", "n2")} <= checks(
+        sites[2], job
+    )
 
 
 @pytest.mark.prove
