@@ -115,11 +115,13 @@ class HostRank:
                 self._report(ready=TrainerReady(trainer.runtime, trainer.sandbox, trainer.device, trainer.passed_over))
                 await self._train(order, trainer)
             except Exception as error:  # noqa: BLE001 - otherwise the agent would wait until its time limit
-                is_of_code = isinstance(error, AttemptFailed) and not isinstance(error, OutOfMemory)
+                # A trainer that was killed may have lacked memory too, but only the engine knows that.
+                is_told = isinstance(error, AttemptFailed) and trainer is not None and trainer.is_alive
+                is_memory = is_told and isinstance(error, OutOfMemory)
                 summary, fault = getattr(error, "summary", ""), getattr(error, "fault", None)
                 self._report(
-                    failure=RequestFailed(str(error)[:REASON_CHARS_MAX], summary, fault=fault),
-                    is_of_host=not (is_of_code and self._has_run_code and trainer and trainer.is_alive),
+                    failure=RequestFailed(str(error)[:REASON_CHARS_MAX], summary, fault=fault, is_memory=is_memory),
+                    is_of_host=not (is_told and self._has_run_code),
                 )
             # The trainer stays until the end, because other ranks would take its closed connections for a failure.
             await asyncio.Event().wait()

@@ -10,6 +10,7 @@ from typing import Annotated, Final
 
 from agent.bundles.code_bundle import RANKS_MAX
 from agent.foundation.state_machine_interface import NEVER
+from agent.training.code_report_filter import NO_MEMORY
 from agent.training.trainer_messages import (
     AttemptFailed,
     ForkRequest,
@@ -42,7 +43,9 @@ HOSTS_SHOWN: Final = 8
 NO_HOSTS: Final = "the site's engine did not provide the hosts in time"
 HOSTS_FAILED: Final = "training failed on the site's hosts"
 """What other sites are told. The names of hosts stay at the site."""
-_LOST_PEER: Final = re.compile(r"gloo/transport|Connection (closed|reset) by peer|NCCL|DistNetworkError")
+_LOST_PEER: Final = re.compile(
+    r"gloo/transport|Connection (closed|reset) by peer|DistNetworkError|ncclRemoteError|remote process exited"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,15 +82,20 @@ class RankState:
 class HostsFailed(AttemptFailed):
     """The engine or a host has failed, and not the job's code."""
 
-    def __init__(self, what: str, *, why: str = "") -> None:
+    def __init__(self, what: str, *, why: str = "", mend: str = "", summary: str = HOSTS_FAILED) -> None:
         """Another attempt may succeed."""
-        super().__init__(what, why=why, mend="atoll doctor at this site tries the launcher", summary=HOSTS_FAILED)
+        super().__init__(what, why=why, mend=mend or "atoll doctor at this site tries the launcher", summary=summary)
 
 
 class QueueTooLong(AttemptFailed):
     """The ranks have not started in the time that the operator allows."""
 
     is_final = True
+
+
+def is_lost_peer(reason: str) -> bool:
+    """Whether an error of ``torch.distributed`` only says that another rank is gone."""
+    return bool(_LOST_PEER.search(reason))
 
 
 def host_names(states: Iterable[RankState]) -> str:
@@ -152,9 +160,13 @@ class RankWatch:
         for number, state in sorted(self.states.items()):
             if (failure := state.failure) is None:
                 continue
+            if failure.is_memory:
+                what = f"rank {number} on {state.host} needs more memory than it gets"
+                mend = "ask the engine for more in [training.launcher] command, or lower the job's batch"
+                raise HostsFailed(what, why=failure.reason, mend=mend, summary=NO_MEMORY)
             if state.is_of_host:
                 raise HostsFailed(f"rank {number} on {state.host} has failed", why=failure.reason)
-            if not _LOST_PEER.search(failure.reason):
+            if not is_lost_peer(failure.reason):
                 what = f"rank {number} on {state.host}: {failure.reason}"
                 raise AttemptFailed(what, summary=failure.summary, fault=failure.fault)
             self._noticed_at = min(self._noticed_at, now)

@@ -5,12 +5,13 @@ follows no link in this folder, and reads only regular files.
 """
 
 import os
-import shutil
 import stat
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, Final
+
+PIECE_BYTES: Final = 1 << 20
 
 
 class AttemptFolder:
@@ -20,6 +21,8 @@ class AttemptFolder:
         """Make the folder in ``parent``."""
         self.path = Path(tempfile.mkdtemp(prefix=prefix, dir=parent))
         self._descriptor = os.open(self.path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)
+        self.is_abandoned = False
+        """Set by another thread, to end ``put`` early."""
 
     def close(self) -> None:
         """Stop using the folder, without deleting it."""
@@ -36,14 +39,18 @@ class AttemptFolder:
     def put(self, source: Path, name: str) -> None:
         """Copy a file into the folder."""
         with source.open("rb") as given, self.create(name) as copy:
-            shutil.copyfileobj(given, copy)
+            while piece := given.read(PIECE_BYTES):
+                if self.is_abandoned:
+                    raise InterruptedError
+                copy.write(piece)
 
     def take(self, name: str, target: Path, is_wanted: Callable[[str], bool], bytes_max: int, files_max: int) -> None:
         """Copy those entries of the subfolder ``name`` whose names are wanted, and fail if they are too large."""
         for number, (path, folder) in enumerate(self._files(name, is_wanted)):
-            (target / path).parent.mkdir(parents=True, exist_ok=True)
+            for parent in reversed(path.parents[:-1]):  # never ``target``, which a cancellation may have deleted
+                (target / parent).mkdir(exist_ok=True)
             with _regular_file(path.name, folder) as given, (target / path).open("wb") as copy:
-                while piece := given.read(shutil.COPY_BUFSIZE):  # type: ignore[attr-defined]
+                while piece := given.read(PIECE_BYTES):
                     bytes_max -= copy.write(piece)
                     if bytes_max < 0 or number >= files_max:
                         raise OSError(0, "the ranks have left more than [training.code] disk_mib allows")

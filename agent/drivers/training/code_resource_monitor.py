@@ -6,7 +6,7 @@ memory, the work folder and the log. All of it is read from ``/proc/PID`` (proc(
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -194,9 +194,9 @@ def _share_of_memory(proc: Path) -> int:
     return sum(found.get(one, 0) for one in ("Pss_Anon", "Pss_Shmem", "SwapPss")) << 10
 
 
-def size_of(folder: Path) -> int:
-    """The size of the files in a folder, bytes."""
-    return _files(folder)[1]
+def size_of(folder: Path, without: Collection[str] = ()) -> int:
+    """The size of the files in a folder, bytes; ``without``: the names of subfolders that do not count."""
+    return _files(folder, without)[1]
 
 
 def _queued_bytes(network: Path) -> int:
@@ -206,10 +206,12 @@ def _queued_bytes(network: Path) -> int:
     return sum(int(sent, 16) + int(received, 16) for sent, received in queues)
 
 
-def _files(folder: Path) -> tuple[int, int]:
+def _files(folder: Path, without: Collection[str] = ()) -> tuple[int, int]:
     """Return number and size of the files in a folder, up to the limit of their number."""
     count = size = 0
     for parent, folders, names in os.walk(folder):
+        if parent == str(folder):
+            folders[:] = [one for one in folders if one not in without]
         for name in names:
             size += _size(Path(parent, name))
         count += len(folders) + len(names)

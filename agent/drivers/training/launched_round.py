@@ -7,7 +7,7 @@ write to the shared folder.
 
 import asyncio
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -33,7 +33,8 @@ from agent.training.trainer_messages import (
 )
 from agent.wire.worker_settings import DeviceSettings
 
-OF_ONE_PROCESS: Final = ("code-", "update-", ".meeting")
+SOURCE: Final = "code-"
+OF_ONE_PROCESS: Final = (SOURCE, "update-", ".meeting")
 """Files of a work folder that no later attempt needs: source files, results, and the ranks' rendezvous."""
 
 
@@ -50,10 +51,17 @@ class LaunchedRound:
         """Run the launcher, copy ``files`` to their names in the shared folder, and wait until all ranks run."""
         began = monotonic_s()
         await asyncio.to_thread(self._attempt.launch, order, wait_s)
-        await asyncio.to_thread(self._copy_inputs, files)
-        while not await self._look():
-            # The share must change, or the aggregator takes the site for hung.
-            self._report(TrainProgress(min(1.0, (monotonic_s() - began) / wait_s), order.samples, True, True))
+        copying = asyncio.create_task(asyncio.to_thread(self._copy_inputs, files))  # a base model takes minutes
+        try:
+            while not (await self._look() and copying.done()):
+                if copying.done():
+                    copying.result()
+                # The share must change, or the aggregator takes the site for hung.
+                self._report(TrainProgress(min(1.0, (monotonic_s() - began) / wait_s), order.samples, True, True))
+            copying.result()
+        finally:
+            self._attempt.folder.is_abandoned = not copying.done()
+            await asyncio.shield(asyncio.gather(copying, return_exceptions=True))
         if unfit := unfit_hosts(self._attempt.states.values(), __version__):
             raise HostsFailed("; ".join(unfit))
 
@@ -69,9 +77,13 @@ class LaunchedRound:
                 guess = share_done(after_s / (trainer.training_s or FIRST_CPU_S))
                 self._report(TrainProgress(done.done if done else guess, trainer.samples, is_guess=not done))
                 await self._look()
-        except (HostsFailed, Interrupted):
-            with suppress(OSError):  # the next attempt can go on from a checkpoint
-                await asyncio.to_thread(self._copy_results, lambda name: name.startswith(CHECKPOINT))
+        except (HostsFailed, Interrupted, asyncio.CancelledError):
+            with suppress(OSError):  # the next attempt can go on from a checkpoint, also after the agent's restart
+                await asyncio.to_thread(self._copy_results, _is_checkpoint)
+            raise
+        except AttemptFailed:
+            with suppress(OSError):  # a checkpoint may have caused the error
+                await asyncio.to_thread(_delete, trainer.folder, _is_checkpoint)
             raise
         await asyncio.to_thread(self._check_limits, 0.0)
         await asyncio.to_thread(self._copy_results, lambda name: name == request.file or _is_kept(name))
@@ -105,9 +117,12 @@ class LaunchedRound:
         attempt.copy_output(0)
         shorten(self._trainer.folder.with_suffix(".log"))
         printed = max((attempt.folder.path / names.LOG.format(one)).lstat().st_size for one in attempt.states)
+        # Each rank has a copy of the code and of the base's vocabularies. Only the largest copy counts.
+        work = attempt.folder.path / names.WORK
+        copies = {one.name: size_of(one) for one in work.glob(f"{SOURCE}*")}
         for setting, is_exceeded in (
             ("minutes", after_s > limits.request_s),
-            ("disk_mib", size_of(attempt.folder.path / names.WORK) > limits.disk_bytes),
+            ("disk_mib", size_of(work, copies) + max(copies.values(), default=0) > limits.disk_bytes),
             ("log_mib", printed > limits.log_bytes),
         ):
             if is_exceeded:
@@ -117,14 +132,18 @@ class LaunchedRound:
 
     def _copy_inputs(self, files: dict[str, Path | None]) -> None:
         folder, work = self._attempt.folder, self._trainer.folder
+
+        def put(source: str, target: str) -> None:
+            folder.put(Path(source), str(Path(target).relative_to(folder.path)))
+
         for name, source in files.items():
             if source is not None:
                 folder.put(source, name)
         if self._code.packages is not None:
-            shutil.copytree(self._code.packages, folder.path / names.PACKAGES, copy_function=shutil.copyfile)
+            shutil.copytree(self._code.packages, folder.path / names.PACKAGES, copy_function=put)
         for one in work.iterdir():
             if _is_kept(one.name) and one.is_dir():
-                shutil.copytree(one, folder.path / names.WORK / one.name, copy_function=shutil.copyfile)
+                shutil.copytree(one, folder.path / names.WORK / one.name, copy_function=put)
             elif _is_kept(one.name):
                 folder.put(one, f"{names.WORK}/{one.name}")
 
@@ -136,13 +155,22 @@ class LaunchedRound:
         incoming.mkdir()
         self._attempt.folder.take(names.WORK, incoming, is_wanted, self._code.limits.disk_bytes, FILES_MAX)
         new = {one.name for one in incoming.iterdir()}
-        for old in work.iterdir():
-            if is_wanted(old.name) and old.is_dir():
-                shutil.rmtree(old)
-            elif is_wanted(old.name) and old.name not in new:
-                old.unlink()
+        _delete(work, is_wanted, new)
         for name in new:
             (incoming / name).replace(work / name)
+
+
+def _delete(work: Path, is_wanted: Callable[[str], bool], replaced: Collection[str] = ()) -> None:
+    """Delete the wanted entries of a folder, except for the files that will be replaced in one step."""
+    for old in work.iterdir():
+        if is_wanted(old.name) and old.is_dir():
+            shutil.rmtree(old)
+        elif is_wanted(old.name) and old.name not in replaced:
+            old.unlink()
+
+
+def _is_checkpoint(name: str) -> bool:
+    return name.startswith(CHECKPOINT)
 
 
 def _is_kept(name: str) -> bool:

@@ -20,6 +20,7 @@ from torch import Tensor, nn
 
 from agent.bundles.code_bundle import CHECKPOINT
 from agent.foundation.errors import Unreachable
+from agent.training.launched_ranks import is_lost_peer
 from agent.workers.training.seeding import random_state, restore_random_state
 from agent.workers.training.state_dicts import frozen_names
 
@@ -56,14 +57,15 @@ def remove(files: Iterable[Path]) -> None:
 def removed_after(place: Path) -> Iterator[None]:
     """Delete the checkpoint after training, also after an error, which it may have caused.
 
-    It stays if the agent has ended this process's work: later the same round may go on.
+    It stays if the agent has ended this process's work, or another rank is gone: later the same round may go on.
     """
     try:
         yield
     except Unreachable:
         raise
-    except BaseException:
-        remove(place.parent.glob(f"{place.name}*"))
+    except BaseException as error:
+        if not is_lost_peer(str(error)):
+            remove(place.parent.glob(f"{place.name}*"))
         raise
     remove(place.parent.glob(f"{place.name}*"))
 

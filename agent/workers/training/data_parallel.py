@@ -8,6 +8,7 @@ socket (``src/proxy.cc``, ``ncclProxyInit``), and keeps files in ``/dev/shm``. T
 reaches services outside the processes' network by their path, for example the system's log.
 """
 
+import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -45,6 +46,14 @@ class Processes:
             for layer in layers:
                 layer.__dict__.pop("forward", None)
             distributed.destroy_process_group()
+
+    def check_batch(self, rows: int) -> None:
+        """Say in the job's log if batches are too small to be divided."""
+        if self.count > 1 and self._number == 0 and not self._has_parts(rows):
+            sys.stderr.write(
+                f"warning: each of the {self.count} processes computes every batch whole, which saves no time;"
+                f" raise batch from {rows} to at least {PART_ROWS_MIN * self.count}, or lower processes\n"
+            )
 
     def part_of(self, batch: Tensor) -> Tensor:
         """Return the rows of a batch that this process computes."""

@@ -58,6 +58,7 @@ def train_locally(
     """
     count, is_lazy = count_of(data), is_dataset(data)
     processes = processes or Processes()
+    processes.check_batch(job.batch)
     generator = torch.Generator().manual_seed(seed)
     trained = [parameter for parameter in model.parameters() if parameter.requires_grad]
     device = device_of(model)

@@ -6,9 +6,11 @@ Source: "Environment Variables" in PyTorch's documentation of torchrun.
 import os
 import resource
 import socket
+from collections.abc import Iterable
 from pathlib import Path
 
 from torch import distributed
+from torch.distributed import device_mesh
 
 from agent.training.trainer_messages import AttemptFailed, Rank
 from agent.workers.sandbox.host_network import close_unconnected_sockets, interface
@@ -93,7 +95,8 @@ def join_hosts(rank: Rank, folder: Path) -> None:
     close_unconnected_sockets()
     for module in (distributed, distributed.distributed_c10d):
         vars(module).update(init_process_group=_use_existing_group, destroy_process_group=lambda *_, **__: None)
-        vars(module).update(new_group=_refuse_new_group)
+    for module in (distributed, distributed.distributed_c10d, device_mesh):
+        vars(module).update(new_group=_use_default_group)
 
 
 def _use_existing_group(backend: str | None = None, *_: object, **__: object) -> None:
@@ -101,5 +104,11 @@ def _use_existing_group(backend: str | None = None, *_: object, **__: object) ->
         raise ValueError(f"this site allows only gloo, not {backend}; {_NEEDS_OPEN_NETWORK}")
 
 
-def _refuse_new_group(*_: object, **__: object) -> None:
-    raise ValueError(f"this site allows only the default process group; {_NEEDS_OPEN_NETWORK}")
+def _use_default_group(
+    ranks: Iterable[int] | None = None, _timeout: object = None, backend: str | None = None, *_: object, **__: object
+) -> distributed.ProcessGroup | None:
+    """Stand in for ``new_group``, which ``fully_shard`` calls for all ranks if there is a GPU."""
+    _use_existing_group(backend)
+    if ranks is not None and sorted(ranks) != list(range(distributed.get_world_size())):
+        raise ValueError(f"this site allows only a process group of all ranks; {_NEEDS_OPEN_NETWORK}")
+    return distributed.group.WORLD

@@ -36,6 +36,7 @@ SERVER = (ADDRESSES["login"], 8099)
 MODEL = """
 import os, socket, time
 from pathlib import Path
+from unittest import mock
 import torch
 from torch import distributed, nn
 
@@ -57,12 +58,15 @@ OWN_LOOP = f"""{MODEL}{TELL}
 def sharded(inputs):
     from torch.distributed.fsdp import fully_shard
     fully_shard(model())(inputs).sum().backward()
+    with mock.patch("torch.cuda.is_available", lambda: True):  # PyTorch then makes another group
+        mesh = distributed.init_device_mesh("cpu", (2,))
+    fully_shard(model(), mesh=mesh)(inputs).sum().backward()
 
 def as_nccl():
     Path("/dev/shm", f"nccl-test-{{os.getpid()}}").touch(), Path("/dev/shm", f"nccl-test-{{os.getpid()}}").unlink()
     socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).bind("")
 
-def train(net, data, round, held_in=0, fails=False):
+def train(net, data, round, checkpoint, held_in=0, fails=False, bytes_wanted=0):
     rank, count = int(os.environ.get("RANK", 0)), int(os.environ.get("WORLD_SIZE", 1))
     inputs, targets = (one[rank::count] for one in data)
     if count > 1:
@@ -70,10 +74,16 @@ def train(net, data, round, held_in=0, fails=False):
         net = nn.parallel.DistributedDataParallel(net)
     optimizer = torch.optim.SGD(net.parameters(), lr=0.1)
     if os.uname().nodename in {NODES}:
+        torch.empty(bytes_wanted, dtype=torch.uint8)
         if fails and rank == 1:
             raise KeyError(float(inputs[0, 0]))
-        while round == held_in and not (Path.home() / "go-on").exists():
+        if round == held_in and rank == 0:
+            if checkpoint.exists():
+                tell("checkpoint", int)
+            checkpoint.touch()
+        if round == held_in:
             (Path.home() / f"held-{{rank}}").touch()
+        while round == held_in and rank == 1 and not (Path.home() / "go-on").exists():  # rank 0 waits in gloo
             time.sleep(0.05)
     for _ in range(5):
         optimizer.zero_grad()
@@ -84,7 +94,7 @@ def train(net, data, round, held_in=0, fails=False):
         tell("other file", lambda: open("/etc/passwd").close())
         tell("Unix stream", lambda: socket.socket(socket.AF_UNIX))
         tell("fully_shard", lambda: sharded(inputs))
-        tell("new_group", distributed.new_group)
+        tell("new_group", lambda: distributed.new_group([0]))
         tell("NCCL's calls", as_nccl)
 """
 WITH_BASE = f"""
@@ -184,7 +194,7 @@ def checks(site: Daemon, job: str) -> set[tuple[str, str, str]]:
 
 
 def held(rack: Rack, sites: list[Daemon], but: Path | None = None) -> Path:
-    """The work folder of an attempt in which both ranks wait for the test."""
+    """The work folder of an attempt in which the ranks wait for the test."""
 
     def found() -> list[Path]:
         return [
@@ -233,7 +243,8 @@ def test_slurm_gives_the_result_of_local_processes_also_after_a_queue_and_a_kill
     assert result(sites, job) == reference
     refused = ("connect", "other file", "Unix stream", "new_group", "NCCL's calls")
     wanted = {(name, "fails" if name in refused else "works") for name in (*refused, "fully_shard")}
-    assert checks(sites[2], job) == {(*one, node) for one in wanted for node in NODES}
+    wanted_at = {(*one, node) for one in wanted for node in NODES}
+    assert checks(sites[2], job) == wanted_at | {("checkpoint", "works", "n1")}
     wait_until_empty(rack)
 
 
@@ -295,6 +306,15 @@ def test_an_error_of_the_code_reaches_its_author_without_the_cell(sites: list[Da
     job = submit(sites[0], more="arguments = { fails = true }")
     assert re.search(r"\(KeyError at job.py:\d+\)", ended(sites, job)["reason"])
     assert re.search(r"rank 1 on n2: .*KeyError", log_of(sites[2], job))
+    wait_until_empty(rack)
+
+
+@pytest.mark.prove
+def test_the_author_learns_that_a_rank_lacks_memory(sites: list[Daemon], rack: Rack) -> None:
+    use(sites, rack.settings(rack.srun(*SRUN)))
+    job = submit(sites[0], more=f"arguments = {{ bytes_wanted = {1 << 50} }}")
+    assert "needs more memory than there is" in ended(sites, job)["reason"]
+    assert "ask the engine for more" in log_of(sites[2], job)
     wait_until_empty(rack)
 
 

@@ -53,6 +53,13 @@ def test_the_error_of_the_code_is_raised_instead_of_those_that_follow_from_it():
     assert raised.value.fault == FAULT
 
 
+def test_a_wrong_use_of_nccl_is_an_error_of_the_code():
+    failure = RequestFailed("NCCL error in ProcessGroupNCCL.cpp: ncclInvalidUsage", fault=FAULT)
+    with pytest.raises(AttemptFailed) as raised:
+        RankWatch(1, 600.0, 0.0).look({0: replace(N1, failure=failure)}, 1, 0.0)
+    assert raised.value.fault == FAULT
+
+
 def test_a_launcher_that_succeeds_without_starting_ranks_fails_the_attempt():
     with pytest.raises(HostsFailed, match="0 of 2 ranks had started"):
         RankWatch(2, 600.0, 0.0).look({}, 0, 0.0)

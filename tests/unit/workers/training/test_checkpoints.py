@@ -100,9 +100,10 @@ def test_only_the_checkpoint_of_the_same_start_stays(tmp_path):
     assert list(tmp_path.iterdir()) == []
 
 
-def test_it_is_deleted_after_training_and_its_errors_but_not_when_the_agent_ends(tmp_path):
+def test_it_is_deleted_after_training_and_its_errors_but_not_when_the_agent_or_a_rank_ends(tmp_path):
     place = tmp_path / "one"
-    for error, is_kept in ((Unreachable("the agent has ended"), True), (ValueError(), False)):
+    lost_rank = RuntimeError("[gloo/transport/tcp/pair.cc:547] Connection closed by peer")
+    for error, is_kept in ((Unreachable("the agent has ended"), True), (lost_rank, True), (ValueError(), False)):
         place.write_text("x")
         with pytest.raises(type(error)), removed_after(place):
             raise error
