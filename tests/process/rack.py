@@ -11,7 +11,7 @@ from pathlib import Path
 
 import psutil
 from daemon_cluster import ROOT, wait_for
-from namespaces import Machine, lan, tool
+from namespaces import PATHS, Machine, lan, tool
 
 SLURM = (ROOT / ".cache/slurm").resolve()
 LIBRARIES = SLURM / f"usr/lib/{platform.machine()}-linux-gnu"
@@ -90,6 +90,30 @@ class Rack:
         for node in NODES:
             self.start(node, programs / "slurmd-wlm", "-D", "-N", node, "-d", programs / "slurmstepd-wlm")
         wait_for(lambda: self.slurm("sinfo", "-hNo", "%t").split() == ["idle", "idle"], 60, "Slurm's nodes are idle")
+
+    def start_ssh(self) -> list[str]:
+        """Start Debian's OpenSSH on the nodes; return what runs a command on the login host, with a key for them."""
+        (home := self.folder / "ssh").mkdir()
+        packages = ("openssh-server", "openssh-client", "libwrap0", "libfido2-1", "libcbor0.8")
+        subprocess.run(["apt-get", "download", *packages], cwd=home, check=True)
+        for package in home.glob("*.deb"):
+            subprocess.run(["dpkg-deb", "--extract", package, home], check=True)
+        (keys := home / ".ssh").mkdir()
+        for name in ("id_ed25519", "host"):
+            subprocess.run([home / "usr/bin/ssh-keygen", "-qt", "ed25519", "-N", "", "-f", keys / name], check=True)
+        shutil.copy(keys / "id_ed25519.pub", keys / "authorized_keys")
+        (keys / "known_hosts").write_text(f"{','.join(NODES)} {(keys / 'host.pub').read_text()}")
+        (home / "passwd").write_text(f"root:*:0:0::{home}:/bin/sh\nsshd:*:65533:65534::/run/sshd:/bin/false\n")
+        users = f'mount --bind {home}/passwd /etc/passwd; mount -t tmpfs none /run; mkdir /run/sshd; exec "$@"'
+        paths = (f"PATH={home}/usr/bin:{PATHS}", f"LD_LIBRARY_PATH={home / LIBRARIES.relative_to(SLURM)}")
+        prepared = ("sh", "-c", users, "-", "env", *paths)
+        for node in NODES:
+            self.start(
+                node, *prepared, home / "usr/sbin/sshd", "-Def/dev/null", "-oStrictModes=no", "-h", keys / "host"
+            )
+            log_in = self.on("login", *prepared, "ssh", "-n", "-oBatchMode=yes", node, "true")
+            wait_for(lambda log_in=log_in: subprocess.run(log_in, check=True), 30, f"{node} accepts SSH")
+        return self.on("login", *prepared)
 
     def settings(self, command: list[str], more: str = "processes = 2") -> str:
         return f'[training.launcher]\ncommand = {json.dumps(command)}\nfolder = "{self.shared}"\n{more}\n'

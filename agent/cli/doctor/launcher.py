@@ -36,12 +36,17 @@ def launcher_finding(settings: SiteSettings) -> Finding:
             with closing(Attempt(launcher, "doctor-", log)) as attempt:
                 _start_ranks(attempt, launcher, settings)
         except QueueTooLong as error:
-            waited = f"the hosts were not checked, because only {error.what}"
+            waited = f"the hosts were not checked, because only {error.what}{_output(log)}"
             return fine(waited, "try again when they are free; if they are, check that the command starts each rank")
         except AttemptFailed as error:
-            output = " / ".join(end_of(log).decode(errors="replace").strip().splitlines())[-OUTPUT_CHARS_MAX:]
-            return problem("; ".join(filter(None, (error.what, error.why, output))), MANUAL)
+            return problem("; ".join(filter(None, (error.what, error.why))) + _output(log), MANUAL)
     return _finding(attempt.states.values())
+
+
+def _output(log: Path) -> str:
+    """Return the end of what the launcher has printed, to append to a finding."""
+    text = " / ".join(end_of(log).decode(errors="replace").strip().splitlines())[-OUTPUT_CHARS_MAX:]
+    return text and f"; {text}"
 
 
 def _start_ranks(attempt: Attempt, launcher: Launcher, settings: SiteSettings) -> None:

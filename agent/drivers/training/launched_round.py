@@ -34,7 +34,7 @@ from agent.training.trainer_messages import (
 from agent.wire.worker_settings import DeviceSettings
 
 SOURCE: Final = "code-"
-OF_ONE_PROCESS: Final = (SOURCE, "update-", ".meeting")
+OF_ONE_PROCESS: Final = (SOURCE, "initial.safetensors", "update-", ".meeting")
 """Files of a work folder that no later attempt needs: source files, results, and the ranks' rendezvous."""
 
 

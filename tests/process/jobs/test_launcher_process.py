@@ -4,9 +4,7 @@ The reference is the same job at the same sites, with as many processes on the a
 """
 
 import json
-import os
 import re
-import shlex
 import shutil
 import subprocess
 import sys
@@ -319,6 +317,27 @@ def test_the_author_learns_that_a_rank_lacks_memory(sites: list[Daemon], rack: R
 
 
 @pytest.mark.prove
+def test_data_that_the_agent_s_machine_cannot_hold_is_refused_before_the_queue(sites: list[Daemon], rack: Rack) -> None:
+    use(sites, f"[training.code]\nmemory_mib = 512\n{rack.settings(rack.srun(*SRUN, '--hold'))}")
+    job = submit(sites[0], MODEL.replace("def load(table):", "def load(table):\n    torch.ones(1 << 28)"))
+    wait_for(lambda: "the agent's machine must hold" in log_of(sites[2], job), 120, "the log says why", sites)
+    assert not rack.slurm("squeue", "-h")
+    sites[0].cli("job", "cancel", job, ok=False)
+
+
+@pytest.mark.prove
+def test_four_ranks_give_the_result_of_one_process_up_to_rounding(sites: list[Daemon], rack: Rack) -> None:
+    results = []
+    for settings in ("[training.code]\nprocesses = 1", rack.settings(rack.srun(*SRUN[1::2]), "processes = 4")):
+        use(sites, settings)
+        results.append(np.frombuffer(result(sites, submit(sites[0], MODEL)), np.float32))
+    np.testing.assert_allclose(*results, atol=1e-4)
+    job = submit(sites[0], MODEL, "batch = 7", rounds=1)
+    result(sites, job)
+    assert "raise batch from 7 to at least 8" in log_of(sites[2], job)
+
+
+@pytest.mark.prove
 def test_a_lost_host_fails_one_attempt(sites: list[Daemon], rack: Rack, reference: bytes) -> None:
     use(sites, rack.settings(rack.srun(*SRUN)))
     job = submit(sites[0], more="arguments = { held_in = 2 }")
@@ -385,12 +404,6 @@ def test_the_network_is_open_only_for_approved_code(sites: list[Daemon], rack: R
 
 @pytest.mark.prove
 def test_torchrun_gives_the_result_of_local_processes(sites: list[Daemon], rack: Rack, reference: bytes) -> None:
-    (programs := rack.folder / "bin").mkdir()
-    hosts = "\n".join(f'{node}) exec {shlex.join(rack.on(node, "sh", "-c"))} "$5";;' for node in NODES)
-    (programs / "ssh").write_text(
-        f"#!/bin/sh\n# Stands for ssh -n -o OPTION HOST COMMAND.\ncase $4 in\n{hosts}\nesac\n"
-    )
-    (programs / "ssh").chmod(0o755)
     over_ssh = [str(ROOT / "examples/launchers/torchrun_over_ssh.sh"), "{processes}", *NODES, "--"]
     alone = [
         sys.executable,
@@ -400,7 +413,7 @@ def test_torchrun_gives_the_result_of_local_processes(sites: list[Daemon], rack:
         "--nproc-per-node={processes}",
         "--no-python",
     ]
-    for command in (["env", f"PATH={programs}:{os.environ['PATH']}", *over_ssh], rack.on("n1", *alone)):
+    for command in ([*rack.start_ssh(), *over_ssh], rack.on("n1", *alone)):
         use(sites, rack.settings(command))
         assert result(sites, job := submit(sites[0])) == reference
         assert ("connect", "fails", "n1") in checks(sites[2], job)

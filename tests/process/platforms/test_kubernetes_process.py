@@ -196,7 +196,7 @@ def test_the_site_serves_through_its_service_and_stays_the_same_in_a_new_pod(clu
     wait_for(lambda: "[2.0,4.0]" in cluster.machines["outside"].run(*forwarded), 60, "the hub forwards to the pod")
 
 
-def test_one_process_trains_in_the_agent_s_pod(cluster: Cluster, hub: Daemon) -> None:
+def test_one_process_trains_and_leaves_the_data_as_it_is(cluster: Cluster, hub: Daemon) -> None:
     assert weight(cluster, submit(hub, "alone", 1)) == pytest.approx(1.0, abs=0.01)
     assert (cluster.folder / "volumes/points/points.csv").stat().st_gid == os.getgid(), "the data stays its owner's"
 

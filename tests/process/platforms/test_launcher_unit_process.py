@@ -21,7 +21,7 @@ from python_environment import TRAINING
 
 pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.root, pytest.mark.timeout(1800)]
 
-(COMMAND,) = re.findall(r"command = .*--standalone.*", (ROOT / "docs/operate/many-machines.md").read_text())
+(COMMAND,) = re.findall(r"command = .*--standalone[^]]*]", (ROOT / "docs/operate/many-machines.md").read_text())
 SETTINGS = f"""
 [datasets.ages]
 path = "/srv/ages.csv"
@@ -66,6 +66,9 @@ def test_the_drop_in_lets_ranks_train_and_cleans_up_after_a_killed_agent(tmp_pat
         for name, text in {"passphrase": "a long enough passphrase", "ages.py": CODE, "ages.toml": JOB}.items():
             (system.root / "root" / name).write_text(text)
         (system.root / "srv/ages.csv").write_text("age\n" + "".join(f"{n % 50}\n" for n in range(200)))
+        (system.root / "etc/hosts").write_text(
+            "127.0.0.1 localhost\n"
+        )  # Debian's installer writes it; torchrun needs it
         system.run("chmod", "644", "/srv/ages.csv")
         system.run("install", "-d", "-o", "atoll", "/shared/atoll")
         place = "--name rack --region north --tier core --jurisdiction DE"
@@ -76,7 +79,7 @@ def test_the_drop_in_lets_ranks_train_and_cleans_up_after_a_killed_agent(tmp_pat
         system.run("install", "-D", "-m644", "-t/etc/systemd/system/atoll.service.d", "/usr/share/atoll/launcher.conf")
         system.run("systemctl", "daemon-reload")
         system.run("systemctl", "restart", "atoll")
-        assert (found := launcher_check())["ok"], found
+        assert "2 ranks have started and connected" in (found := launcher_check())["evidence"], found
         system.run("atoll", "job", "submit", "ages.toml")
         shared = system.root / "shared/atoll"
         (mark,) = wait_for(lambda: [*shared.glob("*/work/second-round")], 180, "the second round trains")
