@@ -11,8 +11,10 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import aiohttp
 import numpy as np
 import pytest
+from chromium import Chromium
 from daemon_cluster import ROOT, Daemon, make_cluster, running, scratch, start_together, wait_for
 from namespaces import MUST_RUN, why_not
 from rack import ADDRESSES, NODES, Rack, pretended_rack
@@ -348,6 +350,26 @@ def test_a_lost_host_fails_one_attempt(sites: list[Daemon], rack: Rack, referenc
     (held(rack, sites, but=first) / "go-on").touch()
     assert result(sites, job) == reference
     assert "a rank on n2 has been silent" in log_of(sites[2], job)
+
+
+@pytest.mark.prove
+async def test_the_web_ui_shows_a_site_that_waits_in_the_queue(sites: list[Daemon], rack: Rack, tmp_path: Path) -> None:
+    use(sites, rack.settings(rack.srun(*SRUN, "--hold")))
+    job = submit(sites[0])
+    wait_for(lambda: state_of_core(sites[0], job) == "queued", 120, "it is in the queue", sites)
+    async with aiohttp.ClientSession() as http:
+        browser = await Chromium.start(http, tmp_path)
+        try:
+            await browser.show(1280, 1000)
+            await browser.go(sites[0].json("ui")["url"])
+            await browser.click("nav [href='#/training']")
+            await browser.run(f"location.hash = '#/training/{job}'")
+            await browser.until("document.body.innerText.includes('queued for hosts')")
+            await browser.picture(tmp_path / "queued.png")
+        finally:
+            await browser.close()
+    sites[0].cli("job", "cancel", job)
+    wait_until_empty(rack)
 
 
 @pytest.mark.prove
