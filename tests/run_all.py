@@ -24,7 +24,8 @@ COMPUTING = (
     "tests/tidy",
 )
 """Two at a time for each core, because some tests wait. The longest come first."""
-WAITING = ("--forks", "5", "tests/process")
+WAITING = ("--forks", "4", "tests/process")
+"""More clusters at once starve the trainers, which run with a low priority."""
 
 
 def main() -> int:
