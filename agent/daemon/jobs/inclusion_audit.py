@@ -38,12 +38,12 @@ class AdminInclusionAudit:
             NotFound: no such job in the catalog.
         """
         whole = self._site.site_jobs.find(job)
-        await observe(self._driver, [whole], Observed(wants_rounds=True))
+        await observe(self._driver, [whole], Observed(wants_rounds=True), needs_last=True)
         region = self._site.site_jobs.region(whole.job.id)
         machine = whole if region is None else region  # whose rounds this site's updates are in
+        me, value = self._site.me, machine.value  # now, because this site may lack the list of a later round
         rows = await read_rows(self._store, "SELECT * FROM updates WHERE job = ?", machine.job.id)
         updates = [Update(row["round"], Digest(row["base"]), Digest(row["digest"]), row["samples"], ()) for row in rows]
-        me, value = self._site.me, machine.value
         found = await asyncio.to_thread(verify, me, value, self._read, updates, machine.job.staleness_max)
         above = None
         if region is not None:

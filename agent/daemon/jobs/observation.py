@@ -17,19 +17,24 @@ ROUNDS_WAIT_S = 10.0
 LAST_ROUND_WAIT_S = 1.0
 
 
-async def observe(driver: Driver, machines: Iterable[JobMachine], how: Observed) -> None:
-    """Have these jobs, and their parts in this site's region, read their registers and rounds; wait for that."""
+async def observe(driver: Driver, machines: Iterable[JobMachine], how: Observed, *, needs_last: bool = False) -> None:
+    """Have these jobs, and their parts in this site's region, read their registers and rounds; wait for that.
+
+    ``needs_last``: also wait for the last round, which a site that follows the job is about to get.
+    """
     site_jobs = driver.site.site_jobs
     parts = [one for job in machines for one in (job, site_jobs.region(job.job.id)) if one]
     since = monotonic_s() - how.age_s
-    behind = [one for one in parts if _is_behind(one)]
-    known = [len(one.history.rounds) for one in behind]
+    were_behind = [one for one in parts if _is_behind(one)]
+    known = {one.job.id: len(one.history.rounds) for one in parts}
     for one in parts:
         driver.feed(JobEventReceived(one.job.id, how))
     await _until(lambda: all(one.is_current(since) for one in parts), READ_WAIT_S)
+    # The read may have found rounds that this site did not know of.
+    behind = [one for one in parts if needs_last or one in were_behind or _is_behind(one)]
     wait_s = ROUNDS_WAIT_S if how.wants_rounds else LAST_ROUND_WAIT_S
     await _until(lambda: not any(one.history.is_catching_up for one in behind), wait_s)
-    if how.wants_rounds and known != [len(one.history.rounds) for one in behind]:
+    if how.wants_rounds and any(known[one.job.id] != len(one.history.rounds) for one in behind):
         await _until(lambda: not driver.is_writing, READ_WAIT_S)  # they are shown from the database
 
 

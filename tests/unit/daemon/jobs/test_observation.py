@@ -8,8 +8,9 @@ from typing import Any
 import pytest
 
 from agent.daemon.jobs.jobs import AdminJobs
+from agent.daemon.jobs.observation import observe
 from agent.federation.job_state_machine import JobMachine, Restored
-from agent.federation.state.events import BlobLoaded, ReadBlob
+from agent.federation.state.events import BlobLoaded, Observed, ReadBlob
 from agent.federation.state.job_register_transitions import Contribution
 from tests.unit.federation.federated_site import (
     ANNA,
@@ -49,3 +50,22 @@ def test_the_list_has_the_last_metrics_of_a_job_that_has_ended_early(
     monkeypatch.setattr(operations, "_brief", lambda _: {})
     (row,) = asyncio.run(operations.jobs())
     assert row["metrics"] == {"accuracy": 0.5}
+
+
+@pytest.mark.parametrize(("committed", "needs_last"), [(6, False), (4, True)])
+async def test_it_waits_for_rounds_that_only_the_read_reveals(committed, needs_last):
+    history = SimpleNamespace(rounds=[1, 2, 3], is_catching_up=False)
+    job = SimpleNamespace(job=SimpleNamespace(id="a"), history=history, value=SimpleNamespace(round=3))
+    job.is_passive, job.is_current = False, lambda _: True
+
+    def fetched():
+        history.rounds, history.is_catching_up = [*range(1, committed + 1)], False
+
+    def read(_):
+        job.value.round, history.is_catching_up = committed, True
+        asyncio.get_running_loop().call_soon(fetched)
+
+    site = SimpleNamespace(site_jobs=SimpleNamespace(region=lambda _: None))
+    driver = SimpleNamespace(site=site, feed=read, is_writing=False)
+    await observe(driver, [job], Observed(wants_rounds=True), needs_last=needs_last)
+    assert len(history.rounds) == committed
