@@ -7,7 +7,8 @@ from agent.drivers.training.code_resource_monitor import CodeLimits
 from agent.drivers.training.processes import Trainers
 from agent.hardware.runtime_settings import Hardware
 
-OF_SYSTEMD = ("NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_", "CREDENTIALS_DIRECTORY")
+SYSTEMD_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_", "LISTEN_", "CREDENTIALS_DIRECTORY")
+"""What systemd tells only the agent; each is a name or the beginning of names."""
 
 
 def trainers_of(settings: SiteSettings, hardware: Hardware, secret: bytes) -> Trainers:
@@ -38,7 +39,7 @@ def launcher_of(settings: SiteSettings) -> Launcher | None:
     kept = {
         name: text
         for name, text in without_python_settings().items()
-        if name not in secret and not name.startswith(OF_SYSTEMD)
+        if name not in secret and not name.startswith(SYSTEMD_VARIABLES)
     }
     is_open, wait_s = part.network == "open", 60.0 * part.wait_minutes
     return Launcher(part.command, part.folder, part.processes, part.threads, wait_s, is_open, kept)

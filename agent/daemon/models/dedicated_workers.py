@@ -197,7 +197,7 @@ class DedicatedWorkers:
         worker.links.connect(message.requests, worker.child)
         for server, why in message.servers_down:
             if server not in self.servers_down:
-                _log.warning("model %s does without a server: %s", self.label, why)
+                _log.warning("a server of model %s is down, and the others take its requests: %s", self.label, why)
         self.servers_down = dict(message.servers_down)
         places = message.requests if message.server_group else 0
         worker.links.hold((message.key,), message.server_group, places)  # before the view that calls it ready

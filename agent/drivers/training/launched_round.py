@@ -34,7 +34,8 @@ from agent.training.trainer_messages import (
 from agent.wire.worker_settings import DeviceSettings
 
 SOURCE: Final = "code-"
-OF_ONE_PROCESS: Final = (SOURCE, "initial.safetensors", "update-", ".meeting")
+"""Begins the name of each process's copy of the job's code."""
+NOT_COPIED: Final = (SOURCE, "initial.safetensors", "update-", ".meeting")
 """Files of a work folder that no later attempt needs: source files, results, and the ranks' rendezvous."""
 
 
@@ -174,7 +175,7 @@ def _is_checkpoint(name: str) -> bool:
 
 
 def _is_kept(name: str) -> bool:
-    return not name.startswith(OF_ONE_PROCESS)
+    return not name.startswith(NOT_COPIED)
 
 
 @asynccontextmanager

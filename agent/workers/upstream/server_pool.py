@@ -17,7 +17,7 @@ from agent.wire.worker_messages import ModelLoaded, ModelRefused
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, refusal, start_thread
 
 CHECK_EVERY_S: Final = 10.0
-"""Interval of checks while an only server has the model. Few suffice: requests that fail are noticed at once."""
+"""Interval of checks if there is one server, and it has the model. Requests that fail are noticed at once."""
 RETRY_EVERY_S: Final = 1.0
 """The interval of checks while a server is down or lacks the model."""
 SEVERAL_EVERY_S: Final = 2.0
