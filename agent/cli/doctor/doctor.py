@@ -49,7 +49,8 @@ def _print(findings: list[Finding], args: argparse.Namespace, **more: str) -> in
         if args.problems and finding.ok and not finding.mend:
             continue
         word = "ok" if finding.ok and not finding.mend else "advice" if finding.ok else "PROBLEM"
-        print(f"{word:7}  {clean(finding.check)}: {clean(finding.evidence)}")
+        evidence = "; ".join(map(clean, finding.evidence.split("\n")))
+        print(f"{word:7}  {clean(finding.check)}: {evidence}")
         if finding.mend:
             print(f"         try: {clean(finding.mend)}")
     advice = sum(1 for finding in findings if finding.ok and finding.mend)

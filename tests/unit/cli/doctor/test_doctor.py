@@ -80,3 +80,9 @@ def test_missing_packages_do_not_stop_the_doctor(
     assert "PROBLEM  installation" in found.out
     assert "psutil" in found.out
     assert "ok       gossip" in found.out
+
+
+def test_several_problems_of_the_settings_are_separated_by_semicolons(bare: "Atoll", tmp_path: Path) -> None:
+    (config := tmp_path / "atoll.toml").write_text('[training.launcher]\nnetwork = "closed"\nfolder = "shared"\n')
+    found = bare("doctor", "--config", config, "--socket", tmp_path / "none.sock")
+    assert "'sealed' or 'open'; line 3: training.launcher.folder" in found.out
