@@ -35,7 +35,7 @@ OPEN = _keys(
         " gpu_memory_bytes worker_memory_bytes",
         "serving.code": "processes memory_mib log_mib",
         "serving.llama_server": "requests",
-        "storage": "blob_bytes_max blob_reserve_bytes unnamed_blob_s",
+        "storage": "blob_bytes_max blob_reserve_bytes unnamed_blob_s outbox_mib",
         "training": "enabled threads memory_bytes kept_warm_s",
         "training.code": "minutes memory_mib disk_mib log_mib threads",
         "hardware": "power_supply_w power_budget_w",
@@ -50,6 +50,7 @@ PROTECTING = _keys(
         # Data, and the code that may see them.
         "datasets.*": "path query holdout code jobs residency models statistics trees",
         "datasets.*.privacy": "secure_sum sites_min epsilon_total delta against_code colluders",
+        "sources.*": "url url_file user password_file ca_file lines zones",
         "serving.code": "allowed",
         "review": "reviewers needed",
         # How much may leave in an update; what the sandbox lets code use; how long jobs can be audited.
@@ -70,6 +71,7 @@ PROTECTING = _keys(
         "network": "inbound proxy proxy_user proxy_password_file no_proxy relay_in",
         "discovery": "interfaces deny_interfaces seeds",
         "upstreams.*": "url key_file requests public more_urls",
+        "sinks.*": "url url_file user password_file secret_file ca_file certificate_file key_file public jurisdiction",
         "tracing": "collector",
         "alerts": "webhook_secret_file mail_to mail_from mail_server mail_tls mail_user mail_password_file after_s",
         "alerts.receivers.*": "format url url_file key_file user",
@@ -93,17 +95,23 @@ FILE_ONLY = _keys(
         "training.launcher": "command folder processes threads wait_minutes network",
         "hardware": "require_gpu sandbox_paths sandbox_devices",
         "upstreams.*": "key_variable",
+        "sources.*": "residency",
         "alerts.receivers.*": "url_variable key_variable",
     }
 )
 """Settings with which an admin could take over a site.
 
-An admin could take another identity, delegate to themselves, run any program, or be sent the agent's environment.
+An admin could take another identity, delegate to themselves, run any program, or be sent the agent's environment or
+the frames of any camera in its network.
 """
 
 SECRET = _keys({"alerts": "webhook"})
 """Whoever knows the value can use it, and every member can read the catalog."""
 
+_SOURCE_URL = "sources.*.url"
+"""An address, or the path of a file, a folder or a device."""
+_CAMERA_QUERY = re.compile(r"((channel|subtype|stream|profile|action|resolution|fps|camera|videocodec)=\w{1,12}(&|$))*")
+"""Parameters with which cameras choose a picture. Any other may be a token."""
 _KEY_OPTION = re.compile(r"(--api[-_]key|--hf[-_]token|-hft)(=|$)")
 """Options of llama-server whose value is a key."""
 _PLAIN_RECEIVER = re.compile(r"/?|.*/api/v2/alerts|/v2/enqueue")
@@ -139,6 +147,8 @@ def settings_in(
                 yield from settings_in(inner, get_args(kind)[1], named, f"{rule}{name}.{ANY}.", unit or named)
         elif isinstance(kind, type) and is_dataclass(kind):
             yield from settings_in(value, kind, here, f"{rule}{name}.", unit)
+        elif rule + name == _SOURCE_URL and value.strip().startswith("/"):
+            yield Setting(here, _SOURCE_URL, unit, True, value if value.startswith("/") else value.strip())
         else:
             yield Setting(here, rule + name, unit or here, Path in (kind, *get_args(kind)), value)
 
@@ -149,11 +159,12 @@ def is_secret(one: Setting) -> bool:
         return any(_KEY_OPTION.match(word) for word in one.value)
     if one.rule == "upstreams.*.more_urls":
         return any(is_secret(one._replace(rule="upstreams.*.url", value=url)) for url in one.value)
-    if not one.rule.endswith((".url", ".collector")):
+    if one.is_path or not one.rule.endswith((".url", ".collector")):
         return one.rule in SECRET
     parts = urlsplit(one.value.strip())
     is_webhook = one.rule == "alerts.receivers.*.url" and not _PLAIN_RECEIVER.fullmatch(parts.path)
-    return is_webhook or bool(parts.query) or redacted(parts.path) != parts.path
+    is_plain_query = _CAMERA_QUERY.fullmatch(parts.query) if one.rule == _SOURCE_URL else not parts.query
+    return is_webhook or not is_plain_query or redacted(parts.path) != parts.path
 
 
 def why_never(one: Setting) -> str:

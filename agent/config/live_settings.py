@@ -15,6 +15,8 @@ LIVE = (
     "fleet",
     "log",
     "review",
+    "sinks",
+    "sources",
     "storage",
     "upgrades",
     "upstreams",

@@ -16,7 +16,7 @@ from typing import Any
 from agent.catalog.settings_documents import packed_values, values_of
 from agent.config.delegation import ANY
 from agent.config.layers import Layers, OwnFile, layered, refusal_of
-from agent.config.settings import DatasetPart, ReviewPart, UpstreamPart
+from agent.config.settings import ReviewPart, UpstreamPart
 from agent.foundation.errors import Malformed
 from agent.foundation.toml_reading import KeyPath
 from agent.upgrades.settings_state import SettingsState, body_of
@@ -46,7 +46,7 @@ def _no_longer_public(old: UpstreamPart, new: UpstreamPart | None) -> bool:
     return old.public and not (new and new.public)
 
 
-def _is_withdrawn(_: DatasetPart, new: DatasetPart | None) -> bool:
+def _is_withdrawn(_: object, new: object) -> bool:
     return new is None
 
 
@@ -67,6 +67,9 @@ RULES: Mapping[str, IsTighter] = {
     "datasets.*.privacy.epsilon_total": lambda old, new: bool(new and (not old or new < old)),
     # 0 forbids sharing the noise, and any other number demands that many.
     "datasets.*.privacy.colluders": lambda old, new: new > old or new == 0 < old,
+    "sources.*": _is_withdrawn,
+    "sinks.*": _is_withdrawn,
+    "sinks.*.public": operator.gt,
     "review": _stricter_review,
     "training.enabled": operator.gt,
     "training.code.update_mib": operator.gt,

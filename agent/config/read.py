@@ -7,6 +7,7 @@ from agent.config.delegation import problems_of_fleet
 from agent.config.field_validators import is_loopback, is_nobodys, program_name, split_host_port
 from agent.config.sandbox_paths import problems_of_sandbox
 from agent.config.settings import AlertsPart, ReceiverPart, SiteSettings
+from agent.config.stream_settings import problems_of_endpoints
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
@@ -101,6 +102,8 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from _problems_of_review(settings)
     yield from problems_of_sandbox(settings)
     yield from _problems_of_launcher(settings)
+    yield from problems_of_endpoints("sources", settings.sources)
+    yield from problems_of_endpoints("sinks", settings.sinks)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
     for name in sorted({one for one in names if names.count(one) > 1}):
         yield Problem(("serving", "shares"), f"serving.shares has {name!r} twice; give it once")

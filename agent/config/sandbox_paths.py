@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from agent.config.settings import SiteSettings
+from agent.config.stream_settings import SourcePart
 from agent.foundation.toml_reading import Problem
 
 _DEVICES: Final = Path("/dev")
@@ -47,6 +48,8 @@ def _named_paths(value: object) -> Iterator[Path]:
     """Yield every setting that is a single path: the state folder, data sets, and files with keys and passwords."""
     if isinstance(value, Path):
         yield value
+    elif isinstance(value, SourcePart) and value.path is not None:
+        yield value.path
     elif isinstance(value, Mapping):
         for one in value.values():
             yield from _named_paths(one)

@@ -43,6 +43,7 @@ from agent.config.field_validators import (
     split_host_port,
     webhook_url,
 )
+from agent.config.stream_settings import SINKS_MAX, SOURCES_MAX, SinkPart, SourcePart
 from agent.drivers.network.virtual_interfaces import BRIDGES
 from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit
 from agent.serving.fair_queue import APPLICATIONS_MAX
@@ -247,6 +248,7 @@ class StoragePart:
     blob_bytes_max: Annotated[int, Between(0, 1 << 50)] = 0
     blob_reserve_bytes: Annotated[int, Between(1 << 20, 1 << 50)] = 64 << 20
     unnamed_blob_s: Annotated[float, Between(60.0, 2_592_000.0)] = 3600.0
+    outbox_mib: Annotated[int, Between(1, 1 << 20)] = 256
 
 
 @dataclass(frozen=True, slots=True)
@@ -460,6 +462,12 @@ class SiteSettings:
     upstreams: Annotated[Mapping[str, UpstreamPart], LengthLimit(UPSTREAMS_MAX), Keys(IS_NAME)] = field(
         default_factory=lambda: MappingProxyType({})
     )
+    sources: Annotated[Mapping[str, SourcePart], LengthLimit(SOURCES_MAX), Keys(IS_NAME)] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
+    sinks: Annotated[Mapping[str, SinkPart], LengthLimit(SINKS_MAX), Keys(IS_NAME)] = field(
+        default_factory=lambda: MappingProxyType({})
+    )
     hardware: HardwarePart = field(default_factory=HardwarePart)
     page: PagePart = field(default_factory=PagePart)
     tracing: TracingPart = field(default_factory=TracingPart)
@@ -482,6 +490,21 @@ class SiteSettings:
     def admin_socket(self) -> Path:
         """The Unix socket of the admin API."""
         return self.runtime_dir / "agent.sock"
+
+    @property
+    def calls_socket(self) -> Path:
+        """The gateway's socket for the site's own processes. No socket's name is longer than the admin socket's."""
+        return self.runtime_dir / "calls.sock"
+
+    @property
+    def streams_socket(self) -> Path:
+        """The socket at which the stream worker answers the control process and the gateway."""
+        return self.runtime_dir / "event.sock"
+
+    @property
+    def streams_dir(self) -> Path:
+        """The outbox of events, and how far sources have been read."""
+        return self.state_dir / "streams"
 
     @property
     def identity_dir(self) -> Path:

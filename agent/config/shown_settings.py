@@ -6,11 +6,14 @@ from dataclasses import fields, is_dataclass
 from typing import Any
 
 from agent.config.settings import DatasetPart, ReceiverPart, SiteSettings
+from agent.config.stream_settings import SinkPart, SourcePart
 from agent.foundation.secret_redaction import HIDDEN, redacted
 
 _SECRET = re.compile(r"(password|passphrase|secret|token|(^|_)key)$|webhook")
 """Names of keys whose texts are secrets; files that hold one are named."""
-_PRIVATE = frozenset({(DatasetPart, "path"), (DatasetPart, "query"), (ReceiverPart, "url")})
+_PRIVATE = frozenset(
+    {(DatasetPart, "path"), (DatasetPart, "query"), (ReceiverPart, "url"), (SourcePart, "url"), (SinkPart, "url")}
+)
 
 
 def shown_settings(settings: SiteSettings) -> dict[str, Any]:

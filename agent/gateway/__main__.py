@@ -33,6 +33,7 @@ from agent.gateway.openai.api import OpenAiApi
 from agent.gateway.requests.authorization import Authorizer
 from agent.gateway.requests.bodies import BodyReader
 from agent.gateway.requests.inference import InferenceHandler
+from agent.gateway.requests.internal_calls import InternalCallServer, listen_privately
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import Repository
 from agent.gateway.requests.model_to_model_calls import ModelCallServer
@@ -169,6 +170,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         await grpc.open(settings.http_host, settings.grpc_port, certificate, kept)
         if kept is not None:
             state.shutdown.leave_connections.append(grpc.leave_connections)
+    calls = listen_privately(Path(settings.calls_socket)) if settings.calls_socket else None
     await control.say_ready(http.port, data.port, *(0 if one is None else one.port for one in (grpc, metrics)))
     start = partial(_start_when_settled, state, SETTLED_S_MAX if settings.waits_for_models else 0.0)
     background = [
@@ -180,6 +182,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         *([] if settings.grpc_fd is None or grpc is None else [start(grpc)]),
     ]
     background += [] if certificate is None else [certificate.follow()]
+    background += [] if calls is None else [InternalCallServer(state, inference, server_metadata).serve(calls)]
     tasks = [asyncio.create_task(work) for work in background]
     state.lag.start()
     try:

@@ -144,7 +144,7 @@ class Router:
 
     def _eligible(self, request: RoutingRequest, skipped: set[SiteId], now_s: float) -> Iterator[Eligibility]:
         """Yield the sites that may answer, by round trip plus run time."""
-        if request.hops >= HOPS_MAX:
+        if request.hops >= HOPS_MAX or request.stays_here:
             return
         ranking, checks = self._ranking(request), self.checks
         unchecked: list[RemoteSite] = []

@@ -49,6 +49,8 @@ class RoutingRequest:
     origin: RequestOrigin = RequestOrigin("", None)
     text: TextLength | None = None
     """How much a language model has to read and write; None for other models."""
+    stays_here: bool = False
+    """No other site may get it, nor any call that a model's code makes for it."""
 
 
 Ground = Literal["", "policy", "absent", "unloaded", "temporary"]
@@ -237,6 +239,8 @@ def evaluate_remote(view: View, request: RoutingRequest, remote: RemoteSite, obs
             removed = Removal("policy", "is revoked")
         elif served is None:
             removed = Removal("absent", "does not serve the model")
+        elif request.stays_here:
+            removed = Removal("policy", "the request has no residency label, so it may not leave its site")
         elif request.hops >= HOPS_MAX:
             removed = Removal("temporary", f"request was passed on {request.hops} times already")
         elif remote.site in request.excluded:

@@ -62,3 +62,5 @@ class GatewaySettings:
     """0: no limit."""
     relay_bytes_per_s: float = 0.0
     """0: no limit. Relayed connections last for hours, and have their buffers made for it."""
+    calls_socket: str = ""
+    """Where the site's own processes ask models."""

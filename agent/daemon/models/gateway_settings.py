@@ -48,6 +48,7 @@ def gateway_settings(
         data_host=data_host,
         data_port=listen.data_port,
         audit_journal=str(settings.audit_journal),
+        calls_socket=str(settings.calls_socket),
         recent_log=str(settings.recent_log),
         collector=settings.tracing.collector or "",
         trace_share=settings.tracing.share,

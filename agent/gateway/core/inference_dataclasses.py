@@ -10,6 +10,7 @@ from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import Trace
 from agent.wire.gateway_control_messages import KnownModel
+from agent.wire.internal_calls import Caller
 
 PAUSE_S: Final = 60.0
 """Longest time between two pieces of a text: to generate the next one, and for the client to read the last."""
@@ -50,6 +51,8 @@ class InferenceRequest:
     """
     wants_last_only: bool = False
     """The caller gets the last answer only. Those before it just say that the model is at work."""
+    caller: Caller | None = None
+    """Set if one of the site's own processes asks, or has caused this call."""
 
     @property
     def is_call(self) -> bool:

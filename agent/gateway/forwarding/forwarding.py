@@ -133,7 +133,7 @@ class Forwarding:
     def is_better(self, routing: RoutingRequest, local: Eligibility) -> bool:
         """Whether another site would answer clearly sooner than this one, which could answer itself."""
         key, state = routing.model.key, self._state
-        if routing.hops or not state.router.is_served_elsewhere(key):
+        if routing.hops or routing.stays_here or not state.router.is_served_elsewhere(key):
             return False
         pool = state.code.pools.get(key) if routing.model.kind.passes_through else None
         if pool is not None and pool.awaits_measurement:

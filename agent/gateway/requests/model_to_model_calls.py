@@ -30,6 +30,7 @@ from agent.routing.policy_residency_labels import (
     require_label,
 )
 from agent.routing.site_eligibility import RoutingRequest, resolve
+from agent.routing.view import View
 from agent.serving.fair_queue import Priority
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import SPAN_BYTES, Trace
@@ -81,8 +82,13 @@ class ModelCallServer:
             await asyncio.sleep(RETRY_S)
 
     async def _answer(self, call: Call, caller: _Caller) -> InferenceResponse:
-        name, _, version = call.model.partition(":")
-        routing = self._routing(name, version, caller, is_data=bool(call.body))
+        internal = None if call.request is None else call.request.caller
+        model = call.model if internal is None else internal.pinned(call.model)
+        name, _, version = model.partition(":")
+        stays_here = call.request is not None and call.request.routing.stays_here
+        routing = routing_of_call(
+            self._state.view, model, caller.origin, caller.residency, is_data=bool(call.body), stays_here=stays_here
+        )
         if call.request is not None and routing.model.key == call.request.model.key:
             raise UsageError(
                 f"the code of model {name!r} calls its own model",
@@ -111,6 +117,7 @@ class ModelCallServer:
                     is_default=not version,
                     depth=caller.depth,
                     answer_to=call.answer_to,
+                    caller=internal,
                 )
             )
             outcome.answered(response)
@@ -153,12 +160,16 @@ class ModelCallServer:
         origin = RequestOrigin(self._state.view.jurisdiction, LOCAL, is_call=True)
         return _Caller(os.urandom(8).hex(), call.residency, origin, deadline, depth=1)
 
-    def _routing(self, name: str, version: str, caller: _Caller, *, is_data: bool) -> RoutingRequest:
-        """Find the called model and the limits on where the call may be answered."""
-        view = self._state.view
-        model = resolve(view, name, version or None)
-        policies = applicable_policies(view.policies, view.groups, name, caller.origin)
-        if is_data:
-            require_label(policies, caller.residency)
-        bounds = policy_labels(policies)
-        return RoutingRequest(model, caller.residency, bounds=bounds, origin=caller.origin)
+
+def routing_of_call(
+    view: View, model: str, origin: RequestOrigin, residency: tuple[str, ...], *, is_data: bool, stays_here: bool
+) -> RoutingRequest:
+    """Find the model ``NAME`` or ``NAME:VERSION``, and the limits on where a call of it may be answered."""
+    name, _, version = model.partition(":")
+    known = resolve(view, name, version or None)
+    if stays_here and known.kind.needs_upstream:
+        raise Refused(f"model {name!r} runs on an upstream server", why="this request may not leave the site")
+    policies = applicable_policies(view.policies, view.groups, name, origin)
+    if is_data and not stays_here:
+        require_label(policies, residency)
+    return RoutingRequest(known, residency, bounds=policy_labels(policies), origin=origin, stays_here=stays_here)

@@ -10,6 +10,7 @@ from agent.foundation.toml_reading import Rule
 from agent.wire import catalog_documents as bodies
 from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, UnknownDocument
 from agent.wire.documents import file_tables as tables
+from agent.wire.documents.stream import Stream, StreamTable
 from agent.wire.membership_records import Feature
 from agent.wire.messagepack_codec import Tagged
 
@@ -176,6 +177,14 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         summary=lambda one: f"enrolment key {one.name}: atoll enrol key list",
     ),
     # Tag 12 is ``PROTECTED_JOB_TAG``.
+    DocumentKind[Stream](
+        13,
+        "stream",
+        Stream,
+        names=lambda one: (one.name, *_examples(one.source), *filter(None, [one.sink])),
+        models=lambda one: tuple(one.model.split(":", 1)),
+        table=StreamTable,
+    ),
 )
 PROTECTED_JOB_TAG: Final = 12
 _UNKNOWN: Final = DocumentKind[UnknownDocument](

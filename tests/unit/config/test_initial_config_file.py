@@ -31,7 +31,7 @@ def _check(settings: Any, shown: dict[str, Any]) -> None:
         value = getattr(settings, key.name)
         if is_dataclass(value):
             _check(value, shown[key.name])
-        elif isinstance(value, Mapping):
+        elif isinstance(value, Mapping) and key.default_factory is not dict:  # a dict is one value, not named tables
             ((name, part),) = value.items()
             _check(part, shown[key.name][name])
         else:

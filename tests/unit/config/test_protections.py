@@ -25,6 +25,12 @@ LOOSE_AND_TIGHT = {
     "datasets.*.privacy.delta": ("1e-4", "1e-6"),
     "datasets.*.privacy.epsilon_total": ("8.0", "2.0"),
     "datasets.*.privacy.colluders": ("1", "2"),
+    "sources.*": ('sources.door.url = "rtsp://camera/1"', ""),
+    "sinks.*": ('sinks.shop.url = "mqtt://broker/a"', ""),
+    "sinks.*.public": (
+        'sinks.shop = {url = "mqtt://broker/a", jurisdiction = "DE", public = true}',
+        'sinks.shop = {url = "mqtt://broker/a", jurisdiction = "DE"}',
+    ),
     "review": (f"review.reviewers = [{ALICE}, {BOB}]", f"review.reviewers = [{ALICE}]"),
     "training.enabled": ("true", "false"),
     "training.code.update_mib": ("200", "1"),
@@ -54,7 +60,7 @@ def alone(text):
 @pytest.mark.parametrize("rule", sorted(RULES.keys() - {"datasets.*.query"}))
 def test_a_tighter_value_applies_at_once_and_a_looser_one_waits(rule):
     loose, tight = (
-        text if rule in ("review", "datasets.*", "upstreams.*") else f"{SALES}{rule.replace('*', 'sales')} = {text}"
+        text if " = " in LOOSE_AND_TIGHT[rule][0] else f"{SALES}{rule.replace('*', 'sales')} = {text}"
         for text in LOOSE_AND_TIGHT[rule]
     )
     assert alone(loose) != alone(tight)

@@ -1,0 +1,124 @@
+"""``[sources]`` and ``[sinks]``: where the streams of this site read, and where their events go.
+
+No message repeats an address, because it may hold a token.
+"""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Annotated, Any
+from urllib.parse import urlsplit
+
+from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
+from agent.foundation.toml_reading import Each, LengthLimit, Problem
+
+SOURCES_MAX = 32
+"""Each camera has processes of its own."""
+SINKS_MAX = 32
+"""Each has a connection of its own."""
+SHAPES_MAX = 32
+CORNERS_MAX = 64
+"""Every track is compared with every edge of every line and zone, in each frame."""
+SOURCE_SCHEMES = ("rtsp", "rtsps", "http", "https", "mqtt", "mqtts")
+SINK_SCHEMES = ("mqtt", "mqtts", "http", "https")
+
+
+def _address_problem(text: str, schemes: tuple[str, ...], otherwise: str = "") -> str | None:
+    wrong = f"must be {otherwise}an address that begins with {', '.join(f'{one}://' for one in schemes)}"
+    if "@" in text:  # not only in the host part, which a password with / or # would end
+        return "has an @, as before a host with a password; set user and password_file, or url_file"
+    try:
+        parts = urlsplit(text)
+        is_address = parts.scheme in schemes and is_host(parts.hostname or "") and parts.port != 0
+    except ValueError:
+        return wrong
+    return None if is_address and text.isprintable() and text == text.strip() else wrong
+
+
+def _source_url(text: str) -> str | None:
+    if text.startswith("/") and "\0" not in text:
+        return absolute_path(Path(text))
+    return _address_problem(text, SOURCE_SCHEMES, "an absolute path, or ") if text else None
+
+
+def _sink_url(text: str) -> str | None:
+    return _address_problem(text, SINK_SCHEMES) if text else None
+
+
+@dataclass(frozen=True, slots=True)
+class _Shapes:
+    """Named lists of points, each ``[x, y]`` in shares of the picture."""
+
+    points_min: int
+    points_max: int
+    form: str
+
+    def __call__(self, shapes: Mapping[str, Any]) -> str | None:
+        for name, points in shapes.items():
+            if problem := IS_NAME(name):
+                return f"has a name that {problem}"
+            if not isinstance(points, list) or not all(map(_is_point, points)):
+                return f"has a wrong point in {name!r}; write [[x, y], ...] in shares of the picture, from 0 to 1"
+            if len({tuple(one) for one in points}) < self.points_min or len(points) > self.points_max:
+                return f"has the wrong number of points in {name!r}; {self.form}"
+        return None
+
+
+def _is_point(value: object) -> bool:
+    match value:
+        case [int() | float() as x, int() | float() as y]:
+            return 0 <= x <= 1 and 0 <= y <= 1
+        case _:
+            return False
+
+
+_ARE_LINES = _Shapes(2, 2, "a line has two different ends")
+_ARE_ZONES = _Shapes(3, CORNERS_MAX, f"a zone has 3 to {CORNERS_MAX} different corners")
+
+
+@dataclass(frozen=True, slots=True)
+class SourcePart:
+    """``[sources.<name>]``: a camera, a video file, a folder or a sensor's topic that streams may read."""
+
+    url: Annotated[str, LengthLimit(2048), _source_url] = field(default="", repr=False)
+    url_file: Annotated[Path | None, absolute_path] = None
+    user: Annotated[str, LengthLimit(256)] = ""
+    password_file: Annotated[Path | None, absolute_path] = None
+    ca_file: Annotated[Path | None, absolute_path] = None
+    lines: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_LINES] = field(default_factory=dict)
+    zones: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_ZONES] = field(default_factory=dict)
+    residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = ()
+
+    @property
+    def path(self) -> Path | None:
+        """The file, folder or device; None for an address in the network."""
+        return Path(self.url) if self.url.startswith("/") else None
+
+
+@dataclass(frozen=True, slots=True)
+class SinkPart:
+    """``[sinks.<name>]``: an MQTT topic or a webhook that gets the events of streams."""
+
+    url: Annotated[str, LengthLimit(2048), _sink_url] = field(default="", repr=False)
+    url_file: Annotated[Path | None, absolute_path] = None
+    user: Annotated[str, LengthLimit(256)] = ""
+    password_file: Annotated[Path | None, absolute_path] = None
+    secret_file: Annotated[Path | None, absolute_path] = None
+    ca_file: Annotated[Path | None, absolute_path] = None
+    certificate_file: Annotated[Path | None, absolute_path] = None
+    key_file: Annotated[Path | None, absolute_path] = None
+    public: bool = False
+    jurisdiction: Annotated[str | None, IS_JURISDICTION] = None
+
+
+_NEEDS = (("key_file", "certificate_file"), ("public", "jurisdiction"))
+
+
+def problems_of_endpoints(section: str, parts: Mapping[str, SourcePart | SinkPart]) -> Iterator[Problem]:
+    """Yield the keys of sources or sinks that do not fit together."""
+    for name, part in parts.items():
+        if bool(part.url) == bool(part.url_file):
+            yield Problem((section, name), f"{section}.{name} needs either url or url_file")
+        for key, needed in _NEEDS:
+            if getattr(part, key, None) and not getattr(part, needed):
+                yield Problem((section, name, key), f"{section}.{name}.{key} needs {needed} as well")

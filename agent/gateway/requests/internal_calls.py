@@ -1,0 +1,159 @@
+"""Answers the site's own processes, such as the stream worker (``agent.wire.internal_calls``).
+
+Their requests are queued, counted, routed and audited like those of any application. Only the agent's user can open
+the socket, so they need no token.
+"""
+
+import asyncio
+import logging
+import os
+import socket
+from contextlib import ExitStack, closing, suppress
+from dataclasses import replace
+from pathlib import Path
+
+from agent.drivers.processes.process_channel import Channel
+from agent.drivers.processes.shared_memory import SharedSlots
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, Malformed, Unreachable
+from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
+from agent.gateway.core.shared_state import SiteState
+from agent.gateway.requests.inference import InferenceHandler
+from agent.gateway.requests.metadata import ServerMetadata
+from agent.gateway.requests.model_to_model_calls import routing_of_call
+from agent.gateway.requests.named_questions import NamedQuestions
+from agent.routing.policy_residency_labels import RequestOrigin
+from agent.routing.site_eligibility import RoutingRequest
+from agent.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, TooLarge, error_body, status_of
+from agent.serving.fair_queue import Priority
+from agent.serving.named.questions import read_question
+from agent.serving.plain_input_conversion import infer_request
+from agent.serving.plain_output_conversion import JSON, plain_response
+from agent.wire.internal_calls import InternalCall, InternalReply
+from agent.wire.messagepack_codec import pack, unpack
+
+CONNECTIONS_MAX = 128
+"""Each takes three open files, of 1,024 outside systemd. More wait until one is closed."""
+ACCEPT_AGAIN_S = 1.0
+
+_log = logging.getLogger(__name__)
+
+
+def listen_privately(path: Path) -> socket.socket:
+    """Open a Unix socket for this user only, in place of any that an earlier process has left."""
+    path.unlink(missing_ok=True)
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+    listener.bind(str(path))
+    path.chmod(0o600)
+    listener.listen(CONNECTIONS_MAX)
+    return listener
+
+
+class InternalCallServer:
+    """Serves the gateway's private socket."""
+
+    def __init__(self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata) -> None:
+        self._state, self._inference, self._metadata = state, inference, server_metadata
+        self._named = NamedQuestions(state, inference, server_metadata)
+
+    async def serve(self, listener: socket.socket) -> None:
+        """Accept connections until cancelled; takes over ``listener``."""
+        listener.setblocking(False)
+        places = asyncio.Semaphore(CONNECTIONS_MAX)
+        with listener:
+            async with asyncio.TaskGroup() as tasks:
+                while True:
+                    try:
+                        connection, _ = await asyncio.get_running_loop().sock_accept(listener)
+                    except OSError:  # too many open files
+                        await asyncio.sleep(ACCEPT_AGAIN_S)
+                        continue
+                    await places.acquire()
+                    tasks.create_task(self._follow(Channel(connection))).add_done_callback(lambda _: places.release())
+
+    async def _follow(self, channel: Channel) -> None:
+        """Keep reading during a call, so that it is cancelled when the caller leaves."""
+        slots: SharedSlots | None = None
+        running: asyncio.Task[None] | None = None
+        with closing(channel), ExitStack() as mapped, suppress(Malformed, OSError):
+            try:
+                while (frame := await channel.receive()) is not None:
+                    data, descriptors = frame
+                    for descriptor in descriptors:
+                        slots = mapped.enter_context(closing(SharedSlots(descriptor)))
+                    if slots is None or (running is not None and not running.done()):
+                        return
+                    running = asyncio.create_task(self._reply(channel, slots, unpack(InternalCall, data)))
+            finally:
+                if running is not None:
+                    running.cancel()
+                    await asyncio.wait([running])
+
+    async def _reply(self, channel: Channel, slots: SharedSlots, call: InternalCall) -> None:
+        try:
+            # A copy, because a hedged request may read it after the answer has taken its place.
+            reply, body = await self._answer(call, bytes(slots.slot(0)[: call.body_bytes]), slots.slot_bytes)
+        except AtollError as error:
+            body = error_body(str(error))
+            reply = InternalReply(status_of(error), len(body))
+        except Exception:  # noqa: BLE001 - a fault of one request must not end the others
+            _log.exception("a request of %s failed", call.caller.application)
+            body = error_body(INTERNAL_ERROR)
+            reply = InternalReply(SERVER_ERROR, len(body))
+        slots.slot(0)[: len(body)] = body
+        with suppress(Unreachable):
+            channel.post(pack(reply))
+
+    async def _answer(self, call: InternalCall, body: bytes, bytes_max: int) -> tuple[InternalReply, bytes]:
+        caller, request_id = call.caller, os.urandom(8).hex()
+        if call.route == "metadata":
+            routing = self._routing(call)
+            body = (await self._metadata.tensors(routing, request_id)).metadata()
+            return InternalReply(OK, len(body), version=routing.model.version), body
+        measurement = self._inference.recorder.request(request_id, caller.application, is_received=False)
+        with measurement:
+            request = InferenceRequest(
+                id=request_id,
+                routing=self._routing(call),
+                header=str(call.header_bytes),
+                body=body,
+                deadline=monotonic_s() + self._state.limits.deadline_max_s,
+                application=caller.application,
+                priority=Priority[caller.priority.upper()],
+                caller=caller,
+            )
+            measurement.outcome.model = request.model
+            is_plain = call.route == "ask"
+            response = await (self._ask(request, call.content_type) if is_plain else self._inference.answer(request))
+            if (size := len(response.body)) > bytes_max:
+                raise TooLarge(f"the answer of model {call.model!r} has {size} bytes", why=f"the limit is {bytes_max}")
+            measurement.outcome.answered(response)
+        version, run_us = request.model.version, response.ran.run_us
+        reply = InternalReply(
+            response.status, size, response.json_bytes, version, response.served_by, request_id, run_us
+        )
+        return reply, response.body
+
+    def _routing(self, call: InternalCall) -> RoutingRequest:
+        view, caller = self._state.view, call.caller
+        return routing_of_call(
+            view,
+            caller.pinned(call.model),
+            RequestOrigin(view.jurisdiction, caller.application),
+            caller.residency,
+            is_data=call.route != "metadata",
+            stays_here=not caller.residency,
+        )
+
+    async def _ask(self, request: InferenceRequest, content_type: str) -> InferenceResponse:
+        signature, plain = await self._metadata.tensors(request.routing, request.id), None
+        if (question := read_question(request.body, content_type, signature)) is not None:
+            response, plain = await self._named.answer(question, request)
+        else:
+            request.body, json_bytes = infer_request(request.body, content_type, signature)
+            request.header = str(json_bytes)
+            response = await self._inference.answer(request)
+        if response.status != OK:
+            return response
+        plain = plain or plain_response(response.body, response.json_bytes, signature, JSON)
+        return replace(response, body=plain.body, json_bytes=None)

@@ -1,0 +1,1 @@
+"""Pure machines of streams, which turn a model's answers about frames and readings into events."""

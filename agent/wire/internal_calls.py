@@ -1,0 +1,61 @@
+"""Messages by which a site's own processes ask models through the gateway.
+
+A connection to the gateway's private Unix socket is a process channel with one call at a time. The first call brings
+shared memory with one slot, which holds each body and then its answer. Closing the connection cancels the call.
+"""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from agent.wire.membership_records import Counter, Jurisdictions
+
+
+@dataclass(frozen=True, slots=True)
+class Caller:
+    """Who asks, and on which terms. The calls that a model's code makes for the request have the same terms."""
+
+    application: str
+    """The name under which it has a fair share, and which policies see."""
+    priority: Literal["normal", "low"] = "normal"
+    residency: Jurisdictions = ()
+    """Where other sites may answer. Empty: the request never leaves this site."""
+    source: str = ""
+    """The source of the frame or the readings, if a stream asks."""
+    moved: bool = False
+    """Whether the frame shows motion."""
+    new_track: bool = False
+    """Whether a track began in the previous frame."""
+    pins: tuple[str, ...] = ()
+    """``NAME:VERSION`` for calls that name no version."""
+
+    def pinned(self, model: str) -> str:
+        """Return ``model`` with its pinned version, if it has one and names none itself."""
+        return next((pin for pin in self.pins if pin.partition(":")[0] == model), model)
+
+
+@dataclass(frozen=True, slots=True)
+class InternalCall:
+    """A request whose body is in the slot."""
+
+    route: Literal["metadata", "infer", "ask"]
+    model: str
+    """``NAME`` or ``NAME:VERSION``."""
+    caller: Caller
+    body_bytes: Counter = 0
+    header_bytes: Counter = 0
+    """For ``infer``: length of the body's JSON part."""
+    content_type: str = ""
+    """For ``ask``."""
+
+
+@dataclass(frozen=True, slots=True)
+class InternalReply:
+    """A response whose body is in the slot."""
+
+    status: int
+    body_bytes: Counter
+    json_bytes: Counter | None = None
+    version: str = ""
+    served_by: str = ""
+    request_id: str = ""
+    run_us: Counter = 0
