@@ -15,6 +15,7 @@ from agent.audit.code_reviews import review_in
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.audit.refusals import refusal_in
 from agent.audit.relayed_traffic import RelayedTraffic, is_carried
+from agent.audit.sink_batches import EVENTS_OF
 from agent.foundation.countries import folded
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId
@@ -121,6 +122,8 @@ class EgressReport:
             kind, counted = "forward", Sum(0, 0, one.detail == ANSWERED, one.bytes)
         elif one.kind == "other" and one.detail.startswith(STATISTICS_OF):
             kind, counted = "statistics", Sum(1, one.bytes)
+        elif one.kind == "other" and one.detail.startswith(EVENTS_OF):
+            kind, counted = "events", Sum(1, one.bytes)
         else:
             kind, counted = one.kind, Sum(1, one.bytes)
         key = _Key(kind, one.label, one.receiver, one.name, folded(one.place), one.allowed_by)

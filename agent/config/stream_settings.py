@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
 from agent.foundation.toml_reading import Each, LengthLimit, Problem
+from agent.streams.sink_addresses import sink_url
 
 SOURCES_MAX = 32
 """Each camera has processes of its own."""
@@ -42,7 +43,7 @@ def _source_url(text: str) -> str | None:
 
 
 def _sink_url(text: str) -> str | None:
-    return _address_problem(text, SINK_SCHEMES) if text else None
+    return _address_problem(text, SINK_SCHEMES) or sink_url(text) if text else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,6 +13,8 @@ READERS = {
     "daemon/page/model_trials.py": {"_context"},
     "daemon/alerts/causes.py": {"Causes._of_machine"},
     "workers/alert_delivery.py": {"_secret"},
+    "workers/streams/sinks/connections.py": {"_secret"},
+    "drivers/network/mqtt_client.py": {"tls_context"},
     "installer/installer.py": {"Installer._root_certificate"},
     "cli/shared/text_files.py": {"first_line_bytes", "open_text", "_read_bytes"},
     "cli/doctor/site_offline.py": {"_applications"},

@@ -24,6 +24,7 @@ from paho.mqtt.reasoncodes import ReasonCode
 
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import ConfigError, Refused, Unreachable
+from agent.foundation.text_file_encoding import plain_pem
 
 TIMEOUT_S: Final = 10.0
 """For connecting, and for each answer."""
@@ -56,7 +57,8 @@ def tls_context(ca_file: Path | None, certificate_file: Path | None, key_file: P
     """Return a client's TLS settings; without ``ca_file`` it trusts the authorities of this machine."""
     files = str(ca_file)
     try:
-        context = ssl.create_default_context(cafile=ca_file)
+        authorities = None if ca_file is None else plain_pem(ca_file.read_bytes()).decode("ascii", "ignore") or " "
+        context = ssl.create_default_context(cadata=authorities)  # an empty text would mean those of the machine
         if certificate_file:
             files = f"{certificate_file} or its key"
             context.load_cert_chain(certificate_file, key_file, password="")  # None would ask at the terminal

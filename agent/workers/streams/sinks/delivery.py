@@ -1,0 +1,253 @@
+"""Stores the events of streams, and delivers them to sinks and to readers of server-sent events.
+
+Each sink gets one batch at a time, which is sent until the sink takes it: in order, and at least once. The outbox and
+each sink have a thread, so neither a slow disk nor a silent server holds up the event loop or another sink.
+
+Source: WHATWG HTML, section 9.2 (``text/event-stream``).
+"""
+
+import asyncio
+import logging
+import math
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, TypeVar, TypeVarTuple
+
+import orjson
+from aiohttp import web
+
+from agent.audit import sink_batches
+from agent.audit.hash_chain import Decision
+from agent.config.stream_settings import SinkPart
+from agent.drivers.network.http_proxy import Proxy
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, Busy, StoreFault, Unreachable
+from agent.workers.streams.sinks.connections import MqttSink, WebhookSink, connect
+from agent.workers.streams.sinks.outbox import BYTES_MAX, Event, Outbox
+
+EVENT_BYTES_MAX: Final = 64 << 10
+"""Half of what AWS IoT takes in one message."""
+MAINTAIN_EVERY_S: Final = 5.0
+"""A power cut loses the events of this time at most; syncing each one would wear out an SD card."""
+IDLE_S: Final = 2.0
+"""How often an idle connection is checked, to a sink or to a reader."""
+RETRY_S_MIN: Final = 0.25
+RETRY_S_MAX: Final = 10.0
+PUBLIC_PAUSE_S: Final = 5.0
+"""Between the batches of a public sink without backlog, so that the audit log holds a month of them."""
+LOSS_SHOWN_S: Final = 3600.0
+"""How long a loss of events stays a problem, so that an alert is sent and somebody sees it."""
+
+_log = logging.getLogger("atoll.sinks")
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+
+class _Sender:
+    """One sink's connection, which only its thread uses, and how delivery goes."""
+
+    def __init__(self, part: SinkPart, proxy: Proxy | None) -> None:
+        self.part, self.proxy = part, proxy
+        self.thread = ThreadPoolExecutor(1, "sink")
+        self.added = asyncio.Event()
+        self.problem: AtollError | None = None
+        self.delivered = 0
+        self.audited: dict[tuple[str, str, tuple[str, ...]], int] = {}
+        """The last id of the current batch that has an audit entry, by host, stream and label."""
+        self._connection: MqttSink | WebhookSink | None = None
+
+    def connected(self) -> MqttSink | WebhookSink:
+        self._connection = self._connection or connect(self.part, self.proxy)
+        return self._connection
+
+    def disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+
+class Delivery:
+    """The outbox of a site, and its sinks."""
+
+    def __init__(
+        self, folder: Path, site: str, audit: Callable[[Decision], Awaitable[None]], bytes_max: int = BYTES_MAX
+    ) -> None:
+        """``audit`` returns when the entry is on disk, and raises an ``AtollError`` if the events must not leave."""
+        self._site, self._audit = site, audit
+        self._outbox, self._thread = Outbox(folder, bytes_max), ThreadPoolExecutor(1, "outbox")
+        self._senders: dict[str, _Sender] = {}
+        self._configured, self._added = asyncio.Event(), asyncio.Event()
+        self._losses: dict[str, tuple[float, str, str]] = {}
+        """Time, evidence and remedy, by the code of the finding."""
+        self._unstored = self._dropped = self._damages = 0
+
+    def configure(self, sinks: Mapping[str, SinkPart], proxy: Proxy | None) -> None:
+        """Deliver to these sinks from now on. Events wait for a name, so they follow a changed address."""
+        same = {name: one for name, one in self._senders.items() if (one.part, one.proxy) == (sinks.get(name), proxy)}
+        self._senders = {name: same.get(name) or _Sender(part, proxy) for name, part in sinks.items()}
+        self._configured.set()
+
+    async def run(self) -> None:
+        """Deliver until cancelled."""
+        tasks: dict[_Sender, asyncio.Task[None]] = {}
+        try:
+            async with asyncio.TaskGroup() as group:
+                while True:
+                    self._configured.clear()
+                    for gone in tasks.keys() - self._senders.values():
+                        tasks.pop(gone).cancel()
+                    for name, sender in self._senders.items():
+                        tasks[sender] = tasks.get(sender) or group.create_task(self._deliver(name, sender))
+                    with suppress(StoreFault):  # ``add`` reports it if it costs events
+                        await self._stored(self._outbox.maintain)
+                    await _wait(self._configured, MAINTAIN_EVERY_S)
+        finally:
+            await self._stored(self._outbox.close)
+
+    async def add(self, stream: str, sink: str, events: Sequence[Mapping[str, Any]], label: Sequence[str] = ()) -> None:
+        """Store events with ``id``, ``site`` and ``stream``. Those that cannot be stored are counted and reported."""
+        bodies = [orjson.dumps({"site": self._site, "stream": stream, **one}) for one in events]
+        fitting = [one for one in bodies if len(one) <= EVENT_BYTES_MAX]
+        if len(fitting) < len(bodies):
+            self._unstored += len(bodies) - len(fitting)
+            evidence = f"events of the stream {stream} were dropped: they have more than {EVENT_BYTES_MAX >> 10} KiB"
+            self._lose("event-size", evidence, "let its model give shorter answers")
+        if not fitting:
+            return
+        try:
+            await self._stored(self._outbox.add, stream, sink, label, fitting)
+        except StoreFault as error:
+            self._unstored += len(fitting)
+            self._lose("outbox-disk", f"events were dropped, because {error.what}: {error.why}", error.mend)
+        if sender := self._senders.get(sink):
+            sender.added.set()
+        self._added.set()
+        self._added = asyncio.Event()
+
+    def status(self) -> dict[str, Any]:
+        """Return counters since the start, and the current problems."""
+        outbox = self._outbox
+        return {
+            "bytes": outbox.used_bytes,
+            "dropped": outbox.dropped + self._unstored,
+            "sinks": {
+                name: {"waiting": outbox.waiting[name], "delivered": one.delivered, "problem": str(one.problem or "")}
+                for name, one in self._senders.items()
+            },
+            "problems": [dict(zip(("code", "evidence", "remedy"), one, strict=True)) for one in self._problems()],
+        }
+
+    def _problems(self) -> Iterator[tuple[str, str, str]]:
+        for name, sender in self._senders.items():
+            if (error := sender.problem) is not None:
+                cause = ": ".join(filter(None, (error.what, error.why)))
+                yield f"sink-{name}", f"the sink {name} gets no events: {cause}", error.mend
+        for code, (at, evidence, remedy) in self._losses.items():
+            if monotonic_s() - at < LOSS_SHOWN_S:
+                yield code, evidence, remedy
+
+    async def events_response(self, request: web.Request) -> web.StreamResponse:
+        """Send the events of the stream ``name`` that follow ``Last-Event-ID``, or else those from now on."""
+        try:
+            last_id = await self._stored(self._outbox.last_id)
+        except StoreFault as error:
+            raise web.HTTPServiceUnavailable(text=str(error)) from None
+        last_id = min(last_id, int(request.headers.get("Last-Event-ID", last_id)))
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        with suppress(ConnectionError, StoreFault):  # the reader resumes
+            await response.prepare(request)
+            await response.write(b"id: %d\n\n" % last_id)  # so that it can, even before its first event
+            written_at = monotonic_s()
+            while True:
+                added = self._added
+                events = await self._stored(self._outbox.after, request.match_info["name"], last_id)
+                if events or monotonic_s() - written_at >= IDLE_S:
+                    await response.write(b"".join(b"id: %d\ndata: %b\n\n" % (e.id, e.body) for e in events) or b":\n")
+                    written_at = monotonic_s()
+                if events:
+                    last_id = events[-1].id
+                else:
+                    await _wait(added, written_at + IDLE_S - monotonic_s())
+        return response
+
+    async def _deliver(self, name: str, sender: _Sender) -> None:
+        pause_s = 0.0
+        try:
+            while True:
+                sender.added.clear()
+                try:
+                    has_more = await self._send_batch(name, sender)
+                except AtollError as error:
+                    sender.thread.submit(sender.disconnect)
+                    # Servers close idle connections, so the first failure of a connection is no news.
+                    if pause_s or not isinstance(error, Unreachable):
+                        if str(error) != str(sender.problem):
+                            _log.warning("the sink %s gets no events: %s", name, error)
+                        sender.problem = error
+                    pause_s = min(max(2 * pause_s, RETRY_S_MIN), RETRY_S_MAX)
+                    await asyncio.sleep(max(pause_s, error.retry_after_s if isinstance(error, Busy) else 0.0))
+                    continue
+                if sender.problem is not None:
+                    _log.info("the sink %s gets events again", name)
+                sender.problem, pause_s = None, 0.0
+                if not has_more:
+                    await (asyncio.sleep(PUBLIC_PAUSE_S) if sender.part.public else _wait(sender.added, IDLE_S))
+        finally:
+            sender.thread.submit(sender.disconnect)
+            sender.thread.shutdown(wait=False)
+
+    async def _send_batch(self, name: str, sender: _Sender) -> bool:
+        """Send the next batch, which may be empty; return whether it has left a backlog."""
+        run = asyncio.get_running_loop().run_in_executor
+        connection = await run(sender.thread, sender.connected)
+        events = await self._stored(self._outbox.next_batch, name)
+        has_more = 0 < len(events) < self._outbox.waiting[name]
+        if events and sender.part.public:
+            await self._write_audit(name, sender, connection.host, events)
+        await run(sender.thread, connection.send, [one.body for one in events])
+        if events:
+            with suppress(StoreFault):  # at worst, they are sent again after a restart
+                await self._stored(self._outbox.acknowledge, name, events[-1].id)
+            sender.delivered += len(events)
+            sender.audited.clear()
+        return has_more
+
+    async def _write_audit(self, name: str, sender: _Sender, host: str, events: list[Event]) -> None:
+        """Write one entry for each stream and label, except for events that have one from a failed attempt."""
+        groups: defaultdict[tuple[str, tuple[str, ...]], list[Event]] = defaultdict(list)
+        for one in events:
+            if one.id > sender.audited.get((host, one.stream, one.label), 0):
+                groups[one.stream, one.label].append(one)
+        for (stream, label), some in groups.items():
+            ids, size = [one.id for one in some], sum(len(one.body) for one in some)
+            await self._audit(sink_batches.batch(name, host, sender.part.jurisdiction or "", stream, label, ids, size))
+            sender.audited[host, stream, label] = ids[-1]
+
+    async def _stored(self, method: Callable[[*Ts], T], *arguments: *Ts) -> T:
+        """Call a method of the outbox in its thread, and note what it has lost."""
+        outbox = self._outbox
+        try:
+            return await asyncio.get_running_loop().run_in_executor(self._thread, method, *arguments)
+        finally:
+            dropped, damages = outbox.dropped, outbox.damages
+            if damages > self._damages:
+                evidence = "the outbox was damaged, and the events that waited in it are lost"
+                self._lose("outbox-damaged", evidence, f"check the disk, and delete {outbox.damaged_path}")
+            elif dropped > self._dropped:
+                evidence = f"the outbox is at its limit, and has dropped its {dropped:,} oldest events"
+                self._lose("outbox-full", evidence, "bring the sink back, and check the free space of state_dir")
+            self._dropped, self._damages = dropped, damages
+
+    def _lose(self, code: str, evidence: str, remedy: str) -> None:
+        if monotonic_s() - self._losses.get(code, (-math.inf,))[0] >= LOSS_SHOWN_S:
+            _log.warning("%s", evidence)
+        self._losses[code] = monotonic_s(), evidence, remedy
+
+
+async def _wait(event: asyncio.Event, timeout_s: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()

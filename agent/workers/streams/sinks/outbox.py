@@ -1,0 +1,256 @@
+"""The events of a site's streams, in an SQLite file of their own. Only one thread may call the methods.
+
+An event waits until its sink has taken it, and then stays for readers that resume by id. Room is made first from events
+that wait for no sink, and then from the oldest that do, which count as dropped.
+
+Ids only grow. The name of an empty file reserves them, so they outlive a damaged database, and renaming needs no disk
+space. They also catch up with the clock, in microseconds, which covers a site that is restored without this folder.
+Ages are measured in running time, so that setting the clock expires nothing.
+"""
+
+import logging
+import shutil
+import sqlite3
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final, LiteralString, NamedTuple
+from zlib import crc32
+
+from agent.drivers.system import clock
+from agent.drivers.system.directory_fsync_and_listing import synced
+from agent.foundation.disk_space import RESERVE_BYTES
+from agent.foundation.errors import StoreFault
+
+BYTES_MAX: Final = 256 << 20
+"""About 700,000 events of a tracker."""
+BYTES_MIN: Final = 1 << 20
+"""The file may grow to this size even if the disk is nearly full."""
+FREE_BYTES_MIN: Final = 2 * RESERVE_BYTES
+"""With less free space the file stops growing, well before the site's database is short of room."""
+AGE_S_MAX: Final = 7 * 86400.0
+BATCH_EVENTS_MAX: Final = 100
+BATCH_BYTES_MAX: Final = 64 << 10
+"""Web frameworks refuse bodies from 100 kB on."""
+_PAGE_BYTES: Final = 4096
+_SPARE_BYTES: Final = 8 * _PAGE_BYTES
+"""For the pages that an insertion splits."""
+_IDS_RESERVED: Final = 100_000
+_IDS_BEHIND_MAX: Final = 3600 * 10**6
+_CLOCK_ID_MAX: Final = 1 << 52
+"""Keeps ids exact in JavaScript, whatever the clock says."""
+_SCHEMA: Final = f"""
+PRAGMA page_size = {_PAGE_BYTES}; PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = WAL;
+PRAGMA synchronous = NORMAL; PRAGMA wal_autocheckpoint = 256; PRAGMA journal_size_limit = {2 << 20};
+CREATE TABLE IF NOT EXISTS events (
+    id INTEGER PRIMARY KEY, stream TEXT, sink TEXT, label TEXT, running_s REAL, checksum INTEGER, body BLOB);
+CREATE INDEX IF NOT EXISTS by_stream ON events (stream);
+CREATE INDEX IF NOT EXISTS by_sink ON events (sink);
+"""
+
+_log = logging.getLogger("atoll.outbox")
+
+
+class Event(NamedTuple):
+    """A stored event."""
+
+    id: int
+    stream: str
+    sink: str
+    """The sink that it waits for; empty if there is none."""
+    label: tuple[str, ...]
+    """Residency label of its source."""
+    body: bytes
+    """A JSON object on one line."""
+
+
+class _Altered(sqlite3.DatabaseError):
+    """An event does not match its checksum. SQLite checks only the structure of its pages."""
+
+    sqlite_errorcode = sqlite3.SQLITE_CORRUPT
+
+
+class Outbox:
+    """Opens its file when needed. A method raises ``StoreFault`` if the disk refuses, and may be called again."""
+
+    def __init__(
+        self,
+        folder: Path,
+        bytes_max: int = BYTES_MAX,
+        wall_s: Callable[[], float] = clock.wall_s,
+        monotonic_s: Callable[[], float] = clock.monotonic_s,
+    ) -> None:
+        self.path, self.damaged_path = folder / "outbox.db", folder / "outbox.db.damaged"
+        self.bytes_max = bytes_max
+        self.used_bytes = self.dropped = self.damages = 0
+        self.waiting: Counter[str] = Counter()
+        """Events by sink."""
+        self._wall_s, self._monotonic_s = wall_s, monotonic_s
+        self._database: sqlite3.Connection | None = None
+        self._taken: dict[str, int] = {}
+        """The last id that each sink has taken, so that delivery goes on while the disk refuses writes."""
+        self._last_id = self._reserved = 0
+        self._started_at = 0.0
+
+    def add(self, stream: str, sink: str, label: Sequence[str], bodies: Sequence[bytes]) -> None:
+        """Store JSON objects that are not empty, each with a new ``id`` as its first key."""
+        self._write(lambda: self._add(stream, sink, label, bodies))
+
+    def _write(self, change: Callable[[], None]) -> None:
+        try:
+            change()
+        except StoreFault:  # a damaged file is out of the way now, and a checkpoint frees the write-ahead log
+            self.maintain()
+            change()
+
+    def _add(self, stream: str, sink: str, label: Sequence[str], bodies: Sequence[bytes]) -> None:
+        with self._opened() as database:
+            self._make_room(database, 2 * sum(map(len, bodies)) + _SPARE_BYTES)
+            with database:
+                for body in bodies:
+                    number = self._next_id()
+                    whole = b'{"id":%d,%b' % (number, body[1:])
+                    row = number, stream, sink, ",".join(label), self._running_s(), crc32(whole), whole
+                    database.execute("INSERT INTO events VALUES (?, ?, ?, ?, ?, ?, ?)", row)
+            self.waiting[sink] += len(bodies) if sink else 0
+
+    def next_batch(self, sink: str) -> list[Event]:
+        """Return the oldest events that wait for a sink."""
+        with self._opened() as database:
+            return _select(database, "sink = ? AND id > ?", sink, self._taken.get(sink, 0))
+
+    def acknowledge(self, sink: str, last_id: int) -> None:
+        """Note that a sink has taken its events up to this one."""
+        self._write(lambda: self._acknowledge(sink, last_id))
+
+    def _acknowledge(self, sink: str, last_id: int) -> None:
+        with self._opened() as database, database:
+            count = "SELECT count(*) FROM events WHERE sink = ? AND id > ? AND id <= ?"
+            self.waiting[sink] -= database.execute(count, (sink, self._taken.get(sink, 0), last_id)).fetchone()[0]
+            self._taken[sink] = last_id
+            database.execute("UPDATE events SET sink = '' WHERE sink = ? AND id <= ?", (sink, last_id))
+
+    def after(self, stream: str, last_id: int) -> list[Event]:
+        """Return the next batch of a stream's events, delivered or not."""
+        with self._opened() as database:
+            return _select(database, "stream = ? AND id > ?", stream, last_id)
+
+    def last_id(self) -> int:
+        """Return an id that no stored event exceeds, and every later one will."""
+        with self._opened():
+            return self._last_id
+
+    def maintain(self) -> None:
+        """Delete expired events, and make the others safe from a power cut."""
+        with self._opened() as database:
+            first_kept = "SELECT id FROM events WHERE running_s > ? ORDER BY id LIMIT 1"
+            kept = database.execute(first_kept, (self._running_s() - AGE_S_MAX,)).fetchone()
+            while expired := _select(database, "id < ?", kept[0] if kept else self._last_id + 1):
+                self._delete(database, expired)
+            database.execute("PRAGMA wal_checkpoint")
+            self.used_bytes = _sizes(database)[1]
+
+    def close(self) -> None:
+        """Close the file."""
+        if self._database is not None:
+            self._database.close()
+            self._database = None
+
+    def _running_s(self) -> float:
+        return self._monotonic_s() - self._started_at
+
+    def _make_room(self, database: sqlite3.Connection, wanted_bytes: int) -> None:
+        growth_max = max(0, shutil.disk_usage(self.path).free - FREE_BYTES_MIN)
+        limit = min(self.bytes_max, max(BYTES_MIN, _sizes(database)[0] + growth_max))
+        while _sizes(database)[1] + wanted_bytes > limit:
+            if not (oldest := _select(database, "sink = ''") or _select(database, "TRUE")):
+                break
+            self._delete(database, oldest)
+
+    def _delete(self, database: sqlite3.Connection, events: Sequence[Event]) -> None:
+        with database:
+            database.executemany("DELETE FROM events WHERE id = ?", [(one.id,) for one in events])
+        lost = Counter(one.sink for one in events if one.sink and one.id > self._taken.get(one.sink, 0))
+        self.waiting.subtract(lost)
+        self.dropped += lost.total()
+
+    def _clock_id(self) -> int:
+        return min(int(self._wall_s() * 1e6), _CLOCK_ID_MAX)
+
+    def _next_id(self) -> int:
+        now = self._clock_id()
+        number = now if now - self._last_id > _IDS_BEHIND_MAX else self._last_id + 1
+        if number > self._reserved:
+            mark = self.path.with_name(f"outbox.ids.{self._reserved}")
+            mark.touch()
+            mark.rename(mark.with_suffix(f".{number + _IDS_RESERVED}"))
+            synced(mark.parent)
+            self._reserved = number + _IDS_RESERVED
+        self._last_id = number
+        return number
+
+    @contextmanager
+    def _opened(self) -> Iterator[sqlite3.Connection]:
+        try:
+            yield self._database or self._open()
+        except (sqlite3.DatabaseError, UnicodeDecodeError, OSError) as error:
+            # A damaged schema gives SQLITE_ERROR, and damaged text an error without a code.
+            code = getattr(error, "sqlite_errorcode", sqlite3.SQLITE_ERROR) & 0xFF
+            is_damage = code in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR)
+            if is_damage and not isinstance(error, OSError):
+                with suppress(OSError):  # the next call tries again
+                    self._move_aside()
+            mend = "check the free space and the health of the disk of state_dir"
+            raise StoreFault("the outbox cannot be used", why=str(error), mend=mend) from error
+
+    def _open(self) -> sqlite3.Connection:
+        self.path.parent.mkdir(0o700, parents=True, exist_ok=True)
+        marks = (one.suffix[1:] for one in self.path.parent.glob("outbox.ids.*"))
+        self._reserved = max((int(one) for one in marks if one.isdecimal()), default=0)
+        database = sqlite3.connect(self.path)
+        try:
+            database.executescript(_SCHEMA)
+            newest = database.execute("SELECT id, CAST(running_s AS REAL) FROM events ORDER BY id DESC LIMIT 1")
+            last_id, running_s = newest.fetchone() or (0, 0.0)
+            _select(database, "id = ?", last_id)  # a damaged id must not be continued
+            waiting = database.execute("SELECT sink, count(*) FROM events WHERE sink > '' GROUP BY sink")
+            self.waiting = Counter(dict(waiting))
+        except BaseException:
+            database.close()
+            raise
+        self._last_id = max(self._last_id, last_id, self._reserved, self._clock_id())
+        self._database, self._started_at = database, self._monotonic_s() - (running_s or 0.0)
+        return database
+
+    def _move_aside(self) -> None:
+        """Keep only the latest damaged file, so that a bad disk does not fill up with them."""
+        self.close()
+        Path(f"{self.path}-wal").unlink(missing_ok=True)
+        self.path.replace(self.damaged_path)
+        self.damages += 1
+        self.dropped += self.waiting.total()
+        self.waiting = Counter()
+        _log.error("the outbox is damaged, and was moved to %s", self.damaged_path)
+
+
+def _sizes(database: sqlite3.Connection) -> tuple[int, int]:
+    """Return the bytes of the file, and how many of them are in use."""
+    pages, free = (database.execute(f"PRAGMA {one}_count").fetchone()[0] for one in ("page", "freelist"))
+    return pages * _PAGE_BYTES, (pages - free) * _PAGE_BYTES
+
+
+def _select(database: sqlite3.Connection, condition: LiteralString, *values: object) -> list[Event]:
+    """Return a batch of the oldest events that meet a condition."""
+    query = f"SELECT id, stream, sink, label, checksum, body FROM events WHERE {condition} ORDER BY id LIMIT ?"  # noqa: S608 - a literal
+    events: list[Event] = []
+    size = 0
+    with closing(database.execute(query, (*values, BATCH_EVENTS_MAX))) as rows:
+        for number, stream, sink, label, checksum, body in rows:
+            if not isinstance(body, bytes) or crc32(body) != checksum or not body.startswith(b'{"id":%d,' % number):
+                raise _Altered(f"event {number} is damaged")
+            size += len(body)
+            if events and size > BATCH_BYTES_MAX:
+                break
+            events.append(Event(number, stream, sink, tuple(str(label).split(",")) if label else (), body))
+    return events

@@ -1,0 +1,143 @@
+"""Delivery to Debian's mosquitto and to an HTTP server."""
+
+import asyncio
+import hmac
+import json
+from contextlib import asynccontextmanager, suppress
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+
+from agent.audit.sink_batches import permitted
+from agent.config.stream_settings import SinkPart
+from agent.drivers.network.http_proxy import Proxy
+from agent.foundation.errors import ConfigError, Refused
+from agent.wire.residency_matching import Group
+from agent.workers.streams.sinks.connections import allowed_addresses, connect
+from agent.workers.streams.sinks.delivery import Delivery
+from tests.mosquitto import Mosquitto
+
+pytestmark = pytest.mark.process
+
+
+@asynccontextmanager
+async def running(folder, sinks, audit=None, proxy=None, **options):
+    delivery = Delivery(folder / "outbox", "berlin", audit, **options)
+    delivery.configure(sinks, proxy)
+    task = asyncio.create_task(delivery.run())
+    try:
+        yield delivery
+    finally:
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await task
+
+
+async def until(is_done):
+    async with asyncio.timeout(120):
+        while not is_done():  # noqa: ASYNC110 - nothing signals it
+            await asyncio.sleep(0.02)
+
+
+def problems(delivery):
+    return {one["code"]: one["evidence"] for one in delivery.status()["problems"]}
+
+
+async def test_a_wrong_password_and_an_outage_are_reported_and_lose_nothing(tmp_path):
+    (file := tmp_path / "password").write_text("wrong\n")
+    with Mosquitto(tmp_path, users={"shop": "p@ss#w0rd^!"}) as broker:
+        got = broker.subscribe("#")
+        part = SinkPart(broker.url("atoll/{site}/{stream}/{event}"), user="shop", password_file=file)
+        async with running(tmp_path, {"shop": part}) as delivery:
+            await delivery.add("visitors", "shop", [{"event": "left", "n": one} for one in range(150)])
+            await until(lambda: "refuses the user or password" in str(problems(delivery)))
+            file.write_text("p@ss#w0rd^!\r\n", encoding="utf-16")
+            await until(lambda: delivery.status()["sinks"]["shop"] == {"waiting": 0, "delivered": 150, "problem": ""})
+            broker.stop()
+            await delivery.add("visitors", "shop", [{"event": "left", "n": 150}])
+            await until(lambda: "accepts no connection" in str(problems(delivery)))
+            broker.start()
+            await until(lambda: not problems(delivery) and 150 in [one["n"] for one in got.events()])
+        assert list({one["id"]: one["n"] for one in got.events()}.values()) == list(range(151))
+        assert got.messages()[0][0] == "atoll/berlin/visitors/left"
+
+
+async def test_a_public_webhook_gets_a_signed_batch_after_one_audit_entry_until_it_takes_it(tmp_path):
+    (key := tmp_path / "key").write_text("secret\n")
+    entries, posts, statuses = [], [], [307, 500, 204]
+
+    async def audit(decision):
+        entries.append(permitted(decision, [Group("EU", ("DE",))]))
+
+    async def receive(request):
+        posts.append((request.path_qs, len(entries), request.headers["Atoll-Signature"], await request.read()))
+        return web.Response(status=statuses.pop(0), headers={"Location": "/other"})
+
+    async with RawTestServer(receive) as server:
+        url = str(server.make_url("/in?token=a"))
+        async with running(tmp_path, {}, audit) as delivery:
+            await delivery.add("visitors", "cloud", [{"n": 0}, {"n": 1}], ["EU"])
+            delivery.configure({"cloud": SinkPart(url, public=True, jurisdiction="US")}, None)
+            await until(lambda: "must stay in EU, and the sink is in US" in str(problems(delivery)))
+            assert posts == entries == []
+            delivery.configure({"cloud": SinkPart(url, secret_file=key, public=True, jurisdiction="DE")}, None)
+            await until(lambda: delivery.status()["sinks"]["cloud"]["delivered"])
+    body = posts[0][-1]
+    assert posts == [("/in?token=a", 1, f"sha256={hmac.new(b'secret', body, 'sha256').hexdigest()}", body)] * 3
+    first, last = (one["id"] for one in json.loads(body)["events"])
+    assert (entries[0].subject, entries[0].allowed_by) == (f"events {first} to {last} (2) for 127.0.0.1", "EU")
+
+
+@pytest.mark.parametrize("scheme", ["https", "mqtts"])
+async def test_only_a_public_sink_is_reached_through_the_proxy(tmp_path, monkeypatch, scheme):
+    monkeypatch.setattr(Proxy, "is_for", lambda *_: True)  # it leaves out loopback
+    asked = set()
+
+    async def refuse(reader, writer):
+        asked.add((await reader.read(999)).split(b"\r")[0])
+        writer.write(b"HTTP/1.1 407 No\r\n\r\n")
+        writer.close()
+
+    with Mosquitto(tmp_path, tls=True) as broker:
+        async with await asyncio.start_server(refuse, "127.0.0.1") as server:
+            proxy, url = Proxy(*server.sockets[0].getsockname()), f"{scheme}://127.0.0.1:{broker.port}/a"
+            sinks = {"far": SinkPart(url, public=True, jurisdiction="DE"), "near": SinkPart(url)}
+            async with running(tmp_path, sinks, proxy=proxy) as delivery:
+                await until(lambda: len(problems(delivery)) == 2)
+    assert asked == {b"CONNECT 127.0.0.1:%d HTTP/1.1" % broker.port}
+    assert "it wants a password" in problems(delivery)["sink-far"]
+    assert "is not trusted" in problems(delivery)["sink-near"]
+
+
+def test_a_public_address_needs_consent():
+    assert allowed_addresses(["192.0.2.1", "127.0.0.1"], is_public=False) == ["127.0.0.1"]
+    assert allowed_addresses(["192.0.2.1"], is_public=True) == ["192.0.2.1"]
+    with pytest.raises(Refused, match="public = true"):
+        allowed_addresses(["192.0.2.1"], is_public=False)
+
+
+@pytest.mark.parametrize(
+    "url", ["mqtt://%s", "mqtt://%s/TOKEN/#", "mqtt://%s/{TOKEN}", "http://a:TOKEN@%s", "ftp://%s"]
+)
+async def test_a_wrong_address_in_a_file_is_refused_without_repeating_it(tmp_path, url):
+    async with RawTestServer(None) as server:
+        (tmp_path / "url").write_text(url % f"127.0.0.1:{server.port}")
+        with pytest.raises(ConfigError, match="the address must") as raised:
+            connect(SinkPart(url_file=tmp_path / "url"), None)
+    assert "TOKEN" not in str(raised.value)
+
+
+async def test_each_way_of_losing_events_is_counted_and_reported(tmp_path):
+    (folder := tmp_path / "outbox").touch()
+    delivery = Delivery(folder, "berlin", None)
+    await delivery.add("visitors", "", [{"n": 1}, {"text": "x" * 70_000}])
+    assert (set(problems(delivery)), delivery.status()["dropped"]) == ({"outbox-disk", "event-size"}, 2)
+    folder.unlink()
+    folder.mkdir()
+    (folder / "outbox.db").write_text("no database" * 999)
+    async with running(tmp_path, {}, bytes_max=1 << 20) as delivery:
+        for _ in range(30):
+            await delivery.add("visitors", "shop", [{"text": "x" * 50_000}])
+        assert set(problems(delivery)) == {"outbox-damaged", "outbox-full"}
+        assert 10 <= delivery.status()["dropped"] < 20
