@@ -99,11 +99,11 @@ def _check_length(json_bytes: int) -> None:
 def _tensor_as_json(output: Mapping[str, Any], content: bytes, like: bytes) -> bytes:
     """Return a tensor as nested lists; 16-bit floats come in binary, as ``content``."""
     if "data" in output:
-        return write_json(_nested(output["data"], output["shape"]), like=like)
+        return write_json(nested_lists(output["data"], output["shape"]), like=like)
     _check_length(len(content) * CHARS_OF_HALF_FLOATS)
-    values = _half_floats(content, output["datatype"])
+    values = half_floats(content, output["datatype"])
     like = b"" if all(map(isfinite, values)) else b"NaN"
-    return write_json(_nested(values, output["shape"]), like=like)
+    return write_json(nested_lists(values, output["shape"]), like=like)
 
 
 def _as_json(kind: Kind, content: bytes) -> bytes:
@@ -120,7 +120,7 @@ def _accepts(accept: str, content_type: str) -> bool:
     return not ranges or not ranges.isdisjoint(wanted) or JSON not in ranges
 
 
-def _nested(values: list[Any], shape: Sequence[int]) -> Any:
+def nested_lists(values: list[Any], shape: Sequence[int]) -> Any:
     """Return the values, which are in row-major order, as lists within lists."""
     if 0 in shape:
         shape = shape[: shape.index(0) + 1]  # [1, 0, 4] is [[]]
@@ -130,7 +130,7 @@ def _nested(values: list[Any], shape: Sequence[int]) -> Any:
     return values if shape else values[0]
 
 
-def _half_floats(content: bytes, datatype: str) -> list[float]:
+def half_floats(content: bytes, datatype: str) -> list[float]:
     """Return the numbers of a FP16 or BF16 tensor."""
     if datatype == "FP16":
         return list(struct.unpack(f"<{len(content) // 2}e", content))

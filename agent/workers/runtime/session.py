@@ -24,13 +24,14 @@ from agent.foundation.errors import Malformed, Refused, UsageError
 from agent.serving.datatypes import datatype_of_onnx
 from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.serving.named.model_names import NOTE, fits
+from agent.serving.onnx.class_labels import labels_in
 from agent.serving.onnx.external_data import weights_file
 from agent.serving.onnx.non_onnx_file_detection import advice, wrong_file_type
 from agent.serving.request import InferRequest, WantedOutput
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed, Terminated
 from agent.workers.runtime.plugin_providers import is_plugin, plugin_gpu
 from agent.workers.runtime.tensors import Array, numpy_type
-from agent.workers.runtime.triton_classification import best_classes, labels_in
+from agent.workers.runtime.triton_classification import best_classes
 from agent.workers.sandbox import cuda_libraries
 
 CPU_PROVIDER = "CPUExecutionProvider"

@@ -1,39 +1,17 @@
 """Triton's classification extension: returns the top classes as text.
 
 For the ``n`` best classes of an output the client gets texts ``value:index:label``, best first. Labels come
-from the ONNX file's metadata, key ``labels`` or ``names``: one class per line, a JSON list, or a dictionary by
-index as written by Ultralytics. Without labels the texts are ``value:index``.
+from the ONNX file's metadata (``serving.onnx.class_labels``). Without labels the texts are ``value:index``.
 
 Source: triton-inference-server/server ``docs/protocol/extension_classification.md``.
 """
 
-import ast
 from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
 
 from agent.workers.runtime.tensors import Array
-
-KEYS = ("labels", "names")
-LABELS_MAX = 1 << 20
-"""Most labels read; more classes than any known model has."""
-
-
-def labels_in(metadata: Mapping[str, str]) -> dict[int, str]:
-    """Parse the labels in a model's metadata, by class index; empty if there are none."""
-    text = next((metadata[key] for key in KEYS if metadata.get(key)), "")
-    found: Any = None
-    if text.lstrip().startswith(("[", "{")):
-        try:
-            found = ast.literal_eval(text.strip())
-        except (ValueError, SyntaxError, MemoryError, RecursionError):
-            return {}
-    if isinstance(found, dict):
-        pairs = [(str(index), label) for index, label in found.items()]
-        return {int(index): str(label) for index, label in pairs if index.isdecimal()}
-    lines = found if isinstance(found, list) else text.splitlines()
-    return {index: str(label) for index, label in enumerate(lines[:LABELS_MAX])}
 
 
 def best_classes(scores: Array, count: int, labels: Mapping[int, str], *, is_batch: bool) -> Array:

@@ -3,7 +3,8 @@
 import numpy as np
 import pytest
 
-from agent.workers.runtime.triton_classification import best_classes, labels_in
+from agent.serving.onnx.class_labels import labels_in
+from agent.workers.runtime.triton_classification import best_classes
 
 
 @pytest.mark.parametrize(

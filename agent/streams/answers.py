@@ -1,0 +1,222 @@
+"""Reads the answer of any model as detections, a class or a plain value. ``docs/streams/models.md`` lists the forms."""
+
+import math
+import struct
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import lru_cache
+from statistics import fmean
+from typing import Any, Final, TypeAlias
+
+from agent.foundation.errors import Unreachable, UsageError
+from agent.serving.json_with_nan import read_json
+from agent.serving.model_signature import PYTHON, Signature
+from agent.serving.named.answers import named_answer, predicted_answer
+from agent.serving.named.model_names import KNOWN_MAX, Prediction, names_of
+from agent.serving.named.questions import ARRAY_CODES
+from agent.serving.onnx.class_labels import labels_in
+from agent.serving.onnx.ultralytics_signature import ANSWER, picture_signature
+from agent.serving.plain_output_conversion import half_floats, nested_lists
+from agent.serving.python_function_signature import kinds_of
+
+Box: TypeAlias = tuple[float, float, float, float]
+"""Left, top, right and bottom."""
+
+SCORE_MIN: Final = 0.4
+"""The score from which a box counts, unless a stream sets another."""
+SCORE_FLOOR: Final = 0.1
+"""Weaker boxes are dropped. Those between the two scores can continue a track."""
+DETECTIONS_MAX: Final = 300
+"""The best are kept, as by Ultralytics: matching them with tracks takes quadratic time."""
+VALUES_MAX: Final = 200_000
+"""Numbers in one output. Reading them stops the site's other streams for some 20 ms."""
+CORNERS: Final = ("xmin", "ymin", "xmax", "ymax")
+_CODES: Final = ARRAY_CODES | {"BOOL": "?", "UINT16": "H", "UINT32": "I", "UINT64": "Q"}
+_OTHER_FORM: Final = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError)
+
+
+@dataclass(frozen=True, slots=True)
+class Detection:
+    """An object in a picture, with its box in pixels."""
+
+    label: str
+    score: float
+    box: Box
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """What a model has said: ``detections``, or a ``label``, or else only a ``value``."""
+
+    detections: tuple[Detection, ...] | None = None
+    label: str | None = None
+    confidence: float | None = None
+    """The probability of the label, or the best score of the detections."""
+    value: Any = None
+    """The answer as JSON; None for a detector."""
+
+    def only(self, classes: Collection[str] = (), score_min: float = SCORE_MIN) -> "Result":
+        """Return the result without weaker boxes, and without other classes if some are named."""
+        if self.detections is None:
+            return self
+        kept = (one for one in self.detections if one.score >= score_min and (not classes or one.label in classes))
+        return replace(self, detections=tuple(kept))
+
+
+def overlap(one: Sequence[float], other: Sequence[float]) -> float:
+    """Return the intersection over union of two boxes."""
+    width, height = (min(one[n + 2], other[n + 2]) - max(one[n], other[n]) for n in (0, 1))
+    if width <= 0 or height <= 0:
+        return 0.0
+    return width * height / (sum((box[2] - box[0]) * (box[3] - box[1]) for box in (one, other)) - width * height)
+
+
+def scaled(box: Box, across: float, down: float) -> Box:
+    """Return the box in a picture that is stretched by these factors."""
+    return box[0] * across, box[1] * down, box[2] * across, box[3] * down
+
+
+def read_answer(value: Any, labels: Mapping[int, str] | None = None, *, may_have_boxes: bool = True) -> Result:
+    """Read an answer in JSON; ``labels`` name the classes that it gives as numbers."""
+    if may_have_boxes:
+        with suppress(*_OTHER_FORM):
+            found = sorted(_detections(value, labels or {}), key=lambda one: -one.score)[:DETECTIONS_MAX]
+            return Result(tuple(found), confidence=found[0].score if found else 0.0)
+    with suppress(*_OTHER_FORM):
+        label, score = _best_class(value, labels or {})
+        return Result(None, label, score if score is None or math.isfinite(score) else None, value)
+    return Result(value=value)
+
+
+def read_response(body: bytes, json_bytes: int | None, signature: Signature, *, may_have_boxes: bool = True) -> Result:
+    """Read a response of the Open Inference Protocol. Outputs that are files, such as pictures, are left out.
+
+    Raises:
+        AtollError: it does not decode, is too large, or does not fit the names in the model's file.
+    """
+    try:
+        outputs = _outputs(body, json_bytes, signature)
+    except (*_OTHER_FORM, struct.error) as error:
+        raise Unreachable("the answer does not decode", why=type(error).__name__) from None
+    value = next(iter(outputs.values())) if len(outputs) == 1 and "boxes" not in outputs else outputs
+    with suppress(*_OTHER_FORM):
+        if (names := names_of(signature)) is None:
+            if signature.platform == PYTHON and may_have_boxes and _are_boxes(value):
+                value = {"boxes": value}
+        elif names.entries and names.terms:
+            value = predicted_answer(names.entries, [row for (row,) in outputs.values()])
+        elif names.prediction is not None:
+            (row,) = outputs[signature.outputs[names.prediction.output].name]
+            value = named_answer(names.prediction, row if isinstance(row, list) else [row])
+    return read_answer(value, _labels(signature.notes), may_have_boxes=may_have_boxes)
+
+
+@lru_cache(KNOWN_MAX)
+def _labels(notes: tuple[tuple[str, str], ...]) -> dict[int, str]:
+    return labels_in(dict(notes))
+
+
+def _outputs(body: bytes, json_bytes: int | None, signature: Signature) -> dict[str, Any]:
+    """Return each output as a value of JSON."""
+    at, found, kinds = json_bytes or len(body), {}, dict(kinds_of(signature).outputs)
+    if picture_signature(signature):
+        kinds.setdefault(ANSWER.name, "json")
+    for output in read_json(body[:at])["outputs"]:
+        content = body[at : at + output.get("parameters", {}).get("binary_data_size", 0)]
+        at, name, count = at + len(content), output["name"], math.prod(output["shape"])
+        if count > VALUES_MAX:
+            raise UsageError(
+                f"output {name!r} has {count} numbers, and the limit is {VALUES_MAX}",
+                mend="call the model from a Python model that returns boxes, a class or a few values",
+            )
+        if (kind := kinds.get(name, "tensor")) not in ("tensor", "json", "text"):
+            continue
+        values = output["data"] if "data" in output else _elements(content, output["datatype"], count)
+        if kind == "tensor":
+            found[name] = nested_lists(values, output["shape"])
+        else:
+            found[name] = read_json(values[0].encode()) if kind == "json" else values[0]
+    return found
+
+
+def _elements(content: bytes, datatype: str, count: int) -> list[Any]:
+    if datatype in _CODES:
+        return list(struct.unpack(f"<{count}{_CODES[datatype]}", content))
+    if datatype != "BYTES":
+        return half_floats(content, datatype)
+    texts, end = [], 0
+    for _ in range(count):
+        start, end = end + 4, end + 4 + struct.unpack_from("<I", content, end)[0]
+        texts.append(content[start:end].decode(errors="replace"))
+    return texts
+
+
+def _are_boxes(rows: Any) -> bool:
+    """Whether an array without a name has boxes in pixels. The probabilities of five classes have the same shape."""
+    is_table = isinstance(rows, list) and all(len(row) in (5, 6) and 0 <= row[4] <= 1 for row in rows)
+    return is_table and (not rows or any(row[2] >= row[0] + 1 and row[3] >= row[1] + 1 for row in rows))
+
+
+def _detections(value: Any, labels: Mapping[int, str]) -> list[Detection]:
+    """Raise one of ``_OTHER_FORM`` unless the answer is a detector's."""
+    found = []
+    for left, top, right, bottom, score, *rest in _box_rows(value):
+        (label,) = rest or [labels.get(0, "object")]
+        if (
+            score >= SCORE_FLOOR
+            and right > left
+            and bottom > top
+            and math.isfinite(right - left + bottom - top + score)
+        ):
+            found.append(Detection(_named(label, labels), score, (left, top, right, bottom)))
+    return found
+
+
+def _box_rows(value: Any) -> list[Any]:
+    match value:
+        case {"boxes": [[] | [list(), *_]]}:  # a batch of one picture
+            return _box_rows({key: value[key][0] for key in ("boxes", "scores", "labels") if key in value})
+        case {"boxes": [[_, _, _, _], *_] as boxes}:
+            columns = [value.get("scores", [1.0] * len(boxes)), *([value["labels"]] if "labels" in value else [])]
+            return [(*box, *rest) for box, *rest in zip(boxes, *columns, strict=True)]
+        case {"boxes": list(rows)} | ([] | [dict(), *_] as rows):
+            return [_box_row(one) if isinstance(one, dict) else one for one in rows]
+    raise ValueError
+
+
+def _box_row(one: dict[str, Any]) -> tuple[Any, ...]:
+    box = [one["box"][corner] for corner in CORNERS] if isinstance(one["box"], dict) else one["box"]
+    return *box, one.get("score", 1.0), one.get("label", one.get("class", "object"))
+
+
+def _named(label: Any, labels: Mapping[int, str]) -> str:
+    return label if isinstance(label, str) else labels.get(int(label), str(int(label)))
+
+
+def _best_class(value: Any, labels: Mapping[int, str]) -> tuple[str, float | None]:
+    """Raise one of ``_OTHER_FORM`` unless the answer is a classifier's."""
+    match value:
+        case str():
+            return value, None
+        case {"class": str(label), "probabilities": dict(scores)}:
+            return label, scores[label]
+        case {"label": [label], "probabilities": [row]} | {"output_label": [label], "output_probability": [row]}:
+            return _named(label, labels), max(row)  # scikit-learn
+        case {"label": str() | int() as label} | {"class": str() | int() as label}:
+            return _named(label, labels), value.get("score", value.get("confidence"))
+        case [{"probabilities": dict(first)}, *_]:  # an answer for each row of a window
+            scores = {label: fmean(one["probabilities"][label] for one in value) for label in first}
+        case [{"label": _, "score": _}, *_]:
+            scores = {_named(one["label"], labels): one["score"] for one in value}
+        case [list(row)] if len(row) == len(labels) > 1:
+            is_logits = min(row) < 0 or max(row) > 1
+            scores = named_answer(Prediction(0, tuple(labels[n] for n in range(len(row))), is_logits), row)[
+                "probabilities"
+            ]
+        case dict(scores) if len(scores) > 1 and all(isinstance(one, float) and one >= 0 for one in scores.values()):
+            if not math.isclose(sum(scores.values()), 1, abs_tol=1e-5):
+                raise ValueError
+        case _:
+            raise ValueError
+    return max(scores.items(), key=lambda pair: pair[1])

@@ -1,0 +1,193 @@
+"""Turns a model's results into a stream's events: of tracks, of changes, or of all answers.
+
+A machine knows neither the model nor the camera's timestamps, and measures in shares of the picture. So its tracks
+survive a new version, a new resolution and a clock that jumps.
+"""
+
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, Final, TypeAlias
+
+from agent.foundation.errors import UsageError
+from agent.streams.answers import SCORE_MIN, Box, Detection, Result, scaled
+from agent.streams.geometry import is_inside
+from agent.streams.tracker import FRAMES_MIN, Track, Tracker, size_of
+from agent.streams.windows import SENSORS_MAX
+
+Event: TypeAlias = dict[str, Any]
+Shapes: TypeAlias = Mapping[str, Sequence[Sequence[float]]]
+"""Lines or zones by name; each point is x and y in shares of the picture."""
+
+MARGIN: Final = 0.1
+"""How far a track must get clear of a line or zone, in sizes of its box."""
+_INSET: Final = 1e-6
+
+
+@dataclass(kw_only=True)
+class EventMachine(ABC):
+    """Makes the events of one stream and source."""
+
+    lines: Shapes = field(default_factory=dict)
+    zones: Shapes = field(default_factory=dict)
+    classes: Collection[str] = ()
+    score_min: float = 0.0
+    """0: ``SCORE_MIN`` for boxes, and any score for a class."""
+    frames_min: int = FRAMES_MIN
+    """For how many frames a changed answer must last."""
+    is_settled: bool = field(default=True, init=False)
+    """False while further frames have to confirm something."""
+    has_new_track: bool = field(default=False, init=False)
+    _aspect: float = field(default=1.0, init=False)
+
+    def step(self, result: Result, now: float, size: tuple[int, int] | None = None, key: str = "") -> list[Event]:
+        """Return the events for a frame of this width and height, or for a window of the sensor ``key``.
+
+        Raises:
+            UsageError: tracks are wanted, and the result is not a detector's.
+        """
+        if size is not None and result.detections is not None:
+            self._aspect, unit = size[0] / size[1], 1 / size[1]
+            found = result.only(self.classes, 0).detections or ()
+            result = Result(tuple(replace(one, box=scaled(one.box, unit, unit)) for one in found))
+        return list(self._events(result, now, None if size else key))
+
+    @abstractmethod
+    def _events(self, result: Result, now: float, sensor: str | None) -> Iterator[Event]:
+        """Yield the events; boxes are measured in heights of the picture."""
+
+    def _points(self, shapes: Shapes) -> dict[str, list[complex]]:
+        return {name: [complex(x * self._aspect, y) for x, y in points] for name, points in shapes.items()}
+
+    def _foot(self, box: Box) -> complex:
+        """Return the middle of the lower edge, kept within zones and lines that reach the picture's border."""
+        return complex(min(max((box[0] + box[2]) / 2, _INSET), self._aspect - _INSET), min(box[3], 1 - _INSET))
+
+    def _described(self, one: Detection) -> Event:
+        box = [round(min(max(side, 0.0), 1.0), 4) for side in scaled(one.box, 1 / self._aspect, 1)]
+        return {"class": one.label, "score": round(one.score, 3), "box": box}
+
+    def _objects(self, result: Result) -> list[Event]:
+        """Describe the boxes that count, with their zones if the source has any."""
+        objects, zones = [], self._points(self.zones)
+        for one in result.only((), self.score_min or SCORE_MIN).detections or ():
+            inside = [name for name, corners in zones.items() if is_inside(self._foot(one.box), corners)]
+            objects.append(self._described(one) | ({"zones": inside} if zones else {}))
+        return objects
+
+    def _is_unsure(self, result: Result) -> bool:
+        return result.label is not None and result.confidence is not None and result.confidence < self.score_min
+
+    def _is_other_class(self, result: Result) -> bool:
+        return bool(self.classes) and result.label is not None and result.label not in self.classes
+
+
+class AllAnswers(EventMachine):
+    """Reports every answer."""
+
+    def _events(self, result: Result, now: float, sensor: str | None) -> Iterator[Event]:  # noqa: ARG002 - stateless
+        if result.detections is not None:
+            yield {"event": "answer", "answer": self._objects(result)}
+        elif not self._is_unsure(result) and not self._is_other_class(result):
+            yield {"event": "answer", "answer": result.value} | _class_of(result)
+
+
+@dataclass(kw_only=True)
+class Changes(EventMachine):
+    """Reports the first answer and each different one: a class, a value, or the number of objects of each class."""
+
+    _states: dict[tuple[str | None, str], tuple[Any, list[Event]]] = field(default_factory=dict, init=False)
+    """By sensor and zone: the answer last reported, and the unbroken run of other answers since."""
+
+    def _events(self, result: Result, now: float, sensor: str | None) -> Iterator[Event]:  # noqa: ARG002 - counts frames
+        self.is_settled = True
+        for seen in self._answers(result):
+            key = sensor, seen.get("zone", "")
+            previous, run = self._states.pop(key, (None, []))
+            run = [] if seen["answer"] == previous else [seen, *run]
+            if len(run) >= (self.frames_min if sensor is None else 1):
+                answers = [one["answer"] for one in run]
+                usual = run[answers.index(max(answers, key=answers.count))]
+                yield {"event": "changed", **usual, "previous": previous}
+                previous, run = usual["answer"], []
+            self._states[key] = previous, run
+            self.is_settled &= not run
+        if len(self._states) > SENSORS_MAX:
+            del self._states[next(iter(self._states))]
+
+    def _answers(self, result: Result) -> Iterator[Event]:
+        if result.detections is not None:
+            objects = self._objects(result)
+            yield {"answer": dict(Counter(one["class"] for one in objects))}
+            for zone in self.zones:
+                yield {"zone": zone, "answer": dict(Counter(one["class"] for one in objects if zone in one["zones"]))}
+        elif result.label is None:
+            yield {"answer": _without_probabilities(result.value)}
+        elif not self._is_unsure(result):
+            yield {"answer": None} if self._is_other_class(result) else {"answer": result.label} | _class_of(result)
+
+
+@dataclass(kw_only=True)
+class Tracks(EventMachine):
+    """Reports objects that enter or leave the picture or a zone, or cross a line."""
+
+    tracker: Tracker = field(init=False)
+
+    def __post_init__(self) -> None:
+        """Begin without tracks."""
+        self.tracker = Tracker(self.score_min or SCORE_MIN)
+
+    def _events(self, result: Result, now: float, sensor: str | None) -> Iterator[Event]:
+        if result.detections is None or sensor is not None:
+            raise UsageError(
+                'events = "tracks" needs boxes, and the model\'s answer has none',
+                mend='use a detector (docs/streams/models.md lists the forms of boxes), or set events = "changes"',
+            )
+        confirmed, ended = self.tracker.step(result.detections, now)
+        self.has_new_track = bool(confirmed)
+        self.is_settled = all(one.id and not one.misses for one in self.tracker.tracks)
+        yield from (self._event("entered", one) for one in confirmed)
+        lines, zones = self._points(self.lines), self._points(self.zones)
+        for track in (one for one in self.tracker.tracks if not one.misses):
+            foot, margin = self._foot(track.last.box), MARGIN * size_of(track.last.box)
+            for name, (start, end) in lines.items():
+                # A crossing takes three frames, so its track is confirmed.
+                if start != end and (direction := track.lines[name].step(foot, margin, start, end)):
+                    yield self._event("crossed", track, line=name, direction=direction)
+            for name, corners in zones.items():
+                if track.id and (zone := track.zones[name]).step(foot, margin, corners, now):
+                    yield (
+                        self._event("entered", track, zone=name)
+                        if zone.is_in
+                        else self._left(track, zone.entered_at, zone=name)
+                    )
+        for track in ended:
+            yield from (self._left(track, one.entered_at, zone=name) for name, one in track.zones.items() if one.is_in)
+            yield self._left(track, track.began_at)
+
+    def _event(self, kind: str, track: Track, **more: object) -> Event:
+        return {"event": kind, **more, "track": track.id, **self._described(track.last), "class": track.label}
+
+    def _left(self, track: Track, since: float, **more: object) -> Event:
+        return self._event("left", track, **more, seconds=round(track.seen_at - since, 1))
+
+
+def event_machine(events: str, **options: Any) -> EventMachine:
+    """Return the machine for a stream's ``events``; ``options`` are fields of ``EventMachine``."""
+    machines: dict[str, type[EventMachine]] = {"tracks": Tracks, "changes": Changes, "all": AllAnswers}
+    return machines[events](**options)
+
+
+def _class_of(result: Result) -> Event:
+    score = {} if result.confidence is None else {"score": round(result.confidence, 3)}
+    return {} if result.label is None else {"class": result.label, **score}
+
+
+def _without_probabilities(value: Any) -> Any:
+    """Reduce the classes within an answer to their names, because their probabilities always change."""
+    if not isinstance(value, dict):
+        return value
+    if value.keys() == {"class", "probabilities"}:
+        return value["class"]
+    return {name: _without_probabilities(one) for name, one in value.items()}

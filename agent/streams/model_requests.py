@@ -1,0 +1,199 @@
+"""Makes the request for a frame or a window of readings from a model's metadata alone.
+
+A model that takes an image file gets a PPM, which is a short header before the frame's own bytes.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+import numpy as np
+import orjson
+from numpy.typing import NDArray
+
+from agent.foundation.errors import UsageError
+from agent.serving.json_with_nan import read_json
+from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
+from agent.serving.named.model_names import IMAGE, names_of
+from agent.serving.named.rows import RowReader
+from agent.serving.onnx.ultralytics_signature import picture_signature
+from agent.serving.plain_input_conversion import infer_request
+from agent.serving.plain_output_conversion import JSON
+from agent.serving.python_function_signature import kinds_of
+from agent.streams.answers import SCORE_FLOOR, Result, read_answer, read_response, scaled
+
+PPM: Final = "image/x-portable-pixmap"
+_WRAP: Final = "call it from a Python model that takes `image: Image` (docs/streams/models.md)"
+
+
+@dataclass(frozen=True, slots=True)
+class ModelRequest:
+    """A ``body`` for ``ask`` if it has a ``content_type``; otherwise ``header`` and ``parts`` for ``infer``."""
+
+    signature: Signature
+    parts: Sequence[bytes | memoryview]
+    header: bytes = b""
+    content_type: str = ""
+    scale: tuple[float, float] | None = (1.0, 1.0)
+    """The frame's width and height divided by those that the model gets; None for readings."""
+
+    @property
+    def body(self) -> bytes:
+        """The whole request."""
+        return b"".join((self.header, *self.parts))
+
+    def result(self, body: bytes, json_bytes: int | None) -> Result:
+        """Read the response, with boxes in the frame's own pixels; raises as ``read_response``."""
+        if self.content_type:
+            found = read_answer(read_json(body), may_have_boxes=self.scale is not None)
+        else:
+            found = read_response(body, json_bytes, self.signature, may_have_boxes=self.scale is not None)
+        if not found.detections or self.scale is None:
+            return found
+        return replace(
+            found, detections=tuple(replace(one, box=scaled(one.box, *self.scale)) for one in found.detections)
+        )
+
+
+def frame_request(signature: Signature, pixels: NDArray[np.uint8]) -> ModelRequest:
+    """Return the request for a frame in RGB with the shape (height, width, 3).
+
+    Raises:
+        UsageError: the model takes no pictures, or its metadata does not say how.
+    """
+    signature = picture_signature(signature) or signature
+    names, required = names_of(signature), _required(signature)
+    if names is not None and names.columns:
+        if [one.type for one in names.columns] != [IMAGE]:
+            raise _no_frames(signature, RowReader(names).described())
+        return ModelRequest(signature, _ppm(pixels), content_type=PPM)
+    kind = kinds_of(signature).inputs[required[0].name] if len(required) == 1 else None
+    if kind == "tensor":
+        tensor, scale = _pixel_tensor(signature, required[0], pixels)
+        header = _header(signature, [_binary_input(required[0], tensor.shape, tensor.nbytes)])
+        return ModelRequest(signature, [tensor.reshape(-1).data], header, scale=scale)
+    if kind not in ("image", "file"):
+        raise _no_frames(signature, f"it takes {', '.join(one.name for one in required)}, and not one picture")
+    file = _ppm(pixels)
+    size = sum(map(len, file))
+    inputs = [_binary_input(required[0], (1,), 4 + size)]
+    if ("task", "object-detection") in signature.notes:
+        inputs.append({"name": "threshold", "datatype": "BYTES", "shape": [1], "data": [str(SCORE_FLOOR)]})
+    return ModelRequest(signature, [size.to_bytes(4, "little"), *file], _header(signature, inputs))
+
+
+def window_request(signature: Signature, rows: Sequence[Mapping[str, Any]], fields: Sequence[str] = ()) -> ModelRequest:
+    """Return the request for readings, the oldest first; ``fields`` choose and order their keys.
+
+    Raises:
+        UsageError: the readings do not fit the model.
+    """
+    if fields:
+        rows = [{name: _field(row, name) for name in fields} for row in rows]
+    if (names := names_of(signature)) is not None and names.columns:
+        knows = RowReader(names).knows
+        rows = [{name: value for name, value in row.items() if knows(name)} for row in rows]
+        return ModelRequest(
+            signature, [orjson.dumps(rows if len(rows) > 1 else rows[0])], content_type=JSON, scale=None
+        )
+    required, kinds, given = _required(signature), kinds_of(signature).inputs, {}
+    for spec in required:
+        is_field = len(required) > 1 or spec.name in rows[0]
+        if kinds[spec.name] == "tensor":
+            given[spec.name] = _window_tensor(signature, spec, rows, [spec.name] if is_field else fields)
+        elif is_field:
+            values = [_field(row, spec.name) for row in rows]
+            given[spec.name] = values if len(rows) > 1 else values[0]
+        else:
+            given[spec.name] = rows
+    body, json_bytes = infer_request(orjson.dumps(given), JSON, signature)
+    return ModelRequest(signature, [body[json_bytes:]], body[:json_bytes], scale=None)
+
+
+def _required(signature: Signature) -> list[TensorSpec]:
+    optional = kinds_of(signature).optional
+    return [one for one in signature.inputs if one.name not in optional] or [*signature.inputs[:1]]
+
+
+def _no_frames(signature: Signature, why: str, mend: str = "name a model for pictures") -> UsageError:
+    return UsageError(f"model {signature.name!r} cannot take frames", why=why, mend=mend)
+
+
+def _ppm(pixels: NDArray[np.uint8]) -> list[bytes | memoryview]:
+    return [b"P6\n%d %d\n255\n" % pixels.shape[1::-1], pixels.ravel().data]
+
+
+def _binary_input(spec: TensorSpec, shape: Sequence[int], size: int) -> dict[str, Any]:
+    return {"name": spec.name, "datatype": spec.datatype.name, "shape": shape, "parameters": {"binary_data_size": size}}
+
+
+def _header(signature: Signature, inputs: list[dict[str, Any]]) -> bytes:
+    """Ask for all outputs but files: a picture with boxes drawn in would be encoded for nothing."""
+    wanted = [
+        {"name": name} for name, kind in kinds_of(signature).outputs.items() if kind in ("tensor", "json", "text")
+    ]
+    if not wanted:
+        raise _no_frames(signature, "it returns only files, which events never hold", "return boxes or a class too")
+    return orjson.dumps({"inputs": inputs, "outputs": wanted, "parameters": {"binary_data_output": True}})
+
+
+def _pixel_tensor(
+    signature: Signature, spec: TensorSpec, pixels: NDArray[np.uint8]
+) -> tuple[NDArray[np.uint8], tuple[float, float]]:
+    """Return the frame in the input's size and layout, and ``ModelRequest.scale``."""
+    takes = f"it takes {spec.datatype.name} {list(spec.shape)}"
+    is_any_shape = signature.platform == PYTHON and spec.shape in ((FREE,), (FREE,) * 3)
+    match (FREE, FREE, 3) if is_any_shape else spec.shape:
+        case [*batch, height, width, 1 | 3 as channels] if batch in ([], [1], [FREE]):
+            order = (0, 1, 2)
+        case [*batch, 1 | 3 as channels, height, width] if batch in ([], [1], [FREE]):
+            order = (2, 0, 1)
+        case _:
+            raise _no_frames(signature, f"{takes}, which is not a picture of bytes", _WRAP)
+    if spec.datatype.name != "UINT8":
+        raise _no_frames(signature, f"{takes}, and does not say how pixels are scaled", _WRAP)
+    own_height, own_width, _ = pixels.shape
+    width, height = own_width if width == FREE else width, own_height if height == FREE else height
+    if pixels.shape != (height, width, channels):
+        from PIL import Image  # noqa: PLC0415 - sites with only sensors need no Pillow
+
+        image = Image.fromarray(pixels).resize((width, height), Image.Resampling.BILINEAR, reducing_gap=1.0)
+        pixels = np.atleast_3d(np.asarray(image.convert("L") if channels == 1 else image))
+    tensor = np.ascontiguousarray(pixels.transpose(order))
+    return tensor[None] if batch else tensor, (own_width / width, own_height / height)
+
+
+def _field(row: Mapping[str, Any], name: str) -> Any:
+    """Return a reading's value; a name with dots leads into nested objects."""
+    value: Any = row
+    for key in [name] if name in row else name.split("."):
+        if not isinstance(value, Mapping) or key not in value:
+            raise UsageError(
+                f"a reading has no field {name!r}", mend="check the stream's `fields` and the source's topic"
+            )
+        value = value[key]
+    return value
+
+
+def _window_tensor(
+    signature: Signature, spec: TensorSpec, rows: Sequence[Mapping[str, Any]], fields: Sequence[str]
+) -> Any:
+    """Return the readings as nested lists in the first layout that fits the input."""
+    if not fields and len(rows[0]) != 1:
+        raise UsageError(
+            f"model {signature.name!r} does not name the fields that it takes, and a reading has {len(rows[0])}",
+            mend="list them in the stream's `fields`, in the model's order",
+        )
+    table = np.array([[_field(row, name) for name in fields or rows[0]] for row in rows], object).reshape(len(rows), -1)
+    if signature.platform == PYTHON and spec.shape == (FREE,):
+        return (table if table.shape[1] > 1 else table.ravel()).tolist()
+    for one in (table, table[None], table.reshape(1, -1), table.T[None], table.ravel()):
+        if one.ndim == len(spec.shape) and all(
+            want in (FREE, got) for want, got in zip(spec.shape, one.shape, strict=True)
+        ):
+            return one.tolist()
+    raise UsageError(
+        f"a window of {len(rows)} readings with {table.shape[1]} values each does not fit model {signature.name!r}",
+        why=f"it takes {list(spec.shape)}",
+        mend="change the stream's `window` or `fields`",
+    )
