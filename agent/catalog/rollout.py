@@ -31,7 +31,7 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.catalog_documents import Deployment, Rollout
-from agent.wire.membership_records import Gate, RolloutProgress, Stage
+from agent.wire.membership_records import Comparison, Gate, RolloutProgress, Stage
 from agent.wire.messagepack_codec import pack
 
 TABLE = "rollouts"
@@ -118,6 +118,8 @@ def continued(wanted: Deployment, present: Deployment | None, established: str, 
     if present is not None and present.is_active and present.version == wanted.version:
         former = present.rollout or Rollout()
         previous, attempt = former.previous, former.attempt
+        if wanted.rollout.better_on and not former.better_on and established == wanted.version:
+            previous = ""  # all sites have this version, and comparisons start from it
     if not previous:
         attempt = 0
     return replace(wanted, rollout=replace(wanted.rollout, previous=previous, attempt=attempt))
@@ -180,6 +182,8 @@ class SiteRollout:
     """Counters of the new version since the observation started."""
     waits_until: float = field(default=NEVER, init=False)
     """When it stops waiting for slow sites (monotonic); ``NEVER`` if it waits for something else, or for too many."""
+    comparison: Comparison = field(default=Comparison.NONE, init=False)
+    """Set by the owner, and reported with the stage."""
     _deadlines: dict[int, tuple[int, float]] = field(default_factory=dict, init=False)
     """For each wave that was waited for: the most sites that had passed, and since when."""
     _reported: RequestCounts = field(default=NO_COUNTS, init=False)
@@ -223,7 +227,7 @@ class SiteRollout:
         """The state that is reported to other sites."""
         state = self.state
         if state.stage in (Stage.ENDED, Stage.UNABLE, Stage.STOPPED):
-            return RolloutProgress(self.id, state.stage)
+            return RolloutProgress(self.id, state.stage, comparison=self.comparison)
         return RolloutProgress(
             self.id,
             state.stage,
@@ -231,6 +235,7 @@ class SiteRollout:
             rounded(self._reported.errors),
             rounded(self._reported.p99_ms),
             state.gate,
+            comparison=self.comparison,
         )
 
     def as_peer(self, name: str) -> RolloutPeer:

@@ -51,6 +51,8 @@ class RoutingRequest:
     """How much a language model has to read and write; None for other models."""
     stays_here: bool = False
     """No other site may get it, nor any call that a model's code makes for it."""
+    is_pinned: bool = False
+    """A process of this site has pinned the version, so it may be one that is only being compared."""
 
 
 Ground = Literal["", "policy", "absent", "unloaded", "temporary"]
@@ -205,7 +207,7 @@ def evaluate_local(view: View, request: RoutingRequest, *, is_worker_up: bool) -
             removed = Removal("temporary", "was tried and could not answer")
         elif model is None and request.model.unloaded:
             removed = Removal("unloaded", f"{request.model.unloaded}; atoll model load ends it")
-        elif model is None:
+        elif model is None or (model.is_candidate and not request.is_pinned):
             removed = Removal("absent", "does not serve the model")
         elif view.is_draining:
             removed = Removal("temporary", "is draining")

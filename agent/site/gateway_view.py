@@ -70,6 +70,7 @@ def local_models(site: Site) -> tuple[LocalModel, ...]:
             item.service_us,
             key in watched,
             *item.token_times,
+            is_candidate=key in site.versions.candidates,
         )
         for key, item in sorted(site.site_models.items.items())
     )

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from packaging.tags import Tag
 
 from agent.catalog.deployment_site_matching import Abilities
+from agent.catalog.own_versions import OwnVersion
 from agent.catalog.rollout import RolloutState
 from agent.distribution.retention import UNNAMED_S
 from agent.federation.job_state_machine import Restored
@@ -54,6 +55,7 @@ class StoredState:
     """Models loaded or unloaded here against the catalog."""
     rollouts: dict[str, tuple[bytes, RolloutState]] = field(default_factory=dict)
     """This site's part in rollouts, by model: id of the rollout and state."""
+    own_versions: tuple[OwnVersion, ...] = ()
     blobs: frozenset[Digest] = frozenset()
     """Blobs that are complete on disk."""
     parts: frozenset[Digest] = frozenset()

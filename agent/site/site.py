@@ -15,6 +15,7 @@ from agent.catalog.catalog import Catalog
 from agent.catalog.history import DocumentHistory
 from agent.catalog.hybrid_clock import HybridClock
 from agent.catalog.immutable_versions import require_same_content
+from agent.catalog.own_versions import OWN_VERSION_KEY
 from agent.catalog.rollout import TABLE as ROLLOUTS
 from agent.distribution.retention import Retention
 from agent.federation.state import events as job
@@ -54,6 +55,7 @@ from agent.site.site_events_and_effects import (
     CallReceived,
     CodeDecided,
     CollectRequested,
+    Compared,
     Discovered,
     DocumentsChanged,
     DrainRequested,
@@ -262,6 +264,7 @@ class Site:
             crashes=stored.crashes,
             overrides=ModelOverrides(stored.overrides),
             rollouts=stored.rollouts,
+            own_versions=stored.own_versions,
             abilities=settings.abilities,
             permission=self.code_permission,
             transfers=transfers,
@@ -419,6 +422,9 @@ class Site:
                 self.site_blobs.rollouts.counts_for_settings = needs_counts
                 self._members.step(swim_events.LocalChanged(settings=progress), now)
                 self._outbox.append(GatewayChanged())
+            case Compared(model, rollout, comparison, reason):
+                self.site_blobs.rollouts.own.compared(model, rollout, comparison, reason)
+                self.site_blobs.update_models(now)
             case SettingsRead():
                 self._has_unread_settings = False
             case DrainRequested(is_draining):
@@ -871,7 +877,10 @@ class Site:
 
 def _is_unsaved(effect: Persist) -> bool:
     """Whether an effect of the start changes the database; the others only repeat what was just read from it."""
-    return any(isinstance(one, Delete) or one.table == ROLLOUTS for one in effect.writes)
+    return any(
+        isinstance(one, Delete) or one.table == ROLLOUTS or str(one.row.get("key")).startswith(OWN_VERSION_KEY)
+        for one in effect.writes
+    )
 
 
 def _job_summary(finished: job.Finished) -> str:

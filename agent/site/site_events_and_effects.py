@@ -19,7 +19,7 @@ from agent.site.unreachable_reason_codes import UnreachableReason
 from agent.wire.catalog_documents import Body, Document, ModelVersion
 from agent.wire.installer_messages import Journal
 from agent.wire.limits import BLOB_BYTES_MAX
-from agent.wire.membership_records import Address, Device, Endpoint, Passport
+from agent.wire.membership_records import Address, Comparison, Device, Endpoint, Passport
 from agent.wire.mesh_calls import Call, Reply
 
 # These mean the same to a job and to every other part of a site.
@@ -287,6 +287,16 @@ class SettingsProgressed:
 
 
 @dataclass(frozen=True, slots=True)
+class Compared:
+    """This site has come further in comparing a rollout's version with its own."""
+
+    model: str
+    rollout: bytes
+    comparison: Comparison
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class DrainRequested:
     """The operator asks this site to take no new work from others, or to take it again."""
 
@@ -352,6 +362,7 @@ SiteEvent = (
     | Reconfigured
     | SettingsRead
     | SettingsProgressed
+    | Compared
     | job.Persisted
     | Woke
 )

@@ -184,6 +184,11 @@ class Rollout:
     """The columns that the model gets, in this order; empty: those that its inputs name, or else all others."""
     classes: Annotated[tuple[ColumnName, ...], AtMost(COLUMNS_MAX)] = omitted(())
     """The names of the model's class numbers."""
+    better_on: Name = omitted("")
+    """A collecting data set: each site takes the version only if it beats the site's own on these samples."""
+    is_resumed: bool = omitted(False)
+    """Only in the signed bytes, where it overrules ``is_paused``. A rollout with ``better_on`` looks paused to older
+    sites, which would otherwise take the version without comparing (``wire/documents/kinds.py``)."""
 
 
 @dataclass(frozen=True, slots=True)

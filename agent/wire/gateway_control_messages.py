@@ -63,6 +63,8 @@ class LocalModel:
     prompt_token_us: Counter = 0
     answer_token_us: Counter = 0
     """As in ``membership_records.Served``."""
+    is_candidate: bool = False
+    """Loaded only to be compared with the served version, so it answers only requests that pin it."""
 
     @property
     def is_about_to_be_ready(self) -> bool:

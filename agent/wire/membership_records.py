@@ -125,6 +125,17 @@ class Gate(IntEnum):
     """It rejects many more requests as invalid than the previous version."""
 
 
+class Comparison(IntEnum):
+    """What a site has found by comparing a rollout's version with its own (``Rollout.better_on``)."""
+
+    NONE = 0
+    """The rollout asks for no comparison, or the site runs an older release."""
+    UNABLE = 1
+    RUNNING = 2
+    BETTER = 3
+    NOT_BETTER = 4
+
+
 @dataclass(frozen=True, slots=True)
 class RolloutProgress:
     """A site's progress in one rollout; other sites continue or roll back accordingly."""
@@ -140,6 +151,8 @@ class RolloutProgress:
     gate: Gate = omitted(Gate.NONE)
     is_up: bool = omitted(False)
     """While the site tries a release of the agent: it has restarted with it, and serves again."""
+    comparison: Comparison = omitted(Comparison.NONE)
+    """Until it is ``BETTER``, the stage is ``UNABLE``, so that no site waits for this one."""
 
 
 INVENTORY_DIGEST_BYTES = 16

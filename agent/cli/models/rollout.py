@@ -129,6 +129,8 @@ def _conditions(terms: Mapping[str, Any]) -> str:
         target = terms.get("target")
         how = f" (column {clean(target)})" if target else ""
         conditions.append(f"accuracy >= {terms['accuracy_min']:g} on {terms['holdout']}{how}")
+    if terms.get("better_on"):
+        conditions.append(f"better than the site's own version on {clean(terms['better_on'])}")
     if terms["requests_min"]:
         conditions.append(f"{terms['requests_min']} requests in each wave")
     return ", ".join(conditions)

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from agent.catalog.history import TABLE as FORMER
+from agent.catalog.own_versions import OWN_VERSION_KEY, OwnVersion
 from agent.catalog.rollout import RolloutState
 from agent.config.field_validators import split_host_port
 from agent.daemon.core.privacy_ledgers import LOSS_KEY
@@ -158,6 +159,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["reports"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{DATA_KEY}%")
     rows["sums"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{SUM_KEY}%")
     rows["terms"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{TERMS_KEY}%")
+    rows["own"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{OWN_VERSION_KEY}%")
     peers = _decoded(
         rows["peers"],
         lambda row: Introduction(unpack(Passport, row["passport"]), Signed(row["record"], row["signature"])),
@@ -173,6 +175,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
         crashes={row["key"]: row["crashes"] for row in rows["models"]},
         overrides=tuple(map(_override, rows["overrides"])),
         rollouts=dict(_decoded(rows["rollouts"], _rollout_state)),
+        own_versions=tuple(_decoded(rows["own"], lambda row: unpack(OwnVersion, row["value"]))),
         blobs=held,
         parts=frozenset(blobs.list_partial()),
         coordinate=await _coordinate(store),

@@ -56,7 +56,7 @@ class AdminModels:
             {
                 "name": item.version.name,
                 "version": item.version.version,
-                "state": shown(item.stage),
+                "state": self._state(item),
                 "reason": self._reason(item),
                 "digest": item.version.manifest.hex(),
                 "providers": list(item.providers),
@@ -162,12 +162,16 @@ class AdminModels:
         own, found = site.identity.claims.name, list[Json]()
         if (item := site.site_models.items.get(key)) is not None:
             found.append(
-                {"name": own, "state": shown(item.stage), "reason": self._reason(item), "service_us": item.service_us}
+                {"name": own, "state": self._state(item), "reason": self._reason(item), "service_us": item.service_us}
                 | _device(item)
             )
         elif site.site_blobs.overrides.is_unloaded(version.name, version.version):
             found.append({"name": own, "state": "unloaded", "reason": self._decided(version), "service_us": 0})
         return found
+
+    def _state(self, item: ModelState) -> str:
+        is_candidate = model_key(item.version.name, item.version.version) in self._driver.site.versions.candidates
+        return "candidate" if is_candidate and item.stage == "ready" else shown(item.stage)
 
     def _other_holders(self, keys: Collection[bytes]) -> dict[bytes, list[Json]]:
         """The members that serve or refuse each of these versions."""
@@ -242,7 +246,7 @@ class AdminModels:
                 f"this site is not to serve {model!r}",
                 mend="name a model and its version as atoll model list shows them",
             )
-        before = {"name": name, "version": version, "state": shown(item.stage), "reason": item.reason}
+        before = {"name": name, "version": version, "state": self._state(item), "reason": item.reason}
         self._driver.feed(ModelReleased(key))
         return before
 

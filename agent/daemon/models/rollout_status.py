@@ -13,10 +13,11 @@ from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.site.site import Site
 from agent.wire.catalog_documents import Deployment
 from agent.wire.documents.file_tables import RolloutTable
-from agent.wire.membership_records import RolloutProgress
+from agent.wire.membership_records import Comparison, RolloutProgress, Stage
 
 METRICS_MAX = 32
 """Rollouts with a metric of their own, because the message to the gateway is bounded."""
+_OUTSIDE_WAVES = {Comparison.RUNNING: "comparing", Comparison.NOT_BETTER: "declined", Comparison.BETTER: "accepted"}
 
 
 class AdminRollouts:
@@ -52,16 +53,20 @@ class AdminRollouts:
         if part is not None:
             sites = sites | {part.me: part.as_peer(self._site.identity.claims.name)}
         order = f"{deployment.model}:{deployment.version}"
-        report = wave_report(terms, order, sites, _counts, me=None if part is None else part.me)
+        report = wave_report(
+            terms, order, sites, _compared if terms.better_on else _counts, me=None if part is None else part.me
+        )
         here = own_progress(part, "it is not meant by the deployment")
         if part is not None and part.state.stage in GONE_BACK:
             here["waiting"] = ""
+        if part is not None and terms.better_on:
+            here |= _compared(part.trial)
         has_ended = has_ended_elsewhere({one.stage for one in sites.values()})
         return report | {
             "model": deployment.model,
             "version": deployment.version,
             "previous": terms.previous,
-            "established": deployment.version if has_ended else terms.previous,
+            "established": deployment.version if has_ended and not terms.better_on else terms.previous,
             "terms": {one.name: getattr(terms, one.name) for one in fields(RolloutTable)},
             "here": here | _counts(NO_COUNTS if part is None else part.counts),
         }
@@ -73,6 +78,12 @@ class AdminRollouts:
             return answer({"rollouts": self.rollouts(request.query.get("model", ""))})
 
         return [PageRoute("viewer", web.get("/1/rollouts", show))]
+
+
+def _compared(of: RolloutProgress) -> Json:
+    """Name the stage of a site that is outside the waves because of ``better_on``."""
+    stage = _OUTSIDE_WAVES.get(of.comparison) if of.stage is Stage.UNABLE else None
+    return _counts(of) | ({"stage": stage} if stage else {})
 
 
 def _counts(of: RolloutProgress | RequestCounts) -> Json:

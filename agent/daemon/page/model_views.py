@@ -146,7 +146,7 @@ class PageModels:
                 for one in site.versions.planned()
                 if site.site_blobs.overrides.is_unloaded(one.name, one.version)
             ]
-            items = site.site_models.items.items()
+            items = [one for one in site.site_models.items.items() if one[0] not in site.versions.candidates]
             return [(frozenset(unloaded), ord("u")), *((frozenset([key]), _letter(item)) for key, item in items)]
         if member.state != "alive":
             return [(member.ready, ord("a"))]
@@ -236,6 +236,7 @@ def _in_short(rollout: Json) -> Json:
     return {
         **{key: rollout[key] for key in ("model", "version", "previous", "established", "is_stopped")},
         "is_paused": rollout["terms"]["is_paused"],
+        **({"better_on": dataset} if (dataset := rollout["terms"]["better_on"]) else {}),
         "waves": in_short(rollout["waves"]),
     }
 

@@ -136,7 +136,7 @@ class InternalCallServer:
 
     def _routing(self, call: InternalCall) -> RoutingRequest:
         view, caller = self._state.view, call.caller
-        return routing_of_call(
+        routing = routing_of_call(
             view,
             caller.pinned(call.model),
             RequestOrigin(view.jurisdiction, caller.application),
@@ -144,6 +144,7 @@ class InternalCallServer:
             is_data=call.route != "metadata",
             stays_here=not caller.residency,
         )
+        return replace(routing, is_pinned=True) if caller.pins else routing
 
     async def _ask(self, request: InferenceRequest, content_type: str) -> InferenceResponse:
         signature, plain = await self._metadata.tensors(request.routing, request.id), None

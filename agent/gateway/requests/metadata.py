@@ -62,7 +62,7 @@ class ServerMetadata:
     def _listed(self, known: KnownModel) -> dict[str, str]:
         local = self._state.local(known.key)
         reason = local.reason if local is not None and not local.is_ready else ""
-        if local is None:
+        if local is None or local.is_candidate:
             where = [one.name for one in islice(self._state.router.serving(known.key), NAMED_MAX)]
             elsewhere = f"served by {', '.join(where)}" if where else "served nowhere"
             reason = "; ".join(part for part in (known.unloaded, elsewhere) if part)

@@ -89,6 +89,8 @@ class ModelCallServer:
         routing = routing_of_call(
             self._state.view, model, caller.origin, caller.residency, is_data=bool(call.body), stays_here=stays_here
         )
+        if model != call.model:
+            routing = replace(routing, is_pinned=True)
         if call.request is not None and routing.model.key == call.request.model.key:
             raise UsageError(
                 f"the code of model {name!r} calls its own model",

@@ -103,9 +103,10 @@ class BlobRetention:
         found: dict[Digest, list[tuple[str, BlobUse]]] = defaultdict(list, self._packages())
         items = self._site_blobs.site_models.items.values()
         served = {(item.version.name, item.version.version) for item in items}
-        for item in items:
-            version = item.version
-            text = f"model {version.name}:{version.version}, {item.stage} here"
+        # This site may be the only one that still has a version which it has chosen for itself.
+        kept = [one for one in self._site_blobs.rollouts.own.versions() if (one.name, one.version) not in served]
+        for version, stage in (*((item.version, item.stage) for item in items), *((one, "kept") for one in kept)):
+            text = f"model {version.name}:{version.version}, {stage} here"
             for digest in version.blobs:
                 found[digest].append((text, BlobUse.WANTED))
         versions = [one for one, _ in self._site_blobs.versions.published()]

@@ -11,6 +11,7 @@ from random import Random
 
 from agent.catalog.catalog import Catalog
 from agent.catalog.deployment_site_matching import Abilities, unable
+from agent.catalog.own_versions import OwnVersion, OwnVersions
 from agent.catalog.rollout import GONE_BACK, RolloutState
 from agent.federation.state import events as job
 from agent.foundation.database_write_requests import Write
@@ -54,7 +55,7 @@ from agent.site.transfer_hours import TransferHours
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import BLOB_BYTES_MAX
-from agent.wire.membership_records import Device, Served
+from agent.wire.membership_records import Device, Served, Stage
 
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: many members change at once when a cluster is in trouble."""
@@ -80,6 +81,7 @@ class SiteBlobs:
         crashes: Mapping[bytes, int],
         overrides: ModelOverrides,
         rollouts: Mapping[str, tuple[bytes, RolloutState]],
+        own_versions: Collection[OwnVersion],
         abilities: Abilities,
         permission: CodePermission,
         transfers: TransferHours,
@@ -104,7 +106,17 @@ class SiteBlobs:
         )
         self._place, self.overrides = claims.jurisdiction, overrides
         self.index = MemberIndex(swim, identities)
-        self.rollouts = Rollouts(claims, catalog, self.site_models, swim, overrides, identities, rollouts, self.index)
+        self.rollouts = Rollouts(
+            claims,
+            catalog,
+            self.site_models,
+            swim,
+            overrides,
+            identities,
+            rollouts,
+            self.index,
+            OwnVersions(own_versions),
+        )
         self.versions = ModelVersions(
             claims,
             catalog,
@@ -151,7 +163,7 @@ class SiteBlobs:
     def _check_rollouts(self, now: float) -> bool:
         """Advance this site's rollouts; returns whether any changed."""
         self._rollouts_at = NEVER
-        if not (self.rollouts.parts or self.rollouts.running()):
+        if not (self.rollouts.parts or self.rollouts.own.by_model or self.rollouts.running()):
             return False
         keys = [model_key(one.model, one.version) for one in self.rollouts.running()]
         for effect in self.site_models.measure_again(keys, now):
@@ -162,7 +174,8 @@ class SiteBlobs:
             self._emit(Persist(tuple(writes)))
         for model, part in self.rollouts.parts.items():
             state = part.state
-            if before.get(model, RolloutState()) != state:
+            is_comparing = part.comparison and state.stage is Stage.UNABLE  # which is no trouble
+            if before.get(model, RolloutState()) != state and not is_comparing:
                 why = f": {state.reason}" if state.reason else ""
                 text = f"rollout of {part.version}: this site is {state.stage.name.lower()}{why}"
                 self._emit(Noted(text, state.stage in GONE_BACK))
@@ -224,7 +237,7 @@ class SiteBlobs:
         self._update_record(LocalChanged(serving=self._serving()), now)
 
     def _serving(self) -> tuple[Served, ...]:
-        items = sorted(self.site_models.items.items())
+        items = sorted(one for one in self.site_models.items.items() if one[0] not in self.versions.candidates)
         serving = [
             Served(key, item.service_us, False, *item.token_times, int(item.device))
             for key, item in items
@@ -410,6 +423,7 @@ class SiteBlobs:
             return
         models = [item.version for item in self.site_models.items.values()]
         models += [version for version, _ in self.versions.published()]  # of deleted jobs too
+        models += self.rollouts.own.versions()
         if all(digest not in version.blobs for version in (*models, *self._catalog.of_kind(ModelVersion))):
             self.withdraw(digest)
             self._emit(job.ForgetBlob(digest))

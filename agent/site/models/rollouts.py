@@ -13,6 +13,7 @@ from typing import Literal
 
 from agent.catalog.catalog import Catalog
 from agent.catalog.deployment_site_matching import Placement, SiteProperties, place_of, selects
+from agent.catalog.own_versions import OwnVersions
 from agent.catalog.rollout import (
     GONE_BACK,
     GONE_ON,
@@ -39,13 +40,22 @@ from agent.site.models.member_index import MemberIndex
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import TRIALS_PER_RECORD_MAX
-from agent.wire.membership_records import RolloutProgress, Stage
+from agent.wire.membership_records import Comparison, RolloutProgress, Stage
 
 LOOK_INTERVAL_S = 0.5
 """Many members change at once when a cluster is in trouble; a rollback still takes only seconds."""
 PEERS_PER_S = 2000
 """Checking one peer takes one or two microseconds, so checks never use more than half a percent of the event loop."""
-_TRIAL_ORDER = (Stage.FAILED, Stage.STOPPED, Stage.TRYING, Stage.PASSED, Stage.UNABLE, Stage.ALONE, Stage.ENDED)
+_TRIAL_ORDER = (
+    Stage.FAILED,
+    Stage.STOPPED,
+    Stage.TRYING,
+    Stage.PASSED,
+    Stage.UNABLE,
+    Stage.ALONE,
+    Stage.ENDED,
+    Stage.WAITING,
+)
 _FAILURES = (Stage.FAILED, Stage.STOPPED)
 _SETTLED = (*GONE_BACK, Stage.ENDED)
 _Peers = dict[SiteId, RolloutPeer]
@@ -60,7 +70,7 @@ class RolloutCatalog:
 
     def model(self, name: str, version: str) -> ModelVersion | None:
         """See ``deployment_site_matching.ModelCatalog``."""
-        return self.catalog.model(name, version)
+        return self.rollouts.model(name, version)
 
     def of_kind(self, kind: type[Deployment]) -> list[Deployment]:
         """See ``deployment_site_matching.ModelCatalog``."""
@@ -80,18 +90,22 @@ class Rollouts:
         identities: KnownIdentities,
         stored: Mapping[str, tuple[bytes, RolloutState]],
         index: MemberIndex,
+        own: OwnVersions,
     ) -> None:
         """``stored``: state from the database, by model."""
         self._place: SiteProperties = place_of(claims)
         self._catalog, self._site_models, self._swim = catalog, site_models, swim
         self._overrides, self._identities = overrides, identities
         self._stored, self._index = dict(stored), index
+        self.own = own
         self._known_peers: dict[str, tuple[object, _Peers]] = {}
         """The other sites of each unfinished rollout as of the last check, with all else that they depend on."""
         self.parts: dict[str, SiteRollout] = {}
         """By model."""
         self._holders: dict[str, tuple[SiteId, ...]] = {}
         """The sites chosen for the replicas of each part's model."""
+        self._fitting: set[str] = set()
+        """The models whose new version this site has the means to serve."""
         self._meters: dict[bytes, Meter] = {}
         self._crashed: dict[bytes, str] = {}
         self._checked_at = -LOOK_INTERVAL_S
@@ -113,6 +127,28 @@ class Rollouts:
         """Whether this site has no part in some rollout, so that the others' progress decides on its version."""
         return any(one.model not in self.parts for one in self.running())
 
+    def model(self, name: str, version: str) -> ModelVersion | None:
+        """A version's document, also if only this site still has that version."""
+        own = self.own.by_model.get(name)
+        stored = () if own is None else (own.served, own.candidate)
+        return self._catalog.model(name, version) or next((one for one in stored if one.version == version), None)
+
+    def previous_here(self, deployment: Deployment) -> str:
+        """The version that this site serves until it is its turn in a rollout."""
+        assert deployment.rollout is not None
+        own = self.own.served_before(deployment)
+        return deployment.rollout.previous if own is None else own.version
+
+    def candidates(self) -> list[ModelVersion]:
+        """Versions that are loaded to be compared, or are better and wait for their wave; they answer nobody yet."""
+        return [
+            own.candidate
+            for model, own in self.own.by_model.items()
+            if own.comparison in (Comparison.RUNNING, Comparison.BETTER)
+            and model in self._fitting
+            and self.parts[model].state.stage in (Stage.WAITING, Stage.UNABLE)
+        ]
+
     def version_here(self, deployment: Deployment) -> str:
         """The version that this site serves for a deployment."""
         if not is_rollout(deployment):
@@ -123,7 +159,7 @@ class Rollouts:
             is_new = part.serves_new
         else:
             is_new = has_ended_elsewhere(self._index.stages(rollout_id(deployment)))
-        return deployment.version if is_new else deployment.rollout.previous
+        return deployment.version if is_new else self.previous_here(deployment)
 
     def has_passed(self, deployment: Deployment) -> bool:
         """Whether the deployment's version has passed all gates at this site."""
@@ -137,7 +173,7 @@ class Rollouts:
             return version
         item = self._site_models.items.get(model_key(deployment.model, version))
         is_ready = item is not None and item.stage == "ready"
-        return version if is_ready else deployment.rollout.previous
+        return version if is_ready else self.previous_here(deployment)
 
     def previous_versions(self) -> list[ModelVersion]:
         """Previous versions that stay loaded beside the new ones."""
@@ -145,7 +181,7 @@ class Rollouts:
         for one in self.running():
             part = self.part_in(one)
             if part is not None and part.keeps_previous and one.rollout is not None:
-                version = self._catalog.model(one.model, one.rollout.previous)
+                version = self.model(one.model, self.previous_here(one))
                 if version is not None:
                     found.append(version)
         return found
@@ -158,7 +194,7 @@ class Rollouts:
             part = self.part_in(one)
             if part is not None and part.state.stage not in _SETTLED:
                 assert one.rollout is not None
-                found |= {model_key(one.model, v) for v in (one.version, one.rollout.previous)}
+                found |= {model_key(one.model, v) for v in (one.version, self.previous_here(one))}
         return found
 
     def rollback_reasons(self, stages: Collection[Stage] = GONE_BACK) -> list[str]:
@@ -171,7 +207,8 @@ class Rollouts:
 
     def trials(self) -> tuple[RolloutProgress, ...]:
         """The progress to announce in this site's record; rollouts that other sites wait for come first."""
-        found = [part.trial for _, part in sorted(self.parts.items()) if part.state.stage is not Stage.WAITING]
+        found = [part.trial for _, part in sorted(self.parts.items())]
+        found = [one for one in found if one.stage is not Stage.WAITING or one.comparison]
         found.sort(key=lambda trial: _TRIAL_ORDER.index(trial.stage))
         if self.release_trial is not None:
             found.insert(0, self.release_trial)
@@ -212,7 +249,7 @@ class Rollouts:
     def crashed(self, key: bytes, reason: str) -> None:
         """A model crashed its worker."""
         for part in self.parts.values():
-            if _key(part.version) == key and part.keeps_previous:
+            if _key(part.version) == key and (part.keeps_previous or part.comparison is Comparison.RUNNING):
                 self._crashed[key] = reason
 
     def check(self, placed: Sequence[Placement], now: float) -> list[Write]:
@@ -225,6 +262,7 @@ class Rollouts:
         present: dict[str, SiteRollout] = {}
         followed: set[str] = set()
         self._peers_seen = 0
+        self._fitting.clear()
         for one in placed:
             deployment = one.deployment
             if not is_rollout(deployment):
@@ -243,8 +281,12 @@ class Rollouts:
                 peers = self._current_peers(deployment, one.holders)
                 followed.add(deployment.model)
             self._peers_seen += len(peers)
-            while part.step(deployment.rollout, peers, self._local_version(one, part), now):
+            self.own.begin(deployment, self._catalog, is_from_job=False)
+            here = self._after_comparison(deployment, part, self._local_version(one, part))
+            while part.step(deployment.rollout, peers, here, now):
                 writes.append(part.row(deployment.model))
+            self.own.note_stage(deployment, has_passed=part.state.stage in GONE_ON)
+        writes += self.own.take_writes({one.deployment.model for one in placed if is_rollout(one.deployment)})
         for model in self.parts.keys() - present.keys():
             writes.append(Delete(TABLE, (model,)))
             self._stored.pop(model, None)
@@ -289,9 +331,27 @@ class Rollouts:
         deployment = placed.deployment
         assert deployment.rollout is not None
         key = _key(part.version)
-        former = model_key(deployment.model, deployment.rollout.previous)
+        former = model_key(deployment.model, self.previous_here(deployment))
         state, reason = self._state(placed, key)
         return LocalVersion(state, reason, self._total(key), self._total(former))
+
+    def _after_comparison(self, deployment: Deployment, part: SiteRollout, here: LocalVersion) -> LocalVersion:
+        """With ``better_on``, a site takes no part in the waves until the version has proved better there."""
+        assert deployment.rollout is not None
+        part.comparison = Comparison.NONE
+        if not (dataset := deployment.rollout.better_on):
+            return here
+        if here.state in ("refused", "crashed"):
+            self.own.compared(deployment.model, part.id, Comparison.NOT_BETTER, here.reason)
+        own = self.own.of(deployment)
+        part.comparison = Comparison.UNABLE if own is None else own.comparison
+        if here.state == "unable":
+            return here
+        self._fitting.add(deployment.model)
+        if part.comparison is Comparison.BETTER:
+            return here
+        why = (own and own.reason) or f"it has no data set {dataset!r} that collects samples"
+        return replace(here, state="unable", reason=f"it keeps version {self.previous_here(deployment)}: {why}")
 
     def _state(
         self, placed: Placement, key: bytes
@@ -349,8 +409,17 @@ class Rollouts:
             presence: Literal["alive", "suspect", "away"] = "away"
             if is_taking:
                 presence = "alive" if member.state == "alive" else "suspect"
+            if deployment.rollout is not None and deployment.rollout.better_on:
+                trial = _unless_absent(trial, is_away=not is_taking)
             found[site] = RolloutPeer(site, identity.claims.name, presence, trial)
         return found
+
+
+def _unless_absent(trial: RolloutProgress | None, *, is_away: bool) -> RolloutProgress:
+    """Leave dead sites, and those that cannot compare, out of the waves: one of them may be all of a wave."""
+    if trial is None:
+        return RolloutProgress(b"", Stage.UNABLE)
+    return replace(trial, stage=Stage.UNABLE) if is_away and trial.stage not in _FAILURES else trial
 
 
 def _key(version: str) -> bytes:

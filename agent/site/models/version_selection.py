@@ -51,6 +51,8 @@ class ModelVersions:
         self.abilities = abilities
         """What this machine can do now."""
         self._lingering = Lingering()
+        self.candidates: set[bytes] = set()
+        """Keys of the versions that are loaded only for a comparison; they answer no application and no other site."""
         self.is_awaiting_successor = False
         """Whether an old version stays loaded until its successor is ready; then check after each
         change."""
@@ -71,7 +73,8 @@ class ModelVersions:
 
     def all_versions(self) -> dict[tuple[str, str], ModelVersion]:
         """All versions by name and version; an admin's document takes precedence over a job's result."""
-        found = {(v.name, v.version): v for v, _ in self.published()}
+        found = {(v.name, v.version): v for v in self._rollouts.own.versions()}
+        found.update({(v.name, v.version): v for v, _ in self.published()})
         found.update({(v.name, v.version): v for v in self._loads_in_use()})
         found.update({(v.name, v.version): v for v in self._catalog.of_kind(ModelVersion)})
         return found
@@ -107,6 +110,10 @@ class ModelVersions:
         kept = self._kept_for_successor(chosen)
         self.is_awaiting_successor = bool(kept or former)
         found = [*chosen, *self._kept_for_replicas(chosen, placed, now), *kept]
+        present = {(v.name, v.version) for v in found}
+        compared = [v for v in self._rollouts.candidates() if (v.name, v.version) not in present]
+        self.candidates = {model_key(v.name, v.version) for v in compared}
+        found += compared
         return [*found, *self._loads_for(found)]
 
     def planned(self) -> list[ModelVersion]:
@@ -206,6 +213,7 @@ class ModelVersions:
                 and version is not None
                 and (version.name, version.version) not in present
                 and not self._overrides.is_unloaded(version.name, version.version)
+                and key not in self.candidates
                 and item is not None
                 and item.stage == "ready"
             ):
@@ -227,6 +235,7 @@ class ModelVersions:
                 and not item.version.kind.is_attached
                 and (name, version) not in chosen
                 and successor != version
+                and model_key(name, version) not in self.candidates
                 and model_key(name, successor) not in ready
                 and self._may_stay(self._catalog.model(name, version) or item.version)
             ):
@@ -243,12 +252,22 @@ class ModelVersions:
     def _ready(self) -> set[bytes]:
         """Keys of the versions that this site or a living member serves."""
         found = {key for key, item in self._site_models.items.items() if item.stage == "ready"}
-        return found.union(self._index.ready)
+        return (found - self.candidates).union(self._index.ready)
+
+    def _own_choices(self) -> set[tuple[str, str]]:
+        """Versions that this site has chosen for itself. While they load, another site's choice is no substitute."""
+        own = self._rollouts.own.by_model
+        items = self._site_models.items.values() if own else ()
+        return {
+            (one.version.name, one.version.version)
+            for one in items
+            if one.version.name in own and one.stage != "refused" and not one.is_stuck
+        }
 
     def basis(self) -> tuple[object, ...]:
         """All that ``all_versions`` and ``defaults`` depend on; much quicker than they are in a large catalog."""
         loads = self._loads_in_use()
-        return self._catalog.digest8, self.published(), self._deployed(), self._ready(), loads
+        return self._catalog.digest8, self.published(), self._deployed(), self._ready(), loads, self._own_choices()
 
     def defaults(self, versions: Iterable[ModelVersion]) -> dict[str, str]:
         """The version that answers by default, by model: the deployed one, else the newest that is served."""
@@ -259,9 +278,9 @@ class ModelVersions:
                 key = Key("model", f"{version.name}:{version.version}")
                 stamped = (stamp_of(self._catalog, key), version.version)
                 served.setdefault(version.name, []).append(stamped)
-        found = {}
+        found, own = {}, self._own_choices()
         for name, number in self._deployed().items():
             numbers = served.get(name, [])
-            is_served = not numbers or any(one == number for _, one in numbers)
+            is_served = not numbers or (name, number) in own or any(one == number for _, one in numbers)
             found[name] = number if is_served else max(numbers)[1]
         return found

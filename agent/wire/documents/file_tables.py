@@ -95,6 +95,7 @@ class RolloutTable:
     target: Annotated[str, LengthLimit(COLUMN_CHARS_MAX)] = ""
     inputs: _Texts = ()
     classes: _Texts = ()
+    better_on: Annotated[str, IS_NAME_OR_EMPTY] = ""
 
 
 @dataclass(frozen=True, slots=True)

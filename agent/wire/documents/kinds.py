@@ -1,7 +1,7 @@
 """The kinds of catalog documents: one row says how a kind is packed, named, checked, ended and written in files."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Any, Final, Generic, Literal, TypeVar
 
@@ -218,13 +218,17 @@ def key_of(body: Body) -> Key:
 
 
 class _Bodies(Tagged):
-    """Gives a job the one form that it may have; to callers, both forms are a ``Job``."""
+    """Packs jobs and deployments in a form that older sites cannot misread; callers never see that form."""
 
     def pack(self, message: object) -> bytes:
+        if isinstance(message, bodies.Deployment) and (terms := message.rollout) and terms.better_on:
+            message = replace(message, rollout=replace(terms, is_paused=True, is_resumed=not terms.is_paused))
         return super().pack(ProtectedJob(message) if isinstance(message, Job) and message.is_protected else message)
 
     def _decode(self, plain: Any) -> Any:
         body = super()._decode(plain)
+        if isinstance(body, bodies.Deployment) and (terms := body.rollout) and terms.is_resumed:
+            return replace(body, rollout=replace(terms, is_paused=False, is_resumed=False))
         if isinstance(body, Job) and body.is_protected:
             raise Malformed("a job's protection is in a form that older sites would ignore")
         return body.job if isinstance(body, ProtectedJob) else body

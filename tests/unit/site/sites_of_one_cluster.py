@@ -9,6 +9,7 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
+from agent.catalog.own_versions import OWN_VERSION_KEY, OwnVersion
 from agent.catalog.rollout import RolloutState
 from agent.distribution.retention import UNNAMED_S
 from agent.federation.job_state_machine import Restored
@@ -316,7 +317,7 @@ class World:
 
 def remembered(node: Node) -> StoredState:
     """Rows that a restart of ``node`` reads: the last one persisted for each key."""
-    peers, documents = {}, {}
+    peers, documents, own = {}, {}, {}
     rollouts: dict[str, tuple[bytes, RolloutState]] = {}
     registers: dict[str, Put] = {}
     upgrade = b""
@@ -332,6 +333,8 @@ def remembered(node: Node) -> StoredState:
             rollouts[str(put.row["model"])] = (bytes(put.row["rollout"]), standing)
         elif put.row.get("key") == "upgrade":
             upgrade = bytes(put.row["value"])
+        elif str(put.row.get("key")).startswith(OWN_VERSION_KEY):
+            own[put.row["key"]] = unpack(OwnVersion, put.row["value"])
         elif put.table == "register":
             registers[str(put.row["job"])] = put
     return StoredState(
@@ -342,6 +345,7 @@ def remembered(node: Node) -> StoredState:
         documents=tuple(unpack(Document, bytes(one)) for one in documents.values()),
         jobs={JobId(name): Restored(register=put.row) for name, put in registers.items()},
         rollouts=rollouts,
+        own_versions=tuple(own.values()),
         upgrade=upgrade,
         blobs=frozenset(node.site.held),
     )

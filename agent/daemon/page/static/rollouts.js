@@ -10,6 +10,9 @@ const KINDS = {
   failed: ["bad", "failed"],
   stopped: ["bad", "went back"],
   unable: ["off", "takes no part"],
+  comparing: ["warning", "comparing"],
+  accepted: ["good", "found it better"],
+  declined: ["off", "not better there"],
   alone: ["warning", "went back alone"],
   outside: ["off", "not meant"],
 };
@@ -27,12 +30,12 @@ const CHANGES = [
   ["back", "Go back", "danger"],
 ];
 const LATE_NAMED_MAX = 10;
-const ORDER = ["passed", "ended", "trying", "alone", "failed", "stopped", "unable", "waiting"];
+const ORDER = ["passed", "ended", "accepted", "trying", "comparing", "declined", "alone", "failed", "stopped", "unable", "waiting"];
 
 function stateOf(rollout) {
   if (rollout.is_stopped) return ["bad", "failed; the previous version serves"];
   if (rollout.established === rollout.version) return ["good", "done"];
-  return (rollout.is_paused ?? rollout.terms?.is_paused) ? ["warning", "paused"] : ["off", "under way"];
+  return (rollout.is_paused ?? rollout.terms?.is_paused) ? ["warning", "paused"] : ["off", (rollout.better_on ?? rollout.terms?.better_on) ? "each site decides" : "under way"];
 }
 
 /** The parts of one line for a rollout: a bar for each wave, as wide as it has sites. */
@@ -158,6 +161,7 @@ function conditions(terms) {
   if (terms.p99_ms_max) told.push(`p99 at most ${number(terms.p99_ms_max, "ms")}`);
   if (terms.p99_ratio_max) told.push(`p99 at most ${number(terms.p99_ratio_max)} times the previous version's`);
   if (terms.accuracy_min) told.push(`accuracy at least ${percent(terms.accuracy_min)} on ${terms.holdout}${terms.target ? `, column ${terms.target}` : ""}`);
+  if (terms.better_on) told.push(`better than the site's own version on ${terms.better_on}`);
   if (terms.requests_min) told.push(`${terms.requests_min} requests in each wave`);
   return told.join(", ");
 }

@@ -1,0 +1,110 @@
+"""This site's own version of each model whose rollout has ``better_on`` or follows a job.
+
+Sites accept different candidates, so ``Rollout.previous`` is only where a new site starts. Each site stores the whole
+document of its own version, because the catalog or a job may forget a version that most sites have left behind.
+"""
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, replace
+
+from agent.catalog.deployment_site_matching import ModelCatalog
+from agent.catalog.rollout import REASON_CHARS_MAX, rollout_id
+from agent.foundation.database_write_requests import Delete, Put, Write
+from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.membership_records import Comparison
+from agent.wire.messagepack_codec import pack
+
+OWN_VERSION_KEY = "own version "
+"""Start of the keys in the table ``meta``; the model's name follows."""
+DECIDED = (Comparison.BETTER, Comparison.NOT_BETTER)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnVersion:
+    """What this site served when a rollout began, and what it has found out about the candidate."""
+
+    rollout: bytes
+    served: ModelVersion
+    candidate: ModelVersion
+    comparison: Comparison = Comparison.UNABLE
+    reason: str = ""
+    has_passed: bool = False
+    """The candidate has passed all gates here, so the next rollout starts from it."""
+
+
+class OwnVersions:
+    """Follows the rollouts, and says which rows to store."""
+
+    def __init__(self, stored: Iterable[OwnVersion]) -> None:
+        """A comparison that was running waits until it is reported again: the consent may have been withdrawn."""
+        self._stored = {one.served.name: one for one in stored}
+        self.by_model = {
+            model: one if one.comparison in DECIDED else replace(one, comparison=Comparison.UNABLE, reason="")
+            for model, one in self._stored.items()
+        }
+
+    def of(self, deployment: Deployment) -> OwnVersion | None:
+        """The entry for the deployment's current rollout."""
+        own = self.by_model.get(deployment.model)
+        return own if own is not None and deployment.rollout and own.rollout == rollout_id(deployment) else None
+
+    def versions(self) -> list[ModelVersion]:
+        """The versions that this site serves, or would go back to."""
+        return [one.served for one in self.by_model.values()]
+
+    def served_before(self, deployment: Deployment) -> ModelVersion | None:
+        """The version that serves here until the deployment's has passed; None: the rollout's ``previous``."""
+        if (own := self.by_model.get(deployment.model)) is None:
+            return None
+        return own.candidate if own.has_passed and own is not self.of(deployment) else own.served
+
+    def begin(self, deployment: Deployment, catalog: ModelCatalog, *, is_from_job: bool) -> None:
+        """Make the entry for a rollout, unless it exists or this site has the version that all have."""
+        terms, model = deployment.rollout, deployment.model
+        assert terms is not None
+        self._drop_retired(model, terms.previous, catalog)
+        if self.of(deployment) is not None:
+            return
+        served = self.served_before(deployment) or catalog.model(model, terms.previous)
+        if served is None or (candidate := catalog.model(model, deployment.version)) is None:
+            return
+        if not (terms.better_on or is_from_job) and served.version == terms.previous:
+            self.by_model.pop(model, None)
+            return
+        comparison = Comparison.BETTER if served.version == candidate.version else Comparison.UNABLE
+        self.by_model[model] = OwnVersion(rollout_id(deployment), served, candidate, comparison)
+
+    def _drop_retired(self, model: str, previous: str, catalog: ModelCatalog) -> None:
+        """An admin takes a version back by retiring it."""
+
+        def is_retired(version: ModelVersion) -> bool:
+            return (catalog.model(model, version.version) or version).is_retired
+
+        if (own := self.by_model.get(model)) is None:
+            return
+        if is_retired(own.candidate):
+            own = replace(own, has_passed=False)
+        if is_retired(own.served):
+            own = replace(own, served=catalog.model(model, previous) or own.served)
+        self.by_model[model] = own
+
+    def compared(self, model: str, rollout: bytes, comparison: Comparison, reason: str) -> None:
+        """Note how far a comparison is. A decision is final, and news of an earlier rollout is ignored."""
+        own = self.by_model.get(model)
+        if own is not None and own.rollout == rollout and own.comparison not in DECIDED:
+            self.by_model[model] = replace(own, comparison=comparison, reason=reason[:REASON_CHARS_MAX])
+
+    def note_stage(self, deployment: Deployment, *, has_passed: bool) -> None:
+        """Note whether the candidate has passed the other gates too."""
+        if (own := self.of(deployment)) is not None and own.has_passed != has_passed:
+            self.by_model[deployment.model] = replace(own, has_passed=has_passed)
+
+    def take_writes(self, running: Collection[str]) -> list[Write]:
+        """Return the changed rows. Models that are not in ``running`` have one version at all sites again."""
+        self.by_model = {model: one for model, one in self.by_model.items() if model in running}
+        before, self._stored = self._stored, dict(self.by_model)
+        writes: list[Write] = [Delete("meta", (OWN_VERSION_KEY + one,)) for one in before if one not in self.by_model]
+        for model, own in self.by_model.items():
+            if before.get(model) != own:
+                writes.append(Put("meta", {"key": OWN_VERSION_KEY + model, "value": pack(own)}))
+        return writes
