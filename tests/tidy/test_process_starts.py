@@ -16,6 +16,7 @@ SUPERVISED = {
     "drivers/launcher/attempt.py": 1,  # the guard, which outlives the agent
     "drivers/launcher/guard.py": 1,  # the operator's launcher
     "drivers/training/worker_process.py": 1,
+    "workers/streams/sources/children.py": 1,  # connectors and decoders
     "workers/upstream/llama_server_process.py": 1,
 }
 """The number of places in each file that start a process which keeps running."""

@@ -155,6 +155,7 @@ def confine(
     may_fork: bool = False,
     may_narrow: bool = False,
     has_nccl: bool = False,
+    has_udp: bool = False,
 ) -> str:
     """Drop all access except to the given paths, the Python runtime and open descriptors.
 
@@ -171,6 +172,7 @@ def confine(
         may_fork: it may fork, and make pairs of sockets for its children, which call ``confine_child``.
         may_narrow: it will call ``confine_further``, before it runs anybody's code.
         has_nccl: with ``has_own_network``, it may also use the Unix sockets and files in memory that NCCL needs.
+        has_udp: with ``has_own_network``, it may also use UDP, as a camera's connector does to look up host names.
 
     Returns:
         What confines the process: ``landlock 7, seccomp``, with what is missing in brackets; ``none: why`` if
@@ -196,7 +198,9 @@ def confine(
         denied = {name: numbers for name, numbers in denied.items() if name not in MOUNT_CALLS}
     elif files == _MOUNTS:
         denied = {**denied, **SPECIAL_FILES}
-    is_filtered = _filter_calls(gaps, denied, has_devices=bool(devices), may_fork=may_fork, has_nccl=has_nccl)
+    is_filtered = _filter_calls(
+        gaps, denied, has_devices=bool(devices), may_fork=may_fork, has_nccl=has_nccl, has_udp=has_udp
+    )
     return Confinement(files, is_filtered, tuple(gaps)).describe()
 
 
@@ -418,6 +422,7 @@ def _filter_calls(
     may_fork: bool = False,
     is_server: bool = False,
     has_nccl: bool = False,
+    has_udp: bool = False,
 ) -> bool:
     machine = platform.machine()
     if machine not in AUDIT_ARCH:
@@ -432,6 +437,7 @@ def _filter_calls(
         may_fork=may_fork,
         is_server=is_server,
         has_nccl=has_nccl,
+        has_udp=has_udp,
     )
     instructions = ctypes.create_string_buffer(program, len(program))
 

@@ -275,6 +275,7 @@ def filter_program(
     has_cuda_socket: bool = False,
     is_server: bool = False,
     has_nccl: bool = False,
+    has_udp: bool = False,
 ) -> bytes:
     """Return the BPF program (8 bytes per instruction).
 
@@ -289,6 +290,7 @@ def filter_program(
         is_server: whether it may make Unix stream sockets; ``denied`` must lack ``SERVER_CALLS``.
         has_nccl: whether it may make the Unix sockets of NCCL and CUDA. Stream sockets are still refused, because
             they reach the agent's admin socket and the engine's authentication.
+        has_udp: whether it may make UDP sockets; ``denied`` must lack ``TCP_CALLS``.
     """
     column = 0 if machine == "x86_64" else 1
     code = [_op(_LOAD, _ARCH), _op(_JUMP_EQUAL, AUDIT_ARCH[machine], 1, 0), _op(_RETURN, _KILL_PROCESS)]
@@ -316,7 +318,7 @@ def filter_program(
         )
     if "socket" not in denied:
         unix = [SOCK_SEQPACKET] * (has_cuda_socket or has_nccl) + [SOCK_STREAM] * is_server + [SOCK_DGRAM] * has_nccl
-        code += _when(SOCKET[machine], _sockets(unix, has_tcp="connect" not in denied))
+        code += _when(SOCKET[machine], _sockets(unix, has_tcp="connect" not in denied, has_udp=has_udp))
     if may_fork:
         code += _when(
             CLONE[machine],
@@ -352,7 +354,7 @@ def filter_program(
     return b"".join(code)
 
 
-def _sockets(unix: Collection[int], *, has_tcp: bool) -> list[bytes]:
+def _sockets(unix: Collection[int], *, has_tcp: bool, has_udp: bool) -> list[bytes]:
     """Decide a call of ``socket`` by its domain, type and protocol; ``unix``: the allowed types of Unix sockets."""
     code = [_op(_LOAD, _ARG0)]
     if types := [kind | one for kind in unix for one in SOCKET_FLAGS]:
@@ -369,7 +371,7 @@ def _sockets(unix: Collection[int], *, has_tcp: bool) -> list[bytes]:
         _op(_JUMP_EQUAL, IPPROTO_IP, 2, 0),
         _op(_JUMP_EQUAL, IPPROTO_TCP, 1, 0),
         _op(_RETURN, _REFUSE),
-        *_allow_only(_ARG1, [SOCK_STREAM | one for one in SOCKET_FLAGS]),
+        *_allow_only(_ARG1, [kind | one for kind in [SOCK_STREAM] + [SOCK_DGRAM] * has_udp for one in SOCKET_FLAGS]),
     ]
 
 

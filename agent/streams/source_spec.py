@@ -1,0 +1,67 @@
+"""Describes a source of frames or readings, and its faults."""
+
+from dataclasses import dataclass, field
+from typing import Final, Literal
+from urllib.parse import urlsplit
+
+from agent.foundation.errors import ConfigError, UsageError
+
+Kind = Literal["rtsp", "mjpeg", "device", "path", "mqtt"]
+Cause = Literal["silent", "unreachable", "login", "not-found", "certificate", "unreadable", "crashed", "not-installed"]
+_KINDS: Final[dict[str, Kind]] = {"rtsp": "rtsp", "http": "mjpeg", "mqtt": "mqtt"}
+
+
+@dataclass(frozen=True, slots=True)
+class SourceSpec:
+    """A source, and how a stream reads it."""
+
+    name: str
+    url: str = field(default="", repr=False)
+    user: str = ""
+    password_file: str = ""
+    ca_file: str = ""
+    fps: float = 5.0
+    is_gated: bool = True
+    """Whether frames without motion are left out."""
+    is_live: bool = True
+    """False: a video file is read once, as fast as its frames are taken, and a fault is raised."""
+    state_file: str = ""
+    """Where a watched folder remembers its finished files; empty: only in memory."""
+    url_file: str = ""
+    repeat: bool = True
+    """Whether a live video file starts again at its end."""
+    silent_after_s: float = 600.0
+    """How long sensors may send nothing."""
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """Why a source delivers nothing. The texts never contain its address or password."""
+
+    cause: Cause
+    evidence: str
+    remedy: str
+
+
+class SourceError(UsageError):
+    """A source cannot be read."""
+
+    def __init__(self, fault: Fault) -> None:
+        super().__init__(fault.evidence, mend=fault.remedy)
+        self.fault = fault
+
+
+def source_kind(url: str) -> Kind:
+    """Return the kind of source at an address; raises ``ConfigError``, which does not repeat the address."""
+    if "://" not in url:
+        return "device" if url.startswith(("/dev/video", "/dev/v4l/")) else "path"
+    try:
+        parts = urlsplit(url)
+        if parts.hostname and parts.port != 0:
+            return _KINDS[parts.scheme.removesuffix("s")]
+    except (ValueError, KeyError):
+        pass
+    raise ConfigError(
+        "the source's address is not valid",
+        mend="give a path, or rtsp://, http:// or mqtt:// and a host; a password belongs in password_file",
+    )

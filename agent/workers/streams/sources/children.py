@@ -1,0 +1,137 @@
+"""Starts a source's connector and decoder, and talks to them. Neither is trusted."""
+
+import asyncio
+import contextlib
+import fcntl
+import importlib.util
+import os
+import subprocess
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any, Final
+
+import numpy as np
+
+from agent.drivers.processes.blocking_channel import pair
+from agent.drivers.processes.process_channel import Channel
+from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.python_command import code_path, module_command
+from agent.foundation.errors import Busy, RemoteFault
+from agent.streams.source_spec import Fault, SourceError
+from agent.workers.streams.sources import faults
+from agent.workers.streams.sources.messages import MESSAGES, PIXELS_MAX, DecodeFile, Ended, Proceed, Report
+from agent.workers.streams.sources.source import Frame, Source
+
+HANG_S: Final = 60.0
+"""A process that shows no progress for this long is killed. It includes the start on a busy, small machine."""
+PICTURES: Final = frozenset({".jpg", ".jpeg", ".png", ".bmp", ".webp", ".tif", ".tiff", ".ppm", ".pgm"})
+_ENVIRONMENT: Final = {
+    "OPENBLAS_NUM_THREADS": "1",
+    # The C library would return each frame's memory to the kernel, and take a page fault for every page of the next.
+    "MALLOC_MMAP_THRESHOLD_": str(32 << 20),
+    "MALLOC_TRIM_THRESHOLD_": str(64 << 20),
+}
+
+
+class Child:
+    """The channel to a connector or decoder. Its methods raise ``SourceError`` if the process fails."""
+
+    def __init__(self, name: str, channel: Channel) -> None:
+        self._name, self._channel = name, channel
+
+    def send(self, message: object, *descriptors: int) -> None:
+        """Send a message."""
+        try:
+            self._channel.post(MESSAGES.pack(message), descriptors)
+        except (RemoteFault, Busy):
+            raise SourceError(faults.crashed(self._name, "has crashed")) from None
+
+    async def receive(self, *expected: type) -> Any:
+        """Wait for a message of one of these types."""
+        with contextlib.suppress(RemoteFault):
+            if frame := await self._channel.receive():
+                for descriptor in frame[1]:
+                    os.close(descriptor)
+                if isinstance(message := MESSAGES.unpack(frame[0]), expected):
+                    return message
+        raise SourceError(faults.crashed(self._name, "has crashed"))
+
+
+@contextlib.asynccontextmanager
+async def started(name: str) -> AsyncIterator[Child]:
+    """Run a module of this package until the block ends."""
+    if not all(map(importlib.util.find_spec, ("av", "PIL"))):
+        raise SourceError(faults.NOT_INSTALLED)
+    ours, theirs = pair()
+    with theirs, contextlib.closing(Channel(ours)) as channel:
+        process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's blocks as long, and may be cancelled halfway
+            module_command(f"{__package__}.{name}", "--channel-fd", str(theirs.fileno())),
+            pass_fds=[theirs.fileno()],
+            env={**_ENVIRONMENT, **code_path()},
+            cwd="/",
+            process_group=0,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL if name == "connector" else None,  # a traceback may hold the password
+        )
+        theirs.close()
+        try:
+            yield Child(name, channel)
+        finally:
+            process.kill()
+            await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, process.wait))
+
+
+class Decoder:
+    """Passes a decoder's frames on to a source."""
+
+    def __init__(self, source: Source, child: Child, memory: int) -> None:
+        self.child, self._source, self._memory = child, source, memory
+        child.send(Proceed(source.fps, source.is_gated), memory)
+
+    async def take(self, report: Report, file: str = "") -> None:
+        """Count a report, deliver its frame, and let the decoder proceed."""
+        source, counts = self._source, self._source.counts
+        source.codec = report.codec
+        counts.received += report.received
+        counts.still += report.still
+        counts.skipped += report.skipped
+        counts.damaged += report.damaged
+        if 0 < (size := report.width * report.height) <= PIXELS_MAX:
+            # A copy, which the decoder cannot change while a model reads it.
+            pixels = np.ndarray((report.height, report.width, 3), np.uint8, os.pread(self._memory, 3 * size, 0))
+            at = max(report.at, source.newest.at) if source.newest else report.at
+            source.put(Frame(pixels, at, report.arrived_at, report.has_motion, file))
+            if source.is_queued:
+                await source.drained()
+        self.child.send(Proceed(source.fps, source.is_gated))
+
+    async def play(self, descriptor: int, name: str, *, is_in_folder: bool = False) -> Fault | None:
+        """Deliver the frames of an open file; return why it cannot be read."""
+        source = self._source
+        start_at = max(monotonic_s(), source.newest.at if source.newest else 0.0) if source.spec.is_live else 0.0
+        self.child.send(DecodeFile(Path(name).suffix.lower() in PICTURES, not source.is_queued, start_at), descriptor)
+        while True:
+            try:
+                async with asyncio.timeout(HANG_S):
+                    message = await self.child.receive(Report, Ended, Fault)
+            except TimeoutError:
+                raise SourceError(faults.crashed("decoder", "hangs")) from None
+            if not isinstance(message, Report):
+                return faults.BAD_FILE if isinstance(message, Fault) else None
+            if message.width:
+                source.set_fault(None)
+            await self.take(message, name if is_in_folder else "")
+
+
+@contextlib.asynccontextmanager
+async def started_decoder(source: Source) -> AsyncIterator[Decoder]:
+    """Run a decoder until the block ends."""
+    memory = os.memfd_create("atoll-frame", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    try:
+        os.ftruncate(memory, 3 * PIXELS_MAX)  # only pages that are written take memory
+        fcntl.fcntl(memory, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL)
+        async with started("decoder") as child:
+            yield Decoder(source, child, memory)
+    finally:
+        os.close(memory)

@@ -1,0 +1,175 @@
+"""The process that talks to one camera, and passes its coded pictures to the decoder.
+
+It has the network and the password, so it decodes nothing. FFmpeg would decode the first frames to describe a stream,
+and parse all of them; both are switched off. Of the site's files it can read only those for host names and TLS.
+"""
+
+import contextlib
+import os
+import select
+import socket
+import ssl
+import struct
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import av
+import av.logging
+from av.container import InputContainer
+
+from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
+from agent.drivers.system.clock import monotonic_s
+from agent.streams.access_units import PICTURE_BYTES_MAX, AccessUnit, AccessUnits
+from agent.streams.source_spec import Fault, source_kind
+from agent.workers.sandbox.sandbox import confine
+from agent.workers.streams.sources import faults
+from agent.workers.streams.sources.messages import MESSAGES, Coded, Connect, Format, receive
+
+TIMEOUT_S: Final = 10.0
+"""A camera that wakes from sleep, or a server that starts its source on demand, needs several seconds."""
+DECODER_WAIT_S: Final = 0.2
+"""Then pictures are dropped. Waiting longer would let them age unseen in the camera's socket."""
+MEMORY_BYTES: Final = 256 << 20
+"""Python, FFmpeg, and a few copies of the largest picture."""
+_NAME_FILES: Final = ("/etc/hosts", "/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/host.conf", "/etc/gai.conf")
+_OPTIONS: Final = {
+    "codec_whitelist": "none",
+    "fflags": "noparse+nofillin",
+    "probesize": "32",
+    "max_probe_packets": "0",
+    "protocol_whitelist": "tcp,tls,http,https",
+    "tls_verify": "1",
+    "rtsp_transport": "tcp",
+    "allowed_media_types": "video",
+    "reorder_queue_size": "2",  # without a queue, FFmpeg does not report lost packets
+}
+_INTERLEAVED: Final = struct.Struct("!cBHxB")
+"""``$``, channel and length (RFC 2326, 10.12), and the byte of the RTP header with the marker bit."""
+_TAIL_BYTES: Final = 8
+
+Log = list[tuple[int, str, str]]
+
+
+def main() -> None:
+    """Connect whenever the stream worker asks."""
+    exit_with_parent()
+    worker = BlockingChannel.from_descriptor(inherited_descriptor())
+    request, (descriptor,) = receive(worker)
+    decoder = BlockingChannel.from_descriptor(descriptor)
+    ca_file = request.ca_file or ssl.get_default_verify_paths().cafile or "/etc/ssl/certs/ca-certificates.crt"
+    if source_kind(request.url) == "device":
+        confine(read=[], devices=[Path(request.url)], memory_bytes=MEMORY_BYTES)
+    else:
+        files = [one for one in map(Path, (*_NAME_FILES, ca_file)) if one.exists()]
+        confine(read=files, memory_bytes=MEMORY_BYTES, has_own_network=True, has_udp=True)
+    av.logging.set_level(av.logging.WARNING)
+    av.logging.set_skip_repeated(False)
+    while True:
+        with av.logging.Capture() as log:
+            try:
+                with open_camera(Connect(request.url, ca_file)) as camera:
+                    fault = _forward(camera, decoder, log, is_plain_rtsp=request.url.startswith("rtsp:"))
+            except (av.FFmpegError, OSError) as error:
+                fault = _fault(error, log, request.url)
+        worker.send(MESSAGES.pack(fault))
+        request, _ = receive(worker)
+
+
+def open_camera(request: Connect) -> InputContainer:
+    """Connect to a camera, without opening any codec."""
+    demuxer = {"rtsp": "rtsp", "mjpeg": "mpjpeg", "device": "v4l2"}[source_kind(request.url)]
+
+    def opened(**more: str) -> InputContainer:
+        options = {**_OPTIONS, "ca_file": request.ca_file, **more}
+        return av.open(
+            request.url, "r", demuxer, container_options=options, timeout=TIMEOUT_S, metadata_errors="ignore"
+        )
+
+    if demuxer == "v4l2":
+        with contextlib.suppress(av.FFmpegError):  # raw frames are ten times as large, and USB limits their rate
+            return opened(input_format="mjpeg")
+    return opened()
+
+
+def _forward(camera: InputContainer, decoder: BlockingChannel, log: Log, *, is_plain_rtsp: bool) -> Fault:
+    codec = camera.streams.video[0].codec_context if camera.streams.video else None
+    if codec is None or codec.name not in ("h264", "hevc", "mjpeg", "rawvideo"):
+        return faults.NO_VIDEO
+    decoder.send(
+        MESSAGES.pack(Format(codec.name, codec.extradata or b"", codec.width, codec.height, codec.pix_fmt or ""))
+    )
+    skipped, fault = 0, faults.NO_VIDEO
+    with _camera_socket() if is_plain_rtsp else contextlib.nullcontext() as connection:
+        for data, is_key in _pictures(camera, codec.name, connection, log):
+            coded = Coded(data if len(data) <= PICTURE_BYTES_MAX else b"", is_key, monotonic_s(), skipped)
+            skipped, fault = skipped + 1, faults.CLOSED
+            if select.select([], [decoder], [], 0 if coded.skipped else DECODER_WAIT_S)[1]:
+                decoder.send(MESSAGES.pack(coded))
+                skipped = 0
+    return faults.CLOSED if camera.format.name == "rtsp" else fault
+
+
+def _pictures(camera: InputContainer, codec: str, connection: socket.socket | None, log: Log) -> Iterator[AccessUnit]:
+    units = AccessUnits(codec) if codec in ("h264", "hevc") else None
+    tail = b""
+    for packet in camera.demux(video=0):
+        payload = bytes(packet)
+        follows_loss = any("RTP: missed" in text for _, _, text in log)
+        log.clear()
+        if units:
+            yield from units.add(payload, is_marked=bool(tail) and payload.endswith(tail), follows_loss=follows_loss)
+            tail = _marked_tail(connection) if connection else b""
+        elif payload:
+            yield AccessUnit(payload, is_key=True)
+
+
+def _camera_socket() -> contextlib.AbstractContextManager[socket.socket | None]:
+    """Return a copy of FFmpeg's socket, which is this process's only one for TCP."""
+    for entry in Path("/proc/self/fd").iterdir():
+        with contextlib.suppress(OSError):
+            if entry.is_socket():
+                found = socket.socket(fileno=os.dup(int(entry.name)))
+                if found.family in (socket.AF_INET, socket.AF_INET6):
+                    found.settimeout(TIMEOUT_S)
+                    return found
+                found.close()
+    return contextlib.nullcontext()
+
+
+def _marked_tail(connection: socket.socket) -> bytes:
+    """Wait for the next RTP packet, and return its last bytes if it has the marker bit.
+
+    FFmpeg does not tell that bit, but it reads one packet at a time, so the next can be seen in its socket. The last
+    bytes show whether FFmpeg then returns that very packet. A marker that is missed only delays one frame.
+    """
+    head = connection.recv(_INTERLEAVED.size, socket.MSG_PEEK)
+    if len(head) == _INTERLEAVED.size:
+        sign, channel, length, marker = _INTERLEAVED.unpack(head)
+        if sign == b"$" and channel % 2 == 0 and marker & 0x80:  # odd channels carry RTCP
+            packet = connection.recv(4 + length, socket.MSG_PEEK)
+            if len(packet) == 4 + length:
+                return packet[4 + 12 + 3 :][-_TAIL_BYTES:]  # FFmpeg removes the headers of RTSP, RTP and a fragment
+    return b""
+
+
+def _fault(error: av.FFmpegError | OSError, log: Log, url: str) -> Fault:
+    said = " ".join(text for _, _, text in log).lower()
+    for applies, fault in (
+        (isinstance(error, av.HTTPUnauthorizedError | av.HTTPForbiddenError), faults.LOGIN),
+        (isinstance(error, av.HTTPNotFoundError | av.HTTPBadRequestError), faults.NO_STREAM),
+        (isinstance(error, av.ExitError | TimeoutError), faults.SILENT),
+        ("certificate" in said, faults.CERTIFICATE),
+        ("failed to resolve" in said, faults.NO_HOST),
+        (isinstance(error, EOFError | ConnectionResetError | BrokenPipeError), faults.CLOSED),
+        (isinstance(error, av.InvalidDataError), faults.NO_VIDEO),
+    ):
+        if applies:
+            return fault
+    if isinstance(error, OSError) and source_kind(url) == "device":
+        return faults.cannot_open("the device", error)
+    return Fault("unreachable", f"the camera cannot be reached: {error.strerror}", "check url, its power and network")
+
+
+if __name__ == "__main__":
+    main()

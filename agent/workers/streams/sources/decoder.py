@@ -1,0 +1,208 @@
+"""The process that decodes one source, in the workers' sandbox: it can open no file and no socket."""
+
+import contextlib
+import logging
+import math
+import mmap
+import os
+import time
+import warnings
+from collections import Counter
+from typing import Any, BinaryIO, Final, cast
+
+import av
+import numpy as np
+from av.video.reformatter import VideoReformatter
+from numpy.typing import NDArray
+
+from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import RemoteFault
+from agent.streams.motion_gate import COLUMNS, ROWS, MotionGate
+from agent.workers.sandbox.sandbox import confine
+from agent.workers.streams.sources import faults
+from agent.workers.streams.sources.decoding import IntactFrames
+from agent.workers.streams.sources.messages import MESSAGES, PIXELS_MAX, DecodeFile, Ended, Format, Report, receive
+
+MEMORY_BYTES: Final = 1 << 30
+"""H.265 may keep 16 frames of the largest size, with two bytes a sample."""
+LATE_S: Final = 0.6
+"""A decoder that is further behind its camera skips to the next key frame."""
+REPORT_EVERY_S: Final = 1.0
+"""Tells the stream worker that video arrives, also while no frame is due."""
+STEP_S_MAX: Final = 10.0
+"""A longer step between the timestamps of a file's frames is a jump of its clock."""
+_FILE_OPTIONS: Final = {
+    "format_whitelist": "mov,matroska,avi,mpegts,mpeg,mpegvideo,flv,asf,dhav,h264,hevc,mjpeg,jpeg_pipe,mpjpeg,gif",
+    "protocol_whitelist": "none",
+}
+"""No playlists, which name other files."""
+
+
+class Output:
+    """Chooses frames by rate and motion, and hands them to the stream worker."""
+
+    def __init__(self, worker: BlockingChannel) -> None:
+        self.codec, self.counts = "", Counter[str]()
+        self._worker = worker
+        self._wanted, (memory,) = receive(worker)
+        self._memory = mmap.mmap(memory, 0)
+        self._gate, self._to_patches, self._to_rgb = MotionGate(), VideoReformatter(), VideoReformatter()
+        self._slot_at = self._reported_at = -math.inf
+        self._awaits_answer = False
+
+    def is_due(self, at: float) -> bool:
+        """Whether the rate allows a frame; one that jitter makes a little early counts."""
+        return bool(at >= self._slot_at + 0.8 / self._wanted.fps)
+
+    def restart(self) -> None:
+        """Begin another file, whose first frame always passes."""
+        self._gate, self._slot_at = MotionGate(), -math.inf
+
+    def offer(self, frame: av.VideoFrame, at: float, arrived_at: float) -> None:
+        """Deliver a frame if it is due and passes the motion gate."""
+        if not self.is_due(at):
+            return
+        self.wait_for_worker()
+        period_s = 1 / self._wanted.fps
+        self._slot_at = self._slot_at + period_s if at < self._slot_at + 2 * period_s else at
+        patches = self._to_patches.reformat(frame, COLUMNS, ROWS, "gray", interpolation="AREA", threads=1)
+        if self._gate.passes(cast("NDArray[np.uint8]", patches.to_ndarray()), at) or not self._wanted.is_gated:
+            pixels = self._to_rgb.reformat(frame, format="rgb24", threads=1).to_ndarray()
+            if turns := round(frame.rotation / 90):  # phones store upright video on its side
+                pixels = np.rot90(pixels, turns)
+            self.deliver(pixels, at, arrived_at, has_motion=self._gate.has_motion)
+        else:
+            self.counts["still"] += 1
+            self.report()
+
+    def deliver(self, pixels: NDArray[Any], at: float, arrived_at: float, *, has_motion: bool) -> None:
+        """Write a frame to shared memory."""
+        self.wait_for_worker()
+        np.ndarray(pixels.shape, np.uint8, self._memory)[:] = pixels
+        self.report(width=pixels.shape[1], height=pixels.shape[0], at=at, arrived_at=arrived_at, has_motion=has_motion)
+
+    def report(self, **frame: Any) -> None:
+        """Send the counts."""
+        self.wait_for_worker()
+        self._worker.send(MESSAGES.pack(Report(self.codec, **(frame | self.counts))))
+        self.counts.clear()
+        self._awaits_answer, self._reported_at = True, monotonic_s()
+
+    def keep_alive(self) -> None:
+        """Report if the last report is old."""
+        if monotonic_s() - self._reported_at >= REPORT_EVERY_S:
+            self.report()
+
+    def wait_for_worker(self) -> None:
+        """Read the answer to the last report, which has usually been there for long."""
+        if self._awaits_answer:
+            self._wanted, _ = receive(self._worker)
+            self._awaits_answer = False
+
+
+def main() -> None:
+    """Decode a camera, or one file after another."""
+    exit_with_parent()
+    worker = BlockingChannel.from_descriptor(inherited_descriptor())
+    confine(read=[], memory_bytes=MEMORY_BYTES)
+    logging.disable()  # a damaged stream must not fill the site's log
+    warnings.simplefilter("ignore")
+    output = Output(worker)
+    while True:
+        request, (descriptor,) = receive(worker)
+        if not isinstance(request, DecodeFile):
+            connector = BlockingChannel.from_descriptor(descriptor)
+            output.report()
+            described, _ = receive(connector)
+            while True:
+                described = _decode_connection(connector, described, output)
+        is_read = False
+        # FFmpeg and Pillow raise many kinds of errors for a damaged file.
+        with os.fdopen(descriptor, "rb") as file, contextlib.suppress(Exception):
+            is_read = (_decode_picture if request.is_picture else _decode_video)(file, request, output)
+        output.report()
+        output.wait_for_worker()
+        worker.send(MESSAGES.pack(Ended() if is_read else faults.BAD_FILE))
+
+
+def _decode_connection(connector: BlockingChannel, described: Format, output: Output) -> Format:
+    """Decode until the connector has a new connection; return its format."""
+    codec = cast("av.VideoCodecContext", av.CodecContext.create(described.codec, "r"))
+    codec.extradata, output.codec = described.extradata or None, described.codec
+    if described.codec == "rawvideo":
+        codec.width, codec.height, codec.pix_fmt = described.width, described.height, described.pixel_format
+    intact, has_only_keys = IntactFrames(codec), described.codec in ("mjpeg", "rawvideo")
+    unusable = "skipped"  # how the pictures until the next key frame are counted
+    while not isinstance(coded := receive(connector)[0], Format):
+        output.counts["received"] += 1 + coded.skipped
+        output.counts["skipped"] += coded.skipped
+        is_late = monotonic_s() - coded.arrived_at > LATE_S
+        if is_late or coded.skipped or not coded.data:
+            intact.lose()
+            unusable = "skipped" if coded.data else "damaged"
+        if is_late or not coded.data:
+            output.counts[unusable] += 1
+        elif not has_only_keys or output.is_due(coded.arrived_at):
+            packet: av.Packet[Any] = av.Packet(len(coded.data))  # with the padding that FFmpeg's decoders read
+            packet.update(coded.data)
+            packet.is_keyframe = coded.is_key
+            unusable = "damaged" if coded.is_key else unusable
+            frames = intact.decode(packet)
+            output.counts[unusable] += frames is None
+            for frame in frames or ():
+                output.offer(frame, coded.arrived_at, coded.arrived_at)
+        output.keep_alive()
+    return coded
+
+
+def _decode_video(file: BinaryIO, request: DecodeFile, output: Output) -> bool:
+    with av.open(file, "r", container_options=_FILE_OPTIONS, metadata_errors="ignore") as video:
+        stream = cast("av.VideoStream", video.streams.best("video"))
+        intact, output.codec = IntactFrames(stream.codec_context), stream.codec_context.name
+        usual_s = min(1 / float(stream.guessed_rate or 25), STEP_S_MAX)
+        at, stamp_s = monotonic_s() + usual_s if request.is_paced else request.start_at, None
+        if not request.is_paced:
+            output.restart()
+        for packet in video.demux(stream):
+            frames = intact.decode(packet)
+            if packet.size:
+                output.counts.update(received=1, damaged=int(frames is None))
+            for frame in frames or ():
+                if stamp_s is not None:
+                    step_s = (frame.time or 0.0) - stamp_s
+                    at += step_s if 0 < step_s <= STEP_S_MAX else usual_s
+                stamp_s = frame.time or 0.0
+                if request.is_paced and output.is_due(at):
+                    at = max(at, monotonic_s() - LATE_S)  # a slow machine plays the file more slowly
+                    while (left_s := at - monotonic_s()) > 0:
+                        time.sleep(min(left_s, REPORT_EVERY_S))
+                        output.keep_alive()
+                output.offer(frame, at, monotonic_s())
+            output.keep_alive()
+    if request.is_paced:
+        time.sleep(min(max(0.0, at - monotonic_s()), STEP_S_MAX))
+    return stamp_s is not None
+
+
+def _decode_picture(file: BinaryIO, request: DecodeFile, output: Output) -> bool:
+    from PIL import Image  # noqa: PLC0415 - a camera's decoder saves the memory
+
+    from agent.workers import pictures  # noqa: PLC0415
+
+    with Image.open(file, formats=("JPEG", "PNG", "BMP", "WEBP", "TIFF", "PPM")) as opened:
+        if opened.width * opened.height > pictures.PIXELS_MAX:
+            return False
+        image, output.codec = pictures.plain(pictures.decoded(opened)), str(opened.format).lower()
+    if (scale := math.sqrt(PIXELS_MAX / (image.width * image.height))) < 1:
+        image = image.resize((int(image.width * scale), int(image.height * scale)))
+    output.counts["received"] += 1
+    output.deliver(np.asarray(image), request.start_at, monotonic_s(), has_motion=True)
+    if request.is_paced:
+        time.sleep(REPORT_EVERY_S)
+    return True
+
+
+if __name__ == "__main__":
+    with contextlib.suppress(RemoteFault):  # the stream worker or the connector is gone
+        main()

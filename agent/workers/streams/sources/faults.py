@@ -1,0 +1,54 @@
+"""The faults of sources, in fixed words: FFmpeg's own texts repeat the address, and with it the password."""
+
+import os
+from typing import Final
+
+from agent.streams.source_spec import Fault
+
+SILENT: Final = Fault(
+    "silent", "the camera sends no video", "check its power and network, and that it has a free connection"
+)
+CLOSED: Final = Fault("unreachable", "the camera has closed the connection", "check its power and network")
+NO_HOST: Final = Fault("unreachable", "the camera's host name is unknown", "check url, or give the IP address")
+LOGIN: Final = Fault("login", "the camera refuses the user or password", "check user and password_file")
+NO_STREAM: Final = Fault("not-found", "the camera has no stream at this path", "compare url with the camera's manual")
+CERTIFICATE: Final = Fault(
+    "certificate",
+    "the camera's certificate is not trusted, or names another host",
+    "set ca_file to the certificate that signed it, and use the certified name in url",
+)
+NO_VIDEO: Final = Fault(
+    "unreadable",
+    "the camera does not answer with video in a known format",
+    "check url, and set the camera to H.264 or H.265 for RTSP, or to MJPEG for HTTP",
+)
+UNDECODABLE: Final = Fault(
+    "unreadable",
+    "video arrives, but no frame of it can be decoded",
+    "set the camera to at most 4096 x 2304 pixels and a key frame every 2 s, and check the network for losses",
+)
+TOO_SLOW: Final = Fault("unreadable", "this machine decodes the video too slowly", "use the camera's smaller stream")
+BAD_FILE: Final = Fault(
+    "unreadable",
+    "the file is incomplete, damaged, or in an unknown format",
+    "give a picture, or a video (MP4, MKV, AVI, MPEG-TS) of at most 4096 x 2304 pixels",
+)
+NOT_INSTALLED: Final = Fault(
+    "not-installed",
+    "the libraries that decode video are not installed",
+    'install the package atoll-video, or in a checkout: pip install ".[video]"',
+)
+
+
+def cannot_open(what: str, error: OSError) -> Fault:
+    """Return the fault for a file, folder or device."""
+    return Fault(
+        "not-found" if isinstance(error, FileNotFoundError) else "unreadable",
+        f"{what} cannot be opened: {os.strerror(error.errno or 0)}",
+        "check the path, and that the agent may read it; its service sees no /home, /tmp or devices by default",
+    )
+
+
+def crashed(process: str, how: str) -> Fault:
+    """Return the fault for a connector or decoder that is replaced."""
+    return Fault("crashed", f"the {process} {how}", "it starts again by itself; if this repeats, run atoll source try")

@@ -1,0 +1,101 @@
+"""Messages between the stream worker, a connector and a decoder."""
+
+from dataclasses import dataclass, field
+from typing import Annotated, Any, Final
+
+from agent.drivers.processes.blocking_channel import FRAME_BYTES_MAX, BlockingChannel
+from agent.streams.access_units import PICTURE_BYTES_MAX
+from agent.streams.source_spec import Fault
+from agent.wire.messagepack_codec import AtMost, Range, Tagged
+
+PIXELS_MAX: Final = 4096 * 2304
+"""The largest frame, which sets the size of a decoder's shared memory."""
+Count = Annotated[int, Range(0, 1 << 32)]
+
+
+@dataclass(frozen=True, slots=True)
+class Connect:
+    """Asks a connector to connect once. It answers with a ``Fault`` when the connection ends."""
+
+    url: str = field(repr=False)
+    """With user and password."""
+    ca_file: str
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    """Tells a decoder of a new connection. Size and pixel format are those of a device's raw frames."""
+
+    codec: str
+    extradata: bytes
+    width: Count
+    height: Count
+    pixel_format: str
+
+
+@dataclass(frozen=True, slots=True)
+class Coded:
+    """A picture on its way to the decoder."""
+
+    data: Annotated[bytes, AtMost(PICTURE_BYTES_MAX)]
+    """Empty if it has arrived damaged."""
+    is_key: bool
+    arrived_at: float
+    skipped: Count
+    """Pictures before it that the decoder had no room for."""
+
+
+@dataclass(frozen=True, slots=True)
+class DecodeCamera:
+    """Gives a decoder its channel from the connector."""
+
+
+@dataclass(frozen=True, slots=True)
+class DecodeFile:
+    """Gives a decoder an open file. After its reports, it sends ``Ended`` or a ``Fault``."""
+
+    is_picture: bool
+    is_paced: bool
+    start_at: float
+    """The earliest time of its first frame."""
+
+
+@dataclass(frozen=True, slots=True)
+class Ended:
+    """A file has been read to its end."""
+
+
+@dataclass(frozen=True, slots=True)
+class Report:
+    """What a decoder has done since its last report. With a size, a frame is in shared memory."""
+
+    codec: Annotated[str, AtMost(32)]
+    received: Count = 0
+    still: Count = 0
+    skipped: Count = 0
+    damaged: Count = 0
+    width: Count = 0
+    height: Count = 0
+    at: float = 0.0
+    arrived_at: float = 0.0
+    has_motion: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Proceed:
+    """Answers a report: the shared memory is free again, and these frames are wanted."""
+
+    fps: float
+    is_gated: bool
+
+
+MESSAGES: Final = Tagged(
+    dict(enumerate((Connect, Format, Coded, DecodeCamera, DecodeFile, Ended, Report, Proceed, Fault)))
+)
+
+
+def receive(channel: BlockingChannel) -> tuple[Any, list[int]]:
+    """Wait for a message and its descriptors; end this process if the other one has ended."""
+    if (frame := channel.receive()) is None:
+        raise SystemExit
+    return MESSAGES.unpack(frame[0], FRAME_BYTES_MAX), frame[1]

@@ -1,0 +1,86 @@
+"""Opens a source of any kind, and opens it again after each fault."""
+
+import asyncio
+import contextlib
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Final
+
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import ConfigError
+from agent.streams.source_spec import Fault, SourceError, SourceSpec, source_kind
+from agent.workers.streams.sources import faults
+from agent.workers.streams.sources.camera import read_camera
+from agent.workers.streams.sources.children import started_decoder
+from agent.workers.streams.sources.credentials import address_of
+from agent.workers.streams.sources.folder import read_folder
+from agent.workers.streams.sources.sensors import read_sensors
+from agent.workers.streams.sources.source import Source
+
+RETRY_S_MIN: Final = 0.5
+RETRY_S_MAX: Final = 15.0
+"""Each attempt may start two processes, which takes half a second of CPU."""
+
+
+@contextlib.asynccontextmanager
+async def open_source(spec: SourceSpec) -> AsyncIterator[Source]:
+    """Read a source until the block ends. This neither waits for the source nor raises its faults."""
+    source = Source(spec)
+    task = asyncio.create_task(_keep_reading(source))
+    try:
+        yield source
+    finally:
+        while task.cancel():  # again if a fault at the same moment has taken the cancellation's place
+            await asyncio.wait([task], timeout=RETRY_S_MIN)
+
+
+async def _keep_reading(source: Source) -> None:
+    pause_s = RETRY_S_MIN
+    while True:
+        began_at, fault = monotonic_s(), None
+        try:
+            await _read(source)
+        except SourceError as error:
+            fault = error.fault
+        except ConfigError as error:
+            fault = Fault("unreadable", error.what, error.mend)
+        except OSError as error:
+            fault = faults.cannot_open("the source", error)
+        except Exception as error:  # noqa: BLE001 - the other sources go on; its text may hold the address
+            fault = faults.crashed("source's reader", f"has failed with {type(error).__name__}")
+        source.set_fault(fault)
+        if fault is None or not source.spec.is_live:
+            source.end()
+            return
+        # Readings are lost while a broker is not subscribed to, and connecting to it is cheap.
+        if fault.cause == "unreachable" or monotonic_s() - began_at > RETRY_S_MAX:
+            pause_s = RETRY_S_MIN
+        await asyncio.sleep(pause_s)
+        pause_s = min(2 * pause_s, RETRY_S_MAX)
+
+
+async def _read(source: Source) -> None:
+    url = address_of(source.spec)
+    if (kind := source_kind(url)) == "mqtt":
+        await read_sensors(source, url)
+    elif kind != "path":
+        await read_camera(source, url)
+    elif await asyncio.to_thread(Path(url).is_dir):
+        await read_folder(source, Path(url))
+    else:
+        await _read_file(source, Path(url))
+
+
+async def _read_file(source: Source, path: Path) -> None:
+    await asyncio.to_thread(path.stat)  # a missing file needs no decoder
+    async with started_decoder(source) as decoder:
+        while True:
+            descriptor = await asyncio.to_thread(os.open, path, os.O_RDONLY | os.O_NONBLOCK)
+            try:
+                if fault := await decoder.play(descriptor, path.name):
+                    raise SourceError(fault)
+            finally:
+                os.close(descriptor)
+            if not (source.spec.is_live and source.spec.repeat):
+                return

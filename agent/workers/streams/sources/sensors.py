@@ -1,0 +1,80 @@
+"""Subscribes to an MQTT topic, and reads each message as JSON."""
+
+import asyncio
+import contextlib
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+import orjson
+from paho.mqtt.client import MQTTMessage
+
+from agent.drivers.network.mqtt_client import Broker, MqttSession, topic_of
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, Refused
+from agent.streams.source_spec import Fault, SourceError
+from agent.workers.streams.sources.credentials import password_of
+from agent.workers.streams.sources.source import Reading, Source
+
+READING_BYTES_MAX: Final = 64 << 10
+"""Room for some thousand samples of a vibration sensor."""
+_POLL_S: Final = 0.5
+_NOT_JSON: Final = Fault(
+    "unreadable", "the topic's messages are not JSON, or larger than 64 KiB", 'publish readings like {"celsius": 21.5}'
+)
+
+
+async def read_sensors(source: Source, url: str) -> None:
+    """Deliver the readings of one connection; raise ``SourceError`` when it ends."""
+    spec, loop = source.spec, asyncio.get_running_loop()
+    source.is_queued, source.codec = True, "json"
+    broker = Broker(url, spec.user, password_of(spec), Path(spec.ca_file) if spec.ca_file else None)
+    silent = Fault(
+        "silent",
+        f"no reading has arrived for {spec.silent_after_s:g} s",
+        "check the sensor and the topic in url, or raise silent_after_s",
+    )
+
+    def take(message: MQTTMessage) -> None:
+        if message.retain:  # an old reading, which the broker repeats at each subscription
+            return
+        source.counts.received += 1
+        if reading := _reading(message):
+            source.put(reading, len(message.payload) + len(reading.topic))
+            source.set_fault(silent, spec.silent_after_s)
+        else:
+            source.counts.damaged += 1
+            if source.fault or source.counts.damaged == source.counts.received:
+                source.set_fault(_NOT_JSON)
+
+    def hand_over(message: MQTTMessage) -> None:
+        loop.call_soon_threadsafe(take, message)
+
+    def listen() -> None:
+        with contextlib.closing(MqttSession(broker, hand_over)) as session:
+            session.subscribe(topic_of(url))
+            loop.call_soon_threadsafe(source.set_fault, silent, spec.silent_after_s)
+            while not must_stop.is_set():
+                session.poll(_POLL_S)
+
+    # A thread of its own, because it runs for months and the loop has only a few.
+    thread, must_stop = ThreadPoolExecutor(1), threading.Event()
+    try:
+        await loop.run_in_executor(thread, listen)
+    except AtollError as error:
+        evidence = ": ".join(filter(None, (error.what, error.why)))
+        raise SourceError(
+            Fault("login" if isinstance(error, Refused) else "unreachable", evidence, error.mend)
+        ) from None
+    finally:
+        must_stop.set()
+        thread.shutdown(wait=False)
+
+
+def _reading(message: MQTTMessage) -> Reading | None:
+    if len(message.payload) <= READING_BYTES_MAX:
+        with contextlib.suppress(ValueError):
+            value, now = orjson.loads(message.payload), monotonic_s()
+            return Reading(value if isinstance(value, dict) else {"value": value}, message.topic, now, now)
+    return None

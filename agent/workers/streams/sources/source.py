@@ -1,0 +1,134 @@
+"""An open source, as a stream sees it."""
+
+import asyncio
+import io
+import math
+from collections import deque
+from dataclasses import dataclass
+from typing import Any, Final
+
+import numpy as np
+from numpy.typing import NDArray
+
+from agent.drivers.system.clock import monotonic_s
+from agent.streams.source_spec import Fault, SourceError, SourceSpec
+
+QUEUE_ITEMS_MAX, QUEUE_BYTES_MAX = 10_000, 8 << 20
+"""Readings that wait for a slow model, and their size as JSON. Beyond either, the oldest are skipped."""
+JPEG_QUALITY: Final = 85
+
+
+@dataclass(frozen=True, slots=True)
+class Frame:
+    """A picture of a camera or file."""
+
+    pixels: NDArray[np.uint8]
+    """RGB, of shape (height, width, 3); read-only."""
+    at: float
+    """The time for tracks, in seconds. It never goes back."""
+    arrived_at: float
+    """On the monotonic clock."""
+    has_motion: bool = True
+    file: str = ""
+    """Its file in a watched folder."""
+
+    def jpeg(self) -> bytes:
+        """Encode the picture."""
+        from PIL import Image  # noqa: PLC0415 - a site with only sensors may lack it
+
+        Image.fromarray(self.pixels).save(encoded := io.BytesIO(), "JPEG", quality=JPEG_QUALITY)
+        return encoded.getvalue()
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """A message of a sensor."""
+
+    values: dict[str, Any]
+    topic: str
+    at: float
+    arrived_at: float
+
+
+@dataclass(slots=True)
+class Counts:
+    """Frames or readings since the source was opened."""
+
+    received: int = 0
+    still: int = 0
+    """Held back by the motion gate."""
+    skipped: int = 0
+    """Dropped because the model or the decoder was too slow."""
+    damaged: int = 0
+
+
+class Source:
+    """Holds what has arrived until its one consumer takes it."""
+
+    def __init__(self, spec: SourceSpec) -> None:
+        self.spec, self.fps, self.is_gated = spec, spec.fps, spec.is_gated
+        self.counts, self.codec = Counts(), ""
+        self.newest: Frame | None = None
+        self.is_queued = not spec.is_live
+        """Whether everything waits for the consumer; otherwise only the newest frame does."""
+        self._waiting: deque[tuple[Frame | Reading, int]] = deque()
+        self._waiting_bytes = 0
+        self._has_news, self._is_idle = asyncio.Event(), asyncio.Event()
+        self._has_ended = False
+        self._fault: Fault | None = None
+        self._fault_at = math.inf
+
+    @property
+    def fault(self) -> Fault | None:
+        """Why nothing arrives."""
+        return self._fault if monotonic_s() >= self._fault_at else None
+
+    def set_fps(self, fps: float) -> None:
+        """Change the most frames a second, without connecting again."""
+        self.fps = fps
+
+    async def next(self) -> Frame | Reading | None:
+        """Declare the previous item done, and wait for the next; None at the end of a file.
+
+        Raises:
+            SourceError: a source that is not live has a fault.
+        """
+        while not self._waiting:
+            if self._has_ended:
+                if self.fault:
+                    raise SourceError(self.fault)
+                return None
+            self._is_idle.set()
+            self._has_news.clear()
+            await self._has_news.wait()
+        return self._take()
+
+    def put(self, item: Frame | Reading, size: int = 0) -> None:
+        """Offer an item to the consumer; ``size``: bytes of a reading."""
+        if isinstance(item, Frame):
+            self.newest = item
+        self._waiting.append((item, size))
+        self._waiting_bytes += size
+        while len(self._waiting) > (QUEUE_ITEMS_MAX if self.is_queued else 1) or self._waiting_bytes > QUEUE_BYTES_MAX:
+            self._take()
+            self.counts.skipped += 1
+        self._is_idle.clear()
+        self._has_news.set()
+
+    async def drained(self) -> None:
+        """Wait until the consumer is done with every item."""
+        await self._is_idle.wait()
+
+    def set_fault(self, fault: Fault | None, after_s: float = 0.0) -> None:
+        """Replace the fault. With ``after_s``, it shows only if nothing has replaced it by then."""
+        self._fault, self._fault_at = fault, monotonic_s() + after_s
+
+    def end(self) -> None:
+        """Tell the consumer that nothing more will come."""
+        self._has_ended = True
+        self._has_news.set()
+
+    def _take(self) -> Frame | Reading:
+        item, size = self._waiting.popleft()
+        self._waiting_bytes -= size
+        return item
