@@ -16,6 +16,7 @@ from fractions import Fraction
 from pathlib import Path
 
 import av
+import psutil
 
 from tests.llama_cpp_programs import CACHE, install
 
@@ -39,7 +40,10 @@ def vtest() -> Path:
     """Return OpenCV's video of pedestrians: 795 frames of 768 x 576, 10 a second."""
 
     def unpack(path: Path) -> None:
-        subprocess.run(["apt-get", "download", "opencv-doc"], cwd=path.parent, check=True)
+        download = ["apt-get", "-qq", "download", "opencv-doc"]
+        if subprocess.run(download, cwd=path.parent, check=False).returncode:
+            subprocess.run(["apt-get", "-qq", "update"], check=False)
+            subprocess.run(download, cwd=path.parent, check=True)
         subprocess.run(["dpkg-deb", "--extract", *path.parent.glob("*.deb"), path.parent], check=True)
         (path.parent / "usr/share/doc/opencv-doc/examples/data/vtest.avi").rename(path)
 
@@ -89,12 +93,21 @@ class Publisher(threading.Thread):
             with contextlib.suppress(av.FFmpegError):
                 self._play()
 
+    def _send_at_once(self) -> None:
+        """Switch off Nagle's algorithm, which delays frames by 40 ms; FFmpeg's RTSP has no option for it."""
+        for one in psutil.Process().net_connections("tcp4"):
+            if one.raddr and f":{one.raddr.port}/" in self.url:
+                with contextlib.suppress(OSError), socket.fromfd(one.fd, one.family, one.type) as connection:
+                    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
     def _play(self) -> None:
         options = {"rtsp_transport": "tcp", "pkt_size": "1400"}
         with av.open(self.video) as source, av.open(self.url, "w", "rtsp", container_options=options) as out:
             stream = out.add_stream_from_template(source.streams.video[0])
             period_s = 1 / Fraction(self.fps or source.streams.video[0].average_rate)
             packets = [(bytes(one), one.is_keyframe) for one in source.demux(video=0) if one.size]
+            out.start_encoding()
+            self._send_at_once()
             started_at = time.monotonic()
             for tick in itertools.count():
                 if self.must_stop.wait(started_at + tick * period_s - time.monotonic()):

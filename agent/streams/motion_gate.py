@@ -10,8 +10,8 @@ COLUMNS, ROWS = 80, 45
 """The grid of patches. A patch averages out the sensor's noise, and a distant person still covers several."""
 LOOK_EVERY_S: Final = 10.0
 """A still scene is analysed this often, for changes that were too slow or too small to count as motion."""
-LINGER_S: Final = 1.0
-"""Frames pass for this long after a motion, so that the model also sees how it has ended."""
+LINGER_S: Final = 3.0
+"""Frames pass for this long after a motion, so that tracks can be confirmed or ended."""
 _CHANGE_MIN, _PATCHES_MIN = 0.12, 2
 """Motion is a change by this share of the mean brightness, in so many patches."""
 _NOISE: Final = 4.0

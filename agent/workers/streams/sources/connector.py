@@ -143,6 +143,8 @@ def _marked_tail(connection: socket.socket) -> bytes:
     FFmpeg does not tell that bit, but it reads one packet at a time, so the next can be seen in its socket. The last
     bytes show whether FFmpeg then returns that very packet. A marker that is missed only delays one frame.
     """
+    # A camera with Nagle's algorithm holds a frame's last packet until the others are acknowledged.
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
     head = connection.recv(_INTERLEAVED.size, socket.MSG_PEEK)
     if len(head) == _INTERLEAVED.size:
         sign, channel, length, marker = _INTERLEAVED.unpack(head)
