@@ -27,6 +27,7 @@ from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.daemon.page.feature import wire_page
 from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
+from agent.daemon.streams.feature import wire_streams
 from agent.daemon.trust.feature import wire_trust
 from agent.daemon.upgrades.feature import wire_upgrades
 from agent.drivers.network import tls
@@ -103,6 +104,7 @@ async def _start(
     models = core.add(await wire_models(core, audit.log, network.gateway))
     hardware = core.add(wire_hardware(core))
     core.add(wire_storage(core, audit.log))
+    core.add(wire_streams(core, audit.log))
     core.add(wire_fleet_settings(core, stored, models.inference))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.

@@ -17,6 +17,7 @@ import uvloop
 import agent
 from agent.drivers.network import tls, uvloop_exceptions
 from agent.drivers.network.gateway_certificate import ServedCertificate
+from agent.drivers.network.private_socket import listen_privately
 from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system import keystore, memory_tuning
@@ -33,7 +34,7 @@ from agent.gateway.openai.api import OpenAiApi
 from agent.gateway.requests.authorization import Authorizer
 from agent.gateway.requests.bodies import BodyReader
 from agent.gateway.requests.inference import InferenceHandler
-from agent.gateway.requests.internal_calls import InternalCallServer, listen_privately
+from agent.gateway.requests.internal_calls import InternalCallServer
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import Repository
 from agent.gateway.requests.model_to_model_calls import ModelCallServer

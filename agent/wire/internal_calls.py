@@ -59,3 +59,5 @@ class InternalReply:
     served_by: str = ""
     request_id: str = ""
     run_us: Counter = 0
+    is_lost: bool = False
+    """The worker has ended while it ran the request, so repeating the request may end another."""

@@ -67,6 +67,8 @@ class Feature:
     """Checks that run only for the doctor and for alerts, because the status may be read every second."""
     status: Callable[[], Awaitable[Json]] | None = None
     """Returns the feature's keys of ``atoll status --json``."""
+    processes: Callable[[], list[Json]] = list
+    """Returns the feature's rows among the ``processes`` of ``atoll status``."""
     documents: Mapping[type[Body], Callable[[], object]] = field(default_factory=dict)
     """For each kind of document that it follows, what to call when such documents have changed in ``site.catalog``.
     The call must not block. It is not made for the documents that the catalog has at the start."""

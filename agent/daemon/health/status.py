@@ -119,7 +119,8 @@ class AdminStatus:
             }
             for trainer in self._core.trainers.processes()
         ]
-        return found + inference.workers.dedicated_rows()
+        found += inference.workers.dedicated_rows()
+        return found + [row for feature in self._core.features for row in feature.processes()]
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -8,8 +8,8 @@ from typing import Any
 
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.processes.shared_memory import TENSORS_BYTES_MAX, SharedSlots
-from agent.foundation.errors import Unreachable
-from agent.serving.error_responses import OK, TooLarge, error_message, error_of
+from agent.foundation.errors import Busy
+from agent.serving.error_responses import OK, RequestLost, TooLarge, error_message, error_of
 from agent.wire.internal_calls import Caller, InternalCall, InternalReply
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -70,6 +70,8 @@ class GatewayClient:
         self._idle.append(connection)
         if len(self._idle) > IDLE_MAX:
             self._idle.pop(0).close()
+        if reply.is_lost:
+            raise RequestLost(error_message(body))
         if reply.status != OK:
             raise error_of(reply.status, error_message(body))
         return Answer(body, reply.json_bytes, reply.version, reply.served_by, reply.request_id, reply.run_us)
@@ -83,7 +85,7 @@ class _Connection:
             self._slots = SharedSlots.create(1, TENSORS_BYTES_MAX)
         except OSError as error:
             connection.close()
-            raise Unreachable("this site's gateway does not answer", why=error.strerror or "") from None
+            raise Busy("this site's gateway does not answer", why=error.strerror or "") from None
         self.channel = Channel(connection)
         self._unsent = [self._slots.fileno()]
 
@@ -99,7 +101,7 @@ class _Connection:
             self.channel.post(pack(replace(call, body_bytes=size)), self._unsent)
             self._unsent = []
             if (frame := await self.channel.receive()) is None:
-                raise Unreachable("this site's gateway has stopped")
+                raise Busy("this site's gateway has stopped")
             reply = unpack(InternalReply, frame[0])
             return reply, bytes(slot[: reply.body_bytes])
 

@@ -10,7 +10,6 @@ import os
 import socket
 from contextlib import ExitStack, closing, suppress
 from dataclasses import replace
-from pathlib import Path
 
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.processes.shared_memory import SharedSlots
@@ -24,7 +23,7 @@ from agent.gateway.requests.model_to_model_calls import routing_of_call
 from agent.gateway.requests.named_questions import NamedQuestions
 from agent.routing.policy_residency_labels import RequestOrigin
 from agent.routing.site_eligibility import RoutingRequest
-from agent.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, TooLarge, error_body, status_of
+from agent.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, RequestLost, TooLarge, error_body, status_of
 from agent.serving.fair_queue import Priority
 from agent.serving.named.questions import read_question
 from agent.serving.plain_input_conversion import infer_request
@@ -39,16 +38,6 @@ ACCEPT_AGAIN_S = 1.0
 _log = logging.getLogger(__name__)
 
 
-def listen_privately(path: Path) -> socket.socket:
-    """Open a Unix socket for this user only, in place of any that an earlier process has left."""
-    path.unlink(missing_ok=True)
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    listener.bind(str(path))
-    path.chmod(0o600)
-    listener.listen(CONNECTIONS_MAX)
-    return listener
-
-
 class InternalCallServer:
     """Serves the gateway's private socket."""
 
@@ -58,7 +47,6 @@ class InternalCallServer:
 
     async def serve(self, listener: socket.socket) -> None:
         """Accept connections until cancelled; takes over ``listener``."""
-        listener.setblocking(False)
         places = asyncio.Semaphore(CONNECTIONS_MAX)
         with listener:
             async with asyncio.TaskGroup() as tasks:
@@ -95,7 +83,7 @@ class InternalCallServer:
             reply, body = await self._answer(call, bytes(slots.slot(0)[: call.body_bytes]), slots.slot_bytes)
         except AtollError as error:
             body = error_body(str(error))
-            reply = InternalReply(status_of(error), len(body))
+            reply = InternalReply(status_of(error), len(body), is_lost=isinstance(error, RequestLost))
         except Exception:  # noqa: BLE001 - a fault of one request must not end the others
             _log.exception("a request of %s failed", call.caller.application)
             body = error_body(INTERNAL_ERROR)

@@ -1,0 +1,58 @@
+"""``atoll stream list``: the streams and sinks of this site, or of all sites."""
+
+import argparse
+from collections.abc import Sequence
+
+from agent.cli.shared.client import Json
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import clean, print_json, print_table
+from agent.foundation.errors import AtollError
+
+
+def list_streams(args: argparse.Namespace) -> int:
+    """Print a row for each stream and source, then the sinks, and what is wrong."""
+    client = admin_client(args)
+    silent: dict[str, str] = {}
+    if args.fleet:
+        names = sorted(one["name"] for one in client.get("/1/members")["members"] if one["status"] != "left")
+        answers = client.ask_sites(names, "streams")
+        sites = [one | {"site": name} for name, one in answers.items() if not isinstance(one, AtollError)]
+        silent = {name: str(one) for name, one in answers.items() if isinstance(one, AtollError)}
+    else:
+        sites = [client.get("/1/own-streams")]
+    if args.json:
+        print_json({"sites": sites, "silent": silent})
+        return 0
+    _print_tables(sites)
+    matched = {row["stream"] for site in sites for row in site["streams"]}
+    notes = []
+    for site in sites:
+        texts = [row["problem"] for row in (*site["streams"], *site["sinks"]) if row["problem"]]
+        texts += [f"{site['dropped']} events were dropped"] if site["dropped"] else []
+        notes += [f"{site['site']}: {text}" for text in texts]
+        where = "at any site that answered" if args.fleet else "at this site"
+        unmatched = ((name, pattern) for name, pattern in site["unmatched"].items() if name not in matched)
+        notes += [f"stream {name} does not run: no [sources.{pattern}] {where}" for name, pattern in unmatched]
+    for note in dict.fromkeys([*notes, *(f"{name}: {why}" for name, why in silent.items())]):
+        print(clean(note))
+    return 0
+
+
+def _print_tables(sites: Sequence[Json]) -> None:
+    print_table(
+        ("site", "stream", "source", "model", "state", "per second", "lag", "skipped", "events"),
+        [(site["site"], *_cells(row)) for site in sites for row in site["streams"]],
+        nothing="No stream runs. See docs/streams/index.md.",
+        optional=("skipped", "model"),
+    )
+    if sinks := [
+        (site["site"], row["sink"], row["delivered"], row["waiting"]) for site in sites for row in site["sinks"]
+    ]:
+        print()
+        print_table(("site", "sink", "delivered", "waiting"), sinks, nothing="")
+
+
+def _cells(row: Json) -> tuple[object, ...]:
+    model = f"{row['model'].partition(':')[0]}:{row['version']}" if row["version"] else row["model"]
+    lag = f"{row['lag_s'] * 1000:.0f} ms" if row["fps"] else None
+    return row["stream"], row["source"], model, row["state"], f"{row['fps']:.1f}", lag, row["skipped"], row["events"]

@@ -1,0 +1,123 @@
+"""Runs the stream worker while a stream matches a source of this site, or events wait for a sink."""
+
+import asyncio
+import json
+from contextlib import suppress
+from dataclasses import asdict
+from typing import Any
+
+from agent.audit.hash_chain import Decision
+from agent.audit.sink_batches import permitted
+from agent.config.settings import SiteSettings
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.models.child_process import Callbacks, ChildProcess
+from agent.daemon.streams.plan import RATE_SHARES, plan_runs
+from agent.daemon.streams.status import StreamStatus
+from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import AtollError
+from agent.serving.error_responses import OK, status_of
+from agent.wire.documents.stream import Stream
+from agent.wire.messagepack_codec import unpack
+from agent.wire.stream_messages import (
+    FROM_STREAM_WORKER,
+    MESSAGE_BYTES_MAX,
+    TO_STREAM_WORKER,
+    AuditReply,
+    AuditRequest,
+    ReportRequest,
+    StreamWorkerSettings,
+)
+
+WORKER = "agent.workers.streams.stream_worker"
+FOLLOW_EVERY_S = 2.0
+"""Heat and the groups of jurisdictions change without notice to features."""
+
+
+class StreamSupervisor:
+    """Keeps the worker's settings up to date, and passes its reports to ``status``."""
+
+    def __init__(self, core: Core, audit: AuditLog, status: StreamStatus) -> None:
+        self._core, self._audit, self._status = core, audit, status
+        self.worker: ChildProcess | None = None
+        self._changed = asyncio.Event()
+        self._may_have_events = core.settings.streams_dir.exists()
+        self._is_closed = False
+
+    def follow(self, _: object = None) -> None:
+        """Take note that streams or settings have changed."""
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Start, configure and stop the worker, until ``close``."""
+        core = self._core
+        while not self._is_closed:
+            self._changed.clear()
+            plan = plan_runs(core.site.catalog.of_kind(Stream), core.settings, core.site.identities.groups)
+            self._status.follow(plan)
+            runs = tuple((one.stream, one.source) for one in plan if one.may_run)
+            self._may_have_events |= bool(runs)
+            if runs or (core.settings.sinks and self._may_have_events):
+                name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
+                self._configure(StreamWorkerSettings(name, _sections(core.settings), runs, share))
+            else:
+                await self._stop_worker()
+            with suppress(TimeoutError):
+                async with asyncio.timeout(FOLLOW_EVERY_S if plan or self.worker else None):
+                    await self._changed.wait()
+
+    async def close(self) -> None:
+        """Stop the worker for good."""
+        self._is_closed = True
+        await self._stop_worker()
+
+    def _configure(self, settings: StreamWorkerSettings) -> None:
+        packed = TO_STREAM_WORKER.pack(settings)
+        if self.worker is None:
+            callbacks = Callbacks(self._received, self._status.forget, ping=TO_STREAM_WORKER.pack(ReportRequest()))
+            # numpy would start a thread for each core, which streams never use.
+            self.worker = ChildProcess("stream worker", WORKER, packed, callbacks, {"OPENBLAS_NUM_THREADS": "1"})
+            self._core.driver.spawn(self.worker.run())
+        self.worker.configure(packed)
+
+    async def _stop_worker(self) -> None:
+        if self.worker is not None:
+            await self.worker.stop()
+            self.worker = None
+            self._status.forget()
+
+    def _received(self, data: bytes) -> None:
+        if self.worker is None:
+            return
+        message = FROM_STREAM_WORKER.unpack(data, MESSAGE_BYTES_MAX)
+        if isinstance(message, AuditRequest):
+            self._core.driver.spawn(self._write_entry(self.worker, message))
+        else:
+            self._status.take(message, wall_s())
+            self._may_have_events = bool(message.runs) or self._status.has_waiting_events
+
+    async def _write_entry(self, worker: ChildProcess, request: AuditRequest) -> None:
+        reply, pid = AuditReply(request.number, OK), worker.pid
+        try:
+            decision = permitted(unpack(Decision, request.decision), self._core.site.identities.groups)
+            await self._audit.write(decision, int(wall_s() * 1000))
+        except AtollError as error:
+            reply = AuditReply(request.number, status_of(error), str(error))
+        if worker.pid == pid:  # a restarted worker uses the same numbers
+            worker.post(TO_STREAM_WORKER.pack(reply))
+
+
+def _sections(settings: SiteSettings) -> bytes:
+    """Return what the worker needs of the settings, as JSON in the form of the file."""
+
+    def table(part: Any) -> dict[str, object]:
+        return {key: value for key, value in asdict(part).items() if value is not None}
+
+    sections = {
+        "site": table(settings.site),
+        "network": table(settings.network),
+        "storage": table(settings.storage),
+        "sources": {name: table(part) for name, part in settings.sources.items()},
+        "sinks": {name: table(part) for name, part in settings.sinks.items()},
+    }
+    return json.dumps(sections, default=str).encode()

@@ -1,0 +1,60 @@
+"""Asks a stream's model about one input, whichever version serves it at the moment."""
+
+from collections.abc import Callable
+
+from agent.drivers.processes.gateway_client import Answer, GatewayClient
+from agent.foundation.errors import AtollError, Busy, NotFound, Refused
+from agent.serving.model_signature import Signature, signature_of_metadata
+from agent.streams.answers import Result
+from agent.streams.model_requests import ModelRequest
+from agent.wire.internal_calls import Caller
+
+UNAVAILABLE = (Busy, NotFound, Refused)
+"""Errors that say nothing about the input."""
+
+
+class InputRejected(AtollError):
+    """The model has failed on one input. The text may repeat parts of that input."""
+
+
+class StreamModel:
+    """Keeps the model's signature until another version answers, or a request fails."""
+
+    def __init__(self, client: GatewayClient, name: str) -> None:
+        self._client, self.name = client, name
+        self._signature: Signature | None = None
+
+    async def signature(self, caller: Caller) -> Signature:
+        """Return the inputs and outputs of the model."""
+        if self._signature is None:
+            self._signature = signature_of_metadata((await self._client.metadata(self.name, caller)).body)
+        return self._signature
+
+    async def ask(self, caller: Caller, request_for: Callable[[Signature], ModelRequest]) -> tuple[Result, Answer]:
+        """Return the model's result. A failed request is made once more, as a new version may take other inputs.
+
+        Raises:
+            InputRejected: the model has failed twice.
+            AtollError: one of ``UNAVAILABLE``, or an error of ``request_for`` or of reading the answer.
+        """
+        try:
+            return await self._ask(caller, request_for)
+        except AtollError:
+            self._signature = None
+        return await self._ask(caller, request_for)
+
+    async def _ask(self, caller: Caller, request_for: Callable[[Signature], ModelRequest]) -> tuple[Result, Answer]:
+        signature = await self.signature(caller)
+        request = request_for(signature)
+        try:
+            if request.content_type:
+                answer = await self._client.ask(self.name, caller, request.body, request.content_type)
+            else:
+                answer = await self._client.infer(self.name, caller, request.header, request.parts)
+        except UNAVAILABLE:
+            raise
+        except AtollError as error:
+            raise InputRejected(str(error)) from None
+        if answer.version != signature.version:
+            raise Busy(f"model {self.name!r} is changing its version")
+        return request.result(answer.body, answer.json_bytes), answer

@@ -1,0 +1,227 @@
+"""Runs one stream on one source: input, model, event machine, outbox.
+
+A run has one request under way, so a slow model never builds up a queue of frames. While the model is unavailable,
+files and readings wait for it, and a camera's frames are dropped.
+"""
+
+import asyncio
+import hashlib
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import asdict, replace
+from functools import partial
+from statistics import median
+from typing import Any, Final
+
+from agent.config.settings import SiteSettings
+from agent.config.stream_settings import SourcePart
+from agent.drivers.processes.gateway_client import GatewayClient
+from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.foundation.errors import AtollError, NotFound, Refused
+from agent.serving.fair_queue import APPLICATION_CHARS_MAX
+from agent.serving.model_signature import Signature
+from agent.streams.events import EventMachine, event_machine
+from agent.streams.model_requests import ModelRequest, frame_request, window_request
+from agent.streams.source_spec import SourceSpec
+from agent.streams.windows import Windows
+from agent.wire.documents.stream import Stream
+from agent.wire.internal_calls import Caller
+from agent.wire.stream_messages import RunState, RunStatus, StreamProblem
+from agent.workers.streams.sinks.delivery import Delivery
+from agent.workers.streams.sources.opening import open_source
+from agent.workers.streams.sources.source import Frame, Reading, Source
+from agent.workers.streams.stream_model import UNAVAILABLE, InputRejected, StreamModel
+
+RETRY_S: Final = 0.5
+RECENT_S: Final = 20.0
+"""The time over which rate and lag are measured: two looks at a still scene."""
+RECENT_MAX: Final = 50
+"""The most inputs over which they are measured."""
+ERROR_CHARS_MAX: Final = 600
+
+
+def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
+    """Return how a stream connects to its source. Any other change applies without a new connection."""
+    part = settings.sources[source]
+    identity = hashlib.sha256(repr((stream, source, part.url)).encode()).hexdigest()[:16]
+    return SourceSpec(
+        source,
+        part.url,
+        user=part.user,
+        password_file=str(part.password_file or ""),
+        ca_file=str(part.ca_file or ""),
+        url_file=str(part.url_file or ""),
+        state_file=str(settings.streams_dir / f"folder-{identity}.db"),
+    )
+
+
+class StreamRun:
+    """One stream on one source. It is paused until ``configure``."""
+
+    def __init__(
+        self, stream: Stream, part: SourcePart, spec: SourceSpec, client: GatewayClient, delivery: Delivery
+    ) -> None:
+        self._stream, self._part, self.spec, self._client, self._delivery = stream, part, spec, client, delivery
+        self.source: Source | None = None
+        self._model = StreamModel(client, stream.model)
+        self._machine, self._windows = _machine(stream, part), Windows(stream.window, stream.every)
+        self._fps, self._may_run = stream.fps, asyncio.Event()
+        self._counts: Counter[str] = Counter()
+        self._recent: deque[tuple[float, float]] = deque(maxlen=RECENT_MAX)
+        """When inputs were done, and their lag."""
+        self._began_at = monotonic_s()
+        self._version = self._served_by = ""
+        self._problem: StreamProblem | None = None
+
+    def configure(self, stream: Stream, part: SourcePart, rate_share: float) -> None:
+        """Apply changes. Tracks and windows go on unless their own terms have changed."""
+        if _event_terms(stream, part) != _event_terms(self._stream, self._part):
+            self._machine = _machine(stream, part)
+        if (stream.window, stream.every) != (self._stream.window, self._stream.every):
+            self._windows = Windows(stream.window, stream.every)
+        if stream.model != self._model.name:
+            self._model = StreamModel(self._client, stream.model)
+        self._stream, self._part = stream, part
+        if rate_share:
+            self._fps = stream.fps * rate_share
+            self._may_run.set()
+        else:
+            self._may_run.clear()
+        self._tune_source()
+
+    async def run(self) -> None:
+        """Run until cancelled. A pause closes a camera, because decoding heats the machine too."""
+        while True:
+            async with open_source(replace(self.spec, fps=self._fps, is_gated=self._stream.motion)) as source:
+                self.source = source
+                await self._await_model()
+                while (item := await source.next()) is not None and (source.is_queued or self._may_run.is_set()):
+                    await self._take(item, must_wait=source.is_queued)
+                    await asyncio.sleep(0)  # a backlog of readings that fill no window must not hold up other streams
+            self.source = None
+            self._counts.update(asdict(source.counts))
+            await self._may_run.wait()
+
+    def status(self) -> RunStatus:
+        """Return the state, the problems and the counters."""
+        source, now = self.source, monotonic_s()
+        counts = self._counts + Counter(asdict(source.counts) if source else {})
+        problems = [self._problem] if self._problem and self._may_run.is_set() else []
+        if source is not None and (fault := source.fault) is not None:
+            evidence = f"source {self.spec.name} fails: {fault.evidence}"
+            problems.insert(0, StreamProblem("stream-source", evidence, fault.remedy))
+        state: RunState = "failing" if problems else "running" if counts["received"] else "starting"
+        since = max(now - RECENT_S, self._recent[0][0] if len(self._recent) == RECENT_MAX else self._began_at)
+        lags = [lag_s for at, lag_s in self._recent if at > since]
+        return RunStatus(
+            self._stream.name,
+            self.spec.name,
+            state if self._may_run.is_set() else "paused",
+            tuple(problems),
+            self._version,
+            self._served_by,
+            fps=round(len(lags) / (now - since), 2) if lags else 0.0,
+            lag_s=round(median(lags), 4) if lags else 0.0,
+            **{key: counts[key] for key in ("analysed", "still", "skipped", "damaged", "failed", "events")},
+        )
+
+    async def _await_model(self) -> None:
+        """Report a missing model even while the source sends nothing."""
+        while self._may_run.is_set():
+            try:
+                await self._model.signature(self._caller())
+            except AtollError as error:
+                self._problem = self._model_problem(error)
+                await asyncio.sleep(RETRY_S)
+            else:
+                self._problem = None
+                return
+
+    async def _take(self, item: Frame | Reading, *, must_wait: bool) -> None:
+        if isinstance(item, Frame):
+            request_for = partial(frame_request, pixels=item.pixels)
+        elif (rows := self._windows.add(item.values, item.topic)) is not None:
+            request_for = partial(window_request, rows=rows, fields=self._stream.fields)
+        else:
+            return
+        while await self._may_run.wait():
+            try:
+                await self._analyse(item, request_for)
+            except Exception as error:  # noqa: BLE001 - no input or answer may stop the other streams
+                # Any reading may be wrong. Pictures are all alike, so only the model itself can reject one.
+                lasting = UNAVAILABLE if isinstance(item, Reading) else (AtollError, ImportError)
+                if isinstance(error, InputRejected) or not isinstance(error, lasting):
+                    self._problem = self._input_problem(error)
+                    break
+                self._problem = self._model_problem(error)
+                await asyncio.sleep(RETRY_S)
+                if not must_wait:
+                    break
+            else:
+                self._problem = None
+                return
+        self._counts["failed"] += 1
+
+    async def _analyse(self, item: Frame | Reading, request_for: Callable[[Signature], ModelRequest]) -> None:
+        model, caller = self._model, self._caller(moved=isinstance(item, Frame) and item.has_motion)
+        result, answer = await model.ask(caller, request_for)
+        about = {
+            "source": self.spec.name,
+            "at": round(wall_s() - (monotonic_s() - item.arrived_at), 3),
+            "model": model.name.partition(":")[0],
+            "version": answer.version,
+        }
+        if isinstance(item, Reading):
+            about["topic"] = item.topic
+            events = self._machine.step(result, item.at, key=item.topic)
+        else:
+            if item.file:
+                about["file"], self._machine.frames_min = item.file, 1
+            events = self._machine.step(result, item.at, (item.pixels.shape[1], item.pixels.shape[0]))
+        self._tune_source()
+        stream = self._stream
+        await self._delivery.add(stream.name, stream.sink, [about | one for one in events], self._part.residency)
+        self._version, self._served_by, now = answer.version, answer.served_by, monotonic_s()
+        self._counts.update(analysed=1, events=len(events))
+        self._recent.append((now, now - item.arrived_at))
+
+    def _tune_source(self) -> None:
+        if self.source is not None:
+            self.source.set_fps(self._fps)
+            self.source.is_gated = self._stream.motion and self._machine.is_settled
+
+    def _caller(self, *, moved: bool = False) -> Caller:
+        return Caller(
+            f"stream.{self._stream.name}"[:APPLICATION_CHARS_MAX],
+            residency=self._part.residency,
+            source=self.spec.name,
+            moved=moved,
+            new_track=self._machine.has_new_track,
+        )
+
+    def _model_problem(self, error: Exception) -> StreamProblem:
+        why, remedy = str(error), ""
+        if isinstance(error, ImportError):
+            why, remedy = f"the Python package {error.name} is missing", "install atoll-video, or atoll-agent[video]"
+        elif isinstance(error, NotFound | Refused):
+            remedy = "deploy the model at this site"
+            remedy += "" if self._part.residency else "; other sites get only inputs whose source has a residency label"
+        evidence = f"stream {self._stream.name} cannot use its model: {why[:ERROR_CHARS_MAX]}"
+        return StreamProblem("stream-model", evidence, remedy)
+
+    def _input_problem(self, error: Exception) -> StreamProblem:
+        return StreamProblem(
+            "stream-input",
+            f"stream {self._stream.name} fails on the input from {self.spec.name}",
+            "`atoll stream list` at that site shows the error",
+            private=(str(error) if isinstance(error, AtollError) else repr(error))[:ERROR_CHARS_MAX],
+        )
+
+
+def _event_terms(stream: Stream, part: SourcePart) -> dict[str, Any]:
+    shapes = {"lines": part.lines, "zones": part.zones}
+    return {"events": stream.events, "classes": stream.classes, "score_min": stream.score_min, **shapes}
+
+
+def _machine(stream: Stream, part: SourcePart) -> EventMachine:
+    return event_machine(**_event_terms(stream, part))

@@ -1,0 +1,156 @@
+"""The process that runs all streams of a site, and the only one that opens the outbox.
+
+It decodes no video and runs no model. Its channel brings the settings; its Unix socket serves events and frames.
+"""
+
+import asyncio
+import itertools
+import logging
+import os
+import signal
+from contextlib import suppress
+
+import orjson
+from aiohttp import web
+
+from agent.audit.hash_chain import Decision
+from agent.config.proxy_settings import proxy_of
+from agent.config.settings import SiteSettings
+from agent.drivers.network.private_socket import listen_privately
+from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
+from agent.drivers.processes.gateway_client import GatewayClient
+from agent.drivers.processes.process_channel import Channel
+from agent.drivers.telemetry.recent_log import keep_recent
+from agent.foundation.toml_reading import keys_of, read_table
+from agent.serving.error_responses import OK, error_of
+from agent.wire.messagepack_codec import pack
+from agent.wire.stream_messages import (
+    FROM_STREAM_WORKER,
+    MESSAGE_BYTES_MAX,
+    TO_STREAM_WORKER,
+    AuditReply,
+    AuditRequest,
+    StreamReport,
+    StreamWorkerSettings,
+)
+from agent.workers.streams.sinks.delivery import Delivery
+from agent.workers.streams.stream_run import StreamRun, source_spec
+
+
+class StreamWorker:
+    """Follows the control process's settings."""
+
+    def __init__(self, channel: Channel, site: str, settings: SiteSettings) -> None:
+        self._channel = channel
+        self._client, self._proxy = GatewayClient(settings.calls_socket), proxy_of(settings.network)
+        self._delivery = Delivery(settings.streams_dir, site, self._audit, settings.storage.outbox_mib << 20)
+        self._tasks = asyncio.TaskGroup()
+        self._runs: dict[tuple[str, str], tuple[StreamRun, asyncio.Task[None]]] = {}
+        self._numbers = itertools.count()
+        self._audits: dict[int, asyncio.Future[AuditReply]] = {}
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return the routes of the worker's socket."""
+        return [web.get("/streams/{name}/events", self._events), web.get("/frame/{source}", self._frame)]
+
+    async def run(self, first: StreamWorkerSettings) -> None:
+        """Run until the channel closes."""
+        async with self._tasks:
+            delivering = self._tasks.create_task(self._delivery.run())
+            self._configure(first)
+            self._report()
+            while (frame := await self._channel.receive()) is not None:
+                message = TO_STREAM_WORKER.unpack(frame[0], MESSAGE_BYTES_MAX)
+                if isinstance(message, StreamWorkerSettings):
+                    self._configure(message)
+                elif not isinstance(message, AuditReply):
+                    self._report()
+                elif (waiting := self._audits.get(message.number)) is not None and not waiting.done():
+                    waiting.set_result(message)
+            for _, task in self._runs.values():
+                task.cancel()
+            delivering.cancel()
+
+    def _configure(self, wanted: StreamWorkerSettings) -> None:
+        settings = _site_settings(wanted)
+        self._delivery.configure(settings.sinks, self._proxy)
+        specs = {(stream.name, source): source_spec(stream.name, source, settings) for stream, source in wanted.runs}
+        for key, (run, task) in list(self._runs.items()):
+            if run.spec != specs.get(key):
+                task.cancel()
+                del self._runs[key]
+        for stream, source in wanted.runs:
+            key, part = (stream.name, source), settings.sources[source]
+            if key not in self._runs:
+                run = StreamRun(stream, part, specs[key], self._client, self._delivery)
+                self._runs[key] = run, self._tasks.create_task(run.run())
+            self._runs[key][0].configure(stream, part, wanted.rate_share)
+
+    def _report(self) -> None:
+        runs = tuple(run.status() for run, _ in self._runs.values())
+        self._channel.post(FROM_STREAM_WORKER.pack(StreamReport(runs, orjson.dumps(self._delivery.status()))))
+
+    async def _audit(self, decision: Decision) -> None:
+        number = next(self._numbers)
+        self._audits[number] = asyncio.get_running_loop().create_future()
+        try:
+            self._channel.post(FROM_STREAM_WORKER.pack(AuditRequest(number, pack(decision))))
+            reply = await self._audits[number]
+        finally:
+            del self._audits[number]
+        if reply.status != OK:
+            raise error_of(reply.status, reply.error)
+
+    async def _events(self, request: web.Request) -> web.StreamResponse:
+        if all(stream != request.match_info["name"] for stream, _ in self._runs):
+            raise web.HTTPNotFound(text="this stream does not run at this site; see atoll stream list --fleet")
+        return await self._delivery.events_response(request)
+
+    async def _frame(self, request: web.Request) -> web.Response:
+        for (_, source), (run, _) in self._runs.items():
+            if source == request.match_info["source"] and run.source and (frame := run.source.newest):
+                return web.Response(body=await asyncio.to_thread(frame.jpeg), content_type="image/jpeg")
+        raise web.HTTPNotFound(text="no stream has a frame of this source; see atoll stream list")
+
+
+def _site_settings(message: StreamWorkerSettings) -> SiteSettings:
+    settings, _ = read_table(keys_of(SiteSettings), SiteSettings, orjson.loads(message.sections))
+    assert settings is not None, "the control process has checked them"
+    return settings
+
+
+async def _serve(descriptor: int) -> None:
+    channel = Channel.from_descriptor(descriptor)
+    if (frame := await channel.receive()) is None:
+        return
+    first = TO_STREAM_WORKER.unpack(frame[0], MESSAGE_BYTES_MAX)
+    settings = _site_settings(first)
+    keep_recent(settings.recent_log, "streams")
+    with suppress(OSError):  # the outbox reports a full disk
+        settings.streams_dir.mkdir(mode=0o700, exist_ok=True)
+    worker, application = StreamWorker(channel, first.site, settings), web.Application()
+    application.add_routes(worker.routes())
+    runner = web.AppRunner(application, access_log=None)
+    await runner.setup()
+    await web.SockSite(runner, listen_privately(settings.streams_socket)).start()
+    running = asyncio.create_task(worker.run(first))
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, running.cancel)
+    with suppress(asyncio.CancelledError):
+        await running
+
+
+def main() -> int:
+    """Run the worker; return its exit status."""
+    descriptor = inherited_descriptor()
+    exit_with_parent()
+    logging.basicConfig(level=logging.INFO, format="streams: %(levelname)s: %(message)s")
+    try:
+        asyncio.Runner().run(_serve(descriptor))  # closing the runner would wait for threads
+    except Exception:
+        logging.getLogger("atoll.streams").exception("the stream worker has failed")
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    os._exit(main())  # does not wait for threads that a silent server holds up
