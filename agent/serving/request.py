@@ -22,6 +22,7 @@ from agent.serving.fair_queue import read_priority
 from agent.serving.json_size_limits import check_tensor_json_size
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
+from agent.serving.onnx.ultralytics_signature import PICTURE, picture_signature
 
 ID_CHARS_MAX = 1024
 """Limit for the request id, which is repeated in the answer and in logs."""
@@ -135,7 +136,10 @@ def _checked(text: bytes | memoryview, binary_bytes: int, signature: Signature) 
     content = _object(text)
     parameters = _parameters(content, "request")
     _refuse_unsupported(parameters)
-    inputs = _inputs(content.get("inputs"), signature, len(text), binary_bytes)
+    items = content.get("inputs")
+    if isinstance(items, list) and any(isinstance(one, dict) and one.get("name") == PICTURE.name for one in items):
+        signature = picture_signature(signature) or signature
+    inputs = _inputs(items, signature, len(text), binary_bytes)
     return InferRequest(
         inputs=inputs,
         outputs=_outputs(content.get("outputs"), parameters, signature),

@@ -24,6 +24,8 @@ from aiohttp import web
 from agent.daemon.api.json_bodies import Json, answer
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.foundation.text_file_encoding import plain_pem
+from agent.serving.model_signature import signature_of_metadata
+from agent.serving.onnx.ultralytics_signature import picture_signature
 from agent.serving.request import HEADER_NAME
 
 REQUEST_HEADERS = ("Content-Type", "Accept", "Atoll-Residency", HEADER_NAME)
@@ -57,7 +59,9 @@ def routes(gateway: Gateway) -> list[web.RouteDef]:
     async def inputs(request: web.Request) -> web.Response:
         path = _path(request)
         async with await _session(gateway) as session:
-            return answer(await _metadata(gateway, session, path))
+            found = await _metadata(gateway, session, path)
+        pictures = picture_signature(signature_of_metadata(orjson.dumps(found))) if "parameters" in found else None
+        return answer(orjson.loads(pictures.metadata()) if pictures else found)
 
     async def ask(request: web.Request) -> web.StreamResponse:
         nonlocal running

@@ -26,6 +26,7 @@ from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import INTERNAL_ERROR, OK, SERVER_ERROR, RequestLost, TooLarge, error_body, status_of
 from agent.serving.fair_queue import Priority
 from agent.serving.named.questions import read_question
+from agent.serving.onnx.ultralytics_signature import signature_for_body
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.wire.internal_calls import InternalCall, InternalReply
@@ -139,6 +140,7 @@ class InternalCallServer:
         if (question := read_question(request.body, content_type, signature)) is not None:
             response, plain = await self._named.answer(question, request)
         else:
+            signature = signature_for_body(signature, request.body, content_type)
             request.body, json_bytes = infer_request(request.body, content_type, signature)
             request.header = str(json_bytes)
             response = await self._inference.answer(request)

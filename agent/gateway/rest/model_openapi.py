@@ -10,6 +10,7 @@ from agent.serving.form_data import MULTIPART
 from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
 from agent.serving.named.schemas import answer_schema, one_or_several, row_schema
+from agent.serving.onnx.ultralytics_signature import picture_signature
 from agent.serving.plain_output_conversion import JSON, TYPES
 from agent.serving.python_function_signature import Kind, kinds_of
 
@@ -19,6 +20,7 @@ _VALUES = {"bool": "boolean", "integer": "integer", "float": "number", "bytes": 
 
 def model_document(signature: Signature, *, is_token_required: bool) -> Schema:
     """Return the document as Python objects."""
+    signature = picture_signature(signature) or signature
     kinds, name = kinds_of(signature), signature.name
     described = describe(ASK, is_token_required=is_token_required, model=name)
     described["parameters"] = [one for one in described["parameters"] if one["in"] != "path"]

@@ -66,6 +66,7 @@ from agent.serving.error_responses import (
 from agent.serving.language.transcription_request import is_transcriber
 from agent.serving.model_signature import Signature
 from agent.serving.named.questions import read_question
+from agent.serving.onnx.ultralytics_signature import signature_for_body
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.python_function_signature import kinds_of
@@ -379,6 +380,7 @@ class Endpoints:
             if (question := read_question(body, content_type, signature)) is not None:
                 answered, plain = await self._named.answer(question, asked)
             else:
+                signature = signature_for_body(signature, body, content_type)
                 asked.body, json_bytes = infer_request(body, content_type, signature)
                 asked.header = str(json_bytes)
                 if kinds_of(signature).is_stream:

@@ -19,7 +19,7 @@ def labels_in(metadata: Mapping[str, str]) -> dict[int, str]:
     if text.lstrip().startswith(("[", "{")):
         try:
             found = ast.literal_eval(text.strip())
-        except (ValueError, SyntaxError, MemoryError, RecursionError):
+        except (TypeError, ValueError, SyntaxError, MemoryError, RecursionError):
             return {}
     if isinstance(found, dict):
         pairs = [(str(index), label) for index, label in found.items()]

@@ -33,6 +33,7 @@ from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, UsageError
 from agent.serving.batch_selection import BatchSettings, BatchSizes, form_of, groups, rows_of
 from agent.serving.onnx.parallel_run_choice import ParallelChoice
+from agent.serving.onnx.ultralytics_signature import ANSWER
 from agent.serving.request import InferRequest, RequestParser
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.onnx.batch_safety import run_together
@@ -57,6 +58,7 @@ LARGE_BYTES = 2 << 20
 IDLE_S = 2.0
 TRIM_EVERY_S = 1.0
 
+_PictureAnswers = Callable[[InferRequest, memoryview, Callable[[Array], Array]], Array]
 _Compute = Callable[[ModelSession, Any], Any]
 """Runs requests in a session, with these ``RunOptions``."""
 
@@ -76,6 +78,8 @@ class ScheduledModel:
     asks_at: float = math.inf
     """The time from which a long run asks for a second session; infinite if it has asked, or will get none."""
     choice: ParallelChoice = field(default_factory=ParallelChoice)
+    pictures: _PictureAnswers | None = None
+    """``UltralyticsPictures.answer``, from the first request with a picture on."""
 
     def __post_init__(self) -> None:
         """Create the parser for the model's signature."""
@@ -93,6 +97,8 @@ class _Prepared:
     work: Work
     request: InferRequest
     inputs: list[Array]
+    picture_body: memoryview | None = None
+    """The body of a request that has a picture instead of ``inputs``."""
 
 
 class Runner:
@@ -187,7 +193,7 @@ class Runner:
             return
         for group in groups([one.request for one in ready], loaded.sizes):
             members = [ready[index] for index in group]
-            if len(members) == 1 or not self._run_together(loaded, members):
+            if len(members) == 1 or members[0].picture_body or not self._run_together(loaded, members):
                 for one in members:
                     if not one.work.is_answered:
                         self._run_alone(loaded, one)
@@ -211,11 +217,16 @@ class Runner:
         if loaded is None:
             raise Busy("the model is not loaded", why="it has just been withdrawn")
         request, body = work.parse(loaded.parser)
+        if request.outputs and request.outputs[0].spec is ANSWER:
+            return _Prepared(work, request, [], body)
         if loaded.session.signature.takes_batches:
             work.rows = max(1, rows_of(request))
         return _Prepared(work, request, [array_of(tensor, body) for tensor in request.inputs])
 
     def _run_alone(self, loaded: ScheduledModel, one: _Prepared) -> None:
+        if one.picture_body is not None:
+            self._run_picture(loaded, one, one.picture_body)
+            return
         try:
             found, run_us, cost_us = self._run(
                 loaded, [one], lambda session, options: session.run(one.request, one.inputs, options)
@@ -226,6 +237,34 @@ class Runner:
         self._answer(loaded, one, found, RunStats(run_us=run_us, rows_together=one.work.rows))
         if loaded.sizes.may_join:
             loaded.sizes.record(form_of(one.request), rows_of(one.request), cost_us)
+
+    def _run_picture(self, loaded: ScheduledModel, one: _Prepared, body: memoryview) -> None:
+        """Only the model's run is watched: decoding cannot be stopped, so the watchdog would end the process."""
+        signature, begun = loaded.session.signature, time.monotonic()
+
+        def run(tensor: Array) -> Array:
+            names, feeds = [signature.outputs[0].name], {signature.inputs[0].name: tensor}
+            found: list[Array] = self._run(
+                loaded,
+                [replace(one, inputs=[tensor])],
+                lambda session, options: session.run_named(names, feeds, options),
+            )[0]
+            return found[0]
+
+        try:
+            one.work.mark_running(True)  # so that it is blamed if its picture crashes the decoder
+            try:
+                loaded.pictures = loaded.pictures or _picture_answers(loaded.session)
+                answer = loaded.pictures(one.request, body, run)
+            finally:
+                one.work.mark_running(False)
+        except (AtollError, MemoryError) as error:
+            self.fail(one.work, error)
+        except Exception as error:  # noqa: BLE001 - of Pillow or numpy, and other requests go on
+            self.fail(one.work, RunFailed(f"model {signature.name!r} failed on this picture", why=type(error).__name__))
+        else:
+            run_us = round((time.monotonic() - begun) * 1e6)
+            self._answer(loaded, one, [answer], RunStats(run_us=run_us, rows_together=one.work.rows))
 
     def _run_together(self, loaded: ScheduledModel, members: Sequence[_Prepared]) -> bool:
         """Run requests as a batch; False if they have to run one by one.
@@ -423,6 +462,15 @@ class Runner:
                 left = (work.deadline for work in run.works if not work.is_answered)
                 next_check = min(next_check, *left)
         return next_check
+
+
+def _picture_answers(session: ModelSession) -> _PictureAnswers:
+    try:
+        from agent.workers.onnx.ultralytics_pictures import UltralyticsPictures  # noqa: PLC0415 - it needs Pillow
+    except ModuleNotFoundError:
+        raise RunFailed("this site lacks the package pillow", why="it comes with the extra `images`") from None
+    notes = session.runtime_session.get_modelmeta().custom_metadata_map  # the signature may lack long ``names``
+    return UltralyticsPictures(notes, session.signature.inputs[0]).answer
 
 
 def end_process(broken: threading.ExceptHookArgs) -> None:

@@ -17,17 +17,9 @@ from agent.foundation.errors import UsageError
 from agent.serving.model_signature import Signature
 from agent.serving.python_function_signature import CodeSignature
 from agent.serving.request import InferRequest, InputTensor, WantedOutput
-from agent.workers.python_models.code_values import (
-    FILES,
-    NotAsDeclared,
-    in_json,
-    read_base64,
-    read_value,
-    write_tensor,
-    write_value,
-)
+from agent.workers.runtime.code_values import NotAsDeclared, in_json, read_value, write_tensor, write_value
 from agent.workers.runtime.exceptions import RunFailed
-from agent.workers.runtime.tensors import Array, array_of, elements_of
+from agent.workers.runtime.tensors import Array, array_of, only_element
 from agent.workers.runtime.triton_classification import best_classes
 
 WHY_CHARS_MAX = 600
@@ -99,17 +91,10 @@ class FunctionModel(ABC):
         if self._declared.kinds.inputs[name] == "tensor":
             array = array_of(tensor, body)
             return array.copy() if tensor.data is None else array
-        if tensor.data is not None:
-            return self._value(name, array_of(tensor, body).item())
-        (element,) = elements_of(body[tensor.start : tensor.start + tensor.size], tensor)
-        return self._value(name, element)
+        return self._value(name, only_element(tensor, body))
 
     def _value(self, name: str, element: memoryview | str) -> Any:
-        kind = self._declared.kinds.inputs[name]
-        if isinstance(element, str):
-            content = read_base64(element, name) if kind in FILES else element.encode()
-            return read_value(kind, content, name, self._declared.json_types.get(name))
-        return read_value(kind, element, name, self._declared.json_types.get(name))
+        return read_value(self._declared.kinds.inputs[name], element, name, self._declared.json_types.get(name))
 
     def outputs(self, found: Any, wanted: Sequence[WantedOutput]) -> list[Array]:
         """Return the tensors for what the function has returned.

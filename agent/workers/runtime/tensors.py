@@ -148,6 +148,14 @@ def elements_of(content: memoryview, tensor: InputTensor) -> list[memoryview]:
     return elements
 
 
+def only_element(tensor: InputTensor, body: memoryview) -> memoryview | str:
+    """Return the element of a BYTES input that has one: its bytes, or its text in JSON."""
+    if tensor.data is not None:
+        return str(array_of(tensor, body).item())
+    (element,) = elements_of(body[tensor.start : tensor.start + tensor.size], tensor)
+    return element
+
+
 def send_answer(
     work: Work,
     request: InferRequest,

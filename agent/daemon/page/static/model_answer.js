@@ -97,6 +97,9 @@ function shown(value, metadata) {
       return [...name, classes, json(one.data)].filter(Boolean);
     });
   }
+  if (Array.isArray(value) && value.length && value.every((one) => isRecord(one?.box))) {
+    return [records(value.map(({ box, ...rest }) => ({ ...rest, ...box }))), json(value, false)];
+  }
   if (Array.isArray(value)) {
     const classes = bars(value.length === 1 ? [value].flat(Infinity) : value, metadata);
     const isRecords = value.length > 1 && value.every(isRecord);

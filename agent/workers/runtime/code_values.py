@@ -34,18 +34,20 @@ _TYPES: Mapping[type, tuple[str, tuple[type, ...]]] = {
 }
 
 
-def read_value(kind: Kind, content: Content, name: str, json_type: type | None = None) -> Any:
+def read_value(kind: Kind, content: Content | str, name: str, json_type: type | None = None) -> Any:
     """Return the value that the code gets for an element.
 
     Args:
         kind: of the input.
-        content: the element's bytes.
+        content: the element's bytes, or its text in a JSON body.
         name: the input's, for errors.
         json_type: as in ``CodeSignature.json_types``.
 
     Raises:
         UsageError: the bytes are something else; the text says what was expected.
     """
+    if isinstance(content, str):
+        content = read_base64(content, name) if kind in FILES else content.encode()
     match kind:
         case "image":
             return _opened(_image, content, name, "an image such as JPEG or PNG")

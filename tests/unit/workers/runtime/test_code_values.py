@@ -11,14 +11,7 @@ from PIL import Image, ImageOps
 from agent.foundation.errors import UsageError
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import TensorSpec
-from agent.workers.python_models.code_values import (
-    NotAsDeclared,
-    in_json,
-    read_base64,
-    read_value,
-    write_tensor,
-    write_value,
-)
+from agent.workers.runtime.code_values import NotAsDeclared, in_json, read_base64, read_value, write_tensor, write_value
 
 
 def sound(samples: bytes) -> bytes:

@@ -1,0 +1,157 @@
+"""Prepares a picture for a model that Ultralytics has exported, and reads its output, with that package's defaults.
+
+A detector gets the picture in a grey letterbox. Its output has a column for each candidate (centre, size, the scores of
+all classes), or in an end-to-end export a row for each object (corners, score, class). Masks and key points follow
+these numbers, and are left out.
+"""
+
+import re
+from collections.abc import Callable, Mapping
+from typing import Any, Final
+
+import numpy as np
+import orjson
+from PIL import Image
+
+from agent.foundation.errors import UsageError
+from agent.serving.model_signature import FREE, TensorSpec
+from agent.serving.onnx.class_labels import labels_in
+from agent.serving.onnx.ultralytics_signature import PICTURE, THRESHOLD
+from agent.serving.request import InferRequest
+from agent.workers.pictures import PIXELS_MAX, plain
+from agent.workers.runtime.code_values import read_value
+from agent.workers.runtime.tensors import Array, numpy_type, only_element
+
+SCORE_MIN, OVERLAP_MAX, BOXES_MAX, CANDIDATES_MAX, CLASSES_SHOWN, GREY = 0.25, 0.7, 300, 30_000, 5, 114
+_TASKS: Final = ("detect", "segment", "pose", "classify")
+_CORNERS: Final = ("xmin", "ymin", "xmax", "ymax")
+_ROW: Final = 6
+"""Numbers for one object of an end-to-end export."""
+
+
+def _refused(why: str) -> UsageError:
+    return UsageError(
+        "this model of Ultralytics takes no pictures", why=why, mend="send tensors, or call it from a Python model"
+    )
+
+
+class UltralyticsPictures:
+    """The settings in the notes of one file."""
+
+    def __init__(self, notes: Mapping[str, str], spec: TensorSpec) -> None:
+        """Raise ``UsageError`` unless the model and its input ``spec`` are of a known kind."""
+        self._task, self._spec, self._labels = notes["task"], spec, labels_in(notes)
+        if self._task not in _TASKS:
+            raise _refused(f"its task {self._task!r:.40} is none of {', '.join(_TASKS)}")
+        if re.search("rt-?detr", notes.get("head") or notes.get("description", ""), re.IGNORECASE):
+            raise _refused("it is an RT-DETR, and only YOLO's boxes are known")
+        sizes = re.fullmatch(
+            r"[\[(]([1-9]\d{0,3}), ?([1-9]\d{0,3})[\])] ([1-9]\d{0,2})", f"{notes['imgsz']} {notes['stride']}"
+        )
+        if sizes is None or not self._labels:
+            raise _refused("its metadata has no valid imgsz, stride or names")
+        if spec.shape[1] not in (1, 3) or spec.datatype.name not in ("FP32", "FP16"):
+            raise _refused(f"it takes {spec.datatype.name} {list(spec.shape)}")
+        height, width, self._stride = map(int, sizes.groups())
+        self._is_dynamic = FREE in spec.shape[2:]
+        self._size = np.array((width, height) if self._is_dynamic else spec.shape[:1:-1])
+        self._is_end_to_end = notes.get("end2end") == "True" or "'nms': True" in notes.get("args", "")
+
+    def answer(self, request: InferRequest, body: memoryview, run: Callable[[Array], Array]) -> Array:
+        """Return the output with the JSON that transformers' pipelines give; ``run`` computes the model's first output.
+
+        Raises:
+            UsageError: the picture or the threshold is invalid, or the model's output has another form.
+        """
+        if request.outputs[0].classes:
+            raise UsageError("classification is only for tensors", why="the answer to a picture has labels already")
+        given = {one.spec.name: only_element(one, body) for one in request.inputs}
+        threshold = read_value("json", given.get(THRESHOLD.name, "null"), THRESHOLD.name, float)
+        if not 0 <= (threshold or 0) <= 1:
+            raise UsageError("threshold is not from 0 to 1", why=f"given {threshold!r:.40}")
+        image = plain(
+            read_value("image", given[PICTURE.name], PICTURE.name), "L" if self._spec.shape[1] == 1 else "RGB"
+        )
+        return np.array([self._json(image, threshold, run)], object)
+
+    def _json(self, image: Image.Image, threshold: float | None, run: Callable[[Array], Array]) -> bytes:
+        if self._task == "classify":
+            scores = run(self._tensor(self._centre_crop(image), self._size))[0].ravel()
+            best = np.argsort(-scores, kind="stable")[:CLASSES_SHOWN]
+            return orjson.dumps([self._scored(scores[one], one) for one in best if scores[one] >= (threshold or 0)])
+        own = np.array(image.size)
+        inner = np.maximum(np.rint(own * (self._size / own).min()), 1).astype(int)
+        outer = inner + (self._size - inner) % self._stride if self._is_dynamic else self._size
+        across, down = own / inner
+        if (inner != own).any():  # ``resize`` would smooth the picture, which OpenCV has not done in training
+            image = image.transform(
+                tuple(inner), Image.Transform.AFFINE, (across, 0, 0, 0, down, 0), Image.Resampling.BILINEAR
+            )
+        rows = self._rows(
+            run(self._tensor(image, outer))[0].astype(np.float32), SCORE_MIN if threshold is None else threshold
+        )
+        boxes = ((rows[:, :4].reshape(-1, 2) - (outer - inner) // 2) * (across, down)).clip(0, own).reshape(-1, 4)
+        return orjson.dumps(
+            [
+                self._scored(*row[4:]) | {"box": dict(zip(_CORNERS, map(round, box), strict=True))}
+                for row, box in zip(rows, boxes, strict=True)
+            ]
+        )
+
+    def _scored(self, score: float, number: float) -> dict[str, Any]:
+        return {"score": float(score), "label": self._labels.get(int(number), str(int(number)))}
+
+    def _centre_crop(self, image: Image.Image) -> Image.Image:
+        """Return the middle of the picture, rounded like torchvision's ``Resize`` and ``CenterCrop``."""
+        own, is_square = np.array(image.size), self._size[0] == self._size[1]
+        whole = own * self._size // own.min() if is_square else self._size
+        start = np.rint((whole - self._size) / 2)
+        left, top, right, bottom = (np.array([start, start + self._size]) * own / whole).ravel()
+        return image.resize(tuple(self._size), Image.Resampling.BILINEAR, (left, top, right, bottom))
+
+    def _tensor(self, image: Image.Image, size: Array) -> Array:
+        """Return a batch whose first picture has the image in its middle."""
+        shape = max(self._spec.shape[0], 1), self._spec.shape[1], size[1], size[0]
+        tensor = np.full(shape, GREY / 255, numpy_type(self._spec.datatype))
+        left, top = (size - image.size) // 2
+        pixels = np.atleast_3d(np.asarray(image)).transpose(2, 0, 1)
+        np.divide(pixels, np.float32(255), out=tensor[0, :, top : top + image.height, left : left + image.width])
+        return tensor
+
+    def _rows(self, output: Array, threshold: float) -> Array:
+        """Return the corners, score and class of each object."""
+        match output.shape:
+            # Early end-to-end exports do not say that they are.
+            case (_, columns) if columns == _ROW or (self._is_end_to_end and columns > _ROW):
+                return _best_rows(output[:, :_ROW], threshold)[:BOXES_MAX]
+            case (numbers, _) if numbers == 4 + len(self._labels) or (
+                self._task != "detect" and numbers > 4 + len(self._labels)
+            ):
+                found = output[: 4 + len(self._labels)]
+                found = found[:, found[4:].max(0) > threshold].T
+                centre, half, scores = found[:, :2], found[:, 2:4] / 2, found[:, 4:]
+                rows = np.column_stack([centre - half, centre + half, scores.max(1), scores.argmax(1)])
+                return _without_overlaps(_best_rows(rows, threshold)[:CANDIDATES_MAX])
+        raise _refused(f"its output of the shape {list(output.shape)} does not fit its {len(self._labels)} names")
+
+
+def _best_rows(rows: Array, threshold: float) -> Array:
+    rows = rows[(rows[:, 4] > threshold) & np.isfinite(rows).all(1)]
+    return rows[np.argsort(-rows[:, 4], kind="stable")]
+
+
+def _without_overlaps(rows: Array) -> Array:
+    """Drop each box that overlaps a better one of its class (non-maximum suppression)."""
+    kept, rest = list[int](), np.arange(len(rows))
+    areas = (rows[:, 2:4] - rows[:, :2]).prod(1)
+    while len(rest) and len(kept) < BOXES_MAX:
+        best, rest = rest[0], rest[1:]
+        kept.append(best)
+        shared = (
+            (np.minimum(rows[best, 2:4], rows[rest, 2:4]) - np.maximum(rows[best, :2], rows[rest, :2])).clip(0).prod(1)
+        )
+        rest = rest[(shared <= OVERLAP_MAX * (areas[best] + areas[rest] - shared)) | (rows[rest, 5] != rows[best, 5])]
+    return rows[kept]
+
+
+Image.MAX_IMAGE_PIXELS = PIXELS_MAX // 2  # Pillow refuses files with twice as many

@@ -1,0 +1,109 @@
+"""A model worker answers pictures for the files of Ultralytics."""
+
+import base64
+import io
+import json
+import os
+import subprocess
+import sys
+from contextlib import contextmanager
+
+import av
+import numpy as np
+import pytest
+from PIL import Image
+
+from agent.serving.batch_selection import BatchSizes
+from agent.workers.onnx.scheduler import Runner, ScheduledModel
+from agent.workers.runtime.session import ModelSession
+from tests.cameras import cached, clip
+from tests.ultralytics_files import PEOPLE, people_as_yolo
+from tests.unit.workers.fake_gateway import FakeGateway
+
+pytestmark = pytest.mark.slow
+PEER = ("ultralytics==8.4.190", "torchvision==0.29.1")
+
+
+@contextmanager
+def served(model):
+    runner = Runner(1)
+    runner.models[b"12345678"] = ScheduledModel(ModelSession(model, "yolo", "1", ()), "here", BatchSizes(8))
+    with FakeGateway(1, 8 << 20) as gateway:
+        runner.attach(gateway.link.doorbell, gateway.link.slots)
+
+        def ask(file, **more):
+            given = {"image": base64.b64encode(file).decode(), **more}
+            inputs = [{"name": name, "datatype": "BYTES", "shape": [1], "data": [one]} for name, one in given.items()]
+            gateway.send(json.dumps({"inputs": inputs}).encode())
+            return gateway.text_answer()[:2]
+
+        yield ask
+
+
+def file_of(image):
+    image.save(file := io.BytesIO(), "BMP")
+    return file.getvalue()
+
+
+@pytest.mark.parametrize(("is_end_to_end", "scale"), [(False, 1), (False, 2), (True, 2)])
+def test_each_person_is_found_once_in_the_pictures_own_pixels(is_end_to_end, scale):
+    with av.open(clip()) as video:
+        image = next(video.decode(video=0)).to_image()
+    plain = ModelSession(PEOPLE.read_bytes(), "people", "1", ())
+    ((rows,),) = plain.run_plain({"image": np.asarray(image).transpose(2, 0, 1)[None]})
+    with served(people_as_yolo(is_end_to_end=is_end_to_end)) as ask:
+        _, found = ask(file_of(image.resize((640 * scale, 360 * scale), Image.Resampling.NEAREST)))
+    assert {one["label"] for one in found} == {"person"}
+    assert np.array([[*one["box"].values()] for one in found]) == pytest.approx(
+        rows[rows[:, 4] > 0.25, :4] * scale, abs=0.6
+    )
+
+
+def test_wrong_requests_are_refused_and_odd_pictures_are_answered():
+    file = file_of(Image.new("RGB", (3000, 1)))
+    with served(people_as_yolo()) as ask:
+        assert [ask(one)[0] for one in (b"", file[:-500], b"P6\n60000 60000\n255\n")] == [400] * 3
+        assert [ask(file, threshold=one)[0] for one in ("2", "NaN", "high", "[]")] == [400] * 4
+        assert ask(file, threshold="1") == (200, [])
+
+
+@pytest.mark.parametrize(
+    ("notes", "why"),
+    [
+        ({"task": "obb"}, "'obb'"),
+        ({"head": "RTDETRDecoder"}, "RT-DETR"),
+        ({"imgsz": "[0, 0]"}, "imgsz"),
+        ({"names": "{0: 'a'}"}, "does not fit"),
+        ({"names": "{[]: 1}"}, "names"),
+    ],
+)
+def test_files_whose_output_would_be_misread_take_no_pictures(notes, why):
+    with served(people_as_yolo(**notes)) as ask:
+        status, answer = ask(file_of(Image.new("RGB", (8, 8))))
+    assert (status, why in answer["error"]) == (400, True)
+
+
+def export_with_peer(folder):
+    packages = folder.with_name("packages")
+    subprocess.run(
+        [sys.executable, "-m", "pip", "install", "--no-deps", "--no-compile", "--target", packages, *PEER], check=True
+    )
+    folder.mkdir()
+    environment = os.environ | {"PYTHONPATH": f"{PEOPLE.parents[2]}:{packages}"}
+    subprocess.run([sys.executable, "-m", "tests.ultralytics_peer"], cwd=folder, env=environment, check=True)
+
+
+@pytest.mark.prove
+@pytest.mark.timeout(1800)
+@pytest.mark.parametrize("name", ["detect", "end-to-end", "dynamic", "oblong", "v8", "segment", "classify"])
+def test_real_exports_answer_as_in_the_package_of_ultralytics(name):
+    folder = cached(PEER[0], export_with_peer)
+    answers = json.loads((folder / f"{name}.json").read_text())
+    assert any(answers.values())
+    with served((folder / f"{name}.onnx").read_bytes()) as ask:
+        for picture, wanted in answers.items():
+            _, found = ask((folder / picture).read_bytes(), threshold="0" if name == "classify" else "0.05")
+            assert len(found) == len(wanted), picture
+            for ours, theirs in zip(found, wanted, strict=True):
+                assert (ours["label"], ours["score"]) == (theirs["name"], pytest.approx(theirs["confidence"], abs=0.02))
+                assert [*ours.get("box", {}).values()] == pytest.approx([*theirs.get("box", {}).values()], abs=2)
