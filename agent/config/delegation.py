@@ -94,6 +94,9 @@ FILE_ONLY = _keys(
         "serving.llama_server": "program",
         "training.launcher": "command folder processes threads wait_minutes network",
         "hardware": "require_gpu sandbox_paths sandbox_devices",
+        # The operator's consent to keep requests. Files that delegate data sets did not mean to give it.
+        "datasets.*": "collect teacher teacher_score classes label_column samples_per_day samples_max disk_mib"
+        " unlabelled_days labelled_days",
         "upstreams.*": "key_variable",
         "sources.*": "residency",
         "alerts.receivers.*": "url_variable key_variable",

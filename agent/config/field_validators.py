@@ -41,6 +41,7 @@ IS_NAME_OR_STAR = Matches(re.compile(rf"\*|{NAME.pattern}"), f"it must be '*' or
 
 IS_SERVER_NAME = Matches(re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._-]{0,63}"), "it must be a name such as triton")
 IS_VARIABLE = Matches(re.compile(r"(?:[A-Za-z_][A-Za-z0-9_]*)?"), "it must be the name of an environment variable")
+IS_MODEL_OR_EMPTY = Matches(re.compile(f"(?:{MODEL.pattern})?"), "it must be the name of a model, without a version")
 IS_MODEL_OR_STAR = Matches(
     re.compile(rf"\*|{MODEL.pattern}"), "it must be '*' or a model's name: letters, digits, '.', '_' and '-'"
 )

@@ -6,11 +6,12 @@ from pathlib import Path
 from agent.config.delegation import problems_of_fleet
 from agent.config.field_validators import is_loopback, is_nobodys, program_name, split_host_port
 from agent.config.sandbox_paths import problems_of_sandbox
-from agent.config.settings import AlertsPart, ReceiverPart, SiteSettings
+from agent.config.settings import NO_PATH, AlertsPart, ReceiverPart, SiteSettings
 from agent.config.stream_settings import problems_of_endpoints
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
+from agent.wire.learning_messages import LABELLED, CollectionTerms
 
 DEFAULT_PATH = Path("/etc/atoll/atoll.toml")
 FILE_BYTES_MAX = 1 << 20
@@ -102,6 +103,7 @@ def problems_together(settings: SiteSettings) -> Iterator[Problem]:
     yield from _problems_of_review(settings)
     yield from problems_of_sandbox(settings)
     yield from _problems_of_launcher(settings)
+    yield from _problems_of_datasets(settings)
     yield from problems_of_endpoints("sources", settings.sources)
     yield from problems_of_endpoints("sinks", settings.sinks)
     names = [share.rpartition("=")[0] for share in settings.serving.shares]
@@ -157,6 +159,22 @@ def _problems_of_launcher(settings: SiteSettings) -> Iterator[Problem]:
         if part.folder.is_relative_to(other) or other.is_relative_to(part.folder):
             told = f"training.launcher.folder overlaps {other}; name a folder that holds neither keys nor data sets"
             yield Problem((*section, "folder"), told)
+
+
+def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
+    for name, part in settings.datasets.items():
+        told = ""
+        if part.path == NO_PATH:
+            told = "has no path; it needs one, or collect if it is to fill itself"
+        elif not part.collect:
+            if part.collection_terms(name) != CollectionTerms(name, ""):
+                told = "has settings for collecting, which do nothing without collect"
+        elif part.query or part.path != settings.samples_dir / name / LABELLED:
+            told = f"collects into {settings.samples_dir / name}, so it takes neither path nor query"
+        elif part.teacher == part.collect:
+            told = "has the same model as collect and as teacher; a model learns nothing from its own answers"
+        if told:
+            yield Problem(("datasets", name), f"datasets.{name} {told}")
 
 
 def _problems_of_review(settings: SiteSettings) -> Iterator[Problem]:

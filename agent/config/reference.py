@@ -11,7 +11,7 @@ from typing import Any, get_args, get_origin
 
 from agent.config.initial_config_file import render
 from agent.config.live_settings import is_live
-from agent.config.settings import SiteSettings
+from agent.config.settings import NO_PATH, SiteSettings
 from agent.foundation.toml_reading import Between, keys_of
 
 _HEAD = """\
@@ -44,6 +44,7 @@ _TAIL = """\
 | history of requests and load | `<state_dir>/history.db` |
 | models, parameters, updates | `<state_dir>/blobs` |
 | files of training jobs | `<state_dir>/jobs` |
+| samples of data sets that collect | `<state_dir>/samples` |
 | admin socket | `<runtime_dir>/agent.sock` |
 
 ## Hardware profiles
@@ -113,7 +114,7 @@ def _section(name: str, part: type[Any], text: str) -> str:
         bounds = next((note for note in declared.notes if isinstance(note, Between)), None)
         limits = f" From {_number(bounds.low)} to {_number(bounds.high)}." if bounds else ""
         limits += " *Reloadable.*" * is_live(f"{name}.{key}")
-        is_unset = declared.is_required or declared.entry.default is None
+        is_unset = declared.is_required or declared.entry.default in (None, NO_PATH)
         lines.append(f"| `{key}` | {'' if is_unset else f'`{shown}`'} | {meaning}{limits} |")
     return "\n".join(lines) + "\n"
 

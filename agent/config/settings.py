@@ -8,7 +8,7 @@ unlimited where it says so there.
 import re
 import shutil
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from types import MappingProxyType
 from typing import Annotated, Literal
@@ -16,6 +16,7 @@ from typing import Annotated, Literal
 from agent.bundles.code_bundle import PROCESSES_MAX, RANKS_MAX
 from agent.config.field_validators import (
     IS_JURISDICTION,
+    IS_MODEL_OR_EMPTY,
     IS_MODEL_OR_STAR,
     IS_NAME,
     IS_NAME_OR_STAR,
@@ -51,6 +52,7 @@ from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.training.data_statistics.request import Columns
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import LocalData
+from agent.wire.learning_messages import LABELLED, CollectionTerms
 from agent.wire.limits import (
     ADDRESSES_MAX,
     ALERT_RECEIVERS_MAX,
@@ -63,6 +65,8 @@ from agent.wire.worker_settings import DeviceSettings
 STATE_DIR = Path("/var/lib/atoll")
 RUNTIME_DIR = Path("/run/atoll")
 
+NO_PATH = Path()
+"""The path of a data set that names none. ``SiteSettings`` replaces it if the data set collects."""
 DATASETS_MAX = 256
 """Each is a line in every job's eligibility check."""
 NO_PROXY_MAX = 256
@@ -294,7 +298,7 @@ class TrainingPart:
 class DatasetPart:
     """``[datasets.<name>]``: local data that jobs may name; the data itself never leaves."""
 
-    path: Annotated[Path, absolute_path]
+    path: Annotated[Path, absolute_path] = NO_PATH
     query: Annotated[str, LengthLimit(10_000)] = ""
     holdout: Annotated[float, Between(0.01, 0.9)] = 0.1
     code: Literal["none", "approved", "signers"] = "none"
@@ -303,7 +307,21 @@ class DatasetPart:
     models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = ("*",)
     statistics: Columns = ()
     trees: Columns = ()
+    collect: Annotated[str, IS_MODEL_OR_EMPTY] = ""
+    teacher: Annotated[str, IS_MODEL_OR_EMPTY] = ""
+    teacher_score: Annotated[float, Between(0.1, 1.0)] = 0.5
+    classes: Annotated[tuple[str, ...], LengthLimit(1000), Each(LengthLimit(200))] = ()
+    label_column: Annotated[str, LengthLimit(200)] = ""
+    samples_per_day: Annotated[int, Between(0, 1_000_000)] = 200
+    samples_max: Annotated[int, Between(1, 200_000)] = 20_000
+    disk_mib: Annotated[int, Between(1, 1 << 20)] = 2048
+    unlabelled_days: Annotated[int, Between(1, 36_500)] = 30
+    labelled_days: Annotated[int, Between(1, 36_500)] = 365
     privacy: PrivacyFloor = field(default_factory=PrivacyFloor)
+
+    def collection_terms(self, name: str) -> CollectionTerms:
+        """Return what the learning worker may keep for the data set ``name``."""
+        return CollectionTerms(name, self.collect, *(getattr(self, one.name) for one in fields(CollectionTerms)[2:]))
 
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""
@@ -474,6 +492,16 @@ class SiteSettings:
     alerts: AlertsPart = field(default_factory=AlertsPart)
     log: LogPart = field(default_factory=LogPart)
 
+    def __post_init__(self) -> None:
+        """Give each data set that collects the path of its labelled samples."""
+        placed = {
+            name: replace(one, path=self.samples_dir / name / LABELLED)
+            for name, one in self.datasets.items()
+            if one.collect and one.path == NO_PATH
+        }
+        if placed:
+            object.__setattr__(self, "datasets", MappingProxyType({**self.datasets, **placed}))
+
     @property
     def state_dir(self) -> Path:
         """Folder of everything that survives a restart."""
@@ -505,6 +533,16 @@ class SiteSettings:
     def streams_dir(self) -> Path:
         """The outbox of events, and how far sources have been read."""
         return self.state_dir / "streams"
+
+    @property
+    def learning_socket(self) -> Path:
+        """The socket at which the learning worker answers the control process and the gateway."""
+        return self.runtime_dir / "learn.sock"
+
+    @property
+    def samples_dir(self) -> Path:
+        """A folder for each data set that collects."""
+        return self.state_dir / "samples"
 
     @property
     def identity_dir(self) -> Path:

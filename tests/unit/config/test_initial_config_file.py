@@ -9,7 +9,7 @@ import pytest
 
 from agent.config.initial_config_file import render, with_values
 from agent.config.read import parse
-from agent.config.settings import SiteSettings
+from agent.config.settings import NO_PATH, SiteSettings
 from agent.foundation.errors import ConfigError, UsageError
 
 
@@ -35,7 +35,7 @@ def _check(settings: Any, shown: dict[str, Any]) -> None:
             ((name, part),) = value.items()
             _check(part, shown[key.name][name])
         else:
-            assert key.default in (value, None, MISSING), key.name
+            assert key.default in (value, None, NO_PATH, MISSING), key.name
 
 
 def test_given_values_are_written_so_that_they_read_back() -> None:

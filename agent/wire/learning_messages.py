@@ -1,0 +1,49 @@
+"""What the gateway and the control process send to the learning worker. None of it passes between sites."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from agent.wire.membership_records import Counter
+from agent.wire.messagepack_codec import AtMost
+
+LABELLED = "labelled"
+"""The file or folder that jobs read, in the folder of a data set that collects."""
+TAPPED_BYTES_MAX = 32 << 20
+"""Largest request with its answer that is passed on; a frame of 4096 x 2304 pixels fits."""
+
+
+@dataclass(frozen=True, slots=True)
+class TappedRequest:
+    """A request of one of this site's own applications or streams, with its successful answer."""
+
+    id: str
+    application: str
+    model: str
+    version: str
+    body: Annotated[bytes, AtMost(TAPPED_BYTES_MAX)]
+    answer: Annotated[bytes, AtMost(TAPPED_BYTES_MAX)]
+    content_type: str | None = None
+    """Set if ``body`` and ``answer`` are those of ``ask``. Otherwise both are in the Open Inference Protocol."""
+    header_bytes: Counter | None = None
+    answer_header_bytes: Counter | None = None
+    source: str = ""
+    """This and the following are as in ``agent.wire.internal_calls.Caller``."""
+    moved: bool = False
+    new_track: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class CollectionTerms:
+    """What the operator allows one data set to keep; ``agent/config/example.toml`` explains the fields."""
+
+    name: str
+    model: str
+    teacher: str = ""
+    teacher_score: float = 0.5
+    classes: tuple[str, ...] = ()
+    label_column: str = ""
+    samples_per_day: Counter = 200
+    samples_max: Counter = 20_000
+    disk_mib: Counter = 2048
+    unlabelled_days: Counter = 30
+    labelled_days: Counter = 365

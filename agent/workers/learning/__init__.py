@@ -1,0 +1,1 @@
+"""The learning worker, which keeps and labels the inputs of a site's own requests."""
