@@ -10,5 +10,5 @@ MODEL: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 JURISDICTION: Final = MODEL
 JOB_ID: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,79}")
 """A job's name, a dash and 8 hex digits."""
-SCOPE: Final = re.compile(rf"read|repository|infer:(?:\*|{MODEL.pattern})")
+SCOPE: Final = re.compile(rf"read|repository|infer:(?:\*|{MODEL.pattern})|events:(?:\*|{NAME.pattern})")
 """A scope of an application's token."""

@@ -105,7 +105,9 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     server_metadata = ServerMetadata(state, inference.forwarding)
     repository = Repository(state, control)
     bodies = BodyReader(bytes_max)
-    endpoints = Endpoints(state, inference, bodies, server_metadata, repository, control.control_metrics)
+    endpoints = Endpoints(
+        state, inference, bodies, server_metadata, repository, control.control_metrics, settings.streams_socket
+    )
     openai = OpenAiApi(state, inference, bodies, server_metadata, endpoints, authorizer)
     blobs = BlobEndpoints(state, callers, Path(settings.blob_dir), control, settings.blob_bytes_per_s)
     context = tls.server_context(keys)

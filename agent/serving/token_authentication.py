@@ -6,6 +6,7 @@ passwords need would only delay every request.
 
 =============  ====================================================================================
 infer:MODEL    run this model (``infer:*``: any), and see what it takes and gives and if it is ready
+events:STREAM  read the events of this stream (``events:*``: of any)
 read           descriptions, index, statistics and counters of the whole site
 repository     load and unload models
 =============  ====================================================================================
@@ -47,6 +48,11 @@ def infer(model: str) -> str:
     return f"infer:{model}"
 
 
+def events(stream: str) -> tuple[str, str]:
+    """Return the scopes that allow reading the events of ``stream``."""
+    return f"events:{stream}", "events:*"
+
+
 def check_scopes(given: Iterable[str]) -> tuple[str, ...]:
     """Validate scopes; return them sorted, without duplicates.
 
@@ -57,13 +63,13 @@ def check_scopes(given: Iterable[str]) -> tuple[str, ...]:
         if not SCOPE.fullmatch(scope):
             raise UsageError(
                 f"there is no scope {scope[:80]!r}",
-                why="a scope is infer:MODEL, infer:* (any model), read or repository",
+                why="a scope is infer:MODEL, infer:* (any model), events:STREAM, events:*, read or repository",
             )
     scopes = tuple(sorted(set(given)))
     if not 0 < len(scopes) <= SCOPES_MAX:
         raise UsageError(
             f"a token has 1 to {SCOPES_MAX} scopes, not {len(scopes)}",
-            mend="give infer:MODEL, infer:* (any model), read or repository",
+            mend="give infer:MODEL, infer:* (any model), events:STREAM, events:*, read or repository",
         )
     return scopes
 

@@ -64,3 +64,5 @@ class GatewaySettings:
     """0: no limit. Relayed connections last for hours, and have their buffers made for it."""
     calls_socket: str = ""
     """Where the site's own processes ask models."""
+    streams_socket: str = ""
+    """Where the stream worker serves events."""

@@ -29,6 +29,7 @@ def test_the_demo_shows_what_it_claims(tmp_path: Path, *, has_npm: bool) -> None
     assert "digits.py is plain PyTorch" in done.stdout
     assert "lyon (inbound = false) listens at no mesh port, and served magika to the 4 others" in done.stdout
     assert "[network] inbound = false" in done.stdout
+    assert "a stream made an event of each of 20 files" in done.stdout
     measured = json.loads(figures.read_text())
     assert measured["accuracy"] > 0.6
     assert {"control", "gateway", "model-worker"} <= set(measured["memory_mib"])

@@ -54,6 +54,7 @@ MACHINES = {
     "cli/doctor/site_offline.py": {"_database"},  # the agent's own files
     "cli/doctor/gpu/check.py": {"_report"},
     "cli/jobs/model_use.py": {"names_in"},
+    "config/drawn_shapes.py": {"DrawnShapes.__init__"},
     "config/stored_documents.py": {"read_state"},
     "cli/site/backup.py": {"_database", "back_up"},
     "cli/site/backup_file.py": {"read_backup"},

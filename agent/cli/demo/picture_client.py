@@ -15,16 +15,21 @@ BUSY = 503
 TIMEOUT_S = 30.0
 
 
+def png(images: Images, number: int) -> bytes:
+    """Return an image as a PNG file."""
+    Image.frombytes("L", (images.side, images.side), images.image(number)).save(file := BytesIO(), "PNG")
+    return file.getvalue()
+
+
 def ask(http: str, model: str, images: Images, number: int) -> dict[str, Any] | None:
     """Send an image as PNG to the site at ``http``; None while no site runs the job's code.
 
     Raises:
         DemoFailed: the request is refused.
     """
-    Image.frombytes("L", (images.side, images.side), images.image(number)).save(file := BytesIO(), "PNG")
     connection = HTTPConnection(http, timeout=TIMEOUT_S)
     try:
-        connection.request("POST", f"/v2/models/{model}/ask", file.getvalue())
+        connection.request("POST", f"/v2/models/{model}/ask", png(images, number))
         response = connection.getresponse()
         answer: dict[str, Any] = json.load(response)
     finally:

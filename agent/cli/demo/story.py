@@ -369,6 +369,7 @@ class Story:
         self._prove(f"{len(survivors)} sites serve digits {self._digest[:12]} from their own worker")
         if job["code"]:
             self._ask_with_pictures(job, survivors[0], survivors[-1])
+            self._stream(survivors[0])
 
     def _ask_with_pictures(self, job: Json, runner: DemoSite, asker: DemoSite) -> None:
         """Let one site run the job's ``predict``, and send files to another."""
@@ -390,6 +391,37 @@ class Story:
             f" {job['final']['answers_checked_by']} sites compared its answers with the evaluation, "
             "for all their held-out images"
         )
+
+    def _stream(self, site: DemoSite) -> None:
+        """Let the new model watch a folder at the site that runs its ``predict``."""
+        from agent.cli.demo.picture_client import png  # noqa: PLC0415 - Pillow
+
+        screen, cluster = self.screen, self._cluster
+        screen.step("A stream: pictures in, events out")
+        inbox, file = cluster.folder / "inbox", cluster.folder / "scans.toml"
+        inbox.mkdir()
+        site.config.write_text(f'{site.config.read_text()}\n[sources.scanner]\nurl = "{inbox}"\n')
+        site.atoll("reload")
+        screen.say(f"{site.name} has a source: the folder {inbox}, which gets {PICTURES} PNG files")
+        for number in range(PICTURES):
+            (inbox / f"{number}.png").write_bytes(png(self._images, number))
+        file.write_text('[stream.scans]\nsource = "scanner"\nmodel = "digits"\nevents = "all"\n')
+        screen.command(f"atoll apply {file.name}; atoll stream watch scans")
+        site.atoll("apply", str(file), "--admin-key", str(cluster.founder.admin_key))
+
+        def analysed() -> bool | None:
+            return any(one["events"] >= PICTURES for one in site.admin.get("/1/streams")["streams"]) or None
+
+        until("the stream has analysed all files", PATIENCE_S, analysed)
+        printed = site.atoll("stream", "watch", "scans", "--after", "0", "--count", str(PICTURES), "--json")
+        rows = [
+            (one["id"], one["file"], one["answer"]["class"], str(self._images.labels[int(Path(one["file"]).stem)]))
+            for one in map(json.loads, printed.splitlines())
+        ]
+        screen.table(("event", "file", "answer", "true digit"), rows[:5])
+        if (right := sum(answer == true for *_, answer, true in rows)) < PICTURES_RIGHT_MIN:
+            raise DemoFailed(f"the stream names only {right} of {PICTURES} pictures correctly")
+        self._prove(f"a stream made an event of each of {PICTURES} files; {right} name the right digit")
 
     def _score(self, triton_client: Any, site: DemoSite) -> tuple[object, ...]:
         one = mnist_partitioning.Images(self._test.side, self._test.image(0), self._test.labels[:1])

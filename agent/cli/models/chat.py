@@ -9,7 +9,7 @@ from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
 
-from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, error_text, post_to_gateway
+from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, error_text, gateway_response
 from agent.cli.shared.client import read_body
 from agent.cli.shared.output import clean, clean_lines, print_json
 from agent.cli.shared.standard_streams import report
@@ -135,7 +135,7 @@ class _Conversation:
             content["temperature"] = args.temperature
         body = json.dumps(content).encode()
         headers = {"Content-Type": "application/json"}
-        with post_to_gateway(args, "/v1/chat/completions", body, headers) as (response, _):
+        with gateway_response(args, "/v1/chat/completions", body, headers) as (response, _):
             self.served_by = clean(response.headers.get("Atoll-Served-By"))
             yield response
 

@@ -24,8 +24,8 @@ _WILDCARDS = {"0.0.0.0": "127.0.0.1", "": "127.0.0.1", "::": "::1", "[::]": "::1
 
 
 @contextmanager
-def post_to_gateway(
-    args: argparse.Namespace, path: str, body: bytes, headers: Mapping[str, str]
+def gateway_response(
+    args: argparse.Namespace, path: str, body: bytes | None, headers: Mapping[str, str]
 ) -> Iterator[tuple[http.client.HTTPResponse, float]]:
     """Send a request; return the response and when the request was sent (``time.perf_counter``).
 
@@ -34,7 +34,7 @@ def post_to_gateway(
     Args:
         args: the command's arguments for the site, token, residency label and time.
         path: what is requested.
-        body: the request's body.
+        body: the request's body; None makes it a GET.
         headers: those that describe the body.
 
     Raises:
@@ -57,7 +57,7 @@ def post_to_gateway(
     is_answered = False
     try:
         sent_at = time.perf_counter()
-        connection.request("POST", path, body, headers)
+        connection.request("GET" if body is None else "POST", path, body, headers)
         response = connection.getresponse()
         if response.status != http.client.OK:
             raise error_of(response, read_body(response, ANSWER_BYTES_MAX))

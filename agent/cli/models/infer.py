@@ -10,7 +10,7 @@ from http.client import HTTPResponse
 from pathlib import Path
 from typing import Any
 
-from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, error_of, post_to_gateway
+from agent.cli.models.gateway_request import ANSWER_BYTES_MAX, error_of, gateway_response
 from agent.cli.shared.client import read_body
 from agent.cli.shared.output import clean, clean_lines, print_json
 from agent.cli.shared.text_files import read_text, unreadable
@@ -35,7 +35,7 @@ def infer(args: argparse.Namespace) -> int:
 def _send_tensors(args: argparse.Namespace) -> int:
     body = _request(args.input)
     path, headers = _path(args.model, "infer"), {"Content-Type": "application/json"}
-    with post_to_gateway(args, path, body, headers) as (response, sent_at):
+    with gateway_response(args, path, body, headers) as (response, sent_at):
         data = read_body(response, ANSWER_BYTES_MAX)
     took_ms = (time.perf_counter() - sent_at) * 1000
     try:
@@ -94,7 +94,7 @@ def _send_form(args: argparse.Namespace) -> int:
     if args.json:
         headers["Accept"] = "application/json, text/event-stream"
     path, body = _path(args.model, "ask"), _form(args.values, boundary)
-    with post_to_gateway(args, path, body, headers) as (response, _):
+    with gateway_response(args, path, body, headers) as (response, _):
         kind = response.headers.get_content_type()
         if kind == "text/event-stream":
             _print_events(response)

@@ -198,7 +198,7 @@ def scope(text: str) -> str:
     """What a token is for."""
     if not SCOPE.fullmatch(text):
         raise argparse.ArgumentTypeError(
-            f"{text!r} is not a scope: infer:MODEL, infer:* (any model), read or repository"
+            f"{text!r} is not a scope: infer:MODEL, infer:* (any model), events:STREAM, events:*, read or repository"
         )
     return text
 

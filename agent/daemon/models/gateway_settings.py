@@ -49,6 +49,7 @@ def gateway_settings(
         data_port=listen.data_port,
         audit_journal=str(settings.audit_journal),
         calls_socket=str(settings.calls_socket),
+        streams_socket=str(settings.streams_socket),
         recent_log=str(settings.recent_log),
         collector=settings.tracing.collector or "",
         trace_share=settings.tracing.share,

@@ -4,10 +4,12 @@ from collections.abc import Iterator
 
 from aiohttp import web
 
+from agent.config.drawn_shapes import DrawnShapes
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
+from agent.daemon.streams.page import VIEW, PageStreams
 from agent.daemon.streams.status import StreamStatus
 from agent.daemon.streams.supervisor import StreamSupervisor
 from agent.drivers.database.audit_log import AuditLog
@@ -18,7 +20,9 @@ from agent.wire.documents.stream import Stream
 def wire_streams(core: Core, audit: AuditLog) -> Feature:
     """``audit`` records the events that go to public sinks."""
     status = StreamStatus()
-    supervisor = StreamSupervisor(core, audit, status)
+    shapes = DrawnShapes(core.settings.identity_dir)
+    supervisor = StreamSupervisor(core, audit, status, shapes)
+    page = PageStreams(core, shapes, supervisor.follow)
     core.lifecycle.close_later(supervisor.close)
 
     async def listing(*_: object, is_private: bool = False) -> Json:
@@ -39,7 +43,12 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
             yield Finding("stream-worker", "problem", f"the stream worker is {why}", "see atoll logs")
 
     return Feature(
-        routes=[PageRoute("viewer", web.get("/1/streams", show)), web.get("/1/own-streams", show_private)],
+        views=[VIEW],
+        routes=[
+            *page.routes(),
+            PageRoute("viewer", web.get("/1/streams", show)),
+            web.get("/1/own-streams", show_private),
+        ],
         member_questions={"streams": listing},
         checks=[check_worker, status.findings],
         processes=lambda: [] if supervisor.worker is None else [supervisor.worker.status()],

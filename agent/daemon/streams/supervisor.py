@@ -8,6 +8,7 @@ from typing import Any
 
 from agent.audit.hash_chain import Decision
 from agent.audit.sink_batches import permitted
+from agent.config.drawn_shapes import DrawnShapes
 from agent.config.settings import SiteSettings
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.models.child_process import Callbacks, ChildProcess
@@ -37,7 +38,8 @@ FOLLOW_EVERY_S = 2.0
 class StreamSupervisor:
     """Keeps the worker's settings up to date, and passes its reports to ``status``."""
 
-    def __init__(self, core: Core, audit: AuditLog, status: StreamStatus) -> None:
+    def __init__(self, core: Core, audit: AuditLog, status: StreamStatus, shapes: DrawnShapes) -> None:
+        self._shapes = shapes
         self._core, self._audit, self._status = core, audit, status
         self.worker: ChildProcess | None = None
         self._changed = asyncio.Event()
@@ -59,7 +61,7 @@ class StreamSupervisor:
             self._may_have_events |= bool(runs)
             if runs or (core.settings.sinks and self._may_have_events):
                 name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
-                self._configure(StreamWorkerSettings(name, _sections(core.settings), runs, share))
+                self._configure(StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share))
             else:
                 await self._stop_worker()
             with suppress(TimeoutError):
@@ -107,7 +109,7 @@ class StreamSupervisor:
             worker.post(TO_STREAM_WORKER.pack(reply))
 
 
-def _sections(settings: SiteSettings) -> bytes:
+def _sections(settings: SiteSettings, shapes: DrawnShapes) -> bytes:
     """Return what the worker needs of the settings, as JSON in the form of the file."""
 
     def table(part: Any) -> dict[str, object]:
@@ -117,7 +119,7 @@ def _sections(settings: SiteSettings) -> bytes:
         "site": table(settings.site),
         "network": table(settings.network),
         "storage": table(settings.storage),
-        "sources": {name: table(part) for name, part in settings.sources.items()},
+        "sources": {name: table(part) for name, part in shapes.applied(settings.sources).items()},
         "sinks": {name: table(part) for name, part in settings.sinks.items()},
     }
     return json.dumps(sections, default=str).encode()

@@ -19,7 +19,7 @@ from aiohttp.typedefs import Handler
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.gateway.core.shared_state import SiteState
 from agent.serving.error_responses import ScopeLacking, Unauthenticated, site_starting
-from agent.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, infer
+from agent.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, events, infer
 
 APPLICATION: web.RequestKey[str] = web.RequestKey("application", str)
 """Name of the calling application; set for every request except health checks."""
@@ -33,13 +33,15 @@ def needs(scope: str, model: str) -> tuple[str, ...]:
 
     Args:
         scope: the ``scope`` of the ``openapi.Operation``.
-        model: the operation's model; empty if it has none.
+        model: the operation's model or stream; empty if it has none.
     """
     match scope:
         case "infer":
             return (infer(model),)
         case "model":  # whoever may run a model may read its inputs and outputs
             return (READ, infer(model))
+        case "events":
+            return events(model)
         case "repository":
             return (REPOSITORY,)
         case _:
@@ -107,7 +109,7 @@ class Authorizer:
             return handler
 
         async def admitted(request: web.Request) -> web.StreamResponse:
-            wanted = needs(scope, request.match_info.get("model", ""))
+            wanted = needs(scope, request.match_info.get("stream" if scope == "events" else "model", ""))
             given = request.headers.getall(AUTHORIZATION, ())
             request[APPLICATION] = self.admit(given, wanted, request.remote)
             return await handler(request)

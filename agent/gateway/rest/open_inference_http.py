@@ -20,7 +20,7 @@ from aiohttp.hdrs import ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, RETRY_AFTER, WWW
 from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.long_responses import in_turns, json_list, long_response
@@ -50,6 +50,7 @@ from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.rest.answer_streams import FRAMES, Encoding, events, send_answers
 from agent.gateway.rest.model_openapi import model_document
 from agent.gateway.rest.openapi import OPERATIONS, Operation, document
+from agent.gateway.rest.stream_events import StreamEvents
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
     CLIENT_ERROR,
@@ -139,6 +140,7 @@ class Endpoints:
         server_metadata: ServerMetadata,
         repository: Repository,
         control_metrics: Callable[[], Awaitable[str]],
+        streams_socket: str = "",
     ) -> None:
         self._state = state
         self._inference = inference
@@ -147,6 +149,7 @@ class Endpoints:
         self._named = NamedQuestions(state, inference, server_metadata)
         self._repository = repository
         self._control_metrics = control_metrics
+        self._events = StreamEvents(state, streams_socket)
 
     def routes(self, authorizer: Authorizer | None, operations: Sequence[Operation] = OPERATIONS) -> list[web.RouteDef]:
         """Return the routes of a port.
@@ -208,6 +211,12 @@ class Endpoints:
             yield (await self._control_metrics()).encode()
 
         return await long_response(pieces(), "text/plain; charset=utf-8")
+
+    async def stream_events(self, request: web.Request) -> web.StreamResponse:
+        """``GET /v2/streams/S/events``."""
+        if CALLER in request:
+            raise Refused("only the applications of a site may read its events")
+        return await self._events.respond(request)
 
     async def repository_index(self, request: web.Request) -> web.Response:
         """``POST /v2/repository/index``: the models of the catalog and their state here."""

@@ -26,6 +26,7 @@ Schema = dict[str, Any]
 
 MODEL_PATH: Final = "/v2/models/{model}"
 VERSION_PATH: Final = MODEL_PATH + "/versions/{version}"
+EVENT_ID_PATTERN: Final = "^[0-9]{1,18}$"
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,6 +128,15 @@ OPERATIONS: Final = (
         (*_MODEL, 408, 413, 415),
         "UnloadRequest",
     ),
+    Operation(
+        "GET",
+        "/v2/streams/{stream}/events",
+        "stream_events",
+        "The events of a stream at this site, from now on or after an id",
+        "",
+        "events",
+        (400, 404),
+    ),
     Operation("GET", "/metrics", "metrics", "Counters for Prometheus", "", "read"),
     *(
         Operation(
@@ -155,7 +165,7 @@ _STATUS_TEXTS: Mapping[int, str] = {
     400: "The request is wrong, or the server or model is not ready",
     401: "The request needs a token, or the token is not valid (RFC 6750)",
     403: "The token is for something else, or the request may not be answered here or anywhere that serves the model",
-    404: "There is no such model or version",
+    404: "There is no such model, version or stream",
     408: "The body came too slowly",
     409: "The request of this idempotency key was run before, or may have been",
     413: "The body is too large",
@@ -372,13 +382,20 @@ def describe(operation: Operation, *, is_token_required: bool, model: str = "{mo
         "summary": operation.summary,
         "parameters": [
             {"name": name, "in": "path", "required": True, "schema": _NAME}
-            for name in ("model", "version")
+            for name in ("model", "version", "stream")
             if f"{{{name}}}" in operation.path
         ],
         "responses": {str(status): _response(operation, status) for status in _statuses(operation)},
     }
+    if is_of_stream := operation.handler == "stream_events":
+        described["parameters"] += [
+            {"name": name, "in": place, "schema": {**_TEXT, "pattern": EVENT_ID_PATTERN}}
+            for name, place in (("Last-Event-ID", "header"), ("after", "query"))
+        ]
     if operation.scope:
-        either: list[Schema] = [{"token": [one]} for one in needs(operation.scope, model)]
+        either: list[Schema] = [
+            {"token": [one]} for one in needs(operation.scope, "{stream}" if is_of_stream else model)
+        ]
         described["security"] = either if is_token_required else [{}, *either]
     if operation.path.startswith(MODEL_PATH):
         described["parameters"] += [{"name": name, "in": "header", "schema": _TEXT} for name in _HEADERS]
@@ -411,6 +428,9 @@ def _response(operation: Operation, status: int) -> Schema:
         words, content = "The request succeeded", _content(operation.content)
         if operation.handler == "infer":
             content["application/octet-stream"] = {}
+        elif operation.handler == "stream_events":
+            words = "Server-sent events without end; each has an id, and a JSON object as its data"
+            content = {"text/event-stream": {}}
         elif operation.handler == "ask":
             content |= {kind.partition(";")[0]: {} for kind in TYPES.values() if kind != JSON}
     else:

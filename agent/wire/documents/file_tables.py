@@ -28,7 +28,7 @@ IS_PATTERN = Matches(
     "it must be a name (letters, digits and . _ -), in which * stands for any letters",
 )
 
-IS_SCOPE = Matches(SCOPE, "it must be infer:MODEL, infer:* (any model), read or repository")
+IS_SCOPE = Matches(SCOPE, "it must be infer:MODEL, infer:* (any model), events:STREAM, events:*, read or repository")
 
 
 Places = Annotated[tuple[str, ...], LengthLimit(64), Each(IS_PLACE)]

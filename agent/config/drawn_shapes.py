@@ -1,0 +1,67 @@
+"""Lines and zones that an admin has drawn in the web UI.
+
+The agent may not write its settings file, so drawings are stored beside its keys, where backups include them. A drawing
+replaces a source's lines and zones only while the settings have those that it was drawn over. So editing the settings
+always takes effect.
+"""
+
+import json
+import logging
+from collections.abc import Mapping
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from agent.config.stream_settings import SourcePart
+from agent.drivers.system.disk_errors import as_store_fault
+from agent.drivers.system.keystore import keep_beside_keys
+from agent.foundation.errors import UsageError
+from agent.foundation.toml_reading import keys_of, listed, read_table
+
+FILE_NAME: Final = "drawn_shapes.json"
+
+_log = logging.getLogger("atoll.streams")
+
+
+def shapes_of(source: SourcePart) -> dict[str, Any]:
+    """Return ``lines`` and ``zones``."""
+    return {"lines": source.lines, "zones": source.zones}
+
+
+def _checked(shapes: Mapping[str, Any]) -> dict[str, Any]:
+    source, problems = read_table(keys_of(SourcePart), SourcePart, shapes)
+    if source is None:
+        raise UsageError("these lines and zones cannot be used", why=listed(problems))
+    return shapes_of(source)
+
+
+class DrawnShapes:
+    """The drawings of one site."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        self._drawings: dict[str, dict[str, Any]] = {}
+        try:
+            for name, one in json.loads((folder / FILE_NAME).read_bytes()).items():
+                self._drawings[name] = {"over": one["over"], "drawn": _checked(one["drawn"])}
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, LookupError, TypeError, AttributeError, UsageError) as error:
+            _log.error("%s cannot be read, so the settings' lines and zones apply: %s", folder / FILE_NAME, error)
+
+    def applied(self, sources: Mapping[str, SourcePart]) -> dict[str, SourcePart]:
+        """Return the sources of the settings, with the lines and zones that are in effect."""
+        drawn = {name: replace(sources[name], **one["drawn"]) for name, one in self._valid(sources).items()}
+        return {**sources, **drawn}
+
+    def save(self, sources: Mapping[str, SourcePart], name: str, shapes: Mapping[str, Any]) -> None:
+        """Store a drawing for one of ``sources`` durably, or raise ``UsageError`` or ``StoreFault``."""
+        drawings = self._valid(sources) | {name: {"over": shapes_of(sources[name]), "drawn": _checked(shapes)}}
+        with as_store_fault("the lines and zones cannot be stored"):
+            keep_beside_keys(self._folder, FILE_NAME, json.dumps(drawings).encode())
+        self._drawings = drawings
+        _log.info("an admin has drawn the lines and zones of source %s", name)
+
+    def _valid(self, sources: Mapping[str, SourcePart]) -> dict[str, dict[str, Any]]:
+        drawings = self._drawings.items()
+        return {name: one for name, one in drawings if name in sources and one["over"] == shapes_of(sources[name])}

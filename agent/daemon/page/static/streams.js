@@ -1,0 +1,90 @@
+// Streams: each one at each site, and for one of them its curves. An admin at its own site also gets its picture.
+
+import { badge, element, explanation, mountItems, number, plural, setFacts, setText, table, withQuery } from "./elements.js";
+import { lineChart, sparkline } from "./plots.js";
+import { shapeEditor } from "./stream_shapes.js";
+
+const FLEET = "/1/streams/fleet"; // the site names its events by this path
+const KINDS = { running: "good", failing: "bad", paused: "warning" };
+const NAMED_MAX = 8;
+const CURVES = [
+  { title: "Rate", y: "analysed a second", value: (point) => point[1] },
+  { title: "Lag", y: "ms", value: (point) => 1000 * point[2] },
+  { title: "Events", y: "in 30 s", value: (point) => point[3] },
+];
+
+export const mount = (root, site) => mountItems(root, site, showAll, showOne);
+
+const key = (row) => [row.stream, row.site, row.source].join(":");
+const problemOf = (row) => [row.problem, row.delivery?.problem && `sink ${row.sink}: ${row.delivery.problem}`].filter(Boolean).join(". ");
+const state = (row) => (row.state === "running" && problemOf(row) ? badge("warning", "not delivering") : badge(KINDS[row.state] ?? "off", row.state));
+const recent = (row) => row.history.reduce((sum, point) => sum + point[3], 0);
+
+function summary({ streams, missing, asked, site_count: count }) {
+  const distinct = (part) => new Set(streams.map((row) => row[part])).size;
+  const named = missing.slice(0, NAMED_MAX).join(", ") + (missing.length > NAMED_MAX ? ` and ${missing.length - NAMED_MAX} more` : "");
+  return [
+    `${plural(distinct("stream"), "stream")} at ${plural(distinct("site"), "site")}.`,
+    asked < count && `Only ${asked} of ${count} sites are shown; atoll stream list --fleet asks all.`,
+    named && `Offline, or too old for streams: ${named}.`,
+  ].filter(Boolean).join(" ");
+}
+
+function showAll(place, site) {
+  const hint = element("p", { class: "hint", role: "status" }, "Asking the sites …");
+  const problem = element("p", { class: "problem", role: "alert" });
+  const list = table({
+    caption: "Streams at each site",
+    key,
+    open: (row) => site.show(key(row)),
+    empty: "No stream runs. Give a site a [sources.NAME], and apply a [stream.NAME] that reads it.",
+    columns: [
+      { title: "Stream", value: key, show: (row) => row.stream },
+      { title: "Site", value: (row) => row.site },
+      { title: "Source", value: (row) => row.source },
+      { title: "State", value: (row) => row.state, show: state },
+      { title: "Rate", numeric: true, value: (row) => row.fps, show: (row) => number(row.fps, "/s") },
+      { title: "Lag", numeric: true, value: (row) => row.lag_s, show: (row) => number(1000 * row.lag_s, "ms") },
+      { title: "Events", numeric: true, value: (row) => row.events, show: (row) => number(row.events) },
+      { title: "Last 10 min", value: recent, show: (row) => sparkline(row.history.map((point) => point[3]), plural(recent(row), "event")) },
+      { title: "Problem", value: problemOf },
+    ],
+  });
+  place.append(hint, problem, element("section", { class: "panel" }, list.element));
+  return site.follow(FLEET, (answer, error) => {
+    setText(problem, explanation(error));
+    if (!answer?.streams) return;
+    setText(hint, summary(answer));
+    list.update(answer.streams);
+  });
+}
+
+function showOne(place, site, item) {
+  const [stream, at, source] = item.split(":");
+  const problem = element("p", { class: "problem", role: "alert" });
+  const facts = element("dl", { class: "facts" });
+  const plots = CURVES.map(({ title, y }) => lineChart({ title, y, low: 0, isTime: true }));
+  place.append(
+    element("p", {}, element("a", { href: "#/streams" }, "All streams")),
+    element("section", { class: "panel stack" }, element("h2", { class: "item" }, `${stream} on ${source} at ${at}`), problem, facts),
+    element("div", { class: "curves" }, plots.map((plot) => plot.element)),
+    site.isAdmin() && at === site.name
+      ? shapeEditor(site, source)
+      : element("p", { class: "hint" }, `Pictures stay at their site: admins see them in the web UI of ${at}.`),
+  );
+  return site.follow(withQuery(FLEET, { site: at }), (answer, error) => {
+    if (!answer?.streams) return setText(problem, explanation(error));
+    const row = answer.streams.find((one) => key(one) === item);
+    setText(problem, row ? problemOf(row) : `${at} ${answer.missing.length ? "does not answer" : "does not run this stream"}.`);
+    if (!row) return setFacts(facts, []);
+    setFacts(facts, [
+      ["State", state(row)],
+      ["Model", row.version ? `${row.model.split(":")[0]}:${row.version}` : row.model],
+      ["Analysed", `${number(row.analysed)}, and ${number(row.skipped)} skipped`],
+      ["Events", number(row.events)],
+      ["Sink", row.delivery ? `${row.sink}: ${number(row.delivery.delivered)} delivered, ${number(row.delivery.waiting)} waiting` : row.sink || "none"],
+      ["Dropped", `${plural(row.dropped, "event")} at this site`],
+    ]);
+    CURVES.forEach(({ value }, index) => plots[index].update([{ name: source, points: row.history.map((point) => [point[0], value(point)]) }]));
+  });
+}

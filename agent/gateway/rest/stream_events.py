@@ -1,0 +1,75 @@
+"""Passes the server-sent events of a stream from the stream worker to an application."""
+
+import asyncio
+import re
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Final
+
+from aiohttp import ClientError, ClientResponse, ClientSession, ClientTimeout, UnixConnector, web
+from aiohttp.hdrs import AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, LAST_EVENT_ID, METH_HEAD
+
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
+from agent.foundation.valid_name_patterns import NAME
+from agent.gateway.core.shared_state import SiteState
+from agent.gateway.rest.answer_streams import EVENTS
+from agent.gateway.rest.openapi import EVENT_ID_PATTERN
+from agent.serving.token_authentication import events
+
+READERS_MAX: Final = 64
+"""Each reader holds a connection for good, and costs the stream worker a query for each event."""
+STALLED_S: Final = 30.0
+"""Ends a response if the application reads nothing, or the worker sends not even its comments."""
+_HEADERS: Final = {CONTENT_TYPE: EVENTS, CACHE_CONTROL: "no-store", "X-Accel-Buffering": "no"}
+
+
+class StreamEvents:
+    """The readers of this site's streams."""
+
+    def __init__(self, state: SiteState, worker_socket: str) -> None:
+        self._state, self._socket = state, worker_socket
+        self._places = asyncio.Semaphore(READERS_MAX)
+
+    async def respond(self, request: web.Request) -> web.StreamResponse:
+        """Send events until the application leaves, its token ends, or the site stops."""
+        name = request.match_info["stream"]
+        # A browser that reconnects sends the header, and repeats its first query.
+        after = request.headers.get(LAST_EVENT_ID) or request.query.get("after")
+        if after is not None and not re.fullmatch(EVENT_ID_PATTERN, after):
+            raise UsageError(f"{after[:40]!r} is not the id of an event", mend="0 stands for all that are kept")
+        unknown = NotFound(f"no stream {name[:80]!r} runs at this site", mend="see `atoll stream list --fleet`")
+        if not NAME.fullmatch(name):
+            raise unknown
+        if self._places.locked():
+            raise Busy(f"the streams of this site have {READERS_MAX} readers", mend="use an MQTT sink for more")
+        headers = {} if after is None else {LAST_EVENT_ID: after}
+        try:
+            async with (
+                self._places,
+                ClientSession(
+                    connector=UnixConnector(self._socket), timeout=ClientTimeout(sock_read=STALLED_S)
+                ) as http,
+                http.get(f"http://worker/streams/{name}/events", headers=headers) as source,
+            ):
+                if source.status == HTTPStatus.NOT_FOUND:
+                    raise unknown
+                source.raise_for_status()
+                return await self._copy(source, request, name)
+        except ClientError as error:
+            if isinstance(error.__cause__, FileNotFoundError):  # a site without streams has no worker
+                raise unknown from None
+            raise Busy("the events cannot be read now", mend="`atoll status` says why if it lasts") from None
+
+    async def _copy(self, source: ClientResponse, request: web.Request, name: str) -> web.StreamResponse:
+        response = web.StreamResponse(headers=_HEADERS)
+        with suppress(ClientError, OSError, AtollError):  # the application reconnects, and then learns what is wrong
+            await response.prepare(request)
+            async for chunk in source.content.iter_any():
+                if self._state.shutdown.is_begun or request.method == METH_HEAD:
+                    break
+                if (access := self._state.access) is not None:
+                    access.authenticate(request.headers.getall(AUTHORIZATION, ()), wall_s()).require(events(name))
+                async with asyncio.timeout(STALLED_S):
+                    await response.write(chunk)
+        return response

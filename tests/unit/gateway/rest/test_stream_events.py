@@ -1,0 +1,38 @@
+"""Who may read the events of streams, and for how long."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer, make_mocked_request
+
+from agent.foundation.errors import Refused
+from agent.gateway.core.shutdown import Shutdown
+from agent.gateway.rest.open_inference_http import CALLER, Endpoints, errors_as_json
+from agent.gateway.rest.stream_events import READERS_MAX, StreamEvents
+from agent.workers.streams.sinks.delivery import Delivery
+
+
+async def test_other_sites_cannot_read_events():
+    request = make_mocked_request("GET", "/v2/streams/flow/events")
+    request[CALLER] = bytes(32)
+    with pytest.raises(Refused):
+        await Endpoints(*[None] * 6).stream_events(request)
+
+
+async def test_readers_are_limited_and_do_not_keep_a_site_from_stopping(tmp_path):
+    delivery, state = Delivery(tmp_path, "berlin", None), SimpleNamespace(shutdown=Shutdown(), access=None)
+    worker, gateway = web.Application(), web.Application(middlewares=[errors_as_json])
+    worker.router.add_get("/streams/{name}/events", delivery.events_response)
+    gateway.router.add_get("/{stream}", StreamEvents(state, str(tmp_path / "s")).respond)
+    runner = web.AppRunner(worker, handler_cancellation=True)
+    await runner.setup()
+    await web.UnixSite(runner, tmp_path / "s").start()
+    async with TestClient(TestServer(gateway)) as client:
+        readers = [await client.get("/flow") for _ in range(READERS_MAX + 1)]
+        assert [one.status for one in readers] == [200] * READERS_MAX + [503]
+        state.shutdown.begin(60)
+        await delivery.add("flow", "", [{"n": 1}])
+        await asyncio.gather(*(one.read() for one in readers))
+    await runner.cleanup()
