@@ -56,6 +56,7 @@ class StreamWorker:
     async def run(self, first: StreamWorkerSettings) -> None:
         """Run until the channel closes."""
         async with self._tasks:
+            await self._delivery.maintain()  # the first report must count the events that wait from before
             delivering = self._tasks.create_task(self._delivery.run())
             self._configure(first)
             self._report()
@@ -74,6 +75,7 @@ class StreamWorker:
     def _configure(self, wanted: StreamWorkerSettings) -> None:
         settings = _site_settings(wanted)
         self._delivery.configure(settings.sinks, self._proxy)
+        self._delivery.limit(settings.storage.outbox_mib << 20)
         specs = {(stream.name, source): source_spec(stream.name, source, settings) for stream, source in wanted.runs}
         for key, (run, task) in list(self._runs.items()):
             if run.spec != specs.get(key):

@@ -4,7 +4,9 @@ import http.client
 import json
 import shutil
 import subprocess
+import threading
 from contextlib import closing, contextmanager
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from types import SimpleNamespace
 
 import pytest
@@ -39,6 +41,25 @@ def shop():
                 site.cli("model", "push", str(folder / "echo.py"), "--name", "echo")
                 site.cli("apply", str(folder / "fleet.toml"))
             yield shop
+
+
+@pytest.fixture
+def alerts():
+    """The settings for a webhook, and the alerts that it has got."""
+    got = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self):
+            got.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.send_response(204)
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        yield SimpleNamespace(
+            settings=f'[alerts]\nafter_s = 0\nwebhook = "http://127.0.0.1:{server.server_port}"', got=got
+        )
+        server.shutdown()
 
 
 @contextmanager
@@ -150,11 +171,11 @@ def test_the_audit_log_has_what_went_to_a_public_sink(shop):
 
 
 @pytest.mark.root
-def test_a_damaged_outbox_and_a_nearly_full_disk_cost_only_the_oldest_events(shop):
+def test_a_damaged_outbox_and_a_nearly_full_disk_cost_only_the_oldest_events(shop, alerts):
     site, copy = shop.site, shop.site.folder.with_name("copy")
     site.stop()
     shop.broker.stop()
-    site.configure(shop.settings)
+    site.configure(shop.settings + alerts.settings)
     shutil.copytree(site.state_dir, copy, ignore=shutil.ignore_patterns("*.sock"))
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=100m", "none", site.state_dir], check=True)
     try:
@@ -164,9 +185,10 @@ def test_a_damaged_outbox_and_a_nearly_full_disk_cost_only_the_oldest_events(sho
         with subscribing(shop):
             site.start().wait_ready()
         produce(shop, range(3000, 3200), size=20_000)
-        for text in ("the outbox was damaged", "the outbox is at its limit"):
+        for text in ("the outbox was damaged", "the outbox is at its limit", "the sink shop gets no events"):
             reported(site, text)
             assert text in str(site.get("/1/doctor"))
+            wait_for(lambda text=text: text in str(alerts.got), 120, "an alert", [site])
         assert outbox.with_suffix(".db.damaged").read_bytes().startswith(b"damage")
         assert outbox.stat().st_size <= 1 << 20
         dropped = site.get("/1/streams")["dropped"]

@@ -18,7 +18,7 @@ const toml = (shapes) =>
     .join("\n");
 
 function figure(points, name, kind) {
-  const middle = (axis) => percent(Math.min(0.92, Math.max(0.08, points.reduce((sum, one) => sum + one[axis], 0) / points.length)));
+  const middle = (axis) => percent(Math.min(0.92, Math.max(0.08, (points[0][axis] + points[1][axis]) / 2))); // of the first edge
   const outline = svg("svg", { viewBox: "0 0 1 1", preserveAspectRatio: "none" }, svg("polygon", { points: points.join(" ") }));
   return svg("g", { class: kind }, outline, points.map((one) => dot(one)), name && svg("text", { x: middle(0), y: middle(1) }, name));
 }

@@ -8,9 +8,9 @@ const FLEET = "/1/streams/fleet"; // the site names its events by this path
 const KINDS = { running: "good", failing: "bad", paused: "warning" };
 const NAMED_MAX = 8;
 const CURVES = [
-  { title: "Rate", y: "analysed a second", value: (point) => point[1] },
-  { title: "Lag", y: "ms", value: (point) => 1000 * point[2] },
-  { title: "Events", y: "in 30 s", value: (point) => point[3] },
+  { title: "Rate", y: "inputs per second", value: (point) => point[1] },
+  { title: "Lag", y: "ms", value: (point) => 1000 * point[2] || null },
+  { title: "Events", y: "per 30 s", value: (point) => point[3] },
 ];
 
 export const mount = (root, site) => mountItems(root, site, showAll, showOne);
@@ -44,7 +44,7 @@ function showAll(place, site) {
       { title: "Source", value: (row) => row.source },
       { title: "State", value: (row) => row.state, show: state },
       { title: "Rate", numeric: true, value: (row) => row.fps, show: (row) => number(row.fps, "/s") },
-      { title: "Lag", numeric: true, value: (row) => row.lag_s, show: (row) => number(1000 * row.lag_s, "ms") },
+      { title: "Lag", numeric: true, value: (row) => row.lag_s, show: (row) => number(row.fps ? 1000 * row.lag_s : null, "ms") },
       { title: "Events", numeric: true, value: (row) => row.events, show: (row) => number(row.events) },
       { title: "Last 10 min", value: recent, show: (row) => sparkline(row.history.map((point) => point[3]), plural(recent(row), "event")) },
       { title: "Problem", value: problemOf },
@@ -63,7 +63,8 @@ function showOne(place, site, item) {
   const [stream, at, source] = item.split(":");
   const problem = element("p", { class: "problem", role: "alert" });
   const facts = element("dl", { class: "facts" });
-  const plots = CURVES.map(({ title, y }) => lineChart({ title, y, low: 0, isTime: true }));
+  const plots = CURVES.map(({ title, y }) => lineChart({ title: `${title}, ${y}`, x: "Time", y, low: 0, height: 150, isTime: true }));
+  for (const plot of plots) plot.element.classList.add("panel");
   place.append(
     element("p", {}, element("a", { href: "#/streams" }, "All streams")),
     element("section", { class: "panel stack" }, element("h2", { class: "item" }, `${stream} on ${source} at ${at}`), problem, facts),

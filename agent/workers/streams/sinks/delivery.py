@@ -90,6 +90,15 @@ class Delivery:
         self._senders = {name: same.get(name) or _Sender(part, proxy) for name, part in sinks.items()}
         self._configured.set()
 
+    def limit(self, bytes_max: int) -> None:
+        """Change the size of the outbox, from the next event on."""
+        self._outbox.bytes_max = bytes_max
+
+    async def maintain(self) -> None:
+        """Open and sync the outbox, as ``run`` does regularly. From then on, ``status`` counts the stored events."""
+        with suppress(StoreFault):  # ``add`` reports it if it costs events
+            await self._stored(self._outbox.maintain)
+
     async def run(self) -> None:
         """Deliver until cancelled."""
         tasks: dict[_Sender, asyncio.Task[None]] = {}
@@ -101,8 +110,7 @@ class Delivery:
                         tasks.pop(gone).cancel()
                     for name, sender in self._senders.items():
                         tasks[sender] = tasks.get(sender) or group.create_task(self._deliver(name, sender))
-                    with suppress(StoreFault):  # ``add`` reports it if it costs events
-                        await self._stored(self._outbox.maintain)
+                    await self.maintain()
                     await _wait(self._configured, MAINTAIN_EVERY_S)
         finally:
             await self._stored(self._outbox.close)
@@ -121,7 +129,7 @@ class Delivery:
             await self._stored(self._outbox.add, stream, sink, label, fitting)
         except StoreFault as error:
             self._unstored += len(fitting)
-            self._lose("outbox-disk", f"events were dropped, because {error.what}: {error.why}", error.mend)
+            self._lose("outbox-disk", f"events were dropped because {error.what}: {error.why}", error.mend)
         if sender := self._senders.get(sink):
             sender.added.set()
         self._added.set()
@@ -237,7 +245,7 @@ class Delivery:
                 evidence = "the outbox was damaged, and the events that waited in it are lost"
                 self._lose("outbox-damaged", evidence, f"check the disk, and delete {outbox.damaged_path}")
             elif dropped > self._dropped:
-                evidence = f"the outbox is at its limit, and has dropped its {dropped:,} oldest events"
+                evidence = f"the outbox is at its limit: it has dropped its {dropped:,} oldest events"
                 self._lose("outbox-full", evidence, "bring the sink back, and check the free space of state_dir")
             self._dropped, self._damages = dropped, damages
 

@@ -144,11 +144,11 @@ class Outbox:
     def maintain(self) -> None:
         """Delete expired events, and make the others safe from a power cut."""
         with self._opened() as database:
+            database.execute("PRAGMA wal_checkpoint")  # first: on a full disk, deleting needs the room in the log
             first_kept = "SELECT id FROM events WHERE running_s > ? ORDER BY id LIMIT 1"
             kept = database.execute(first_kept, (self._running_s() - AGE_S_MAX,)).fetchone()
             while expired := _select(database, "id < ?", kept[0] if kept else self._last_id + 1):
                 self._delete(database, expired)
-            database.execute("PRAGMA wal_checkpoint")
             self.used_bytes = _sizes(database)[1]
 
     def close(self) -> None:

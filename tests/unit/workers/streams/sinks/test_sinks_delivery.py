@@ -3,6 +3,8 @@
 import asyncio
 import hmac
 import json
+import socket
+import ssl
 from contextlib import asynccontextmanager, suppress
 
 import pytest
@@ -22,8 +24,8 @@ pytestmark = pytest.mark.process
 
 
 @asynccontextmanager
-async def running(folder, sinks, audit=None, proxy=None, **options):
-    delivery = Delivery(folder / "outbox", "berlin", audit, **options)
+async def running(folder, sinks, audit=None, proxy=None):
+    delivery = Delivery(folder / "outbox", "berlin", audit)
     delivery.configure(sinks, proxy)
     task = asyncio.create_task(delivery.run())
     try:
@@ -110,6 +112,40 @@ async def test_only_a_public_sink_is_reached_through_the_proxy(tmp_path, monkeyp
     assert "is not trusted" in problems(delivery)["sink-near"]
 
 
+async def test_events_pass_tinyproxy_with_tls_to_a_broker_and_a_webhook(tmp_path, monkeypatch):
+    monkeypatch.setattr(Proxy, "is_for", lambda *_: True)
+    posts = []
+
+    async def receive(request):
+        posts.append((request.headers["Authorization"], (await request.json())["events"][0]["n"]))
+        return web.Response(text="a long reply " * 1000)
+
+    with Mosquitto(tmp_path, tls=True) as broker, socket.socket() as reserved:
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", 0))
+        proxy, got, log = Proxy(*reserved.getsockname(), "site", "word"), broker.subscribe("#"), tmp_path / "log"
+        (tmp_path / "conf").write_text(f'Port {proxy.port}\nListen 127.0.0.1\nBasicAuth site word\nLogFile "{log}"\n')
+        tls, server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), RawTestServer(receive)
+        tls.load_cert_chain(broker.ca_file, broker.key_file)
+        await server.start_server(ssl=tls)
+        public = {"ca_file": broker.ca_file, "public": True, "jurisdiction": "DE"}
+        sinks = {"a": SinkPart(broker.url("a"), **public), "b": SinkPart(str(server.make_url("/")), user="u", **public)}
+        process = await asyncio.create_subprocess_exec("tinyproxy", "-d", "-c", tmp_path / "conf")
+        try:
+            async with running(tmp_path, {}, lambda _: asyncio.sleep(0)) as delivery:
+                for name in sinks:
+                    await delivery.add("visitors", name, [{"n": one} for one in range(101)])
+                delivery.configure(sinks, proxy)
+                await until(lambda: all(one["delivered"] == 101 for one in delivery.status()["sinks"].values()))
+        finally:
+            process.kill()
+            await process.wait()
+            await server.close()
+        assert [one["n"] for one in got.wait(101)] == list(range(101))
+    assert posts == [("Basic dTo=", 0), ("Basic dTo=", 100)]
+    assert all(f"CONNECT {one.url.split('/')[2]}" in log.read_text() for one in sinks.values())
+
+
 def test_a_public_address_needs_consent():
     assert allowed_addresses(["192.0.2.1", "127.0.0.1"], is_public=False) == ["127.0.0.1"]
     assert allowed_addresses(["192.0.2.1"], is_public=True) == ["192.0.2.1"]
@@ -136,7 +172,8 @@ async def test_each_way_of_losing_events_is_counted_and_reported(tmp_path):
     folder.unlink()
     folder.mkdir()
     (folder / "outbox.db").write_text("no database" * 999)
-    async with running(tmp_path, {}, bytes_max=1 << 20) as delivery:
+    async with running(tmp_path, {}) as delivery:
+        delivery.limit(1 << 20)
         for _ in range(30):
             await delivery.add("visitors", "shop", [{"text": "x" * 50_000}])
         assert set(problems(delivery)) == {"outbox-damaged", "outbox-full"}
