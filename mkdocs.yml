@@ -76,6 +76,9 @@ nav:
       - publish/rollouts.md
       - publish/speed.md
 
+  - Streams:
+      - streams/sinks.md
+
   - Train:
       - train/index.md
       - train/your-code.md
