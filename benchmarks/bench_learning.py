@@ -1,0 +1,218 @@
+"""What a few labels win back, how often a site takes a worse version, and how often the drift alarm is false.
+
+Run: make bench-learning
+
+A simulation on Fashion-MNIST (Zalando Research, MIT licence), whose labels stand in for the labeller. Atoll's own code
+chooses the samples, scores the disputes, runs the sign test and watches for drift. Training is FedAvg of a small
+network in numpy, not an Atoll job.
+
+**Labels.** Of six sites, two get a camera turned by 20 degrees and two a dark, noisy one. Each site has 2,000 old
+labelled images, and half of each batch comes from them. It labels 50 new images, or all 2,000, and the job runs for 40
+rounds in both cases. With 50, a site serves the result only if its sign test accepts it, which takes further labels.
+Accuracy is measured on 10,000 other images. Five seeds.
+
+**Comparison.** Each pair of versions from those runs is compared 20 times in each direction, at each kind of site, on
+independent images. The truth is the accuracy on all 10,000.
+
+**Drift.** 50 sites run for a year after their first week. An hour has 100 objects of five frames each, the mix of
+classes changes by the hour, and the light follows the day. There are no seasons, and no weather.
+"""
+
+import copy
+import gzip
+import subprocess
+from collections import defaultdict
+from itertools import permutations
+from pathlib import Path
+from random import Random
+from statistics import fmean
+
+import harness  # noqa: F401 - makes the tests' helpers importable
+import numpy as np
+from PIL import Image
+from report import Row, publish, row
+from threadpoolctl import threadpool_limits
+
+from agent.learning.disputes import gain
+from agent.learning.drift import REFERENCE_WINDOWS, WINDOW_S, Drift
+from agent.learning.sampling import DAY_S, Sampler
+from agent.learning.sign_test import LABELS_MAX, Score
+from agent.streams.answers import Result
+from agent.wire.membership_records import Comparison
+from tests.cameras import cached
+
+KINDS = ("turned", "dark", "unchanged")
+SEEDS, POOL, FEW, ROUNDS, TRIALS = 5, 2000, 50, 40, 20
+DRIFT_SITES, YEAR_HOURS, OBJECTS, FRAMES = 50, 8760, 100, 5
+LIGHTS = (1.0, 0.95, 0.9, 0.85)
+
+
+def fashion(part):
+    def unpack(path: Path) -> None:
+        subprocess.run(["apt-get", "download", "dataset-fashion-mnist"], cwd=path.parent, check=True)
+        subprocess.run(["dpkg-deb", "--extract", *path.parent.glob("*.deb"), path.parent], check=True)
+        (path.parent / "usr/share/datasets/fashion-mnist").rename(path)
+
+    images, labels = (
+        np.frombuffer(gzip.decompress((cached("fashion", unpack) / f"{part}-{name}-ubyte.gz").read_bytes()), "u1")
+        for name in ("images-idx3", "labels-idx1")
+    )
+    return images[16:].reshape(-1, 784) / np.float32(255), labels[8:].astype(int)
+
+
+def turned(images, degrees):
+    origins = np.asarray(Image.fromarray(np.arange(1, 785, dtype="i4").reshape(28, 28)).rotate(degrees)).ravel()
+    return np.ascontiguousarray(images[:, origins - 1] * (origins > 0))
+
+
+def darkened(images, light, rng):
+    return np.clip(images * light + 0.08 * (1 - light) * rng.standard_normal(images.shape, "f4"), 0, 1)
+
+
+def as_seen(kind, images, rng):
+    return turned(images, 20) if kind == "turned" else darkened(images, 0.3, rng) if kind == "dark" else images
+
+
+def forward(net, images):
+    """Return the hidden layer and the probabilities."""
+    hidden = np.maximum(images @ net[0] + net[1], 0)
+    logits = hidden @ net[2] + net[3]
+    odds = np.exp(np.maximum(logits - logits.max(1, keepdims=True), -30))
+    return hidden, odds / odds.sum(1, keepdims=True)
+
+
+def trained(net, parts, rates, batch, rng):
+    """SGD, with an equal share of each batch from each of ``parts``."""
+    net = copy.deepcopy(net)
+    for rate in rates:
+        picks = [rng.integers(len(labels), size=batch // len(parts)) for _, labels in parts]
+        x, y = (np.concatenate([part[at][pick] for part, pick in zip(parts, picks, strict=True)]) for at in (0, 1))
+        hidden, error = forward(net, x)
+        error[np.arange(batch), y] -= 1
+        error *= rate / batch
+        back = error @ net[2].T * (hidden > 0)
+        for values, change in zip(net, (x.T @ back, back.sum(0), hidden.T @ error, error.sum(0)), strict=True):
+            values -= change  # noqa: PLW2901 - in place
+    return net
+
+
+def first_version(images, labels, rng):
+    shapes = (((784, 64), 0.05), (64, 0), ((64, 10), 0.15), (10, 0))
+    net = [rng.standard_normal(shape, "f4") * scale for shape, scale in shapes]
+    return trained(net, [(images, labels)], np.linspace(0.2, 0, 2000).tolist(), 64, rng)
+
+
+def federated(net, new, old, rng):
+    """Return the result of each round."""
+    found = [net]
+    for _ in range(ROUNDS):
+        updates = [trained(found[-1], parts, [0.05] * 12, 32, rng) for parts in zip(new, old, strict=True)]
+        found.append([np.mean(one, 0) for one in zip(*updates, strict=True)])
+    return found[1:]
+
+
+def sampled(net, images, labels):
+    """What a data set keeps of one day's requests."""
+    sampler = Sampler(Random(0))
+    results = (Result(None, str(one.argmax()), float(one.max())) for one in forward(net, images)[1])
+    kept = [at for at, one in enumerate(results) if sampler.choose(one, at * DAY_S / POOL, FEW)][:FEW]
+    return images[kept], labels[kept]
+
+
+def compared(served, candidate, labels, rng):
+    disputed = rng.permutation(np.flatnonzero(served != candidate))[:LABELS_MAX]
+    return Score().after(gain(str(served[at]), str(candidate[at]), str(labels[at])) for at in disputed)
+
+
+def one_fleet(train, test, rng, figures, verdicts):
+    order = rng.permutation(len(train[1]))
+    images, labels = train[0][order], train[1][order]
+    base = first_version(images[:20_000], labels[:20_000], rng)
+
+    def of_sites(start, kinds):
+        cuts = (slice(start + at * POOL, start + (at + 1) * POOL) for at in range(len(kinds)))
+        return [(as_seen(kind, images[cut], rng), labels[cut]) for kind, cut in zip(kinds, cuts, strict=True)]
+
+    old, new, later = of_sites(0, ["unchanged"] * 6), of_sites(20_000, KINDS * 2), of_sites(40_000, KINDS * 2)
+    few, many = federated(base, [sampled(base, *one) for one in new], old, rng), federated(base, new, old, rng)
+    for at, kind in enumerate(KINDS):
+        seen = as_seen(kind, test[0], rng)
+        answers = [forward(net, seen)[1].argmax(1) for net in (base, few[-1], many[-1], few[3], many[3], many[15])]
+        accuracy = [100 * float(np.mean(one == test[1])) for one in answers]
+        for x, y in later[at :: len(KINDS)]:
+            score = compared(*(forward(net, x)[1].argmax(1) for net in (base, few[-1])), y, rng)
+            served = accuracy[score.verdict is Comparison.BETTER]
+            figures[kind].append((accuracy[0], served, accuracy[2], score.wins + score.losses + score.ties))
+        for one, other in permutations(range(len(answers)), 2):
+            scores = [compared(answers[one], answers[other], test[1], rng) for _ in range(TRIALS)]
+            verdicts.append((accuracy[other] - accuracy[one], fmean(s.verdict is Comparison.BETTER for s in scores)))
+
+
+def retraining(train, test) -> dict[str, list[Row]]:
+    figures, verdicts, labels, comparison = defaultdict(list), [], [], []
+    for seed in range(SEEDS):
+        one_fleet(train, test, np.random.default_rng(seed), figures, verdicts)
+    for kind, runs in figures.items():
+        before, few, many, spent = np.mean(runs, 0).tolist()
+        labels.append(
+            row(f"{kind}: accuracy with 50 labels", few, "%", others={"before": before, "2,000 labels": many})
+        )
+        if kind != "unchanged":
+            share = 100 * (few - before) / (many - before)
+            labels.append(row(f"{kind}: share of what 2,000 labels win back", share, "%", 66.7, is_least=True))
+        labels.append(row(f"{kind}: further labels for the comparison", spent))
+    for title, low, high in (
+        ("worse", -100, 0),
+        ("worse by less than 1 point", -1, 0),
+        ("better by 1 to 5 points", 1, 5),
+        ("better by more", 5, 100),
+    ):
+        shares = [100 * share for change, share in verdicts if low <= change < high]
+        comparison.append(row(f"accepted: {title} ({len(shares)} pairs)", fmean(shares), "%", 5 if low < 0 else None))
+    return {"Labels": labels, "Comparison": comparison}
+
+
+def alarm_hours(drift, confidence, mix, hours, rng):
+    """Run a site for some hours; ``confidence`` is by light, class and image. Returns when alarms began."""
+    counts = rng.multinomial(OBJECTS, rng.dirichlet(30 * mix, hours))
+    classes = np.repeat(np.tile(np.arange(10), hours), counts.ravel()).reshape(hours, -1)
+    light = abs((drift.hour + np.arange(hours)[:, None]) % 24 - 12) * len(LIGHTS) // 13
+    means, found = confidence[light, classes, rng.integers(confidence.shape[2], size=classes.shape)].mean(1), []
+    for hour, mean in enumerate(means.tolist(), start=1):
+        before = drift.since_s
+        drift.observe(mean, drift.hour * WINDOW_S, OBJECTS * FRAMES)
+        drift.advance((drift.hour + 1) * WINDOW_S)
+        if drift.since_s and not before:
+            found.append(hour)
+    return found
+
+
+def drift_alarms(train, test) -> list[Row]:
+    rng = np.random.default_rng(0)
+    net, (images, labels) = first_version(train[0][:20_000], train[1][:20_000], rng), test
+
+    def answers(seen):
+        found = np.stack([forward(net, darkened(seen, light, rng))[1] for light in LIGHTS])
+        return found.max(2)[:, np.argsort(labels).reshape(10, -1)], 100 * np.mean(found.argmax(2) == labels)
+
+    usual, before = answers(images)
+    sites = [(Drift(), rng.dirichlet(np.full(10, 5))) for _ in range(DRIFT_SITES)]
+    false = [len(alarm_hours(drift, usual, mix, REFERENCE_WINDOWS + YEAR_HOURS, rng)) for drift, mix in sites]
+    rows = [row("false alarms a site and year", fmean(false), "", 1), row("the same at the worst site", max(false))]
+    changes = {f"light {light:.0%}": darkened(images, light, rng) for light in (0.6, 0.3)}
+    for title, seen in (changes | {f"turned by {one} degrees": turned(images, one) for one in (10, 20, 90)}).items():
+        changed, after = answers(seen)
+        hours = [at for drift, mix in sites for at in alarm_hours(copy.deepcopy(drift), changed, mix, 48, rng)[:1]]
+        what = f"{title}, accuracy {before:.0f} to {after:.0f} %"
+        rows.append(row(f"{what}: time to the alarm, at the {len(hours)} sites with one in 48 h", hours, "h"))
+    return rows
+
+
+def main() -> None:
+    train, test = fashion("train"), fashion("t10k")
+    with threadpool_limits(1):
+        publish("learning", retraining(train, test) | {"Drift": drift_alarms(train, test)})
+
+
+if __name__ == "__main__":
+    main()
