@@ -48,7 +48,8 @@ SITE = {
 HEAR = {
     "Package": "atoll-audio",
     "Depends": "atoll",
-    "Description": "FFmpeg's libraries, with which a site of Atoll reads recordings for speech to text",
+    "Description": "FFmpeg's libraries, with which a site of Atoll reads recordings and cameras\n"
+    " They include x264 and x265, which are under the GPL.",
 }
 TRAIN = {
     "Package": "atoll-train",
@@ -137,7 +138,8 @@ def library_packages(
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = project["optional-dependencies"]
     own = _names(build(architecture) / PACKAGES)
-    tree, _ = _libraries(architecture, AUDIO, extras["audio"], own)
+    tree, _ = _libraries(architecture, AUDIO, [*extras["audio"], *extras["video"]], own)
+    _copy(HERE / "debian/ffmpeg-copyright", tree / "usr/share/doc/atoll-audio", "copyright")
     _check_binaries(tree, architecture)
     yield write(tree, folder, architecture, HEAR, restart, *compression)
     options = _torch_for_cpu() if architecture == AMD64 else ()

@@ -50,7 +50,7 @@ PROTECTING = _keys(
         # Data, and the code that may see them.
         "datasets.*": "path query holdout code jobs residency models statistics trees",
         "datasets.*.privacy": "secure_sum sites_min epsilon_total delta against_code colluders",
-        "sources.*": "url url_file user password_file ca_file lines zones",
+        "sources.*": "url url_file user password_file ca_file lines zones silent_after_s",
         "serving.code": "allowed",
         "review": "reviewers needed",
         # How much may leave in an update; what the sandbox lets code use; how long jobs can be audited.

@@ -10,7 +10,8 @@ from typing import Annotated, Any
 from urllib.parse import urlsplit
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
-from agent.foundation.toml_reading import Each, LengthLimit, Problem
+from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
+from agent.streams.source_spec import SourceSpec
 from agent.streams.sink_addresses import sink_url
 
 SOURCES_MAX = 32
@@ -89,6 +90,12 @@ class SourcePart:
     lines: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_LINES] = field(default_factory=dict)
     zones: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_ZONES] = field(default_factory=dict)
     residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = ()
+    silent_after_s: Annotated[float, Between(1, 366 * 86_400)] = 600.0
+
+    def spec(self, name: str, **more: Any) -> SourceSpec:
+        """Return what opens this source; ``more``: the fields that a stream decides."""
+        files = {key: str(getattr(self, key) or "") for key in ("url_file", "password_file", "ca_file")}
+        return SourceSpec(name, self.url, self.user, silent_after_s=self.silent_after_s, **(files | more))
 
     @property
     def path(self) -> Path | None:

@@ -6,12 +6,13 @@ they were given. It knows the forms of Atoll's own secrets and of common ones, a
 
 import re
 from collections.abc import Iterable
+from urllib.parse import quote, quote_plus
 
 HIDDEN = "[hidden]"
 KNOWN_CHARS_MIN = 6
 """A shorter value would hide parts of ordinary words."""
 
-_NAMES = "password|passwd|passphrase|secret|api[-_]?key|authorization|credentials?"
+_NAMES = "password|passwd|pwd|passphrase|secret|api[-_]?key|authorization|credentials?"
 _FORMS = (
     # Keys in PEM and those of age; a text may end within one.
     (r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)", HIDDEN),
@@ -26,7 +27,9 @@ _FORMS = (
     (r"(?i)\b(bearer|basic)\s+[\w.~+/=-]{6,}", rf"\1 {HIDDEN}"),
     (rf"(?i)\b([\w-]*(?:{_NAMES})['\"]?\s*[:=]\s*)(?:\"[^\"]*\"|'[^']*'|[^\s,;&]+)", rf"\1{HIDDEN}"),
     # In addresses: user and password, query, and long parts of the path, as webhooks have them.
-    (r"(?i)\b([a-z][a-z0-9+.-]*://)[^/\s@]+@", r"\1"),
+    # People paste passwords with @, / and # as they are, and any part of a camera's path may be a token.
+    (r"(?i)\b([a-z][a-z0-9+.-]*://)(?:[^/\s:]*:\S*|[^/\s]+)@", r"\1"),
+    (r"(?i)\b(rtsps?://(?!(?-i:HOST)/)[^/?\s]+)[/?]\S*[^\s'\",;:)]", rf"\1/{HIDDEN}"),
     (r"(?i)\b(https?://[^\s?#'\"]+)\?[^\s'\"]*", r"\1"),
     (r"(?i)(?<=/)(?<!//)(?=[\w-]*\d)(?=[\w-]*[a-z])[\w-]{20,}(?=[/\s'\",;)]|\Z)", HIDDEN),
     # Persons: mail addresses, and names of users in paths.
@@ -40,7 +43,9 @@ def redacted(text: str, known: Iterable[str] = ()) -> str:
     """``text`` without secrets; ``known``: values that must not be in it, whatever they look like."""
     for value in known:
         if len(value) >= KNOWN_CHARS_MIN:
-            text = text.replace(value, HIDDEN)
+            data = value.encode(errors="replace")
+            for written in (value, quote(data, safe=""), quote(data), quote_plus(data)):
+                text = text.replace(written, HIDDEN)
     for form, shown in _COMPILED:
         text = form.sub(shown, text)
     return text

@@ -24,6 +24,7 @@ READERS = {
     "drivers/system/keystore.py": {"_read"},
     "drivers/network/gateway_certificate.py": {"_content"},
     "hardware/machine_type_profiles.py": {"_content"},
+    "workers/streams/sources/credentials.py": {"_secret"},
     "workers/data/folders.py": {"Folder._text", "Folder._key"},
     "workers/data/images/coco.py": {"read_coco"},
     "workers/data/images/yolo.py": {"_text"},
@@ -137,6 +138,8 @@ MACHINES = {
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
     "cli/jobs/trial_runner.py": {"JobTrial.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
+    "workers/streams/sources/connector.py": {"open_camera.opened"},
+    "workers/streams/sources/decoder.py": {"_decode_video", "main"},
     "workers/data/idx_images.py": {"_read"},
     "workers/data/workbook.py": {"read_workbook"},
     "drivers/training/row_files.py": {"RowFiles.opened", "RowFiles.keep"},

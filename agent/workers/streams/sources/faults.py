@@ -36,7 +36,7 @@ BAD_FILE: Final = Fault(
 NOT_INSTALLED: Final = Fault(
     "not-installed",
     "the libraries that decode video are not installed",
-    'install the package atoll-video, or in a checkout: pip install ".[video]"',
+    'install the package atoll-audio, which has FFmpeg, or in a checkout: pip install ".[video]"',
 )
 
 

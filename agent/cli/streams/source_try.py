@@ -1,0 +1,59 @@
+"""``atoll source try``: shows whether a source works, whether the agent runs or not."""
+
+import argparse
+import base64
+import json
+from dataclasses import asdict
+from pathlib import Path
+from typing import Final
+
+from agent.cli.shared.config_lookup import effective_settings
+from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.text_files import unwritable
+from agent.drivers.system.python_command import module_command
+from agent.drivers.system.short_process import run_process
+from agent.foundation.errors import NotFound, UsageError
+
+START_S_MAX: Final = 120.0
+"""For starting the processes and waiting for the first frame."""
+
+
+def try_source(args: argparse.Namespace) -> int:
+    """Read the source for a while, report what has arrived, and save the last frame."""
+    sources = effective_settings(args).sources
+    if (part := sources.get(args.name)) is None:
+        raise NotFound(
+            "this site has no source of that name",  # not repeated: it may be an address with a password
+            why=f"it has {', '.join(sources) or 'none'}",
+            mend="add [sources.NAME] to its settings",
+        )
+    path, seconds = args.out or Path(f"{args.name}.jpg"), vars(args)["for"]
+    if path.suffix.lower() not in (".jpg", ".jpeg") or (part.path and part.path.resolve() == path.resolve()):
+        raise UsageError(f"the frame cannot be saved as {path}", mend="give --out another name that ends in .jpg")
+    spec = part.spec(args.name, is_gated=False)
+    asked = json.dumps({"spec": asdict(spec), "seconds": seconds, "lines": part.lines, "zones": part.zones})
+    command = module_command("agent.workers.streams.sources.trial")
+    outcome = run_process(command, START_S_MAX + 2 * seconds, stdin=asked.encode())
+    if outcome.failure:
+        raise UsageError(f"source {args.name} could not be tried", why=outcome.reason)
+    found = {"source": args.name, **json.loads(outcome.output)}
+    if fault := found.get("fault"):
+        raise UsageError(f"source {args.name} does not work", why=clean(fault["evidence"]), mend=clean(fault["remedy"]))
+    if jpeg := found.pop("jpeg", None):
+        try:
+            path.write_bytes(base64.b64decode(jpeg))
+        except OSError as error:
+            raise unwritable(path, error) from None
+        found["file"] = str(path)
+    if args.json:
+        print_json(found)
+    elif jpeg:
+        print(f"codec    {clean(found['codec'])}, {found['width']} x {found['height']}")
+        print(f"rate     {found['rate_per_s']:g} frames a second; {found['damaged']} damaged")
+        print(f"CPU      {found['cpu_percent']:g} % of a core for fps = {spec.fps:g}, without the model")
+        print(f"frame    saved as {path}")
+    else:
+        print(f"rate     {found['rate_per_s']:g} readings a second; {found['damaged']} not JSON")
+        print(f"topic    {clean(found['topic'])}")
+        print(f"reading  {clean(json.dumps(found['reading'], ensure_ascii=False))}")
+    return 0
