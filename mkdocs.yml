@@ -77,6 +77,7 @@ nav:
       - publish/speed.md
 
   - Streams:
+      - streams/sources.md
       - streams/sinks.md
 
   - Train:

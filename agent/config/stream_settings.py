@@ -11,8 +11,8 @@ from urllib.parse import urlsplit
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
-from agent.streams.source_spec import SourceSpec
 from agent.streams.sink_addresses import sink_url
+from agent.streams.source_spec import SourceSpec
 
 SOURCES_MAX = 32
 """Each camera has processes of its own."""

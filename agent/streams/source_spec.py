@@ -28,8 +28,6 @@ class SourceSpec:
     state_file: str = ""
     """Where a watched folder remembers its finished files; empty: only in memory."""
     url_file: str = ""
-    repeat: bool = True
-    """Whether a live video file starts again at its end."""
     silent_after_s: float = 600.0
     """How long sensors may send nothing."""
 

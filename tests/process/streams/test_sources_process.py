@@ -28,7 +28,7 @@ from agent.workers.streams.sources import camera, connector, decoder, folder
 from agent.workers.streams.sources.messages import Connect
 from agent.workers.streams.sources.opening import open_source
 from tests.cameras import KEY_FRAME_EVERY, MediaMtx, clip
-from tests.effort import portion
+from tests.effort import only_first, portion
 from tests.mosquitto import Mosquitto
 from tests.process.certificates import certificate
 
@@ -76,6 +76,10 @@ def processes(*modules) -> list[psutil.Process]:
         with contextlib.suppress(psutil.Error):
             found += [one for module in modules if module.__name__ in one.cmdline()]
     return found
+
+
+def seccomp_filters(pid) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text().partition("Seccomp_filters:")[2].split()[0])
 
 
 @functools.cache
@@ -186,7 +190,7 @@ async def test_secrets_stay_out_of_faults_logs_and_command_lines(server, tmp_pat
         shown = f"{source.fault} {source.spec} {[(one.cmdline(), one.environ()) for one in both]}"
         server.password_file.write_text(server.PASSWORD + "\r\n", encoding="utf-16")
         await resumes(source)
-        assert [Path(f"/proc/{one.pid}/status").read_text().count("Seccomp:\t2") for one in both] == [1, 1]
+        assert [seccomp_filters(one.pid) - seccomp_filters("self") for one in both] == [1, 1]
     shown += f"{capfd.readouterr()} {caplog.text}"
     assert "w0rd" not in shown
     assert "t0ken" not in shown
@@ -209,7 +213,7 @@ async def test_a_frame_does_not_wait_for_the_next_one(server):
                 break
 
 
-@pytest.mark.parametrize(("codec", "slices"), [("h264", 1), ("hevc", 1), ("h264", 3), ("hevc", 3)])
+@pytest.mark.parametrize(("codec", "slices"), only_first(2, [("h264", 1), ("hevc", 3), ("h264", 3), ("hevc", 1)]))
 async def test_no_damaged_frame_is_delivered_after_losses(server, codec, slices):
     server.publish("door", video := clip(codec, 40, slices=slices), 40)
     server.publishers["door"].left_out = {14}  # lost before the server, so the packets' numbers have no gap
@@ -414,8 +418,6 @@ def test_source_try_saves_a_frame_with_its_line_and_names_a_wrong_password(serve
     (config := tmp_path / "atoll.toml").write_text(f"""
         [site]
         name = "shop"
-        jurisdiction = "DE"
-        [storage]
         state_dir = "{tmp_path}/state"
         [sources.door]
         url = "{server.publish("t0ken", clip())}"

@@ -99,15 +99,15 @@ def _forward(camera: InputContainer, decoder: BlockingChannel, log: Log, *, is_p
     decoder.send(
         MESSAGES.pack(Format(codec.name, codec.extradata or b"", codec.width, codec.height, codec.pix_fmt or ""))
     )
-    skipped, fault = 0, faults.NO_VIDEO
+    skipped = 0
     with _camera_socket() if is_plain_rtsp else contextlib.nullcontext() as connection:
         for data, is_key in _pictures(camera, codec.name, connection, log):
             coded = Coded(data if len(data) <= PICTURE_BYTES_MAX else b"", is_key, monotonic_s(), skipped)
-            skipped, fault = skipped + 1, faults.CLOSED
+            skipped += 1
             if select.select([], [decoder], [], 0 if coded.skipped else DECODER_WAIT_S)[1]:
                 decoder.send(MESSAGES.pack(coded))
                 skipped = 0
-    return faults.CLOSED if camera.format.name == "rtsp" else fault
+    return faults.CLOSED
 
 
 def _pictures(camera: InputContainer, codec: str, connection: socket.socket | None, log: Log) -> Iterator[AccessUnit]:
@@ -163,6 +163,7 @@ def _fault(error: av.FFmpegError | OSError, log: Log, url: str) -> Fault:
         (isinstance(error, av.ExitError | TimeoutError), faults.SILENT),
         ("certificate" in said, faults.CERTIFICATE),
         ("failed to resolve" in said, faults.NO_HOST),
+        (isinstance(error, EOFError) and source_kind(url) == "mjpeg", faults.NO_VIDEO),  # a page, or one picture
         (isinstance(error, EOFError | ConnectionResetError | BrokenPipeError), faults.CLOSED),
         (isinstance(error, av.InvalidDataError), faults.NO_VIDEO),
     ):

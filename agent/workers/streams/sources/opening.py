@@ -82,5 +82,5 @@ async def _read_file(source: Source, path: Path) -> None:
                     raise SourceError(fault)
             finally:
                 os.close(descriptor)
-            if not (source.spec.is_live and source.spec.repeat):
+            if not source.spec.is_live:
                 return

@@ -43,7 +43,7 @@ async def _try(spec: SourceSpec, seconds: float, lines: Shapes, zones: Shapes) -
         }
     if isinstance(item, Reading):
         return found | {"topic": item.topic, "reading": item.values}
-    jpeg = base64.b64encode(_with_shapes(item, lines, zones).jpeg()).decode()
+    jpeg = base64.b64encode(with_shapes(item, lines, zones).jpeg()).decode()
     return found | {"width": item.pixels.shape[1], "height": item.pixels.shape[0], "jpeg": jpeg}
 
 
@@ -63,7 +63,8 @@ def _cpu_s() -> float:
     return sum(sum(one.cpu_times()[:4]) for one in (own, *own.children()))
 
 
-def _with_shapes(frame: Frame, lines: Shapes, zones: Shapes) -> Frame:
+def with_shapes(frame: Frame, lines: Shapes, zones: Shapes) -> Frame:
+    """Return the frame with its lines and zones drawn in."""
     from PIL import Image, ImageDraw  # noqa: PLC0415 - a site with only sensors may lack it
 
     image = Image.fromarray(frame.pixels)
