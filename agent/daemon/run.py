@@ -21,6 +21,7 @@ from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
 from agent.daemon.history.feature import wire_history
 from agent.daemon.jobs.feature import wire_jobs
+from agent.daemon.learning.feature import wire_learning
 from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
@@ -105,6 +106,7 @@ async def _start(
     hardware = core.add(wire_hardware(core))
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
+    core.add(wire_learning(core))
     core.add(wire_fleet_settings(core, stored, models.inference))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.

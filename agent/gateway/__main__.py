@@ -38,6 +38,7 @@ from agent.gateway.requests.internal_calls import InternalCallServer
 from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import Repository
 from agent.gateway.requests.model_to_model_calls import ModelCallServer
+from agent.gateway.requests.tap import Tap
 from agent.gateway.rest.blob_serving import BlobEndpoints
 from agent.gateway.rest.http_listeners import Listener, open_listener, open_members_listener
 from agent.gateway.rest.open_inference_http import Endpoints
@@ -101,7 +102,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     control = ControlChannel(channel, state, journal)
     peers = PeerClient(keys, callers, bytes_max, control.dial, control.doubt)
     relaying = RelayCopying(settings.relay_bytes_per_s, control.relay_ended)
-    inference = InferenceHandler(state, peers, control)
+    inference = InferenceHandler(state, peers, control, Tap(Path(settings.learning_socket), settings.collected))
     server_metadata = ServerMetadata(state, inference.forwarding)
     repository = Repository(state, control)
     bodies = BodyReader(bytes_max)
@@ -130,6 +131,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     def configure(wanted: GatewaySettings) -> None:
         now, _ = updated(settings, wanted)
         state.set_limits(now.limits)
+        inference.tap.models = now.collected
         blobs.limit_rate(now.blob_bytes_per_s)
         if state.spans is not None:
             state.spans.share = now.trace_share
@@ -179,6 +181,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     background = [
         control.report(),
         control.report_models(),
+        inference.tap.run(),
         control.keep_reporting_history(),
         HealthChecker(state, peers).run(),
         *([] if settings.http_fd is None else [start(http)]),

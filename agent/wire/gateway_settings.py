@@ -66,3 +66,6 @@ class GatewaySettings:
     """Where the site's own processes ask models."""
     streams_socket: str = ""
     """Where the stream worker serves events."""
+    learning_socket: str = ""
+    collected: tuple[str, ...] = live(default=())
+    """The models whose requests the learning worker gets at that socket."""

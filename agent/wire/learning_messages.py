@@ -47,3 +47,29 @@ class CollectionTerms:
     disk_mib: Counter = 2048
     unlabelled_days: Counter = 30
     labelled_days: Counter = 365
+
+
+@dataclass(frozen=True, slots=True)
+class TappedRequests:
+    """The requests that the gateway has answered since its last such message."""
+
+    requests: tuple[TappedRequest, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class LearningSettings:
+    """The first message to the worker, which is sent again when it changes."""
+
+    socket: str
+    calls_socket: str
+    samples_dir: str
+    recent_log: str
+    reserve_bytes: Counter
+    """Nothing is kept while the disk has less free space."""
+    datasets: tuple[CollectionTerms, ...]
+    in_training: tuple[str, ...] = ()
+    """The data sets that a trainer has open."""
+
+
+STATUS_REQUEST = b"?"
+"""The only other message on the worker's channel. The answer is JSON."""

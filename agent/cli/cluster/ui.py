@@ -15,8 +15,12 @@ FILE = "atoll-page.html"
 
 
 def ui(args: argparse.Namespace) -> int:
+    """Open the web UI at its first view."""
+    return open_page(args, admin_client(args).post("/1/page/read-only" if args.read_only else "/1/page")["url"])
+
+
+def open_page(args: argparse.Namespace, url: str) -> int:
     """Print a link that opens the page once, and open it if this person has a screen."""
-    url = str(admin_client(args).post("/1/page/read-only" if args.read_only else "/1/page")["url"])
     if args.json:
         print_json({"url": url})
         return 0

@@ -22,7 +22,8 @@ class PageRoute(web.RouteDef):
     """A route that the web UI serves to ``role`` and the roles above it.
 
     The web UI does not serve other routes of the admin API at all, and serves its own other routes to admins only.
-    No route that gives out keys or the data of applications may be a ``PageRoute``. A camera's picture is for admins.
+    No route that gives out keys may be a ``PageRoute``. Of the data of applications, only the samples that the site's
+    operator has consented to keep are given out, and only to admins. A camera's picture is for admins.
     """
 
     role: Role

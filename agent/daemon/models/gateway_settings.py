@@ -50,6 +50,8 @@ def gateway_settings(
         audit_journal=str(settings.audit_journal),
         calls_socket=str(settings.calls_socket),
         streams_socket=str(settings.streams_socket),
+        learning_socket=str(settings.learning_socket),
+        collected=tuple(one.collect for one in settings.datasets.values() if one.collect),
         recent_log=str(settings.recent_log),
         collector=settings.tracing.collector or "",
         trace_share=settings.tracing.share,

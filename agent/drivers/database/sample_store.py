@@ -27,7 +27,7 @@ create table if not exists samples (
 );
 create index if not exists by_request on samples (request);
 create index if not exists by_body_id on samples (body_id);
-create index if not exists by_digest on samples (digest);
+create index if not exists by_digest on samples (digest, row);
 create index if not exists by_worth on samples (held_for != '', label is not null, at);
 create table if not exists facts (name text primary key, value text);
 """
@@ -202,9 +202,9 @@ class SampleStore:
         """Return the samples of the requests with this id."""
         return [*self._select("request = ? or body_id = ?", request_id, request_id)]
 
-    def has_digest(self, digest: str) -> bool:
-        """Whether a request with the same body is kept."""
-        return bool([*self._select("digest = ? limit 1", digest)])
+    def with_digest(self, digest: str, row: int) -> list[Sample]:
+        """Return the samples of this row of all requests with the same body."""
+        return [*self._select("digest = ? and row = ?", digest, row)]
 
     def for_training(self) -> Iterator[Sample]:
         """Yield the samples that jobs get, in the order of labelling."""
@@ -221,10 +221,10 @@ class SampleStore:
         found = [*self._select("label is null and teacher != ? order by held_for = '', at limit 1", teacher)]
         return found[0] if found else None
 
-    def least_valuable(self) -> Sample | None:
+    def least_valuable(self) -> Sample:
         """Return the oldest sample without a label, or else the oldest with one. Held samples come last."""
-        found = [*self._select("1 order by held_for != '', label is not null, at limit 1")]
-        return found[0] if found else None
+        (found,) = self._select("1 order by held_for != '', label is not null, at limit 1")
+        return found
 
     def expired(self, unlabelled_before: float, labelled_before: float) -> list[Sample]:
         """Return the samples that are older than these times."""

@@ -53,6 +53,8 @@ class InferenceRequest:
     """The caller gets the last answer only. Those before it just say that the model is at work."""
     caller: Caller | None = None
     """Set if one of the site's own processes asks, or has caused this call."""
+    is_own: bool = False
+    """True if an application or a stream of this site asks, or has caused this call. Only these may become samples."""
 
     @property
     def is_call(self) -> bool:

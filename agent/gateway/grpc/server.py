@@ -418,6 +418,7 @@ class GrpcServer:
                 priority=_priority(request, headers),
                 is_default=not request.model_version,
                 idempotency_key=read_idempotency_key(headers),
+                is_own=True,
             )
             yield converted, outcome
 

@@ -22,6 +22,7 @@ from agent.gateway.core.worker_link import Reply, WorkerGone
 from agent.gateway.forwarding.forwarding import TRY_ELSEWHERE, Forwarding
 from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
 from agent.gateway.requests.idempotency import IdempotencyCache
+from agent.gateway.requests.tap import Tap
 from agent.routing.site_eligibility import Eligibility, RoutingRequest, evaluate_local, resolve
 from agent.serving.admission import Admission, QueueTooLong, Ticket
 from agent.serving.error_responses import OK, UNAVAILABLE, DeadlineExceeded, RequestLost
@@ -37,7 +38,8 @@ WORKERS_LOST_MAX = 2
 class InferenceHandler:
     """Answers requests by the site's own workers and by other sites."""
 
-    def __init__(self, state: SiteState, peers: PeerClient, control: ControlChannel) -> None:
+    def __init__(self, state: SiteState, peers: PeerClient, control: ControlChannel, tap: Tap | None = None) -> None:
+        self.tap = tap or Tap()
         self._state = state
         self._idempotency = IdempotencyCache(control)
         self._texts = PrefixAwareRouting(state)
@@ -50,10 +52,16 @@ class InferenceHandler:
         Raises:
             AtollError: no site may or can answer; the error's type determines the status.
         """
+        if is_tapped := self.tap.wants(request):
+            # The answer to a model's call may overwrite the body.
+            request = replace(self._with_current_version(request)[0], body=bytes(request.body))
         if request.idempotency_key is None:
-            return await self._answer(request)
-        response = await self._idempotency.answer(request, lambda: self._answer(request))
-        self._state.metrics.replayed += response.is_replayed
+            response = await self._answer(request)
+        else:
+            response = await self._idempotency.answer(request, lambda: self._answer(request))
+            self._state.metrics.replayed += response.is_replayed
+        if is_tapped:
+            self.tap.offer(request, response)
         return response
 
     def is_here(self, routing: RoutingRequest) -> bool:

@@ -110,6 +110,7 @@ class InternalCallServer:
                 application=caller.application,
                 priority=Priority[caller.priority.upper()],
                 caller=caller,
+                is_own=bool(caller.source),
             )
             measurement.outcome.model = request.model
             is_plain = call.route == "ask"
@@ -138,7 +139,7 @@ class InternalCallServer:
     async def _ask(self, request: InferenceRequest, content_type: str) -> InferenceResponse:
         signature, plain = await self._metadata.tensors(request.routing, request.id), None
         if (question := read_question(request.body, content_type, signature)) is not None:
-            response, plain = await self._named.answer(question, request)
+            response, plain = await self._named.answer(question, request, request.body, content_type)
         else:
             signature = signature_for_body(signature, request.body, content_type)
             request.body, json_bytes = infer_request(request.body, content_type, signature)

@@ -120,6 +120,7 @@ class ModelCallServer:
                     depth=caller.depth,
                     answer_to=call.answer_to,
                     caller=internal,
+                    is_own=call.request is not None and call.request.is_own,
                 )
             )
             outcome.answered(response)

@@ -24,8 +24,12 @@ class NamedQuestions:
     def __init__(self, state: SiteState, inference: InferenceHandler, server_metadata: ServerMetadata) -> None:
         self._state, self._inference, self._metadata = state, inference, server_metadata
 
-    async def answer(self, question: Question, asked: InferenceRequest) -> tuple[InferenceResponse, Converted | None]:
+    async def answer(
+        self, question: Question, asked: InferenceRequest, body: bytes, content_type: str
+    ) -> tuple[InferenceResponse, Converted | None]:
         """Return the model's last response, and the answer; None if that response is an error.
+
+        ``body`` and ``content_type`` are what the question was read from.
 
         Raises:
             Busy: no site runs the code; the text says what to approve.
@@ -33,6 +37,9 @@ class NamedQuestions:
         """
         # Another version may want other numbers for the same row.
         asked.is_default = False
+        # The tap gets the question, and not the tensors that are made of it.
+        tap = self._inference.tap
+        tapped, asked.is_own = replace(asked, body=body) if tap.wants(asked) else None, False
         steps, answered = question.steps(), None
         try:
             step = next(steps)
@@ -49,6 +56,8 @@ class NamedQuestions:
                 step = steps.send(Message(answered.body, answered.json_bytes))
         except StopIteration as end:
             assert answered is not None, "the steps begin with a request"
+            if tapped is not None:
+                tap.offer(tapped, replace(answered, body=end.value.body), content_type)
             return answered, end.value
 
     async def _ask_code(

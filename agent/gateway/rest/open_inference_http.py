@@ -78,6 +78,8 @@ CALLER: web.RequestKey[SiteId] = web.RequestKey("caller", SiteId)
 RELAY: web.RequestKey[SiteId | None] = web.RequestKey("relay")
 """The site through which that site's connection passes, if any."""
 REPOSITORY_BODY_BYTES_MAX = 1 << 16
+FEEDBACK_BODY_BYTES_MAX = 1 << 19
+"""Enough for a label for each of the most rows that a request may have."""
 
 PATHS_HINT = "GET /v2/openapi.json lists all paths, and clients of OpenAI's API need an address that ends with /v1"
 
@@ -299,6 +301,15 @@ class Endpoints:
         """``POST /v2/models/M[/versions/V]/ask``: inference for clients that have files and texts, not tensors."""
         return await self.recorded(request, self._ask)
 
+    async def feedback(self, request: web.Request) -> web.Response:
+        """``POST /v2/models/M/feedback``: the right answer to an earlier request of the same application."""
+        if CALLER in request:
+            raise Refused("a site takes feedback only from its own applications")
+        application = application_of(request[APPLICATION], request.headers)
+        async with self._bodies.body(request, application, FEEDBACK_BODY_BYTES_MAX) as body:
+            taken = await self._inference.tap.feedback(request.match_info["model"], application, bytes(body))
+        return web.Response(body=taken, content_type=JSON)
+
     async def recorded(self, request: web.Request, answer: Responder) -> web.StreamResponse:
         """Return what ``answer`` makes of a request to a model, or its error, and count both."""
         request_id = read_request_id(request.headers)
@@ -341,6 +352,7 @@ class Endpoints:
             is_patient=not is_received or IMPATIENT_HEADER not in headers,
             idempotency_key=None if is_received else read_idempotency_key(headers),
             depth=read_depth(headers) if is_received else 0,
+            is_own=not is_received,
         )
 
     async def _infer(
@@ -387,7 +399,7 @@ class Endpoints:
             content_type = headers.get(CONTENT_TYPE, "")
             plain = None
             if (question := read_question(body, content_type, signature)) is not None:
-                answered, plain = await self._named.answer(question, asked)
+                answered, plain = await self._named.answer(question, asked, body, content_type)
             else:
                 signature = signature_for_body(signature, body, content_type)
                 asked.body, json_bytes = infer_request(body, content_type, signature)

@@ -137,6 +137,16 @@ OPERATIONS: Final = (
         "events",
         (400, 404),
     ),
+    Operation(
+        "POST",
+        MODEL_PATH + "/feedback",
+        "feedback",
+        "Label an earlier request of this application, if a data set of this site collects the model's requests",
+        "FeedbackResponse",
+        "infer",
+        (*_MODEL, 408, 413, 415, 500),
+        "FeedbackRequest",
+    ),
     Operation("GET", "/metrics", "metrics", "Counters for Prometheus", "", "read"),
     *(
         Operation(
@@ -280,6 +290,21 @@ _SCHEMAS: Mapping[str, Schema] = {
     "Done": _object({}),
     "LoadRequest": {"type": "object", "properties": {"parameters": {"type": "object", "maxProperties": 0}}},
     "UnloadRequest": {"type": "object", "properties": {"parameters": _object({}, unload_dependents=_FLAG)}},
+    "FeedbackRequest": {
+        "description": "`id` is the answer's Atoll-Request-Id. `labels` has one for each row, or null",
+        "oneOf": [
+            _object({"id": _NAME, "label": _ref("Label")}),
+            _object({"id": _NAME, "labels": _list({"anyOf": [_ref("Label"), {"type": "null"}]})}),
+        ],
+    },
+    "Label": {
+        "description": "A class, a number, or boxes with their left, top, right and bottom in pixels",
+        "anyOf": [
+            {"type": ["string", "number", "boolean"]},
+            _list(_object({"label": _NAME, "box": {**_list({"type": "number"}), "minItems": 4, "maxItems": 4}})),
+        ],
+    },
+    "FeedbackResponse": _object({"labelled": _COUNT}),
     "RepositoryIndex": _list(
         _object({"name": _NAME, "version": _NAME, "state": {"enum": ["READY", "UNAVAILABLE"]}, "reason": _TEXT})
     ),
@@ -401,7 +426,7 @@ def describe(operation: Operation, *, is_token_required: bool, model: str = "{mo
         described["parameters"] += [{"name": name, "in": "header", "schema": _TEXT} for name in _HEADERS]
     if operation.body:
         described["requestBody"] = {
-            "required": operation.handler in _BINARY_BODIES,
+            "required": operation.scope == "infer",
             "content": {"application/json": {"schema": _ref(operation.body)}},
         }
     if operation.handler in _BINARY_BODIES:

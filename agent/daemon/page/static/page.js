@@ -44,9 +44,9 @@ let view = { name: null, end: null, onItem: null };
 
 // --- sign-in -----------------------------------------------------------------------------------
 async function begin() {
-  const link = /^#link=([0-9a-f]+)$/.exec(location.hash)?.[1];
+  const [, link, place] = /^#link=([0-9a-f]+)(\/.*)?$/.exec(location.hash) ?? [];
   if (link) {
-    history.replaceState(null, "", "/"); // neither history nor a bookmark keeps it
+    history.replaceState(null, "", location.pathname + (place ? `#${place}` : "")); // neither history nor a bookmark keeps it
     try {
       await request("POST", "/session", { link });
     } catch (error) {

@@ -1,0 +1,95 @@
+"""``atoll dataset export`` and ``import``: samples go to Label Studio or CVAT, and their labels come back."""
+
+import argparse
+import json
+import zlib
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from zipfile import BadZipFile, ZipFile, is_zipfile
+
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import print_json
+from agent.cli.shared.text_files import read_text, unwritable
+from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.text_file_encoding import decode_text
+from agent.learning.label_exports import read_export
+from agent.learning.labels import Label
+
+FILE_BYTES_MAX = 256 << 20
+"""Label Studio writes some 10 KiB for a picture with many boxes."""
+BATCH_BYTES = 1 << 20
+"""Well within what the admin socket takes in one request."""
+TASKS, CVAT_FILE = "tasks.json", "annotations.xml"
+
+
+def export_samples(args: argparse.Namespace) -> int:
+    """Copy the samples without a label into a new folder: pictures as files, rows and texts as Label Studio's tasks."""
+    client, path, skip = admin_client(args), f"/1/samples/{args.dataset}", 0
+    samples: dict[str, Any] = {}
+    while some := client.get(path, skip=str(skip))["samples"]:
+        samples, skip = samples | {one["id"]: one for one in some}, skip + len(some)
+    tasks = [{"data": {**one["cells"], "sample": name}} for name, one in samples.items() if not one["file"]]
+    count = len(tasks)
+    try:
+        args.folder.mkdir(0o700, parents=True)
+        if tasks:
+            (args.folder / TASKS).write_text(json.dumps(tasks, indent=1))
+        for name, one in () if tasks else samples.items():
+            with suppress(NotFound):  # it has given way to a newer one
+                (args.folder / one["file"]).write_bytes(b"".join(client.download(f"{path}/pictures/{name}")))
+                count += 1
+    except OSError as error:
+        raise unwritable(args.folder, error, "name a new folder") from None
+    if args.json:
+        print_json({"samples": count})
+    else:
+        print(f"Wrote {count} samples to {args.folder}. These copies do not expire; delete them after the import.")
+    return 0
+
+
+def import_labels(args: argparse.Namespace) -> int:
+    """Take the labels of an export; none if any does not fit."""
+    client, path = admin_client(args), f"/1/samples/{args.dataset}"
+    task = client.get(path)["task"]
+    found, count = read_export(_text(args.file), task, has_empty=args.empty), 0
+    for is_trial in (True, False):
+        bodies = ({"labels": some, "is_import": True, "is_trial": is_trial} for some in _batches(found.labels))
+        count = sum(client.post(f"{path}/labels", body)["labelled"] for body in bodies)
+    unknown = found.foreign + len(found.labels) - count
+    if args.json:
+        print_json({"labelled": count, "unlabelled": found.unlabelled, "unknown": unknown})
+        return int(not count)
+    print(f"Labelled {count} samples of {args.dataset}.")
+    if found.unlabelled:
+        hint = "; with --empty, CVAT's pictures without a box count as empty scenes" * (task == "boxes")
+        print(f"Left out {found.unlabelled} that have no {task} in the file{hint}.")
+    if unknown:
+        print(
+            f"Left out {unknown} that are not samples here: they are gone, or did not come from atoll dataset export."
+        )
+    return int(not count)
+
+
+def _text(file: Path) -> str:
+    if not (file.is_file() and is_zipfile(file)):
+        return read_text(file, FILE_BYTES_MAX)
+    try:
+        with ZipFile(file) as archive:
+            (name,) = (one for one in archive.namelist() if Path(one).name == CVAT_FILE)
+            with archive.open(name) as content:
+                return decode_text(content.read(FILE_BYTES_MAX), file)
+    except (BadZipFile, OSError, RuntimeError, ValueError, zlib.error):
+        mend = "export 'CVAT for images 1.1' from CVAT, or JSON from Label Studio"
+        raise UsageError(f"{file} does not have one readable {CVAT_FILE}", mend=mend) from None
+
+
+def _batches(labels: Mapping[str, Label]) -> Iterator[dict[str, Label]]:
+    batch, size = dict[str, Label](), 0
+    for name, label in labels.items():
+        batch[name], size = label, size + len(json.dumps({name: label}))
+        if size > BATCH_BYTES:
+            yield batch
+            batch, size = {}, 0
+    yield batch

@@ -1,0 +1,204 @@
+// Labels the samples of this site, one at a time and by keyboard. The model's answer is the suggestion.
+
+import { badge, choice, element, explanation, instant, mountItems, plural, setChildren, setText, table, withQuery } from "./elements.js";
+import { boxEditor } from "./label_boxes.js";
+
+const REASONS = {
+  random: "chosen at random",
+  doubt: "the model was in doubt",
+  missed: "it moved, and the model found nothing",
+  disputed: "two versions disagreed",
+  feedback: "kept for its feedback",
+};
+const LABELLERS = { "": "No label", model: "Model-labelled", application: "From feedback", person: "By a person", import: "Imported" };
+const DIGITS = 9;
+const LOOK_MS = 3_000;
+
+export const mount = (root, site) => mountItems(root, site, showAll, showOne);
+
+/** Calls `look` now and every few seconds; returns what ends that. */
+function repeat(look) {
+  const timer = setInterval(() => document.hidden || look(), LOOK_MS);
+  look();
+  return () => clearInterval(timer);
+}
+
+function showAll(place, site) {
+  const count = (title, value) => ({ title, value, numeric: true });
+  const list = table({
+    caption: `Data sets that collect at ${site.name}`,
+    columns: [
+      { title: "Data set", value: (row) => row.name },
+      { title: "Model", value: (row) => row.model },
+      count("No label", (row) => row.samples - row.labelled),
+      count("Labelled", (row) => row.labelled),
+      count("Model-labelled", (row) => row.model_labelled),
+    ],
+    key: (row) => row.name,
+    open: (row) => site.show(row.name),
+    empty: "No data set collects at this site.",
+  });
+  const problem = element("p", { class: "problem", role: "alert" });
+  const hint = element("p", { class: "hint" }, "Samples never leave their site. For those of another site, run ", element("code", {}, "atoll label"), " there.");
+  place.append(problem, element("section", { class: "panel" }, list.element), hint);
+  return repeat(() =>
+    site.get("1/samples").then(
+      ({ datasets }) => (setText(problem, ""), list.update(Object.entries(datasets).map(([name, row]) => ({ name, ...row })))),
+      (error) => setText(problem, explanation(error)),
+    ),
+  );
+}
+
+function showOne(place, site, name) {
+  const path = `1/samples/${encodeURIComponent(name)}`;
+  const classes = new Set(); // only grows, so that a digit keeps its meaning
+  let labeller = "";
+  let task = "class";
+  let samples = []; // all that were loaded, so that one can go back
+  let at = 0;
+  let editor = null;
+  let picture = null;
+  let isBusy = false;
+
+  const counts = element("span", { class: "hint" });
+  const problem = element("p", { class: "problem", role: "alert" });
+  const about = element("p", { class: "bar sample-about", "aria-live": "polite" });
+  const stage = element("div", { class: "sample", tabindex: "-1" });
+  const buttons = element("div", { class: "label-classes" });
+  const known = element("datalist", { id: "label-classes" });
+  const field = element("input", { type: "text", list: "label-classes", autocomplete: "off" });
+  const fieldTitle = element("span");
+  const help = element("dl", { class: "facts" });
+  const button = (key, title, run, more) => element("button", { type: "button", onclick: () => (run(), focus()), ...more }, element("kbd", {}, key), " ", title);
+  const focus = () => stage.focus({ preventScroll: true });
+
+  /** One thing at a time: a key that is pressed meanwhile would label a sample that nobody has seen. */
+  async function act(action) {
+    if (isBusy) return;
+    isBusy = true;
+    try {
+      await action();
+      setText(problem, "");
+    } catch (error) {
+      setText(problem, explanation(error));
+    }
+    isBusy = false;
+  }
+
+  async function go(to) {
+    for (let skip = 0; to >= samples.length; ) {
+      const [into, found] = [samples, await site.get(withQuery(path, { labeller, skip }))];
+      if (into !== samples) return; // another list was chosen meanwhile
+      const ids = new Set(samples.map((one) => one.id));
+      samples.push(...found.samples.filter((one) => !ids.has(one.id)));
+      task = found.task;
+      const used = found.samples.flatMap((one) => one.label ?? one.answer ?? []).map((one) => String(one.label ?? one));
+      for (const one of found.classes.length || task === "value" ? found.classes : used.sort()) classes.add(one);
+      if (!found.samples.length) break;
+      skip += found.samples.length;
+    }
+    at = Math.max(0, Math.min(to, samples.length));
+    draw();
+  }
+
+  const suggestion = () => samples[at]?.label ?? samples[at]?.answer;
+
+  const save = (label) =>
+    act(async () => {
+      const sample = samples[at];
+      if (!sample || label === null || picture?.naturalWidth === 0) return;
+      const { labelled } = await site.post(`${path}/labels`, { labels: { [sample.id]: label } });
+      if (!labelled) site.tell("That sample has expired or was forgotten.", "bad");
+      Object.assign(sample, { label, labeller: "person" });
+      for (const one of task === "value" ? [] : [label].flat()) classes.add(String(one.label ?? one));
+      await go(at + 1);
+    });
+  const accept = () => save(editor ? editor.boxes() : suggestion());
+  const pick = (label) => (editor ? editor.name(label) : save(label));
+  const step = (by) => act(() => go(at + by));
+  const forget = () =>
+    act(async () => {
+      if (!samples[at] || !(await site.confirm("Delete this sample for good?", "Forget"))) return;
+      await site.post(`${path}/forget`, { id: samples[at].id });
+      samples.splice(at, 1);
+      await go(at);
+    });
+
+  function draw() {
+    const sample = samples[at];
+    stage.dataset.id = sample?.id ?? "";
+    picture = sample?.file ? element("img", { src: `${path}/pictures/${sample.id}`, alt: "The sample", draggable: "false" }) : null;
+    editor = picture && task === "boxes" ? boxEditor(picture, sample, suggestion() ?? [], [...classes]) : null;
+    const cells = Object.entries(sample?.cells ?? {}).flatMap(([column, cell]) => [element("dt", {}, column), element("dd", {}, typeof cell === "string" ? cell : JSON.stringify(cell))]);
+    const nothing = element("p", { class: "empty" }, "No further samples. New ones appear here by themselves.");
+    stage.replaceChildren(editor?.element ?? picture ?? (sample ? element("dl", { class: "facts" }, cells) : nothing));
+    about.replaceChildren(...(sample ? describe(sample) : []));
+    const pressed = (one) => (editor ? {} : { "aria-pressed": String(one === String(suggestion())) });
+    buttons.replaceChildren(...[...classes].slice(0, DIGITS).map((one, index) => button(String(index + 1), one, () => pick(one), pressed(one))));
+    setChildren(known, [...classes].map((value) => element("option", { value })));
+    setText(fieldTitle, task === "value" ? " Number" : " Another class");
+    help.replaceChildren(...(editor?.help ?? []).flatMap(([keys, text]) => [element("dt", {}, element("kbd", {}, keys)), element("dd", {}, text)]));
+    field.value = "";
+    if (task === "value" && sample) field.focus();
+  }
+
+  function describe(sample) {
+    const origin = sample.labeller === "model" ? `Model-labelled by ${sample.teacher}` : (LABELLERS[sample.labeller] ?? `Suggested by version ${sample.version}`);
+    return [
+      ...(sample.held_for ? [badge("warning", `Disputed by ${sample.held_for}`)] : []),
+      element("strong", {}, editor ? origin : `${origin}: ${suggestion() ?? "nothing"}`),
+      element("span", { class: "hint" }, [sample.source || sample.application, instant(sample.at), REASONS[sample.reason]].join(" · ")),
+    ];
+  }
+
+  function enter() {
+    const text = field.value.trim();
+    focus();
+    if (!text) accept();
+    else pick(task === "value" && Number.isFinite(Number(text)) ? Number(text) : text);
+  }
+
+  function onKey(event) {
+    if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector("dialog[open]")) return;
+    const key = event.key.length === 1 ? event.key.toLowerCase() : event.key;
+    if (key === "Enter" && event.target.matches("button, a")) return;
+    let keys = { Enter: enter, Escape: focus };
+    if (event.target !== field) {
+      keys = { Enter: accept, s: () => step(1), b: () => step(-1), f: forget, l: brighten, "/": () => field.focus(), ...editor?.keys };
+      [...classes].slice(0, DIGITS).forEach((one, index) => (keys[index + 1] = () => pick(one)));
+    }
+    if (!keys[key]) return;
+    event.preventDefault();
+    if (!event.repeat || key.startsWith("Arrow")) keys[key](event);
+  }
+
+  const brighten = () => stage.classList.toggle("bright");
+
+  function show(chosen) {
+    [labeller, samples, at] = [chosen, [], 0];
+    draw();
+    focus();
+    step(0);
+  }
+
+  const controls = element(
+    "aside",
+    { class: "panel stack" },
+    button("Enter", "Save as shown", accept, { class: "primary" }),
+    buttons,
+    element("label", {}, element("kbd", {}, "/"), fieldTitle, field, known),
+    element("div", { class: "label-classes" }, button("S", "Skip", () => step(1)), button("B", "Back", () => step(-1)), button("L", "Brighten", brighten), button("F", "Forget", forget)),
+    help,
+  );
+  place.append(
+    element("div", { class: "bar" }, element("h2", { class: "item" }, `${name} at ${site.name}`), choice("Samples", Object.entries(LABELLERS), "", show), counts),
+    element("div", { class: "labelling" }, element("section", { class: "panel stack" }, about, stage, problem), controls),
+  );
+  document.addEventListener("keydown", onKey);
+  const end = repeat(async () => {
+    if (!samples[at]) step(0);
+    const row = (await site.get("1/samples").catch(() => null))?.datasets[name];
+    if (row) setText(counts, `${plural(row.samples, "sample")}, ${row.labelled} labelled, of which ${row.model_labelled} model-labelled`);
+  });
+  return () => (end(), document.removeEventListener("keydown", onKey));
+}

@@ -1,0 +1,50 @@
+"""Calls the learning worker at its Unix socket."""
+
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+import orjson
+
+from agent.foundation.errors import Unreachable
+from agent.serving.error_responses import OK, error_of
+
+TIMEOUT_S = 120.0
+"""Forgetting rewrites a data set's database."""
+
+
+class LearningClient:
+    """Connects at the first call, and again after the worker has restarted."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._session: aiohttp.ClientSession | None = None
+
+    async def call(self, method: str, path: str, value: Any = None) -> Any:
+        """As ``exchange``, with JSON in both directions."""
+        body, _ = await self.exchange(method, path, b"" if value is None else orjson.dumps(value))
+        return orjson.loads(body)
+
+    async def exchange(self, method: str, path: str, body: bytes) -> tuple[bytes, str]:
+        """Return the body of the answer and its content type.
+
+        Raises:
+            AtollError: the worker's own error, or ``Unreachable``.
+        """
+        if self._session is None:
+            connector = aiohttp.UnixConnector(str(self._path))
+            self._session = aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(TIMEOUT_S))
+        try:
+            async with self._session.request(method, f"http://localhost{path}", data=body) as response:
+                content = await response.read()
+        except (aiohttp.ClientError, TimeoutError):
+            raise Unreachable("the learning worker does not answer", mend="try again, or see atoll status") from None
+        if response.status != OK:
+            told = orjson.loads(content)["error"]
+            raise type(error_of(response.status, ""))(told["what"], why=told["why"], mend=told["mend"])
+        return content, response.content_type
+
+    async def close(self) -> None:
+        """Close the connections."""
+        if self._session is not None:
+            await self._session.close()

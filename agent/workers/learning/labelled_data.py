@@ -1,0 +1,95 @@
+"""Writes the labelled samples in a layout that jobs read: COCO, a folder for each class, or JSON Lines.
+
+Pictures are hard links, so they take no further space. Nothing is touched unless it has changed, because standing
+jobs watch the files.
+"""
+
+import os
+import shutil
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+import orjson
+
+from agent.drivers.database.sample_store import Sample, SampleStore
+from agent.wire.learning_messages import LABELLED
+
+ANNOTATIONS: Final = "annotations.json"
+DRAFT: Final = "labelled.new"
+
+
+def write_labelled(store: SampleStore, label_column: str, *, may_remove: bool) -> bool:
+    """Bring the labelled data up to date. Returns False, and changes nothing, if that needs ``may_remove``."""
+    path, draft = store.folder / LABELLED, store.folder / DRAFT
+    draft.unlink(missing_ok=True)
+    first = next(store.for_training(), None)
+    if path.exists() and (first is None or bool(first.file) != path.is_dir()):
+        if not may_remove:
+            return False
+        (shutil.rmtree if path.is_dir() else os.unlink)(path)
+    if first is None:
+        return True
+    if first.file:
+        return _write_pictures(store, path, draft, may_remove=may_remove)
+    lines = (orjson.dumps({**(one.cells or {}), label_column: one.label}) + b"\n" for one in store.for_training())
+    return _write_lines(lines, path, draft, may_remove=may_remove)
+
+
+def _write_lines(lines: Iterable[bytes], path: Path, draft: Path, *, may_remove: bool) -> bool:
+    """Append if possible: a trainer's sandbox can open only the very file that was there when it started."""
+    content, before = b"".join(lines), path.read_bytes() if path.exists() else b""
+    if content.startswith(before):
+        with path.open("ab") as file:
+            file.write(memoryview(content)[len(before) :])
+        return True
+    if may_remove:
+        _replace(path, draft, content)
+    return may_remove
+
+
+def _write_pictures(store: SampleStore, folder: Path, draft: Path, *, may_remove: bool) -> bool:
+    samples = [*store.for_training()]
+    has_boxes = isinstance(samples[0].label, list)
+    wanted = {("images" if has_boxes else str(one.label), one.file) for one in samples}
+    present = {(one.parent.name, one.name) for one in folder.glob("*/*")}
+    if present - wanted and not may_remove:
+        return False
+    for parent, name in present - wanted:
+        (folder / parent / name).unlink()
+    for parent in {parent for parent, _ in present} - {parent for parent, _ in wanted}:
+        (folder / parent).rmdir()
+    for parent, name in wanted - present:
+        if (store.pictures / name).exists():
+            (folder / parent).mkdir(parents=True, exist_ok=True)
+            (folder / parent / name).hardlink_to(store.pictures / name)
+    file = folder / ANNOTATIONS
+    if not has_boxes:
+        file.unlink(missing_ok=True)
+    elif (content := _coco(samples)) != (file.read_bytes() if file.exists() else b""):
+        _replace(file, draft, content)
+    return True
+
+
+def _coco(samples: Sequence[Sample]) -> bytes:
+    images, classes = [], dict[str, int]()
+    annotations: list[dict[str, object]] = []
+    for number, sample in enumerate(samples, 1):
+        images.append(
+            {"id": number, "file_name": f"images/{sample.file}", "width": sample.width, "height": sample.height}
+        )
+        for one in sample.label if isinstance(sample.label, list) else ():
+            left, top, right, bottom = one["box"]
+            category = classes.setdefault(one["label"], len(classes) + 1)
+            box = [left, top, round(right - left, 1), round(bottom - top, 1)]
+            annotations.append({"id": len(annotations) + 1, "image_id": number, "category_id": category, "bbox": box})
+    categories = [{"id": number, "name": name} for name, number in classes.items()]
+    # The format is recognised by the word "bbox", which a data set of empty scenes would lack.
+    return orjson.dumps(
+        {"info": {"type": "bbox"}, "images": images, "annotations": annotations, "categories": categories}
+    )
+
+
+def _replace(path: Path, draft: Path, content: bytes) -> None:
+    draft.write_bytes(content)
+    draft.replace(path)

@@ -1,0 +1,207 @@
+"""The learning worker: one process at a site where a data set collects, and the only one that opens its samples.
+
+The gateway sends it the site's own requests and their feedback, and the control process the operator's. Both use HTTP
+on a private Unix socket. Settings and status pass over the supervisor's channel.
+"""
+
+import asyncio
+import logging
+import math
+import os
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import orjson
+from aiohttp import web
+
+from agent.daemon.api.http_server import AdminServer
+from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
+from agent.drivers.processes.process_channel import Channel
+from agent.drivers.system.clock import thread_cpu_s, wall_s
+from agent.drivers.telemetry.recent_log import keep_recent
+from agent.foundation.errors import AtollError, Busy, NotFound
+from agent.wire.learning_messages import (
+    STATUS_REQUEST,
+    TAPPED_BYTES_MAX,
+    LearningSettings,
+    TappedRequest,
+    TappedRequests,
+)
+from agent.wire.messagepack_codec import unpack
+from agent.workers.learning.collector import Collector
+from agent.workers.learning.feedback import RECENT_S, RecentRequests, take_feedback
+from agent.workers.learning.local_models import LocalModels
+from agent.workers.learning.observations import Observation, read_observations
+from agent.workers.learning.sample_routes import SampleRoutes
+from agent.workers.learning.teacher import Teacher
+
+REST_S = 1.0
+REST_FACTOR = 20
+"""Upkeep reads all labels, so a large data set gets it less often: it takes a twentieth of the time at most."""
+
+
+class LearningWorker:
+    """The data sets that collect at this site."""
+
+    def __init__(self, settings: LearningSettings) -> None:
+        self.collectors: dict[str, Collector] = {}
+        self.observers: list[Callable[[Collector, Observation], None]] = []
+        """Each is told every row of every tapped request, also those that are not kept."""
+        self.models = LocalModels(Path(settings.calls_socket))
+        self._recent = RecentRequests()
+        self._teachers: dict[str, Teacher] = {}
+        self._unopened: dict[str, str] = {}
+        self._settings = settings
+        self.configure(settings)
+
+    def configure(self, settings: LearningSettings) -> None:
+        """Open and close data sets, and apply their terms."""
+        if {one.model for one in self._settings.datasets} - {one.model for one in settings.datasets}:
+            self._recent.drop(math.inf)
+        self._settings, self._unopened = settings, {}
+        for name in self.collectors.keys() - {one.name for one in settings.datasets}:
+            self.collectors.pop(name).store.close()
+            del self._teachers[name]
+        for terms in settings.datasets:
+            if (collector := self.collectors.get(terms.name)) is None:
+                try:
+                    collector = self.collectors[terms.name] = Collector(terms, Path(settings.samples_dir, terms.name))
+                except (OSError, sqlite3.Error) as error:
+                    self._unopened[terms.name] = _disk_problem(terms.name, error)
+                    continue
+                self._teachers[terms.name] = Teacher(collector, self.models)
+            collector.terms, collector.reserve_bytes = terms, settings.reserve_bytes
+            collector.is_in_training = terms.name in settings.in_training
+
+    def routes(self) -> list[web.RouteDef]:
+        """Return what the gateway and the control process may ask."""
+        return [
+            web.post("/requests", self._requests),
+            web.post("/feedback", self._feedback),
+            *SampleRoutes(self.collectors, lambda: self._recent.drop(math.inf)).routes(),
+        ]
+
+    def status(self) -> Json:
+        """Return the counts and the problems of the data sets."""
+        datasets, problems = {}, [*self._unopened.values()]
+        for name, one in self.collectors.items():
+            with _reporting(one, "reading"):
+                terms = {"model": one.terms.model, "teacher": one.terms.teacher, "task": one.task}
+                datasets[name] = {**terms, **one.store.counts(), "dropped": one.dropped}
+                if one.is_disk_full:
+                    problems.append(f"data set {name} keeps no new samples: the disk is nearly full")
+            problems += one.problems.values()
+        return {"datasets": datasets, "problems": [*dict.fromkeys(problems)]}
+
+    async def keep_tidy(self) -> None:
+        """Enforce the limits and write what jobs read, for ever."""
+        while True:
+            begun = thread_cpu_s()
+            self._recent.drop(wall_s() - RECENT_S)
+            if self._unopened:
+                self.configure(self._settings)
+            for collector in self.collectors.values():
+                with _reporting(collector, "upkeep"):
+                    collector.tidy(wall_s())
+            await asyncio.sleep(max(REST_S, REST_FACTOR * (thread_cpu_s() - begun)))
+
+    async def teach(self) -> None:
+        """Let the teachers take turns, for ever."""
+        while True:
+            has_worked = False
+            for collector, teacher in [(self.collectors[name], one) for name, one in self._teachers.items()]:
+                with _reporting(collector, "teaching"):
+                    has_worked |= await teacher.label_next()
+            await asyncio.sleep(0 if has_worked else REST_S)
+
+    def _collecting(self, model: str) -> list[Collector]:
+        return [one for one in self.collectors.values() if one.terms.model == model]
+
+    async def _requests(self, request: web.Request) -> web.Response:
+        at = wall_s()
+        for tapped in unpack(TappedRequests, await request.content.read(), TAPPED_BYTES_MAX).requests:
+            await self._observe(tapped, at)
+            await asyncio.sleep(0)  # the supervisor expects answers meanwhile
+        return answer({})
+
+    async def _observe(self, tapped: TappedRequest, at: float) -> None:
+        seen: list[Observation] = []
+        is_usable = not tapped.source
+        for collector in self._collecting(tapped.model):
+            with _reporting(collector, "requests"):
+                signature = await self.models.signature(tapped.model, tapped.version)
+                seen = seen or read_observations(tapped, signature, at)
+                await collector.observe(seen, signature)
+                for observer in self.observers:
+                    for one in seen:
+                        observer(collector, one)
+            is_usable &= "requests" not in collector.problems
+        if seen and is_usable:
+            self._recent.add(seen)
+
+    async def _feedback(self, request: web.Request) -> web.Response:
+        body, counts = await read_object(request, ("id", "label", "labels")), []
+        missing: AtollError = Busy("the data set is not open", mend="see atoll status")
+        for collector in self._collecting(request.query["model"]):
+            try:
+                counts.append(await take_feedback(collector, self._recent, request.query["application"], body))
+            except NotFound as error:
+                missing = NotFound(error.what, why=why) if (why := collector.problems.get("requests")) else error
+        if not counts:
+            raise missing
+        return answer({"labelled": max(counts)})
+
+
+@contextmanager
+def _reporting(collector: Collector, cause: str) -> Iterator[None]:
+    """Make a failure of the block a problem of the data set, until such a block succeeds."""
+    try:
+        yield
+        collector.problems.pop(cause, None)
+    except (OSError, sqlite3.Error) as error:
+        collector.problems[cause] = _disk_problem(collector.name, error)
+    except AtollError as error:
+        collector.problems[cause] = f"data set {collector.name} cannot keep a request: {error}"
+
+
+def _disk_problem(name: str, error: Exception) -> str:
+    why = error.strerror if isinstance(error, OSError) else error
+    return (
+        f"the samples of data set {name} cannot be stored: {why}; check the disk; to start anew, stop the agent"
+        f" and delete samples/{name} in its state folder"
+    )
+
+
+async def _serve(descriptor: int) -> None:
+    channel = Channel.from_descriptor(descriptor)
+    if (frame := await channel.receive()) is None:
+        return
+    settings = unpack(LearningSettings, frame[0])
+    keep_recent(Path(settings.recent_log), "learning")
+    worker = LearningWorker(settings)
+    await AdminServer.start(Path(settings.socket), worker.routes())
+    async with asyncio.TaskGroup() as group:
+        tasks = [group.create_task(work) for work in (worker.keep_tidy(), worker.teach())]
+        while frame is not None:
+            if frame[0] != STATUS_REQUEST:
+                worker.configure(unpack(LearningSettings, frame[0]))
+            channel.post(orjson.dumps(worker.status()))
+            frame = await channel.receive()
+        for task in tasks:
+            task.cancel()
+
+
+def main() -> None:
+    """Run until the control process closes the channel. Every change is on disk at once, so a signal may end it."""
+    descriptor = inherited_descriptor()
+    exit_with_parent()
+    os.umask(0o077)
+    logging.basicConfig(level=logging.INFO, format="learning: %(levelname)s: %(message)s")
+    asyncio.run(_serve(descriptor))
+
+
+if __name__ == "__main__":
+    main()
