@@ -26,6 +26,9 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
     """
     check_labels(bound.residency)
     path = bound.path
+    if bound.collect:
+        advice = "set `code` or `trees`, or no job can train on it" * (bound.code == "none" and not bound.trees)
+        return fine(f"collects the inputs of {bound.collect} in {path.parent}", advice)
     if not os.access(path, os.R_OK | (os.X_OK if path.is_dir() else 0)):
         return problem(
             f"{path} is not a file or folder that this user may read",
