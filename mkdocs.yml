@@ -78,6 +78,7 @@ nav:
 
   - Streams:
       - streams/sources.md
+      - streams/models.md
       - streams/sinks.md
 
   - Train:

@@ -7,6 +7,8 @@ these numbers, and are left out.
 
 import re
 from collections.abc import Callable, Mapping
+from functools import reduce
+from operator import iadd
 from typing import Any, Final
 
 import numpy as np
@@ -25,6 +27,8 @@ from agent.workers.runtime.tensors import Array, numpy_type, only_element
 SCORE_MIN, OVERLAP_MAX, BOXES_MAX, CANDIDATES_MAX, CLASSES_SHOWN, GREY = 0.25, 0.7, 300, 30_000, 5, 114
 _TASKS: Final = ("detect", "segment", "pose", "classify")
 _CORNERS: Final = ("xmin", "ymin", "xmax", "ymax")
+_BAND: Final = 16
+"""Rows that are resized at once, so that they stay in the processor's cache."""
 _ROW: Final = 6
 """Numbers for one object of an end-to-end export."""
 
@@ -82,15 +86,11 @@ class UltralyticsPictures:
         own = np.array(image.size)
         inner = np.maximum(np.rint(own * (self._size / own).min()), 1).astype(int)
         outer = inner + (self._size - inner) % self._stride if self._is_dynamic else self._size
-        across, down = own / inner
-        if (inner != own).any():  # ``resize`` would smooth the picture, which OpenCV has not done in training
-            image = image.transform(
-                tuple(inner), Image.Transform.AFFINE, (across, 0, 0, 0, down, 0), Image.Resampling.BILINEAR
-            )
+        pixels = resized(np.atleast_3d(np.asarray(image)), *inner)
         rows = self._rows(
-            run(self._tensor(image, outer))[0].astype(np.float32), SCORE_MIN if threshold is None else threshold
+            run(self._tensor(pixels, outer))[0].astype(np.float32), SCORE_MIN if threshold is None else threshold
         )
-        boxes = ((rows[:, :4].reshape(-1, 2) - (outer - inner) // 2) * (across, down)).clip(0, own).reshape(-1, 4)
+        boxes = ((rows[:, :4].reshape(-1, 2) - (outer - inner) // 2) * own / inner).clip(0, own).reshape(-1, 4)
         return orjson.dumps(
             [
                 self._scored(*row[4:]) | {"box": dict(zip(_CORNERS, map(round, box), strict=True))}
@@ -101,21 +101,22 @@ class UltralyticsPictures:
     def _scored(self, score: float, number: float) -> dict[str, Any]:
         return {"score": float(score), "label": self._labels.get(int(number), str(int(number)))}
 
-    def _centre_crop(self, image: Image.Image) -> Image.Image:
+    def _centre_crop(self, image: Image.Image) -> Array:
         """Return the middle of the picture, rounded like torchvision's ``Resize`` and ``CenterCrop``."""
         own, is_square = np.array(image.size), self._size[0] == self._size[1]
         whole = own * self._size // own.min() if is_square else self._size
         start = np.rint((whole - self._size) / 2)
         left, top, right, bottom = (np.array([start, start + self._size]) * own / whole).ravel()
-        return image.resize(tuple(self._size), Image.Resampling.BILINEAR, (left, top, right, bottom))
+        image = image.resize(tuple(self._size), Image.Resampling.BILINEAR, (left, top, right, bottom))
+        return np.atleast_3d(np.asarray(image))
 
-    def _tensor(self, image: Image.Image, size: Array) -> Array:
-        """Return a batch whose first picture has the image in its middle."""
+    def _tensor(self, pixels: Array, size: Array) -> Array:
+        """Return a batch whose first picture has the pixels in its middle."""
         shape = max(self._spec.shape[0], 1), self._spec.shape[1], size[1], size[0]
         tensor = np.full(shape, GREY / 255, numpy_type(self._spec.datatype))
-        left, top = (size - image.size) // 2
-        pixels = np.atleast_3d(np.asarray(image)).transpose(2, 0, 1)
-        np.divide(pixels, np.float32(255), out=tensor[0, :, top : top + image.height, left : left + image.width])
+        height, width, _ = pixels.shape
+        left, top = (size - (width, height)) // 2
+        np.divide(pixels.transpose(2, 0, 1), np.float32(255), out=tensor[0, :, top : top + height, left : left + width])
         return tensor
 
     def _rows(self, output: Array, threshold: float) -> Array:
@@ -133,6 +134,38 @@ class UltralyticsPictures:
                 rows = np.column_stack([centre - half, centre + half, scores.max(1), scores.argmax(1)])
                 return _without_overlaps(_best_rows(rows, threshold)[:CANDIDATES_MAX])
         raise _refused(f"its output of the shape {list(output.shape)} does not fit its {len(self._labels)} names")
+
+
+def resized(pixels: Array, width: int, height: int) -> Array:
+    """Interpolate between the four nearest pixels, with OpenCV's rounding. Pillow would smooth, and change scores."""
+    own_height, own_width, channels = pixels.shape
+    if (own_width, own_height) == (width, height):
+        return pixels
+    across = [
+        ((at[:, None] * channels + np.arange(channels)).ravel(), weights.repeat(channels))
+        for at, weights in _neighbours(own_width, width)
+    ]
+    lines, down = pixels.reshape(own_height, -1), _neighbours(own_height, height)
+    found = np.empty((height, width * channels), np.uint8)
+    for band in (slice(top, top + _BAND) for top in range(0, height, _BAND)):
+        total: Any = 2
+        for rows, weights in down:
+            some = lines[rows[band]]
+            total += (reduce(iadd, (some.take(at, 1) * shares for at, shares in across)) >> 4) * weights[
+                band, None
+            ] >> 16
+        found[band] = total >> 2
+    return found.reshape(height, width, channels)
+
+
+def _neighbours(old: int, new: int) -> list[tuple[Array, Array]]:
+    """Return the index and the weight, in 11 bits, of the old pixel before each new one, and of the one after it."""
+    before, share = np.divmod(((np.arange(new) + 0.5) * old / new - 0.5).astype(np.float32), 1)
+    return [
+        ((before + step).clip(0, old - 1).astype(int), np.rint(weight * 2048).astype(np.int32))
+        for step, weight in enumerate((1 - share, share))
+        if weight.any()
+    ]
 
 
 def _best_rows(rows: Array, threshold: float) -> Array:

@@ -9,12 +9,14 @@ import sys
 from contextlib import contextmanager
 
 import av
+import cv2
 import numpy as np
 import pytest
 from PIL import Image
 
 from agent.serving.batch_selection import BatchSizes
 from agent.workers.onnx.scheduler import Runner, ScheduledModel
+from agent.workers.onnx.ultralytics_pictures import resized
 from agent.workers.runtime.session import ModelSession
 from tests.cameras import cached, clip
 from tests.ultralytics_files import PEOPLE, people_as_yolo
@@ -83,6 +85,12 @@ def test_files_whose_output_would_be_misread_take_no_pictures(notes, why):
     assert (status, why in answer["error"]) == (400, True)
 
 
+@pytest.mark.parametrize("size", [(64, 48), (37, 91), (300, 200)])
+def test_pictures_are_resized_as_by_opencv(size):
+    pixels = np.random.default_rng(0).integers(0, 256, (96, 128, 3), np.uint8)
+    assert np.abs(resized(pixels, *size).astype(int) - cv2.resize(pixels, size)).max() <= 1
+
+
 def export_with_peer(folder):
     packages = folder.with_name("packages")
     subprocess.run(
@@ -105,5 +113,8 @@ def test_real_exports_answer_as_in_the_package_of_ultralytics(name):
             _, found = ask((folder / picture).read_bytes(), threshold="0" if name == "classify" else "0.05")
             assert len(found) == len(wanted), picture
             for ours, theirs in zip(found, wanted, strict=True):
-                assert (ours["label"], ours["score"]) == (theirs["name"], pytest.approx(theirs["confidence"], abs=0.02))
-                assert [*ours.get("box", {}).values()] == pytest.approx([*theirs.get("box", {}).values()], abs=2)
+                assert (ours["label"], ours["score"]) == (
+                    theirs["name"],
+                    pytest.approx(theirs["confidence"], abs=0.002),
+                )
+                assert [*ours.get("box", {}).values()] == pytest.approx([*theirs.get("box", {}).values()], abs=0.6)

@@ -1,0 +1,81 @@
+"""The process of ``atoll stream try``: a stream's decoder, model and machine on a video file. JSON in, JSON out."""
+
+import asyncio
+import json
+import sys
+from collections import Counter
+from contextlib import ExitStack, closing
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import orjson
+
+from agent.drivers.processes.blocking_channel import exit_with_parent
+from agent.drivers.processes.gateway_client import GatewayClient
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, UsageError
+from agent.streams.events import event_machine
+from agent.streams.model_requests import frame_request
+from agent.streams.source_spec import SourceSpec
+from agent.wire.documents.stream import Stream
+from agent.wire.internal_calls import Caller
+from agent.workers.streams.sources.opening import open_source
+from agent.workers.streams.sources.source import Frame
+from agent.workers.streams.stream_model import StreamModel
+
+
+async def _try(order: dict[str, Any], stack: ExitStack) -> dict[str, Any]:
+    from agent.workers.streams.annotated_video import AnnotatedVideo  # noqa: PLC0415 - ``main`` names what is missing
+
+    stream, caller = Stream(**order["stream"]), Caller("stream-try", "low", tuple(order["residency"]))
+    model = StreamModel(stack.enter_context(closing(GatewayClient(Path(order["socket"])))), stream.model)
+    signature = await model.signature(caller)
+    machine = event_machine(
+        stream.events, lines=order["lines"], zones=order["zones"], classes=stream.classes, score_min=stream.score_min
+    )
+    events = stack.enter_context(await asyncio.to_thread(Path(order["events_file"]).open, "wb"))
+    video = stack.enter_context(closing(AnnotatedVideo(Path(order["video_file"]), machine)))
+    counts, classes, analysed, model_s = Counter[str](), Counter[str | None](), 0, 0.0
+    async with open_source(
+        SourceSpec("video", order["clip"], fps=stream.fps, is_gated=stream.motion, is_live=False)
+    ) as source:
+        while isinstance(frame := await source.next(), Frame):
+            began_at = monotonic_s()
+            result, _ = await model.ask(caller, partial(frame_request, pixels=frame.pixels))
+            analysed, model_s = analysed + 1, model_s + monotonic_s() - began_at
+            classes.update([result.label, *(one.label for one in result.only().detections or ())])
+            for event in machine.step(result, frame.at, (frame.pixels.shape[1], frame.pixels.shape[0])):
+                events.write(orjson.dumps({"at": round(frame.at, 3), **event}) + b"\n")
+                counts[" ".join(event[key] for key in ("event", "line", "zone", "direction") if key in event)] += 1
+            source.is_gated = stream.motion and machine.is_settled
+            video.add(frame, result, counts)
+            sys.stderr.write(f"\r{frame.at:.0f} s of video, {counts.total()} events")
+    if not analysed:
+        raise UsageError("the video has no frame that decodes")
+    return {
+        "model": f"{signature.name}:{signature.version}",
+        "model_ms": round(1000 * model_s / analysed, 1),
+        "analysed": analysed,
+        "still": source.counts.still,
+        "damaged": source.counts.damaged,
+        "classes": [one for one, _ in classes.most_common() if one is not None],
+        "events": counts,
+    }
+
+
+async def main() -> str | None:
+    """Return what has gone wrong, if anything, as a new line of standard error."""
+    try:
+        with ExitStack() as stack:
+            json.dump(await _try(json.load(sys.stdin), stack), sys.stdout)
+    except ModuleNotFoundError as error:
+        return f"\nthe Python package {error.name} is missing; install atoll-video, or atoll-agent[video]"
+    except (AtollError, OSError) as error:
+        return f"\n{error}"
+    return None
+
+
+if __name__ == "__main__":
+    exit_with_parent()
+    sys.exit(asyncio.run(main()))
