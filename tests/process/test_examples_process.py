@@ -34,6 +34,8 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 EXAMPLES = examples()
 FIRST_PAGE = "docs/start/index.md"
+STREAMS_PAGE = "docs/streams/index.md"
+"""Needs a broker: ``streams/test_streams_tutorial_process.py`` types it."""
 FOR_CONTRIBUTORS = "docs/contribute.md"
 """Its commands test and rewrite a checkout, not a site, and its Python is part of the agent."""
 BLOCKS = [one for one in EXAMPLES if one.language == "sh" and one.is_whole and one.page != FOR_CONTRIBUTORS]
@@ -239,7 +241,7 @@ def test_the_first_session_ends_with_a_model_that_was_trained(session: Session) 
 
 
 @pytest.mark.parametrize(
-    "example", [one for one in BLOCKS if one.page != FIRST_PAGE and not OF_PACKAGES.search(one.text)], ids=str
+    "example", [one for one in BLOCKS if one.page not in (FIRST_PAGE, STREAMS_PAGE) and not OF_PACKAGES.search(one.text)], ids=str
 )
 def test_a_block_of_commands_does_what_it_says(session: Session, example: Example) -> None:
     text = example.text

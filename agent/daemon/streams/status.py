@@ -1,6 +1,7 @@
 """Turns the stream worker's reports into the list of streams, health findings and metrics."""
 
 import json
+import logging
 from collections import deque
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
@@ -27,6 +28,8 @@ _SINK_METRICS: Final = (
 )
 _OUTCOMES: Final = ("analysed", "still", "skipped", "damaged", "failed")
 
+_log = logging.getLogger("atoll.streams")
+
 
 class StreamStatus:
     """What is planned, and what the worker has last reported about it."""
@@ -47,6 +50,9 @@ class StreamStatus:
         """Take a report of the worker."""
         before, self._reported = self._reported, {(one.stream, one.source): one for one in report.runs}
         self._delivery = json.loads(report.delivery)
+        known = {one.evidence for run in before.values() for one in run.problems}
+        for evidence in sorted({one.evidence for run in report.runs for one in run.problems} - known):
+            _log.warning("%s", evidence)
         start = int(unix_s // POINT_S * POINT_S)
         for key in self._reported.keys() & self._history.keys():
             run, points = self._reported[key], self._history[key]

@@ -1,0 +1,240 @@
+"""Streams of readings at two real sites: outages, residency, fair shares and fleet settings."""
+
+import itertools
+import json
+import statistics
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from http.client import HTTPConnection
+
+import pytest
+from daemon_cluster import ROOT, that_met, wait_for
+from stream_sites import (
+    apply_stream,
+    has_stream_worker,
+    push_code,
+    reasons,
+    row_of,
+    stop_stream,
+    table,
+    wait_for_reason,
+    wait_for_row,
+)
+
+from tests.mosquitto import Mosquitto
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
+
+DOUBLE = str(ROOT / "examples/double.onnx")
+NESTED = """
+def answer(value: float, models) -> float:
+    if value < 0:
+        raise ValueError(f"{value} is negative")
+    return float(models.far(x=[[value]])["y"][0, 0])
+"""
+NUMBERED = """
+import itertools, time
+turns = itertools.count()
+
+def answer(value: float) -> int:
+    time.sleep(0.1)
+    return next(turns)
+"""
+
+
+@pytest.fixture(scope="module")
+def sensors(tmp_path_factory):
+    with Mosquitto(tmp_path_factory.mktemp("sensors")) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def broker(tmp_path_factory):
+    with Mosquitto(tmp_path_factory.mktemp("broker")) as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def sites():
+    shared = '[serving.code]\nprocesses = 1\n[fleet]\ndelegate = ["sources"]\n'
+    with that_met({"plant": "DE", "office": "FR"}, lambda site: site.configure(shared)) as both:
+        plant = both[0]
+        plant.first_settings = plant.config.read_text()
+        plant.cli("model", "push", DOUBLE, "--name", "double", "--everywhere")
+        plant.cli("model", "push", DOUBLE, "--name", "far", "--sites", "office")
+        yield both
+
+
+@pytest.fixture
+def plant(sites):
+    return sites[0]
+
+
+@pytest.fixture
+def configure(plant, sensors, broker):
+    def write(residency=(), **sink):
+        source = table("sources.pump", url=sensors.url("pump"), residency=residency)
+        plant.config.write_text(plant.first_settings + source + table("sinks.out", url=broker.url("{stream}"), **sink))
+        plant.cli("reload")
+
+    write()
+    yield write
+    for row in plant.get("/1/streams")["streams"]:
+        stop_stream(plant, row["stream"])
+
+
+def start(site, name, model, **more):
+    apply_stream(site, name, **{"source": "pump", "model": model, "events": "all", "sink": "out"} | more)
+
+
+def send_until(site, sensors, stream, is_wanted, value="0"):
+    """Send readings again and again, since those before the subscription are lost."""
+
+    def ask():
+        sensors.publish("pump", value)
+        assert is_wanted(row := row_of(site, stream, "pump")), row
+        return row
+
+    return wait_for(ask, 90, stream, [site])
+
+
+def http(site, method, path, body=None) -> str:
+    with closing(HTTPConnection(site.http, timeout=120)) as connection:
+        connection.request(method, path, body)
+        response = connection.getresponse()
+        assert response.status == 200, response.read()
+        return response.read().decode()
+
+
+def requests_to(site, model) -> int:
+    (row,) = json.loads(http(site, "GET", f"/v2/models/{model}/stats"))["model_stats"]
+    return row["inference_count"]
+
+
+def audit_log(site) -> str:
+    (file := site.folder / "audit.export").unlink(missing_ok=True)
+    site.cli("audit", "export", str(file))
+    return file.read_text()
+
+
+def test_readings_reach_another_site_only_where_their_label_allows(sites, sensors, configure):
+    plant, office = sites
+    push_code(plant, "nested", NESTED)
+    start(plant, "direct", "far")
+    start(plant, "nested", "nested")
+    wait_for_row(plant, "direct", "pump", lambda row: "may not leave its site" in row["problem"])
+    send_until(plant, sensors, "nested", lambda row: row["problem"])
+    configure(["DE"])
+    wait_for_row(plant, "direct", "pump", lambda row: "only in DE" in row["problem"])
+    assert (requests_to(office, "far"), '"forward"' in audit_log(plant)) == (0, False)
+
+    configure(["DE", "FR"])
+    assert send_until(plant, sensors, "direct", lambda row: row["events"])["served_by"] == "office"
+    assert send_until(plant, sensors, "nested", lambda row: row["events"])["served_by"] == "plant"
+    assert 2 <= requests_to(office, "far") <= audit_log(plant).count('"forward"')
+
+
+def test_an_error_that_repeats_a_reading_is_shown_only_at_its_site(sites, sensors, configure):
+    plant, office = sites
+    configure(["DE", "FR"])
+    start(plant, "checked", "nested")
+    send_until(plant, sensors, "checked", lambda row: row["failed"], "-4711")
+    assert "-4711" in plant.cli("stream", "list").stdout
+    for text in (office.cli("stream", "list", "--fleet").stdout, reasons(plant)):
+        assert ("fails on the input" in text, "-4711" in text) == (True, False)
+    send_until(plant, sensors, "checked", lambda row: row["events"] and row["state"] == "running")
+
+
+def test_a_public_sink_gets_audited_events_only_where_the_label_allows(plant, sensors, broker, configure):
+    received = broker.subscribe("public")
+    configure(["DE"], public=True, jurisdiction="US")
+    start(plant, "public", "double")
+    wait_for_reason(plant, "must stay in DE, and sink out is in US")
+    configure(["DE"], public=True, jurisdiction="DE")
+    send_until(plant, sensors, "public", lambda row: row["events"])
+    received.wait(1)
+    assert "events of public" in audit_log(plant)
+
+
+@pytest.mark.usefixtures("configure")
+def test_a_stream_keeps_its_share_beside_an_application_that_floods_the_model(plant, sensors, broker):
+    received, is_over, clients = broker.subscribe("fair"), threading.Event(), 16
+    push_code(plant, "numbered", NUMBERED)
+    start(plant, "fair", "numbered")
+    send_until(plant, sensors, "fair", lambda row: row["events"])
+
+    def flood():
+        while not is_over.is_set():
+            http(plant, "POST", "/v2/models/numbered/ask", "1")
+
+    with ThreadPoolExecutor(clients) as pool:
+        floods = [pool.submit(flood) for _ in range(clients)]
+        try:
+            wanted = len(received.events()) + 20
+            sensors.publish("pump", *["1"] * 20)
+            turns = [one["answer"] for one in received.wait(wanted)[-15:]]
+        finally:
+            is_over.set()
+    assert not [one for one in floods if one.exception()]
+    # In the order of arrival, all other clients would come between two requests of the stream.
+    assert 1 < statistics.median(after - before for before, after in itertools.pairwise(turns)) < clients / 2
+    metrics = http(plant, "GET", "/metrics")
+    assert 'atoll_application_requests_total{application="stream.fair"}' in metrics
+    assert 'atoll_stream_up{stream="fair",source="pump"} 1' in metrics
+
+
+@pytest.mark.usefixtures("configure")
+def test_a_thousand_events_arrive_in_order_after_an_outage_and_a_kill(plant, sensors, broker):
+    received = broker.subscribe("kept")
+    start(plant, "kept", "double")
+    send_until(plant, sensors, "kept", lambda row: row["events"])
+    sensors.stop()
+    wait_for_reason(plant, "source pump fails")
+    sensors.start()
+    send_until(plant, sensors, "kept", lambda _: "-2.0" in str(received.events()), "-1")
+    sensors.publish("pump", "-2")
+    wait_for(lambda: "-4.0" in str(received.events()), 60, "all earlier events", [plant])
+    before = len(received.events())
+    broker.stop()
+    sensors.publish("pump", *map(str, range(1000)))
+    wait_for_row(plant, "kept", "pump", lambda row: row["events"] == before + 1000)
+    plant.crash()
+    plant.start().wait_ready(60)
+    broker.start()
+
+    def arrived():
+        return [*{one["id"]: one["answer"] for one in received.events()}.values()][before:]
+
+    wait_for(lambda: len(arrived()) >= 1000, 90, "the stored events", [plant])
+    assert arrived() == [[[2.0 * number]] for number in range(1000)]
+    send_until(plant, sensors, "kept", lambda _: len(arrived()) > 1000)
+
+
+@pytest.mark.prove
+@pytest.mark.usefixtures("configure")
+def test_events_of_a_withdrawn_stream_are_still_delivered_after_a_restart(plant, sensors, broker):
+    received = broker.subscribe("late")
+    broker.stop()
+    start(plant, "late", "double")
+    count = send_until(plant, sensors, "late", lambda row: row["events"])["events"]
+    stop_stream(plant, "late")
+    plant.stop()
+    plant.start().wait_ready(60)
+    wait_for_reason(plant, "sink out gets no events")
+    broker.start()
+    received.wait(count)
+    wait_for(lambda: not has_stream_worker(plant), 60, "the worker ends", [plant])
+
+
+@pytest.mark.prove
+@pytest.mark.usefixtures("configure")
+def test_a_source_from_fleet_settings_runs_and_a_missing_sink_is_reported(sites, sensors):
+    plant, office = sites
+    document = table("settings.pumps", sites=["office"], **{"sources.pump.url": sensors.url("pump")})
+    plant.cli("apply", "-", "--yes", text=document)
+    start(plant, "fleet", "double")
+    send_until(office, sensors, "fleet", lambda row: row["events"])
+    wait_for_reason(office, "lacks [sinks.out]")
+    listed = plant.json("stream", "list", "--fleet")["sites"]
+    assert {one["site"]: len(one["streams"]) for one in listed} == {"office": 1, "plant": 1}

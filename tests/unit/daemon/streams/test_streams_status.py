@@ -1,0 +1,51 @@
+"""What a site says about its streams."""
+
+import json
+
+from agent.config.read import parse
+from agent.daemon.streams.plan import RUNS_MAX, plan_runs
+from agent.daemon.streams.status import POINT_S, POINTS_MAX, StreamStatus
+from agent.wire.documents.stream import Stream
+from agent.wire.stream_messages import RunStatus, StreamProblem, StreamReport
+
+DELIVERY = json.dumps({"bytes": 0, "dropped": 0, "sinks": {}, "problems": []}).encode()
+
+
+def planned(*names, **keys):
+    status = StreamStatus()
+    streams = [Stream("stream", name, "do*", "people", **keys) for name in names]
+    status.follow(plan_runs(streams, parse('sources.door.url = "/a"\nsources.yard.url = "/b"'), ()))
+    return status
+
+
+def test_a_site_without_active_streams_has_no_findings_or_metrics():
+    status = planned("a", is_active=False)
+    assert ([*status.findings()], status.metrics()) == ([], "")
+
+
+def test_a_source_of_two_streams_has_one_alert_whatever_its_cause(caplog):
+    status, keys = planned("a", "b"), set()
+    for cause in ("it is silent", "it is silent", "it refuses the password"):
+        problems = (StreamProblem("stream-source", f"source door fails: {cause}"),)
+        status.take(StreamReport(tuple(RunStatus(name, "door", "failing", problems) for name in "ab"), DELIVERY), 0)
+        (finding,) = status.findings()
+        keys.add(finding.alert_key)
+    assert (len(keys), len(caplog.records)) == (1, 2)
+
+
+def test_a_missing_sink_and_too_many_streams_are_problems():
+    assert [one.code for one in planned("a", sink="shop").findings()] == ["stream-sink"]
+    assert [one.code for one in planned(*map(str, range(RUNS_MAX + 2))).findings()] == ["stream-limit"]
+
+
+def test_the_history_is_bounded_and_counts_events_across_a_restart_of_the_worker():
+    status = planned("a")
+
+    def report(unix_s, events):
+        status.take(StreamReport((RunStatus("a", "door", events=events),), DELIVERY), unix_s)
+        return [point[3] for point in status.listing()["streams"][0]["history"]]
+
+    assert (report(0, 2), report(1, 5), report(POINT_S, 6)) == ([2], [5], [5, 1])
+    status.forget()
+    assert report(POINT_S, 3) == [5, 4]
+    assert max(len(report(step * POINT_S, 3)) for step in range(2, 2 * POINTS_MAX)) == POINTS_MAX
