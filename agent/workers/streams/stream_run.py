@@ -80,7 +80,7 @@ class StreamRun:
         if (stream.window, stream.every) != (self._stream.window, self._stream.every):
             self._windows = Windows(stream.window, stream.every)
         if stream.model != self._model.name:
-            self._model = StreamModel(self._client, stream.model)
+            self._model, self._version, self._problem = StreamModel(self._client, stream.model), "", None
         self._stream, self._part = stream, part
         if rate_share:
             self._fps = stream.fps * rate_share

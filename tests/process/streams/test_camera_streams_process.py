@@ -12,6 +12,7 @@ import psutil
 import pytest
 from certificates import certificate
 from daemon_cluster import found, running, scratch, wait_for
+from PIL import Image
 from stream_sites import (
     PEOPLE,
     apply_stream,
@@ -50,6 +51,13 @@ name = "box"
 title = "Box"
 match.is_manual = true
 thermal = { zones = ["box"], warn_c = 70, throttle_c = 80, stop_c = 90, hysteresis_c = 5 }
+"""
+WIDTH = """
+from PIL.Image import Image
+
+def answer(image: Image) -> int:
+    assert image.width != 48
+    return image.width
 """
 SLOW = """
 import time
@@ -118,6 +126,7 @@ def site(folder, cameras, broker, alerts):
         table("sources.cam-yard", url=cameras.url("yard"), **login),
         table("sources.cam-attic", url=cameras.url("attic"), **login),
         table("sources.locked", url=cameras.url(f"{TOKENS[0]}?pwd={TOKENS[1]}"), **wrong),
+        table("sources.uploads", url=folder / "uploads"),
         table("sinks.shop", url=broker.url("atoll/{site}/{stream}")),
         table("alerts", webhook=f"http://127.0.0.1:{alerts.server_port}/", after_s=0),
         table("hardware", profile="box", profiles_dir=folder / "profiles"),
@@ -185,6 +194,13 @@ def test_a_camera_that_stops_is_reported_and_comes_back(site, cameras, received,
     received.wait(len(received.events()) + 1)
 
 
+@pytest.mark.prove
+def test_a_warm_machine_halves_the_frame_rate(site, folder):
+    wait_for_row(site, "visitors", "cam-door", lambda row: row["fps"] > 4)
+    (folder / "celsius").write_text("85")
+    wait_for_row(site, "visitors", "cam-door", lambda row: 2 < row["fps"] < 3)
+
+
 def test_a_hot_machine_closes_its_cameras_until_it_has_cooled(site, folder):
     worker = psutil.Process(site.pid_of("stream worker"))
     assert worker.children()
@@ -233,6 +249,19 @@ def test_a_wrong_password_is_reported_and_no_secret_appears(site, cameras, alert
     shown += [site.log(), alerts.text, site.cli("settings", "show").stdout, site.cli("logs").stdout]
     for secret in (cameras.PASSWORD, quote(cameras.PASSWORD), "w0rd", *TOKENS):
         assert not [text for text in shown if secret in text]
+
+
+def test_files_wait_until_a_model_fits_and_one_that_it_rejects_holds_up_no_other(site, folder, received):
+    (folder / "uploads").mkdir()
+    for width in (32, 48, 64):
+        Image.new("RGB", (width, 32)).save(folder / f"uploads/{width}.png")
+    push_code(site, "width", "def answer(a: int, b: int) -> int:\n    return a\n")
+    visitors(site, "uploads", model="width", events="all")
+    wait_for_reason(site, "cannot take frames")
+    push_code(site, "width", WIDTH)
+    wait_for_row(site, "visitors", "uploads", lambda row: (row["analysed"], row["failed"]) == (2, 1))
+    wanted = {"32.png": 32, "64.png": 64}
+    wait_for(lambda: {one["file"]: one["answer"] for one in received.events() if "file" in one} == wanted, 60, "both")
 
 
 def test_the_worker_and_its_children_end_with_the_last_stream(site):

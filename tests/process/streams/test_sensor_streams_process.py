@@ -1,5 +1,6 @@
 """Streams of readings at two real sites: outages, residency, fair shares and fleet settings."""
 
+import asyncio
 import itertools
 import json
 import statistics
@@ -22,6 +23,8 @@ from stream_sites import (
     wait_for_row,
 )
 
+from agent.drivers.processes.gateway_client import GatewayClient
+from agent.wire.internal_calls import Caller
 from tests.mosquitto import Mosquitto
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
@@ -31,7 +34,7 @@ NESTED = """
 def answer(value: float, models) -> float:
     if value < 0:
         raise ValueError(f"{value} is negative")
-    return float(models.far(x=[[value]])["y"][0, 0])
+    return float(models.far(x=[[value, 0.0]])["y"][0, 0])
 """
 NUMBERED = """
 import itertools, time
@@ -84,8 +87,8 @@ def configure(plant, sensors, broker):
         stop_stream(plant, row["stream"])
 
 
-def start(site, name, model, **more):
-    apply_stream(site, name, **{"source": "pump", "model": model, "events": "all", "sink": "out"} | more)
+def start(site, name, model):
+    apply_stream(site, name, source="pump", model=model, events="all", sink="out", fields=["value", "value"])
 
 
 def send_until(site, sensors, stream, is_wanted, value="0"):
@@ -93,7 +96,7 @@ def send_until(site, sensors, stream, is_wanted, value="0"):
 
     def ask():
         sensors.publish("pump", value)
-        assert is_wanted(row := row_of(site, stream, "pump")), row
+        assert is_wanted(row := row_of(site, stream, "pump")), str(row)
         return row
 
     return wait_for(ask, 90, stream, [site])
@@ -124,7 +127,7 @@ def test_readings_reach_another_site_only_where_their_label_allows(sites, sensor
     start(plant, "direct", "far")
     start(plant, "nested", "nested")
     wait_for_row(plant, "direct", "pump", lambda row: "may not leave its site" in row["problem"])
-    send_until(plant, sensors, "nested", lambda row: row["problem"])
+    send_until(plant, sensors, "nested", lambda row: row["failed"])
     configure(["DE"])
     wait_for_row(plant, "direct", "pump", lambda row: "only in DE" in row["problem"])
     assert (requests_to(office, "far"), '"forward"' in audit_log(plant)) == (0, False)
@@ -133,6 +136,23 @@ def test_readings_reach_another_site_only_where_their_label_allows(sites, sensor
     assert send_until(plant, sensors, "direct", lambda row: row["events"])["served_by"] == "office"
     assert send_until(plant, sensors, "nested", lambda row: row["events"])["served_by"] == "plant"
     assert 2 <= requests_to(office, "far") <= audit_log(plant).count('"forward"')
+
+    configure()  # both now know the model's signature, so only routing holds their requests back
+    send_until(plant, sensors, "direct", lambda row: "may not leave its site" in row["problem"])
+    failed = send_until(plant, sensors, "nested", lambda row: row["problem"])["failed"]
+    forwarded = requests_to(office, "far")
+    send_until(plant, sensors, "nested", lambda row: row["failed"] > failed + 3)
+    assert requests_to(office, "far") == forwarded
+
+
+def test_a_process_of_the_site_asks_with_plain_json_and_pins_nested_calls(plant):
+    async def ask(**terms):
+        with closing(GatewayClient(plant.folder / "run/calls.sock")) as client:
+            calls = [client.ask("nested", Caller("test", **terms), b"%d" % n, "application/json") for n in (1, 2)]
+            return await asyncio.gather(*calls, return_exceptions=True)
+
+    assert [one.body for one in asyncio.run(ask(residency=("DE", "FR")))] == [b"2.0", b"4.0"]
+    assert "unknown version '9'" in str(asyncio.run(ask(residency=("DE", "FR"), pins=("far:9",)))[0])
 
 
 def test_an_error_that_repeats_a_reading_is_shown_only_at_its_site(sites, sensors, configure):
@@ -207,7 +227,7 @@ def test_a_thousand_events_arrive_in_order_after_an_outage_and_a_kill(plant, sen
         return [*{one["id"]: one["answer"] for one in received.events()}.values()][before:]
 
     wait_for(lambda: len(arrived()) >= 1000, 90, "the stored events", [plant])
-    assert arrived() == [[[2.0 * number]] for number in range(1000)]
+    assert arrived() == [[[2.0 * number] * 2] for number in range(1000)]
     send_until(plant, sensors, "kept", lambda _: len(arrived()) > 1000)
 
 

@@ -29,4 +29,3 @@ def test_the_tutorial_leads_from_a_video_and_a_sensor_to_events():
     events = [json.loads(line) for line in printed.splitlines() if line.startswith("{")]
     assert {one["class"] for one in events[:10]} == {"person"}
     assert {(one["topic"], one["answer"]) for one in events[10:]} == {("pumps/7", "normal"), ("pumps/7", "low")}
-    print(printed)
