@@ -77,9 +77,11 @@ nav:
       - publish/speed.md
 
   - Streams:
+      - streams/index.md
       - streams/sources.md
       - streams/models.md
       - streams/sinks.md
+      - streams/fleet.md
 
   - Train:
       - train/index.md

@@ -241,7 +241,9 @@ def test_the_first_session_ends_with_a_model_that_was_trained(session: Session) 
 
 
 @pytest.mark.parametrize(
-    "example", [one for one in BLOCKS if one.page not in (FIRST_PAGE, STREAMS_PAGE) and not OF_PACKAGES.search(one.text)], ids=str
+    "example",
+    [one for one in BLOCKS if one.page not in (FIRST_PAGE, STREAMS_PAGE) and not OF_PACKAGES.search(one.text)],
+    ids=str,
 )
 def test_a_block_of_commands_does_what_it_says(session: Session, example: Example) -> None:
     text = example.text

@@ -1,6 +1,7 @@
 """Streams of readings at two real sites: outages, residency, fair shares and fleet settings."""
 
 import asyncio
+import base64
 import itertools
 import json
 import statistics
@@ -23,8 +24,10 @@ from stream_sites import (
     wait_for_row,
 )
 
+from agent.audit.hash_chain import AuditEntry, Decision, Sealed
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.wire.internal_calls import Caller
+from agent.wire.messagepack_codec import unpack
 from tests.mosquitto import Mosquitto
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
@@ -96,7 +99,8 @@ def send_until(site, sensors, stream, is_wanted, value="0"):
 
     def ask():
         sensors.publish("pump", value)
-        assert is_wanted(row := row_of(site, stream, "pump")), str(row)
+        row = row_of(site, stream, "pump")
+        assert is_wanted(row), str(row)
         return row
 
     return wait_for(ask, 90, stream, [site])
@@ -115,10 +119,12 @@ def requests_to(site, model) -> int:
     return row["inference_count"]
 
 
-def audit_log(site) -> str:
+def audited(site, kind) -> list[Decision]:
     (file := site.folder / "audit.export").unlink(missing_ok=True)
     site.cli("audit", "export", str(file))
-    return file.read_text()
+    sealed = [base64.b64decode(json.loads(line)["entry"]) for line in file.read_text().splitlines()[1:]]
+    decisions = [unpack(AuditEntry, unpack(Sealed, one).body).decision for one in sealed]
+    return [one for one in decisions if one.kind == kind]
 
 
 def test_readings_reach_another_site_only_where_their_label_allows(sites, sensors, configure):
@@ -130,12 +136,13 @@ def test_readings_reach_another_site_only_where_their_label_allows(sites, sensor
     send_until(plant, sensors, "nested", lambda row: row["failed"])
     configure(["DE"])
     wait_for_row(plant, "direct", "pump", lambda row: "only in DE" in row["problem"])
-    assert (requests_to(office, "far"), '"forward"' in audit_log(plant)) == (0, False)
+    assert (requests_to(office, "far"), audited(plant, "forward")) == (0, [])
 
     configure(["DE", "FR"])
     assert send_until(plant, sensors, "direct", lambda row: row["events"])["served_by"] == "office"
     assert send_until(plant, sensors, "nested", lambda row: row["events"])["served_by"] == "plant"
-    assert 2 <= requests_to(office, "far") <= audit_log(plant).count('"forward"')
+    assert 2 <= requests_to(office, "far") <= len(entries := audited(plant, "forward"))
+    assert {(one.name, one.label) for one in entries} == {("office", ("DE", "FR"))}
 
     configure()  # both now know the model's signature, so only routing holds their requests back
     send_until(plant, sensors, "direct", lambda row: "may not leave its site" in row["problem"])
@@ -174,7 +181,7 @@ def test_a_public_sink_gets_audited_events_only_where_the_label_allows(plant, se
     configure(["DE"], public=True, jurisdiction="DE")
     send_until(plant, sensors, "public", lambda row: row["events"])
     received.wait(1)
-    assert "events of public" in audit_log(plant)
+    assert ("events of public", "DE") in {(one.detail, one.place) for one in audited(plant, "other")}
 
 
 @pytest.mark.usefixtures("configure")
