@@ -27,7 +27,7 @@ class TappedRequest:
     header_bytes: Counter | None = None
     answer_header_bytes: Counter | None = None
     source: str = ""
-    """This and the following are as in ``agent.wire.internal_calls.Caller``."""
+    """This and the following are as in ``agent.wire.internal.calls.Caller``."""
     moved: bool = False
     new_track: bool = False
 

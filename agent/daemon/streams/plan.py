@@ -6,8 +6,8 @@ from typing import Final
 
 from agent.config.settings import SiteSettings
 from agent.wire.documents.stream import Stream
+from agent.wire.internal.stream_messages import StreamProblem
 from agent.wire.residency_matching import Group, is_within
-from agent.wire.stream_messages import StreamProblem
 
 RUNS_MAX: Final = 64
 """Two streams on each of the most sources that a site may have. Each run has its own connector and decoder."""

@@ -11,7 +11,7 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.streams.plan import PlannedRun
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.wire.stream_messages import RunStatus, StreamProblem, StreamReport
+from agent.wire.internal.stream_messages import RunStatus, StreamProblem, StreamReport
 
 POINT_S: Final = 30
 POINTS_MAX: Final = 120

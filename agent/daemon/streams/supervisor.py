@@ -19,8 +19,7 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError
 from agent.serving.error_responses import OK, status_of
 from agent.wire.documents.stream import Stream
-from agent.wire.messagepack_codec import unpack
-from agent.wire.stream_messages import (
+from agent.wire.internal.stream_messages import (
     FROM_STREAM_WORKER,
     MESSAGE_BYTES_MAX,
     TO_STREAM_WORKER,
@@ -29,6 +28,7 @@ from agent.wire.stream_messages import (
     ReportRequest,
     StreamWorkerSettings,
 )
+from agent.wire.messagepack_codec import unpack
 
 WORKER = "agent.workers.streams.stream_worker"
 FOLLOW_EVERY_S = 2.0

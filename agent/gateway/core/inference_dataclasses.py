@@ -10,7 +10,7 @@ from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import Trace
 from agent.wire.gateway_control_messages import KnownModel
-from agent.wire.internal_calls import Caller
+from agent.wire.internal.calls import Caller
 
 PAUSE_S: Final = 60.0
 """Longest time between two pieces of a text: to generate the next one, and for the client to read the last."""

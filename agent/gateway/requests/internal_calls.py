@@ -1,4 +1,4 @@
-"""Answers the site's own processes, such as the stream worker (``agent.wire.internal_calls``).
+"""Answers the site's own processes, such as the stream worker (``agent.wire.internal.calls``).
 
 Their requests are queued, counted, routed and audited like those of any application. Only the agent's user can open
 the socket, so they need no token.
@@ -29,7 +29,7 @@ from agent.serving.named.questions import read_question
 from agent.serving.onnx.ultralytics_signature import signature_for_body
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON, plain_response
-from agent.wire.internal_calls import InternalCall, InternalReply
+from agent.wire.internal.calls import InternalCall, InternalReply
 from agent.wire.messagepack_codec import pack, unpack
 
 CONNECTIONS_MAX = 128

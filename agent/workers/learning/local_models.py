@@ -14,7 +14,7 @@ from agent.serving.plain_output_conversion import JSON
 from agent.serving.python_function_signature import kinds_of
 from agent.streams.answers import Result
 from agent.streams.model_requests import ModelRequest, frame_request, window_request
-from agent.wire.internal_calls import Caller
+from agent.wire.internal.calls import Caller
 from agent.workers.learning.observations import Input
 from agent.workers.learning.pictures import Picture
 

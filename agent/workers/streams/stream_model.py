@@ -7,7 +7,7 @@ from agent.foundation.errors import AtollError, Busy, NotFound, Refused
 from agent.serving.model_signature import Signature, signature_of_metadata
 from agent.streams.answers import Result
 from agent.streams.model_requests import ModelRequest
-from agent.wire.internal_calls import Caller
+from agent.wire.internal.calls import Caller
 
 UNAVAILABLE = (Busy, NotFound, Refused)
 """Errors that say nothing about the input."""

@@ -25,8 +25,8 @@ from agent.streams.model_requests import ModelRequest, frame_request, window_req
 from agent.streams.source_spec import SourceSpec
 from agent.streams.windows import Windows
 from agent.wire.documents.stream import Stream
-from agent.wire.internal_calls import Caller
-from agent.wire.stream_messages import RunState, RunStatus, StreamProblem
+from agent.wire.internal.calls import Caller
+from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.sources.opening import open_source
 from agent.workers.streams.sources.source import Frame, Reading, Source
@@ -44,15 +44,7 @@ def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
     """Return how a stream connects to its source. Any other change applies without a new connection."""
     part = settings.sources[source]
     identity = hashlib.sha256(repr((stream, source, part.url)).encode()).hexdigest()[:16]
-    return SourceSpec(
-        source,
-        part.url,
-        user=part.user,
-        password_file=str(part.password_file or ""),
-        ca_file=str(part.ca_file or ""),
-        url_file=str(part.url_file or ""),
-        state_file=str(settings.streams_dir / f"folder-{identity}.db"),
-    )
+    return part.spec(source, state_file=str(settings.streams_dir / f"folder-{identity}.db"))
 
 
 class StreamRun:
@@ -202,7 +194,7 @@ class StreamRun:
     def _model_problem(self, error: Exception) -> StreamProblem:
         why, remedy = str(error), ""
         if isinstance(error, ImportError):
-            why, remedy = f"the Python package {error.name} is missing", "install atoll-video, or atoll-agent[video]"
+            why, remedy = f"the Python package {error.name} is missing", "install atoll-agent[video]"
         elif isinstance(error, NotFound | Refused):
             remedy = "deploy the model at this site"
             remedy += "" if self._part.residency else "; other sites get only inputs whose source has a residency label"

@@ -19,7 +19,7 @@ from agent.streams.events import event_machine
 from agent.streams.model_requests import frame_request
 from agent.streams.source_spec import SourceSpec
 from agent.wire.documents.stream import Stream
-from agent.wire.internal_calls import Caller
+from agent.wire.internal.calls import Caller
 from agent.workers.streams.sources.opening import open_source
 from agent.workers.streams.sources.source import Frame
 from agent.workers.streams.stream_model import StreamModel

@@ -23,8 +23,7 @@ from agent.drivers.processes.process_channel import Channel
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.toml_reading import keys_of, read_table
 from agent.serving.error_responses import OK, error_of
-from agent.wire.messagepack_codec import pack
-from agent.wire.stream_messages import (
+from agent.wire.internal.stream_messages import (
     FROM_STREAM_WORKER,
     MESSAGE_BYTES_MAX,
     TO_STREAM_WORKER,
@@ -33,6 +32,7 @@ from agent.wire.stream_messages import (
     StreamReport,
     StreamWorkerSettings,
 )
+from agent.wire.messagepack_codec import pack
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.stream_run import StreamRun, source_spec
 

@@ -26,7 +26,7 @@ from stream_sites import (
 
 from agent.audit.hash_chain import AuditEntry, Decision, Sealed
 from agent.drivers.processes.gateway_client import GatewayClient
-from agent.wire.internal_calls import Caller
+from agent.wire.internal.calls import Caller
 from agent.wire.messagepack_codec import unpack
 from tests.mosquitto import Mosquitto
 

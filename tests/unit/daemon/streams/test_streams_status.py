@@ -6,7 +6,7 @@ from agent.config.read import parse
 from agent.daemon.streams.plan import RUNS_MAX, plan_runs
 from agent.daemon.streams.status import POINT_S, POINTS_MAX, StreamStatus
 from agent.wire.documents.stream import Stream
-from agent.wire.stream_messages import RunStatus, StreamProblem, StreamReport
+from agent.wire.internal.stream_messages import RunStatus, StreamProblem, StreamReport
 
 DELIVERY = json.dumps({"bytes": 0, "dropped": 0, "sinks": {}, "problems": []}).encode()
 
