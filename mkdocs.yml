@@ -74,6 +74,7 @@ nav:
       - publish/upstreams.md
       - publish/python-models.md
       - publish/rollouts.md
+      - publish/comparison.md
       - publish/speed.md
 
   - Streams:

@@ -57,6 +57,28 @@ class TappedRequests:
 
 
 @dataclass(frozen=True, slots=True)
+class Candidate:
+    """A version to compare with the served one. Its model is the collected one, or one which that calls."""
+
+    model: str
+    version: str
+    served: str
+    holder: str
+    """Identifies this comparison, and the samples that are held for it."""
+    is_ready: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Watched:
+    """The versions that matter to one data set."""
+
+    dataset: str
+    serving: str
+    """Changes whenever other versions give the answers."""
+    candidate: Candidate | None = None
+
+
+@dataclass(frozen=True, slots=True)
 class LearningSettings:
     """The first message to the worker, which is sent again when it changes."""
 
@@ -69,6 +91,7 @@ class LearningSettings:
     datasets: tuple[CollectionTerms, ...]
     in_training: tuple[str, ...] = ()
     """The data sets that a trainer has open."""
+    watched: tuple[Watched, ...] = ()
 
 
 STATUS_REQUEST = b"?"

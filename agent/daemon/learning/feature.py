@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
+from agent.daemon.learning.overview import QUESTION, VIEW, LearningOverview
 from agent.daemon.learning.samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.system.clock import monotonic_s
@@ -13,11 +14,14 @@ def wire_learning(core: Core) -> Feature:
     """Start nothing at a site where no data set collects."""
     worker = LearningSupervisor(core)
     core.lifecycle.close_later(worker.close)
+    overview = LearningOverview(core, worker)
 
     return Feature(
-        routes=AdminSamples(core, worker).routes(),
-        views=[LABEL_VIEW],
-        checks=[lambda: _checks(worker)],
+        routes=[*AdminSamples(core, worker).routes(), *overview.routes()],
+        views=[VIEW, LABEL_VIEW],
+        member_questions={QUESTION: overview.answer},
+        metrics=[overview.metrics],
+        checks=[lambda: _checks(worker), overview.checks],
         processes=lambda: [] if worker.process is None else [worker.process.status()],
         tasks=[worker.run],
         reconfigure=[worker.follow],

@@ -7,6 +7,7 @@ import orjson
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.learning.comparisons import follow_comparisons
 from agent.daemon.models.child_process import Callbacks, ChildProcess
 from agent.drivers.processes.learning_client import LearningClient
 from agent.wire.learning_messages import STATUS_REQUEST, LearningSettings
@@ -81,6 +82,7 @@ class LearningSupervisor(LearningClient):
             settings.storage.blob_reserve_bytes + RESERVE_BYTES,
             tuple(one.collection_terms(name) for name, one in settings.datasets.items() if one.collect),
             tuple(sorted({*self.training().values()})),
+            watched=follow_comparisons(self._core, self.status),
         )
 
     async def _stop(self) -> None:

@@ -29,6 +29,11 @@ create index if not exists by_request on samples (request);
 create index if not exists by_body_id on samples (body_id);
 create index if not exists by_digest on samples (digest, row);
 create index if not exists by_worth on samples (held_for != '', label is not null, at);
+create index if not exists by_labeller on samples (labeller, labelled_at);
+create table if not exists disputes (sample text primary key, answers text, turn integer);
+create trigger if not exists forget_dispute after delete on samples begin
+    delete from disputes where sample = old.id;
+end;
 create table if not exists facts (name text primary key, value text);
 """
 """There is no write-ahead log, because it would keep the content of deleted samples."""
@@ -172,9 +177,37 @@ class SampleStore:
         """Keep a sample from jobs, and put it first in the queue for labels."""
         self._db.execute("update samples set held_for = ? where id = ?", (held_for, sample_id))
 
-    def held(self, held_for: str) -> dict[str, Label | None]:
-        """Return the labels of a candidate's samples by their ids, the oldest first."""
-        return {one.id: one.label for one in self._select("held_for = ? order by rowid", held_for)}
+    def set_dispute(self, sample_id: str, held_for: str, answers: tuple[Label | None, Label | None]) -> None:
+        """Hold a sample, with the answers of the served version and of the candidate."""
+        with self.transaction():
+            self.hold(sample_id, held_for)
+            self._db.execute(
+                "replace into disputes select id, ?, null from samples where id = ?", (_dumped(answers), sample_id)
+            )
+
+    def disputes(self, held_for: str) -> list[tuple[Sample, tuple[Label | None, Label | None]]]:
+        """Return what ``set_dispute`` has stored for a candidate, in the order in which each got its turn."""
+        rows = self._db.execute("select sample, answers from disputes order by turn").fetchall()
+        return [
+            (one, tuple(_loaded(answers))) for key, answers in rows if (one := self.sample(key)).held_for == held_for
+        ]
+
+    def give_turns(self) -> None:
+        """Put the newly labelled disputes behind the earlier ones, so that a sequential test sees one fixed order."""
+        self._db.execute(
+            "update disputes set turn = rowid + ? where turn is null"
+            " and (select label from samples where id = sample) is not null",
+            self._db.execute("select coalesce(max(turn), 0) from disputes").fetchone(),
+        )
+
+    def fed_back(self, asked_after: float, labelled_after: float) -> dict[str, float]:
+        """Return when applications have labelled which samples, by their ids."""
+        query = "select id, labelled_at from samples where labeller = 'application' and at > ? and labelled_at > ?"
+        return dict(self._db.execute(query, (asked_after, labelled_after)))
+
+    def has_confirmation(self) -> bool:
+        """Whether an application has ever given the model's own answer as the label."""
+        return bool([*self._select("labeller = 'application' and label = answer limit 1")])
 
     def holders(self) -> set[str]:
         """Return the candidates for which samples are held."""
@@ -182,6 +215,9 @@ class SampleStore:
 
     def release(self, held_for: str) -> None:
         """Make a candidate's samples ordinary ones, which follow all that jobs have so far."""
+        self._db.execute(
+            "delete from disputes where sample in (select id from samples where held_for = ?)", (held_for,)
+        )
         self._db.execute(
             "update samples set held_for = '', labelled_at = case when label is not null then"
             " (select max(labelled_at) + 0.001 from samples) end where held_for = ?",

@@ -225,7 +225,7 @@ class ModelVersions:
     def _kept_for_successor(self, versions: Sequence[ModelVersion]) -> list[ModelVersion]:
         """Versions that stay because no site serves their successor yet."""
         chosen = {(v.name, v.version) for v in versions}
-        successors, ready = self._deployed(), self._ready()
+        successors, ready = self.deployed(), self._ready()
         kept = []
         for item in self._site_models.items.values():
             name, version = item.version.name, item.version.version
@@ -242,7 +242,8 @@ class ModelVersions:
                 kept.append(item.version)
         return kept
 
-    def _deployed(self) -> dict[str, str]:
+    def deployed(self) -> dict[str, str]:
+        """The version of each model that is to answer here, whether or not it is ready."""
         found = {version.name: version.version for version, _ in self._not_retired()}
         for deployment in self._catalog.of_kind(Deployment):
             if deployment.is_active:
@@ -267,7 +268,7 @@ class ModelVersions:
     def basis(self) -> tuple[object, ...]:
         """All that ``all_versions`` and ``defaults`` depend on; much quicker than they are in a large catalog."""
         loads = self._loads_in_use()
-        return self._catalog.digest8, self.published(), self._deployed(), self._ready(), loads, self._own_choices()
+        return self._catalog.digest8, self.published(), self.deployed(), self._ready(), loads, self._own_choices()
 
     def defaults(self, versions: Iterable[ModelVersion]) -> dict[str, str]:
         """The version that answers by default, by model: the deployed one, else the newest that is served."""
@@ -279,7 +280,7 @@ class ModelVersions:
                 stamped = (stamp_of(self._catalog, key), version.version)
                 served.setdefault(version.name, []).append(stamped)
         found, own = {}, self._own_choices()
-        for name, number in self._deployed().items():
+        for name, number in self.deployed().items():
             numbers = served.get(name, [])
             is_served = not numbers or (name, number) in own or any(one == number for _, one in numbers)
             found[name] = number if is_served else max(numbers)[1]

@@ -9,7 +9,7 @@ import logging
 import math
 import os
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -20,7 +20,7 @@ from agent.daemon.api.http_server import AdminServer
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
 from agent.drivers.processes.process_channel import Channel
-from agent.drivers.system.clock import thread_cpu_s, wall_s
+from agent.drivers.system.clock import monotonic_s, thread_cpu_s, wall_s
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.errors import AtollError, Busy, NotFound
 from agent.wire.learning_messages import (
@@ -34,6 +34,7 @@ from agent.wire.messagepack_codec import unpack
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import RECENT_S, RecentRequests, take_feedback
 from agent.workers.learning.local_models import LocalModels
+from agent.workers.learning.monitor import Monitor
 from agent.workers.learning.observations import Observation, read_observations
 from agent.workers.learning.sample_routes import SampleRoutes
 from agent.workers.learning.teacher import Teacher
@@ -48,8 +49,7 @@ class LearningWorker:
 
     def __init__(self, settings: LearningSettings) -> None:
         self.collectors: dict[str, Collector] = {}
-        self.observers: list[Callable[[Collector, Observation], None]] = []
-        """Each is told every row of every tapped request, also those that are not kept."""
+        self._monitors: dict[str, Monitor] = {}
         self.models = LocalModels(Path(settings.calls_socket))
         self._recent = RecentRequests()
         self._teachers: dict[str, Teacher] = {}
@@ -64,11 +64,13 @@ class LearningWorker:
         self._settings, self._unopened = settings, {}
         for name in self.collectors.keys() - {one.name for one in settings.datasets}:
             self.collectors.pop(name).store.close()
-            del self._teachers[name]
+            del self._teachers[name], self._monitors[name]
         for terms in settings.datasets:
             if (collector := self.collectors.get(terms.name)) is None:
                 try:
-                    collector = self.collectors[terms.name] = Collector(terms, Path(settings.samples_dir, terms.name))
+                    collector = Collector(terms, Path(settings.samples_dir, terms.name))
+                    self._monitors[terms.name] = Monitor(collector, self.models)
+                    self.collectors[terms.name] = collector
                 except (OSError, sqlite3.Error) as error:
                     self._unopened[terms.name] = _disk_problem(terms.name, error)
                     continue
@@ -81,6 +83,7 @@ class LearningWorker:
         return [
             web.post("/requests", self._requests),
             web.post("/feedback", self._feedback),
+            web.get("/drift/{name}", self._drift),
             *SampleRoutes(self.collectors, lambda: self._recent.drop(math.inf)).routes(),
         ]
 
@@ -90,7 +93,12 @@ class LearningWorker:
         for name, one in self.collectors.items():
             with _reporting(one, "reading"):
                 terms = {"model": one.terms.model, "teacher": one.terms.teacher, "task": one.task}
-                datasets[name] = {**terms, **one.store.counts(), "dropped": one.dropped}
+                datasets[name] = {
+                    **terms,
+                    **one.store.counts(),
+                    "dropped": one.dropped,
+                    **self._monitors[name].status(),
+                }
                 if one.is_disk_full:
                     problems.append(f"data set {name} keeps no new samples: the disk is nearly full")
             problems += one.problems.values()
@@ -103,6 +111,10 @@ class LearningWorker:
             self._recent.drop(wall_s() - RECENT_S)
             if self._unopened:
                 self.configure(self._settings)
+            for watched in self._settings.watched:
+                if (monitor := self._monitors.get(watched.dataset)) is not None:
+                    with _reporting(monitor.collector, "watching"):
+                        monitor.follow(watched, wall_s())
             for collector in self.collectors.values():
                 with _reporting(collector, "upkeep"):
                     collector.tidy(wall_s())
@@ -116,6 +128,19 @@ class LearningWorker:
                 with _reporting(collector, "teaching"):
                     has_worked |= await teacher.label_next()
             await asyncio.sleep(0 if has_worked else REST_S)
+
+    async def compare(self) -> None:
+        """Run the candidates, one input at a time and half of the time at most, for ever."""
+        while True:
+            begun, has_worked = monotonic_s(), False
+            for monitor in [*self._monitors.values()]:
+                with _reporting(monitor.collector, "comparing"):
+                    has_worked |= await monitor.compare_next()
+            await asyncio.sleep(monotonic_s() - begun if has_worked else REST_S)
+
+    async def _drift(self, request: web.Request) -> web.Response:
+        monitor = self._monitors.get(request.match_info["name"])
+        return answer({"history": monitor.drift.history if monitor else []})
 
     def _collecting(self, model: str) -> list[Collector]:
         return [one for one in self.collectors.values() if one.terms.model == model]
@@ -135,9 +160,8 @@ class LearningWorker:
                 signature = await self.models.signature(tapped.model, tapped.version)
                 seen = seen or read_observations(tapped, signature, at)
                 await collector.observe(seen, signature)
-                for observer in self.observers:
-                    for one in seen:
-                        observer(collector, one)
+                if (monitor := self._monitors.get(collector.name)) is not None:
+                    monitor.observe(seen)
             is_usable &= "requests" not in collector.problems
         if seen and is_usable:
             self._recent.add(seen)
@@ -184,7 +208,7 @@ async def _serve(descriptor: int) -> None:
     worker = LearningWorker(settings)
     await AdminServer.start(Path(settings.socket), worker.routes())
     async with asyncio.TaskGroup() as group:
-        tasks = [group.create_task(work) for work in (worker.keep_tidy(), worker.teach())]
+        tasks = [group.create_task(work) for work in (worker.keep_tidy(), worker.teach(), worker.compare())]
         while frame is not None:
             if frame[0] != STATUS_REQUEST:
                 worker.configure(unpack(LearningSettings, frame[0]))

@@ -1,0 +1,89 @@
+"""Watches the model of one collecting data set: its drift, and the comparisons with its candidates."""
+
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import Any, Final
+
+from agent.learning.drift import Drift
+from agent.wire.learning_messages import Watched
+from agent.wire.membership_records import Comparison
+from agent.workers.learning.collector import Collector
+from agent.workers.learning.local_models import LocalModels
+from agent.workers.learning.observations import Observation
+from agent.workers.learning.shadow import Shadow
+
+RESULTS_MAX: Final = 10
+"""Earlier comparisons that are shown."""
+SAVE_EVERY_S: Final = 600
+"""A restart loses this much of the current hour's answers, which only makes its mean less exact."""
+
+
+class Monitor:
+    """Its state is in the data set's store, and its methods raise that store's errors."""
+
+    def __init__(self, collector: Collector, models: LocalModels) -> None:
+        self.collector, self._models, self._store = collector, models, collector.store
+        self.drift = Drift(**self._store.fact("drift") or {})
+        self._results: list[dict[str, Any]] = self._store.fact("comparisons") or []
+        self._shadow: Shadow | None = None
+        self._watched: Watched | None = None
+        self._saved: object = None
+
+    def observe(self, seen: Sequence[Observation]) -> None:
+        """Take the rows of one request, with the answers of the served version."""
+        for one in seen:
+            if one.result.confidence is not None:
+                self.drift.observe(one.result.confidence, one.at)
+        if self._shadow is not None:
+            self._shadow.offer(seen)
+
+    def follow(self, watched: Watched, now_s: float) -> None:
+        """Begin or end a comparison, count its labels, and close the hour of the drift test."""
+        if watched != self._watched:
+            self._change(watched)
+            self._watched = watched
+        if self._shadow is not None:
+            self._shadow.count()
+            others = [one for one in self._results if one["holder"] != self._shadow.candidate.holder]
+            self._keep_results([self._shadow.report, *others])
+        self.drift.advance(now_s)
+        self.collector.is_boosted = bool(self.drift.since_s)
+        if (state := (now_s // SAVE_EVERY_S, self.drift.version)) != self._saved:
+            self._store.set_fact("drift", asdict(self.drift))
+            self._saved = state
+
+    async def compare_next(self) -> bool:
+        """See ``Shadow.compare_next``."""
+        return self._shadow is not None and await self._shadow.compare_next()
+
+    def status(self) -> dict[str, Any]:
+        """Return the comparisons, the newest first, and the state of the drift test."""
+        drift = self.drift
+        return {
+            "comparisons": self._results,
+            "drift": {"level": drift.level, "since_s": int(drift.since_s), "hours_lacking": drift.windows_lacking},
+        }
+
+    def _change(self, watched: Watched) -> None:
+        if watched.serving:
+            self.drift.serves(watched.serving)
+        holder = watched.candidate and watched.candidate.holder
+        for one in (self._store.holders() | {one["holder"] for one in self._results}) - {holder}:
+            self._store.release(one)
+        self._keep_results([one if one["holder"] == holder else _ended(one) for one in self._results])
+        if watched.candidate is None:
+            self._shadow = None
+        elif self._shadow is not None and self._shadow.candidate.holder == holder:
+            self._shadow.candidate = watched.candidate
+        else:
+            self._shadow = Shadow(watched.candidate, self.collector, self._models)
+
+    def _keep_results(self, results: list[dict[str, Any]]) -> None:
+        if results != self._results:
+            self._store.set_fact("comparisons", results[:RESULTS_MAX])
+            self._results = results[:RESULTS_MAX]
+
+
+def _ended(result: dict[str, Any]) -> dict[str, Any]:
+    verdict = Comparison.NONE if result["verdict"] == Comparison.RUNNING else result["verdict"]
+    return result | {"verdict": verdict, "unlabelled": 0, "obstacle": ""}
