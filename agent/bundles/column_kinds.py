@@ -46,7 +46,7 @@ _IDLE_GPU: Final[Mapping[str, str]] = {
 }
 MORE_ROWS, FEWER_ROWS, OTHER_ROWS = "more", "fewer", "other"
 ROWS_CHANGED: Final[Mapping[str, str]] = {
-    MORE_ROWS: "has got new rows since it first trained, which only a new job will use",
+    MORE_ROWS: "has got new rows since it first trained, which only a new job will use, or with repeat the next cycle",
     FEWER_ROWS: "trains or evaluates on fewer rows than at first, because some have been changed or deleted",
     OTHER_ROWS: (
         "has other rows than at first, because its operator has bound other data; earlier rounds may have trained on "

@@ -9,7 +9,7 @@ thousands. The other kinds are kept for ever, so that a revoked token can never 
 from dataclasses import replace
 from typing import Final
 
-from agent.wire.catalog_documents import Body, Document
+from agent.wire.catalog_documents import Body, Document, Job
 from agent.wire.documents.kinds import kind_of
 
 KEPT_DAYS: Final = 400
@@ -34,4 +34,6 @@ def is_withdrawn(body: Body) -> bool:
 
 def is_forgotten(document: Document, body: Body, wall_ms: int) -> bool:
     """Whether the document is obsolete: all sites remove it, and none accepts it again."""
+    if isinstance(body, Job) and body.repeat and body.publish:  # its versions outlive its cancellation
+        return False
     return document.stamp.wall_ms < wall_ms - KEPT_DAYS * _DAY_MS and kind_of(body).expires and is_withdrawn(body)

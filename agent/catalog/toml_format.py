@@ -73,6 +73,7 @@ _JOB_KEYS_ADDED = (
     "update_bits",
     "trees",
     "submitted_ms",
+    "repeat",
 )
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 _TABLES = {name: kind for name, kind in KINDS.items() if kind.table is not None}

@@ -33,13 +33,13 @@ class EndAnnouncement:
         self._rng = rng
         self.is_awaited = False
         """Another site has told this site of the end, and relies on it to tell the next site."""
-        self._is_passed_on = False
+        self._passed_on: tuple[int, ...] = ()
 
     def pass_on(self, value: JobValue) -> None:
-        """Tell other sites that the job has ended with ``value``; only the first call does."""
-        if self._is_passed_on:
+        """Tell other sites that the job, or one of its cycles, has ended with ``value``; once for each end."""
+        if self._passed_on == value.achieved:
             return
-        self._is_passed_on = True
+        self._passed_on, self.is_awaited = value.achieved, False
         others = [site for site in self._context.alive() if site != self._me]
         start = bisect(others, self._me)
         ring = others[start:] + others[:start]

@@ -47,6 +47,8 @@ class Following:
         if self._register.is_held_here:
             return "member"
         value, update = self._value(), self._participant.update
+        if value is not None and value.state == "resting":
+            return "follower" if now < self._follows_until or value.aggregator == self._me else "bystander"
         committed = 0 if value is None else value.round
         follows = (
             now < self._follows_until

@@ -40,7 +40,16 @@ from agent.training.budget.noise_shares import range_problem
 from agent.training.data_statistics.request import Columns
 from agent.wire import messagepack_codec
 from agent.wire.boosted_trees import Trees
-from agent.wire.catalog_documents import Correction, Job, OuterOptimizer, Precision, Region, RobustRule
+from agent.wire.catalog_documents import (
+    ROUNDS_MAX,
+    Correction,
+    Job,
+    OuterOptimizer,
+    Precision,
+    Region,
+    Repeat,
+    RobustRule,
+)
 
 OUTER_RATES = {"adam": 0.02, "yogi": 0.02}
 """Default of ``outer_rate`` where it is not 1.
@@ -63,6 +72,15 @@ _IS_JOB_NAME = Matches(
 _IS_MODEL = Matches(re.compile(f"(?:{MODEL.pattern})?"), "it must be letters, digits and . _ - (at most 64)")
 _IS_JURISDICTION = Matches(JURISDICTION, "it must be a jurisdiction, such as DE")
 _IS_REGION = Matches(re.compile(rf"\*|{MODEL.pattern}"), 'it must be a region such as north, or "*"')
+
+
+@dataclass(frozen=True, slots=True)
+class RepeatTable:
+    """``repeat``; see ``Repeat``."""
+
+    labels_new: Annotated[int, Between(0, 10**9)] = 1
+    hours_min: Annotated[float, Between(0.0, 24 * DAYS_MAX)] = 24.0
+    cycles_max: Annotated[int, Between(1, ROUNDS_MAX)] = ROUNDS_MAX
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,6 +196,8 @@ class JobSpec:
     """Bits of each value in a site's update: 32, 8 or 4."""
     privacy: PrivacyTable = field(default_factory=PrivacyTable)
     trees: TreesTable | None = None
+    repeat: RepeatTable | None = None
+    """Train again whenever the sites have new rows."""
 
     @property
     def trees_document(self) -> Trees | None:
@@ -207,6 +227,9 @@ class JobSpec:
         if trees and trees.target_classes and not self.best:
             values["best"] = "-loss"  # with a rare class, accuracy stands still for many trees
         values["privacy"] = self.privacy.document()
+        if repeat := self.repeat:
+            cycles_max = min(repeat.cycles_max, ROUNDS_MAX // self.rounds)
+            values["repeat"] = Repeat(repeat.labels_new, float(repeat.hours_min), cycles_max)
         values["robust_rule"] = "" if self.rule == "mean" else self.rule
         for name, digest in (("base", self.base), ("wheels", self.wheels), ("start", self.start)):
             values[name] = _digest(name, digest) if digest else b""
@@ -263,7 +286,7 @@ class JobSpec:
         end_by_s = int(now_s + self.end_within_days * DAY_S) if self.end_within_days else 0
         job = replace(job, begin_by_s=int(now_s + self.begin_within_days * DAY_S), end_by_s=end_by_s)
         is_private = job.privacy.secure_sum or job.privacy.epsilon
-        return replace(job, submitted_ms=int(now_s * 1000)) if is_private else job
+        return replace(job, submitted_ms=int(now_s * 1000)) if is_private or job.publish else job
 
 
 def _digest(key: str, text: str) -> bytes:
@@ -323,6 +346,8 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
     """
     raw = {**{key: least for key, (least, _) in fewest_sites(raw).items()}, **raw}
     raw = {**defaults_of_trees(raw), **raw, **without_regions(raw)}
+    if "repeat" in raw:  # waiting for data is what it is for
+        raw = {"begin_within_days": DAYS_MAX, **raw}
     spec, problems = read_table(_KEYS, JobSpec, raw)
     problems += _problems_together(raw)
     if spec is not None and not problems and (trees := spec.trees_document):
@@ -331,6 +356,7 @@ def parse_job_spec(raw: Mapping[str, Any], text: str = "") -> JobSpec:
         )
     if spec is not None and not problems:
         problems += _problems_of_noise(spec)
+        problems += _problems_of_repeat(spec)
     if spec is None or problems:
         raise UsageError(
             f"the job has {counted(problems)}", why=listed(problems, text), mend="correct them and submit the job again"
@@ -352,6 +378,20 @@ def _problems_of_noise(spec: JobSpec) -> Iterator[Problem]:
     summed = replace(spec, code="", base="", wheels="", start="", sites_min=least)
     if text := range_problem(summed.job(identifier=JobId(spec.name), committee=())):
         yield Problem(("privacy", "change_max"), text)
+
+
+def _problems_of_repeat(spec: JobSpec) -> Iterator[Problem]:
+    if spec.repeat is None:
+        return
+    misfits = {
+        "evaluate_only, which makes no model; remove one of them": spec.evaluate_only,
+        "regions, which count rounds of their own; leave regions out": spec.regions,
+        "trees, whose number and bins are fixed when the job begins; submit a job with start instead": spec.trees,
+    }
+    yield from (Problem(("repeat",), f"repeat does not go with {why}") for why, is_set in misfits.items() if is_set)
+    if spec.repeat.labels_new and spec.privacy.document().is_enforced:
+        text = 'must be 0 with unit = "shard" or "site", where no count of rows leaves a site; hours_min sets the pace'
+        yield Problem(("repeat",), f"repeat.labels_new {text}")
 
 
 def _problems_of_sampling(raw: Mapping[str, Any]) -> Iterator[Problem]:

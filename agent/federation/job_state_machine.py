@@ -7,7 +7,8 @@ The site that holds the epoch runs ``Aggregator``; every site runs ``Participant
 Sites that have no part in the open round are bystanders: they do not read, watch or claim (``job_following``), and
 are told of the end (``end_announcement``).
 
-A finished job costs nothing: no packet, no timer.
+A finished job costs nothing: no packet, no timer. A standing job rests between its cycles (``rounds/new_rows``); only
+its committee and its aggregator follow it then.
 """
 
 from collections import Counter
@@ -69,10 +70,12 @@ from agent.federation.state.events import (
     ReleaseTrainer,
     ReplaceMember,
     Replied,
+    RowsCounted,
     SendReply,
     SharesOpened,
     Trained,
     Unmasked,
+    VersionsChanged,
     ViewChanged,
     WorkDone,
     WorkFailed,
@@ -80,7 +83,15 @@ from agent.federation.state.events import (
 )
 from agent.federation.state.history import CommittedRound, RoundHistory, RoundSummary, tries_max
 from agent.federation.state.job_register import SIGHTINGS_OF_OTHERS, Committed, Outcome, Register, RegisterRow
-from agent.federation.state.job_register_transitions import ENDED, Contributions, Findings, JobValue, encode_value
+from agent.federation.state.job_register_transitions import (
+    ENDED,
+    NO_CYCLE,
+    Contributions,
+    Cycle,
+    Findings,
+    JobValue,
+    encode_value,
+)
 from agent.federation.state.region import RegionPlace, region_of, regional
 from agent.federation.state.tombstone import ended
 from agent.federation.state.tombstone import of as tombstone_of
@@ -254,6 +265,8 @@ class JobMachine:
             self._follow_history(value)
         if self.is_over:
             self._end_parts(self._began_at)
+        if self.job.repeat and self.job.is_cancelled:  # its versions still serve, and this site may have missed some
+            self._announcement.ask_how_far(self.committee, self._note_last)
         self._seek_submitted(self._began_at)
 
     def _seek_submitted(self, now: float) -> None:
@@ -296,6 +309,8 @@ class JobMachine:
                 self.participant.attempt_ended(event, now)
             case Evaluated() | Checked():
                 self._evaluator.evaluated(event)
+            case RowsCounted():
+                self._evaluator.row_counter.counted(event, now)
             case WorkDone():
                 self._work_done(event, now)
             case WorkFailed():
@@ -386,6 +401,16 @@ class JobMachine:
         return self.register.members
 
     @property
+    def cycle(self) -> Cycle:
+        """How far a standing job is."""
+        return NO_CYCLE if self.value is None else self.value.cycle
+
+    @property
+    def is_resting(self) -> bool:
+        """Whether this is a standing job that waits for its next cycle."""
+        return self.value is not None and self.value.state == "resting"
+
+    @property
     def holders(self) -> tuple[SiteId, ...]:
         """The committee, and members that are about to join it or may still vote."""
         return self.register.voters().everyone
@@ -470,7 +495,8 @@ class JobMachine:
         self._seek_submitted(now)  # the operator may have approved the code
         # Without a value there is no watch, and a region has to notice soon that it is cut off.
         is_eager = self.value is None or isinstance(self.participant, RegionDelegate)
-        self._refresh_at = now + self._schedule.next_s(self._role, is_eager=is_eager, is_paused=self.job.is_paused)
+        is_idle = self.job.is_paused or self.is_resting
+        self._refresh_at = now + self._schedule.next_s(self._role, is_eager=is_eager, is_paused=is_idle)
         if self._reading_since is not None:
             self._read_again = True
             return
@@ -528,6 +554,7 @@ class JobMachine:
             return
         self._note(value)
         self.time_left.moved(value, now)
+        self._follow_cycle(before, value)
         self._claims.moved(before, value)
         self._watching.moved(is_other_epoch=before is None or before.epoch != value.epoch)
         self._blob_pins.moved(value)
@@ -557,11 +584,23 @@ class JobMachine:
                 self.aggregation.begin(value, now)
         self._carry_on(value, now)
 
+    def _follow_cycle(self, before: JobValue | None, value: JobValue) -> None:
+        """Free what a cycle of a standing job has used, and spread the news of its end."""
+        if value.cycle == (NO_CYCLE if before is None else before.cycle):
+            return
+        self.time_left.paused()
+        self._evaluator.end_cycle()
+        if value.state == "resting":
+            self._outbox.emit(ReleaseTrainer(self.job, is_paused=True))
+            self._announcement.pass_on(value)
+
     def _note(self, value: JobValue, note: str = "") -> None:
-        self.value = value
+        versions, self.value = self.cycle.versions, value
         self.register.follow(value)
         row: dict[str, Scalar] = {"job": self.job.id, "value": pack(value), "note": note}
         self._outbox.emit(Persist((Put("jobs", row),)), Progressed())
+        if value.cycle.versions != versions:
+            self._outbox.emit(VersionsChanged())
 
     def _carry_on(self, value: JobValue, now: float) -> None:
         self._follow_history(value)
@@ -602,7 +641,7 @@ class JobMachine:
             self._refresh(now)
 
     def _cancel(self, now: float) -> None:
-        is_behind = not self.is_over and self.is_passive
+        is_behind = not self.is_over and (self.is_passive or bool(self.job.repeat))
         self.job = replace(self.job, is_cancelled=True)
         self._end(now)
         if is_behind and self.whole is None:
@@ -853,6 +892,8 @@ class JobMachine:
                 reply = self._vote(sender, message, now)
             case mesh_calls.Notice() if message.has_ended:
                 reply = self._told_of_end(sender, now)
+            case mesh_calls.Notice() if message.count_for:
+                self._count_rows(call, sender, message.count_for, now)
             case mesh_calls.StandingWanted():
                 reply = self.standing(now)
             case mesh_calls.Notice():
@@ -902,6 +943,17 @@ class JobMachine:
             if isinstance(reply, mesh_calls.Accepted):
                 self._look(now, self.register.round_trip_s + READ_PAUSE_S)
         return reply
+
+    def _count_rows(self, call: int, sender: SiteId, cycle: int, now: float) -> None:
+        def reply(found: mesh_calls.Reply | None, _now: float) -> None:
+            self._outbox.emit(SendReply(call, found or mesh_calls.Declined(NOT_KNOWN)))
+
+        is_next = self.is_resting and cycle == self.cycle.number + 1 and not (self.is_over or self.job.is_paused)
+        if self.job.repeat and is_next and self.value is not None and self.value.aggregator == sender:
+            self._evaluator.row_counter.asked(cycle, reply, now)
+        else:
+            self._look(now, self._schedule.soon_s())
+            reply(None, now)
 
     def _let_fetch(self, sender: SiteId, message: mesh_calls.LetFetch) -> mesh_calls.Reply:
         if self.value is None or self.value.aggregator != sender:
@@ -981,7 +1033,7 @@ class JobMachine:
         is_last = notice.evaluate is not None
         if takes_part or is_last:
             self._following.invited(notice.round + 1)
-        if self.is_over or (self.is_passive and not is_last):
+        if self.is_over or (self.is_passive and not is_last and not (takes_part and self.is_resting)):
             return
         if news > known or (news == known and (value is None or value.is_between_rounds)):
             self._refresh(now)

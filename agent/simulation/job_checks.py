@@ -357,26 +357,44 @@ def _sampled(evidence: JobRecording) -> Iterator[str]:
             yield f"round {number} counts {on_time} sites, not {evidence.sites_per_round}"
 
 
-def _scores(evidence: JobRecording) -> dict[int, float]:
-    """The mean score of each round's result, as far as the next round tells it."""
-    scores: dict[int, float] = {}
+def _scores(evidence: JobRecording) -> dict[int, tuple[float, float]]:
+    """The mean score of each round's result and its held-out rows, as far as the next round tells it."""
+    scores: dict[int, tuple[float, float]] = {}
     for number, (_, content) in sorted(chain(evidence)[0].items()):
         known = [dict(entry.metrics) for entry in content.entries if not entry.round]
         known.append(dict(content.pooled))
         told = [(one["score"], one["holdout"]) for one in known if "score" in one]
         if told and number > 1:
             total = sum(weight for _, weight in told)
-            scores[number - 1] = sum(score * weight for score, weight in told) / total
+            scores[number - 1] = sum(score * weight for score, weight in told) / total, total
     return scores
+
+
+def _contest(evidence: JobRecording, scores: Mapping[int, tuple[float, float]]) -> Iterator[tuple[int, int, bool]]:
+    """Yield each round, the best one up to it, and whether it could be compared with any."""
+    best = rival = 0
+
+    def is_alike(one: int, other: int) -> bool:
+        fewer, more = sorted((scores[one][1], scores[other][1]))
+        return bool(evidence.sites_per_round) or more - fewer <= 0.02 * more
+
+    for number, (score, rows) in scores.items():
+        if best and is_alike(number, best):
+            to_beat = [best]
+        elif not best or rows > scores[best][1]:
+            to_beat = []
+        else:
+            rival = rival if rival and is_alike(number, rival) else number
+            to_beat = [best, rival]
+        if all(score > scores[one][0] for one in to_beat):
+            best, rival = number, 0
+        yield number, best, rival != number
 
 
 def last_round(evidence: JobRecording) -> int:
     """The round after which the job has to stop, by the scores that were committed so far."""
-    scores, best = _scores(evidence) if evidence.patience else {}, 0
-    for number, score in scores.items():
-        if not best or score > scores[best]:
-            best = number
-        elif number - best >= evidence.patience:
+    for number, best, is_compared in _contest(evidence, _scores(evidence) if evidence.patience else {}):
+        if is_compared and number - best >= evidence.patience:
             return number + 1
     return evidence.rounds
 
@@ -408,11 +426,11 @@ def _stopped(evidence: JobRecording) -> Iterator[str]:
 
 
 def _best(evidence: JobRecording) -> Iterator[str]:
-    """Check that the best round is the one with the highest mean score over all hold-outs."""
+    """Check that the best round is the one with the highest mean score, unless that lacks rows."""
     last = max(evidence.chosen, key=lambda choice: choice.ballot, default=None)
     if last is None or evidence.region or last.value.recoveries:
         return  # regions have none; a recovery may lose rounds
-    scores = _scores(evidence)
+    scores = {number: one for number, one in _scores(evidence).items() if number > last.value.cycle.after}
     for number, (_, content) in chain(evidence)[0].items():
         for entry in (entry for entry in content.entries if not entry.round):
             measured = () if evidence.is_secure else metrics_of(entry.site, content.base)
@@ -420,14 +438,14 @@ def _best(evidence: JobRecording) -> Iterator[str]:
                 yield f"round {number} tells other metrics of a site than it found"
     final, best = last.value.final, last.value.best
     if final is not None and "score" in (of_it := dict(final.metrics)):
-        scores[final.round] = of_it["score"]
+        scores[final.round] = of_it["score"], of_it["holdout"]
         yield from _final(evidence, final)
-    highest = max(scores.values(), default=None)
+    highest = [None, *(scores[one][0] for _, one, _ in _contest(evidence, scores))][-1]
     if (best is None) != (highest is None):
         yield "the best round is not known, or no round was evaluated"
     elif best is not None and best.round not in scores:
         yield f"round {best.round} is called the best, and has no score"
-    elif best is not None and highest is not None and scores[best.round] < highest - ROUNDING:
+    elif best is not None and highest is not None and abs(scores[best.round][0] - highest) > ROUNDING:
         yield f"round {best.round} is called the best, and another has a higher score"
 
 

@@ -135,6 +135,7 @@ class Fleet:
             best="score",
             sites_per_round=scenario.sites_per_round,
             patience=scenario.patience,
+            repeat=scenario.repeat,
             evaluate_only=scenario.evaluate_only,
             start=named(START) if scenario.evaluate_only else b"",
         )
@@ -142,7 +143,8 @@ class Fleet:
             self.job = replace(self.job, recipe=RECIPE, code=named(CODE), base=named(BASE))
         if scenario.secure_sum:
             self.job = replace(self.job, privacy=Privacy(secure_sum=True), region_sites_min=3)
-        self.evidence = JobRecording(committee, scenario.rounds, scenario.staleness_max, carries(self.job))
+        rounds = scenario.rounds * (scenario.repeat.cycles_max if scenario.repeat else 1)
+        self.evidence = JobRecording(committee, rounds, scenario.staleness_max, carries(self.job))
         self.evidence.sites_per_round = scenario.sites_per_round
         self.evidence.patience, self.evidence.evaluate_only = (self.job.patience, self.job.evaluate_only)
         self.books = {JOB: self.evidence}
@@ -516,7 +518,7 @@ class Fleet:
                 caller = site.callers.pop(call, None)
                 if caller is not None:
                     self.network.post(site.index, caller[0], _Response(caller[1], reply))
-            case job_events.Persist() | job_events.Progressed():
+            case job_events.Persist() | job_events.Progressed() | job_events.VersionsChanged():
                 pass
             case job_events.FetchBlob(digest, sources):
                 self._effects.fetch(site, digest, sources)
@@ -542,6 +544,8 @@ class Fleet:
                 self._effects.work(site, effect)
             case job_events.Evaluate() | job_events.Check():
                 self._effects.evaluate(site, effect)
+            case job_events.CountRows(_, cycle):
+                self.later(site, self.network.now + 0.1, self._effects.new_rows(site, cycle))
             case job_events.Finished(job):
                 site.over.add(job.id)
             case job_events.Tell():

@@ -18,7 +18,7 @@ from agent.simulation.job_checks import JobRecording
 from agent.simulation.network import Faults, Network
 from agent.site.jobs import SiteJobs
 from agent.site.models.blob_labels import BlobLabels
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import Job, Repeat
 from agent.wire.mesh_calls import Declined
 
 JOB = JobId("simulated-00000001")
@@ -100,6 +100,7 @@ class JobScenario:
     """The same job is submitted once more while the first one runs: both make the same bytes."""
     secure_sum: bool = False
     """It needs a ``sites_min`` of at least 3, or regions of at least 3 sites and no loners."""
+    repeat: Repeat | None = None
     lie: Lie = ""
     """A job whose aggregator lies may fail, or never end."""
 

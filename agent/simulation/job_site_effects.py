@@ -241,6 +241,10 @@ class SimulatedEffects:
 
         self.after(takes_s, site, end)
 
+    def new_rows(self, _site: JobSite, cycle: int) -> job_events.RowsCounted:
+        """Count the rows of a standing job: a site has a new one half of the time."""
+        return job_events.RowsCounted(cycle, self._fleet.rng.randrange(2))
+
     def _keep(self, site: JobSite, job: Job, round_: int, key: bytes) -> None:
         """Keep a vector for a secure sum."""
         if any(name == job.id and number < round_ for name, number, _ in site.secrets):

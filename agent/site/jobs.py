@@ -262,6 +262,8 @@ class SiteJobContext:
         if job.is_protected and self.is_older(site):
             return False
         member = self._swim.members().get(site)
+        if job.repeat and member and not member.record.features & Feature.STANDING_JOBS:
+            return False
         if job.trees and job.trees.has_fine_bins and member and not member.record.features & Feature.FINE_TREES:
             return False
         identity = self._identity_of(site)
@@ -418,6 +420,10 @@ class SiteJobs:
         whole = next((one for one, part in self._regions.items() if part == job.id), None)
         return job if whole is None else self.machines[whole].job
 
+    def cycle_of(self, job: Job) -> int:
+        """The present cycle of a standing job; 0 for any other job."""
+        return self.machines[job.id].cycle.number if job.repeat and job.id in self.machines else 0
+
     def is_whole(self, job: JobId) -> bool:
         """Whether this is a job from the catalog and not a region's part of one."""
         return job not in self._regions.values()
@@ -516,6 +522,8 @@ class SiteJobs:
         """If ``job`` has ended and is one more than ``jobs_kept``, delete the one that ended first."""
         machine = self.machines.get(job)
         if machine is None or not machine.is_settled or not self.is_whole(job):
+            return []
+        if machine.cycle.versions:  # a tombstone has no room for them
             return []
         self._ended.setdefault(job)
         if len(self._ended) <= self._jobs_kept:

@@ -188,6 +188,7 @@ class Site:
                 | Feature.SETTINGS
                 | Feature.PRIVACY
                 | Feature.FINE_TREES
+                | Feature.STANDING_JOBS
                 | (Feature.LAUNCHER if settings.has_launcher else 0)
                 | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)
             ),
@@ -860,6 +861,8 @@ class Site:
                     self.site_blobs.label(effect)
                 case job.ForgetBlob(digest):
                     self.site_blobs.forget(digest)
+                case job.VersionsChanged():
+                    self.site_blobs.update_models(now)
                 case job.Finished():
                     self._outbox.append(Noted(_job_summary(effect)))
                     self.site_blobs.update_models(now)

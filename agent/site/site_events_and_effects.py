@@ -533,6 +533,7 @@ SiteEffect = (
     | job.Train
     | job.Evaluate
     | job.Check
+    | job.CountRows
     | job.Work
     | job.ReleaseTrainer
     | job.SumEffect

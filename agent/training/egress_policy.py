@@ -8,6 +8,7 @@ what                       any job                                    under a fl
 an error                   its summary; the text stays (``withhold``)  the same
 names of columns           those of a line that is no row             only those that are no cell, each by itself
 warnings about formats     yes                                        not with noise
+new rows (standing jobs)   their number                               in steps of ten or more, up to what is asked
 an update                  as the trainer wrote it                    through the gate
 first parameters, exports  made beside the rows                       made by a process that has no row
 the check of an export     with the site's figures                    yes or no under secure sums; none with noise
@@ -28,6 +29,7 @@ from agent.wire.catalog_documents import Job
 from agent.wire.data_report import ColumnInfo
 
 SEE_LOG = "`atoll job logs` at that site says more"
+ROW_STEP_MIN = 10
 NUMBERED_MIN = 2
 """A row may well have the cells 0 and 1."""
 _FROM_CELLS = (NUMBERS, DATES, TEXT, EMPTY)
@@ -58,6 +60,11 @@ class EgressPolicy:
         if self.has_secure_sum and verdict.difference and not verdict.rows:  # it names a metric
             return Verdict("other results than the model that was evaluated")
         return verdict
+
+    def told_new_rows(self, rows: int, wanted: int) -> int:
+        """Return what may leave of the number of new rows; frequent exact counts would tell when each row came."""
+        step = max(ROW_STEP_MIN, wanted // 10)
+        return min(rows - rows % step, wanted) if self.is_guarded else rows
 
     def told_names(
         self, columns: Sequence[ColumnInfo], named: Container[str], *, are_all_allowed: bool = False

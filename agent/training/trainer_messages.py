@@ -65,6 +65,8 @@ class LocalData:
     """Whether the operator demands some protection for the data set (``agent.training.egress_policy``)."""
     needs_approval: bool = omitted(False)
     """Only code that this site has approved may run on the data."""
+    cycle: Counter = omitted(0)
+    """The cycle of a standing job; each takes the rows that have been added (``agent.workers.data.job_rows``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -310,6 +312,8 @@ class PrepareReply:
     """As in ``DataReport``."""
     image_size: Shape = ()
     """As in ``DataOutline``."""
+    new_rows: Counter = omitted(0)
+    """Rows that no earlier cycle of a standing job has had."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -285,6 +285,19 @@ class Privacy:
 
 
 NO_PRIVACY = Privacy()
+ROUNDS_MAX = 10_000
+"""Rounds of a job, in all its cycles together; each leaves a row at every site."""
+
+
+@dataclass(frozen=True, slots=True)
+class Repeat:
+    """When a standing job trains again (``agent.federation.rounds.new_rows``)."""
+
+    labels_new: Counter
+    """New rows that the sites must have together."""
+    hours_min: Annotated[float, Range(0.0, 87_600.0)]
+    """The shortest rest between two cycles."""
+    cycles_max: Annotated[int, Range(1, ROUNDS_MAX)]
 
 
 @dataclass(frozen=True, slots=True)
@@ -396,7 +409,9 @@ class Job(Body):
     trees: Trees | None = omitted(None)
     """The settings of the recipe ``trees``."""
     submitted_ms: Counter = omitted(0)
-    """With secure sums or epsilon: Unix time of the submission, which pausing does not change; 0: not known."""
+    """With secure sums, epsilon or ``publish``: Unix time of the submission, which pausing keeps; 0: not known."""
+    repeat: Repeat | None = omitted(None)
+    """Makes it a standing job, for which ``rounds`` and ``privacy.epsilon`` are those of one cycle."""
 
     @property
     def is_protected(self) -> bool:
@@ -408,6 +423,11 @@ class Job(Body):
     def is_quantized(self) -> bool:
         """Whether the sites' updates have fewer bits than float32 (``agent.workers.aggregation.quantized_updates``)."""
         return self.update_bits != UPDATE_BITS[0]
+
+    @property
+    def coverage_by(self) -> str:
+        """The metric that shows whether a round's evaluation lacks sites; empty if each has other sites by design."""
+        return "" if self.sites_per_round else "sites" if self.privacy.epsilon else "holdout"  # rows have noise
 
     @property
     def is_masked(self) -> bool:
@@ -427,6 +447,13 @@ class ProtectedJob:
     Older sites would ignore its fields and send plain updates. They cannot decode this form, not even as an
     ``UnknownDocument``, so they neither train, vote nor aggregate. Only sites with ``Feature.PRIVACY`` are sent it.
     """
+
+    job: Job
+
+
+@dataclass(frozen=True, slots=True)
+class StandingJob:
+    """How a ``Job`` with ``repeat`` is packed, for the reasons of ``ProtectedJob``; see ``Feature.STANDING_JOBS``."""
 
     job: Job
 

@@ -209,6 +209,8 @@ class Feature(IntFlag):
     """It knows ``Trees.has_fine_bins`` and ``Trees.class_weights``."""
     LAUNCHER = 8192
     """It trains on the hosts of an engine, so its rounds may wait in a queue."""
+    STANDING_JOBS = 16384
+    """It reads a ``StandingJob``, and takes a job's model through the rollout of its deployment."""
 
 
 @dataclass(frozen=True, slots=True)

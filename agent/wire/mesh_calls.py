@@ -351,6 +351,8 @@ class Notice:
 
     The receiver answers ``Done``, and tells other sites once it has read the end from the register.
     """
+    count_for: Counter = omitted(0)
+    """No invitation either: the aggregator of a standing job asks for the rows that would be new in this cycle."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -388,6 +390,10 @@ class NoticeReply:
     """In a job with secure sums, if the notice has no epoch: the parameters for which this site will offer no key."""
     is_queued: bool = omitted(False)
     """The site waits for its engine to provide hosts. ``done`` then only shows that the site is not hung."""
+    new_rows: Counter = omitted(0)
+    """The answer to ``count_for``; see ``EgressPolicy.told_new_rows``."""
+    is_spent: bool = omitted(False)
+    """The data set's privacy budget does not cover that cycle."""
 
 
 @dataclass(frozen=True, slots=True)

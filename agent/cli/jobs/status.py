@@ -81,7 +81,7 @@ def show(args: argparse.Namespace) -> int:
     )
     for line in (*_outcome(answer), *_settings(answer)):
         print(line)
-    print("rows: those that each site had when it first trained; later ones need a new job")
+    print(_rows(answer.get("repeat")))
     print(f"committee: {clean(answer['committee'])}")
     _print_election(answer.get("election"))
     if answer["state"] not in ENDED:
@@ -114,6 +114,15 @@ def show(args: argparse.Namespace) -> int:
         _print_election(region.get("election"))
         _print_participants(region["participants"])
     return 0
+
+
+def _rows(repeat: dict[str, Any] | None) -> str:
+    if not repeat:
+        return "rows: those that each site had when it first trained; later ones need a new job"
+    return (
+        f"repeats: {repeat['cycle']} of at most {repeat['cycles_max']} cycles so far; the next needs"
+        f" {repeat['labels_new']} new rows and a rest of {repeat['hours_min']:g} h"
+    )
 
 
 def _settings(answer: dict[str, Any]) -> Iterator[str]:
@@ -232,7 +241,9 @@ def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
         )
     if answer["state"] != "finished" or answer.get("final", ...) is not None:
         return
-    if noise is None:
+    if answer.get("repeat") and (answer.get("privacy") or {}).get("secure_sum"):
+        why = "with secure sums, only the next cycle does that"
+    elif noise is None:
         why = "no site with data was available, or the code reports no metrics"
     elif noise:
         why = "with epsilon, only the built-in metrics of a classifier leave a site, and none has sent any"

@@ -162,7 +162,7 @@ class JobTrial:
             metrics = await self._evaluate(now.parameters)
             self._keep("final.safetensors", now.parameters)
             is_stalled = has_stalled(job, self.best, number, metrics)
-            best = better(self.best, number, NO_DIGEST, metrics, job.best)
+            best = better(self.best, number, NO_DIGEST, metrics, job.best, coverage_by="")
             if best is not self.best:
                 self.best = best
                 self._keep("best.safetensors", now.parameters)

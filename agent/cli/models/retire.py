@@ -69,6 +69,8 @@ def refuse_if_deployed(client: AdminClient, name: str, number: str) -> None:
                 if number == body.version
                 else f"atoll rollout status {name} shows the progress",
             )
+        if body.rollout is not None:
+            return  # sites that serve a job's version go back to an earlier one
     rows = client.get("/1/models", model=name)["models"]
     if any(row["deployed"] and (row["name"], row["version"]) == (name, number) for row in rows):
         raise UsageError(

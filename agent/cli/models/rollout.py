@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
-from agent.catalog.rollout import continued, is_rollout
+from agent.catalog.rollout import continued
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
@@ -58,7 +58,7 @@ def _established(client: AdminClient, present: Deployment | None) -> str:
     """The last version that was rolled out completely, as far as this site knows."""
     if present is None or not present.is_active:
         return ""
-    if not is_rollout(present):
+    if present.rollout is None:
         return present.version
     rows = client.get("/1/rollouts", model=present.model)["rollouts"]
     return str(rows[0]["established"]) if rows else present.version
@@ -76,13 +76,13 @@ def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
     rows = client.get("/1/rollouts", model=args.model)["rollouts"]
     if not rows or body is None:
         raise _no_rollout(args.model)
-    terms = body.rollout
+    terms, version = body.rollout, clean(rows[0]["version"])  # it may be that of a job
     assert isinstance(terms, Rollout)
     if not is_paused and args.again:
         terms = replace(terms, attempt=secrets.randbits(ATTEMPT_BITS))
     elif not is_paused and rows[0]["is_stopped"]:
         raise UsageError(
-            f"the rollout of {args.model}:{body.version} has failed",
+            f"the rollout of {args.model}:{version} has failed",
             why=str(rows[0]["here"]["reason"]),
             mend="push a corrected version, or try this one again with --again",
         )
@@ -90,13 +90,13 @@ def _change(args: argparse.Namespace, *, is_paused: bool) -> int:
     if changed != body:
         submit_bodies(client, load_signer(args), [changed])
     if args.json:
-        print_json({"model": body.model, "version": body.version, "is_paused": is_paused})
+        print_json({"model": body.model, "version": version, "is_paused": is_paused})
     elif changed == body:
         word = "paused already" if is_paused else "not paused"
-        print(f"the rollout of {args.model}:{body.version} is {word}")
+        print(f"the rollout of {args.model}:{version} is {word}")
     else:
         word = "is paused" if is_paused else "starts again" if args.again else "continues"
-        print(f"the rollout of {args.model}:{body.version} {word}")
+        print(f"the rollout of {args.model}:{version} {word}")
     return 0
 
 

@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Container, Coroutine, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
 
@@ -15,6 +15,7 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.drivers.mesh.gossip_transport import GossipSocket
 from agent.drivers.training.aggregation_process import WeightedUpdate
+from agent.drivers.training.new_row_counts import NewRowCounts
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.state import events as job
@@ -126,6 +127,9 @@ class EffectRunner:
         self.inference: Serving | None = None
         self.permissions: Callable[[Job], Container[str]] = lambda _: ("code", "data")
         """``Site.permissions``, set later."""
+        self.cycle_of: Callable[[Job], int] = lambda _: 0
+        """``SiteJobs.cycle_of``, set later."""
+        self._new_rows = NewRowCounts()
         self.tell_installer: Callable[[OrderInstaller | ReportHealth], None] = lambda _: None
         """``InstallerLink.tell``, set later."""
         self.on_documents: list[tuple[type[Body], Callable[[], object]]] = []
@@ -181,6 +185,8 @@ class EffectRunner:
                 self._run(self._evaluate(effect))
             case job.Check():
                 self._run(self._check(effect))
+            case job.CountRows():
+                self._run(self._count_rows(effect))
             case job.Initialise():
                 self._run(self._work(effect, self._initialise))
             case job.Aggregate():
@@ -358,7 +364,7 @@ class EffectRunner:
     async def _initialise(self, effect: job.Initialise) -> _Output:
         code = await self._code(effect.job)
         start = await self._path(Digest(effect.job.start) or None)
-        first = await self._trainers.initialise(effect.job, self._data(effect.job), code, start)
+        first = await self._trainers.initialise(effect.job, self._sample(effect.job), code, start)
         return _Output(first, is_temporary=False)
 
     async def _aggregate(self, effect: job.Aggregate) -> _Output:
@@ -396,7 +402,7 @@ class EffectRunner:
         the_job = effect.job
         parameters, code = await self._verified(effect.parameters), await self._code(the_job)
         model = await self._trainers.export(
-            the_job, parameters, self._data(the_job), code, effect.columns, effect.fallback
+            the_job, parameters, self._sample(the_job), code, effect.columns, effect.fallback
         )
         _log.info("job %s: ONNX model agrees with PyTorch within %.1e", the_job.id, model.error_max)
         # It is temporary: in the trainer's folder it would count against the code's limit.
@@ -413,12 +419,39 @@ class EffectRunner:
         allowed, bound = self.permissions(the_job), self.datasets.get(the_job.dataset)
         if "code" not in allowed:
             raise AttemptFailed(NOT_ALLOWED, summary=NOT_ALLOWED)
-        return bound.local_data() if bound is not None and "data" in allowed else None
+        if bound is None or "data" not in allowed:
+            return None
+        return replace(bound.local_data(), cycle=self.cycle_of(the_job))
+
+    def _sample(self, the_job: Job) -> LocalData | None:
+        """As ``_data``, for an aggregator, whose own data set may still be empty."""
+        data = self._data(the_job)
+        return None if self._new_rows.lacks_rows(the_job) else data
 
     def _required_data(self, the_job: Job) -> LocalData:
         if (data := self._data(the_job)) is None:
             raise AttemptFailed(f"the job may no longer use the data set {the_job.dataset!r}")
         return data
+
+    async def _count_rows(self, effect: job.CountRows) -> None:
+        """Find out whether this site can train in the next cycle; ends in ``RowsCounted``."""
+        the_job, cycle = effect.job, effect.cycle
+
+        def data() -> LocalData:
+            return replace(self._required_data(the_job), cycle=cycle)
+
+        async def read() -> int:
+            code = await self._code(the_job)
+            return await self._trainers.count_new_rows(the_job, data(), code)
+
+        try:
+            if why := await self.ledgers.why_no_cycle(the_job):
+                event = job.RowsCounted(cycle, 0, why, is_spent=True)
+            else:
+                event = job.RowsCounted(cycle, *await self._new_rows.count(the_job, data(), read))
+        except (AtollError, OSError) as error:
+            event = job.RowsCounted(cycle, 0, summary_of(error))
+        self._feed(JobEventReceived(the_job.id, event))
 
     async def _train(self, effect: job.Train) -> None:
         """Train one update; ends in ``Trained`` or ``AttemptEnded``."""

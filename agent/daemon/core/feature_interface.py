@@ -113,6 +113,7 @@ class Core:
         """Begin without features."""
         self.features: list[Feature] = []
         self.effect_runner.permissions = self.site.permissions
+        self.effect_runner.cycle_of = self.site.site_jobs.cycle_of
         self.reloading = Reloading(self.settings, self.config, self._reconfigure)
         self.away: Callable[[], list[tuple[Identity, Endpoint]]] = list
         """Sites that are no longer members because their certificates have expired; set by the feature ``trust``."""

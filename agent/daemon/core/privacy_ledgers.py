@@ -23,7 +23,7 @@ from agent.foundation.ids import JobId
 from agent.site.jobs import SiteJobs
 from agent.site.restored_state import VOTING_BARRED_KEY
 from agent.training.budget.accountant import gaussian, noise_for
-from agent.training.budget.ledger import Account, Ledger, OverBudget
+from agent.training.budget.ledger import CYCLE, Account, Ledger, OverBudget
 from agent.training.budget.noisy_counts import has_counts, noisy_evaluation, noisy_sums
 from agent.training.budget.plan import Plan, metrics_noise
 from agent.training.data_statistics.request import StatisticsRequest
@@ -123,9 +123,16 @@ class PrivacyLedgers:
         budgeted = (name for name, one in self._datasets.items() if one.privacy.epsilon_total)
         return [name for name in budgeted if self.ledger(name).is_in_doubt]
 
-    def _is_open(self, job: str) -> bool:
+    def _is_open(self, account: str) -> bool:
+        job, _, cycle = account.partition(CYCLE)
         machine = self._jobs.machines.get(JobId(job))
-        return machine is not None and not machine.is_over
+        if machine is None or machine.is_over:
+            return False
+        return not cycle or (cycle == str(machine.cycle.number) and not machine.is_resting)
+
+    async def why_no_cycle(self, job: Job) -> str:
+        """See ``Ledger.why_no_cycle``."""
+        return await asyncio.to_thread(self.ledger(job.dataset).why_no_cycle, job) if job.privacy.epsilon else ""
 
     async def _accounted(self, job: Job) -> Job:
         """Return the job under the name of the account that is charged.
@@ -133,9 +140,10 @@ class PrivacyLedgers:
         A region's job uses the account of the whole job. An account from before the operator's confirmation is closed,
         even if its job became known here only later.
         """
-        job = replace(job, id=self._jobs.whole_of(job).id)
+        whole = self._jobs.whole_of(job).id
+        job = replace(job, id=JobId(f"{whole}{CYCLE}{self._jobs.cycle_of(job)}") if job.repeat else whole)
         closed_s = self._closed_s.get(job.dataset) if job.privacy.epsilon else None
-        if closed_s is not None and self._submitted_s(job.id) < closed_s:
+        if closed_s is not None and self._submitted_s(whole) < closed_s:
             # On disk, because pausing a job of an older site gives it a new time.
             await self._change(job.dataset, lambda ledger: [ledger.close(job)])
         return job
@@ -231,7 +239,7 @@ class PrivacyLedgers:
         loss, is_in_doubt, now_s = self._loss, self.ledger(dataset).is_in_doubt, wall_s()
 
         def confirmed(ledger: Ledger) -> list[Account]:
-            known = self.jobs_with_epsilon(dataset) if is_in_doubt else []
+            known = self.cycles_with_epsilon(dataset) if is_in_doubt else []
             return ledger.confirm(spent, [one for one in known if self._is_open(one.id)])
 
         rows = [Put("meta", {"key": CONFIRMED_KEY + dataset, "value": loss})]
@@ -248,6 +256,14 @@ class PrivacyLedgers:
         jobs = (one.job for one in self._jobs.machines.values())
         private = (one for one in jobs if one.dataset == dataset and one.privacy.epsilon)
         return [one for one in private if self._jobs.is_whole(one.id)]
+
+    def cycles_with_epsilon(self, dataset: str) -> list[Job]:
+        """As ``jobs_with_epsilon``, with each cycle of a standing job as a job under the name of its account."""
+        found: list[Job] = []
+        for one in self.jobs_with_epsilon(dataset):
+            numbers = range(1, self._jobs.cycle_of(one) + 1) if one.repeat else ()
+            found += [replace(one, id=JobId(f"{one.id}{CYCLE}{number}")) for number in numbers] or [one]
+        return found
 
     async def _note_exact(self, dataset: str, job: Job | None, **counts: int) -> None:
         """Count a release without noise.

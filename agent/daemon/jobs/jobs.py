@@ -90,7 +90,8 @@ class AdminJobs:
         """Every training job of the catalog, as it was at most ``age_s`` ago.
 
         Keys of each: id, recipe, code (digest of the job's own, or empty), dataset,
-        state (``waiting`` | ``running`` | ``finished`` | ``failed`` | ``cancelled``), epoch, round (rounds committed),
+        state (``waiting`` | ``running`` | ``resting`` | ``finished`` | ``failed`` | ``cancelled``), epoch,
+        round (rounds committed),
         rounds, aggregator (site name or None), reason, metrics ({name: value}; the one that selects the best round
         first), mean_over_sites (the names of those that are not computed over all held-out rows), trained (share of
         this site's present training, or None), left_s (seconds until the job is over, or None).
@@ -132,7 +133,7 @@ class AdminJobs:
         above = None if region is None or region.value is None else region.value.above
         round_ = max(value.round if value else 0, above.round if above else 0)
         if machine.aggregation is not None and machine.aggregation.waiting_for:
-            reason = f"waiting for {machine.aggregation.waiting_for}"
+            reason = "; ".join(filter(None, (reason, f"waiting for {machine.aggregation.waiting_for}")))
         elif job.is_cancelled:
             reason = "" if value is None else value.reason
         elif job.is_paused and not machine.is_over:
@@ -151,7 +152,7 @@ class AdminJobs:
             "phase": state,
             "epoch": value.epoch if value else 0,
             "round": round_,
-            "rounds": job.rounds,
+            "rounds": machine.cycle.after + job.rounds,
             "reason": reason,
             "aggregator": self._name(value.aggregator) if value else None,
             "activity": machine.participant.activity,
@@ -291,6 +292,7 @@ class AdminJobs:
         published (name:version, or None). Also trained and left_s, and of the job's file: patience (or None),
         evaluate_only, start (a job's id, ``a file``, or None), rule, bad_sites_max (or None), update_bits, and
         metrics_noise (rows by which each count of a site is typically off; 0: no metrics leave; None: no epsilon).
+        A standing job has repeat: its keys, cycle (how many have begun), and versions (the last ones).
 
         Raises:
             NotFound: no such job; raised by the first step.
@@ -405,8 +407,10 @@ class AdminJobs:
                 f"an older Atoll runs at {self._some(older)}, so the bins tell apart only the first four digits of a"
                 " feature, which is too few for periods such as 202401, identifiers and times; upgrade it"
             )
-        if job.is_protected:
-            if older := self._without(Feature.PRIVACY, job.residency):
+        if job.repeat and job.privacy.epsilon:
+            found.append("each cycle costs the job's epsilon anew, until cycles_max or a data set's epsilon_total")
+        if job.is_protected or job.repeat:
+            if older := self._without(Feature.STANDING_JOBS if job.repeat else Feature.PRIVACY, job.residency):
                 found.append(
                     f"an older Atoll, which cannot read this job, runs at {self._some(older)}:"
                     " such a site takes no part and does not serve the result until it is upgraded"
@@ -432,6 +436,7 @@ class AdminJobs:
             if member.state == "alive"
             and member.record.status == "alive"
             and (member.record.features & Feature.PRIVACY or not is_protected)
+            and (member.record.features & Feature.STANDING_JOBS or not spec.repeat)
         ]
         if not (site.is_draining or site.site_jobs.barred_because):
             candidates.insert(0, (site.identity, site.swim.record))

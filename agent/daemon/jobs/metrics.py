@@ -1,6 +1,7 @@
 """A job's metrics and its result, as shown to the operator."""
 
 from collections.abc import Callable, Iterable
+from dataclasses import asdict
 
 from agent.daemon.api.json_bodies import Json
 from agent.federation.job_state_machine import JobMachine
@@ -23,6 +24,7 @@ SITES_SHOWN_MAX = 20
 def outcome(machine: JobMachine) -> Json:
     """The evaluation of the job's parameters, and the name under which its model is published."""
     job, value = machine.job, machine.value
+    versions = [version_name(job.id, one.cycle) for one in machine.cycle.versions] if job.repeat else []
     settings = {
         "patience": job.patience or None,
         "evaluate_only": job.evaluate_only,
@@ -33,16 +35,17 @@ def outcome(machine: JobMachine) -> Json:
         "bad_sites_max": job.bad_sites_max or None,
         "update_bits": job.update_bits,
         "metrics_noise": _noise(job),
+        "repeat": job.repeat and {**asdict(job.repeat), "cycle": machine.cycle.number, "versions": versions},
     }
     if value is None:
         return {**settings, "final": None, "best": None, "best_unknown": "", "published": None, "mean_over_sites": []}
-    is_published = job.publish and value.exported is not None and not job.is_cancelled
+    is_published = job.publish and value.exported is not None and (versions or not job.is_cancelled)
     return {
         **settings,
         "final": _evaluation(job, value.final),
         "best": _evaluation(job, value.best),
         "best_unknown": _unknown_best(machine),
-        "published": f"{job.publish}:{version_name(job.id)}" if is_published else None,
+        "published": f"{job.publish}:{versions[-1] if versions else version_name(job.id)}" if is_published else None,
         "mean_over_sites": mean_over_sites(machine),
     }
 
@@ -161,7 +164,9 @@ def underway(machine: JobMachine, site_jobs: SiteJobs, now: float) -> Json:
     is_running = value is not None and value.state == "running" and not is_stopped
     return {
         "trained": None if progress is None or progress.is_guess or machine.is_over else progress.done,
-        "left_s": machine.time_left.left_s(job.rounds, now) if is_running else None,
+        "left_s": machine.time_left.left_s(job.rounds + (machine.cycle.after if job.repeat else 0), now)
+        if is_running
+        else None,
     }
 
 

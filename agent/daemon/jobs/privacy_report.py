@@ -32,7 +32,7 @@ from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
-from agent.training.budget.accountant import epsilon_of
+from agent.training.budget.accountant import add, epsilon_of
 from agent.training.budget.ledger import Account, Ledger, protection_of
 from agent.training.budget.plan import epsilon_max
 from agent.wire.catalog_documents import EPSILON_MAX, Job
@@ -71,7 +71,7 @@ class AdminPrivacy:
 
     def _described(self, ledger: Ledger) -> Json:
         accounts = sorted(ledger.accounts.values(), key=lambda one: one.first_s)
-        jobs = self._ledgers.jobs_with_epsilon(ledger.dataset) if ledger.is_in_doubt else []
+        jobs = self._ledgers.cycles_with_epsilon(ledger.dataset) if ledger.is_in_doubt else []
         delta = ledger.floor.delta
         unknown = [(one, _cost(one, delta)) for one in jobs if ledger.may_lack(one)]
         return {
@@ -99,7 +99,10 @@ class AdminPrivacy:
         if dataset not in self._ledgers.names():
             return {}
         ledger = self._ledgers.ledger(dataset)
-        account = ledger.accounts.get(str(arguments.get("job")), Account("", "", 0.0, 0.0))
+        cycles = ledger.accounts_of(str(arguments.get("job")))
+        updates, evaluations = sum(one.updates for one in cycles), sum(one.evaluations for one in cycles)
+        spent, is_exact = add(*(one.spent for one in cycles)), any(one.is_exact for one in cycles)
+        account = Account("", "", 0.0, 0.0, updates, evaluations, spent=spent, is_exact=is_exact)
         known = _budget(ledger) | _account(account, ledger)
         return {key: known[key] for key in (*_NUMBERS, "is_in_doubt")}
 
@@ -118,7 +121,8 @@ class AdminPrivacy:
             if job.privacy.epsilon or job.privacy.secure_sum:
                 self._last = progress, monotonic_s(), sites
         keys = {key: one for key, one in asdict(job.privacy).items() if key != "rounds"}
-        return {**keys, "protection": protection_of(job.privacy), "sites": sites}
+        each = " in each cycle" if job.repeat and job.privacy.epsilon else ""
+        return {**keys, "protection": protection_of(job.privacy) + each, "sites": sites}
 
     async def warning(self, job: Job) -> str:
         """For the author of a new job: the sites whose budget it may exceed; empty if none is known.

@@ -125,10 +125,10 @@ class AdminJobResults:
             return ()
 
     def _ended(self, machine: JobMachine) -> JobValue:
-        """The register's value, if the job is over, has a result, and this site may hold it."""
+        """The register's value, if the job is over or rests, has a result, and this site may hold it."""
         job, value = machine.job, machine.value
-        if not machine.is_over:
-            done = 0 if value is None else value.round
+        if not machine.is_over and not (job.repeat and machine.is_resting and machine.cycle.number):
+            done = 0 if value is None else value.round - value.cycle.after
             raise Refused(
                 f"{job.id} is not over: {done} of {job.rounds} rounds are done",
                 mend=f"atoll job watch {job.id} follows it to its end",

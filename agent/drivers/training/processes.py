@@ -425,6 +425,15 @@ class Trainers:
             request = LoadCheckRequest(is_made_up)
             return await trainer.ask(request, expect=LoadCheckReply, timeout_s=PREPARE_S_MAX)
 
+    async def count_new_rows(self, job: Job, data: LocalData, code: JobFiles | None) -> int:
+        """Return how many rows a standing job has not had before ``data.cycle``; none of its own code runs.
+
+        Raises:
+            AttemptFailed: the data cannot be read.
+        """
+        async with self._single_use_trainer(job, data, code, is_loaded=False) as trainer:
+            return trainer.new_rows
+
     async def build(self, job: Job, code: JobFiles, data: LocalData | None = None) -> LoadReply:
         """Build the model once in a separate process, and tell what kind it is.
 

@@ -146,7 +146,7 @@ class JobTrainer:
         if len(workers) > 1:
             for one in workers:
                 one.idle_looks = WAITING_LOOKS
-        self.samples = self.holdout = 0
+        self.samples = self.holdout = self.new_rows = 0
         self.loaded = LoadReply()
         self.has_independent_rows = False
         """It is known that ``load`` converts each row by itself."""
@@ -217,7 +217,7 @@ class JobTrainer:
                 replace(request, row_files=len(rows)), [*code, *rows], expect=PrepareReply, timeout_s=PREPARE_S_MAX
             )
         self._rows_change = reply.rows
-        self.samples, self.holdout = reply.samples, reply.holdout
+        self.samples, self.holdout, self.new_rows = reply.samples, reply.holdout, reply.new_rows
         self._columns, self._image_size = reply.columns, reply.image_size
 
     async def report(self, policy: EgressPolicy, *, has_gpu: bool) -> DataReport:

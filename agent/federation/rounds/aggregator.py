@@ -3,6 +3,7 @@
 Phases, and what leads from one to the next:
 
     waiting      -- new parameters of the whole job, or it is cut off --> securing | committing
+    resting      -- a standing job has enough new rows, or no budget ---> committing
     initialising -- the first parameters are made ----------------------> securing
     collecting   -- enough updates are here ----------------------------> averaging
     collecting   -- the same, in a job that only evaluates -------------> securing
@@ -52,6 +53,7 @@ from agent.federation.rounds.evaluation import (
     of_only_round,
 )
 from agent.federation.rounds.job_failure_conditions import StalledRound, ends_at_s, over_because
+from agent.federation.rounds.new_rows import RowPoll
 from agent.federation.rounds.participant_count import ParticipantCount
 from agent.federation.rounds.region_job_bridge import Plan, WholeJobLink
 from agent.federation.rounds.sampling import sum_order
@@ -94,9 +96,11 @@ from agent.federation.state.job_register_transitions import (
     LeftOut,
     Metrics,
     adopt_above,
+    begin_cycle,
     better,
     blob_digest,
     commit_round,
+    end_cycle,
     fail,
     finish,
     go_on_alone,
@@ -137,7 +141,16 @@ FAILED_EPOCHS_MAX = 8
 """After this many aggregators in a row have failed to make the first parameters, the job fails: its recipe is at
 fault."""
 Phase = Literal[
-    "waiting", "initialising", "collecting", "averaging", "exporting", "securing", "committing", "resigned", "summing"
+    "waiting",
+    "initialising",
+    "collecting",
+    "averaging",
+    "exporting",
+    "securing",
+    "committing",
+    "resigned",
+    "summing",
+    "resting",
 ]
 Work = Literal["initialise", "aggregate", "sum ranges", "join ranges", "export"]
 EMPTY_SAMPLED_ROUNDS_MAX = 3
@@ -184,6 +197,7 @@ class Aggregator:
         self.sum = SumCollection(env, parts.register, parts.blob_pins, parts.range_worker, parts.sums, self)
         self._participants = ParticipantCount(env, parts.sums.gave_up_on, self._consider)
         self._export_check = EvaluationRequests(env, parts.evaluator, self._finish)
+        self._row_poll = RowPoll(env, parts.evaluator.row_counter, self._rested)
         self.epoch = value.epoch
         self.phase: Phase = "collecting"
         self._waiting_for = ""
@@ -229,6 +243,8 @@ class Aggregator:
     @property
     def waiting_for(self) -> str:
         """What the round waits for, shown to the operator; empty if the aggregator is at work itself."""
+        if self.phase == "resting":
+            return self._row_poll.waiting_for
         return self.sum.waiting_for if self.phase == "summing" else self._waiting_for
 
     @property
@@ -254,6 +270,10 @@ class Aggregator:
             self.sum.begin(value, now)
         elif plan != "collect":
             self._between_rounds(plan, now)
+        elif value.state == "resting":
+            self.phase = "resting"
+            self._cohort.open(now)
+            self._row_poll.begin(value, now)
         elif value.parameters is None:
             self._start("initialise", now)
         elif value.state == "exporting":
@@ -276,6 +296,15 @@ class Aggregator:
         self._evaluation.stop()
         self._export_check.stop()
         self._successor_search.stop()
+        self._row_poll.stop()
+
+    def _rested(self, ends_because: str, now: float) -> None:
+        if self.phase != "resting":
+            return
+        if ends_because:
+            self._fail_job(ends_because, now)
+        else:
+            self._commit(begin_cycle(self._value.cycle.number + 1, self.epoch, self._outbox.operation()), now)
 
     def _check_dates(self, now: float) -> None:
         """Fail the job if its end date has passed, or if it has not begun in time."""
@@ -332,7 +361,9 @@ class Aggregator:
             value = self._value
             assert value.parameters is not None, "a round was committed"
             metrics, _ = evaluation.combined()
-            best = better(value.best, value.round, value.parameters, metrics, self._job.best)
+            best = better(
+                value.best, value.round, value.parameters, metrics, self._job.best, coverage_by=self._job.coverage_by
+            )
             self._export(result_of(self._job, best, value.parameters), now)
         digest, size = self._exported or (None, 0)
         is_exported = not self._job.publish or digest or self._not_exported_because
@@ -358,8 +389,20 @@ class Aggregator:
                 digest, size, reason = None, 0, f"no model was published: {why}"
         by_site = self._evaluations_stored(evaluation.by_site)
         change = finish(
-            digest, size, self.epoch, self._outbox.operation(), metrics, reason, self._job.best, by_site, findings
+            digest,
+            size,
+            self.epoch,
+            self._outbox.operation(),
+            metrics,
+            reason,
+            self._job.best,
+            by_site,
+            findings,
+            coverage_by=self._job.coverage_by,
         )
+        if self._job.repeat:
+            unix_ms = max(0, int(1000 * self._context.unix_s(now)))
+            change = together(change, end_cycle(self._job, unix_ms, self.epoch, self._outbox.operation()))
         if named := tuple(one for one in (digest, by_site) if one is not None):
             self._secure(named, change, now)
         else:
@@ -816,10 +859,14 @@ class Aggregator:
                 counts=summed.counts if self._whole_job else None,
                 data=summed.record.data,
             )
-        metrics = () if self._whole_job else metrics_of_round(content).metrics
+        # A cycle does not compete with the result of the one before it.
+        metrics = () if self._whole_job or value.round == value.cycle.after else metrics_of_round(content).metrics
+        if metrics and self._job.coverage_by == "sites" and not self._job.regions:
+            metrics += (("sites", float(sum(not one.round for one in content.entries))),)
         is_stalled = has_stalled(self._job, value.best, value.round, metrics)
-        rounds = round_ if is_stalled else self._job.rounds
-        kept = carried if round_ < rounds else None  # no round follows the last
+        rounds = round_ if is_stalled else value.cycle.after + self._job.rounds
+        goes_on = self._job.repeat and value.cycle.number < self._job.repeat.cycles_max
+        kept = carried if round_ < rounds or goes_on else None  # no round follows the last
         content = whole = replace(content, carried=kept)
         data = pack(content)
         if len(data) > MESH_BODY_BYTES_MAX:  # no site could read it: many sites, many metrics
@@ -841,6 +888,7 @@ class Aggregator:
             samples=max(1, sum(one.samples for one in content.entries)),
             metrics=metrics,
             best_by=self._job.best,
+            coverage_by=self._job.coverage_by,
         )
         by_site = None
         if self._job.evaluate_only:  # the sites have evaluated the result already
@@ -1035,6 +1083,7 @@ class Aggregator:
         self._evaluation.woke(now)
         self._export_check.woke(now)
         self._successor_search.woke(now)
+        self._row_poll.woke(now)
         for timer, at in list(self._timers.items()):
             if now >= at and self._timers.get(timer) == at:
                 del self._timers[timer]
@@ -1071,6 +1120,7 @@ class Aggregator:
             self._evaluation.wake_at(),
             self._export_check.wake_at(),
             self._successor_search.wake_at(),
+            self._row_poll.wake_at(),
             self.sum.wake_at(),
             *self._timers.values(),
         )

@@ -1,7 +1,7 @@
 """When a job with ``patience`` stops before its last round, and which parameters are its result.
 
 Both follow from the register and from the metrics of the round that is being committed, and the stop is part of that
-commit. So a successor of the aggregator decides alike, and the register needs no field that older members would drop.
+commit. So a successor of the aggregator decides alike.
 
 Sites evaluate a round's parameters when they begin the next round. A job therefore makes one round more than the stop
 needs, and that round is evaluated at the end and may still be the best.
@@ -17,11 +17,12 @@ _ANY = Digest(b"")
 def has_stalled(job: Job, best: Evaluation | None, round_: int, metrics: Metrics) -> bool:
     """Whether ``patience`` rounds up to ``round_``, which has these ``metrics``, were no better than ``best``.
 
-    A round without the deciding metric, such as one of late updates only, stops no job.
+    A round without the deciding metric, such as one of late updates only, stops no job. Nor does the first
+    that lacks some of the best round's rows.
     """
     if not job.patience or best is None or better(None, round_, _ANY, metrics, job.best) is None:
         return False
-    is_worse = better(best, round_, _ANY, metrics, job.best) is best
+    is_worse = better(best, round_, _ANY, metrics, job.best, coverage_by=job.coverage_by) is best
     return is_worse and round_ - best.round >= job.patience
 
 

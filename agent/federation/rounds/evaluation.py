@@ -15,6 +15,7 @@ from heapq import heappop, heappush
 from typing import Annotated
 
 from agent.bundles.answer_checks import FALLBACKS, GENERATED, HELD_OUT
+from agent.federation.rounds.new_rows import RowCounter
 from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.rounds.sum_outcome import SumOutcome
 from agent.federation.state.effect_queue import JobEnv
@@ -107,6 +108,7 @@ class Evaluator:
         ``sums`` is given if the job has secure sums; no metric is told then.
         """
         self._sums = sums
+        self.row_counter = RowCounter(env)
         self._job, _, self._outbox, self._context = env
         self._sources, self._regional = sources, regional
         self._asked: tuple[Digest, Digest | None] | None = None
@@ -120,6 +122,9 @@ class Evaluator:
         """Answer with the result, or start the evaluation and say that it is under way."""
         if reason := self._context.refusal(self._job):
             return NoticeReply(participates=False, reason=reason[:400])
+        if model is None and self._sums is not None and self._job.repeat:
+            # The next cycle begins with a sum from these parameters, and a site joins only one.
+            return NoticeReply(participates=True)
         if model is not None:
             if model not in self._models and len(self._models) >= MODELS_MAX:
                 return NoticeReply(True, "too many files were offered", verdict="failed")
@@ -181,6 +186,11 @@ class Evaluator:
         """The job is over: forget the files, unless the register names one."""
         self._asked, self._missing = None, set()
         self._outbox.emit(*(ForgetBlob(one) for one in self._models if self._context.is_held(one)))
+
+    def end_cycle(self) -> None:
+        """As ``end``, and take the files of the next cycle."""
+        self.end()
+        self._models.clear()
 
 
 class EvaluationRequests:

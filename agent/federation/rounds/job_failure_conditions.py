@@ -30,7 +30,7 @@ REASONS_MAX = 3
 
 def ends_at_s(job: Job, value: JobValue) -> float:
     """Unix time at which the job fails unless it has moved on; ``NEVER`` if it has no such date."""
-    if value.state != "running":
+    if value.state not in ("running", "resting"):
         return NEVER
     begin_by = job.begin_by_s if value.round == 0 else 0
     return min((at for at in (begin_by, job.end_by_s) if at), default=NEVER)
@@ -43,7 +43,7 @@ def over_because(job: Job, value: JobValue, unix_s: float) -> str:
         return ""
     day = datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%d %H:%M UTC")
     if at == job.end_by_s:
-        return f"its end date, {day}, has passed after {value.round} of {job.rounds} rounds"
+        return f"its end date, {day}, has passed after {value.round} of {value.cycle.after + job.rounds} rounds"
     return f"no round was made by {day}, its latest start date"
 
 

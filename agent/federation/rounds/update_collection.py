@@ -188,7 +188,8 @@ class Cohort:
         if self._job.is_protected and self._context.is_older(site):
             entry = CohortMember("out", site, reason="its Atoll is too old for this job; upgrade it")
         elif not self._context.may_hold(self._job, site):
-            entry = CohortMember("out", site, reason="its jurisdiction is not allowed")
+            or_older = ", or its Atoll is too old for this job" if self._job.repeat else ""
+            entry = CohortMember("out", site, reason=f"its jurisdiction is not allowed{or_older}")
         elif site == self._me:
             reason = self._context.refusal(self._job)
             awaits_approval = bool(reason) and self._context.awaits_approval(self._job)

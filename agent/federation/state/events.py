@@ -208,6 +208,18 @@ class Unmasked:
 
 
 @dataclass(frozen=True, slots=True)
+class RowsCounted:
+    """The result of ``CountRows``, as other sites may see it."""
+
+    cycle: int
+    rows: int = 0
+    reason: str = ""
+    """Why this site could not train in that cycle; empty if it could."""
+    is_spent: bool = False
+    """The reason is its privacy budget."""
+
+
+@dataclass(frozen=True, slots=True)
 class Persisted:
     """The rows of the ``Persist`` with this token are durable."""
 
@@ -309,6 +321,7 @@ JobEvent = (
     | AttemptEnded
     | Evaluated
     | Checked
+    | RowsCounted
     | WorkDone
     | WorkFailed
     | Persisted
@@ -416,6 +429,14 @@ class Train:
     """Control variates of the round before, if the job corrects the sites' steps by them."""
     whole_round: int = 0
     """In a region, which counts its own rounds: the whole job's round that the update is for."""
+
+
+@dataclass(frozen=True, slots=True)
+class CountRows:
+    """Count the rows that would be new in this cycle of a standing job: ``RowsCounted`` follows."""
+
+    job: Job
+    cycle: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -623,6 +644,11 @@ class Tell:
 
 
 @dataclass(frozen=True, slots=True)
+class VersionsChanged:
+    """A standing job has published a version."""
+
+
+@dataclass(frozen=True, slots=True)
 class Finished:
     """The job is over (finished, failed or cancelled); ``exported`` is published if given."""
 
@@ -651,12 +677,14 @@ JobEffect = (
     | Train
     | Evaluate
     | Check
+    | CountRows
     | CarryRemainder
     | Work
     | ReleaseTrainer
     | Progressed
     | Doubt
     | Tell
+    | VersionsChanged
     | Finished
     | SumEffect
 )

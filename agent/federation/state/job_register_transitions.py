@@ -11,7 +11,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import accumulate
-from math import inf, sqrt
+from math import inf, isclose, sqrt
+from sys import float_info
 from typing import Annotated, Final, Literal
 
 from agent.bundles.answer_checks import AnswerForm, CheckedRows
@@ -42,9 +43,13 @@ ONE_FIELD = b"\x91"
 
 Operation = Annotated[bytes, AtMost(48)]
 Metrics = tuple[tuple[str, float], ...]
-State = Literal["running", "exporting", "finished", "failed"]
+State = Literal["running", "exporting", "resting", "finished", "failed"]
 ENDED: Final[tuple[State, ...]] = ("finished", "failed")
-_RANK: dict[str, int] = {"running": 0, "exporting": 1, "finished": 2, "failed": 2}
+_RANK: dict[str, int] = {"running": 0, "exporting": 1, "resting": 2, "finished": 3, "failed": 3}
+VERSIONS_KEPT = 4
+"""Published versions that a standing job's register has room for."""
+SAME_ROWS = 0.02
+"""Hold-outs that differ by at most this share count as the same: in a large fleet some site is always missing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +117,8 @@ class Evaluation:
     by_site: BlobDigest | None = omitted(None)
     """Digest of each site's metrics (``SiteEvaluations``); set for the last parameters only."""
     findings: Findings = omitted(NO_FINDINGS)
+    rival: Annotated[tuple[float, ...], AtMost(3)] = omitted(())
+    """Of the best round: held-out rows and score of a later one that was evaluated on fewer rows (``better``)."""
 
     @property
     def all_metrics(self) -> Metrics:
@@ -161,6 +168,34 @@ class OpenSum:
 
 
 @dataclass(frozen=True, slots=True)
+class CycleVersion:
+    """The model that one cycle has published."""
+
+    cycle: Counter
+    round: Counter
+    model: BlobDigest
+    bytes: Counter
+    published_ms: Counter
+
+
+@dataclass(frozen=True, slots=True)
+class Cycle:
+    """How far a standing job is. Its rounds are numbered through all cycles."""
+
+    number: Counter = 0
+    """Cycles that have begun; always 0 in other jobs."""
+    after: Counter = 0
+    """Rounds that were committed before the last of them."""
+    ended_ms: Counter = 0
+    """Unix time at which a cycle last ended."""
+    versions: Annotated[tuple[CycleVersion, ...], AtMost(VERSIONS_KEPT)] = ()
+    """The newest come last."""
+
+
+NO_CYCLE: Final = Cycle()
+
+
+@dataclass(frozen=True, slots=True)
 class JobValue:
     """The register's value: who aggregates, how far the job is, and digests of what was decided."""
 
@@ -178,7 +213,7 @@ class JobValue:
     """The ONNX model, when finished and the job publishes one."""
     exported_bytes: Counter
     reason: Annotated[str, AtMost(400)]
-    """Why it failed; empty otherwise."""
+    """Why it failed, or why a standing job has ended or its last cycle has published nothing."""
     operations: Annotated[tuple[Operation, ...], AtMost(OPERATIONS_KEPT)]
     roster: CommitteeRoster | None = omitted(None)
     """The sites that hold the register; None: the committee that the job's document names."""
@@ -194,6 +229,7 @@ class JobValue:
     """Evaluation of the last parameters; None while the job runs, or if no site could evaluate them."""
     sum: OpenSum | None = omitted(None)
     """None until the cohort of a secure sum is committed."""
+    cycle: Cycle = omitted(NO_CYCLE)
 
     @property
     def progress(self) -> tuple[int, ...]:
@@ -206,7 +242,7 @@ class JobValue:
         is_begun, up = self.parameters is not None, self.above
         above = (-1, -1, 0) if up is None else (up.recoveries, up.round, up.alone_from)
         step = 0 if self.sum is None else 1 + bool(self.sum.survivors)
-        return (self.recoveries, self.round, _RANK[self.state], is_begun, *above, step)
+        return (self.recoveries, self.round, self.cycle.number, _RANK[self.state], is_begun, *above, step)
 
     @property
     def all_recoveries(self) -> int:
@@ -358,7 +394,8 @@ def claim(job: Job, me: SiteId, expected_epoch: int, operation: bytes) -> Change
     def change(value: bytes | None) -> bytes | Refusal:
         now = decode(value)
         if now is None:
-            return encode_value(JobValue(job.id, 1, me, 0, None, None, "running", None, 0, "", (operation,)))
+            state: State = "resting" if job.repeat else "running"
+            return encode_value(JobValue(job.id, 1, me, 0, None, None, state, None, 0, "", (operation,)))
         if operation in now.operations:
             return encode_value(now)
         if now.state in ENDED:
@@ -408,6 +445,7 @@ def commit_round(
     samples: int = 0,
     metrics: Metrics = (),
     best_by: str = "",
+    coverage_by: str = "holdout",
 ) -> Change:
     """Move from ``round_ - 1`` to ``round_`` committed rounds; the last one ends the training.
 
@@ -424,6 +462,7 @@ def commit_round(
         samples: number of samples of a region's round.
         metrics: those of ``base`` over the hold-outs of the sites that were counted.
         best_by: ``Job.best``.
+        coverage_by: ``Job.coverage_by``.
     """
 
     def apply(now: JobValue) -> JobValue | str:
@@ -443,7 +482,7 @@ def commit_round(
             state=state,
             carried=carried,
             above=above,
-            best=better(now.best, round_ - 1, base, metrics, best_by),
+            best=better(now.best, round_ - 1, base, metrics, best_by, coverage_by=coverage_by),
             sum=None,
         )
 
@@ -451,14 +490,38 @@ def commit_round(
 
 
 def better(
-    best: Evaluation | None, round_: int, parameters: Digest, metrics: Metrics, best_by: str = ""
+    best: Evaluation | None,
+    round_: int,
+    parameters: Digest,
+    metrics: Metrics,
+    best_by: str = "",
+    *,
+    coverage_by: str = "holdout",
 ) -> Evaluation | None:
-    """Return the better of the best so far and the result of ``round_``; the earlier one wins a tie."""
+    """Return the better of the best so far and the result of ``round_``; the earlier one wins a tie.
+
+    Scores on different hold-outs cannot be compared, since the hard rows may be the missing ones. So the round with
+    more rows wins. As a site may be gone for good, a round with fewer still wins if it beats both the best and an
+    earlier round with as few. ``coverage_by``: see ``Job``.
+    """
     new = evaluation(round_, parameters, metrics)
     if not round_ or (rank := _rank(new, best_by)) is None:  # the first parameters are untrained
         return best
-    before = None if best is None else _rank(best, best_by)
-    return new if before is None or rank > before else best
+    if best is None or (before := _rank(best, best_by)) is None:
+        return new
+    rows, rows_before = (dict(one.all_metrics).get(coverage_by, 0.0) for one in (new, best))
+    if _are_same_rows(rows, rows_before):
+        return new if rank > before else best
+    if rows > rows_before:
+        return new
+    if best.rival and _are_same_rows(rows, best.rival[0]):
+        return new if rank > max(before, best.rival[1:]) else best
+    return replace(best, rival=(rows, *rank))
+
+
+def _are_same_rows(one: float, other: float) -> bool:
+    """Whether two hold-outs count as the same; so they do if the size of one is not known."""
+    return not (one and other) or isclose(one, other, rel_tol=SAME_ROWS)
 
 
 def _rank(one: Evaluation, best_by: str) -> tuple[float, ...] | None:
@@ -470,7 +533,7 @@ def _rank(one: Evaluation, best_by: str) -> tuple[float, ...] | None:
     loss = known.get("loss", known.get("mse", inf))  # the loss of the default training for numbers
     if "accuracy" not in known and loss == inf:
         return None
-    return known.get("accuracy", -1.0), -loss
+    return known.get("accuracy", -1.0), -min(loss, float_info.max)  # a register holds no infinity
 
 
 def adopt_above(above: Above, epoch: int, operation: bytes) -> Change:
@@ -513,6 +576,8 @@ def finish(
     best_by: str = "",
     by_site: Digest | None = None,
     findings: Findings = NO_FINDINGS,
+    *,
+    coverage_by: str = "holdout",
 ) -> Change:
     """End the job after its last round.
 
@@ -526,6 +591,7 @@ def finish(
         best_by: ``Job.best``.
         by_site: the blob with each site's metrics.
         findings: kept with ``metrics``.
+        coverage_by: ``Job.coverage_by``.
     """
 
     def apply(now: JobValue) -> JobValue | str:
@@ -543,8 +609,42 @@ def finish(
             exported_bytes=exported_bytes,
             final=final,
             sum=None,
-            best=better(now.best, now.round, now.parameters, metrics, best_by),
+            best=better(now.best, now.round, now.parameters, metrics, best_by, coverage_by=coverage_by),
         )
+
+    return _fenced(epoch, operation, apply)
+
+
+def begin_cycle(number: int, epoch: int, operation: bytes) -> Change:
+    """Let a standing job go on from its last parameters."""
+
+    def apply(now: JobValue) -> JobValue | str:
+        if now.state != "resting" or now.cycle.number != number - 1:
+            return f"the job is {now.state} in cycle {now.cycle.number}"
+        cycle = replace(now.cycle, number=number, after=now.round)
+        return _with(now, operation, state="running", cycle=cycle, reason="", best=None, final=None)
+
+    return _fenced(epoch, operation, apply)
+
+
+def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
+    """Turn the end of a standing job into a rest; only ``together`` with ``finish``.
+
+    A job that has published before outlives a cycle that could not.
+    """
+
+    def apply(now: JobValue) -> JobValue:
+        assert job.repeat is not None, "only standing jobs have cycles"
+        versions = now.cycle.versions
+        if now.exported is not None:
+            at_ms = max([unix_ms, *(one.published_ms + 1 for one in versions)])  # aggregators' clocks differ
+            versions += (CycleVersion(now.cycle.number, now.round, now.exported, now.exported_bytes, at_ms),)
+        cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:])
+        if versions:
+            now = replace(now, exported=versions[-1].model, exported_bytes=versions[-1].bytes)
+        if cycle.number >= job.repeat.cycles_max or (now.reason and not versions):
+            return _with(now, operation, cycle=cycle, reason=now.reason or "its last cycle is done (cycles_max)")
+        return _with(now, operation, cycle=cycle, state="resting")
 
     return _fenced(epoch, operation, apply)
 
@@ -560,12 +660,13 @@ def together(first: Change, second: Change) -> Change:
 
 
 def fail(reason: str, epoch: int, operation: bytes) -> Change:
-    """End the job without a result."""
+    """End the job without a further result; between two cycles, that is no failure."""
 
     def apply(now: JobValue) -> JobValue | str:
         if now.state in ENDED:
             return f"the job has {now.state}"
-        return _with(now, operation, state="failed", reason=reason[:400], sum=None)
+        state = "finished" if now.state == "resting" and now.round else "failed"
+        return _with(now, operation, state=state, reason=reason[:400], sum=None)
 
     return _fenced(epoch, operation, apply)
 

@@ -12,7 +12,7 @@ from agent.membership.swim import Swim
 from agent.serving.named.model_names import load_version
 from agent.site.jobs import SiteJobs
 from agent.site.models.blob_search import Leads
-from agent.site.models.trained_versions import version_name
+from agent.site.models.trained_versions import version_names
 from agent.site.models.version_selection import ModelVersions
 from agent.wire.catalog_documents import Deployment, Job, ModelVersion
 from agent.wire.gateway_control_messages import model_key
@@ -57,7 +57,7 @@ class BlobLeads:
     def _publisher(self, version: ModelVersion) -> Job | None:
         """The job that has published a version, if one has."""
         jobs = (one for one in self._catalog.of_kind(Job) if one.publish == version.name)
-        named = ((one, version_name(one.id)) for one in jobs)
+        named = ((one, name) for one in jobs for name in version_names(one, self._site_jobs))
         return next((one for one, name in named if version.version in (name, load_version(name))), None)
 
     def _keepers(self, job: Job) -> tuple[SiteId, ...]:

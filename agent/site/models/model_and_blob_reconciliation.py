@@ -37,7 +37,7 @@ from agent.site.models.blob_search import BlobSearch
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.rollouts import Rollouts
-from agent.site.models.trained_versions import load_versions
+from agent.site.models.trained_versions import DeployedCatalog, Published, load_versions
 from agent.site.models.version_selection import ModelVersions
 from agent.site.restored_state import SiteCapabilities
 from agent.site.site_events_and_effects import (
@@ -52,10 +52,11 @@ from agent.site.site_events_and_effects import (
     SiteEffect,
 )
 from agent.site.transfer_hours import TransferHours
-from agent.wire.catalog_documents import Deployment, Key, ModelVersion
+from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import BLOB_BYTES_MAX
 from agent.wire.membership_records import Device, Served, Stage
+from agent.wire.residency_matching import is_within
 
 LOOK_INTERVAL_S = 1.0
 """Least time between two placements: many members change at once when a cluster is in trouble."""
@@ -106,9 +107,15 @@ class SiteBlobs:
         )
         self._place, self.overrides = claims.jurisdiction, overrides
         self.index = MemberIndex(swim, identities)
+
+        def is_meant(trained: Published) -> bool:
+            version, sites = trained
+            return (not sites or claims.name in sites) and is_within(self._place, version.residency, identities.groups)
+
+        deployed = DeployedCatalog(catalog, site_jobs, is_meant)
         self.rollouts = Rollouts(
             claims,
-            catalog,
+            deployed,
             self.site_models,
             swim,
             overrides,
@@ -140,6 +147,7 @@ class SiteBlobs:
     def update_models(self, now: float) -> None:
         """Work out which models to serve here, and fetch, load or unload accordingly."""
         self._update_at, self._updated_at = NEVER, now
+        self.rollouts.deployed.refresh()
         self._check_rollouts(now)
         placed = self.versions.placements()
         versions = self.versions.to_serve(placed, now)
@@ -436,9 +444,8 @@ class SiteBlobs:
 
     def _accuracy_required(self, version: ModelVersion) -> Judged | None:
         """The accuracy that a version must reach by its rollout; None if none is required."""
-        entry = self._catalog.get(Key("deployment", version.name))
-        body = entry.body if entry is not None else None
-        if not isinstance(body, Deployment) or body.rollout is None or not body.is_active:
+        body = self.rollouts.deployed.deployment(version.name)
+        if body is None or body.rollout is None or not body.is_active:
             return None
         terms = body.rollout
         if body.version != version.version or not terms.accuracy_min or not terms.holdout:
@@ -449,7 +456,7 @@ class SiteBlobs:
             return None
         permission = self.site_models.permission
         # A Python model under a job's name and version needs an approval of its own.
-        loads = {} if version.kind.needs_approval else load_versions(self._catalog)
+        loads = {} if version.kind.needs_approval else load_versions(self._catalog, self._site_jobs)
         load = loads.get((version.name, version.version))
         return Judged(
             terms.holdout,

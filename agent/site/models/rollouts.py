@@ -11,7 +11,6 @@ from dataclasses import dataclass, replace
 from functools import reduce
 from typing import Literal
 
-from agent.catalog.catalog import Catalog
 from agent.catalog.deployment_site_matching import Placement, SiteProperties, place_of, selects
 from agent.catalog.own_versions import OwnVersions
 from agent.catalog.rollout import (
@@ -37,10 +36,11 @@ from agent.membership.swim import Swim
 from agent.site.model_load_overrides import ModelOverrides
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
+from agent.site.models.trained_versions import DeployedCatalog
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import TRIALS_PER_RECORD_MAX
-from agent.wire.membership_records import Comparison, RolloutProgress, Stage
+from agent.wire.membership_records import Comparison, Feature, RolloutProgress, Stage
 
 LOOK_INTERVAL_S = 0.5
 """Many members change at once when a cluster is in trouble; a rollback still takes only seconds."""
@@ -65,7 +65,7 @@ _Peers = dict[SiteId, RolloutPeer]
 class RolloutCatalog:
     """The catalog with each deployment's version replaced by the one that this site serves at present."""
 
-    catalog: Catalog
+    catalog: DeployedCatalog
     rollouts: "Rollouts"
 
     def model(self, name: str, version: str) -> ModelVersion | None:
@@ -83,7 +83,7 @@ class Rollouts:
     def __init__(
         self,
         claims: Claims,
-        catalog: Catalog,
+        catalog: DeployedCatalog,
         site_models: SiteModels,
         swim: Swim,
         overrides: ModelOverrides,
@@ -94,7 +94,7 @@ class Rollouts:
     ) -> None:
         """``stored``: state from the database, by model."""
         self._place: SiteProperties = place_of(claims)
-        self._catalog, self._site_models, self._swim = catalog, site_models, swim
+        self.deployed, self._site_models, self._swim = catalog, site_models, swim
         self._overrides, self._identities = overrides, identities
         self._stored, self._index = dict(stored), index
         self.own = own
@@ -121,7 +121,7 @@ class Rollouts:
     # --- reading ---------------------------------------------------------------------------------
     def running(self) -> list[Deployment]:
         """The deployments that replace a version in waves."""
-        return [one for one in self._catalog.of_kind(Deployment) if is_rollout(one)]
+        return [one for one in self.deployed.of_kind(Deployment) if is_rollout(one)]
 
     def is_outside_of_any(self) -> bool:
         """Whether this site has no part in some rollout, so that the others' progress decides on its version."""
@@ -131,7 +131,7 @@ class Rollouts:
         """A version's document, also if only this site still has that version."""
         own = self.own.by_model.get(name)
         stored = () if own is None else (own.served, own.candidate)
-        return self._catalog.model(name, version) or next((one for one in stored if one.version == version), None)
+        return self.deployed.model(name, version) or next((one for one in stored if one.version == version), None)
 
     def previous_here(self, deployment: Deployment) -> str:
         """The version that this site serves until it is its turn in a rollout."""
@@ -281,7 +281,7 @@ class Rollouts:
                 peers = self._current_peers(deployment, one.holders)
                 followed.add(deployment.model)
             self._peers_seen += len(peers)
-            self.own.begin(deployment, self._catalog, is_from_job=False)
+            self.own.begin(deployment, self.deployed, is_from_job=self.deployed.is_from_job(deployment))
             here = self._after_comparison(deployment, part, self._local_version(one, part))
             while part.step(deployment.rollout, peers, here, now):
                 writes.append(part.row(deployment.model))
@@ -322,7 +322,7 @@ class Rollouts:
         """Whether this site is among the sites of a rollout."""
         if placed.deployment.replicas:
             return self._swim.record.site in placed.holders
-        version = self._catalog.model(placed.deployment.model, placed.deployment.version)
+        version = self.deployed.model(placed.deployment.model, placed.deployment.version)
         return version is not None and selects(
             placed.deployment, version.residency, self._place, self._identities.groups
         )
@@ -377,7 +377,7 @@ class Rollouts:
 
     def _current_peers(self, deployment: Deployment, holders: tuple[SiteId, ...]) -> _Peers:
         """As ``_peers``; only the members that changed since the last check are looked at again."""
-        version = self._catalog.model(deployment.model, deployment.version)
+        version = self.deployed.model(deployment.model, deployment.version)
         basis = (deployment, version, holders, self._identities.groups)
         known = self._known_peers.get(deployment.model)
         if known is None or known[0] != basis:
@@ -392,14 +392,17 @@ class Rollouts:
 
     def _peers(self, deployment: Deployment, holders: Iterable[SiteId], among: Iterable[SiteId]) -> _Peers:
         """Return the sites of ``among`` that are in the rollout, and any other site that reports a failure."""
-        version = self._catalog.model(deployment.model, deployment.version)
+        version = self.deployed.model(deployment.model, deployment.version)
         chosen, members, groups = set(holders), self._swim.members(), self._identities.groups
         trials = self._index.trials(rollout_id(deployment))
         found: _Peers = {}
+        is_from_job = self.deployed.is_from_job(deployment)
         for site in among:
             member, identity, trial = (members.get(site), self._identities.get(site), trials.get(site))
             if member is None or identity is None or member.state == "left" or version is None:
                 continue
+            if is_from_job and not member.record.features & Feature.STANDING_JOBS:
+                continue  # it keeps the written version
             is_included = selects(deployment, version.residency, place_of(identity.claims), groups)
             if deployment.replicas and chosen:
                 is_included = site in chosen

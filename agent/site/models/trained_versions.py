@@ -5,13 +5,15 @@ job's register holds the digest of the result. So every site derives the same ve
 """
 
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 
 from agent.catalog.catalog import Catalog
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.tombstone import Tombstone
 from agent.foundation.ids import Digest, JobId
 from agent.serving.named.model_names import load_version
-from agent.wire.catalog_documents import Job, Key, ModelVersion, Stamp
+from agent.site.jobs import SiteJobs
+from agent.wire.catalog_documents import Deployment, Job, Key, ModelVersion, Stamp
 from agent.wire.model_kinds import LANGUAGE, LOAD, ONNX, PIPELINE
 
 Published = tuple[ModelVersion, tuple[str, ...]]
@@ -26,33 +28,44 @@ def published(
     found: list[tuple[Job, ModelVersion]] = []
     for machine in machines:
         job, value = machine.job, machine.value
+        if job.repeat:  # cancelling is how it is stopped, so its versions stay
+            for one in machine.cycle.versions if catalog.get(Key("job", job.id)) else ():
+                version = _version(catalog, job, one.model, one.bytes, one.round)
+                name = version_name(job.id, one.cycle)
+                found.append((job, replace(version, version=name, published_ms=one.published_ms)))
+            continue
         is_wanted = job.publish and not job.is_cancelled and catalog.get(Key("job", job.id))
         if value is not None and value.exported and is_wanted:
-            found.append((job, _version(job, value.exported, value.exported_bytes, value.round)))
+            found.append((job, _version(catalog, job, value.exported, value.exported_bytes, value.round)))
     for job in catalog.of_kind(Job):
         stone = tombstone(job.id) if job.publish and not job.is_cancelled else None
         if stone is not None and stone.model_bytes and stone.result is not None:
-            found.append((job, _version(job, stone.result, stone.model_bytes, stone.round)))
-    found.sort(key=lambda one: (stamp_of(catalog, Key("job", one[0].id)), one[0].id))
+            found.append((job, _version(catalog, job, stone.result, stone.model_bytes, stone.round)))
+
+    def order(job: Job, version: ModelVersion) -> tuple[Stamp, str]:
+        return Stamp(version.published_ms, 0) if job.repeat else stamp_of(catalog, Key("job", job.id)), job.id
+
+    found.sort(key=lambda one: order(*one))
     return [(version, job.deploy_sites) for job, version in found]
 
 
-def _version(job: Job, exported: Digest, size: int, rounds: int) -> ModelVersion:
+def _version(catalog: Catalog, job: Job, exported: Digest, size: int, rounds: int) -> ModelVersion:
     version = ModelVersion(
         job.publish, version_name(job.id), exported, size, "onnx", job.residency, f"job {job.id}, {rounds} rounds"
     )
-    return version.as_kind(JOB_KINDS.get(job.publish_as, ONNX))
+    signed_ms = stamp_of(catalog, Key("job", job.id)).wall_ms  # a date in the future would outrank every later push
+    return replace(version, published_ms=min(job.submitted_ms, signed_ms)).as_kind(JOB_KINDS.get(job.publish_as, ONNX))
 
 
-def load_versions(catalog: Catalog) -> dict[tuple[str, str], ModelVersion]:
+def load_versions(catalog: Catalog, jobs: SiteJobs) -> dict[tuple[str, str], ModelVersion]:
     """The version that would run each job's code on requests, by name and version of the model that the job publishes.
 
     Its file is the job's own bundle, so the approval that an operator has given to the job holds for it, and no other.
     """
     return {
-        (job.publish, version_name(job.id)): ModelVersion(
+        (job.publish, name): ModelVersion(
             job.publish,
-            load_version(version_name(job.id)),
+            load_version(name),
             Digest(job.code),
             0,
             "onnx",
@@ -63,7 +76,69 @@ def load_versions(catalog: Catalog) -> dict[tuple[str, str], ModelVersion]:
         ).as_kind(LOAD)
         for job in catalog.of_kind(Job)
         if job.publish and job.code and not job.publish_as
+        for name in version_names(job, jobs)
     }
+
+
+class DeployedCatalog:
+    """The catalog with the versions of jobs. A deployment with a rollout goes on to the newest of them.
+
+    Only versions that are newer than the written one count, so an admin's push takes over again.
+    """
+
+    def __init__(self, catalog: Catalog, jobs: SiteJobs, is_meant: Callable[[Published], bool]) -> None:
+        """``is_meant``: whether a job's ``deploy_sites`` and ``residency`` include this site."""
+        self._catalog, self._jobs, self._is_meant = catalog, jobs, is_meant
+        self._trained: dict[str, dict[str, Published]] = {}
+
+    def refresh(self) -> None:
+        """Read what the jobs have published."""
+        self._trained = {}
+        for one in published(self._jobs.machines.values(), self._catalog, self._jobs.tombstone):
+            self._trained.setdefault(one[0].name, {})[one[0].version] = one
+
+    def model(self, name: str, version: str) -> ModelVersion | None:
+        """See ``deployment_site_matching.ModelCatalog``."""
+        trained = self._trained.get(name, {}).get(version)
+        return self._catalog.model(name, version) or (trained[0] if trained else None)
+
+    def of_kind(self, kind: type[Deployment]) -> list[Deployment]:
+        """See ``deployment_site_matching.ModelCatalog``."""
+        return [self._continued(one) for one in self._catalog.of_kind(kind)]
+
+    def deployment(self, model: str) -> Deployment | None:
+        """The deployment of one model."""
+        written = self._written(model)
+        return None if written is None else self._continued(written)
+
+    def is_from_job(self, deployment: Deployment) -> bool:
+        """Whether a job, and no admin, has chosen the version of this deployment."""
+        written = self._written(deployment.model)
+        return written is not None and written.version != deployment.version
+
+    def is_gated(self, version: ModelVersion) -> bool:
+        """Whether only a rollout may bring a job's version to a site. Jobs of older releases have no date."""
+        written = self._written(version.name)
+        return bool(written and written.is_active and written.rollout and version.published_ms)
+
+    def _written(self, model: str) -> Deployment | None:
+        entry = self._catalog.get(Key("deployment", model))
+        return entry.body if entry is not None and isinstance(entry.body, Deployment) else None
+
+    def _continued(self, written: Deployment) -> Deployment:
+        if written.rollout is None or not written.is_active or written.model not in self._trained:
+            return written
+        present = self.model(written.model, written.version)
+        since_ms = present.published_ms if present else 0
+        since_ms = since_ms or stamp_of(self._catalog, Key("deployment", written.model)).wall_ms
+        for version, sites in reversed(self._trained[written.model].values()):
+            known = self._catalog.model(version.name, version.version)
+            both = tuple(sorted({*sites} & {*written.sites})) if sites and written.sites else sites or written.sites
+            is_wanted = self._is_meant((version, sites)) and (both or not sites) and not (known and known.is_retired)
+            if is_wanted and version.published_ms > since_ms:
+                terms = replace(written.rollout, previous=written.version)
+                return replace(written, version=version.version, sites=both, rollout=terms)
+        return written
 
 
 def stamp_of(catalog: Catalog, key: Key) -> Stamp:
@@ -77,6 +152,11 @@ def newest(models: Iterable[Published]) -> list[Published]:
     return list({version.name: (version, sites) for version, sites in models}.values())
 
 
-def version_name(job_id: str) -> str:
+def version_names(job: Job, jobs: SiteJobs) -> list[str]:
+    """The names of all versions that a job may have published; a site may still serve that of an early cycle."""
+    return [version_name(job.id, cycle) for cycle in range(bool(job.repeat), jobs.cycle_of(job) + 1)]
+
+
+def version_name(job_id: str, cycle: int = 0) -> str:
     """The job's id as a version name of at most 64 characters; ids are never reused."""
-    return job_id[-64:].lstrip("._-")
+    return (f"{job_id}.{cycle}" if cycle else job_id)[-64:].lstrip("._-")

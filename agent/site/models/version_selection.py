@@ -84,7 +84,7 @@ class ModelVersions:
 
         Only a model's file tells whether the model needs its job's code.
         """
-        if not (loads := load_versions(self._catalog)):
+        if not (loads := load_versions(self._catalog, self._site_jobs)):
             return []
         used = self._ready().union(self._site_models.items)
         return [one for one in loads.values() if model_key(one.name, one.version) in used]
@@ -97,7 +97,7 @@ class ModelVersions:
             for one in versions
             if (item := items.get(model_key(one.name, one.version))) is not None and needs_code(item.metadata)
         ]
-        loads = load_versions(self._catalog) if needing else {}
+        loads = load_versions(self._catalog, self._site_jobs) if needing else {}
         return [loads[one] for one in needing if one in loads and self._may_stay(loads[one])]
 
     def to_serve(self, placed: Sequence[Placement], now: float) -> list[ModelVersion]:
@@ -128,7 +128,8 @@ class ModelVersions:
         record = self._swim.record
         is_taking = self._shortlists.takes_replicas(record)
         me = PlacementCandidate(record.site, place_of(self._claims), record.capacity, is_taking)
-        catalog = self._catalog if as_written else RolloutCatalog(self._catalog, self._rollouts)
+        deployed = self._rollouts.deployed
+        catalog = deployed if as_written else RolloutCatalog(deployed, self._rollouts)
         return placements(catalog, me, self._shortlists.of, self.abilities, self._identities.groups)
 
     @property
@@ -148,6 +149,7 @@ class ModelVersions:
             for version, sites in newest(self._not_retired())
             if (not sites or self._claims.name in sites)
             and (version.name, version.version) not in known
+            and not self._rollouts.deployed.is_gated(version)
             and is_within(self._claims.jurisdiction, version.residency, self._identities.groups)
         ]
         return versions
@@ -203,7 +205,7 @@ class ModelVersions:
         missing: dict[bytes, list[SiteId]] = {}
         for one in placed:
             number = one.deployment.version
-            version = self._catalog.model(one.deployment.model, number)
+            version = self._rollouts.deployed.model(one.deployment.model, number)
             key = model_key(one.deployment.model, number)
             item = self._site_models.items.get(key)
             if (
@@ -245,7 +247,7 @@ class ModelVersions:
     def deployed(self) -> dict[str, str]:
         """The version of each model that is to answer here, whether or not it is ready."""
         found = {version.name: version.version for version, _ in self._not_retired()}
-        for deployment in self._catalog.of_kind(Deployment):
+        for deployment in self._rollouts.deployed.of_kind(Deployment):
             if deployment.is_active:
                 found[deployment.model] = self._rollouts.default_version(deployment)
         return found

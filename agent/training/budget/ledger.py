@@ -26,6 +26,8 @@ STATISTICS, EXACT_STATISTICS = "(statistics)", "(exact statistics)"
 EARLIER, EARLIER_EXACT = "(earlier jobs)", "(earlier jobs without noise)"
 CORRECTION: Final = "(operator's correction)"
 """The names of accounts that belong to no job. They cannot collide with a job's id, which has no brackets."""
+CYCLE: Final = " cycle "
+"""Each cycle of a standing job has an account: the job's id, this word, and the cycle's number."""
 ACCOUNTS_MAX: Final = 500
 """As many as the jobs that a site keeps by default; older ones are merged."""
 TOLERANCE: Final = 1 + 1e-9
@@ -112,6 +114,19 @@ class Ledger:
             for order, cost in zip(ORDERS, self.committed(), strict=True)
         )
         return 0.0 if slope <= 0 or self.is_in_doubt else epsilon_of(times(ORDERS, slope), delta)
+
+    def accounts_of(self, job: str) -> list[Account]:
+        """The account of a job, or those of its cycles."""
+        return [one for name, one in self.accounts.items() if name.partition(CYCLE)[0] == job]
+
+    def why_no_cycle(self, job: Job) -> str:
+        """Why the budget will never cover another cycle like the job's dearest; empty if it may."""
+        total, delta = self.floor.epsilon_total, self.floor.delta
+        costs = (one.spent for one in self.accounts_of(job.id))
+        dearest = max(costs, key=lambda one: epsilon_of(one, delta), default=NOTHING)
+        if not total or (after := epsilon_of(add(self.spent(), dearest), delta)) <= total * TOLERANCE:
+            return ""
+        return f"data set '{self.dataset}' would reach epsilon {after:.2f}, and its budget is {total:g}"
 
     def reserve(self, job: Job, plan: Plan) -> Account:
         """Set aside what the job's remaining rounds cost.

@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, Literal, TypeVar
 from agent.foundation.errors import Malformed
 from agent.foundation.toml_reading import Rule
 from agent.wire import catalog_documents as bodies
-from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, UnknownDocument
+from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, UnknownDocument
 from agent.wire.documents import file_tables as tables
 from agent.wire.documents.stream import Stream, StreamTable
 from agent.wire.membership_records import Feature
@@ -102,7 +102,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         is_in_use=lambda _: False,  # jobs end by themselves
         expires=True,
         signer="admin or submitter",
-        needs=lambda one: Feature.PRIVACY if one.is_protected else NO_FEATURE,
+        needs=lambda one: Feature.STANDING_JOBS if one.repeat else Feature.PRIVACY if one.is_protected else NO_FEATURE,
     ),
     DocumentKind[bodies.Policy](
         4,
@@ -176,7 +176,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         effect="grants",
         summary=lambda one: f"enrolment key {one.name}: atoll enrol key list",
     ),
-    # Tag 12 is ``PROTECTED_JOB_TAG``.
+    # Tag 12 is ``PROTECTED_JOB_TAG``, and tag 20 is ``STANDING_JOB_TAG``.
     DocumentKind[Stream](
         13,
         "stream",
@@ -187,6 +187,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
     ),
 )
 PROTECTED_JOB_TAG: Final = 12
+STANDING_JOB_TAG: Final = 20
 _UNKNOWN: Final = DocumentKind[UnknownDocument](
     0,
     "",
@@ -223,6 +224,8 @@ class _Bodies(Tagged):
     def pack(self, message: object) -> bytes:
         if isinstance(message, bodies.Deployment) and (terms := message.rollout) and terms.better_on:
             message = replace(message, rollout=replace(terms, is_paused=True, is_resumed=not terms.is_paused))
+        if isinstance(message, Job) and message.repeat:
+            return super().pack(StandingJob(message))
         return super().pack(ProtectedJob(message) if isinstance(message, Job) and message.is_protected else message)
 
     def _decode(self, plain: Any) -> Any:
@@ -231,7 +234,13 @@ class _Bodies(Tagged):
             return replace(body, rollout=replace(terms, is_paused=False, is_resumed=False))
         if isinstance(body, Job) and body.is_protected:
             raise Malformed("a job's protection is in a form that older sites would ignore")
-        return body.job if isinstance(body, ProtectedJob) else body
+        job = body.job if isinstance(body, ProtectedJob | StandingJob) else body
+        if isinstance(job, Job) and bool(job.repeat) != isinstance(body, StandingJob):
+            raise Malformed("a job's repeat is in a form that older sites would ignore")
+        return job
 
 
-BODIES: Final = _Bodies({kind.tag: kind.body for kind in _ROWS} | {PROTECTED_JOB_TAG: ProtectedJob}, UnknownDocument)
+BODIES: Final = _Bodies(
+    {kind.tag: kind.body for kind in _ROWS} | {PROTECTED_JOB_TAG: ProtectedJob, STANDING_JOB_TAG: StandingJob},
+    UnknownDocument,
+)

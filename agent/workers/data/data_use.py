@@ -59,7 +59,7 @@ def read_for_job(
         wants_samples=not wants_paths or "dataset" in source,
     )
     write_rows(rows, row_files)
-    tables[0].rows_change = rows.change
+    tables[0].rows_change, tables[0].new_rows = rows.change, rows.added if data.cycle else 0
     if rows.change:
         print(f"warning: this site {ROWS_CHANGED[rows.change]}")  # noqa: T201 - into the job's log
     for table in tables:

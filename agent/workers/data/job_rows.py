@@ -3,6 +3,8 @@
 Rule: a job has the rows that the site had when it first trained, each on the same side (training or held out) and in
 the same place, as far as they still exist. A row is known by its *key*, a digest of its cells. So the site keeps no
 copy of the data, and a row that was deleted is not used again.
+
+Each cycle of a standing job takes the rows that the site has by then. Those that it knows stay on their side.
 """
 
 import os
@@ -25,7 +27,7 @@ Keys = NDArray[np.uint64]
 KEY: Final = "<u8"
 VERSION: Final = 1
 """The version of the file's format. The file is MessagePack of this version, the binding's digest, whether the job has
-had other rows, and three lists of keys.
+had other rows, and three lists of keys; for a standing job also the cycle.
 """
 _ODD: Final = np.uint64(0x9E3779B97F4A7C15)
 
@@ -52,13 +54,20 @@ class JobRows:
         """The keys of the rows to train on, of those held out, and of unused ones; empty before the first reading."""
         self._present: Keys = np.zeros(0, KEY)
         self._change = ""
+        self._earlier: list[Keys] = []
+        """``_sides`` of an earlier cycle, in the first reading of a later one."""
+        self.added = 0
+        """The number of rows that the job has for the first time."""
         try:
             if stored:
                 version, self._first_binding, self._is_replaced, *sides = msgpack.unpackb(stored)
                 if version != VERSION:
                     raise self._gone("a newer version has written their list")
-                trained, held, unused = (np.frombuffer(one, KEY) for one in sides)
+                trained, held, unused = (np.frombuffer(one, KEY) for one in sides[:3])
                 self._sides = [trained, held, unused]
+                if data.cycle > max(sides[3:], default=0):
+                    self._earlier, self._sides = self._sides, []
+                    self._first_binding, self._is_replaced = self._binding, False
         except (ValueError, TypeError):
             raise self._gone("their list is damaged") from None
 
@@ -85,18 +94,27 @@ class JobRows:
         self._change = "" if is_known.all() else MORE_ROWS
         return is_known
 
-    def split(self, first: Callable[[], Rows], readable: Sequence[int] | None = None) -> Rows:
+    def split(
+        self,
+        first: Callable[[], Rows],
+        readable: Sequence[int] | None = None,
+        groups: Sequence[str] | None = None,
+        *,
+        is_by_time: bool = False,
+    ) -> Rows:
         """Divide the selected rows as before, or by ``first`` in the first reading.
 
-        If some rows are damaged, ``readable`` holds the remaining rows.
+        If some rows are damaged, ``readable`` holds the remaining rows. ``groups`` names the group of each row, and
+        ``is_by_time`` says that ``first`` holds out the latest rows.
 
         Raises:
             RowsGone: a side has no row.
         """
         keys = self._present if readable is None else self._present[np.array(readable, np.int64)]
         if not self._sides:
-            rows = first()
+            rows = self._continued(first(), keys, groups, is_by_time=is_by_time) if self._earlier else first()
             used = [keys[one.numpy()] for one in rows]
+            self.added = len(np.setdiff1d(np.concatenate(used), np.concatenate([keys[:0], *self._earlier])))
             self._sides = [*used, self._present[~np.isin(self._present, np.concatenate(used))]]
             return rows
         order = keys.argsort()
@@ -108,6 +126,21 @@ class JobRows:
         trained, held = (torch.from_numpy(order[keys[order].searchsorted(one)]) for one in left)
         return trained, held
 
+    def _continued(self, fresh: Rows, keys: Keys, groups: Sequence[str] | None, *, is_by_time: bool) -> Rows:
+        """Correct a division of all rows, so that known rows and groups stay on their side.
+
+        Only the hold-out of a time series moves on, because otherwise no later row would ever be trained on.
+        """
+        order = torch.cat(fresh).numpy()
+        was_trained, was_held = (np.isin(keys[order], one) for one in self._earlier[:2])
+        if groups is not None:
+            numbers = np.unique(np.array(groups, object)[order], return_inverse=True)[1]
+            was_trained, was_held = (np.isin(numbers, numbers[one]) for one in (was_trained, was_held))
+        is_held = ((np.arange(len(order)) >= len(fresh[0])) | (was_held & (not is_by_time))) & ~was_trained
+        if is_held.all() or not is_held.any():  # all rows of a side have been deleted
+            return fresh
+        return torch.from_numpy(order[~is_held]), torch.from_numpy(order[is_held])
+
     def require_same(self, tensors: Sequence[torch.Tensor]) -> None:
         """Check that data that are read as one block, without keys for their rows, are unchanged.
 
@@ -118,11 +151,13 @@ class JobRows:
             digest.update(one.contiguous().numpy().data)
         self.select([int.from_bytes(digest.digest(), "little")])
         self.split(lambda: (torch.tensor([0]), torch.tensor([0])))
+        self.added *= len(tensors[0])
 
     def packed(self) -> bytes:
         """Return what the next reading needs."""
         sides = (one.tobytes() for one in self._sides)
-        return bytes(msgpack.packb([VERSION, self._first_binding, self._is_replaced, *sides]))
+        cycle = [self._data.cycle] if self._data.cycle else []
+        return bytes(msgpack.packb([VERSION, self._first_binding, self._is_replaced, *sides, *cycle]))
 
     def _gone(self, why: str) -> RowsGone:
         return RowsGone(

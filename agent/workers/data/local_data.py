@@ -130,7 +130,8 @@ def read_local_data(
                 is_lenient=is_lenient,
             )
             first = partial(_folder_rows, data, folder.samples, group_column)
-            trained, held = rows.split(first, folder.readable) if rows else first()
+            groups = [one.group if group_column else one.pair or str(one.file) for one in folder.samples]
+            trained, held = rows.split(first, folder.readable, groups) if rows else first()
             tables = folder.table(trained), folder.table(held)
         else:
             tables = _file_tables(
@@ -251,7 +252,7 @@ def _file_tables(
         trained, held = (some[times[some].argsort(stable=True)] for some in grouped)
         return trained, held
 
-    rows = job_rows.split(first_split)
+    rows = job_rows.split(first_split, groups=groups, is_by_time=bool(time_column) and groups is None)
     parts: tuple[dict[str, Column | ColumnUnclear], ...] = ({}, {})
     while columns:  # column by column, so that at most one is in memory twice
         name, column = columns.popitem()

@@ -290,7 +290,7 @@ class Trainer:
             return PrepareReply(0, 0)
         trained, held_out = self._tables
         size = image_size(trained) if prepare.job.code else ()
-        return PrepareReply(trained.count, held_out.count, self._use.columns, self._use.rows, size)
+        return PrepareReply(trained.count, held_out.count, self._use.columns, self._use.rows, size, trained.new_rows)
 
     def _make_up_rows(self, outline: DataOutline | None, bundle: CodeBundle) -> None:
         self._outline = outline

@@ -139,6 +139,7 @@ function showJob(place, site, id) {
     accounts.update(job.privacy);
     if (job.gpu_sites?.length) told.push(["On a GPU", job.gpu_sites.join(", ")]);
     if (job.sites_per_round) told.push(["Sites per round", `${job.sites_per_round}, drawn at random`]);
+    if (job.repeat) told.push(["Cycles", `${job.repeat.cycle} of at most ${job.repeat.cycles_max}; the next needs ${job.repeat.labels_new} new rows and a rest of ${job.repeat.hours_min} h`]);
     if (job.start) told.push([job.evaluate_only ? "Only evaluates" : "Starts from", job.start]);
     if (job.patience && job.best) told.push(["Early stopping", `after ${job.patience} rounds without progress; the result is the best round, ${job.best.round}`]);
     const election = job.election ?? job.region?.election;
@@ -146,7 +147,7 @@ function showJob(place, site, id) {
       const since = new Date(election.since * 1000).toLocaleString();
       told[2] = [`No aggregator${job.election ? "" : " in this region"}`, [`Since ${since}: ${election.why}`, election.mend].filter(Boolean).join("; ")];
     }
-    if (!isOver) told.splice(3, 0, ["No update yet", outstanding(job.participants)]);
+    if (!isOver && job.state !== "resting") told.splice(3, 0, ["No update yet", outstanding(job.participants)]);
     setFacts(now, told);
     const metrics = [...new Set(job.rounds_done.flatMap((one) => Object.keys(one.metrics)))];
     if ([...which.options].map((one) => one.value).join() !== metrics.join()) {
@@ -266,7 +267,7 @@ function drawResult(place, job) {
   const key = JSON.stringify([job.state, job.final, job.best, job.published]);
   if (place.dataset.key === key) return;
   place.dataset.key = key;
-  if (!ENDED.includes(job.state) || !job.round) return place.replaceChildren();
+  if (![...ENDED, "resting"].includes(job.state) || !job.round) return place.replaceChildren();
   const link = (part, text) =>
     element("li", { class: "for-admins" }, element("a", { href: `/data/job/result/${part}?job=${encodeURIComponent(job.id)}`, download: "" }, text));
   return place.replaceChildren(

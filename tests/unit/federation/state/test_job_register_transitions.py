@@ -274,3 +274,20 @@ def test_a_value_of_another_version_is_malformed() -> None:
 
 def test_equal_bytes_have_equal_digests() -> None:
     assert blob_digest(b"a" * 300_000) == blob_digest(b"a" * 300_000) != blob_digest(b"a")
+
+
+@pytest.mark.parametrize(
+    ("rounds", "winner"),
+    [
+        pytest.param([(0.8, 300), (0.95, 200), (0.82, 300)], 3, id="a site misses one round"),
+        pytest.param([(0.95, 200), (0.8, 300), (0.7, 300)], 2, id="a site misses the first round"),
+        pytest.param([(0.8, 300), (0.95, 200), (0.94, 200)], 1, id="a site is gone and nothing improves"),
+        pytest.param([(0.8, 300), (0.95, 200), (0.97, 200)], 3, id="a site is gone and the model improves"),
+    ],
+)
+def test_a_round_does_not_become_the_best_because_hard_rows_are_missing(rounds, winner):
+    best = None
+    for number, (accuracy, rows) in enumerate(rounds, 1):
+        best = better(best, number, digest("p"), (("accuracy", accuracy), ("holdout", float(rows))))
+        best = unpack(type(best), pack(best))
+    assert best.round == winner

@@ -5,9 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent.federation.state.job_register_transitions import Cycle, CycleVersion, JobValue
 from agent.foundation.ids import Digest
 from agent.site.models.trained_versions import newest, published, version_name
-from tests.unit.site.sites_of_one_cluster import World, a_job, model
+from agent.wire.catalog_documents import Repeat, Rollout
+from tests.unit.site.models.test_rollouts import Six
+from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model
 
 
 def test_the_newest_job_counts_however_ids_sort() -> None:
@@ -46,3 +49,59 @@ def test_a_job_publishes_only_kinds_that_need_no_approval(wanted: str, kind: str
     value = SimpleNamespace(exported=Digest(bytes(32)), exported_bytes=3, round=1)
     ((version, _),) = published([SimpleNamespace(job=job, value=value)], one.site.catalog, lambda _: None)
     assert version.kind.name == kind
+
+
+class Gated(Six):
+    """Version 1 is deployed with a rollout, and a job publishes the same model."""
+
+    def __init__(self, **keys):
+        super().__init__()
+        self.submit(replace(deployment("1"), rollout=Rollout(waves=(10.0,), observe_s=5.0)))
+        self.world.run(2)
+        job = a_job("job", self.nodes[0].site.me)
+        self.job, self.versions = replace(job, publish="m", is_paused=True, submitted_ms=2**50, **keys), ()
+        assert not any(self.world.submit(self.nodes[0], self.job))
+        self.world.run(3)
+
+    def publish(self):
+        number, first = len(self.versions) + 1, self.nodes[0].site
+        file, at_ms = Digest(bytes([77 + number]) * 32), int(1000 * first.wall_s(self.world.now))
+        self.versions += (CycleVersion(number, number, file, 3, at_ms),)
+        value = JobValue(self.job.id, 1, first.me, number, None, None, "finished", file, 3, "", ())
+        if self.job.repeat:
+            value = replace(value, state="resting", cycle=Cycle(number, 0, at_ms, self.versions[-4:]))
+        for node in self.nodes:
+            node.site.held.add(file)
+            node.site.site_jobs.machines[self.job.id].value = value
+            node.site.site_blobs.schedule_update(self.world.now)
+
+
+def test_a_jobs_version_goes_through_the_waves_until_an_admin_pushes_another():
+    six = Gated()
+    six.publish()
+    six.world.run(3)
+    assert (six.answering("job"), sum(bool(one.stage("job")) for one in six.nodes)) == (1, 1)
+    six.world.run(20)
+    assert six.answering("job") == 6
+    six.begin(Rollout("job", 2, (100.0,), observe_s=1.0))
+    six.world.run(10)
+    assert six.answering("2") == 6
+
+
+def test_sites_keep_the_last_cycle_that_passed_until_it_is_retired():
+    six = Gated(repeat=Repeat(1, 0.0, 99))
+    six.publish()
+    six.world.run(20)
+    good = six.nodes[0].site.versions.all_versions()["m", "job.1"]
+    for number in range(2, 7):  # more than the job remembers
+        for node in six.nodes:
+            node.refuses.add(f"job.{number}")
+        six.publish()
+        six.world.run(5)
+        assert six.answering("job.1") == 6
+    six.world.submit(six.nodes[0], replace(six.job, is_cancelled=True))
+    six.world.run(5)
+    assert six.answering("job.1") == 6
+    six.world.submit(six.nodes[0], replace(good, is_retired=True))
+    six.world.run(5)
+    assert six.answering("1") == 6

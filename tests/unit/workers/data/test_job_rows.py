@@ -112,3 +112,28 @@ def test_idx_files_must_stay_as_they_were(tmp_path: Path) -> None:
     write_pair(tmp_path, "train", 51)
     with pytest.raises(RowsGone):
         job.read(data)
+
+
+@pytest.mark.parametrize("options", [{}, {"group_column": "ward"}])
+def test_each_cycle_takes_the_new_rows_and_keeps_known_rows_and_groups_on_their_side(options, tmp_path):
+    job, sides = Job(**options), (set(), set())
+    for cycle in range(1, 9):
+        rows = [(one, f"w{Random(one).randrange(5 + one // 8)}", "a") for one in range(40 * cycle)]
+        Random(cycle).shuffle(rows)
+        data = replace(write(tmp_path / "t.csv", rows), cycle=cycle)
+        counted = JobRows(data, job.stored)
+        read_local_data(data, {}, rows=counted, **options)
+        trained, held, _ = job.read(data)
+        assert (counted.added, len(trained + held)) == (40, len(rows))
+        for side, numbers in zip(sides, (trained, held), strict=True):
+            side |= {one[1 if options else 0] for one in rows if one[0] in numbers}
+        assert sides[0].isdisjoint(sides[1])
+        write(tmp_path / "t.csv", [*rows, (9999, "w0", "a")])
+        assert job.read(data)[:2] == (trained, held), "a row that comes during a cycle waits for the next"
+
+
+def test_the_hold_out_of_a_time_series_moves_on_with_each_cycle(tmp_path):
+    job = Job(time_column="id")
+    job.read(replace(write(tmp_path / "t.csv", visits(range(50))), cycle=1))
+    trained, held, _ = job.read(replace(write(tmp_path / "t.csv", visits(range(40, 140))), cycle=2))
+    assert (trained, held) == ([*range(40, 110)], [*range(110, 140)])

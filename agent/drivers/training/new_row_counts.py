@@ -1,0 +1,72 @@
+"""Counts the rows that a standing job has not had yet, and reads a data set for that only if its files have changed."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from hashlib import blake2b
+from pathlib import Path
+
+from agent.bundles.error_summary import summary_of
+from agent.training.data_format_detection import files_in
+from agent.training.egress_policy import EgressPolicy
+from agent.training.trainer_messages import AttemptFailed, LocalData
+from agent.wire.catalog_documents import Job
+
+EMPTY = "the data set has no rows yet"
+UNREADABLE = "the data set cannot be used yet; atoll job logs at that site says why"
+FAILURE_REUSES_MAX = 10
+"""Unchanged data that could not be read are tried again after so many polls: the cause may have been elsewhere."""
+
+
+@dataclass(slots=True)
+class _Count:
+    fingerprint: bytes
+    cycle: int
+    rows: int = 0
+    reason: str = ""
+    reuses: int = 0
+
+
+class NewRowCounts:
+    """The last count of each standing job."""
+
+    def __init__(self) -> None:
+        self._counts: dict[str, _Count] = {}
+
+    def lacks_rows(self, job: Job) -> bool:
+        """Whether the last count has found nothing to train on."""
+        return job.id in self._counts and bool(self._counts[job.id].reason)
+
+    async def count(self, job: Job, data: LocalData, read: Callable[[], Awaitable[int]]) -> tuple[int, str]:
+        """Return what other sites may know: the number of new rows, and why the data cannot be used, if so."""
+        assert job.repeat is not None, "only standing jobs count"
+        if job.privacy.is_enforced:  # not even the number of rows may leave
+            return 0, ""
+        fingerprint = await asyncio.to_thread(_fingerprint, data)
+        policy, known = EgressPolicy.of(job, data), self._counts.get(job.id)
+        if known is None or known.fingerprint != fingerprint or known.reuses >= FAILURE_REUSES_MAX:
+            known = _Count(fingerprint, data.cycle, reason="" if fingerprint else EMPTY)
+            try:
+                known.rows = await read() if fingerprint else 0
+            except AttemptFailed as error:
+                known.reason = UNREADABLE if policy.has_noise else summary_of(error)
+            self._counts[job.id] = known
+        known.reuses += bool(known.reason)
+        # Rows start one cycle only, even if this site has failed to train on them.
+        rows = known.rows if known.cycle == data.cycle else 0
+        return policy.told_new_rows(rows, job.repeat.labels_new), known.reason
+
+
+def _fingerprint(data: LocalData) -> bytes:
+    """Return a digest that changes with the data set's settings and files; empty if there are no files."""
+    path, size = Path(data.path), 0
+    digest = blake2b(ascii(replace(data, cycle=0)).encode())
+    try:
+        files = (path / one for one in files_in(path)) if path.is_dir() else (path, Path(f"{path}-wal"))
+        for file in filter(Path.exists, files):
+            found = file.stat()
+            size += found.st_size
+            digest.update(ascii((file, found.st_size, found.st_mtime_ns, found.st_ctime_ns)).encode())
+    except OSError:  # the reader explains it
+        return digest.digest()
+    return digest.digest() if size else b""

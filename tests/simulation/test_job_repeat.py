@@ -1,0 +1,98 @@
+"""Simulated standing jobs."""
+
+from dataclasses import replace
+from random import Random
+
+import job_scenarios
+import pytest
+
+from agent.federation.state.events import RowsCounted
+from agent.simulation.job_fleet import JobsUnderTest
+from agent.simulation.job_site_effects import SimulatedEffects
+from agent.simulation.job_world import JobWorld, simulate
+from agent.wire.catalog_documents import Repeat
+from tests.effort import portion
+
+BAD = replace(job_scenarios.BAD, rounds=2, repeat=Repeat(2, 0.0, 3), train_mean_s=0.5, seconds=60.0, patience_s=3000.0)
+SCENARIOS = {
+    "faults": replace(BAD, outer="momentum", has_code=True),
+    "secure sums": replace(BAD, secure_sum=True, sites_min=3, poison=0),
+    "sampling": replace(BAD, sites=12, sites_per_round=3),
+    "late updates": replace(BAD, staleness_max=2),
+    "new members": replace(BAD, sites=10, turnover=2, gone=0),
+}
+
+
+@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize("seed", range(portion(20, 20)))
+def test_every_cycle_publishes_once_despite_faults(name, seed):
+    report = simulate(seed, SCENARIOS[name])
+    assert report.violations == []
+    end = max(report.evidence.chosen, key=lambda choice: choice.ballot).value
+    assert [(one.cycle, one.round) for one in end.cycle.versions] == [(1, 2), (2, 4), (3, 6)]
+
+
+class Standing:
+    """Six sites without faults, whose counts a test sets; ``rows`` has each site's for a cycle."""
+
+    def __init__(self, hours_min=0.0):
+        self.rows, self.spent, self.counts = {1: 10}, set(), 0
+        outer = self
+
+        class Counting(SimulatedEffects):
+            def new_rows(self, site, cycle):
+                outer.counts += 1
+                if site.index in outer.spent:
+                    return RowsCounted(cycle, 0, "its budget is 3", is_spent=True)
+                return RowsCounted(cycle, outer.rows.get(cycle, 0))
+
+        calm = replace(job_scenarios.CALM, sites=6, rounds=1, idle_sites=0.0, repeat=Repeat(40, hours_min, 99))
+        self.world = JobWorld(Random(1), calm, JobsUnderTest(effects=Counting))
+        for site in self.world.sites:
+            self.world.start(site)
+
+    def after(self, seconds):
+        """The state and the last published cycle, on which all living sites must agree."""
+        self.world.network.run_until(self.world.network.now + seconds)
+        values = [one.machine.value for one in self.world.sites if one.is_up]
+        self.value = values[0]
+        (found,) = {(one.state, max((v.cycle for v in one.cycle.versions), default=0)) for one in values}
+        return found
+
+
+def test_a_cycle_waits_for_enough_rows_and_outlives_its_aggregator():
+    job = Standing()
+    job.rows[2] = 6
+    assert job.after(100) == ("resting", 1)
+    job.world.crash(next(one for one in job.world.sites if one.id == job.value.aggregator))
+    assert job.after(100) == ("resting", 1)
+    job.rows[2] = 8
+    assert job.after(100) == ("resting", 2)
+
+
+def test_no_site_counts_before_hours_min_and_the_rest_takes_few_calls():
+    job = Standing(hours_min=1.0)
+    job.rows[2] = 10
+    job.after(100)
+    counts, asks = job.counts, job.world.asks
+    assert job.after(3400) == ("resting", 1)
+    assert job.counts == counts
+    assert (job.world.asks - asks) / 6 / (3400 / 60) < 5, "calls of a site in a minute"
+    assert job.after(300) == ("resting", 2)
+
+
+def test_many_cycles_are_checked_and_only_the_last_versions_are_kept():
+    job = Standing()
+    job.rows = dict.fromkeys(range(16), 10)
+    assert job.after(600) == ("resting", 15)
+    assert [one.cycle for one in job.value.cycle.versions] == [12, 13, 14, 15]
+
+
+def test_the_job_ends_with_a_reason_once_too_few_sites_have_a_budget():
+    job = Standing()
+    job.after(100)
+    job.spent = {0, 1, 2, 3}
+    assert job.after(100) == ("resting", 1)
+    job.spent.add(4)
+    assert job.after(100) == ("finished", 1)
+    assert job.value.reason == "the privacy budget covers no further cycle at 5 of 6 sites: its budget is 3"
