@@ -129,8 +129,8 @@ class DeployedCatalog:
         if written.rollout is None or not written.is_active or written.model not in self._trained:
             return written
         present = self.model(written.model, written.version)
-        since_ms = present.published_ms if present else 0
-        since_ms = since_ms or stamp_of(self._catalog, Key("deployment", written.model)).wall_ms
+        signed = stamp_of(self._catalog, Key("model", f"{written.model}:{written.version}"))
+        since_ms = (present and present.published_ms) or signed.wall_ms
         for version, sites in reversed(self._trained[written.model].values()):
             known = self._catalog.model(version.name, version.version)
             both = tuple(sorted({*sites} & {*written.sites})) if sites and written.sites else sites or written.sites

@@ -56,6 +56,8 @@ class Gated(Six):
 
     def __init__(self, **keys):
         super().__init__()
+        sign = self.world.keys.document
+        self.world.keys.document = lambda body: sign(body, int(1000 * self.nodes[0].site.wall_s(self.world.now)))
         self.submit(replace(deployment("1"), rollout=Rollout(waves=(10.0,), observe_s=5.0)))
         self.world.run(2)
         job = a_job("job", self.nodes[0].site.me)
