@@ -47,7 +47,7 @@ def apply(args: argparse.Namespace) -> int:
     wanted = _read(args.file)
     client = admin_client(args)
     present = _present(client)
-    _check_versions(wanted, present)
+    _check_versions(client, wanted, present)
     _check_contents(client, wanted)
     wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
     wanted = _with_attempts(client, wanted, present)
@@ -251,7 +251,7 @@ def _check_accuracy_terms(model: str, terms: Rollout) -> None:
         )
 
 
-def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
+def _check_versions(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
     """Refuse documents that would silently do nothing, such as a deployment of an unpublished version."""
     for body in wanted.values():
         if isinstance(body, Policy) and not (body.answer_in or body.needs_label):
@@ -264,6 +264,10 @@ def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
         if isinstance(body, Deployment) and body.is_active:
             key = Key("model", f"{body.model}:{body.version}")
             version = wanted.get(key, present.get(key))
+            if version is None and body.rollout is not None:  # a rollout may begin at a job's version
+                rows = client.get("/1/models", model=body.model)["models"]
+                if any(row["version"] == body.version and not row["is_code"] for row in rows):
+                    continue
             if version is None:
                 raise UsageError(
                     f"deployment {body.model} names {key.name}, which is not in the catalog",

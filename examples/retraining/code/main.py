@@ -1,16 +1,17 @@
 """Trains the tiny people detector further on a site's labelled frames."""
 
 import torch
-from network import HEIGHT, WIDTH, Detector, loss
+from network import HEIGHT, WIDTH, Detector, best_boxes, loss
 from torch.nn import functional
 
 CUT, BATCH = 128, 6
 SCORE_MIN = 0.1
 
 
-def model():
-    """The job's ``start`` has its parameters."""
-    return Detector()
+class Model(Detector):
+    """Leaves the boxes to ``predict``: ONNX and PyTorch order equal scores differently, which fails the export."""
+
+    forward = Detector.grid
 
 
 def example():
@@ -54,20 +55,20 @@ def train(model, frames, steps=40, rate=0.003):
         frame = sample(frames, row)
         images, boxes = zip(*(cut(*frame) for _ in range(BATCH)), strict=True)
         optimizer.zero_grad()
-        loss(model.grid(torch.stack(images)), boxes).backward()
+        loss(model(torch.stack(images)), boxes).backward()
         optimizer.step()
 
 
 def evaluate(model, frames):
     """The mean loss on the held-out frames."""
     samples = (sample(frames, row) for row in range(len(frames)))
-    return {"loss": torch.stack([loss(model.grid(image[None]), [boxes]) for image, boxes in samples]).mean().item()}
+    return {"loss": torch.stack([loss(model(image[None]), [boxes]) for image, boxes in samples]).mean().item()}
 
 
 def predict(model, inputs):
     """Boxes in each picture's own pixels."""
     images, scales = zip(*map(resized, inputs["image"]), strict=True)
-    found = [rows[rows[:, 4] > SCORE_MIN] for rows in model(torch.stack(images))]
+    found = [rows[rows[:, 4] > SCORE_MIN] for rows in best_boxes(model(torch.stack(images)))]
     return {
         "boxes": [rows[:, :4] / scale for rows, scale in zip(found, scales, strict=True)],
         "scores": [rows[:, 4] for rows in found],
