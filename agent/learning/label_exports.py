@@ -42,7 +42,7 @@ def read_export(text: str, task: Task, *, has_empty: bool = False) -> Export:
     """
     found, text = Export(), text.strip()
     try:
-        entries = _of_cvat(text, task, has_empty=has_empty) if text.startswith("<") else _of_label_studio(text, task)
+        entries = (_of_cvat if text.startswith("<") else _of_label_studio)(text, task, has_empty=has_empty)
         for name, labels in entries:
             if not (sample := _ID.search(name)):
                 found.foreign += 1
@@ -65,7 +65,7 @@ def read_export(text: str, task: Task, *, has_empty: bool = False) -> Export:
     return found
 
 
-def _of_label_studio(text: str, task: Task) -> Iterator[tuple[str, Sequence[Label]]]:
+def _of_label_studio(text: str, task: Task, *, has_empty: bool) -> Iterator[tuple[str, Sequence[Label]]]:
     """Predictions are left out: they are a model's, and no person's."""
     tasks = json.loads(text)
     for one in tasks if isinstance(tasks, list) else [tasks]:
@@ -74,7 +74,7 @@ def _of_label_studio(text: str, task: Task) -> Iterator[tuple[str, Sequence[Labe
         made = [each for each in made if not (each.get("was_cancelled") or each.get("skipped"))]
         results = [each["result"] for each in [each for each in made if each.get("ground_truth")] or made]
         if task == "boxes":
-            yield name, [_studio_boxes(result) for result in results]
+            yield name, [boxes for result in results if (boxes := _studio_boxes(result)) or not result or has_empty]
         else:
             values = (part.get("value", {}) for result in results for part in result)
             yield name, [label for value in values for label in _studio_values(value, task)]

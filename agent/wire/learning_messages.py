@@ -1,6 +1,8 @@
 """What the gateway and the control process send to the learning worker. None of it passes between sites."""
 
 from dataclasses import dataclass
+from functools import cached_property
+from hashlib import sha256
 from typing import Annotated
 
 from agent.wire.membership_records import Counter
@@ -12,7 +14,7 @@ TAPPED_BYTES_MAX = 32 << 20
 """Largest request with its answer that is passed on; a frame of 4096 x 2304 pixels fits."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class TappedRequest:
     """A request of one of this site's own applications or streams, with its successful answer."""
 
@@ -30,6 +32,11 @@ class TappedRequest:
     """This and the following are as in ``agent.wire.internal.calls.Caller``."""
     moved: bool = False
     new_track: bool = False
+
+    @cached_property
+    def digest(self) -> str:
+        """Identifies the body."""
+        return sha256(self.body).hexdigest()[:32]
 
 
 @dataclass(frozen=True, slots=True)

@@ -63,7 +63,7 @@ def import_labels(args: argparse.Namespace) -> int:
         return int(not count)
     print(f"Labelled {count} samples of {args.dataset}.")
     if found.unlabelled:
-        hint = "; with --empty, CVAT's pictures without a box count as empty scenes" * (task == "boxes")
+        hint = "; with --empty, pictures without a box count as empty scenes" * (task == "boxes")
         print(f"Left out {found.unlabelled} that have no {task} in the file{hint}.")
     if unknown:
         print(

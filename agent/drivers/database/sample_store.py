@@ -5,7 +5,7 @@ Jobs never see these files, only the labelled copy that ``agent.workers.learning
 
 import os
 import sqlite3
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import astuple, dataclass, fields
 from pathlib import Path
@@ -28,7 +28,7 @@ create table if not exists samples (
 create index if not exists by_request on samples (request);
 create index if not exists by_body_id on samples (body_id);
 create index if not exists by_digest on samples (digest, row);
-create index if not exists by_worth on samples (held_for != '', label is not null, at);
+create index if not exists by_worth on samples (labeller, held_for, at);
 create index if not exists by_labeller on samples (labeller, labelled_at);
 create table if not exists disputes (sample text primary key, answers text, turn integer);
 create trigger if not exists forget_dispute after delete on samples begin
@@ -238,9 +238,9 @@ class SampleStore:
         """Return the samples of the requests with this id."""
         return [*self._select("request = ? or body_id = ?", request_id, request_id)]
 
-    def with_digest(self, digest: str, row: int) -> list[Sample]:
-        """Return the samples of this row of all requests with the same body."""
-        return [*self._select("digest = ? and row = ?", digest, row)]
+    def with_digest(self, digest: str, row: int, request_id: str = "") -> list[Sample]:
+        """Return up to two samples of this row of requests with the same body, first those with this id."""
+        return [*self._select("digest = ? and row = ? order by request != ? limit 2", digest, row, request_id)]
 
     def for_training(self) -> Iterator[Sample]:
         """Yield the samples that jobs get, in the order of labelling."""
@@ -254,13 +254,23 @@ class SampleStore:
 
     def untaught(self, teacher: str) -> Sample | None:
         """Return the next sample without a label that this teacher has not seen: the disputed first, in their order."""
-        found = [*self._select("label is null and teacher != ? order by held_for = '', at limit 1", teacher)]
+        found = [*self._select("labeller is null and teacher != ? order by held_for = '', at limit 1", teacher)]
         return found[0] if found else None
 
-    def least_valuable(self) -> Sample:
-        """Return the oldest sample without a label, or else the oldest with one. Held samples come last."""
-        (found,) = self._select("1 order by held_for != '', label is not null, at limit 1")
-        return found
+    def least_valuable(self) -> Generator[Sample, None, None]:
+        """Yield the samples in the order in which they give way, each kind the oldest first.
+
+        Those without a label come first, except for the newest quarter of the data set: a full one must still have
+        samples that wait for labels. Then come model-labelled samples, those with other labels, and the rest.
+        """
+        waiting = "held_for = '' and labeller is null"
+        (count,) = self._db.execute(f"select count(*) from samples where {waiting}").fetchone()  # noqa: S608 - constant
+        surplus = max(0, count - self.count // 4)
+        yield from self._select(f"{waiting} order by at limit ?", surplus)
+        yield from self._select("held_for = '' and labeller = 'model' order by at")
+        yield from self._select("+held_for = '' and labeller != 'model' order by rowid")  # "+": no index, so no sorting
+        yield from self._select(f"{waiting} order by at limit -1 offset ?", surplus)
+        yield from self._select("held_for != '' order by at")
 
     def expired(self, unlabelled_before: float, labelled_before: float) -> list[Sample]:
         """Return the samples that are older than these times."""
@@ -269,7 +279,7 @@ class SampleStore:
     def counts(self) -> dict[str, int]:
         """Count the samples."""
         labelled, by_model, held = self._db.execute(
-            "select count(label), total(labeller = 'model'), total(held_for != '') from samples"
+            "select count(labeller), total(labeller = 'model'), total(held_for != '') from samples"
         ).fetchone()
         found = {"labelled": labelled, "model_labelled": int(by_model), "held": int(held)}
         return {"samples": self.count, **found, "bytes": self.bytes}

@@ -4,6 +4,7 @@ import asyncio
 import os
 import shutil
 from collections.abc import Iterable, Sequence
+from contextlib import closing
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -91,10 +92,8 @@ class Collector:
         Returns:
             The sample's id; None if there is no room, or if an earlier request with the same body is kept.
         """
-        for one in self.add([await self.prepared(seen, "disputed")]):
-            self.store.hold(one.id, held_for)
-            return one.id
-        return None
+        sample, file = await self.prepared(seen, "disputed")
+        return next((one.id for one in self.add([(replace(sample, held_for=held_for), file)])), None)
 
     async def prepared(self, seen: Observation, reason: Reason) -> tuple[Sample, bytes]:
         """Return the sample for an observation and its picture's file, without storing them."""
@@ -124,7 +123,7 @@ class Collector:
         kept, store = [], self.store
         with store.transaction():
             for new, file in prepared:
-                same = store.with_digest(new.digest, new.row)
+                same = store.with_digest(new.digest, new.row, new.request)
                 sample = next(
                     (one for one in same if (one.application, one.request) == (new.application, new.request)), None
                 )
@@ -132,13 +131,17 @@ class Collector:
                 if new.reason == "disputed" and any(one is not sample for one in same):
                     continue
                 if sample is None:
-                    if new.at <= self._forgotten_at or not self._make_room(new):
+                    if new.at <= self._forgotten_at or new.bytes > self.terms.disk_mib << 20 or self.is_disk_full:
+                        self.dropped += 1
                         continue
                     store.add(sample := replace(new, label=None), file)
                 if new.label is not None:
                     store.set_label(sample.id, new.label, "application", wall_s())
+                if new.reason == "disputed":
+                    store.hold(sample.id, new.held_for)
                 kept.append(sample)
-        return kept
+            gone = self._evict()
+        return [one for one in kept if one.id not in gone]
 
     def checked(self, sample: Sample, given: Any) -> Label:
         """Return a label for this sample in its stored form; raises ``UsageError`` if it does not fit."""
@@ -166,7 +169,7 @@ class Collector:
                 store.remove(
                     store.expired(*(unix_s - DAY_S * one for one in (terms.unlabelled_days, terms.labelled_days)))
                 )
-                self._evict(0, 0)
+                self._evict()
         if self._written == (store.changes, terms):
             self._written_at = now
         else:
@@ -177,19 +180,17 @@ class Collector:
         if write_labelled(self.store, column, may_remove=may_remove):
             self._written, self._written_at = (self.store.changes, self.terms), monotonic_s()
 
-    def _make_room(self, new: Sample) -> bool:
-        has_room = new.bytes <= self.terms.disk_mib << 20 and not self.is_disk_full
-        if has_room:
-            self._evict(1, new.bytes)
-        self.dropped += not has_room
-        return has_room
-
-    def _evict(self, count: int, size: int) -> None:
-        """Delete samples until this many more, of this size, are within the limits."""
-        store, terms = self.store, self.terms
-        while store.count + count > terms.samples_max or store.bytes + size > terms.disk_mib << 20:
-            store.remove([store.least_valuable()])
-            self.dropped += 1
+    def _evict(self) -> set[str]:
+        """Delete samples until the rest is within the limits, and return their ids."""
+        store, gone = self.store, list[Sample]()
+        excess_bytes = store.bytes - (self.terms.disk_mib << 20)
+        with closing(store.least_valuable()) as samples:
+            while store.count - len(gone) > self.terms.samples_max or excess_bytes > 0:
+                gone.append(next(samples))
+                excess_bytes -= gone[-1].bytes
+        store.remove(gone)
+        self.dropped += len(gone)
+        return {one.id for one in gone}
 
     def _follow_model(self, seen: Observation, signature: Signature) -> None:
         """Note the kind of the labels, their classes and their column. A version may name fewer than the one before."""

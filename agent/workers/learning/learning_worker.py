@@ -199,6 +199,17 @@ def _disk_problem(name: str, error: Exception) -> str:
     )
 
 
+def _with_disk_errors(route: web.RouteDef) -> web.RouteDef:
+    async def handle(request: web.Request) -> web.StreamResponse:
+        try:
+            return await route.handler(request)
+        except (OSError, sqlite3.Error) as error:
+            mend = "free disk space or check the disk, and try again"
+            raise Busy("the samples cannot be read or changed", why=str(error), mend=mend) from None
+
+    return web.route(route.method, route.path, handle)
+
+
 async def _serve(descriptor: int) -> None:
     channel = Channel.from_descriptor(descriptor)
     if (frame := await channel.receive()) is None:
@@ -206,7 +217,7 @@ async def _serve(descriptor: int) -> None:
     settings = unpack(LearningSettings, frame[0])
     keep_recent(Path(settings.recent_log), "learning")
     worker = LearningWorker(settings)
-    await AdminServer.start(Path(settings.socket), worker.routes())
+    await AdminServer.start(Path(settings.socket), [*map(_with_disk_errors, worker.routes())])
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(work) for work in (worker.keep_tidy(), worker.teach(), worker.compare())]
         while frame is not None:

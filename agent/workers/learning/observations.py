@@ -5,7 +5,6 @@ import struct
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
-from hashlib import sha256
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -52,7 +51,7 @@ class Observation:
     @property
     def digest(self) -> str:
         """Identifies the body of the whole request."""
-        return sha256(self.request.body).hexdigest()[:32]
+        return self.request.digest
 
 
 def read_observations(request: TappedRequest, signature: Signature, at: float) -> list[Observation]:

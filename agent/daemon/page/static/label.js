@@ -143,7 +143,7 @@ function showOne(place, site, name) {
   }
 
   function describe(sample) {
-    const origin = sample.labeller === "model" ? `Model-labelled by ${sample.teacher}` : (LABELLERS[sample.labeller] ?? `Suggested by version ${sample.version}`);
+    const origin = sample.labeller === "model" ? `Model-labelled (teacher: ${sample.teacher})` : (LABELLERS[sample.labeller] ?? `Suggested by version ${sample.version}`);
     return [
       ...(sample.held_for ? [badge("warning", `Disputed by ${sample.held_for}`)] : []),
       element("strong", {}, editor ? origin : `${origin}: ${suggestion() ?? "nothing"}`),

@@ -1,0 +1,36 @@
+from collections import Counter
+from random import Random
+
+import pytest
+
+from agent.learning.sampling import DAY_S, Sampler
+from agent.streams.answers import Detection, Result
+
+PERSON = Result((Detection("person", 0.9, (0, 0, 9, 9)),), confidence=0.9)
+NOBODY = Result((), confidence=0.0)
+
+
+def test_a_days_samples_are_half_random_and_half_doubtful_and_spread_over_the_day():
+    sampler, random, chosen = Sampler(Random(1)), Random(2), []
+    for now in range(0, DAY_S, 5):
+        confidence = 0.5 if random.random() < 0.1 else 0.99
+        if reason := sampler.choose(Result(None, "a", confidence), now, 200):
+            chosen.append((now // 3600, reason, confidence))
+    assert Counter(reason for _, reason, _ in chosen) == pytest.approx({"random": 100, "doubt": 100}, abs=5)
+    assert {confidence for _, reason, confidence in chosen if reason == "doubt"} == {0.5}
+    assert len({hour for hour, _, _ in chosen}) == 24
+
+
+def test_a_track_gives_one_sample_and_a_frame_without_a_box_needs_motion():
+    sampler = Sampler(Random(1))
+    kept = [now for now in range(100) if sampler.choose(PERSON, now, DAY_S, "door", new_track=now in (0, 50))]
+    assert kept == [0, 50]
+    assert sampler.choose(NOBODY, 200, DAY_S, "door", moved=False) is None
+    assert sampler.choose(NOBODY, 201, DAY_S, "door") == "missed"
+
+
+def test_a_busy_camera_leaves_samples_for_another():
+    sampler = Sampler(Random(1))
+    frames = ((now, "yard" if now % 50 == 0 else "door") for now in range(0, DAY_S, 2))
+    kept = Counter(source for now, source in frames if sampler.choose(NOBODY, now, 200, source))
+    assert kept["yard"] > 60
