@@ -92,6 +92,7 @@ nav:
       - train/predict.md
       - train/running-jobs.md
       - train/experiments.md
+      - train/learning.md
       - train/standing-jobs.md
       - train/large-jobs.md
       - train/fine-tuning.md

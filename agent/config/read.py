@@ -11,7 +11,7 @@ from agent.config.stream_settings import problems_of_endpoints
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml
-from agent.wire.learning_messages import LABELLED, CollectionTerms
+from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
 
 DEFAULT_PATH = Path("/etc/atoll/atoll.toml")
 FILE_BYTES_MAX = 1 << 20

@@ -52,7 +52,7 @@ from agent.serving.model_worker_assignment import WORKERS_MAX
 from agent.training.data_statistics.request import Columns
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import LocalData
-from agent.wire.learning_messages import LABELLED, CollectionTerms
+from agent.wire.internal.learning_messages import LABELLED, CollectionTerms
 from agent.wire.limits import (
     ADDRESSES_MAX,
     ALERT_RECEIVERS_MAX,

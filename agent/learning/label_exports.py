@@ -61,6 +61,8 @@ def read_export(text: str, task: Task, *, has_empty: bool = False) -> Export:
         ET.ParseError,
     ) as error:
         why = f"an entry lacks {error}" if isinstance(error, KeyError) else str(error)
+        if isinstance(error, AttributeError | TypeError):
+            why = "a coordinate is not a number, or an entry has another form"
         raise UsageError("the export cannot be read", why=why, mend=_FORMATS) from None
     return found
 

@@ -8,7 +8,7 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.site.site_events_and_effects import Compared
 from agent.wire.gateway_control_messages import model_key
-from agent.wire.learning_messages import Candidate, Watched
+from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
 
 _REASONS = {

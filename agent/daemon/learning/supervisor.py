@@ -10,7 +10,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.comparisons import follow_comparisons
 from agent.daemon.models.child_process import Callbacks, ChildProcess
 from agent.drivers.processes.learning_client import LearningClient
-from agent.wire.learning_messages import STATUS_REQUEST, LearningSettings
+from agent.wire.internal.learning_messages import STATUS_REQUEST, LearningSettings
 from agent.wire.messagepack_codec import pack
 
 WORKER = "agent.workers.learning.learning_worker"

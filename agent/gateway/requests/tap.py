@@ -15,7 +15,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.serving.error_responses import OK
 from agent.serving.shared_memory_doorbell import NOT_RUN
 from agent.wire.internal.calls import Caller
-from agent.wire.learning_messages import TAPPED_BYTES_MAX, TappedRequest, TappedRequests
+from agent.wire.internal.learning_messages import TAPPED_BYTES_MAX, TappedRequest, TappedRequests
 from agent.wire.messagepack_codec import pack
 
 OVERHEAD_BYTES = 4096

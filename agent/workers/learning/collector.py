@@ -20,7 +20,7 @@ from agent.learning.sampling import DAY_S, Reason, Sampler
 from agent.serving.model_signature import Signature
 from agent.serving.named.model_names import Prediction, names_of
 from agent.serving.onnx.class_labels import labels_in
-from agent.wire.learning_messages import CollectionTerms
+from agent.wire.internal.learning_messages import CollectionTerms
 from agent.workers.learning.labelled_data import write_labelled
 from agent.workers.learning.observations import Input, Observation
 from agent.workers.learning.pictures import Picture

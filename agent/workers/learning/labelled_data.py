@@ -13,7 +13,7 @@ from typing import Final
 import orjson
 
 from agent.drivers.database.sample_store import Sample, SampleStore
-from agent.wire.learning_messages import LABELLED
+from agent.wire.internal.learning_messages import LABELLED
 
 ANNOTATIONS: Final = "annotations.json"
 DRAFT: Final = "labelled.new"

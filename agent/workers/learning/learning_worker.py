@@ -23,7 +23,7 @@ from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.clock import monotonic_s, thread_cpu_s, wall_s
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.errors import AtollError, Busy, NotFound
-from agent.wire.learning_messages import (
+from agent.wire.internal.learning_messages import (
     STATUS_REQUEST,
     TAPPED_BYTES_MAX,
     LearningSettings,

@@ -5,7 +5,7 @@ from dataclasses import asdict
 from typing import Any, Final
 
 from agent.learning.drift import Drift
-from agent.wire.learning_messages import Watched
+from agent.wire.internal.learning_messages import Watched
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels

@@ -20,7 +20,7 @@ from agent.serving.onnx.ultralytics_signature import picture_signature
 from agent.serving.python_function_signature import kinds_of
 from agent.serving.request import InputTensor, parse_request
 from agent.streams.answers import Result, read_answer, read_response
-from agent.wire.learning_messages import TappedRequest
+from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.pictures import Picture
 from agent.workers.runtime.code_values import read_base64
 from agent.workers.runtime.tensors import array_of

@@ -20,7 +20,7 @@ from agent.learning.labels import Label, label_of
 from agent.learning.sampling import DAY_S
 from agent.learning.sign_test import LABELS_MAX, Score
 from agent.serving.error_responses import DeadlineExceeded
-from agent.wire.learning_messages import Candidate
+from agent.wire.internal.learning_messages import Candidate
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.collector import BOOST, Collector
 from agent.workers.learning.local_models import LocalModels

@@ -16,7 +16,7 @@ from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import Signature, TensorSpec
 from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction
 from agent.streams.answers import Result
-from agent.wire.learning_messages import CollectionTerms, TappedRequest
+from agent.wire.internal.learning_messages import CollectionTerms, TappedRequest
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import RecentRequests, take_feedback
 from agent.workers.learning.observations import Observation, read_observations

@@ -8,7 +8,7 @@ import pytest
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, UsageError
 from agent.streams.answers import Result
-from agent.wire.learning_messages import Candidate, CollectionTerms, TappedRequest, Watched
+from agent.wire.internal.learning_messages import Candidate, CollectionTerms, TappedRequest, Watched
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.monitor import Monitor
