@@ -39,8 +39,8 @@ TABLE = "commands.txt"
 """The name of each folder's table of commands. The tables are text, so that no command imports another's packages."""
 ORDER = """
 init token enrol join run renew drain undrain leave stop status members peers doctor hw logs ui version model infer chat
-route policy dataset label job apply diff get history rollback rollout settings code blobs alert app audit backup
-restore support-bundle site issuer admin submitter reviewer trust upgrade demo
+route policy stream source dataset label job apply diff get history rollback rollout settings code blobs alert app audit
+backup restore support-bundle site issuer admin submitter reviewer trust upgrade demo
 """
 """The order of the commands in the help; those that are not named here come last."""
 
