@@ -59,7 +59,9 @@ class StreamEvents:
         except ClientError as error:
             if isinstance(error.__cause__, FileNotFoundError):  # a site without streams has no worker
                 raise unknown from None
-            raise Busy("the events cannot be read now", mend="`atoll status` says why if it lasts") from None
+            raise Busy(
+                "the events cannot be read now", mend="`atoll stream list` shows whether the stream runs"
+            ) from None
 
     async def _copy(self, source: ClientResponse, request: web.Request, name: str) -> web.StreamResponse:
         response = web.StreamResponse(headers=_HEADERS)

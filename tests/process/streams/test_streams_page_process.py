@@ -13,6 +13,7 @@ from tests.cameras import clip
 
 pytestmark = pytest.mark.process
 AXE = runpy.run_path(str(ROOT / "packaging/fetch_axe.py"))
+MANUALS_EVENT = json.loads((ROOT / "docs/streams/sinks.md").read_text().split("```")[1].removeprefix("text"))
 SHAPES = "/1/sources/door/shapes"
 
 
@@ -110,4 +111,6 @@ async def events_name(http, site, names):
             line = await response.content.readline()
             assert line
             event = json.loads(line.partition(b"data: ")[2] or "{}")
+            if "line" in event:
+                assert event.keys() == MANUALS_EVENT.keys()
             names -= {event.get("line"), event.get("zone")}
