@@ -14,7 +14,6 @@ READERS = {
     "daemon/alerts/causes.py": {"Causes._of_machine"},
     "workers/alert_delivery.py": {"_secret"},
     "workers/streams/sinks/connections.py": {"_secret"},
-    "drivers/network/mqtt_client.py": {"tls_context"},
     "installer/installer.py": {"Installer._root_certificate"},
     "cli/shared/text_files.py": {"first_line_bytes", "open_text", "_read_bytes"},
     "cli/doctor/site_offline.py": {"_applications"},
@@ -22,7 +21,7 @@ READERS = {
     "config/read.py": {"text_of"},
     "config/proxy_settings.py": {"_password"},
     "drivers/system/keystore.py": {"_read"},
-    "drivers/network/gateway_certificate.py": {"_content"},
+    "drivers/network/gateway_certificate.py": {"read_pem"},
     "hardware/machine_type_profiles.py": {"_content"},
     "workers/streams/sources/credentials.py": {"_secret"},
     "workers/data/folders.py": {"Folder._text", "Folder._key"},
@@ -89,7 +88,8 @@ MACHINES = {
     "drivers/blobs/file_writing.py": {"BlobFiles.read_manifest", "PartialFile.open", "file_chunks"},
     "drivers/blobs/chunk_reuse.py": {"_common"},
     "drivers/blobs/blob_store.py": {"BlobStore.read_chunk", "BlobStore.read_map"},
-    "drivers/network/gateway_certificate.py": {"ServedCertificate.read"},  # of what ``_content`` has read
+    "drivers/network/gateway_certificate.py": {"ServedCertificate.read"},  # of what ``read_pem`` has read
+    "drivers/network/mqtt_client.py": {"tls_context"},  # likewise
     "drivers/database/store_wal_check.py": {"log_damage"},
     "drivers/database/store_downgrade.py": {"keep_copy", "replace_newer"},
     "drivers/network/tls.py": {"_trust", "reload_certificate", "renew_context"},

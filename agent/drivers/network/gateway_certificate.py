@@ -51,11 +51,11 @@ class ServedCertificate:
             ConfigError: as the constructor; the former certificate stays in use.
         """
         try:
-            pair = (_content(self._key), _content(self._chain))
+            pair = (read_pem(self._key), read_pem(self._chain))
             if pair == self.pair:
                 return False
             trial = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-            with _as_files(*pair) as (key, chain):
+            with as_files(*pair) as (key, chain):
                 # The trial comes first, so that the live contexts never get a mismatched pair.
                 for context in (trial, self.context, self.grpc_context):
                     context.load_cert_chain(chain, key, _no_passphrase)
@@ -80,7 +80,8 @@ class ServedCertificate:
                 _log.warning("%s; the former certificate stays in use", error)
 
 
-def _content(path: Path) -> bytes:
+def read_pem(path: Path) -> bytes:
+    """Return a PEM file as OpenSSL takes it, or raise ``OSError`` or ``ValueError``."""
     with path.open("rb") as file:
         content = file.read(FILE_BYTES_MAX + 1)
     if len(content) > FILE_BYTES_MAX:
@@ -89,7 +90,7 @@ def _content(path: Path) -> bytes:
 
 
 @contextmanager
-def _as_files(*contents: bytes) -> Iterator[list[str]]:
+def as_files(*contents: bytes) -> Iterator[list[str]]:
     """Provide the bytes as in-memory files, since OpenSSL only accepts paths."""
     with ExitStack() as opened:
         paths = []

@@ -22,9 +22,9 @@ from paho.mqtt.client import Client, MQTTMessage
 from paho.mqtt.enums import CallbackAPIVersion, MQTTProtocolVersion
 from paho.mqtt.reasoncodes import ReasonCode
 
+from agent.drivers.network.gateway_certificate import as_files, read_pem
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import ConfigError, Refused, Unreachable
-from agent.foundation.text_file_encoding import plain_pem
 
 TIMEOUT_S: Final = 10.0
 """For connecting, and for each answer."""
@@ -57,14 +57,17 @@ def tls_context(ca_file: Path | None, certificate_file: Path | None, key_file: P
     """Return a client's TLS settings; without ``ca_file`` it trusts the authorities of this machine."""
     files = str(ca_file)
     try:
-        authorities = None if ca_file is None else plain_pem(ca_file.read_bytes()).decode("ascii", "ignore") or " "
+        authorities = None if ca_file is None else read_pem(ca_file).decode("ascii", "ignore") or " "
         context = ssl.create_default_context(cadata=authorities)  # an empty text would mean those of the machine
         if certificate_file:
             files = f"{certificate_file} or its key"
-            context.load_cert_chain(certificate_file, key_file, password="")  # None would ask at the terminal
-    except OSError as error:
+            with as_files(read_pem(certificate_file), read_pem(key_file or certificate_file)) as (chain, key):
+                context.load_cert_chain(chain, key, password="")  # None would ask at the terminal
+    except (OSError, ValueError) as error:
         mend = "it must be in PEM, without a passphrase, and readable for the agent's user"
-        raise ConfigError(f"{files} cannot be used", why=error.strerror or "", mend=mend) from None
+        raise ConfigError(
+            f"{files} cannot be used", why=getattr(error, "strerror", "") or str(error), mend=mend
+        ) from None
     return context
 
 

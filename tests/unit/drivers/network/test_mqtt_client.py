@@ -18,7 +18,8 @@ def test_messages_arrive_in_order_with_tls_a_password_and_a_client_certificate(t
     more = ["require_certificate true", "max_inflight_messages 3"]
     with Mosquitto(tmp_path, users={"shop": PASSWORD}, tls=True, more=more) as server:
         got = server.subscribe("#")
-        broker = Broker(server.url("a"), "shop", PASSWORD, server.ca_file, server.ca_file, server.key_file)
+        (from_windows := tmp_path / "utf16.pem").write_text(server.ca_file.read_text(), encoding="utf-16")
+        broker = Broker(server.url("a"), "shop", PASSWORD, from_windows, from_windows, server.key_file)
         with closing(MqttSession(broker)) as session:
             session.publish([("a", b"%d" % one) for one in range(50)])
         assert got.wait(50) == list(range(50))
