@@ -35,6 +35,8 @@ EXPORTS = {
     "dynamic": ("yolo26n", {"dynamic": True}),
     "oblong": ("yolo26n", {"imgsz": (SIZE, SIZE + 64)}),
     "v8": ("yolov8n", {}),
+    "nms": ("yolov8n", {"nms": True, "conf": 0.05}),
+    "pose": ("yolov8n-pose", {}),
     "segment": ("yolov8n-seg", {}),
     "classify": ("yolov8n-cls", {}),
 }
@@ -60,7 +62,10 @@ def trained(name, picture):
 
 def main():
     settings.update(sync=False)
-    torchvision.ops.nms = TorchNMS.nms  # PyPI's compiled operators do not load beside the CPU build of PyTorch
+    if not hasattr(torch.ops.torchvision, "nms"):  # PyPI's operators do not load beside the CPU build of PyTorch
+        torch.library.define("torchvision::nms", "(Tensor boxes, Tensor scores, float overlap) -> Tensor")
+        torch.library.impl("torchvision::nms", "cpu", TorchNMS.nms)
+        torchvision.ops.nms = torch.ops.torchvision.nms
     torch.set_num_threads(1)
     torch.manual_seed(0)
     with av.open(vtest()) as video:
@@ -68,8 +73,11 @@ def main():
     for name, size in {"same": (96, 72), "large": (701, 523), "small": (80, 61), "tall": (300, 333)}.items():
         picture.resize(size).save(f"{name}.png")
     peers = {name: trained(name, picture) for name in ("yolo26n", "yolov8n", "yolov8n-cls")}
-    peers["yolov8n-seg"] = YOLO("yolov8n-seg.yaml")
-    peers["yolov8n-seg"].model.load(peers["yolov8n"].model)
+    for name in ("yolov8n-seg", "yolov8n-pose"):
+        peers[name] = peer = YOLO(f"{name}.yaml")
+        peer.model.model = type(peer.model)(f"{name}.yaml", nc=80).model
+        peer.model.names = peers["yolov8n"].model.names
+        peer.model.load(peers["yolov8n"].model)
     for name, (network, options) in EXPORTS.items():
         file = copy.deepcopy(peers[network]).export(format="onnx", simplify=False, **{"imgsz": SIZE} | options)
         exported = YOLO(Path(file).rename(f"{name}.onnx"), task=peers[network].task)

@@ -182,7 +182,8 @@ def _box_rows(value: Any) -> list[Any]:
             return [(*box, *rest) for box, *rest in zip(boxes, *columns, strict=True)]
         case {"boxes": list(rows)} | ([] | [dict(), *_] as rows):
             return [_box_row(one) if isinstance(one, dict) else one for one in rows]
-    raise ValueError
+        case _:
+            raise ValueError
 
 
 def _box_row(one: dict[str, Any]) -> tuple[Any, ...]:

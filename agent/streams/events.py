@@ -6,7 +6,7 @@ survive a new version, a new resolution and a clock that jumps.
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeAlias
 
@@ -17,7 +17,7 @@ from agent.streams.tracker import FRAMES_MIN, Track, Tracker, size_of
 from agent.streams.windows import SENSORS_MAX
 
 Event: TypeAlias = dict[str, Any]
-Shapes: TypeAlias = Mapping[str, Sequence[Sequence[float]]]
+Shapes: TypeAlias = dict[str, list[list[float]]]
 """Lines or zones by name; each point is x and y in shares of the picture."""
 
 MARGIN: Final = 0.1

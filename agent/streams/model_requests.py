@@ -23,6 +23,8 @@ from agent.serving.python_function_signature import kinds_of
 from agent.streams.answers import SCORE_FLOOR, Result, read_answer, read_response, scaled
 
 PPM: Final = "image/x-portable-pixmap"
+FRAME_BYTES_MAX: Final = 15 << 20
+"""Larger frames, of more than 5 megapixels, are halved: by default a site takes requests of up to 16 MiB."""
 _WRAP: Final = "call it from a Python model that takes `image: Image` (docs/streams/models.md)"
 
 
@@ -61,6 +63,11 @@ def frame_request(signature: Signature, pixels: NDArray[np.uint8]) -> ModelReque
     Raises:
         UsageError: the model takes no pictures, or its metadata does not say how.
     """
+    if pixels.nbytes > FRAME_BYTES_MAX:
+        from PIL import Image  # noqa: PLC0415 - sites with only sensors need no Pillow
+
+        half = frame_request(signature, np.asarray(Image.fromarray(pixels).reduce(2)))
+        return replace(half, scale=half.scale and (2 * half.scale[0], 2 * half.scale[1]))
     signature = picture_signature(signature) or signature
     names, required = names_of(signature), _required(signature)
     if names is not None and names.columns:

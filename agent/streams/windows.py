@@ -18,7 +18,7 @@ class Windows:
 
     def add(self, row: dict[str, Any], key: str = "") -> list[dict[str, Any]] | None:
         """Return the window of sensor ``key`` when it is first full, and then after ``every`` readings."""
-        rows, missing = self._sensors.pop(key, None) or (deque(maxlen=self._size), self._size)
+        rows, missing = self._sensors.pop(key, (deque(maxlen=self._size), self._size))
         if len(self._sensors) >= min(SENSORS_MAX, ROWS_MAX / self._size):
             del self._sensors[next(iter(self._sensors))]
         rows.append(row)

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final
 
 import av
+import numpy as np
 from PIL import Image, ImageDraw, ImageFont
 
 from agent.streams.answers import SCORE_MIN, Result, scaled
@@ -30,7 +31,7 @@ class AnnotatedVideo:
         self._draw(image, result, counts)
         if self._tick < 0:
             self._stream.width, self._stream.height = (side + side % 2 for side in image.size)  # as H.264 needs them
-        picture = av.VideoFrame.from_image(image)
+        picture = av.VideoFrame.from_ndarray(np.asarray(image))
         self._tick = max(self._tick + 1, round(frame.at / TICK_S))
         picture.pts, picture.time_base = self._tick, TICK_S
         self._file.mux(self._stream.encode(picture))

@@ -2,6 +2,7 @@
 
 import itertools
 import json
+import shutil
 import subprocess
 import sys
 
@@ -64,6 +65,7 @@ def work(tmp_path_factory):
     folder = tmp_path_factory.mktemp("work")
     for name in ("street", "flower", "colours", "lamps/red", "lamps/blue"):
         (folder / name).mkdir(parents=True)
+    subprocess.run([sys.executable, ROOT / "examples/table/make_data.py", folder], check=True)
     with av.open(vtest()) as video:
         next(video.decode(video=0)).to_image().crop((0, 72, 768, 504)).save(folder / "street/street.png")
     Image.fromarray(load_sample_image("flower.jpg")).save(folder / "flower/flower.png")
@@ -124,9 +126,12 @@ def boxes_of(events):
 
 
 def train(site, job_file):
-    path = f"/1/jobs/{site.json('job', 'submit', str(job_file))['id']}"
-    wait_for(lambda: site.get(path)["state"] in ("finished", "failed"), 300, "the job ends", [site])
+    job_file.write_text(f"sites_min = 1\n{job_file.read_text()}")
+    job = site.json("job", "submit", str(job_file))
+    path = f"/1/jobs/{job['id']}"
+    wait_for(lambda: site.get(path)["state"] in ("finished", "failed"), 120, "the job ends", [site])
     assert site.get(path)["state"] == "finished", site.get(path)
+    return job
 
 
 def test_an_ultralytics_file_finds_people_in_a_stream(streamed):
@@ -229,15 +234,14 @@ def test_a_job_trained_image_model_classifies_frames(site, work, streamed):
         'name = "lamps"\ncode = "lamps.py"\ndataset = "lamps"\npublish = "lamps"\nrounds = 2\nepochs = 5\n'
         'learning_rate = 0.5\ntypes = { image = "rgb" }\nclasses = { label = ["blue", "red"] }'
     )
-    train(site, work / "lamps.toml")
+    site.cli("code", "approve", train(site, work / "lamps.toml")["code"])
     events = streamed("lamps", "colours", 2, events="changes")
     assert {one["file"]: one["answer"] for one in events} == {"red.png": "red", "blue.png": "blue"}
 
 
 @pytest.mark.prove
 def test_a_job_trained_table_model_classifies_windows_of_readings(site, work, broker, streamed):
-    subprocess.run([sys.executable, ROOT / "examples/table/make_data.py", work], check=True)
-    train(site, ROOT / "examples/table/job.toml")
+    train(site, shutil.copytree(ROOT / "examples/table", work / "table") / "job.toml")
     old = {"bed": 7, "age": 90, "bmi": None, "platelets": 4e5, "smoking": "daily"}
     young = {"bed": 7, "age": 20, "bmi": 21, "platelets": 2e5, "smoking": "never"}
     readings = [json.dumps(one) for one in [old] * 3 + [young] * 3]

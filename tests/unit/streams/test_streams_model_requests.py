@@ -70,6 +70,14 @@ def test_an_array_from_python_code_is_boxes_only_if_it_has_pixels(rows, found):
     assert call(answer, frame_request, FRAME).detections == found
 
 
+def test_a_frame_of_4k_is_halved_to_fit_into_a_request():
+    def answer(photo: Image) -> list:
+        return [{"label": str(photo.width), "box": [0, 0, *photo.size]}]
+
+    result = call(answer, frame_request, np.zeros((2160, 3840, 3), np.uint8))
+    assert result.detections == (Detection("1920", 1, (0, 0, 3840, 2160)),)
+
+
 def test_a_frame_takes_the_layout_of_the_input():
     assert np.array_equal(tensor_of(frame_request(onnx("UINT8", -1, -1, -1, 3), FRAME)), FRAME[None])
     assert np.array_equal(tensor_of(frame_request(onnx("UINT8", 3, 36, 64), FRAME))[1], FRAME[..., 1])

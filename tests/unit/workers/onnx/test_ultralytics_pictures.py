@@ -103,7 +103,9 @@ def export_with_peer(folder):
 
 @pytest.mark.prove
 @pytest.mark.timeout(1800)
-@pytest.mark.parametrize("name", ["detect", "end-to-end", "dynamic", "oblong", "v8", "segment", "classify"])
+@pytest.mark.parametrize(
+    "name", ["detect", "end-to-end", "dynamic", "oblong", "v8", "nms", "pose", "segment", "classify"]
+)
 def test_real_exports_answer_as_in_the_package_of_ultralytics(name):
     folder = cached(PEER[0], export_with_peer)
     answers = json.loads((folder / f"{name}.json").read_text())
