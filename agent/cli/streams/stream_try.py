@@ -12,6 +12,7 @@ from agent.catalog.toml_format import read
 from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import abridged, clean, print_json
 from agent.cli.shared.text_files import read_text, unwritable
+from agent.config.drawn_shapes import DrawnShapes
 from agent.config.settings import SiteSettings
 from agent.config.stream_settings import SourcePart
 from agent.drivers.system.python_command import module_command
@@ -76,7 +77,9 @@ def _source(settings: SiteSettings, stream: Stream, name: str | None) -> tuple[s
             why=f"this site has {', '.join(names or settings.sources) or 'none'}",
             mend="say with --source whose lines and zones apply",
         )
-    return (names[0], settings.sources[names[0]]) if names else (None, SourcePart())
+    if not names:
+        return None, SourcePart()
+    return names[0], DrawnShapes(settings.identity_dir).applied(settings.sources)[names[0]]
 
 
 def _show_progress(text: bytes) -> None:
