@@ -148,7 +148,8 @@ def _cvat_points(shape: ET.Element) -> list[complex]:
             return _ellipse(point("cx", "cy"), float(shape.attrib["rx"]), float(shape.attrib["ry"]), angle)
         case "mask":
             return [point("left", "top"), point("left", "top") + point("width", "height")]
-    raise _no_box(shape.tag)
+        case _:
+            raise _no_box(shape.tag)
 
 
 def _no_box(shape: str) -> UsageError:

@@ -52,7 +52,7 @@ class AdminSamples:
             return answer({"forgotten": None, "labelled": None, "left": 0})
         self._require_collecting(name)
         done: Json = await self._worker.call("POST", request.raw_path, body)
-        if done["labelled"] and not body.get("is_trial"):
+        if done.pop("affects_jobs", False):
             # Trainers have the rows in memory. Started again, they go on without the forgotten ones.
             for job, dataset in self._worker.training().items():
                 if dataset == name:

@@ -10,6 +10,7 @@ from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.comparisons import follow_comparisons
 from agent.daemon.models.child_process import Callbacks, ChildProcess
 from agent.drivers.processes.learning_client import LearningClient
+from agent.foundation.ids import JobId
 from agent.wire.internal.learning_messages import STATUS_REQUEST, LearningSettings
 from agent.wire.messagepack_codec import pack
 
@@ -40,10 +41,8 @@ class LearningSupervisor(LearningClient):
 
     def training(self) -> dict[str, str]:
         """Return the data set of each job that has a trainer here."""
-        machines = self._core.site.site_jobs.machines
-        return {
-            one.job: machines[one.job].job.dataset for one in self._core.trainers.processes() if one.job in machines
-        }
+        machines, jobs = self._core.site.site_jobs.machines, {JobId(one.job) for one in self._core.trainers.processes()}
+        return {job: machines[job].job.dataset for job in jobs if job in machines}
 
     async def run(self) -> None:
         """Start, configure and stop the worker, until ``close``."""

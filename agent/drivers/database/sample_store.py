@@ -93,6 +93,7 @@ class SampleStore:
         self.pictures.mkdir(0o700, parents=True, exist_ok=True)
         self._db = sqlite3.connect(folder / "samples.db", isolation_level=None)
         self._db.executescript(_SCHEMA)
+        self.count = self.bytes = 0
         self._count()
         named = {file for (file,) in self._db.execute("select file from samples")}
         for file in self.pictures.iterdir():

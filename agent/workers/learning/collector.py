@@ -153,12 +153,18 @@ class Collector:
             return sample.cells
         return Picture((self.store.pictures / sample.file).read_bytes(), is_trusted=True)
 
-    def forget(self, samples: Iterable[Sample]) -> None:
-        """Delete samples and every copy of them. Requests that are still on their way here are not kept either."""
+    def forget(self, samples: Iterable[Sample]) -> bool:
+        """Delete samples and every copy of them. Requests that are still on their way here are not kept either.
+
+        Returns:
+            Whether anything was removed from what jobs read.
+        """
         self._forgotten_at = wall_s()
         self.store.remove([*samples])
-        self._write(may_remove=True)
+        if needs_removal := not self._write(may_remove=False):
+            self._write(may_remove=True)
         self.store.compact()
+        return needs_removal
 
     def tidy(self, unix_s: float) -> None:
         """Delete what is too old or beyond the limits, and update what jobs read."""
@@ -175,10 +181,11 @@ class Collector:
         else:
             self._write(may_remove=not self.is_in_training or now > self._written_at + DEFER_S_MAX)
 
-    def _write(self, *, may_remove: bool) -> None:
+    def _write(self, *, may_remove: bool) -> bool:
         column = self.terms.label_column or self._model.get("target", "label")
-        if write_labelled(self.store, column, may_remove=may_remove):
+        if is_written := write_labelled(self.store, column, may_remove=may_remove):
             self._written, self._written_at = (self.store.changes, self.terms), monotonic_s()
+        return is_written
 
     def _evict(self) -> set[str]:
         """Delete samples until the rest is within the limits, and return their ids."""

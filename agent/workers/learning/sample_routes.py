@@ -102,11 +102,12 @@ class SampleRoutes:
             if column_name(column := conditions["where"][0]) not in columns:
                 raise UsageError(f"no sample has the column {column!r}", why=f"they have: {', '.join(sorted(columns))}")
         found = [one for one in store.samples() if all(_CONDITIONS[key](one, conditions[key]) for key in conditions)]
-        left = store.count - len(found)
+        labelled = sum(one.label is not None for one in found)
+        done = {"forgotten": len(found), "labelled": labelled, "left": store.count - len(found)}
         if not is_trial:
             self._forget_recent()
-            collector.forget(found)
-        return answer({"forgotten": len(found), "labelled": sum(one.label is not None for one in found), "left": left})
+            done["affects_jobs"] = collector.forget(found)
+        return answer(done)
 
 
 def _has_cell(sample: Sample, column: str, values: list[str]) -> bool:

@@ -280,6 +280,16 @@ async def test_a_person_labels_classes_and_boxes_in_the_browser(shop, tmp_path):
             await browser.close()
 
 
+def test_a_teacher_labels_texts_and_its_own_calls_are_not_kept(shop):
+    configure(shop, teacher="outer", classes=["good", "bad", "done"])
+    shop.cli("reload")
+    ask(shop, "mood", b"for the teacher")
+    (taught,) = wait_for(lambda: samples(shop, "texts", "model"), 60, "the teacher has labelled", [shop])
+    assert (taught["cells"], taught["label"]) == ({"text": "for the teacher"}, "done")
+    assert feedback(shop, "mood", taught["request"], "bad")[0] == 200
+    assert samples(shop, "texts") == samples(shop, "texts", "model") == []
+
+
 def test_a_reload_withdraws_the_consent_and_the_samples_can_still_be_forgotten(shop):
     assert "collects the inputs of mood" in shop.cli("doctor", ok=False).stdout
     configure(shop, collect="")

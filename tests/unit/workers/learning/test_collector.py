@@ -3,6 +3,7 @@
 import json
 import shutil
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -15,12 +16,13 @@ from agent.learning.sampling import DAY_S
 from agent.serving.datatypes import DATATYPES
 from agent.serving.model_signature import Signature, TensorSpec
 from agent.serving.named.model_names import NOTE, Column, ModelNames, Prediction
-from agent.streams.answers import Result
+from agent.streams.answers import Detection, Result
 from agent.wire.internal.learning_messages import CollectionTerms, TappedRequest
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.feedback import RecentRequests, take_feedback
 from agent.workers.learning.observations import Observation, read_observations
 from agent.workers.learning.pictures import Picture
+from agent.workers.learning.teacher import Teacher
 
 X, Y = (TensorSpec(name, DATATYPES["FP32"], (-1, 2)) for name in "xy")
 TENSORS = Signature("m", "1", (X,), (Y,), notes=(("labels", '["no", "yes"]'),))
@@ -141,10 +143,26 @@ async def test_no_byte_of_a_forgotten_row_stays_in_a_large_data_set(collector, t
     await label(collector, seen := rows(*numbers), *["no"] * len(numbers))
     written(collector)
     collector.is_in_training = True
-    collector.forget(one for one in collector.store.samples() if one.row % 3)
+    assert not collector.forget([])
+    assert collector.forget(one for one in collector.store.samples() if one.row % 3)
     assert await collector.keep(seen[1], "m:2") is None
     content = b"".join(one.read_bytes() for one in tmp_path.iterdir() if one.is_file())
     assert [one for one in numbers if b"%d.0" % one in content] == [*numbers[::3]]
+
+
+async def test_a_teacher_with_other_class_names_does_not_call_scenes_empty(collector):
+    async def ask(*_):
+        return Result((Detection(next(names), 0.9, (1, 1, 9, 9)),))
+
+    names = iter(["car", "yes", "car"])
+    collector.terms = replace(collector.terms, teacher="big")
+    teacher, problems = Teacher(collector, SimpleNamespace(ask=ask)), []
+    for seed in range(3):
+        await collector.observe([replace(picture(seed)[0], result=Result(()))], TENSORS)
+        await teacher.label_next()
+        problems.append(bool(collector.problems))
+    assert [one.label for one in collector.store.samples()] == [None, [{"label": "yes", "box": [1, 1, 9, 9]}], []]
+    assert problems == [True, False, False]
 
 
 @pytest.mark.parametrize("keys", ['collect="m"\npath="/a"', 'collect="m"\nteacher="m"', 'path="/a"\nteacher="m"'])
