@@ -99,7 +99,14 @@ def write_numbered_model(path: Path) -> None:
 
 def install_peers() -> None:
     if not (PEERS_FOLDER / ".complete").exists():
-        packages = "streamvision==0.1.3", f"onnxruntime=={onnxruntime.__version__}", "paho-mqtt", "orjson", "msgpack"
+        packages = (
+            "streamvision==0.1.3",
+            f"onnxruntime=={onnxruntime.__version__}",
+            "paho-mqtt",
+            "orjson",
+            "msgpack",
+            "python-multipart",
+        )
         subprocess.run([sys.executable, "-m", "venv", "--clear", PEERS_FOLDER], check=True)
         subprocess.run([PEERS_FOLDER / "bin/python", "-m", "pip", "install", "-q", *packages], check=True)
         (PEERS_FOLDER / ".complete").touch()

@@ -1,6 +1,7 @@
 """Decides which frames are worth a run of the model."""
 
 import math
+from collections.abc import Callable
 from typing import Final
 
 import numpy as np
@@ -12,6 +13,8 @@ LOOK_EVERY_S: Final = 10.0
 """A still scene is analysed this often, for changes that were too slow or too small to count as motion."""
 LINGER_S: Final = 3.0
 """Frames pass for this long after a motion, so that tracks can be confirmed or ended."""
+RECHECK_S: Final = 1.0
+"""Frames so soon after a motion pass anyway, and are not compared."""
 _CHANGE_MIN, _PATCHES_MIN = 0.12, 2
 """Motion is a change by this share of the mean brightness, in so many patches."""
 _NOISE: Final = 4.0
@@ -19,16 +22,18 @@ _NOISE: Final = 4.0
 
 
 class MotionGate:
-    """Compares a frame with the last one that has passed, so that slow motion adds up at any frame rate."""
+    """Compares a frame with the last one that had motion, so that slow motion adds up at any frame rate."""
 
     def __init__(self) -> None:
         self.has_motion = False
         self._reference: NDArray[np.float32] | None = None
         self._moved_at = self._passed_at = -math.inf
 
-    def passes(self, patches: NDArray[np.uint8], now: float) -> bool:
+    def passes(self, patches: Callable[[], NDArray[np.uint8]], now: float) -> bool:
         """Return whether to analyse a frame, given its brightness in ``ROWS`` x ``COLUMNS`` patches."""
-        grey = patches.astype(np.float32) + 1
+        if now - self._moved_at < RECHECK_S:
+            return True
+        grey = patches().astype(np.float32) + 1
         if has_changed := self._reference is None or _differs(grey, self._reference):
             self._moved_at = now
         self.has_motion = now - self._moved_at <= LINGER_S

@@ -10,6 +10,7 @@ from typing import Final
 from agent.cli.shared.config_lookup import effective_settings
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.text_files import unwritable
+from agent.config.drawn_shapes import DrawnShapes
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import NotFound, UsageError
@@ -20,7 +21,8 @@ START_S_MAX: Final = 120.0
 
 def try_source(args: argparse.Namespace) -> int:
     """Read the source for a while, report what has arrived, and save the last frame."""
-    sources = effective_settings(args).sources
+    settings = effective_settings(args)
+    sources = DrawnShapes(settings.identity_dir).applied(settings.sources)
     if (part := sources.get(args.name)) is None:
         raise NotFound(
             "this site has no source of that name",  # not repeated: it may be an address with a password

@@ -24,7 +24,7 @@ from aiohttp import web
 from PIL import Image
 
 from agent.streams.source_spec import SourceError, SourceSpec
-from agent.workers.streams.sources import camera, connector, decoder, folder
+from agent.workers.streams.sources import camera, connector, decoder, faults, folder
 from agent.workers.streams.sources.messages import Connect
 from agent.workers.streams.sources.opening import open_source
 from tests.cameras import KEY_FRAME_EVERY, MediaMtx, clip
@@ -139,6 +139,7 @@ async def test_a_camera_resumes_after_its_server_was_killed_frozen_or_without_vi
             await fails(source, cause)
             end()
         await resumes(source)
+        assert all(zlib.crc32(one.pixels) in numbers(clip()) for one in await take(source, 3))
     assert processes(connector, decoder) == []
 
 
@@ -149,6 +150,14 @@ async def test_a_camera_that_accepts_and_never_answers_is_reported(server):
         await fails(source, "silent")
         server.thaw()
         await resumes(source)
+
+
+async def test_video_without_key_frames_is_reported_as_undecodable(server, monkeypatch):
+    monkeypatch.setattr(camera, "UNDECODED_S", 1.0)
+    url = server.publish("door", clip())
+    server.publishers["door"].left_out = set(range(0, 100, KEY_FRAME_EVERY))
+    async with open_source(viewer(server, url)) as source:
+        await until(lambda: source.counts.received > 20 and source.fault == faults.UNDECODABLE)
 
 
 @pytest.mark.timeout(900)

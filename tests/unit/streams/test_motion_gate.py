@@ -11,7 +11,7 @@ THING = np.pad(np.ones((3, 1)), ((5, ROWS - 8), (5, COLUMNS - 6)))
 
 def passed(picture_at) -> list[int]:
     gate = MotionGate()
-    return [second for second in range(15) if gate.passes(picture_at(second).astype(np.uint8), second)]
+    return [second for second in range(15) if gate.passes(picture_at(second).astype(np.uint8).copy, second)]
 
 
 @pytest.mark.parametrize(

@@ -56,7 +56,7 @@ class _Camera:
         while True:
             report = await decoder.child.receive(Report)
             self._active_at = now = monotonic_s()
-            if report.width or report.received > report.damaged + report.skipped:
+            if report.width or report.received > report.damaged + report.skipped + report.early:
                 self._decoded_at = now
             if now - self._decoded_at > UNDECODED_S:
                 source.set_fault(faults.TOO_SLOW if report.skipped else faults.UNDECODABLE)

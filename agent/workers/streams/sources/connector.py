@@ -24,12 +24,14 @@ from agent.streams.access_units import PICTURE_BYTES_MAX, AccessUnit, AccessUnit
 from agent.streams.source_spec import Fault, source_kind
 from agent.workers.sandbox.sandbox import confine
 from agent.workers.streams.sources import faults
-from agent.workers.streams.sources.messages import MESSAGES, Coded, Connect, Format, receive
+from agent.workers.streams.sources.messages import HOLD_UNTIL, MESSAGES, Batch, Coded, Connect, Format, receive
 
 TIMEOUT_S: Final = 10.0
 """A camera that wakes from sleep, or a server that starts its source on demand, needs several seconds."""
 DECODER_WAIT_S: Final = 0.2
 """Then pictures are dropped. Waiting longer would let them age unseen in the camera's socket."""
+HELD_MAX, HELD_BYTES_MAX = 5, 16 << 10
+"""Pictures that wait for a frame that is due, and the size of each. Decoding them delays that frame."""
 MEMORY_BYTES: Final = 256 << 20
 """Python, FFmpeg, and a few copies of the largest picture."""
 _NAME_FILES: Final = ("/etc/hosts", "/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/host.conf", "/etc/gai.conf")
@@ -46,7 +48,7 @@ _OPTIONS: Final = {
 }
 _INTERLEAVED: Final = struct.Struct("!cBHxB")
 """``$``, channel and length (RFC 2326, 10.12), and the byte of the RTP header with the marker bit."""
-_TAIL_BYTES: Final = 8
+_PACKET_BYTES, _TAIL_BYTES = 1500, 8
 
 Log = list[tuple[int, str, str]]
 
@@ -99,14 +101,21 @@ def _forward(camera: InputContainer, decoder: BlockingChannel, log: Log, *, is_p
     decoder.send(
         MESSAGES.pack(Format(codec.name, codec.extradata or b"", codec.width, codec.height, codec.pix_fmt or ""))
     )
-    skipped = 0
+    held: list[Coded] = []
+    skipped, hold_until = 0, 0.0
     with _camera_socket() if is_plain_rtsp else contextlib.nullcontext() as connection:
         for data, is_key in _pictures(camera, codec.name, connection, log):
-            coded = Coded(data if len(data) <= PICTURE_BYTES_MAX else b"", is_key, monotonic_s(), skipped)
-            skipped += 1
-            if select.select([], [decoder], [], 0 if coded.skipped else DECODER_WAIT_S)[1]:
-                decoder.send(MESSAGES.pack(coded))
+            if not held and select.select([decoder], [], [], 0)[0]:
+                (hold_until,) = HOLD_UNTIL.unpack(os.read(decoder.fileno(), 1 << 12)[-HOLD_UNTIL.size :])
+            held.append(Coded(data if len(data) <= PICTURE_BYTES_MAX else b"", is_key, now := monotonic_s()))
+            if now < hold_until and len(held) <= HELD_MAX and len(data) <= HELD_BYTES_MAX:
+                continue
+            if select.select([], [decoder], [], 0 if skipped else DECODER_WAIT_S)[1]:
+                decoder.send(MESSAGES.pack(Batch(tuple(held), skipped)))
                 skipped = 0
+            else:
+                skipped += len(held)
+            held.clear()
     return faults.CLOSED
 
 
@@ -115,7 +124,7 @@ def _pictures(camera: InputContainer, codec: str, connection: socket.socket | No
     tail = b""
     for packet in camera.demux(video=0):
         payload = bytes(packet)
-        follows_loss = any("RTP: missed" in text for _, _, text in log)
+        follows_loss = bool(log) and any("RTP: missed" in text for _, _, text in log)
         log.clear()
         if units:
             yield from units.add(payload, is_marked=bool(tail) and payload.endswith(tail), follows_loss=follows_loss)
@@ -131,7 +140,7 @@ def _camera_socket() -> contextlib.AbstractContextManager[socket.socket | None]:
             if entry.is_socket():
                 found = socket.socket(fileno=os.dup(int(entry.name)))
                 if found.family in (socket.AF_INET, socket.AF_INET6):
-                    found.settimeout(TIMEOUT_S)
+                    found.setblocking(False)
                     return found
                 found.close()
     return contextlib.nullcontext()
@@ -143,15 +152,20 @@ def _marked_tail(connection: socket.socket) -> bytes:
     FFmpeg does not tell that bit, but it reads one packet at a time, so the next can be seen in its socket. The last
     bytes show whether FFmpeg then returns that very packet. A marker that is missed only delays one frame.
     """
-    # A camera with Nagle's algorithm holds a frame's last packet until the others are acknowledged.
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
-    head = connection.recv(_INTERLEAVED.size, socket.MSG_PEEK)
-    if len(head) == _INTERLEAVED.size:
-        sign, channel, length, marker = _INTERLEAVED.unpack(head)
-        if sign == b"$" and channel % 2 == 0 and marker & 0x80:  # odd channels carry RTCP
-            packet = connection.recv(4 + length, socket.MSG_PEEK)
-            if len(packet) == 4 + length:
-                return packet[4 + 12 + 3 :][-_TAIL_BYTES:]  # FFmpeg removes the headers of RTSP, RTP and a fragment
+    try:
+        seen = connection.recv(_PACKET_BYTES, socket.MSG_PEEK)
+    except BlockingIOError:
+        # A camera with Nagle's algorithm holds a frame's last packet until the others are acknowledged.
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+        if not select.select([connection], [], [], TIMEOUT_S)[0]:
+            raise TimeoutError from None
+        seen = connection.recv(_PACKET_BYTES, socket.MSG_PEEK)
+    if len(seen) >= _INTERLEAVED.size:
+        sign, channel, length, marker = _INTERLEAVED.unpack_from(seen)
+        if marker & 0x80 and sign == b"$" and channel % 2 == 0:  # odd channels carry RTCP
+            end = 4 + length
+            if len(seen) >= end or len(seen := connection.recv(end, socket.MSG_PEEK)) == end:
+                return seen[4 + 12 + 3 : end][-_TAIL_BYTES:]  # FFmpeg removes the headers of RTSP, RTP and a fragment
     return b""
 
 

@@ -22,12 +22,23 @@ from agent.streams.motion_gate import COLUMNS, ROWS, MotionGate
 from agent.workers.sandbox.sandbox import confine
 from agent.workers.streams.sources import faults
 from agent.workers.streams.sources.decoding import IntactFrames
-from agent.workers.streams.sources.messages import MESSAGES, PIXELS_MAX, DecodeFile, Ended, Format, Report, receive
+from agent.workers.streams.sources.messages import (
+    HOLD_UNTIL,
+    MESSAGES,
+    PIXELS_MAX,
+    DecodeFile,
+    Ended,
+    Format,
+    Report,
+    receive,
+)
 
 MEMORY_BYTES: Final = 1 << 30
 """H.265 may keep 16 frames of the largest size, with two bytes a sample."""
 LATE_S: Final = 0.6
 """A decoder that is further behind its camera skips to the next key frame."""
+HELD_PIXELS_MAX, HOLD_S_MAX = 800 * 600, 0.5
+"""Waking up costs a third as much as decoding a small picture. For large ones, batches would only add delay."""
 REPORT_EVERY_S: Final = 1.0
 """Tells the stream worker that video arrives, also while no frame is due."""
 STEP_S_MAX: Final = 10.0
@@ -51,9 +62,10 @@ class Output:
         self._slot_at = self._reported_at = -math.inf
         self._awaits_answer = False
 
-    def is_due(self, at: float) -> bool:
-        """Whether the rate allows a frame; one that jitter makes a little early counts."""
-        return bool(at >= self._slot_at + 0.8 / self._wanted.fps)
+    @property
+    def due_at(self) -> float:
+        """When the rate allows the next frame; one that jitter makes a little early counts."""
+        return float(self._slot_at + 0.8 / self._wanted.fps)
 
     def restart(self) -> None:
         """Begin another file, whose first frame always passes."""
@@ -61,13 +73,12 @@ class Output:
 
     def offer(self, frame: av.VideoFrame, at: float, arrived_at: float) -> None:
         """Deliver a frame if it is due and passes the motion gate."""
-        if not self.is_due(at):
+        if at < self.due_at:
             return
         self.wait_for_worker()
         period_s = 1 / self._wanted.fps
         self._slot_at = self._slot_at + period_s if at < self._slot_at + 2 * period_s else at
-        patches = self._to_patches.reformat(frame, COLUMNS, ROWS, "gray", interpolation="AREA", threads=1)
-        if self._gate.passes(cast("NDArray[np.uint8]", patches.to_ndarray()), at) or not self._wanted.is_gated:
+        if self._gate.passes(lambda: self._patches(frame), at) or not self._wanted.is_gated:
             pixels = self._to_rgb.reformat(frame, format="rgb24", threads=1).to_ndarray()
             if turns := round(frame.rotation / 90):  # phones store upright video on its side
                 pixels = np.rot90(pixels, turns)
@@ -75,6 +86,9 @@ class Output:
         else:
             self.counts["still"] += 1
             self.report()
+
+    def _patches(self, frame: av.VideoFrame) -> NDArray[Any]:
+        return self._to_patches.reformat(frame, COLUMNS, ROWS, "gray", interpolation="AREA", threads=1).to_ndarray()
 
     def deliver(self, pixels: NDArray[Any], at: float, arrived_at: float, *, has_motion: bool) -> None:
         """Write a frame to shared memory."""
@@ -133,27 +147,31 @@ def _decode_connection(connector: BlockingChannel, described: Format, output: Ou
     if described.codec == "rawvideo":
         codec.width, codec.height, codec.pix_fmt = described.width, described.height, described.pixel_format
     intact, has_only_keys = IntactFrames(codec), described.codec in ("mjpeg", "rawvideo")
-    unusable = "skipped"  # how the pictures until the next key frame are counted
-    while not isinstance(coded := receive(connector)[0], Format):
-        output.counts["received"] += 1 + coded.skipped
-        output.counts["skipped"] += coded.skipped
-        is_late = monotonic_s() - coded.arrived_at > LATE_S
-        if is_late or coded.skipped or not coded.data:
+    unusable = "early"  # how the pictures until the next key frame are counted
+    while not isinstance(batch := receive(connector)[0], Format):
+        output.counts["received"] += len(batch.pictures) + batch.skipped
+        if batch.skipped:
             intact.lose()
-            unusable = "skipped" if coded.data else "damaged"
-        if is_late or not coded.data:
-            output.counts[unusable] += 1
-        elif not has_only_keys or output.is_due(coded.arrived_at):
-            packet: av.Packet[Any] = av.Packet(len(coded.data))  # with the padding that FFmpeg's decoders read
-            packet.update(coded.data)
-            packet.is_keyframe = coded.is_key
-            unusable = "damaged" if coded.is_key else unusable
-            frames = intact.decode(packet)
-            output.counts[unusable] += frames is None
-            for frame in frames or ():
-                output.offer(frame, coded.arrived_at, coded.arrived_at)
+            output.counts[unusable := "skipped"] += batch.skipped
+        is_late = monotonic_s() - batch.pictures[-1].arrived_at > LATE_S
+        for coded in batch.pictures:
+            if is_late or not coded.data:
+                intact.lose()
+                unusable = "skipped" if coded.data else "damaged"
+                output.counts[unusable] += 1
+            elif not has_only_keys or coded.arrived_at >= output.due_at:
+                packet: av.Packet[Any] = av.Packet(len(coded.data))  # with the padding that FFmpeg's decoders read
+                packet.update(coded.data)
+                packet.is_keyframe = coded.is_key
+                unusable = "damaged" if coded.is_key else unusable
+                frames = intact.decode(packet)
+                output.counts[unusable] += frames is None
+                for frame in frames or ():
+                    output.offer(frame, coded.arrived_at, coded.arrived_at)
+        if codec.width * codec.height <= HELD_PIXELS_MAX:
+            os.write(connector.fileno(), HOLD_UNTIL.pack(min(output.due_at, monotonic_s() + HOLD_S_MAX)))
         output.keep_alive()
-    return coded
+    return batch
 
 
 def _decode_video(file: BinaryIO, request: DecodeFile, output: Output) -> bool:
@@ -173,7 +191,7 @@ def _decode_video(file: BinaryIO, request: DecodeFile, output: Output) -> bool:
                     step_s = (frame.time or 0.0) - stamp_s
                     at += step_s if 0 < step_s <= STEP_S_MAX else usual_s
                 stamp_s = frame.time or 0.0
-                if request.is_paced and output.is_due(at):
+                if request.is_paced and at >= output.due_at:
                     at = max(at, monotonic_s() - LATE_S)  # a slow machine plays the file more slowly
                     while (left_s := at - monotonic_s()) > 0:
                         time.sleep(min(left_s, REPORT_EVERY_S))
@@ -204,5 +222,5 @@ def _decode_picture(file: BinaryIO, request: DecodeFile, output: Output) -> bool
 
 
 if __name__ == "__main__":
-    with contextlib.suppress(RemoteFault):  # the stream worker or the connector is gone
+    with contextlib.suppress(RemoteFault, ConnectionError):  # the stream worker or the connector is gone
         main()

@@ -1,5 +1,6 @@
 """Messages between the stream worker, a connector and a decoder."""
 
+import struct
 from dataclasses import dataclass, field
 from typing import Annotated, Any, Final
 
@@ -10,6 +11,8 @@ from agent.wire.messagepack_codec import AtMost, Range, Tagged
 
 PIXELS_MAX: Final = 4096 * 2304
 """The largest frame, which sets the size of a decoder's shared memory."""
+HOLD_UNTIL: Final = struct.Struct("d")
+"""No frame is due before this time, so the connector may collect pictures, and wake the decoder once for all."""
 Count = Annotated[int, Range(0, 1 << 32)]
 
 
@@ -41,8 +44,15 @@ class Coded:
     """Empty if it has arrived damaged."""
     is_key: bool
     arrived_at: float
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Pictures in the order of their arrival. The decoder answers with ``HOLD_UNTIL``."""
+
+    pictures: tuple[Coded, ...]
     skipped: Count
-    """Pictures before it that the decoder had no room for."""
+    """Pictures before them that the decoder had no room for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +89,8 @@ class Report:
     at: float = 0.0
     arrived_at: float = 0.0
     has_motion: bool = False
+    early: Count = 0
+    """Pictures before a connection's first key frame."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +102,7 @@ class Proceed:
 
 
 MESSAGES: Final = Tagged(
-    dict(enumerate((Connect, Format, Coded, DecodeCamera, DecodeFile, Ended, Report, Proceed, Fault)))
+    dict(enumerate((Connect, Format, Batch, DecodeCamera, DecodeFile, Ended, Report, Proceed, Fault)))
 )
 
 
