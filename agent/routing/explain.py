@@ -213,7 +213,7 @@ def no_site_error(
     if is_absent and not model.is_default:
         return NotFound(
             what,
-            why="the version was replaced or removed",
+            why="the version was replaced or removed, or is not rolled out yet",
             mend="name no version, or one that POST /v2/repository/index lists as ready",
         )
     if is_absent and model.kind.needs_upstream and not any(site.service_us for site in sites):

@@ -341,7 +341,9 @@ class Rollouts:
         part.comparison = Comparison.NONE
         if not (dataset := deployment.rollout.better_on):
             return here
-        if here.state in ("refused", "crashed"):
+        if part.state.stage in GONE_ON:  # also if it passed before ``better_on`` was added
+            self.own.compared(deployment.model, part.id, Comparison.BETTER, "")
+        elif part.state.stage in GONE_BACK or here.state in ("refused", "crashed"):
             self.own.compared(deployment.model, part.id, Comparison.NOT_BETTER, here.reason)
         own = self.own.of(deployment)
         part.comparison = Comparison.UNABLE if own is None else own.comparison

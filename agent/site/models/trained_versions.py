@@ -136,7 +136,9 @@ class DeployedCatalog:
             both = tuple(sorted({*sites} & {*written.sites})) if sites and written.sites else sites or written.sites
             is_wanted = self._is_meant((version, sites)) and (both or not sites) and not (known and known.is_retired)
             if is_wanted and version.published_ms > since_ms:
-                terms = replace(written.rollout, previous=written.version)
+                # With ``better_on``, the written version may be a candidate that every site has declined.
+                previous = (written.rollout.better_on and written.rollout.previous) or written.version
+                terms = replace(written.rollout, previous=previous)
                 return replace(written, version=version.version, sites=both, rollout=terms)
         return written
 

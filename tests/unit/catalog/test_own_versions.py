@@ -124,11 +124,21 @@ def test_a_candidate_that_crashes_in_the_comparison_is_declined_there(three):
 def test_a_failure_while_serving_takes_each_site_back_to_its_own_version(three):
     three.find(BETTER)
     three.publish("3", replace(TERMS, waves=(100.0,), observe_s=100.0))
-    three.find(BETTER, BETTER)
+    three.find(BETTER, BETTER, RUNNING)
     assert three.serving() == "331"
     three.world.feed(three.nodes[1], ModelFailed(model_key("m", "3"), "it crashed", is_crash=True))
     three.world.run(5)
     assert three.serving() == "211"
+    assert three.nodes[2].site.site_blobs.rollouts.own.by_model["m"].comparison is NOT_BETTER, (
+        "its samples are released"
+    )
+
+
+def test_a_site_that_passed_before_better_on_was_added_keeps_the_version(three):
+    terms = replace(TERMS, waves=(10.0,), requests_min=5)
+    three.publish("3", replace(terms, better_on=""))
+    three.publish("3", terms)
+    assert sorted(three.serving()) == ["1", "1", "3"]
 
 
 def test_a_rollback_overrules_the_sites(three):

@@ -107,3 +107,13 @@ def test_sites_keep_the_last_cycle_that_passed_until_it_is_retired():
     six.world.submit(six.nodes[0], replace(good, is_retired=True))
     six.world.run(5)
     assert six.answering("1") == 6
+
+
+def test_a_pushed_candidate_does_not_become_the_start_for_a_jobs_candidates():
+    six = Gated(repeat=Repeat(1, 0.0, 99))
+    six.begin(Rollout("1", 2, better_on="door"))
+    six.world.run(3)
+    six.publish()
+    six.world.run(3)
+    (running,) = six.nodes[0].site.site_blobs.rollouts.running()
+    assert (running.version, running.rollout.previous) == ("job.1", "1")
