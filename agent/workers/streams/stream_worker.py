@@ -11,6 +11,7 @@ import signal
 from contextlib import suppress
 
 import orjson
+import uvloop
 from aiohttp import web
 
 from agent.audit.hash_chain import Decision
@@ -20,6 +21,7 @@ from agent.drivers.network.private_socket import listen_privately
 from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.processes.process_channel import Channel
+from agent.drivers.system import memory_tuning
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.toml_reading import keys_of, read_table
 from agent.serving.error_responses import OK, error_of
@@ -35,6 +37,9 @@ from agent.wire.internal.stream_messages import (
 from agent.wire.messagepack_codec import pack
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.stream_run import StreamRun, source_spec
+
+KEPT_FREE_BYTES = 32 << 20
+"""Freed memory that the heap keeps, enough for the largest frame. Otherwise each frame's pages are fetched anew."""
 
 
 class StreamWorker:
@@ -145,9 +150,11 @@ def main() -> int:
     """Run the worker; return its exit status."""
     descriptor = inherited_descriptor()
     exit_with_parent()
+    memory_tuning.keep_free(KEPT_FREE_BYTES)
     logging.basicConfig(level=logging.INFO, format="streams: %(levelname)s: %(message)s")
     try:
-        asyncio.Runner().run(_serve(descriptor))  # closing the runner would wait for threads
+        # Closing the runner would wait for threads.
+        asyncio.Runner(loop_factory=uvloop.new_event_loop).run(_serve(descriptor))
     except Exception:
         logging.getLogger("atoll.streams").exception("the stream worker has failed")
         return 1
