@@ -124,7 +124,7 @@ def gossip_key(site: Daemon) -> GossipKey:
 @contextlib.contextmanager
 def captured_cluster(folder: Path) -> Iterator[Wire]:
     """The five, all alive; captured from before their first packet."""
-    with network(len(COUNTRIES)) as net, contextlib.ExitStack() as stack:
+    with network(len(COUNTRIES)) as net:
         seeds = ", ".join(f'"{net.host(index)}:7411"' for index in range(len(COUNTRIES)))
         sites = {}
         for index, name in enumerate(COUNTRIES):
@@ -135,22 +135,29 @@ def captured_cluster(folder: Path) -> Iterator[Wire]:
             else:
                 settings += "[training]\nenabled = false\n"
             sites[name] = Daemon(folder, name, settings, host=net.host(index), within=net.within(index))
-        with running(*sites.values()):
-            _join_all(sites)
-            wire = Wire(folder, net, sites)
-            (folder / "keys").mkdir()
-            for index, name in enumerate(sites):
-                wire.captures[name] = Tcpdump(net.within(index), folder / f"{name}.pcap")
-                stack.callback(wire.captures[name].close)
-            for name, site in sites.items():
-                lies = [word for key in CLAIMED for word in ("--lie", model_key(*key.split(":")).hex())]
-                site.script = (str(PROGRAM), str(wire.secrets(name).parent), *(lies if name == "paris" else ()))
-                site.start()
-            everybody = list(sites.values())
-            for site in everybody:
-                site.wait_ready(60)
-            wait_for(lambda: all(site.alive() == set(COUNTRIES) for site in everybody), 60, "all see all", everybody)
+        lies = [word for key in CLAIMED for word in ("--lie", model_key(*key.split(":")).hex())]
+        with captured(folder, net, sites, lies) as wire:
             yield wire
+
+
+@contextlib.contextmanager
+def captured(folder: Path, net: Network, sites: dict[str, Daemon], lies: Sequence[str] = ()) -> Iterator[Wire]:
+    """Join, capture and start some of the five."""
+    with contextlib.ExitStack() as stack, running(*sites.values()):
+        _join_all(sites)
+        wire = Wire(folder, net, sites)
+        (folder / "keys").mkdir()
+        for index, name in enumerate(sites):
+            wire.captures[name] = Tcpdump(net.within(index), folder / f"{name}.pcap")
+            stack.callback(wire.captures[name].close)
+        for name, site in sites.items():
+            site.script = (str(PROGRAM), str(wire.secrets(name).parent), *(lies if name == "paris" else ()))
+            site.start()
+        everybody = list(sites.values())
+        for site in everybody:
+            site.wait_ready(60)
+        wait_for(lambda: all(site.alive() == set(sites) for site in everybody), 60, "all see all", everybody)
+        yield wire
 
 
 def _join_all(sites: dict[str, Daemon]) -> None:

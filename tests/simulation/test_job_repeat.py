@@ -92,7 +92,9 @@ def test_the_job_ends_with_a_reason_once_too_few_sites_have_a_budget():
     job = Standing()
     job.after(100)
     job.spent = {0, 1, 2, 3}
+    job.world.sites[4].is_idle = True  # as while it is too hot
     assert job.after(100) == ("resting", 1)
     job.spent.add(4)
+    job.world.sites[4].is_idle = False
     assert job.after(100) == ("finished", 1)
     assert job.value.reason == "the privacy budget covers no further cycle at 5 of 6 sites: its budget is 3"

@@ -457,6 +457,7 @@ class EffectRunner:
         """Train one update; ends in ``Trained`` or ``AttemptEnded``."""
         the_job = effect.job
         try:
+            self._new_rows.require_rows(the_job)
             base, carried = await self._verified(effect.base), await self._path(effect.carried)
             code = await self._code(the_job)
             seed = int.from_bytes(self._me[:4], "big")
@@ -505,6 +506,7 @@ class EffectRunner:
         """Evaluate parameters on this site's hold-out; ends in ``Evaluated``."""
         event = job.Evaluated(effect.parameters, ())
         try:
+            self._new_rows.require_rows(effect.job)
             path, code = await self._verified(effect.parameters), await self._code(effect.job)
             of = effect.regional or effect.job
             found = await self.ledgers.paid_evaluation(

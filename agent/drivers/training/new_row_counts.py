@@ -37,6 +37,13 @@ class NewRowCounts:
         """Whether the last count has found nothing to train on."""
         return job.id in self._counts and bool(self._counts[job.id].reason)
 
+    def require_rows(self, job: Job) -> None:
+        """Raise ``AttemptFailed`` if ``lacks_rows``, before an attempt costs a process and some privacy budget."""
+        if self.lacks_rows(job):
+            error = AttemptFailed(reason := self._counts[job.id].reason, summary=reason)
+            error.is_final = True
+            raise error
+
     async def count(self, job: Job, data: LocalData, read: Callable[[], Awaitable[int]]) -> tuple[int, str]:
         """Return what other sites may know: the number of new rows, and why the data cannot be used, if so."""
         assert job.repeat is not None, "only standing jobs count"

@@ -197,7 +197,7 @@ class Aggregator:
         self.sum = SumCollection(env, parts.register, parts.blob_pins, parts.range_worker, parts.sums, self)
         self._participants = ParticipantCount(env, parts.sums.gave_up_on, self._consider)
         self._export_check = EvaluationRequests(env, parts.evaluator, self._finish)
-        self._row_poll = RowPoll(env, parts.evaluator.row_counter, self._rested)
+        self._row_poll = RowPoll(env, parts.evaluator.row_counter, parts.history.content, self._rested)
         self.epoch = value.epoch
         self.phase: Phase = "collecting"
         self._waiting_for = ""
@@ -705,7 +705,7 @@ class Aggregator:
         why = self._stalled_round.hopeless_because(entries, context.alive(), now, is_anyone_away=is_away)
         if self._whole_job is not None:
             self.gave_up_because = why
-        elif why:
+        elif why and not (self._job.repeat and is_away):  # a standing job outlasts any outage
             reason = f"round {self._value.round + 1} has {have}: {why}"
             self._fail_job(reason, now)
 

@@ -11,7 +11,7 @@ from functools import partial
 from agent.federation.rounds.sum_contribution import terms_of
 from agent.federation.state.effect_queue import JobEnv
 from agent.federation.state.events import CountRows, RowsCounted
-from agent.federation.state.job_register_transitions import JobValue
+from agent.federation.state.job_register_transitions import Contributions, JobValue
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.wire.mesh_calls import Declined, Notice, NoticeReply, Reply
@@ -58,15 +58,21 @@ class RowCounter:
 class RowPoll:
     """The aggregator's wait for the next cycle."""
 
-    def __init__(self, env: JobEnv, own: RowCounter, done: Callable[[str, float], None]) -> None:
-        """``done`` gets the reason for which the job ends, or none if its next cycle begins."""
+    def __init__(
+        self,
+        env: JobEnv,
+        own: RowCounter,
+        known: Callable[[int], Contributions | None],
+        done: Callable[[str, float], None],
+    ) -> None:
+        """``known``: what a round has counted. ``done`` gets why the job ends, or nothing if its next cycle begins."""
         self._job, self._me, self._outbox, self._context = env
-        self._own, self._done = own, done
+        self._own, self._known, self._done = own, known, done
         self._notice: Notice | None = None
         self._since, self._at = 0.0, NEVER
         self._unasked: list[SiteId] = []
         self._open: set[SiteId] = set()
-        self._replies: list[Reply | None] = []
+        self._replies: dict[SiteId, NoticeReply] = {}
         self.waiting_for = ""
 
     def begin(self, value: JobValue, now: float) -> None:
@@ -98,7 +104,7 @@ class RowPoll:
         if now >= self._at:
             others = [one for one in self._context.alive() if one != self._me]
             self._unasked = [*(one for one in others if self._context.may_hold(self._job, one)), self._me]
-            self._at, self._open, self._replies = NEVER, set(), []
+            self._at, self._open, self._replies = NEVER, set(), {}
             self._ask(now)
 
     def _ask(self, now: float) -> None:
@@ -114,24 +120,28 @@ class RowPoll:
         if notice is not self._notice:
             return
         self._open.remove(site)
-        self._replies.append(reply)
+        if isinstance(reply, NoticeReply):
+            self._replies[site] = reply
         if self._open or self._unasked:
             self._ask(now)
         else:
-            self._decide(now)
+            self._decide(notice, now)
 
-    def _decide(self, now: float) -> None:
+    def _decide(self, notice: Notice, now: float) -> None:
         job = self._job
         assert job.repeat is not None, "only standing jobs rest"
-        replies = [one for one in self._replies if isinstance(one, NoticeReply)]
+        replies = self._replies.values()
         able = [one for one in replies if one.participates]
         spent = [one for one in replies if one.is_spent]
         least = terms_of(job).cohort_min if job.privacy.secure_sum else job.sites_min
         rows = sum(one.new_rows for one in able)
-        has_all = len(replies) == len(self._replies) and not self._context.is_anyone_away()
+        # A site of the last round that is away, draining or too hot may train again.
+        last = self._known(notice.round)
+        hoped = {one.site for one in last.entries if not self._context.is_gone(one.site)} if last else set()
+        hoped -= {site for site, one in self._replies.items() if one.is_spent or one.participates}
         if len(able) >= least and rows >= job.repeat.labels_new:
             self._done("", now)
-        elif has_all and len(able) < least <= len(able) + len(spent):
+        elif last and spent and len(able) + len(hoped) < least:
             where = f"{len(spent)} of {len(spent) + len(able)} sites"
             self._done(f"the privacy budget covers no further cycle at {where}: {spent[0].reason}", now)
         else:

@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 from daemon_cluster import that_met, wait_for
+from released_sites import released_program
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
 
@@ -130,3 +131,17 @@ def test_each_cycle_is_charged_until_the_budget_ends(sites):
     ledger = sites[0].get("/1/privacy")["datasets"][1]
     assert [one["name"] for one in ledger["accounts"]] == [f"{job} cycle 1", f"{job} cycle 2"]
     assert 2.0 < ledger["spent"] == shown["privacy"]["sites"][0]["epsilon"] <= 3.2
+    assert sites[2].get("/1/privacy")["datasets"][1]["spent"] == 0
+
+
+@pytest.mark.prove
+def test_a_site_that_goes_back_to_the_previous_release_starts_and_takes_no_part(sites):
+    rome = sites[2]
+    rome.stop()
+    rome.program = released_program(rome.folder / "released", "e815cd27")
+    rome.start().wait_ready(120)
+    wait_for(lambda: "rome" in sites[0].alive(), 60, "rome is back", sites)
+    append(sites, "a", 100)
+    shown = wait_until_shown(sites, submit(sites[:2], 'dataset = "a"\n'), "100 new rows, 0 so far")
+    assert {one["name"] for one in shown["rounds_done"][0]["counted"]} == {"berlin", "paris"}
+    assert rome.get("/1/jobs")["jobs"] == []

@@ -195,3 +195,18 @@ def test_sites_per_round_reaches_the_job() -> None:
 def test_a_sample_that_cannot_work_is_refused(keys: dict[str, object], said: str) -> None:
     with pytest.raises(UsageError, match=said):
         parse_job_spec({**LEAST, **keys})
+
+
+@pytest.mark.parametrize(
+    ("keys", "saying"),
+    [
+        ({"repeat": True}, "repeat"),
+        ({"repeat": {"label_new": 5}}, "labels_new"),
+        ({"repeat": {"hours_min": -1}}, "hours_min"),
+        ({"repeat": {}, "regions": ["*"]}, "repeat does not go with regions"),
+        ({"repeat": {}, "privacy": {"epsilon": 3.0, "unit": "shard"}}, "labels_new must be 0"),
+    ],
+)
+def test_a_repeat_that_cannot_work_is_refused(keys, saying):
+    with pytest.raises(UsageError, match=saying):
+        parse_job_spec({"name": "a", "dataset": "d", "recipe": "mnist-2nn", **keys})

@@ -1,0 +1,41 @@
+"""When a site reads its data for a standing job, and what it tells of them."""
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+
+from agent.drivers.training.new_row_counts import EMPTY, NewRowCounts
+from agent.training.trainer_messages import LocalData
+from agent.wire.catalog_documents import Privacy, Repeat
+from tests.unit.site.sites_of_one_cluster import a_job
+
+JOB = replace(a_job("job", bytes(32)), repeat=Repeat(200, 0.0, 9))
+
+
+def count(counts, data, rows=None, job=JOB):
+    async def read():
+        assert rows is not None, "the data must not be read"
+        return rows
+
+    return asyncio.run(counts.count(job, data, read))
+
+
+def test_data_are_read_only_after_a_change_and_their_rows_start_one_cycle(tmp_path):
+    counts, data = NewRowCounts(), LocalData(str(tmp_path), cycle=1)
+    assert count(counts, data) == (0, EMPTY)
+    (tmp_path / "a.txt").write_text("a")
+    assert count(counts, data, 7) == count(counts, data) == (7, "")
+    assert count(counts, replace(data, cycle=2)) == (0, "")
+    (tmp_path / "a.txt").write_text("ab")
+    assert count(counts, replace(data, cycle=2), 1) == (1, "")
+
+
+@pytest.mark.parametrize(("rows", "told"), [(19, 0), (47, 40), (5000, 200)])
+def test_a_floor_makes_the_count_coarse(rows, told):
+    assert count(NewRowCounts(), LocalData(__file__, has_floor=True), rows) == (told, "")
+
+
+def test_nothing_is_counted_for_a_job_that_hides_the_number_of_rows():
+    job = replace(JOB, privacy=Privacy(epsilon=1.0, unit="shard"))
+    assert count(NewRowCounts(), LocalData(__file__), job=job) == (0, "")
