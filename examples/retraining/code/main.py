@@ -6,6 +6,8 @@ from torch.nn import functional
 
 CUT, BATCH = 128, 6
 SCORE_MIN = 0.1
+GAIN_MAX = 2.0
+"""Training varies the brightness by this factor, so that bright sites do not undo what a dark one learns."""
 
 
 class Model(Detector):
@@ -47,16 +49,19 @@ def cut(image, boxes):
     return image[:, top : top + CUT, left : left + CUT], boxes[((boxes[:, 2:] > 0) & (boxes[:, :2] < CUT)).all(1)]
 
 
-def train(model, frames, steps=40, rate=0.003):
+def train(model, frames, steps=60, rate=0.003):
     """Take some steps on squares of random frames."""
     model.eval()  # BatchNorm keeps its statistics: the mean of a dark and a bright site's would fit neither
     optimizer = torch.optim.Adam(model.parameters(), rate)
+    schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.0, steps)
     for row in torch.randint(len(frames), (steps,)).tolist():
         frame = sample(frames, row)
         images, boxes = zip(*(cut(*frame) for _ in range(BATCH)), strict=True)
         optimizer.zero_grad()
-        loss(model(torch.stack(images)), boxes).backward()
+        gain = GAIN_MAX ** (2 * torch.rand(BATCH, 1, 1, 1) - 1)
+        loss(model((torch.stack(images) * gain).clamp(max=255)), boxes).backward()
         optimizer.step()
+        schedule.step()
 
 
 def evaluate(model, frames):

@@ -27,8 +27,8 @@ from tests.cameras import cached, vtest
 pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.timeout(2400), *NEEDS_NAMESPACES]
 
 LIGHT = {"berlin": 0.3, "munich": 1.0, "hamburg": 1.0}
-DUSK, SHOWN = 30, 560
-"""The frame from which a camera has its ``LIGHT``, and the first that it does not show."""
+DUSK, SHOWN = 6, 560
+"""The frame from which a camera has its ``LIGHT``, and the first of vtest.avi that it does not show."""
 LABELS = {
     int(number): np.array(boxes) * ([640 / 768, 360 / 576] * 2)
     for number, boxes in json.loads((PEOPLE.parent / "labels.json").read_text())["frames"].items()
@@ -41,11 +41,14 @@ def frames():
 
 
 def video(light):
+    """Return a quarter of an hour. Sites ignore frames that they know, so the camera pans with each pass."""
+
     def encode(path):
         with av.open(path, "w") as out:
-            stream = out.add_stream("h264", 5, {"preset": "ultrafast", "g": "10", "crf": "18"}, width=640, height=360)
-            for number, pixels in itertools.islice(enumerate(frames()), 0, SHOWN, 2):
-                lit = pixels * (light if number >= DUSK else 1)
+            stream = out.add_stream("h264", 2, {"preset": "ultrafast", "g": "10", "crf": "21"}, width=640, height=360)
+            shown = [*itertools.islice(frames(), 0, SHOWN, 5)]
+            for number, (pan, pixels) in enumerate(itertools.product(range(16), shown)):
+                lit = np.roll(pixels, 6 * pan, 1) * np.float32(light if number >= DUSK else 1)
                 out.mux(stream.encode(av.VideoFrame.from_ndarray(lit.astype(np.uint8))))
             out.mux(stream.encode())
 
@@ -190,7 +193,7 @@ def test_the_dark_site_takes_the_new_version_and_finds_people_and_the_others_are
     version = f"{job['id']}.1"
     wait_for_stage(wire, "berlin", version, "ended")
     for name in LIGHT:
-        wait_for_stage(wire, name, version, "ended", "declined")
+        wait_for_stage(wire, name, version, "ended", "declined", "comparing")
         print(name, comparison(wire.sites[name], version))  # noqa: T201
     assert served(berlin) == version
     assert comparison(berlin, version)["wins"] >= 7
