@@ -6,6 +6,7 @@ document of its own version, because the catalog or a job may forget a version t
 
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, replace
+from typing import Protocol
 
 from agent.catalog.deployment_site_matching import ModelCatalog
 from agent.catalog.rollout import REASON_CHARS_MAX, rollout_id
@@ -30,6 +31,16 @@ class OwnVersion:
     reason: str = ""
     has_passed: bool = False
     """The candidate has passed all gates here, so the next rollout starts from it."""
+
+
+class VersionCatalog(ModelCatalog, Protocol):
+    """See ``trained_versions.DeployedCatalog``."""
+
+    def has_job(self, model: str) -> bool:
+        """Whether a job may start the model's next rollout."""
+
+    def is_taken_back(self, version: ModelVersion) -> bool:
+        """Whether no site may keep this version."""
 
 
 class OwnVersions:
@@ -58,33 +69,28 @@ class OwnVersions:
             return None
         return own.candidate if own.has_passed and own is not self.of(deployment) else own.served
 
-    def begin(self, deployment: Deployment, catalog: ModelCatalog, *, is_from_job: bool) -> None:
+    def begin(self, deployment: Deployment, catalog: VersionCatalog) -> None:
         """Make the entry for a rollout, unless it exists or this site has the version that all have."""
         terms, model = deployment.rollout, deployment.model
         assert terms is not None
-        self._drop_retired(model, terms.previous, catalog)
+        self._drop_taken_back(model, terms.previous, catalog)
         if self.of(deployment) is not None:
             return
         served = self.served_before(deployment) or catalog.model(model, terms.previous)
         if served is None or (candidate := catalog.model(model, deployment.version)) is None:
             return
-        if not (terms.better_on or is_from_job) and served.version == terms.previous:
+        if not (terms.better_on or catalog.has_job(model)) and served.version == terms.previous:
             self.by_model.pop(model, None)
             return
         comparison = Comparison.BETTER if served.version == candidate.version else Comparison.UNABLE
         self.by_model[model] = OwnVersion(rollout_id(deployment), served, candidate, comparison)
 
-    def _drop_retired(self, model: str, previous: str, catalog: ModelCatalog) -> None:
-        """An admin takes a version back by retiring it."""
-
-        def is_retired(version: ModelVersion) -> bool:
-            return (catalog.model(model, version.version) or version).is_retired
-
+    def _drop_taken_back(self, model: str, previous: str, catalog: VersionCatalog) -> None:
         if (own := self.by_model.get(model)) is None:
             return
-        if is_retired(own.candidate):
+        if catalog.is_taken_back(own.candidate):
             own = replace(own, has_passed=False)
-        if is_retired(own.served):
+        if catalog.is_taken_back(own.served):
             own = replace(own, served=catalog.model(model, previous) or own.served)
         self.by_model[model] = own
 

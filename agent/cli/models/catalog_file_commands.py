@@ -5,6 +5,7 @@ import base64
 import secrets
 import sys
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from agent.catalog.settings_documents import continued, with_attempt
 from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read, table_of, write
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
+from agent.cli.models.retire import find_version
 from agent.cli.models.rollout import continue_rollouts
 from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, submit_packed, unpack_body
 from agent.cli.shared.client import AdminClient
@@ -47,10 +49,11 @@ def apply(args: argparse.Namespace) -> int:
     wanted = _read(args.file)
     client = admin_client(args)
     present = _present(client)
-    _check_versions(client, wanted, present)
+    trained = _trained_versions(client, wanted, present)
+    _check_versions(wanted, present | trained)
     _check_contents(client, wanted)
     wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
-    wanted = _with_attempts(client, wanted, present)
+    wanted = trained | _with_attempts(client, wanted, present)
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
     if differing:
         signer = load_signer(args)
@@ -75,7 +78,7 @@ def diff(args: argparse.Namespace) -> int:
     wanted, client = _read(args.file), admin_client(args)
     present = _present(client)
     wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
-    wanted = _with_attempts(client, wanted, present)
+    wanted = _trained_versions(client, wanted, present) | _with_attempts(client, wanted, present)
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
     if args.json:
         print_json(
@@ -251,7 +254,20 @@ def _check_accuracy_terms(model: str, terms: Rollout) -> None:
         )
 
 
-def _check_versions(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
+def _trained_versions(client: AdminClient, wanted: dict[Key, Body], present: dict[Key, Body]) -> dict[Key, Body]:
+    """Return documents for the jobs' versions at which rollouts begin: new sites need them after the job forgets."""
+    found: dict[Key, Body] = {}
+    for body in wanted.values():
+        if isinstance(body, Deployment) and body.is_active and body.rollout is not None:
+            key = Key("model", f"{body.model}:{body.version}")
+            if key not in wanted and key not in present:
+                with suppress(NotFound):
+                    if (version := find_version(client, body.model, body.version)).bytes:
+                        found[key] = version
+    return found
+
+
+def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
     """Refuse documents that would silently do nothing, such as a deployment of an unpublished version."""
     for body in wanted.values():
         if isinstance(body, Policy) and not (body.answer_in or body.needs_label):
@@ -264,10 +280,6 @@ def _check_versions(client: AdminClient, wanted: dict[Key, Body], present: dict[
         if isinstance(body, Deployment) and body.is_active:
             key = Key("model", f"{body.model}:{body.version}")
             version = wanted.get(key, present.get(key))
-            if version is None and body.rollout is not None:  # a rollout may begin at a job's version
-                rows = client.get("/1/models", model=body.model)["models"]
-                if any(row["version"] == body.version and not row["is_code"] for row in rows):
-                    continue
             if version is None:
                 raise UsageError(
                     f"deployment {body.model} names {key.name}, which is not in the catalog",

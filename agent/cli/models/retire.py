@@ -10,6 +10,7 @@ from agent.cli.shared.output import print_json
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.ids import Digest
 from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.model_kinds import KINDS, ONNX
 
 
 def retire(args: argparse.Namespace) -> int:
@@ -48,7 +49,8 @@ def find_version(client: AdminClient, name: str, number: str) -> ModelVersion:
                 "onnx",
                 tuple(row["residency"]),
                 row["source"],
-            )
+                published_ms=row.get("published_ms", 0),
+            ).as_kind(KINDS.get(row.get("kind"), ONNX))
     raise NotFound(f"there is no model {name}:{number}", mend="see atoll model list")
 
 

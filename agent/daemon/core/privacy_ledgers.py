@@ -131,8 +131,15 @@ class PrivacyLedgers:
         return not cycle or (cycle == str(machine.cycle.number) and not machine.is_resting)
 
     async def why_no_cycle(self, job: Job) -> str:
-        """See ``Ledger.why_no_cycle``."""
-        return await asyncio.to_thread(self.ledger(job.dataset).why_no_cycle, job) if job.privacy.epsilon else ""
+        """See ``Ledger.why_no_cycle``. A confirmation closes all further cycles, as their accounts may be lost."""
+        if not job.privacy.epsilon:
+            return ""
+        if (ledger := self.ledger(job.dataset)).is_in_doubt or self._is_before_confirmation(job.id, job.dataset):
+            return "the site's ledger may be out of date; after atoll dataset confirm there, submit the job again"
+        return await asyncio.to_thread(ledger.why_no_cycle, job)
+
+    def _is_before_confirmation(self, job: JobId, dataset: str) -> bool:
+        return dataset in self._closed_s and self._submitted_s(job) < self._closed_s[dataset]
 
     async def _accounted(self, job: Job) -> Job:
         """Return the job under the name of the account that is charged.
@@ -142,8 +149,7 @@ class PrivacyLedgers:
         """
         whole = self._jobs.whole_of(job).id
         job = replace(job, id=JobId(f"{whole}{CYCLE}{self._jobs.cycle_of(job)}") if job.repeat else whole)
-        closed_s = self._closed_s.get(job.dataset) if job.privacy.epsilon else None
-        if closed_s is not None and self._submitted_s(whole) < closed_s:
+        if job.privacy.epsilon and self._is_before_confirmation(whole, job.dataset):
             # On disk, because pausing a job of an older site gives it a new time.
             await self._change(job.dataset, lambda ledger: [ledger.close(job)])
         return job

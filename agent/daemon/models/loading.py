@@ -82,7 +82,7 @@ class AdminModels:
     def models(self, name: str = "") -> list[Json]:
         """Every model version of the catalog; with ``name``, only those of this model.
 
-        Keys of each: name, version, digest, bytes, residency [str], source,
+        Keys of each: name, version, digest, bytes, residency [str], source, kind, published_ms,
         deployed (bool: this version answers requests that name none),
         sites [{name, state, reason, service_us, device, fallback}] for every member that is to serve it or does;
         device: see ``device_name``; fallback: why this site does not use its GPU for it;
@@ -107,6 +107,8 @@ class AdminModels:
                 "deployed": default.get(model_key(*known), False),
                 "is_retired": version.is_retired,
                 "is_code": version.is_code,
+                "kind": version.kind.name,
+                "published_ms": version.published_ms,
                 "sites": self._places(version, others[model_key(*known)]),
             }
             for known, version in every

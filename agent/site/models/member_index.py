@@ -1,7 +1,7 @@
 """What placement and rollouts need to know of all members, kept up to date one changed member at a time."""
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import TypeVar
 
@@ -61,7 +61,7 @@ class MemberIndex:
         self._is_for_rollouts = self._is_for_replicas = self._is_first_or_last = False
 
     @property
-    def ready(self) -> Iterable[bytes]:
+    def ready(self) -> Collection[bytes]:
         """Keys of the versions that a living member serves."""
         return self._serving.keys()
 

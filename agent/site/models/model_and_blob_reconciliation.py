@@ -267,7 +267,7 @@ class SiteBlobs:
             Refused: its residency does not allow this site.
             Busy: no room for another override.
         """
-        every = self.versions.all_versions()
+        every = self.versions.loadable()
         matching = allowed_versions(find_versions(every, name, version), self._place, self._identities.groups)
         self.overrides.require_room(name, version)
         if version != ALL:

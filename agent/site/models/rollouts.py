@@ -281,7 +281,7 @@ class Rollouts:
                 peers = self._current_peers(deployment, one.holders)
                 followed.add(deployment.model)
             self._peers_seen += len(peers)
-            self.own.begin(deployment, self.deployed, is_from_job=self.deployed.is_from_job(deployment))
+            self.own.begin(deployment, self.deployed)
             here = self._after_comparison(deployment, part, self._local_version(one, part))
             while part.step(deployment.rollout, peers, here, now):
                 writes.append(part.row(deployment.model))

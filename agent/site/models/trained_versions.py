@@ -4,16 +4,18 @@ They need no signed document: the admin signed the job, which names the model an
 job's register holds the digest of the result. So every site derives the same versions.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from dataclasses import replace
 
 from agent.catalog.catalog import Catalog
+from agent.catalog.rollout import is_rollout
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.tombstone import Tombstone
 from agent.foundation.ids import Digest, JobId
 from agent.serving.named.model_names import load_version
 from agent.site.jobs import SiteJobs
 from agent.wire.catalog_documents import Deployment, Job, Key, ModelVersion, Stamp
+from agent.wire.gateway_control_messages import model_key
 from agent.wire.model_kinds import LANGUAGE, LOAD, ONNX, PIPELINE
 
 Published = tuple[ModelVersion, tuple[str, ...]]
@@ -53,8 +55,23 @@ def _version(catalog: Catalog, job: Job, exported: Digest, size: int, rounds: in
     version = ModelVersion(
         job.publish, version_name(job.id), exported, size, "onnx", job.residency, f"job {job.id}, {rounds} rounds"
     )
-    signed_ms = stamp_of(catalog, Key("job", job.id)).wall_ms  # a date in the future would outrank every later push
-    return replace(version, published_ms=min(job.submitted_ms, signed_ms)).as_kind(JOB_KINDS.get(job.publish_as, ONNX))
+    return replace(version, published_ms=_submitted_ms(catalog, job)).as_kind(JOB_KINDS.get(job.publish_as, ONNX))
+
+
+def _submitted_ms(catalog: Catalog, job: Job) -> int:
+    """No later than the signature, because a date in the future would outrank every later push."""
+    return min(job.submitted_ms, stamp_of(catalog, Key("job", job.id)).wall_ms)
+
+
+def served_cycles(catalog: Catalog, jobs: SiteJobs, ready: Container[bytes]) -> list[ModelVersion]:
+    """The versions of standing jobs with these keys, without their files, which a job forgets after a few cycles."""
+    return [
+        replace(_version(catalog, job, Digest(bytes(32)), 0, 0), version=name, source=f"job {job.id}")
+        for job in catalog.of_kind(Job)
+        if job.repeat
+        for name in version_names(job, jobs)
+        if model_key(job.publish, name) in ready
+    ]
 
 
 def load_versions(catalog: Catalog, jobs: SiteJobs) -> dict[tuple[str, str], ModelVersion]:
@@ -90,10 +107,15 @@ class DeployedCatalog:
         """``is_meant``: whether a job's ``deploy_sites`` and ``residency`` include this site."""
         self._catalog, self._jobs, self._is_meant = catalog, jobs, is_meant
         self._trained: dict[str, dict[str, Published]] = {}
+        self._publishers: dict[str, list[Job]] = {}
+        """By model. Jobs of older releases have no date, and are left out."""
 
     def refresh(self) -> None:
         """Read what the jobs have published."""
-        self._trained = {}
+        self._trained, self._publishers = {}, {}
+        for job in self._catalog.of_kind(Job):
+            if job.publish and job.submitted_ms:
+                self._publishers.setdefault(job.publish, []).append(job)
         for one in published(self._jobs.machines.values(), self._catalog, self._jobs.tombstone):
             self._trained.setdefault(one[0].name, {})[one[0].version] = one
 
@@ -116,10 +138,36 @@ class DeployedCatalog:
         written = self._written(deployment.model)
         return written is not None and written.version != deployment.version
 
+    def has_job(self, model: str) -> bool:
+        """Whether a job has published this model, or may do so."""
+        return model in self._publishers
+
+    def is_taken_back(self, version: ModelVersion) -> bool:
+        """Whether an admin has retired a version, or has rolled the deployment back to one from before it."""
+        signed, written = self._catalog.model(version.name, version.version), self._written(version.name)
+        if signed is None or written is None:
+            return False
+        is_later = self._published_ms(signed.name, signed.version) > self._published_ms(written.model, written.version)
+        is_pushed = version.version not in self._trained.get(version.name, ())
+        return signed.is_retired or (is_pushed and is_later and not is_rollout(written))
+
     def is_gated(self, version: ModelVersion) -> bool:
-        """Whether only a rollout may bring a job's version to a site. Jobs of older releases have no date."""
+        """Whether only a rollout may bring a job's version to a site.
+
+        A deployment that is switched off still holds back the jobs that were submitted before that.
+        """
         written = self._written(version.name)
-        return bool(written and written.is_active and written.rollout and version.published_ms)
+        if not (written and written.rollout and version.published_ms):
+            return False
+        off_ms = stamp_of(self._catalog, Key("deployment", version.name)).wall_ms
+        return written.is_active or any(
+            _submitted_ms(self._catalog, job) <= off_ms and version.version in version_names(job, self._jobs)
+            for job in self._publishers.get(version.name, ())
+        )
+
+    def _published_ms(self, model: str, version: str) -> int:
+        known = self.model(model, version)
+        return (known and known.published_ms) or stamp_of(self._catalog, Key("model", f"{model}:{version}")).wall_ms
 
     def _written(self, model: str) -> Deployment | None:
         entry = self._catalog.get(Key("deployment", model))
@@ -128,9 +176,7 @@ class DeployedCatalog:
     def _continued(self, written: Deployment) -> Deployment:
         if written.rollout is None or not written.is_active or written.model not in self._trained:
             return written
-        present = self.model(written.model, written.version)
-        signed = stamp_of(self._catalog, Key("model", f"{written.model}:{written.version}"))
-        since_ms = (present and present.published_ms) or signed.wall_ms
+        since_ms = self._published_ms(written.model, written.version)
         for version, sites in reversed(self._trained[written.model].values()):
             known = self._catalog.model(version.name, version.version)
             both = tuple(sorted({*sites} & {*written.sites})) if sites and written.sites else sites or written.sites

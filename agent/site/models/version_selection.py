@@ -21,7 +21,7 @@ from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.replica_shortlists import ReplicaShortlists
 from agent.site.models.rollouts import RolloutCatalog, Rollouts
-from agent.site.models.trained_versions import Published, load_versions, newest, published, stamp_of
+from agent.site.models.trained_versions import Published, load_versions, newest, published, served_cycles, stamp_of
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Stamp
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.residency_matching import is_within
@@ -72,7 +72,12 @@ class ModelVersions:
         return found
 
     def all_versions(self) -> dict[tuple[str, str], ModelVersion]:
-        """All versions by name and version; an admin's document takes precedence over a job's result."""
+        """All versions by name and version, including old cycles' that only other sites still have."""
+        kept = served_cycles(self._catalog, self._site_jobs, self._index.ready)
+        return {(v.name, v.version): v for v in kept} | self.loadable()
+
+    def loadable(self) -> dict[tuple[str, str], ModelVersion]:
+        """The versions whose files are known; an admin's document takes precedence over a job's result."""
         found = {(v.name, v.version): v for v in self._rollouts.own.versions()}
         found.update({(v.name, v.version): v for v, _ in self.published()})
         found.update({(v.name, v.version): v for v in self._loads_in_use()})
@@ -103,7 +108,7 @@ class ModelVersions:
     def to_serve(self, placed: Sequence[Placement], now: float) -> list[ModelVersion]:
         """All versions to serve here: placed by the catalog, overridden, or kept for a while."""
         place = self._claims.jurisdiction
-        chosen = self._overrides.apply(self._planned(placed), self.all_versions(), place, self._identities.groups)
+        chosen = self._overrides.apply(self._planned(placed), self.loadable(), place, self._identities.groups)
         chosen += self._kept_by_rollouts(chosen)
         former = self._former(chosen)
         chosen += former
@@ -246,7 +251,8 @@ class ModelVersions:
 
     def deployed(self) -> dict[str, str]:
         """The version of each model that is to answer here, whether or not it is ready."""
-        found = {version.name: version.version for version, _ in self._not_retired()}
+        is_gated = self._rollouts.deployed.is_gated
+        found = {one.name: one.version for one, _ in newest(self._not_retired()) if not is_gated(one)}
         for deployment in self._rollouts.deployed.of_kind(Deployment):
             if deployment.is_active:
                 found[deployment.model] = self._rollouts.default_version(deployment)

@@ -88,6 +88,7 @@ def test_appended_rows_start_a_cycle_whose_version_passes_the_rollout(sites, job
         'accuracy_min = 0.75\nholdout = "a"\ntarget = "ill"\n'
     )
     berlin.cli("apply", str(path))
+    berlin.cli("get", "model", f"ill:{job}.1")  # where a new site starts, however many cycles follow
     append([berlin], "a", 47)
     shown = wait_until_shown(sites, job, "100 new rows, 40 so far")
     aggregator = next(one for one in sites if one.name == shown["aggregator"])

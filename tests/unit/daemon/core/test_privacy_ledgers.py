@@ -279,3 +279,14 @@ async def test_joining_again_does_not_renew_a_budget(store: Store) -> None:
     await attempt(ledgers, replace(job("b"), dataset="free"))
     await ledgers.confirm("d", 0.0)
     await run(await joined(), job("c"))
+
+
+async def test_a_site_with_a_restored_ledger_offers_no_further_cycle(store: Store) -> None:
+    ledgers = played_ledgers(DATASETS, store, signed_s={"old": 1.0})
+    await ledgers.load()
+    assert not await ledgers.why_no_cycle(job("old"))
+    ledgers._jobs.barred_because = "duplicate identity"
+    assert "out of date" in await ledgers.why_no_cycle(job("old"))
+    await ledgers.confirm("d", 0.0)
+    assert "submit the job again" in await ledgers.why_no_cycle(job("old"))
+    assert not await ledgers.why_no_cycle(job("new"))

@@ -6,10 +6,12 @@ from types import SimpleNamespace
 import pytest
 
 from agent.federation.state.job_register_transitions import Cycle, CycleVersion, JobValue
+from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest
 from agent.site.models.trained_versions import newest, published, version_name
+from agent.site.site_events_and_effects import ModelFailed
 from agent.wire.catalog_documents import Repeat, Rollout
-from tests.unit.site.models.test_rollouts import Six
+from tests.unit.site.models.test_rollouts import NEW, Six
 from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model
 
 
@@ -117,3 +119,65 @@ def test_a_pushed_candidate_does_not_become_the_start_for_a_jobs_candidates():
     six.world.run(3)
     (running,) = six.nodes[0].site.site_blobs.rollouts.running()
     assert (running.version, running.rollout.previous) == ("job.1", "1")
+
+
+def refuse(six, *versions):
+    for node in six.nodes:
+        node.refuses.update(versions)
+
+
+def test_a_pushed_version_that_has_failed_does_not_come_back_with_the_next_cycle():
+    six = Gated(repeat=Repeat(1, 0.0, 99))
+    six.begin()
+    six.world.run(5)
+    six.world.feed(six.in_order()[0], ModelFailed(NEW, "it crashed", is_crash=True))
+    six.world.run(5)
+    assert six.answering("1") == 6
+    refuse(six, "job.1")
+    six.publish()
+    six.world.run(10)
+    assert six.answering("1") == 6
+
+
+def test_a_rollback_takes_a_pushed_version_away_although_a_job_has_published():
+    six = Gated(repeat=Repeat(1, 0.0, 99))
+    refuse(six, "job.1")
+    six.publish()
+    six.world.run(5)
+    terms = Rollout(waves=(100.0,), observe_s=1.0)
+    pushed = replace(deployment("2"), rollout=replace(terms, previous="1", attempt=1))
+    six.world.submit(six.nodes[0], model("2"), pushed)
+    six.world.run(10)
+    assert six.answering("2") == 6
+    six.world.submit(six.nodes[0], replace(deployment("1"), rollout=terms))
+    six.world.run(5)
+    assert six.answering("1") == 6
+
+
+def test_switching_a_deployment_off_does_not_let_an_untested_version_serve():
+    six = Gated(repeat=Repeat(1, 0.0, 99))
+    for is_active in (True, False):
+        six.world.submit(six.nodes[0], replace(deployment("1"), rollout=Rollout(better_on="door"), is_active=is_active))
+        six.world.run(3)
+        six.publish()
+        six.world.run(5)
+    assert not any(node.site.site_models.items for node in six.nodes)
+
+
+def test_a_site_forwards_to_a_kept_version_that_the_job_no_longer_lists():
+    six = Gated(repeat=Repeat(1, 0.0, 99))
+    names = tuple(node.site.identity.claims.name for node in six.nodes[:2])
+    six.world.submit(six.nodes[0], replace(deployment("1"), sites=names, rollout=Rollout(observe_s=1.0)))
+    six.publish()
+    six.world.run(15)
+    for number in range(2, 6):
+        refuse(six, f"job.{number}")
+        six.publish()
+    six.world.run(10)
+    assert six.answering("job.1") == 6
+    outside = six.nodes[-1]
+    with pytest.raises(NotFound):
+        outside.site.site_blobs.check_loadable("m", "job.1")
+    six.world.submit(outside, replace(outside.site.versions.all_versions()["m", "job.1"], is_retired=True))
+    six.world.run(10)
+    assert six.answering("1") == 6
