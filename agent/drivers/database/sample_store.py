@@ -174,6 +174,10 @@ class SampleStore:
         """Note that a teacher has been asked about a sample."""
         self._db.execute("update samples set teacher = ? where id = ?", (teacher, sample_id))
 
+    def reset_teacher(self) -> None:
+        """Let the teacher see all samples without a label again."""
+        self._db.execute("update samples set teacher = '' where labeller is null and teacher != ''")
+
     def hold(self, sample_id: str, held_for: str) -> None:
         """Keep a sample from jobs, and put it first in the queue for labels."""
         self._db.execute("update samples set held_for = ? where id = ?", (held_for, sample_id))

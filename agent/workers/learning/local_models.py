@@ -1,13 +1,15 @@
 """Asks this site's models about samples, at low priority. These requests never leave the site, and are not tapped."""
 
 import asyncio
+from itertools import count, takewhile
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+import numpy as np
 import orjson
 
 from agent.drivers.processes.gateway_client import GatewayClient
-from agent.serving.model_signature import Signature, signature_of_metadata
+from agent.serving.model_signature import FREE, PYTHON, Signature, signature_of_metadata
 from agent.serving.named.model_names import TEXT, names_of
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON
@@ -61,9 +63,29 @@ def _request(signature: Signature, given: Input) -> ModelRequest:
     if names is not None and names.columns:
         if is_text and [one.type for one in names.columns] == [TEXT]:
             given = {names.columns[0].name: next(iter(given.values()))}
+    elif tensors := _tensors(signature, given):
+        return _plain_request(signature, tensors)
     elif is_text or "tensor" not in kinds.values():
         named = {name: value for name, value in given.items() if name in kinds}
-        value = named or (next(iter(given.values())) if is_text else given)
-        body, length = infer_request(orjson.dumps(value), JSON, signature)
-        return ModelRequest(signature, [body[length:]], body[:length], scale=None)
+        return _plain_request(signature, named or (next(iter(given.values())) if is_text else given))
     return window_request(signature, [given], [*given])
+
+
+def _plain_request(signature: Signature, value: Any) -> ModelRequest:
+    body, length = infer_request(orjson.dumps(value), JSON, signature)
+    return ModelRequest(signature, [body[length:]], body[:length], scale=None)
+
+
+def _tensors(signature: Signature, cells: dict[str, Any]) -> dict[str, Any]:
+    """Put the columns ``x_0``, ``x_1``, ... back into the shape of each input ``x``; empty if they do not fit."""
+    found, kinds = {}, kinds_of(signature).inputs
+    for spec in signature.inputs:
+        columns = [*takewhile(cells.__contains__, (f"{spec.name}_{at}" for at in count()))] or [spec.name]
+        if kinds.get(spec.name) != "tensor" or (signature.platform == PYTHON and spec.shape == (FREE,)):
+            return {}
+        shape = (1, *spec.shape[1:]) if signature.takes_batches else spec.shape
+        try:
+            found[spec.name] = np.array([cells[one] for one in columns], object).reshape(shape).tolist()
+        except (KeyError, ValueError):
+            return {}
+    return found

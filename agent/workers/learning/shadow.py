@@ -86,8 +86,11 @@ class Shadow:
                 await self._compare_new(self._waiting.popleft())
             else:
                 return False
-        except (AtollError, FileNotFoundError):  # whose text may quote the sample
+        except (*_NOT_NOW, FileNotFoundError):
             self._obstacle = "this site is too busy to run both versions, or does not serve them itself"
+            return False
+        except AtollError:  # whose text may quote the sample
+            self._obstacle = "the served version fails on the samples as they are kept; see docs/train/learning.md"
             return False
         return True
 

@@ -18,10 +18,14 @@ class Teacher:
     def __init__(self, collector: Collector, models: LocalModels) -> None:
         self._collector, self._models = collector, models
         self._failures = 0
+        self._terms: object = None
 
     async def label_next(self) -> bool:
         """Ask about one sample; False if there is none, or the teacher has failed."""
         collector, name = self._collector, self._collector.terms.teacher
+        if (terms := (name, collector.classes, collector.terms.teacher_score)) != self._terms:
+            collector.store.reset_teacher()  # after a correction or a restart, it may label what it could not
+            self._terms = terms
         if not name:
             collector.problems.pop("teacher", None)
         if not name or (sample := collector.store.untaught(name)) is None:

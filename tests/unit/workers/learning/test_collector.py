@@ -174,3 +174,16 @@ def test_settings_that_do_not_fit_together_are_refused(keys):
 def test_the_fleet_cannot_consent_for_a_site():
     (problem,) = problems_of_document({"datasets": {"d": {"collect": "m"}}})
     assert problem.path == ("datasets", "d", "collect")
+
+
+async def test_a_teacher_is_asked_again_when_the_settings_are_corrected(collector):
+    async def ask(*_):
+        return Result(None, "maybe", 0.9)
+
+    collector.terms = replace(collector.terms, teacher="big")
+    teacher = Teacher(collector, SimpleNamespace(ask=ask))
+    await collector.observe(rows(1), TENSORS)
+    assert [await teacher.label_next(), await teacher.label_next()] == [True, False]
+    collector.terms = replace(collector.terms, classes=("no", "yes", "maybe"))
+    await teacher.label_next()
+    assert [one.label for one in collector.store.samples()] == ["maybe"]
