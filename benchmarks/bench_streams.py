@@ -36,7 +36,15 @@ from report import Row, publish, row, show
 
 from tests.cameras import MediaMtx, cached, clip, vtest
 from tests.mosquitto import Mosquitto
-from tests.process.streams.stream_sites import PEOPLE, apply_stream, push_code, stop_stream, table, wait_for_row
+from tests.process.streams.stream_sites import (
+    PEOPLE,
+    apply_stream,
+    has_stream_worker,
+    push_code,
+    stop_stream,
+    table,
+    wait_for_row,
+)
 
 CAMERAS, CAMERA_FPS, FPS, FRAMES = 6, 15, 5, 780
 CROSSINGS = 31
@@ -231,7 +239,8 @@ class Bench:
         with (dots := self.folder / "dots").open("w") as output, on_measured_core():
             process = subprocess.Popen(command, stdout=output, env=os.environ | {"PYTHONPATH": str(harness.ROOT)})
         try:
-            wait_for(lambda: dots.stat().st_size, 120, f"{way} analyses frames")
+            wait_for(lambda: dots.stat().st_size or process.poll() is not None, 120, f"{way} analyses frames")
+            assert process.poll() is None, f"{way} has ended"
             yield Program(process.pid, lambda: dots.stat().st_size)
         finally:
             process.kill()
@@ -281,14 +290,19 @@ def speed(bench: Bench, seconds: float, peers: dict[str, str]) -> list[Row]:
 
     runs_ms = [model_ms(bench.model)]
     tracks, answers = compare(1, "tracks"), compare(1, "all")
+    wait_for(lambda: not has_stream_worker(bench.site))
+    idle = Program(bench.site.process.pid, lambda: 0)
+    before, began_at = idle.cpu_s(), time.monotonic()
     runs_ms.append(model_ms(bench.model))
+    idle_share = sum(cpu_s - before.get(one, 0) for one, cpu_s in idle.cpu_s().items()) / (time.monotonic() - began_at)
     six, run_ms = compare(CAMERAS, "tracks"), statistics.median(runs_ms)
     push_code(bench.site, "slow", SLOW)
     slow, crossings = compare(1, "all", SLOW_S), bench.count_crossings()
     return [
         row("the model alone", runs_ms, "ms"),
         figure("one camera: CPU a frame beyond the model", tracks, beyond_model_ms, "ms", 8),
-        figure("the same with an event for every frame", answers, beyond_model_ms, "ms", 8),
+        row("of that, what the site takes without any stream", 1000 * idle_share / FPS, "ms"),
+        figure("an event for every frame: CPU a frame beyond the model", answers, beyond_model_ms, "ms", 8),
         figure("from frame to event", answers, lambda one: statistics.median(one.lags_ms), "ms", run_ms + 30),
         figure("from frame to event, p95", answers, lambda one: harness.quantile(one.lags_ms, 0.95), "ms"),
         figure("one camera: memory", tracks, lambda one: one.memory_mib, "MiB"),
