@@ -165,6 +165,8 @@ def is_secret(one: Setting) -> bool:
     if one.is_path or not one.rule.endswith((".url", ".collector")):
         return one.rule in SECRET
     parts = urlsplit(one.value.strip())
+    if parts.scheme.startswith("mqtt"):  # topics such as home/kitchen and ids of devices look like private paths
+        return bool(parts.query)
     is_webhook = one.rule == "alerts.receivers.*.url" and not _PLAIN_RECEIVER.fullmatch(parts.path)
     is_plain_query = _CAMERA_QUERY.fullmatch(parts.query) if one.rule == _SOURCE_URL else not parts.query
     return is_webhook or not is_plain_query or redacted(parts.path) != parts.path

@@ -3,6 +3,7 @@
 No message repeats an address, because it may hold a token.
 """
 
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,7 +12,7 @@ from urllib.parse import urlsplit
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
-from agent.streams.sink_addresses import sink_url
+from agent.streams.sink_addresses import sink_url, topic_of
 from agent.streams.source_spec import SourceSpec
 
 SOURCES_MAX = 32
@@ -23,12 +24,13 @@ CORNERS_MAX = 64
 """Every track is compared with every edge of every line and zone, in each frame."""
 SOURCE_SCHEMES = ("rtsp", "rtsps", "http", "https", "mqtt", "mqtts")
 SINK_SCHEMES = ("mqtt", "mqtts", "http", "https")
+_TOPIC_FILTER = re.compile(r"(?=.)((\+|[^+#/]*)/)*([+#]|[^+#/]*)")
 
 
 def _address_problem(text: str, schemes: tuple[str, ...], otherwise: str = "") -> str | None:
     wrong = f"must be {otherwise}an address that begins with {', '.join(f'{one}://' for one in schemes)}"
     if "@" in text:  # not only in the host part, which a password with / or # would end
-        return "has an @, as before a host with a password; set user and password_file, or url_file"
+        return "has an @; give a login as user and password_file, or in url_file, and write any other @ as %40"
     try:
         parts = urlsplit(text)
         is_address = parts.scheme in schemes and is_host(parts.hostname or "") and parts.port != 0
@@ -40,6 +42,8 @@ def _address_problem(text: str, schemes: tuple[str, ...], otherwise: str = "") -
 def _source_url(text: str) -> str | None:
     if text.startswith("/") and "\0" not in text:
         return absolute_path(Path(text))
+    if text.startswith(("mqtt://", "mqtts://")) and not _TOPIC_FILTER.fullmatch(topic_of(text)):
+        return "must end with a topic, in which + stands for one whole level and a final # for all further ones"
     return _address_problem(text, SOURCE_SCHEMES, "an absolute path, or ") if text else None
 
 

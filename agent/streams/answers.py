@@ -31,6 +31,8 @@ DETECTIONS_MAX: Final = 300
 """The best are kept, as by Ultralytics: matching them with tracks takes quadratic time."""
 VALUES_MAX: Final = 200_000
 """Numbers in one output. Reading them stops the site's other streams for some 20 ms."""
+PICTURE_SIDE_MIN: Final = 8
+"""An array of bytes with two sides of this length is a picture or a mask. A row of a box is shorter."""
 CORNERS: Final = ("xmin", "ymin", "xmax", "ymax")
 _CODES: Final = ARRAY_CODES | {"BOOL": "?", "UINT16": "H", "UINT32": "I", "UINT64": "Q"}
 _OTHER_FORM: Final = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError)
@@ -90,7 +92,7 @@ def read_answer(value: Any, labels: Mapping[int, str] | None = None, *, may_have
 
 
 def read_response(body: bytes, json_bytes: int | None, signature: Signature, *, may_have_boxes: bool = True) -> Result:
-    """Read a response of the Open Inference Protocol. Outputs that are files, such as pictures, are left out.
+    """Read a response of the Open Inference Protocol. Outputs that are files or pictures are left out.
 
     Raises:
         AtollError: it does not decode, is too large, or does not fit the names in the model's file.
@@ -125,6 +127,8 @@ def _outputs(body: bytes, json_bytes: int | None, signature: Signature) -> dict[
     for output in read_json(body[:at])["outputs"]:
         content = body[at : at + output.get("parameters", {}).get("binary_data_size", 0)]
         at, name, count = at + len(content), output["name"], math.prod(output["shape"])
+        if output["datatype"] == "UINT8" and sum(side >= PICTURE_SIDE_MIN for side in output["shape"]) > 1:
+            continue
         if count > VALUES_MAX:
             raise UsageError(
                 f"output {name!r} has {count} numbers, and the limit is {VALUES_MAX}",
@@ -154,8 +158,10 @@ def _elements(content: bytes, datatype: str, count: int) -> list[Any]:
 
 def _are_boxes(rows: Any) -> bool:
     """Whether an array without a name has boxes in pixels. The probabilities of five classes have the same shape."""
-    is_table = isinstance(rows, list) and all(len(row) in (5, 6) and 0 <= row[4] <= 1 for row in rows)
-    return is_table and (not rows or any(row[2] >= row[0] + 1 and row[3] >= row[1] + 1 for row in rows))
+    if not isinstance(rows, list) or not all(len(row) in (5, 6) and 0 <= row[4] <= 1 for row in rows):
+        return False
+    is_only_padding = not any(map(any, rows))
+    return is_only_padding or any(row[2] >= row[0] + 1 and row[3] >= row[1] + 1 for row in rows)
 
 
 def _detections(value: Any, labels: Mapping[int, str]) -> list[Detection]:

@@ -10,6 +10,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeAlias
 
+import orjson
+
 from agent.foundation.errors import UsageError
 from agent.streams.answers import SCORE_MIN, Box, Detection, Result, scaled
 from agent.streams.geometry import is_inside
@@ -23,6 +25,8 @@ Shapes: TypeAlias = dict[str, list[list[float]]]
 MARGIN: Final = 0.1
 """How far a track must get clear of a line or zone, in sizes of its box."""
 _INSET: Final = 1e-6
+_NO_ANSWER: Final = object()
+"""Differs from every answer, also from null."""
 
 
 @dataclass(kw_only=True)
@@ -104,12 +108,12 @@ class Changes(EventMachine):
         self.is_settled = True
         for seen in self._answers(result):
             key = sensor, seen.get("zone", "")
-            previous, run = self._states.pop(key, (None, []))
+            previous, run = self._states.pop(key, (_NO_ANSWER, []))
             run = [] if seen["answer"] == previous else [seen, *run]
             if len(run) >= (self.frames_min if sensor is None else 1):
                 answers = [one["answer"] for one in run]
                 usual = run[answers.index(max(answers, key=answers.count))]
-                yield {"event": "changed", **usual, "previous": previous}
+                yield {"event": "changed", **usual, "previous": None if previous is _NO_ANSWER else previous}
                 previous, run = usual["answer"], []
             self._states[key] = previous, run
             self.is_settled &= not run
@@ -123,7 +127,8 @@ class Changes(EventMachine):
             for zone in self.zones:
                 yield {"zone": zone, "answer": dict(Counter(one["class"] for one in objects if zone in one["zones"]))}
         elif result.label is None:
-            yield {"answer": _without_probabilities(result.value)}
+            # As the event will show it: NaN, which differs from itself, becomes null.
+            yield {"answer": orjson.loads(orjson.dumps(_without_probabilities(result.value)))}
         elif not self._is_unsure(result):
             yield {"answer": None} if self._is_other_class(result) else {"answer": result.label} | _class_of(result)
 

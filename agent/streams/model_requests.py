@@ -95,8 +95,7 @@ def window_request(signature: Signature, rows: Sequence[Mapping[str, Any]], fiel
     Raises:
         UsageError: the readings do not fit the model.
     """
-    if fields:
-        rows = [{name: _field(row, name) for name in fields} for row in rows]
+    rows = [only_fields(row, fields) for row in rows]
     if (names := names_of(signature)) is not None and names.columns:
         knows = RowReader(names).knows
         rows = [{name: value for name, value in row.items() if knows(name)} for row in rows]
@@ -104,8 +103,10 @@ def window_request(signature: Signature, rows: Sequence[Mapping[str, Any]], fiel
             signature, [orjson.dumps(rows if len(rows) > 1 else rows[0])], content_type=JSON, scale=None
         )
     required, kinds, given = _required(signature), kinds_of(signature).inputs, {}
-    for spec in required:
-        is_field = len(required) > 1 or spec.name in rows[0]
+    optional = kinds_of(signature).optional
+    named = [one for one in signature.inputs if one.name not in optional or all(one.name in row for row in rows)]
+    is_field = len(required) > 1 or (bool(named) and all(one.name in rows[0] for one in named))
+    for spec in named if is_field else required:
         if kinds[spec.name] == "tensor":
             given[spec.name] = _window_tensor(signature, spec, rows, [spec.name] if is_field else fields)
         elif is_field:
@@ -115,6 +116,11 @@ def window_request(signature: Signature, rows: Sequence[Mapping[str, Any]], fiel
             given[spec.name] = rows
     body, json_bytes = infer_request(orjson.dumps(given), JSON, signature)
     return ModelRequest(signature, [body[json_bytes:]], body[:json_bytes], scale=None)
+
+
+def only_fields(row: Mapping[str, Any], fields: Sequence[str]) -> dict[str, Any]:
+    """Return these fields of a reading, or all if none is named; raises ``UsageError`` if one is missing."""
+    return {name: _field(row, name) for name in fields} if fields else dict(row)
 
 
 def _required(signature: Signature) -> list[TensorSpec]:

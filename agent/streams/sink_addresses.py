@@ -1,10 +1,15 @@
-"""The address of a sink. No message repeats it, because it may hold a token."""
+"""The addresses of sinks and of MQTT topics. No message repeats one, because it may hold a token."""
 
 import re
 from urllib.parse import unquote, urlsplit
 
 PLACEHOLDER = re.compile(r"\{(site|stream|source|event)\}")
 """In a topic, it stands for this key of each event."""
+
+
+def topic_of(url: str) -> str:
+    """Return all that follows the host: in a topic, ``#`` and ``?`` start no fragment or query."""
+    return unquote(url.partition("://")[2].partition("/")[2])
 
 
 def sink_url(text: str) -> str | None:
@@ -19,7 +24,7 @@ def sink_url(text: str) -> str | None:
     if url.scheme.startswith("http"):
         is_plain = re.fullmatch(r"[!-z|~]+", text)
         return None if is_plain else "of a webhook cannot have spaces, placeholders or characters outside ASCII"
-    topic = PLACEHOLDER.sub("x", unquote(text.partition("://")[2].partition("/")[2]))
+    topic = PLACEHOLDER.sub("x", topic_of(text))
     if not re.fullmatch(r"[^+#{}]+", topic) or not topic.isprintable():
         return "must end with a topic without + and #; its placeholders are {site}, {stream}, {source} and {event}"
     return None

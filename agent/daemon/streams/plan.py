@@ -42,7 +42,7 @@ def _planned(stream: Stream, source: str, settings: SiteSettings, groups: Sequen
     if sink is None and stream.sink:
         evidence = f"stream {stream.name} has no sink: this site lacks [sinks.{stream.sink}], so its events wait"
         return PlannedRun(stream, source, StreamProblem("stream-sink", evidence, "add that table, then atoll reload"))
-    if sink is not None and sink.public and not is_within(sink.jurisdiction or "", label, groups):
+    if sink is not None and sink.jurisdiction and not is_within(sink.jurisdiction, label, groups):
         evidence = (
             f"stream {stream.name} does not run on {source}: its data must stay in {', '.join(label)},"
             f" and sink {stream.sink} is in {sink.jurisdiction}"

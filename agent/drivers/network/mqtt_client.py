@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import unquote, urlsplit
+from urllib.parse import urlsplit
 
 from paho.mqtt import MQTTException
 from paho.mqtt.client import Client, MQTTMessage
@@ -46,11 +46,6 @@ class Broker:
     ca_file: Path | None = None
     certificate_file: Path | None = None
     key_file: Path | None = None
-
-
-def topic_of(url: str) -> str:
-    """Return all that follows the host: in a topic, ``#`` and ``?`` start no fragment or query."""
-    return unquote(url.partition("://")[2].partition("/")[2])
 
 
 def tls_context(ca_file: Path | None, certificate_file: Path | None, key_file: Path | None) -> ssl.SSLContext:

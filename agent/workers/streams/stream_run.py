@@ -6,6 +6,7 @@ files and readings wait for it, and a camera's frames are dropped.
 
 import asyncio
 import hashlib
+import math
 from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import asdict, replace
@@ -21,13 +22,13 @@ from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
 from agent.streams.events import EventMachine, event_machine
-from agent.streams.model_requests import ModelRequest, frame_request, window_request
+from agent.streams.model_requests import ModelRequest, frame_request, only_fields, window_request
 from agent.streams.source_spec import SourceSpec
 from agent.streams.windows import Windows
 from agent.wire.documents.stream import Stream
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.stream_messages import RunState, RunStatus, StreamProblem
-from agent.workers.streams.sinks.delivery import Delivery
+from agent.workers.streams.sinks.delivery import LOSS_SHOWN_S, Delivery
 from agent.workers.streams.sources.opening import open_source
 from agent.workers.streams.sources.source import Frame, Reading, Source
 from agent.workers.streams.stream_model import UNAVAILABLE, InputRejected, StreamModel
@@ -61,7 +62,7 @@ class StreamRun:
         self._counts: Counter[str] = Counter()
         self._recent: deque[tuple[float, float]] = deque(maxlen=RECENT_MAX)
         """When inputs were done, and their lag."""
-        self._began_at = monotonic_s()
+        self._began_at, self._window_lost_at = monotonic_s(), -math.inf
         self._version = self._served_by = ""
         self._problem: StreamProblem | None = None
 
@@ -69,8 +70,8 @@ class StreamRun:
         """Apply changes. Tracks and windows go on unless their own terms have changed."""
         if _event_terms(stream, part) != _event_terms(self._stream, self._part):
             self._machine = _machine(stream, part)
-        if (stream.window, stream.every) != (self._stream.window, self._stream.every):
-            self._windows = Windows(stream.window, stream.every)
+        if any(getattr(stream, key) != getattr(self._stream, key) for key in ("window", "every", "fields")):
+            self._windows, self._window_lost_at = Windows(stream.window, stream.every), -math.inf
         if stream.model != self._model.name:
             self._model, self._version, self._problem = StreamModel(self._client, stream.model), "", None
         self._stream, self._part = stream, part
@@ -102,7 +103,11 @@ class StreamRun:
         if source is not None and (fault := source.fault) is not None:
             evidence = f"source {self.spec.name} fails: {fault.evidence}"
             problems.insert(0, StreamProblem("stream-source", evidence, fault.remedy))
-        state: RunState = "failing" if problems else "running" if counts["received"] else "starting"
+        if now - self._window_lost_at < LOSS_SHOWN_S:
+            evidence = f"stream {self._stream.name} drops readings of {self.spec.name}: its windows exceed their limit"
+            problems.append(StreamProblem("stream-limit", evidence, "lower window, set fields, or narrow the topic"))
+        has_begun = counts["received"] or (source is not None and source.is_queued)  # a folder may stay empty for days
+        state: RunState = "failing" if problems else "running" if has_begun else "starting"
         since = max(now - RECENT_S, self._recent[0][0] if len(self._recent) == RECENT_MAX else self._began_at)
         lags = [lag_s for at, lag_s in self._recent if at > since]
         return RunStatus(
@@ -132,7 +137,7 @@ class StreamRun:
     async def _take(self, item: Frame | Reading, *, must_wait: bool) -> None:
         if isinstance(item, Frame):
             request_for = partial(frame_request, pixels=item.pixels)
-        elif (rows := self._windows.add(item.values, item.topic)) is not None:
+        elif (rows := self._window_with(item)) is not None:
             request_for = partial(window_request, rows=rows, fields=self._stream.fields)
         else:
             return
@@ -153,6 +158,19 @@ class StreamRun:
                 self._problem = None
                 return
         self._counts["failed"] += 1
+
+    def _window_with(self, reading: Reading) -> list[dict[str, Any]] | None:
+        """Return the window that is now due. A wrong reading stays out, because it would spoil many windows."""
+        lost = self._windows.lost
+        try:
+            rows = self._windows.add(only_fields(reading.values, self._stream.fields), reading.topic)
+        except (AtollError, TypeError) as error:  # orjson reads deeper nesting than it writes
+            self._problem = self._input_problem(error)
+            self._counts["failed"] += 1
+            return None
+        if self._windows.lost > lost:
+            self._window_lost_at = monotonic_s()
+        return rows
 
     async def _analyse(self, item: Frame | Reading, request_for: Callable[[Signature], ModelRequest]) -> None:
         model, caller = self._model, self._caller(moved=isinstance(item, Frame) and item.has_motion)

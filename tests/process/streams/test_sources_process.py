@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import errno
 import functools
 import io
 import itertools
@@ -448,3 +449,30 @@ def test_source_try_saves_a_frame_with_its_line_and_names_a_wrong_password(serve
     shown = atoll("settings", "show", "--json").stdout
     assert "sources.door.url" in shown
     assert "t0ken" not in shown
+
+
+async def test_an_unknown_host_gets_a_new_connector_which_can_read_a_replaced_resolv_conf():
+    async with open_source(SourceSpec("door", f"rtsp://{'x' * 64}/door")) as source:  # too long to ask a name server
+        await until(lambda: source.fault == faults.NO_HOST)
+        former = processes(connector)
+        await until(lambda: processes(connector) not in ([], former))
+
+
+async def test_a_subfolder_that_cannot_be_read_is_reported_and_the_others_are_read(tmp_path, monkeypatch):
+    def scandir(path, real=os.scandir):  # permissions would not stop root
+        if os.fsencode(path).endswith((b"/today", b"/lost+found")):
+            raise PermissionError(errno.EACCES, "", path)
+        return real(path)
+
+    for name in ("today", "lost+found"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "a.jpg").write_bytes(jpeg(7))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "scandir", scandir)
+        async with open_source(SourceSpec("uploads", str(tmp_path))) as source:
+            assert (await source.next()).file == "a.jpg"
+            waiting = asyncio.create_task(source.next())
+            await fails(source, "unreadable")
+            (tmp_path / "today").rmdir()
+            await until(lambda: not source.fault)
+            waiting.cancel()

@@ -66,3 +66,20 @@ def test_a_document_can_neither_name_any_file_nor_let_frames_leave(keys, why):
 def test_a_document_sets_sources_and_sinks_only_where_they_are_delegated(text):
     assert refusal_of(OWN, settings(text)) == ""
     assert "does not delegate" in refusal_of(parse_own(""), settings(text))
+
+
+@pytest.mark.parametrize("section", ["sources", "sinks"])
+@pytest.mark.parametrize("topic", ["home/kitchen/celsius", "devices/3f2b8c1e-77aa-4c0d-9e55-0a1b2c3d4e5f/up"])
+def test_a_topic_is_not_taken_for_a_secret(section, topic):
+    assert refusal_of(OWN, settings(f'{section}.a.url = "mqtt://broker/{topic}"')) == ""
+
+
+@pytest.mark.parametrize("topic", ["", "/", "/pump+", "/pumps/#/bar", "/pumps#"])
+def test_a_topic_that_no_broker_takes_is_refused(topic):
+    with pytest.raises(ConfigError, match="must end with a topic"):
+        parse(f'sources.a.url = "mqtt://broker{topic}"')
+
+
+@pytest.mark.parametrize("topic", ["#", "/a", "+/+/#", "v3/app%40ttn/devices/+/up"])
+def test_a_topic_may_have_wildcards(topic):
+    assert parse(f'sources.a.url = "mqtt://broker/{topic}"').sources

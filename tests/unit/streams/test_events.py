@@ -1,5 +1,6 @@
 """Events of tracks, changes and all answers, with the false events that other products' users have reported."""
 
+import json
 import random
 
 import pytest
@@ -156,3 +157,10 @@ def test_all_reports_each_frame_with_the_boxes_that_count():
         [{"class": "person", "score": 0.9, "box": [0.48, 0.4, 0.52, 0.6], "zones": ["till"]}],
         [],
     ]
+
+
+@pytest.mark.parametrize("text", ["null", "NaN", '{"deviation": [NaN]}'])
+def test_a_first_answer_without_a_value_is_reported_once(text):
+    machine = event_machine("changes")
+    answers = (read_answer(json.loads(text, parse_constant=float)) for _ in range(3))
+    assert [len(machine.step(one, 0)) for one in answers] == [1, 0, 0]

@@ -34,7 +34,7 @@ def tensor_of(request):
 
 
 def result_of(request, asked, outputs):
-    slot = memoryview(bytearray(4096))
+    slot = memoryview(bytearray(1 << 20))
     length = write_answer(slot, asked, outputs, model="m", version="1", served_by="")
     return request.result(bytes(slot[: length.body_bytes]), length.json_bytes)
 
@@ -125,3 +125,29 @@ def test_python_code_gets_all_readings_or_the_fields_that_it_names():
 
     assert call(whole, window_request, ROWS).value == ROWS
     assert call(named, window_request, ROWS).value == [[0, 1, 2], ["noon"] * 3]
+
+
+def test_a_parameter_with_a_default_gets_its_field_too():
+    def answer(time: str, flow: float = -1, limit: float = 7) -> list:
+        return [time, flow, limit]
+
+    def only_defaults(limit: float = 7, flow: float = -1) -> list:
+        return [flow, limit]
+
+    assert call(answer, window_request, ROWS[2:]).value == ["noon", 2, 7]
+    assert call(only_defaults, window_request, ROWS[2:]).value == [2, 7]
+
+
+def test_an_array_of_only_padding_has_no_boxes():
+    def answer(image: NDArray[np.uint8]) -> NDArray[np.float32]:
+        return np.zeros((len(image), 6))
+
+    assert call(answer, frame_request, FRAME).detections == ()
+
+
+@pytest.mark.parametrize("frame", [FRAME, np.tile(FRAME, (10, 10, 1))])
+def test_an_array_of_pixels_is_left_out_of_the_answer(frame):
+    def answer(image: NDArray[np.uint8]) -> NDArray[np.uint8]:
+        return image
+
+    assert call(answer, frame_request, frame).value == {}

@@ -20,3 +20,8 @@ def test_the_sensor_that_was_silent_longest_is_forgotten():
         windows.add({}, str(number))
     assert windows.add({}, "1")
     assert not windows.add({}, "0")
+
+
+def test_large_readings_cannot_fill_the_memory():
+    windows, row = Windows(10_000, 1), {"samples": "0" * 60_000}
+    assert not any(windows.add(row) for _ in range(10_000))

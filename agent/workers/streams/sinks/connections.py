@@ -22,10 +22,10 @@ import orjson
 from agent.config.stream_settings import SinkPart
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.network.model_server_client import is_near
-from agent.drivers.network.mqtt_client import TIMEOUT_S, Broker, MqttSession, tls_context, topic_of, unreachable
+from agent.drivers.network.mqtt_client import TIMEOUT_S, Broker, MqttSession, tls_context, unreachable
 from agent.foundation.errors import Busy, ConfigError, Refused
 from agent.foundation.text_file_encoding import decode_text, first_line
-from agent.streams.sink_addresses import PLACEHOLDER, sink_url
+from agent.streams.sink_addresses import PLACEHOLDER, sink_url, topic_of
 
 SECRET_BYTES_MAX: Final = 8192
 """More than servers accept in a header."""

@@ -68,8 +68,9 @@ class _Camera:
         pauses = 1
         while True:
             fault = await connector.receive(Fault)
-            if "://" not in request.url or fault.cause == "certificate":
-                # The sandbox allows one inode, and a device that is plugged in again or a new ca_file has another.
+            if "://" not in request.url or fault in (faults.CERTIFICATE, faults.NO_HOST):
+                # The sandbox allows inodes. A device that is plugged in again has a new one, and so has a replaced
+                # ca_file, hosts or resolv.conf.
                 raise SourceError(fault)
             self._source.set_fault(fault)
             pauses = min(4 * pauses, LOGIN_RETRY_S_MAX) if fault.cause == "login" else 1

@@ -9,7 +9,7 @@ SILENT: Final = Fault(
     "silent", "the camera sends no video", "check its power and network, and that it has a free connection"
 )
 CLOSED: Final = Fault("unreachable", "the camera has closed the connection", "check its power and network")
-NO_HOST: Final = Fault("unreachable", "the camera's host name is unknown", "check url, or give the IP address")
+NO_HOST: Final = Fault("not-found", "the camera's host name is unknown", "check url, or give the IP address")
 LOGIN: Final = Fault("login", "the camera refuses the user or password", "check user and password_file")
 NO_STREAM: Final = Fault("not-found", "the camera has no stream at this path", "compare url with the camera's manual")
 CERTIFICATE: Final = Fault(

@@ -57,16 +57,16 @@ class _Finished:
         self._execute("INSERT OR REPLACE INTO finished VALUES (?, ?, ?)", [file])
         self.seen_at[file] = monotonic_s()
 
-    def others_in(self, folder: Path) -> list[_File]:
-        """Return the folder's unfinished files, oldest first."""
-        files, now = _listing(folder), monotonic_s()
+    def others_in(self, folder: Path) -> tuple[list[_File], Fault | None]:
+        """Return the folder's unfinished files, oldest first, and why there may be more."""
+        (files, fault), now = _listing(folder), monotonic_s()
         self.seen_at.update((one, now) for one in files if one in self.seen_at)
         keep_s = FORGET_AFTER_S if len(self.seen_at) <= FILES_MAX else 0.0
         if gone := [one for one, at in self.seen_at.items() if now - at > keep_s]:
             self._execute("DELETE FROM finished WHERE changed_ns = ? AND name = ? AND size = ?", [*gone])
             for one in gone:
                 del self.seen_at[one]
-        return sorted(one for one in files if one not in self.seen_at)
+        return sorted(one for one in files if one not in self.seen_at), fault
 
     def _execute(self, statement: str, rows: list[tuple[object, ...]]) -> list[tuple[int, bytes, int]]:
         with contextlib.closing(sqlite3.connect(self._path)) as database, database:
@@ -83,8 +83,8 @@ async def read_folder(source: Source, folder: Path) -> None:
         async with started_decoder(source) as decoder:
             while True:
                 began_at = monotonic_s()
-                files, now = await asyncio.to_thread(finished.others_in, folder), monotonic_s()
-                found_at, fault = {one: found_at.get(one, now) for one in files}, None
+                (files, fault), now = await asyncio.to_thread(finished.others_in, folder), monotonic_s()
+                found_at = {one: found_at.get(one, now) for one in files}
                 for file, at in found_at.items():
                     if now - at > (VIDEO_SETTLE_S if _suffix(file.name) in VIDEOS else 0):
                         fault = await _read(source, decoder, finished, folder, file) or fault
@@ -131,12 +131,13 @@ def _suffix(name: bytes) -> str:
     return os.fsdecode(name[name.rfind(b".") :]).lower()
 
 
-def _listing(folder: Path) -> list[_File]:
+def _listing(folder: Path) -> tuple[list[_File], Fault | None]:
     """List the pictures and videos, also in subfolders, but no links and no hidden files."""
     top, files = bytes(folder) + b"/", []
-    os.scandir(top).close()  # os.walk hides errors
-    for place, folders, names in os.walk(top):
-        folders[:] = [one for one in folders if not one.startswith(b".")]
+    os.scandir(top).close()  # raises if the folder itself cannot be read
+    errors: list[OSError] = []
+    for place, folders, names in os.walk(top, onerror=errors.append):
+        folders[:] = [one for one in folders if not one.startswith(b".") and one != b"lost+found"]
         for name in names:
             if not name.startswith(b".") and ((suffix := _suffix(name)) in PICTURES or suffix in VIDEOS):
                 with contextlib.suppress(FileNotFoundError):
@@ -146,4 +147,5 @@ def _listing(folder: Path) -> list[_File]:
             if len(files) > FILES_MAX:
                 evidence = f"the folder has more than {FILES_MAX:,} pictures and videos"
                 raise SourceError(Fault("unreadable", evidence, "move or delete old ones"))
-    return files
+    unread = (faults.cannot_open("a subfolder", one) for one in errors if not isinstance(one, FileNotFoundError))
+    return files, next(unread, None)

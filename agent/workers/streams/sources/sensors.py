@@ -10,9 +10,10 @@ from typing import Final
 import orjson
 from paho.mqtt.client import MQTTMessage
 
-from agent.drivers.network.mqtt_client import Broker, MqttSession, topic_of
+from agent.drivers.network.mqtt_client import Broker, MqttSession
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Refused
+from agent.streams.sink_addresses import topic_of
 from agent.streams.source_spec import Fault, SourceError
 from agent.workers.streams.sources.credentials import password_of
 from agent.workers.streams.sources.source import Reading, Source

@@ -49,3 +49,11 @@ def test_the_history_is_bounded_and_counts_events_across_a_restart_of_the_worker
     status.forget()
     assert report(POINT_S, 3) == [5, 4]
     assert max(len(report(step * POINT_S, 3)) for step in range(2, 2 * POINTS_MAX)) == POINTS_MAX
+
+
+def test_a_label_also_excludes_a_private_sink_that_is_said_to_be_abroad():
+    def may_run(keys):
+        own = parse(f'sources.door = {{url = "/a", residency = ["DE"]}}\n[sinks.vpn]\nurl = "mqtt://broker/a"\n{keys}')
+        return plan_runs([Stream("stream", "a", "door", "people", sink="vpn")], own, ())[0].may_run
+
+    assert [may_run(keys) for keys in ("", 'jurisdiction = "DE"', 'jurisdiction = "US"')] == [True, True, False]

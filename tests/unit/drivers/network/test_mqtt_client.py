@@ -6,8 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from agent.drivers.network.mqtt_client import Broker, MqttSession, topic_of
+from agent.drivers.network.mqtt_client import Broker, MqttSession
 from agent.foundation.errors import ConfigError, Refused, Unreachable
+from agent.streams.sink_addresses import topic_of
 from tests.mosquitto import Mosquitto
 
 pytestmark = pytest.mark.process

@@ -1,0 +1,66 @@
+"""A stream's states and counters, with a source that the test fills and a model that always gives one answer."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from agent.config.stream_settings import SourcePart
+from agent.drivers.processes.gateway_client import Answer
+from agent.serving.python_function_signature import read_signature
+from agent.streams.answers import Result
+from agent.wire.documents.stream import Stream
+from agent.workers.streams import stream_run
+from agent.workers.streams.sinks.delivery import Delivery
+from agent.workers.streams.sources.source import Reading, Source
+
+
+def answer(readings: list) -> int:
+    return len(readings)
+
+
+class Model(stream_run.StreamModel):
+    async def signature(self, _caller):
+        return read_signature(answer, "m", "1").signature
+
+    async def ask(self, caller, request_for):
+        request_for(await self.signature(caller))
+        return Result(value=1), Answer(b"", None, "1", "", "", 0)
+
+
+@pytest.fixture
+def status_after(tmp_path, monkeypatch):
+    async def status(readings, **keys):
+        stream, part = Stream("stream", "s", "pumps", "m", **keys), SourcePart()
+        source, delivery = Source(part.spec("pumps")), Delivery(tmp_path, "site", None)
+        source.is_queued = True
+        monkeypatch.setattr(stream_run, "open_source", lambda _: contextlib.nullcontext(source))
+        monkeypatch.setattr(stream_run, "StreamModel", Model)
+        run = stream_run.StreamRun(stream, part, source.spec, None, delivery)
+        run.configure(stream, part, 1.0)
+        for topic, values in readings:
+            source.put(Reading(values, topic, 0, 0))
+        async with asyncio.TaskGroup() as group:
+            tasks = group.create_task(run.run()), group.create_task(delivery.run())
+            await source.drained()
+            for task in tasks:
+                task.cancel()
+            return run.status()
+
+    return status
+
+
+async def test_a_stream_that_waits_for_its_first_file_or_reading_is_running(status_after):
+    assert (await status_after([])).state == "running"
+
+
+async def test_a_message_without_the_fields_spoils_no_window(status_after):
+    readings = [("a", {"pump": {"bar": 4}}), ("a", {"battery": 80})] * 5
+    status = await status_after(readings, window=3, fields=("pump.bar",))
+    assert (status.analysed, status.failed) == (3, 5)
+
+
+@pytest.mark.parametrize(("window", "codes"), [(1, []), (1000, ["stream-limit"])])
+async def test_sensors_that_push_each_other_out_before_a_window_is_full_are_reported(status_after, window, codes):
+    status = await status_after([(str(n), {"samples": "0" * 60_000}) for n in range(300)], window=window)
+    assert [one.code for one in status.problems] == codes
