@@ -64,6 +64,8 @@ class StreamSupervisor:
                 self._configure(StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share))
             else:
                 await self._stop_worker()
+                with suppress(OSError):  # a socket that is left would tell the gateway that the worker is restarting
+                    core.settings.streams_socket.unlink()
             with suppress(TimeoutError):
                 async with asyncio.timeout(FOLLOW_EVERY_S if plan or self.worker else None):
                     await self._changed.wait()

@@ -8,6 +8,7 @@ import itertools
 import logging
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 import orjson
@@ -38,6 +39,8 @@ from agent.wire.messagepack_codec import pack
 from agent.workers.streams.sinks.delivery import Delivery
 from agent.workers.streams.stream_run import StreamRun, source_spec
 
+THREADS_MAX = 256
+"""Several for each source, so that folders on a hanging mount hold up no other. They start on demand."""
 KEPT_FREE_BYTES = 32 << 20
 """Freed memory that the heap keeps, enough for the largest frame. Otherwise each frame's pages are fetched anew."""
 
@@ -127,6 +130,7 @@ def _site_settings(message: StreamWorkerSettings) -> SiteSettings:
 
 
 async def _serve(descriptor: int) -> None:
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(THREADS_MAX))
     channel = Channel.from_descriptor(descriptor)
     if (frame := await channel.receive()) is None:
         return

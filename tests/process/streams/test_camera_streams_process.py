@@ -270,4 +270,5 @@ def test_the_worker_and_its_children_end_with_the_last_stream(site):
     stop_stream(site, "visitors")
     wait_for(lambda: not has_stream_worker(site), 60, "the worker ends", [site])
     assert not psutil.wait_procs(processes, 60)[1]
+    assert not (site.folder / "run/event.sock").exists()
     assert "Traceback" not in site.log()
