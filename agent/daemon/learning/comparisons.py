@@ -11,6 +11,7 @@ from agent.wire.gateway_control_messages import model_key
 from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
 
+_NOT_LOADED = "the new one is not loaded yet; atoll status says why"
 _REASONS = {
     Comparison.RUNNING: "it is comparing the two; see atoll learning status",
     Comparison.NOT_BETTER: "the new one has not proved better here",
@@ -36,7 +37,7 @@ def follow_comparisons(core: Core, status: Json) -> tuple[Watched, ...]:
             results = status["datasets"].get(dataset, {}).get("comparisons", ())
             verdict = next((one["verdict"] for one in results if one["holder"] == holder), None)
             comparison = Comparison(verdict or Comparison.RUNNING)
-            reason = _REASONS[comparison]
+            reason = _REASONS[comparison] if is_ready or comparison in DECIDED else _NOT_LOADED
         if (comparison, reason) != (own.comparison, own.reason):
             core.driver.feed(Compared(model, own.rollout, comparison, reason))
     return tuple(Watched(name, " ".join(versions), candidates.get(name)) for name, versions in serving(core).items())

@@ -32,7 +32,7 @@ class Monitor:
     def observe(self, seen: Sequence[Observation]) -> None:
         """Take the rows of one request, with the answers of the served version."""
         for one in seen:
-            if one.result.confidence is not None:
+            if one.result.confidence is not None and 0 <= one.result.confidence <= 1:
                 self.drift.observe(one.result.confidence, one.at)
         if self._shadow is not None:
             self._shadow.offer(seen)

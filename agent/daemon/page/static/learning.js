@@ -72,7 +72,7 @@ function showAll(place, site) {
     query.find = text;
     reading.read();
   });
-  place.append(element("div", { class: "bar" }, search), element("section", { class: "panel" }, list.element, note));
+  place.append(element("div", { class: "bar" }, search), element("section", { class: "panel" }, list.element), note);
   return reading.end;
 }
 
