@@ -70,7 +70,7 @@ async def main() -> str | None:
         with ExitStack() as stack:
             json.dump(await _try(json.load(sys.stdin), stack), sys.stdout)
     except ModuleNotFoundError as error:
-        return f"\nthe Python package {error.name} is missing; install the Debian package atoll-audio, or the extra video"
+        return f"\nthe Python package {error.name} is missing; install atoll-audio, or atoll-agent[video]"
     except (AtollError, OSError) as error:
         return f"\n{error}"
     return None
