@@ -6,7 +6,7 @@ from random import Random
 import job_scenarios
 import pytest
 
-from agent.federation.state.events import RowsCounted
+from agent.federation.state.events import BlobStored, ForgetBlob, RowsCounted
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site_effects import SimulatedEffects
 from agent.simulation.job_world import JobWorld, simulate
@@ -98,3 +98,13 @@ def test_the_job_ends_with_a_reason_once_too_few_sites_have_a_budget():
     job.world.sites[4].is_idle = False
     assert job.after(100) == ("finished", 1)
     assert job.value.reason == "the privacy budget covers no further cycle at 5 of 6 sites: its budget is 3"
+
+
+def test_a_resting_job_lets_another_job_make_the_same_first_parameters():
+    job = Standing()
+    job.rows[2] = 10
+    assert job.after(200) == ("resting", 2)
+    first = next(one.value.parameters for one in job.world.evidence.chosen if one.value.parameters)
+    for site in job.world.sites:
+        tries = [site.machine.step(BlobStored(first), job.world.network.now) for _ in range(2)]
+        assert ForgetBlob(first) not in tries[1]

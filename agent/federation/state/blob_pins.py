@@ -138,6 +138,7 @@ class BlobPins:
                 del self._keep_calls[call]
                 self._kept(call, blobs)
         if self._parameters.get(digest, self._step) < self._step - 1:
+            del self._parameters[digest]  # only once: another job may make the same bytes while this one rests
             self._outbox.emit(ForgetBlob(digest))
         if digest in self._returned:
             del self._returned[digest]

@@ -13,6 +13,7 @@ from agent.federation.state.events import ReadBlob
 from agent.foundation.database_write_requests import Delete, Put, Scalar
 from agent.foundation.ids import Digest
 from agent.foundation.state_machine_interface import NEVER
+from agent.serving.named.model_names import load_version
 from agent.site.code_permission import CodePermission
 from agent.site.site_events_and_effects import Judged, LoadModel, Noted, Persist, SiteEffect, UnloadModel
 from agent.site.transfer_hours import TransferHours
@@ -219,6 +220,12 @@ class SiteModels:
             effects += [UnloadModel(key)] if item.is_at_worker else []
             item.stage, item.judged, is_any = "held", wanted, True
         return [*effects, *self.advance(now)] if is_any else []
+
+    def can_answer(self, name: str, version: str) -> bool:
+        """Whether a version is ready, and does not wait for the worker with its job's code to start."""
+        item, code = (self.items.get(model_key(name, one)) for one in (version, load_version(version)))
+        is_starting = code is not None and code.version.kind.is_attached and code.stage not in ("ready", "refused")
+        return item is not None and item.stage == "ready" and not is_starting
 
     def is_refused(self, version: ModelVersion) -> bool:
         """Whether this site could serve the version, but it is broken or its code may not run."""

@@ -171,8 +171,7 @@ class Rollouts:
         version, part = self.version_here(deployment), self.part_in(deployment)
         if part is None or not part.keeps_previous or deployment.rollout is None:
             return version
-        item = self._site_models.items.get(model_key(deployment.model, version))
-        is_ready = item is not None and item.stage == "ready"
+        is_ready = self._site_models.can_answer(deployment.model, version)
         return version if is_ready else self.previous_here(deployment)
 
     def previous_versions(self) -> list[ModelVersion]:
@@ -371,7 +370,7 @@ class Rollouts:
         if item.stage == "refused" and not item.is_forbidden:
             return ("unable", item.unable) if item.unable else ("refused", item.reason)
         # Code that is not approved counts as loading: the rollout waits for the operator.
-        return ("ready", "") if item.stage == "ready" else ("loading", item.reason)
+        return ("ready", "") if self._site_models.can_answer(name, version) else ("loading", item.reason)
 
     def _total(self, key: bytes) -> RequestCounts:
         meter = self._meters.get(key)

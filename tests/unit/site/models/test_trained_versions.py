@@ -8,6 +8,7 @@ import pytest
 from agent.federation.state.job_register_transitions import Cycle, CycleVersion, JobValue
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest
+from agent.site.models import version_selection
 from agent.site.models.trained_versions import newest, published, version_name
 from agent.site.site_events_and_effects import ModelFailed
 from agent.wire.catalog_documents import Repeat, Rollout
@@ -181,3 +182,12 @@ def test_a_site_forwards_to_a_kept_version_that_the_job_no_longer_lists():
     six.world.submit(outside, replace(outside.site.versions.all_versions()["m", "job.1"], is_retired=True))
     six.world.run(10)
     assert six.answering("1") == 6
+
+
+def test_a_version_neither_answers_nor_passes_while_its_jobs_code_is_starting(monkeypatch):
+    monkeypatch.setattr(version_selection, "needs_code", lambda _: True)
+    monkeypatch.setattr("agent.site.site.needs_code", lambda _: True)
+    six = Gated(code=bytes(range(32)))  # no site has the bundle
+    six.publish()
+    six.world.run(20)
+    assert (six.stages()[0], six.answering("1")) == ("TRYING", 6)
