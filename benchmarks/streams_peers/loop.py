@@ -35,6 +35,7 @@ client = Client(CallbackAPIVersion.VERSION2)
 client.connect("127.0.0.1", int(port))
 client.socket().setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
 client.loop_start()
+started = set()
 
 
 def analyse(camera, bgr):
@@ -44,7 +45,9 @@ def analyse(camera, bgr):
     result = Result(tuple(Detection("person", one[4], tuple(one[:4])) for one in rows if one[4] >= SCORE_FLOOR))
     for event in machines[camera].step(result, time.monotonic(), (640, 360)):
         client.publish(topic, json.dumps({"source": f"camera{camera}", **event}), qos=1)
-    os.write(1, b".")
+    started.add(camera)
+    if len(started) == len(urls):  # the first dot starts the measurement, and cameras take seconds to open
+        os.write(1, b".")
 
 
 def loop(camera):
@@ -61,8 +64,9 @@ if way == "opencv":
 else:
     from streamvision.stream.pipeline import InferencePipeline  # the part of `inference` that has no telemetry
 
+    # The pipeline divides max_fps among its sources.
     pipeline = InferencePipeline.init_with_custom_logic(
-        urls, lambda frames: [analyse(one.source_id, one.image) for one in frames], max_fps=FPS
+        urls, lambda frames: [analyse(one.source_id, one.image) for one in frames], max_fps=FPS * len(urls)
     )
     pipeline.start()
     pipeline.join()
