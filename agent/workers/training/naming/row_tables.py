@@ -14,7 +14,7 @@ from torch import Tensor
 from agent.bundles import column_kinds
 from agent.bundles.cell_values import OTHERS
 from agent.bundles.code_bundle import CodeBundle, words
-from agent.bundles.column_kinds import column_name
+from agent.bundles.column_kinds import BOX_CLASSES, BOXES, column_name
 from agent.foundation.errors import ConfigError, UsageError
 from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, TEXT, Cell, Column
 from agent.training.egress_policy import PLAIN
@@ -108,6 +108,8 @@ def made_up_sample(infos: Sequence[ColumnInfo], bundle: CodeBundle, shape: Seque
     """
     if not 0 < len(infos) <= COLUMNS_MAX or any(len(one.name) >= NAME_CHARS_MAX for one in infos):
         raise Unproven(NO_COLUMNS)
+    if bundle.has_predict:  # it never gets them
+        infos = [one for one in infos if one.kind not in (BOXES, BOX_CLASSES)]
     if any(one.kind not in _TYPES or one.name == "path" for one in infos):
         raise Unproven(NOT_SENT)
     columns = [column_of(one, bundle, is_folder=False) for one in infos]
