@@ -19,14 +19,14 @@ from mesh_network import NEEDS_NAMESPACES, network
 from namespace_client import Ask
 from PIL import Image
 from streams.stream_sites import PEOPLE, apply_stream, table, wait_for_row
-from wire_cluster import captured
+from wire_cluster import COUNTRIES, captured
 
 from agent.streams.answers import overlap, read_answer
 from tests.cameras import cached, vtest
 
 pytestmark = [pytest.mark.process, pytest.mark.prove, pytest.mark.timeout(2400), *NEEDS_NAMESPACES]
 
-LIGHT = {"berlin": 0.3, "munich": 1.0, "hamburg": 1.0}
+LIGHT = {"berlin": 0.3, "paris": 1.0, "madrid": 1.0}
 DUSK, SHOWN = 6, 560
 """The frame from which a camera has its ``LIGHT``, and the first of vtest.avi that it does not show."""
 LABELS = {
@@ -102,7 +102,7 @@ def wire(labelled):
         sites = {}
         for at, (name, light) in enumerate(LIGHT.items()):
             own = table("sources.door", url=video(light))
-            own += table("datasets.wrong", path=folder / "wrong", code="approved") if name == "munich" else ""
+            own += table("datasets.wrong", path=folder / "wrong", code="approved") if name == "paris" else ""
             sites[name] = Daemon(folder, name, shared + own, host=net.host(at), within=net.within(at))
         for example in ("people", "retraining"):
             shutil.copytree(ROOT / "examples" / example, folder / example)
@@ -145,16 +145,17 @@ def judge(wire, name, labelled):
     """Return the missed and the false boxes of the site's default version, as shares of all people."""
     numbers, asks = [one for one in labelled if one >= SHOWN], []
     is_pushed = served(wire.sites[name]) == "1"  # it takes tensors, and the job's versions take pictures
+    here = {"Atoll-Residency": COUNTRIES[name]}  # unlike a stream's frames, an application's may be forwarded
     for number in numbers:
         pixels = (labelled[number] * LIGHT[name]).astype(np.uint8)
         if is_pushed:
             tensor = {"name": "image", "datatype": "UINT8", "shape": [1, 3, 360, 640]}
             head = json.dumps({"inputs": [tensor | {"parameters": {"binary_data_size": pixels.size}}]}).encode()
-            headers = {"Inference-Header-Content-Length": str(len(head))}
+            headers = here | {"Inference-Header-Content-Length": str(len(head))}
             asks.append(Ask("/v2/models/people/infer", headers, head + pixels.transpose(2, 0, 1).tobytes()))
         else:
             Image.fromarray(pixels).save(file := io.BytesIO(), "bmp")
-            asks.append(Ask("/v2/models/people/ask", {"Content-Type": "image/bmp"}, file.getvalue()))
+            asks.append(Ask("/v2/models/people/ask", here | {"Content-Type": "image/bmp"}, file.getvalue()))
     people = found = right = 0
     for number, told in zip(numbers, wire.ask(name, *asks), strict=True):
         assert (told.status, told.by) == (200, name), told.body
@@ -201,7 +202,7 @@ def test_the_dark_site_takes_the_new_version_and_finds_people_and_the_others_are
     missed, false = judge(wire, "berlin", labelled)
     assert missed < 0.5
     assert false < 0.25
-    for name in ("munich", "hamburg"):
+    for name in ("paris", "madrid"):
         assert sum(judge(wire, name, labelled)) <= sum(before[name])
 
 
