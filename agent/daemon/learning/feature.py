@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
+from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.overview import QUESTION, VIEW, LearningOverview
-from agent.daemon.learning.samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.system.clock import monotonic_s
 

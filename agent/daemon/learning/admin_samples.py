@@ -10,7 +10,7 @@ from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.system.disk_errors import as_store_fault
-from agent.foundation.errors import NotFound, UsageError
+from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
 from agent.site.site_events_and_effects import Reconfigured
 
 LABEL_VIEW = View("label", "Label", "label.js", position=45)
@@ -51,14 +51,23 @@ class AdminSamples:
             self._worker.follow()
             return answer({"forgotten": None, "labelled": None, "left": 0})
         self._require_collecting(name)
-        done: Json = await self._worker.call("POST", request.raw_path, body)
+        try:
+            done: Json = await self._worker.call("POST", request.raw_path, body)
+        except AtollError as error:
+            # The rows may be gone already, and then a second try would find nothing that affects jobs.
+            if isinstance(error, Busy) or not isinstance(error, UsageError):
+                await self._restart_trainers(name)
+            raise
         if done.pop("affects_jobs", False):
-            # Trainers have the rows in memory. Started again, they go on without the forgotten ones.
-            for job, dataset in self._worker.training().items():
-                if dataset == name:
-                    await self._core.trainers.release(job, is_paused=True)
-            self._core.driver.feed(Reconfigured(self._core.site.settings, frozenset({name})))
+            await self._restart_trainers(name)
         return answer(done)
+
+    async def _restart_trainers(self, name: str) -> None:
+        """Trainers have the rows in memory. Started again, they go on without the forgotten ones."""
+        for job, dataset in self._worker.training().items():
+            if dataset == name:
+                await self._core.trainers.release(job, is_paused=True)
+        self._core.driver.feed(Reconfigured(self._core.site.settings, frozenset({name})))
 
     def _require_collecting(self, name: str) -> None:
         if name not in (known := [key for key, one in self._core.settings.datasets.items() if one.collect]):
