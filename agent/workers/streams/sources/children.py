@@ -15,6 +15,7 @@ import numpy as np
 from agent.drivers.processes.blocking_channel import pair
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.linux_calls import F_ADD_SEALS, F_SEAL_GROW, F_SEAL_SEAL, F_SEAL_SHRINK, memfd_create
 from agent.drivers.system.python_command import code_path, module_command
 from agent.foundation.errors import Busy, RemoteFault
 from agent.streams.source_spec import Fault, SourceError
@@ -127,10 +128,10 @@ class Decoder:
 @contextlib.asynccontextmanager
 async def started_decoder(source: Source) -> AsyncIterator[Decoder]:
     """Run a decoder until the block ends."""
-    memory = os.memfd_create("atoll-frame", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+    memory = memfd_create("atoll-frame", may_seal=True)
     try:
         os.ftruncate(memory, 3 * PIXELS_MAX)  # only pages that are written take memory
-        fcntl.fcntl(memory, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SEAL)
+        fcntl.fcntl(memory, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL)
         async with started("decoder") as child:
             yield Decoder(source, child, memory)
     finally:
