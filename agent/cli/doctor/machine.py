@@ -37,6 +37,7 @@ PACKAGES = (
     "nvidia-ml-py",
     "orjson",
     "packaging",
+    "paho-mqtt",
     "protobuf",
     "psutil",
     "python-multipart",
