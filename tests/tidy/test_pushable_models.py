@@ -8,6 +8,7 @@ PUBLISHING = "process/models/test_publishing_process.py"
 PIPELINES = "unit/workers/pipelines"
 TESTS = {
     "a single `.onnx` file": f"{PUBLISHING}::test_a_classifier_with_dictionaries_answers_with_tensors",
+    "a YOLO model": "process/streams/test_stream_models_process.py::test_an_ultralytics_file_finds_people_in_a_stream",
     "`model.onnx` with external data": (
         f"{PUBLISHING}::test_what_pytorch_exports_is_served_with_its_weights_in_a_second_file"
     ),
