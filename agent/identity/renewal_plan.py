@@ -4,7 +4,7 @@ The renewal is due after a third of the certificate's lifetime plus a random del
 asks one candidate after the other: known issuers first, living ones before others, then a few other
 addresses, because every member can name the issuers. If nobody grants it, the next round follows
 after a back-off: up to an hour, but at most a minute once the certificate has expired. A site with
-an issuer key certifies itself.
+an issuer key certifies itself. A certificate of a retired issuer is due at once.
 
 A certificate may begin in the future. If other sites' certificates are not valid either, this clock
 is behind and has to be set. If they are, the certificate was made when a clock was ahead, and is
@@ -124,6 +124,7 @@ class RenewalPlan:
         wall_offset_s: float,
         are_others_valid: Callable[[], bool] = lambda: False,
         join_commands: str = "atoll join TOKEN",
+        is_retired: Callable[[bytes], bool] = lambda _: False,
     ) -> None:
         """Plan the renewal of ``identity``.
 
@@ -136,8 +137,9 @@ class RenewalPlan:
             wall_offset_s: see ``ClockMoved``.
             are_others_valid: whether most other sites' certificates are valid by this clock.
             join_commands: shown to the operator when a new token is needed.
+            is_retired: whether the issuer with this id is retired.
         """
-        self._join_commands = join_commands
+        self._join_commands, self._is_retired = join_commands, is_retired
         self._are_others_valid = are_others_valid
         self._candidates, self._may_certify, self._rng = candidates, may_certify, rng
         self._offset_s = wall_offset_s
@@ -207,6 +209,8 @@ class RenewalPlan:
         """When ``Woke`` is due; changes with the wall clock."""
         if self._queue is not None:
             return NEVER
+        if self._is_retired(self._identity.issuer):
+            return self._retry_at
         begins_at = self._identity.not_before.timestamp() - self._offset_s
         if self._retry_at < begins_at and self._are_others_valid():
             return self._retry_at

@@ -26,7 +26,7 @@ from agent.wire.limits import (
     SETTINGS_CHARS_MAX,
     UPSTREAM_CHARS_MAX,
 )
-from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name, Site
+from agent.wire.membership_records import Counter, Identifier, Jurisdictions, Name, Port, Site
 from agent.wire.messagepack_codec import AtMost, Length, Range, omitted
 from agent.wire.model_kinds import ModelKind, stored_kind
 
@@ -633,6 +633,8 @@ class EnrolmentKey(Body):
     """Lifetime of their certificates; 0: the longest."""
     is_active: bool = True
     """False revokes it; documents are never deleted."""
+    addresses: Annotated[tuple[tuple[Annotated[str, AtMost(253)], Port], ...], AtMost(8)] = omitted(())
+    """The hosts and ports in the machines' half; empty if an older version wrote the document."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -41,7 +41,14 @@ def run(args: argparse.Namespace) -> int:
 
 def renew(args: argparse.Namespace) -> int:
     """Renew the certificate now, and print how long the new one is valid."""
-    answer = admin_client(args).post("/1/renew")
+    if args.site is None:
+        answer = admin_client(args).post("/1/renew")
+    else:
+        from agent.cli.shared.site_questions import SiteAsker  # noqa: PLC0415 - loads cryptography
+
+        answer = SiteAsker(args, args.site).ask("renew")
+        if answer["renewed_by"] == "this site itself":
+            answer["renewed_by"] = args.site
     if args.json:
         print_json(answer)
     else:

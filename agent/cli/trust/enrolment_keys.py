@@ -61,6 +61,7 @@ def create(args: argparse.Namespace) -> int:
         expires_at_s,
         args.accept_all,
         int(args.life),
+        addresses=seeds,
     )
     submit_bodies(client, signer, [terms])
     text = encode_key(PrivateEnrolmentKey(bytes.fromhex(cluster["cluster"]), secret.private_bytes_raw(), seeds))
@@ -121,6 +122,16 @@ def list_all(args: argparse.Namespace) -> int:
     """Print the keys."""
     cluster = admin_client(args).get("/1/enrolment")
     warn_of_issuers(cluster)
+    for row in cluster["keys"]:
+        if row["state"] == "unreachable":
+            places = ", ".join(
+                f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for host, port in row["addresses"]
+            )
+            print(
+                f"warning: no running site announces an address of the key {clean(row['name'])} ({clean(places)});"
+                " give one of them to a site, or put a new key into the images",
+                file=sys.stderr,
+            )
     if args.json:
         print_json({"keys": cluster["keys"]})
         return 0

@@ -103,7 +103,7 @@ def remove_issuer(args: argparse.Namespace) -> int:
     """Refuse an issuer's key and every certificate that it signed."""
     client = admin_client(args)
     known = load_log(args, client)
-    row = _issuer(known, args.issuer)
+    row = find_issuer(known, args.issuer)
     issuer, name = bytes.fromhex(row["id"]), clean(row["name"]) if row["name"] else row["id"][:8]
     locked = [one for one in known.sites if one["issuer"] == row["id"]]
     if not args.yes:
@@ -224,7 +224,8 @@ def append_entry(client: AdminClient, known: VerifiedTrustLog, sign: Sign) -> Ve
     raise Busy("the trust log keeps changing", mend="see who else changes it (atoll trust)")
 
 
-def _issuer(known: VerifiedTrustLog, text: str) -> dict[str, str]:
+def find_issuer(known: VerifiedTrustLog, text: str) -> dict[str, str]:
+    """Return the issuer with this name, or whose own id or site's id begins with the text."""
     found = [row for row in known.issuers if text == row["name"]]
     found = found or [row for row in known.issuers if row["id"].startswith(text) or row["site"].startswith(text)]
     if len(found) > 1:
@@ -250,8 +251,8 @@ def _require_consent(known: VerifiedTrustLog, name: str, locked: Sequence[Mappin
         raise UsageError(
             f"removing issuer {name} shuts others out",
             why="; ".join(troubles),
-            mend="run it again with --yes if you mean it; to keep them, let them renew at another"
-            " issuer first (`atoll issuer add`, then `atoll renew` there)\n" + _readmission(locked),
+            mend="run it again with --yes if you mean it; to keep them, move them to another"
+            f" issuer first (`atoll issuer add NAME`, then `atoll issuer retire {name}`)\n" + _readmission(locked),
         )
 
 

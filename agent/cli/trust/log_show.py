@@ -43,7 +43,7 @@ def _issuers(issuers: list[dict[str, Any]]) -> None:
     rows = [
         (
             row["id"][:8],
-            row["name"] or row["site"][:8],
+            (row["name"] or row["site"][:8]) + (" (retired)" if row.get("is_retired") else ""),
             utc(row["expires_at"]),
             abridged(row["certified"], NAMES_SHOWN_MAX),
         )

@@ -17,6 +17,7 @@ from agent.daemon.api.json_bodies import Json, read_hex
 from agent.daemon.core.site_questions import CHALLENGE, QuestionHandler
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.trust.join_server import JoinServer
+from agent.daemon.trust.retired_issuers import retired_issuers
 from agent.drivers.database.store import Store
 from agent.drivers.mesh.routes import JOIN_BODY_BYTES_MAX
 from agent.drivers.system.clock import wall, wall_s
@@ -28,6 +29,7 @@ from agent.identity.enrolment.admissions import Admission, Admissions, Terms, ke
 from agent.identity.enrolment.requests import ADDRESSES_MAX, EnrolReply, EnrolRequest, check_request
 from agent.identity.enrolment.waiting_machines import WaitingMachines
 from agent.membership.member_addresses import addresses_of, is_hidden
+from agent.membership.roster import LOST
 from agent.site.site import Site
 from agent.wire.catalog_documents import EnrolmentKey
 from agent.wire.documents.kinds import key_of
@@ -72,10 +74,12 @@ class EnrolmentIssuer:
         rows = await read_rows(self._store, query, f"{ROWS}%")
         self._admissions = Admissions(unpack(Admission, row["value"]) for row in rows)
 
-    def issuers(self) -> dict[SiteId, str]:
+    def issuers(self, *, with_retired: bool = False) -> dict[SiteId, str]:
         """Names of the known issuers."""
         site = self._site
-        known = (site.identities.get(SiteId(one.site)) for one in site.trust.holders().values())
+        skipped = frozenset() if with_retired else retired_issuers(site)
+        holders = (SiteId(one.site) for key, one in site.trust.holders().items() if key not in skipped)
+        known = (site.identity if one == site.me else site.identities.get(one) for one in holders)
         found = {one.site: one.claims.name for one in known if one is not None}
         return found | ({site.me: site.identity.claims.name} if self._joining.is_issuer else {})
 
@@ -99,6 +103,18 @@ class EnrolmentIssuer:
                 lists.append((is_hidden(member.record), own))
         ranked = sorted((is_closed, rank, one) for is_closed, own in lists for rank, one in enumerate(own))
         return tuple(dict.fromkeys(one for *_, one in ranked))[:ADDRESSES_MAX]
+
+    def running_sites(self) -> dict[tuple[str, int], str]:
+        """Names of the running sites by address. Any of them tells a machine where the issuers are."""
+        site = self._site
+        known = [
+            (site.identities.get(one.site), one.record) for one in site.swim.members().values() if one.state not in LOST
+        ]
+        found = dict.fromkeys(self._joining.seeds, site.identity.claims.name)
+        for identity, record in (*known, (site.identity, site.swim.record)):
+            if identity is not None:
+                found |= {(one.host, one.port): identity.claims.name for one in addresses_of(record)}
+        return found
 
     # --- machines --------------------------------------------------------------------------------
     async def answer(self, body: bytes, address: str) -> bytes:
@@ -230,7 +246,7 @@ class EnrolmentIssuer:
 
     async def _copy_admissions(self) -> list[Admission]:
         """Store the admissions of the issuers that answer; return the admissions that they are still deciding."""
-        others = [name for site, name in self.issuers().items() if site != self._site.me]
+        others = [name for site, name in self.issuers(with_retired=True).items() if site != self._site.me]
         under_way = []
         for made, deciding in await asyncio.gather(*map(self._admissions_of, others)):
             if news := [replace(one, is_own=False) for one in made if self._admissions.is_news(one)]:
@@ -277,7 +293,18 @@ class EnrolmentIssuer:
 
     def questions(self) -> dict[str, QuestionHandler]:
         """The questions for admins only, because with a serial number a thief of the key could pose as that machine."""
-        return {"waiting": self._list, "accept": self._accept, "reject": self._reject}
+        return {
+            "waiting": self._list,
+            "accept": self._accept,
+            "reject": self._reject,
+            "copy-admissions": self._copy_now,
+        }
+
+    async def _copy_now(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
+        """Copy the admissions before a retired issuer is switched off, so that they still count against the limits."""
+        async with self._lock:
+            await self._copy_admissions()
+        return {}
 
     async def _list(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         rows = [

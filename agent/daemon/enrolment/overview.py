@@ -8,9 +8,11 @@ from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import answer_of
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.enrolment.issuer import Ask, EnrolmentIssuer
+from agent.daemon.trust.join_server import living_records
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError
 from agent.identity.jurisdiction_parsing import zones_of
+from agent.membership.member_addresses import is_hidden
 from agent.site.site import Site
 from agent.wire.catalog_documents import EnrolmentKey
 
@@ -19,10 +21,11 @@ def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
     """Routes of this module, for ``AdminServer.start``."""
 
     async def show(_: web.Request) -> web.Response:
-        names = sorted(issuer.issuers().values())
+        names = sorted(issuer.issuers(with_retired=True).values())
         answers = await asyncio.gather(*(answer_of(name, lambda one: ask(one, "enrolled", {})) for name in names))
         counts = [one.get("used") for one in answers if not isinstance(one, AtollError)]
-        trust = site.trust
+        trust, working, running = site.trust, issuer.issuers(), issuer.running_sites()
+        hidden = {working.get(key) for key, record in living_records(site).items() if is_hidden(record)}
         return answer(
             {
                 "cluster": trust.cluster.hex(),
@@ -30,27 +33,37 @@ def routes(site: Site, issuer: EnrolmentIssuer, ask: Ask) -> list[web.RouteDef]:
                 "jurisdictions": trust.jurisdictions,
                 "zones": zones_of(trust.jurisdictions, trust.groups),
                 "issuers": [
-                    {"name": name, "problem": str(one) if isinstance(one, AtollError) else ""}
+                    {
+                        "name": name,
+                        "problem": str(one) if isinstance(one, AtollError) else "",
+                        "is_hidden": name in hidden,
+                    }
                     for name, one in zip(names, answers, strict=True)
+                    if name in working.values()
                 ],
-                "keys": [_row(key, counts, has_admin=issuer.has_admin(key)) for key in issuer.enrolment_keys()],
+                "keys": [
+                    _row(key, counts, running, has_admin=issuer.has_admin(key)) for key in issuer.enrolment_keys()
+                ],
             }
         )
 
     return [PageRoute("admin", web.get("/1/enrolment", show))]
 
 
-def _row(key: EnrolmentKey, counts: list[object], *, has_admin: bool) -> Json:
+def _row(key: EnrolmentKey, counts: list[object], running: dict[tuple[str, int], str], *, has_admin: bool) -> Json:
     told = (one.get(key.name) for one in counts if isinstance(one, dict))
     used = max((one for one in told if type(one) is int), default=None)
+    reached_at = sorted({running[one] for one in key.addresses if one in running})
     if not key.is_active:
         state = "revoked"
     elif not has_admin:
         state = "admin removed"
     elif wall_s() > key.expires_at_s:
         state = "expired"
+    elif (used or 0) >= key.limit:
+        state = "used up"
     else:
-        state = "used up" if (used or 0) >= key.limit else "valid"
+        state = "unreachable" if key.addresses and not reached_at else "valid"
     return {
         "name": key.name,
         "state": state,
@@ -63,4 +76,6 @@ def _row(key: EnrolmentKey, counts: list[object], *, has_admin: bool) -> Json:
         "jurisdiction": key.jurisdiction,
         "roles": key.roles,
         "accepts_all": key.accepts_all,
+        "addresses": key.addresses,
+        "reached_at": reached_at,
     }

@@ -6,7 +6,7 @@ this process, by the gateway, and in the passport that members receive.
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any, assert_never
@@ -66,6 +66,8 @@ CLOCK_CHECK_S = 30.0
 """How often the plan gets the wall clock; also its longest sleep."""
 NOW_TIMEOUT_S = 25.0
 """Shorter than the 30 s for which the command line waits."""
+ASKED_TIMEOUT_S = 12.0
+"""Shorter than the 15 s for which another site waits for an answer."""
 ISSUER_WARNING_S = 90 * 86_400
 """The operator needs time, because the root key is kept offline."""
 
@@ -96,6 +98,7 @@ class CertificateRenewal:
         spawn: Callable[[Coroutine[Any, Any, Any]], object],
         join_commands: str = "atoll join TOKEN",
         proxy: Proxy | None = None,
+        retired: Callable[[], Collection[bytes]] = frozenset,
     ) -> None:
         """Start with the keys on disk.
 
@@ -108,8 +111,9 @@ class CertificateRenewal:
             spawn: starts a task.
             join_commands: see ``RenewalPlan``.
             proxy: that of the settings.
+            retired: returns the ids of the retired issuers.
         """
-        self._join_commands = join_commands
+        self._join_commands, self._retired = join_commands, retired
         self.keys = keys
         self._trust, self._identities, self._rng, self._spawn = trust, identities, rng, spawn
         self._book = read_book(book, keys.root)
@@ -135,6 +139,7 @@ class CertificateRenewal:
             wall_offset_s=wall_s() - now,
             are_others_valid=self._are_others_valid,
             join_commands=self._join_commands,
+            is_retired=lambda issuer: issuer in self._retired(),
         )
         if problem := self._plan.problem(now):
             _log.warning("%s", problem)
@@ -209,7 +214,11 @@ class CertificateRenewal:
     async def _take(self, chain: tuple[bytes, ...]) -> None:
         """Verify the new certificate, write it to disk, then use it."""
         assert self._users is not None, "started"
-        check_renewed(self.keys.identity, chain, self._trust, wall())
+        renewed = check_renewed(self.keys.identity, chain, self._trust, wall())
+        # That issuer has not heard of its retirement, or this site has not heard that it was undone. A site whose
+        # certificate has expired cannot hear of it, so a renewal that is due takes any issuer.
+        if renewed.issuer in self._retired() and wall() < self.keys.identity.renew_at():
+            raise Refused("that issuer is retired")
         self.keys = keys = await asyncio.to_thread(keystore.store_chain, self.keys, chain)
         users = self._users
         users.joining.recertified(keys)
@@ -227,7 +236,7 @@ class CertificateRenewal:
         issuer = self.keys.issuer
         return (
             issuer is not None
-            and key_id(issuer.private_key.public_key()) in self._trust.issuers()
+            and key_id(issuer.private_key.public_key()) in self._trust.issuers().keys() - self._retired()
             and issuer_end(issuer.certificate, self.keys.root) > wall()
         )
 
@@ -262,8 +271,9 @@ class CertificateRenewal:
         return list(found.values())
 
     def _holders(self) -> frozenset[bytes]:
-        """Sites with an issuer key, by the trust log."""
-        return frozenset(one.site for one in self._trust.holders().values() if one.site)
+        """Sites with an issuer key, by the trust log, unless it is retired."""
+        retired = self._retired()
+        return frozenset(one.site for key, one in self._trust.holders().items() if one.site and key not in retired)
 
     def _named(self, site: SiteId | None) -> str:
         if site is None:
@@ -299,7 +309,12 @@ class CertificateRenewal:
         return [Referral(one.site, one.endpoint) for one in issuers[:REFERRALS_MAX] if one.site is not None]
 
     # --- for the operator ------------------------------------------------------------------------
-    async def renew(self) -> Json:
+    async def renew_for_admin(self, _: Mapping[str, Any], by: str) -> Json:
+        """Answer the question ``renew``, as ``POST /1/renew`` does."""
+        _log.info("a renewal of the certificate is requested by %s", by)
+        return await self.renew(ASKED_TIMEOUT_S)
+
+    async def renew(self, timeout_s: float | None = None) -> Json:
         """Try every candidate once, now.
 
         Raises:
@@ -310,7 +325,7 @@ class CertificateRenewal:
         self._waiting.append(waiter)
         self._step(Wanted())
         try:
-            async with asyncio.timeout(NOW_TIMEOUT_S):
+            async with asyncio.timeout(timeout_s or NOW_TIMEOUT_S):
                 error = await waiter
         except TimeoutError:
             error = "some sites have not answered yet"

@@ -14,6 +14,7 @@ from agent.daemon.trust.certificate_renewal import CertificateRenewal, Certifica
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
 from agent.daemon.trust.log_commands import AdminTrust
+from agent.daemon.trust.retired_issuers import retired_issuers
 from agent.daemon.trust.site_dependents import SiteDependents
 from agent.drivers.mesh.server import MeshServer
 from agent.identity.expired_certificate_instructions import join_commands
@@ -37,6 +38,7 @@ class TrustFeature(Feature):
 def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
     """``book``: the stored peer book; it also has sites whose certificates have expired."""
     site, driver, keys, settings = core.site, core.driver, core.first_keys, core.settings
+    retired = partial(retired_issuers, site)
     renewing = CertificateRenewal(
         keys,
         site.trust,
@@ -46,11 +48,19 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         driver.spawn,
         join_commands(settings.state_dir, core.config),
         proxy_of(settings.network),
+        retired,
     )
     core.lifecycle.close_later(renewing.stop)
     core.away = renewing.away
     joining = JoinServer(
-        keys, site.trust, core.identities, core.store, core.first_location.seeds, book, partial(living_records, site)
+        keys,
+        site.trust,
+        core.identities,
+        core.store,
+        core.first_location.seeds,
+        book,
+        partial(living_records, site),
+        retired,
     )
     issuing = IssuerSetup(site.trust, renewing, joining)
     core.effect_runner.on_trust.append(lambda: driver.spawn(issuing.check_certified()))
@@ -69,7 +79,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
 
     return TrustFeature(
         routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *SiteDependents(site, core.mesh).routes()],
-        questions={"token": joining.token_for_admin},
+        questions={"token": joining.token_for_admin, "renew": renewing.renew_for_admin},
         calls=[issuing.wrap],
         checks=[certificate_checks, admin.checks],
         slow_checks=[renewing.issuer_checks, lambda: removed_key_checks.checks(site) + removed_key_checks.advice(site)],

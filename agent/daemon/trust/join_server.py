@@ -10,7 +10,7 @@ A site that joins under the name of existing identities replaces them; its certi
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -83,6 +83,7 @@ class JoinServer:
         seeds: tuple[tuple[str, int], ...],
         book: Sequence[Introduction] = (),
         records: Callable[[], Mapping[SiteId, SiteRecord]] = dict,
+        retired: Callable[[], Collection[bytes]] = frozenset,
     ) -> None:
         """Serve joining sites.
 
@@ -94,8 +95,9 @@ class JoinServer:
             seeds: where others reach this site (host, port); none if it listens nowhere.
             book: the peer book at start; its passports may have expired.
             records: returns those of this site and the living members.
+            retired: returns the ids of the retired issuers.
         """
-        self._records = records
+        self._records, self._retired = records, retired
         self._keys, self._trust, self._store, self.seeds = keys, trust, store, seeds
         self._identities, self._book = identities, _identities(book, keys.root)
         self._lock = asyncio.Lock()
@@ -209,7 +211,7 @@ class JoinServer:
         )
 
     def _other_issuers(self) -> str:
-        holders = {one.site for one in self._trust.holders().values()}
+        holders = {one.site for key, one in self._trust.holders().items() if key not in self._retired()}
         names = {
             site: identity.claims.name
             for site, record in self._records().items()
@@ -232,7 +234,8 @@ class JoinServer:
     def is_issuer(self) -> bool:
         """Whether this site may admit others."""
         issuer = self._keys.issuer
-        return issuer is not None and key_id(issuer.private_key.public_key()) in self._trust.issuers()
+        working = self._trust.issuers().keys() - self._retired()
+        return issuer is not None and key_id(issuer.private_key.public_key()) in working
 
     def _require_issuer(self) -> IssuerKey:
         if self._keys.issuer is None:
@@ -240,6 +243,12 @@ class JoinServer:
                 "this site does not admit others",
                 why="it holds no issuer key",
                 mend="run the command on an issuer: the site where atoll init was run",
+            )
+        if key_id(self._keys.issuer.private_key.public_key()) in self._retired():
+            raise Refused(
+                "this site does not admit others any more",
+                why="an admin has retired it as an issuer",
+                mend=self._other_issuers(),
             )
         if not self.is_issuer:
             raise Refused(

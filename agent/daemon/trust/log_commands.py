@@ -13,6 +13,7 @@ from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.log_report import day, report
+from agent.daemon.trust.retired_issuers import retired_issuers
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import NotFound, Refused, UsageError
@@ -67,6 +68,8 @@ class AdminTrust:
                 names[key] = gone.claims.name
         named = {key: sorted(one) for key, one in certified.items()}
         found = report(self.trust_log, names, named, policies(site))
+        retired = {key.hex() for key in retired_issuers(site)}
+        found["issuers"] = [one | {"is_retired": one["id"] in retired} for one in found["issuers"]]
         mine = self.issuing.issuer
         own = "" if mine is None else mine.hex()
         return {**found, "own_issuer": own, "sites": sorted(sites, key=lambda row: str(row["name"]))}

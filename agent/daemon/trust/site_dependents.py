@@ -8,6 +8,7 @@ from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.site_names import name_of
+from agent.daemon.trust.retired_issuers import retired_issuers
 from agent.drivers.mesh.client import MeshClient
 from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.ids import Digest, SiteId
@@ -57,7 +58,8 @@ class SiteDependents:
         ]
         served = [one for one in versions if model_key(one.name, one.version) in ready.get(target, ())]
         jobs = (one for one in site.site_jobs.machines.values() if not one.is_over)
-        is_only_issuer = {one.site for one in site.trust.holders().values()} == {target}
+        retired = retired_issuers(site)
+        is_only_issuer = {one.site for key, one in site.trust.holders().items() if key not in retired} == {target}
         is_only_home = [key for key, one in records.items() if not is_hidden(one)] == [target]
         names = sorted(name_of(site, one) for one in others)
         return {

@@ -10,6 +10,7 @@ from agent.foundation.toml_reading import Rule
 from agent.wire import catalog_documents as bodies
 from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, UnknownDocument
 from agent.wire.documents import file_tables as tables
+from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
 from agent.wire.documents.stream import Stream, StreamTable
 from agent.wire.membership_records import Feature
 from agent.wire.messagepack_codec import Tagged
@@ -184,6 +185,14 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         names=lambda one: (one.name, *_examples(one.source), *filter(None, [one.sink])),
         models=lambda one: tuple(one.model.split(":", 1)),
         table=StreamTable,
+    ),
+    DocumentKind[RetiredIssuer](
+        21,
+        RETIREMENT,
+        RetiredIssuer,
+        names=lambda one: (one.name,),
+        effect="restricts",
+        summary=lambda one: f"retirement of issuer {one.name[:8]}: atoll trust",
     ),
 )
 PROTECTED_JOB_TAG: Final = 12

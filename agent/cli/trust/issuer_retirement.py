@@ -1,0 +1,127 @@
+"""``atoll issuer retire``: moves renewals and enrolment from one issuer to the others."""
+
+import argparse
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
+from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import clean, print_json
+from agent.cli.shared.removal_warnings import warn_first, warn_of_site
+from agent.cli.shared.site_questions import SiteAsker
+from agent.cli.trust.log_changes import find_issuer
+from agent.cli.trust.log_files import from_agent
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, Refused
+from agent.wire.documents.retired_issuer import ID_DIGITS, RETIREMENT, RetiredIssuer
+
+LOOK_S = 1.0
+ASK_AGAIN_S = 10.0
+"""Time for the news of a renewal to arrive here, before the site is asked to renew again."""
+AT_ONCE_MAX = 8
+"""Sites that are asked at the same time, so that the remaining issuers are not flooded."""
+
+
+def retire(args: argparse.Namespace) -> int:
+    """Retire an issuer, and wait for the running sites; 1 while another site still has its certificate."""
+    client, signer = admin_client(args), load_signer(args)
+    issuer = find_issuer(from_agent(client), args.issuer)
+    name = clean(issuer["name"] or issuer["id"][:8])
+    result: Json = {"issuer": issuer["id"], "name": issuer["name"], "is_retired": not args.undo}
+    if not args.undo:
+        enrolment = client.get("/1/enrolment")
+        result["issuers"] = _successors(enrolment, name)
+        result["warnings"] = _key_warnings(enrolment, name)
+        warn_first(args, result["warnings"])
+        result["dependents"] = warn_of_site(args, client, name, issuer["site"]) if issuer["site"] else {}
+    wanted = RetiredIssuer(RETIREMENT, issuer["id"][:ID_DIGITS], is_active=not args.undo)
+    if find_body(client, RetiredIssuer, RETIREMENT, wanted.name) != wanted:
+        submit_bodies(client, signer, [wanted])
+    if not args.undo:
+        result |= _move_sites(args, client, issuer)
+        for other in result["issuers"] if enrolment["keys"] else ():
+            if why := _ask(args, other, "copy-admissions"):
+                result["warnings"].append(text := f"{other} may not know how many machines {name} has enrolled: {why}")
+                print(f"atoll: WARNING: {clean(text)}", file=sys.stderr)
+    if args.json:
+        print_json(result)
+    elif args.undo:
+        print(f"{name} admits sites and renews certificates again")
+    else:
+        _print(result, name)
+    return 1 if result.get("off") or result.get("waiting") else 0
+
+
+def _successors(enrolment: Json, name: str) -> list[str]:
+    """Return the names of the issuers that take over; raises ``Refused`` if there is none."""
+    others = [one for one in enrolment["issuers"] if one["name"] != name]
+    if found := [one["name"] for one in others if not one["problem"] and not one.get("is_hidden")]:
+        return found
+    reasons = [one["problem"] or f"other sites cannot call {one['name']}" for one in others]
+    raise Refused(
+        f"no issuer can take over from {name}",
+        why="; ".join(reasons) or "it is the only working issuer",
+        mend="make a running site that others can call an issuer: atoll issuer add NAME",
+    )
+
+
+def _key_warnings(enrolment: Json, name: str) -> list[str]:
+    return [
+        f"images with the enrolment key {key['name']} {'know' if key.get('addresses') else 'may know'} no address of a"
+        f" running site other than {name}; give its address to another site, or put a new key into the images"
+        for key in enrolment["keys"]
+        if key["state"] in ("valid", "unreachable") and set(key.get("reached_at", ())) <= {name}
+    ]
+
+
+def _move_sites(args: argparse.Namespace, client: AdminClient, issuer: Json) -> Json:
+    """Ask the issuer's running sites to renew, until this site has seen their new certificates or the time is up."""
+    until = monotonic_s() + args.timeout
+    due: dict[str, float] = {}
+    errors: dict[str, str] = {}
+    with ThreadPoolExecutor(AT_ONCE_MAX) as pool:
+        while True:
+            left = [one for one in client.get("/1/trust")["sites"] if one["issuer"] == issuer["id"]]
+            running, now = [one["name"] for one in left if not one.get("is_away")], monotonic_s()
+            if not running or now >= until:
+                break
+            if not due and not args.json:
+                print(f"waiting for the new certificates of running sites: {len(running)}", file=sys.stderr)
+            due = dict.fromkeys(running, now + LOOK_S) | due  # the retirement has to reach them first
+            names = sorted((one for one in running if due[one] <= now), key=due.__getitem__)[:AT_ONCE_MAX]
+            errors.update(zip(names, pool.map(lambda one: _ask(args, one, "renew"), names), strict=True))
+            due |= dict.fromkeys(names, monotonic_s() + ASK_AGAIN_S)
+            if len(names) < AT_ONCE_MAX:
+                time.sleep(LOOK_S)
+    return {
+        "moved": sorted(due.keys() - {one["name"] for one in left}),
+        "off": [one["name"] for one in left if one.get("is_away") and one["id"] != issuer["site"]],
+        "waiting": {one: errors.get(one) or "no new certificate was seen here yet" for one in running},
+    }
+
+
+def _ask(args: argparse.Namespace, site: str, question: str) -> str:
+    """Return why the site did not do it; empty if it did."""
+    try:
+        SiteAsker(args, site).ask(question)
+    except AtollError as error:
+        return str(error)
+    return ""
+
+
+def _print(result: Json, name: str) -> None:
+    print(f"{name} is retired: sites now join and renew at {clean(', '.join(result['issuers']))}")
+    for key in ("moved", "off"):
+        if result[key]:
+            print(f"{key:10} {', '.join(map(clean, result[key]))}")
+    for site, why in result["waiting"].items():
+        print(f"waiting    {clean(site)}: {clean(why)}")
+    if result["off"] or result["waiting"]:
+        print(
+            f"next       keep {name} running, so that the remaining sites find the other issuers; then run this again"
+        )
+    else:
+        print(f"next       with the root key: atoll issuer remove {name}")
+        print(f"           if its machine goes too: atoll site revoke {name}")
