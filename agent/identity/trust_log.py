@@ -236,6 +236,10 @@ class TrustLog:
         root = self._conclusion.state.root_key
         return self.admins() if root is None else {**self.admins(), self._cluster: root}
 
+    def admin_names(self) -> Mapping[bytes, str]:
+        """Names by id, of the present and former admins who have one."""
+        return self._conclusion.state.admin_names
+
     def every_admin(self) -> Mapping[bytes, Ed25519PublicKey]:
         """As ``admins``, plus all former admins."""
         return MappingProxyType(self._tree.every_admin)

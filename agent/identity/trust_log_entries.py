@@ -60,6 +60,8 @@ class AddAdmin:
     """This key (raw Ed25519) may sign documents and revocations."""
 
     key: Identifier
+    name: Name = omitted("")
+    """Its owner, for display. A later entry for the same key changes the name; older sites ignore it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -55,6 +55,8 @@ class State:
     jurisdictions: tuple[str, ...] = ()
     groups: tuple[Group, ...] = ()
     """Sorted by name."""
+    admin_names: Mapping[bytes, str] = field(default_factory=dict)
+    """Also those of removed admins, whose signatures stay in the history."""
 
 
 def applied(state: State, action: Action) -> State:  # noqa: PLR0911 - one case for each action
@@ -78,7 +80,8 @@ def applied(state: State, action: Action) -> State:  # noqa: PLR0911 - one case 
         case AddAdmin():
             admin = _public(action.key)
             _require_fresh(state, key_id(admin), "admin")
-            return replace(state, admins=_with(state.admins, key_id(admin), admin))
+            names = _with(state.admin_names, key_id(admin), action.name) if action.name else state.admin_names
+            return replace(state, admins=_with(state.admins, key_id(admin), admin), admin_names=names)
         case RemoveAdmin():
             gone = frozenset((action.admin,))
             return replace(state, admins=_without(state.admins, gone), gone=state.gone | gone)

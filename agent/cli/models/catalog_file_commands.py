@@ -132,7 +132,7 @@ def history(args: argparse.Namespace) -> int:
             (
                 _stamp(row),
                 utc(row["wall_ms"] / 1000, with_seconds=True),
-                row["author"][:12],
+                f"{row['author_name']} ({row['author'][:12]})" if "author_name" in row else row["author"][:12],
                 "; ".join(changes(former, body)) or "signed again",
             )
             for (row, body), (_, former) in pairs
@@ -390,4 +390,5 @@ def _stamp(row: dict[str, Any]) -> str:
 
 def _described(row: dict[str, Any], body: Body) -> dict[str, Any]:
     plain = {name: list(v) if isinstance(v, tuple) else v for name, v in table_of(body).items()}
-    return {"kind": row["kind"], "name": row["name"], "stamp": _stamp(row), "author": row["author"], "content": plain}
+    author = {key: row[key] for key in ("author", "author_name") if key in row}
+    return {"kind": row["kind"], "name": row["name"], "stamp": _stamp(row), **author, "content": plain}

@@ -246,13 +246,6 @@ def site(text: str) -> str:
     return name(text)
 
 
-def key_id(text: str) -> str:
-    """The first 8 or more hex digits of a key's id."""
-    if not re.fullmatch(r"[0-9a-f]{8,64}", text):
-        raise argparse.ArgumentTypeError(f"{text!r} is not 8 to 64 hex digits")
-    return text
-
-
 def labels_or_any(text: str) -> tuple[str, ...]:
     """Jurisdictions; none of them for the word ``any``."""
     return () if text == "any" else labels(text)

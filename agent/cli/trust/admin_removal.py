@@ -11,12 +11,14 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, print_json
 from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first
+from agent.cli.trust.admins_and_jurisdictions import find_admin
 from agent.cli.trust.log_changes import append_entry, print_result, write_entry
 from agent.cli.trust.log_files import VerifiedTrustLog, from_agent, load_log, open_root, read_entries, submit
 from agent.cli.trust.takeover import Step, Takeover, print_steps, rows_of, with_kept_reviews
 from agent.drivers.system.clock import wall
-from agent.foundation.errors import ConfigError, NotFound, Refused, UsageError
+from agent.foundation.errors import ConfigError, Refused, UsageError
 from agent.foundation.ids import short
+from agent.identity.admin_names import admin_title
 from agent.identity.certificates import key_id
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import RemoveAdmin, read_entry
@@ -35,7 +37,7 @@ def remove(args: argparse.Namespace) -> int:
     known = load_log(args, client)
     admin = _find(args, known.log)
     fields: dict[str, object] = {"admin": admin.hex()}
-    done = f"admin {admin.hex()[:8]} may no longer sign"
+    done = f"{admin_title(admin, known.log.admin_names())} may no longer sign"
     if args.out is not None or args.log is not None:
         if args.review is not None or args.dry_run:
             raise UsageError(
@@ -134,18 +136,13 @@ def adopt(args: argparse.Namespace) -> int:
 
 
 def _find(args: argparse.Namespace, log: TrustLog) -> bytes:
-    found = [key for key in sorted(log.admins()) if key.hex().startswith(args.admin)]
-    if not found:
-        raise NotFound(f"there is no admin {args.admin}", mend="`atoll trust` lists them")
-    if len(found) > 1:
-        which = ", ".join(key.hex()[:16] for key in found)
-        raise UsageError(f"{args.admin} matches several admins: {which}", mend="give more of the id")
+    admin = find_admin(log, args.admin)
     if len(log.admins()) == 1 and not (args.yes or args.dry_run):
         raise UsageError(
             "it is the last admin: nobody could publish models, submit jobs or revoke sites",
             mend="add another first (atoll admin key, atoll admin add), or repeat it with --yes",
         )
-    return found[0]
+    return admin
 
 
 def _takeover(client: AdminClient, log: TrustLog, authors: Collection[bytes]) -> Takeover:

@@ -4,6 +4,7 @@ An admin's private key is made where it is used and stays there; what travels is
 """
 
 import argparse
+import re
 from collections.abc import Sequence
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
@@ -18,10 +19,11 @@ from agent.cli.trust.log_changes import print_result, submit_or_write
 from agent.cli.trust.log_files import VerifiedTrustLog, from_agent, load_log, open_root
 from agent.drivers.system import keystore
 from agent.drivers.system.clock import wall
-from agent.foundation.errors import UsageError
+from agent.foundation.errors import NotFound, UsageError
 from agent.identity.certificates import key_id
 from agent.identity.document_signing import labels_of
 from agent.identity.jurisdiction_parsing import check_labels
+from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import Action, AddAdmin, SetGroup, SetJurisdictions
 from agent.identity.trust_log_signing import sign_entry
 
@@ -57,6 +59,7 @@ EU = (
 COUNTRIES = {"EU": EU, "EEA": (*EU, "IS", "LI", "NO")}
 """ISO 3166-1 codes of the members of the Union and of the Economic Area in November 2026. They are copied into
 the trust log: what the law changes later, the operator changes there."""
+_ID = re.compile("[0-9a-f]{8,64}")
 KEY_BYTES = 32
 """A raw Ed25519 public key."""
 
@@ -82,11 +85,44 @@ def add(args: argparse.Namespace) -> int:
     who = key_id(public)
     text = f"admin {who.hex()[:8]} may sign models, jobs and revocations"
     known = load_log(args, admin_client(args))
-    if who in known.log.admins():
+    if who in known.log.admins() and args.name in (None, known.log.admin_names().get(who)):
         text = f"admin {who.hex()[:8]} may sign already"
         return print_result(args, known, text, {"admin": who.hex()})
-    action = AddAdmin(public.public_bytes_raw())
+    if args.name:
+        _check_name(known.log, who, args.name)
+    action = AddAdmin(public.public_bytes_raw(), args.name or "")
     return _change(args, action, text, {"admin": who.hex()})
+
+
+def set_name(args: argparse.Namespace) -> int:
+    """Give an admin a name, or another one."""
+    log = load_log(args, admin_client(args)).log
+    who = find_admin(log, args.admin)
+    _check_name(log, who, args.name)
+    action = AddAdmin(log.admins()[who].public_bytes_raw(), args.name)
+    return _change(
+        args, action, f"admin {who.hex()[:8]} is called {args.name}", {"admin": who.hex(), "name": args.name}
+    )
+
+
+def find_admin(log: TrustLog, text: str) -> bytes:
+    """Return the id of the admin who has this name, or whose id begins with these 8 or more digits."""
+    names, is_id = log.admin_names(), _ID.fullmatch(text)
+    found = [key for key in sorted(log.admins()) if (key.hex().startswith(text) if is_id else names.get(key) == text)]
+    if not found:
+        raise NotFound(f"there is no admin {text}", mend="`atoll trust` lists them")
+    if len(found) > 1:
+        which = ", ".join(key.hex()[:16] for key in found)
+        raise UsageError(f"{text} matches several admins: {which}", mend="give more of the id")
+    return found[0]
+
+
+def _check_name(log: TrustLog, admin: bytes, name: str) -> None:
+    if _ID.fullmatch(name):
+        raise UsageError(f"the name {name} looks like the id of a key", mend="choose another name")
+    for other in log.admins():
+        if other != admin and log.admin_names().get(other) == name:
+            raise UsageError(f"admin {other.hex()[:8]} is called {name} already", mend="choose another name")
 
 
 def set_jurisdictions(args: argparse.Namespace) -> int:

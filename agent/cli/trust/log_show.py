@@ -21,7 +21,9 @@ def show(args: argparse.Namespace) -> int:
         print(f"DOUBT     this log may be out of date: {clean(answer['doubt'])}")
     if answer["fork"] is not None:
         _fork(answer["fork"])
-    print(f"admins    {clean([key[:8] for key in answer['admins']])}")
+    names = answer.get("admin_names", {})
+    admins = [f"{names[key]} ({key[:8]})" if key in names else key[:8] for key in answer["admins"]]
+    print(f"admins    {clean(admins)}")
     print(f"sites in  {clean(answer['jurisdictions'] or 'any jurisdiction')}")
     print(f"rules     {clean(answer['law'])} (jurisdictions, groups and policies, as audit entries name them)")
     for name, members in sorted(answer["groups"].items()):

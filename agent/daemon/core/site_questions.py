@@ -20,6 +20,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.identity.admin_challenges import CHALLENGE_BYTES, Challenges
+from agent.identity.admin_names import admin_title
 from agent.membership.member import Member
 from agent.membership.roster import LOST
 from agent.site.site import Site
@@ -97,8 +98,9 @@ class SiteQuestions:
         question = self._known(asked.question)
         by = short(sender)
         if not question.is_for_members:
-            admin = self._challenges.check(sender, asked, self._site.trust.admins(), now)
-            by = f"admin {admin} at site {by}"
+            self._challenges.check(sender, asked, self._site.trust.admins(), now)
+            assert asked.proof is not None, "checked"
+            by = f"{admin_title(asked.proof.author, self._site.trust.admin_names())} at site {by}"
         return await question.answer(_object(asked.arguments), by)
 
     def _known(self, name: str) -> _Question:

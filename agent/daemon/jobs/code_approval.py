@@ -20,6 +20,7 @@ from agent.drivers.mesh.client import MeshClient, RemoteBlobs
 from agent.federation.job_state_machine import JobMachine
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.foundation.ids import ID_BYTES, Digest
+from agent.identity.admin_names import admin_title
 from agent.identity.reviews import id_of
 from agent.identity.submitters import author_of
 from agent.site.code_permission import SHOWN_CHARS
@@ -133,6 +134,8 @@ class AdminCode:
         if entry is None:
             return ""
         author = entry.document.author
+        if author in (admins := self.driver.site.trust.admin_names()):
+            return admin_title(author, admins)
         names = (one.name for one in catalog.of_kind(Submitter) if author_of(one) == author)
         return next(names, f"admin {author.hex()[:SHOWN_CHARS]}")
 

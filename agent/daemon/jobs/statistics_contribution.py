@@ -17,7 +17,8 @@ from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import wall_s
 from agent.drivers.training.dataset_sums_process import read_sums
 from agent.foundation.errors import AtollError, Busy, Refused
-from agent.foundation.ids import SiteId, short
+from agent.foundation.ids import SiteId
+from agent.identity.admin_names import admin_title
 from agent.identity.certificates import is_signed_with
 from agent.identity.submitters import author_of, key_of_submitter
 from agent.training.data_statistics.masked_sums import SECURE_SITES_MIN, SPANS, OwnSums, request_digest
@@ -99,7 +100,8 @@ class StatisticsContribution:
             UsageError: it is none, or was not signed lately for ``sender`` by somebody who may submit jobs.
         """
         submitters = [one for one in self._site.catalog.of_kind(Submitter) if author_of(one) == wanted.author]
-        key, who = self._site.trust.admins().get(wanted.author), f"admin {short(wanted.author)}"
+        trust = self._site.trust
+        key, who = trust.admins().get(wanted.author), admin_title(wanted.author, trust.admin_names())
         if key is None and (key := key_of_submitter(wanted.author, submitters)) is not None:
             who = submitters[0].name
         if key is None or not is_signed_with(key, wanted.signature, signed_text(wanted.request)):

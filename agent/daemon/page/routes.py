@@ -22,7 +22,7 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
     from agent.daemon.page import flows, history, model_trials, models, training  # noqa: PLC0415
 
     site, applications = core.site, serving.applications
-    catalog = AdminCatalog(site.catalog, core.store)
+    catalog = AdminCatalog(site.catalog, core.store, site.trust.admin_names)
     host, _, port = serving.http.rpartition(":")
     certificate = applications.certificate
     gateway = model_trials.Gateway(

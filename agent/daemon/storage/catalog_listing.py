@@ -1,6 +1,7 @@
 """Shows the catalog's documents, current and former."""
 
 import base64
+from collections.abc import Callable, Mapping
 
 from aiohttp import web
 
@@ -19,13 +20,21 @@ from agent.wire.messagepack_codec import unpack
 class AdminCatalog:
     """Reads one site's catalog."""
 
-    def __init__(self, catalog: Catalog, store: Store) -> None:
-        self._catalog, self._store = catalog, store
+    def __init__(self, catalog: Catalog, store: Store, admin_names: Callable[[], Mapping[bytes, str]] = dict) -> None:
+        self._catalog, self._store, self._admin_names = catalog, store, admin_names
+
+    def _named_row(self, key: Key, document: Document) -> Json:
+        name = self._admin_names().get(document.author)
+        return _row(key, document) | ({"author_name": name} if name else {})
 
     def documents(self, kind: str, name: str) -> list[Json]:
         """The newest document of each key; empty texts match all."""
         keyed = ((key_of(entry.body), entry.document) for entry in self._catalog)
-        return [_row(key, document) for key, document in keyed if kind in ("", key.kind) and name in ("", key.name)]
+        return [
+            self._named_row(key, document)
+            for key, document in keyed
+            if kind in ("", key.kind) and name in ("", key.name)
+        ]
 
     async def history(self, key: Key) -> list[Json]:
         """Former versions of the document that this site knows, newest first.
@@ -40,7 +49,7 @@ class AdminCatalog:
         rows = await read_rows(self._store, query, key.kind, key.name)
         documents = [unpack(Document, row["document"]) for row in rows]
         documents.sort(key=lambda one: one.stamp, reverse=True)
-        return [_row(key, one) for one in (present.document, *documents)]
+        return [self._named_row(key, one) for one in (present.document, *documents)]
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -29,7 +29,7 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
 
     return Feature(
         routes=[
-            *AdminCatalog(site.catalog, core.store).routes(),
+            *AdminCatalog(site.catalog, core.store, site.trust.admin_names).routes(),
             *orphan_routes(site.removed_keys),
             *AdminBlobs(core.driver, core.effect_runner, blobs).routes(),
             *AdminDatabase(core.store, audit, core.settings.store_path).routes(),

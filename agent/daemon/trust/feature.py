@@ -9,7 +9,7 @@ from agent.config.proxy_settings import proxy_of
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check, Finding
-from agent.daemon.trust import removed_key_checks
+from agent.daemon.trust import only_admin_key, removed_key_checks
 from agent.daemon.trust.certificate_renewal import CertificateRenewal, CertificateUsers
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
@@ -17,6 +17,7 @@ from agent.daemon.trust.log_commands import AdminTrust
 from agent.daemon.trust.retired_issuers import retired_issuers
 from agent.daemon.trust.site_dependents import SiteDependents
 from agent.drivers.mesh.server import MeshServer
+from agent.identity.certificates import key_id
 from agent.identity.expired_certificate_instructions import join_commands
 from agent.wire.mesh_calls import Introduction
 
@@ -38,6 +39,7 @@ class TrustFeature(Feature):
 def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
     """``book``: the stored peer book; it also has sites whose certificates have expired."""
     site, driver, keys, settings = core.site, core.driver, core.first_keys, core.settings
+    own_admin = None if keys.admin is None else key_id(keys.admin.public_key())
     retired = partial(retired_issuers, site)
     renewing = CertificateRenewal(
         keys,
@@ -82,7 +84,11 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         questions={"token": joining.token_for_admin, "renew": renewing.renew_for_admin},
         calls=[issuing.wrap],
         checks=[certificate_checks, admin.checks],
-        slow_checks=[renewing.issuer_checks, lambda: removed_key_checks.checks(site) + removed_key_checks.advice(site)],
+        slow_checks=[
+            renewing.issuer_checks,
+            lambda: removed_key_checks.checks(site) + removed_key_checks.advice(site),
+            partial(only_admin_key.advice, site.trust, own_admin, settings.identity_dir / "admin.key"),
+        ],
         status=status,
         renewing=renewing,
         joining=joining,

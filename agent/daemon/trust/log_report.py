@@ -8,6 +8,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from agent.daemon.api.json_bodies import Json
 from agent.foundation.ids import short
+from agent.identity.admin_names import admin_title
 from agent.identity.certificates import issuer_end, key_id
 from agent.identity.trust_log import TrustLog
 from agent.identity.trust_log_entries import (
@@ -44,13 +45,13 @@ def report(
     Returns:
         Keys: height, head, doubt (why it may be older than it was; empty is good), fork (None or
         {height, branches [{number, first, tip, height, is_shown, entries}]}), issuers [{id, site,
-        name, expires_at, certified [name]}], admins [id], revoked [{id, name, reason, kind}],
+        name, expires_at, certified [name]}], admins [id], admin_names {id: name}, revoked [{id, name, reason, kind}],
         jurisdictions, groups {name: [jurisdiction]}, law (digest of
         both and of the policies, as audit entries have it), entries [{height, at, by, action, text}].
     """
     reasons = log.reasons()
     removed, revoked_names = _past(log)
-    names = {**revoked_names, **names}
+    names = {**revoked_names, **names, **log.admin_names()}
     return {
         "height": log.height,
         "head": log.head.hex(),
@@ -67,6 +68,7 @@ def report(
             for key, one in sorted(log.holders().items())
         ],
         "admins": sorted(key.hex() for key in log.admins()),
+        "admin_names": {key.hex(): name for key, name in log.admin_names().items()},
         "revoked": [
             {
                 "id": key.hex(),
@@ -118,7 +120,7 @@ def _entry(entry: TrustEntry, action: Action, log: TrustLog, names: Mapping[byte
     return {
         "height": content.height,
         "at": content.at_ms / 1000,
-        "by": "root" if content.author == log.cluster else f"admin {short(content.author)}",
+        "by": "root" if content.author == log.cluster else admin_title(content.author, names),
         "action": type(action).__name__,
         "text": _describe(action, names),
     }
@@ -139,9 +141,9 @@ def _describe(action: Action, names: Mapping[bytes, str]) -> str:  # noqa: C901,
         case RemoveIssuer():
             return f"issuer key {short(action.issuer)} and all it signed are refused"
         case AddAdmin():
-            return f"admin key {_raw_id(action.key)} may sign"
+            return f"admin key {_raw_id(action.key)} may sign{f' as {action.name}' if action.name else ''}"
         case RemoveAdmin():
-            return f"admin {short(action.admin)} may no longer sign"
+            return f"{admin_title(action.admin, names)} may no longer sign"
         case RevokeSite():
             who = f"{action.name} ({short(action.site)})" if action.name else named(action.site)
             return f"{who} is refused{f': {action.reason}' if action.reason else ''}"

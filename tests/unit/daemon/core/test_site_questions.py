@@ -35,7 +35,7 @@ def made(me=ROME, name="rome", state="alive", call=None) -> SiteQuestions:
         identity=named(name),
         identities={other: named(its_name)},
         swim=SimpleNamespace(members=lambda: {other: member}),
-        trust=SimpleNamespace(admins=lambda: {key_id(KEY.public_key()): KEY.public_key()}),
+        trust=SimpleNamespace(admin_names=dict, admins=lambda: {key_id(KEY.public_key()): KEY.public_key()}),
     )
     questions = SiteQuestions(site, SimpleNamespace(call=call), lambda: ["oslo"])
     questions.register("report", AsyncMock(return_value={"name": name}), is_for_members=True)

@@ -43,7 +43,7 @@ class PlayedSite:
             me=ME,
             identity=SimpleNamespace(claims=SimpleNamespace(name="a", jurisdiction="DE")),
             identities=SimpleNamespace(groups=(Group("EU", ("DE", "FR")),)),
-            trust=SimpleNamespace(admins=dict),
+            trust=SimpleNamespace(admins=dict, admin_names=dict),
             catalog=SimpleNamespace(of_kind=lambda _: self.submitters),
             settings=SimpleNamespace(can_train=True),
             signer=PlayedSigner(ME),
