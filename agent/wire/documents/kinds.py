@@ -187,7 +187,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         table=StreamTable,
     ),
     DocumentKind[RetiredIssuer](
-        21,
+        14,
         RETIREMENT,
         RetiredIssuer,
         names=lambda one: (one.name,),
