@@ -390,5 +390,5 @@ def _stamp(row: dict[str, Any]) -> str:
 
 def _described(row: dict[str, Any], body: Body) -> dict[str, Any]:
     plain = {name: list(v) if isinstance(v, tuple) else v for name, v in table_of(body).items()}
-    author = {key: row[key] for key in ("author", "author_name") if key in row}
+    author: dict[str, Any] = {key: row[key] for key in ("author", "author_name") if key in row}
     return {"kind": row["kind"], "name": row["name"], "stamp": _stamp(row), **author, "content": plain}

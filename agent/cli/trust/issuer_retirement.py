@@ -30,8 +30,8 @@ def retire(args: argparse.Namespace) -> int:
     issuer = find_issuer(from_agent(client), args.issuer)
     name = clean(issuer["name"] or issuer["id"][:8])
     result: Json = {"issuer": issuer["id"], "name": issuer["name"], "is_retired": not args.undo}
+    enrolment = {} if args.undo else client.get("/1/enrolment")
     if not args.undo:
-        enrolment = client.get("/1/enrolment")
         result["issuers"] = _successors(enrolment, name)
         result["warnings"] = _key_warnings(enrolment, name)
         warn_first(args, result["warnings"])
