@@ -199,5 +199,6 @@ class HealthCheckSchedule:
         return path if path is not None and _address(path.remote) == _address(remote) else None
 
 
-def _address(remote: RemoteSite) -> tuple[str, int]:
-    return remote.host, remote.data_port
+def _address(remote: RemoteSite) -> tuple[str, int, bool]:
+    """Where a site is called. With its first home it is called in another way, so earlier failures say nothing."""
+    return remote.host, remote.data_port, bool(remote.homes)

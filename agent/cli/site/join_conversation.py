@@ -22,6 +22,7 @@ from agent.cli.shared.output import clean
 from agent.cli.site.environment_proxy import environment_proxy
 from agent.drivers.network.http_proxy import Proxy, authority
 from agent.drivers.network.intercepted_tls import INTERCEPTED, foreign_issuer, interception, probe_issuer
+from agent.drivers.network.tcp_connect import connect_blocking
 from agent.drivers.network.tls import join_context, peer_leaf
 from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import JoinKeys
@@ -281,8 +282,8 @@ def _issuer_at(route: Route, timeout_s: float) -> str:
 def _connected(route: Route, timeout_s: float) -> socket.socket:
     try:
         if route.proxy is None:
-            return socket.create_connection((route.host, route.port), timeout_s)
-        return route.proxy.connect(route.host, route.port, timeout_s)
+            return connect_blocking((route.host, route.port), timeout_s)
+        return route.proxy.connect(route.host, route.port, timeout_s, connect_blocking)
     except TimeoutError:
         raise Unreachable(f"{route} does not answer", why=NO_CONNECTION) from None
 

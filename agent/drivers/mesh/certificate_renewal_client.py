@@ -14,6 +14,7 @@ from agent.drivers.mesh.routes import CHAIN_PATH, RENEWAL_PATH
 from agent.drivers.network import tls
 from agent.drivers.network.http_client import url_host
 from agent.drivers.network.http_proxy import Proxy
+from agent.drivers.network.tcp_connect import link_socket
 from agent.drivers.system.clock import wall
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.system.keystore import SiteKeys
@@ -67,7 +68,7 @@ class RenewalCalls:
         """Send what ``request`` makes for the site that answers at the address; returns and raises as ``ask``."""
         keys = self._keys()
         proxy = self._proxy if self._proxy and self._proxy.is_for(host) else None
-        connector = aiohttp.TCPConnector(ssl=tls.renew_context(keys), limit=1)
+        connector = aiohttp.TCPConnector(ssl=tls.renew_context(keys), limit=1, socket_factory=link_socket)
         base = f"https://{url_host(host)}:{port}"
         try:
             async with (

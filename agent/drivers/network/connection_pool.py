@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
+from weakref import WeakSet
 
 import aiohttp
 
@@ -128,6 +129,9 @@ class SitePool(aiohttp.BaseConnector):
         super().__init__(**options)
         self._verify, self._dial = verify, dial
         self._made: dict[ResponseHandler, PooledConnection] = {}
+        self.with_heartbeats: WeakSet[ResponseHandler] = WeakSet()
+        """Connections that have carried a heartbeat; see ``request_heartbeat``."""
+        self._watches: dict[ResponseHandler, asyncio.TimerHandle] = {}
 
     async def connect(
         self,
@@ -194,6 +198,32 @@ class SitePool(aiohttp.BaseConnector):
             transport.abort()
             raise
         return identity.site, protocol
+
+    def watch(self, protocol: "ResponseHandler", silent_s_max: float) -> None:
+        """Until ``unwatch``, abort a connection with heartbeats if nothing comes for this long.
+
+        Idle connections to the same site are aborted with it: they have probably died too, and a retry would get one.
+        """
+        loop = asyncio.get_running_loop()
+
+        def look() -> None:
+            # The kernel's count is right even if this process has not run for a while.
+            is_expected = protocol.is_connected() and protocol in self.with_heartbeats
+            silent_s = _silence_s(protocol.transport) if is_expected else 0.0
+            if silent_s < silent_s_max:
+                self._watches[protocol] = loop.call_later(silent_s_max - silent_s, look)
+                return
+            site = self._made[protocol].site
+            for one, made in self._made.items():
+                if one.transport and (one is protocol or (made.site == site and one not in self._acquired)):
+                    one.transport.abort()
+
+        self._watches[protocol] = loop.call_later(silent_s_max, look)
+
+    def unwatch(self, protocol: "ResponseHandler") -> None:
+        """End ``watch``, if it has not ended yet."""
+        if (timer := self._watches.pop(protocol, None)) is not None:
+            timer.cancel()
 
     def close_refused(self) -> int:
         """Abort all connections whose peer is refused now."""

@@ -9,6 +9,7 @@ import errno
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
+from http import HTTPStatus
 from ssl import SSLContext
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -17,6 +18,7 @@ from aiohttp.client_reqrep import ClientRequest
 from aiohttp.http_exceptions import HttpProcessingError
 from yarl import URL
 
+from agent.drivers.network import request_heartbeat
 from agent.drivers.network.uvloop_exceptions import is_closed_connection
 
 if TYPE_CHECKING:
@@ -27,6 +29,11 @@ TARGETS_MAX: Final = 1024
 """Servers whose addresses are kept prepared."""
 INFORMATIONAL: Final = 200
 """Responses with a lower status precede the real one."""
+_HEAD_ENDS: Final = {
+    False: f"{request_heartbeat.HEADER}: {request_heartbeat.NOW}\r\n\r\n".encode(),
+    True: f"{request_heartbeat.HEADER}: {request_heartbeat.LATER}\r\n\r\n".encode(),
+}
+"""What follows ``_head``, by whether the connection has carried a heartbeat."""
 
 
 class ClosedBeforeSending(aiohttp.ServerDisconnectedError):
@@ -75,9 +82,11 @@ async def send(
     head = _head(method, path, headers, server, len(body))
     timeout = aiohttp.ClientTimeout(connect=connect_timeout_s, ceil_threshold=1e9)
     connection = await pool.connect(_target(server), [], timeout)
+    protocol = connection.protocol
+    assert protocol is not None, "it is new or was idle"
+    head += _HEAD_ENDS[protocol in pool.with_heartbeats]
     try:
-        protocol = connection.protocol
-        assert protocol is not None, "it is new or was idle"
+        pool.watch(protocol, request_heartbeat.SILENT_S_MAX)
         protocol.set_response_params(read_until_eof=True, auto_decompress=False)
         if protocol.transport is None or protocol.transport.is_closing():
             raise ClosedBeforeSending
@@ -85,6 +94,8 @@ async def send(
             protocol.transport.writelines((head, body) if body else (head,))
             message, content = await protocol.read()
             while message.code < INFORMATIONAL:
+                if message.code == HTTPStatus.PROCESSING:
+                    pool.with_heartbeats.add(protocol)
                 message, content = await protocol.read()
         except HttpProcessingError as error:
             raise aiohttp.ClientPayloadError(f"not an HTTP response: {error.message}") from error
@@ -92,11 +103,14 @@ async def send(
             if not is_closed_connection(error):
                 raise
             raise aiohttp.ClientOSError(errno.ECONNRESET, "the connection broke off") from error
+        if message.chunked:  # a model may pause between its answers
+            pool.unwatch(protocol)
         result = await read(Response(message.code, message.headers, content))
         if content.is_eof():
             connection.release()
         return result
     finally:
+        pool.unwatch(protocol)
         connection.close()  # unless it was released
 
 
@@ -108,7 +122,7 @@ def url_host(host: str) -> str:
 def _head(method: str, path: str, headers: Mapping[str, str], server: Server, body_bytes: int) -> bytes:
     lines = [f"{method} {_quoted(path)} HTTP/1.1", f"Host: {url_host(server.host)}:{server.port}"]
     lines += [f"{name}: {value}" for name, value in headers.items()]
-    lines += [f"Content-Length: {body_bytes}", "", ""]
+    lines += [f"Content-Length: {body_bytes}", ""]
     text = "\r\n".join(lines)
     if text.count("\n") != len(lines) - 1 or text.count("\r") != len(lines) - 1:
         raise ValueError("a header contains a line break")

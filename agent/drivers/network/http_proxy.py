@@ -4,6 +4,7 @@ import asyncio
 import base64
 import re
 import socket
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from ipaddress import ip_address, ip_network
@@ -101,7 +102,13 @@ class Proxy:
         if not HTTPStatus.OK <= status < HTTPStatus.MULTIPLE_CHOICES:
             raise self.refusal(status, host, port, head)
 
-    def connect(self, host: str, port: int, timeout_s: float) -> socket.socket:
+    def connect(
+        self,
+        host: str,
+        port: int,
+        timeout_s: float,
+        create_connection: Callable[[tuple[str, int], float], socket.socket] = socket.create_connection,
+    ) -> socket.socket:
         """Return a non-blocking socket that leads to ``host``; for commands, which have no event loop.
 
         Raises:
@@ -109,7 +116,7 @@ class Proxy:
             TimeoutError: the proxy has no connection to ``host`` in time.
         """
         try:
-            connection = socket.create_connection((self.host, self.port), timeout_s)
+            connection = create_connection((self.host, self.port), timeout_s)
         except OSError as error:
             raise self.unreachable(error) from error
         try:

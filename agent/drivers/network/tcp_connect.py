@@ -72,6 +72,32 @@ def set_link_options(connection: socket.socket) -> None:
         connection.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
+def link_socket(found: tuple[int, int, int, str, object]) -> socket.socket:
+    """Return a socket with the link options, for a result of ``getaddrinfo``; a ``socket_factory`` of aiohttp."""
+    made = socket.socket(*found[:3])
+    set_link_options(made)
+    return made
+
+
+def connect_blocking(address: tuple[str, int], timeout_s: float) -> socket.socket:
+    """As ``socket.create_connection``, with the link options: the segment size must be set before connecting."""
+    failure = OSError(f"{address[0]} has no address")
+    for found in socket.getaddrinfo(*address, type=socket.SOCK_STREAM):
+        try:
+            with contextlib.ExitStack() as on_failure:
+                made = on_failure.enter_context(link_socket(found))
+                made.settimeout(timeout_s)
+                # The user may have chosen a long time-out for a bad line; the kernel must not give up sooner.
+                made.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 0)
+                made.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 0)
+                made.connect(found[4])
+                on_failure.pop_all()
+                return made
+        except OSError as error:
+            failure = error
+    raise failure
+
+
 def set_keepalive(transport: asyncio.BaseTransport | None, after_s: int | None) -> None:
     """Change after how many idle seconds a connection is probed; None: never.
 

@@ -6,7 +6,6 @@ it is the intended site.
 
 import asyncio
 import errno
-import re
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
@@ -35,6 +34,7 @@ from agent.drivers.system import clock
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
+from agent.foundation.private_addresses import is_private
 from agent.gateway.core import forwarded_answer_framing
 from agent.gateway.core.forwarded_answer_framing import read_frame
 from agent.gateway.core.inference_dataclasses import extended_deadline
@@ -427,8 +427,17 @@ def connect_timeout_s(remote: RemoteSite) -> float:
     return HIDDEN_CONNECT_TIMEOUT_S if remote.homes else CONNECT_TIMEOUT_S
 
 
-_TLS_OBJECT = re.compile(r" ssl:<[^>]*>")
-"""Part of aiohttp's error texts: the representation of an SSL object."""
+def _detail(remote: RemoteSite, error: Exception, cause: UnreachableReason) -> str:
+    """Explain a failure. aiohttp's own text names the address in the site's record, which may not have been called."""
+    if not isinstance(error, aiohttp.ClientConnectorError):
+        return str(error) or type(error).__name__
+    is_silent = cause in (UnreachableReason.NO_ROUTE, UnreachableReason.TIMED_OUT)
+    if is_silent and is_private(remote.host) and not remote.homes:
+        return (
+            f"its address {remote.host} is private, and it has no home yet;"
+            " a site behind NAT connects to one soon after it starts"
+        )
+    return error.strerror or type(error.os_error).__name__
 
 
 def _fault(remote: RemoteSite, error: aiohttp.ClientError | OSError | RuntimeError) -> Unreachable:
@@ -444,7 +453,7 @@ def _fault(remote: RemoteSite, error: aiohttp.ClientError | OSError | RuntimeErr
         kind = NotConnected
     return kind(
         f"site {remote.name} ({short(remote.site)}) cannot be reached",
-        why=f"{cause}: {_TLS_OBJECT.sub('', str(error)) or type(error).__name__}",
+        why=f"{cause}: {_detail(remote, error, cause)}",
         cause=cause,
     )
 

@@ -15,6 +15,7 @@ from aiohttp import HttpVersion11, web
 from aiohttp.typedefs import Handler, Middleware
 
 from agent.drivers.network.connection_pool import close_refused
+from agent.drivers.network.request_heartbeat import send_heartbeats
 from agent.drivers.network.tls import Verify
 from agent.drivers.network.tls_handshake_limits import HandshakeGate, MemberAddresses
 from agent.foundation.ids import SiteId
@@ -242,6 +243,6 @@ def _members_only(callers: Callers, relay_of: Callable[[asyncio.BaseProtocol], S
         identity = callers.identify(request.transport)
         request[CALLER], request[RELAY] = identity.site, relay_of(request.protocol)
         request[APPLICATION] = f"site {identity.claims.name}"
-        return await handler(request)
+        return await send_heartbeats(request, handler)
 
     return identify

@@ -161,3 +161,16 @@ def test_in_a_large_cluster_only_sites_in_use_are_checked() -> None:
             checked[one.name] = now_s
     assert checked.keys() == {"s2"}
     assert module.USED_S / 2 < checked["s2"] <= module.USED_S
+
+
+@pytest.mark.parametrize("ends_late", [False, True])
+def test_a_check_from_before_a_site_had_a_home_does_not_count(ends_late) -> None:
+    checks, housed = made(ONE), replace(ONE, homes=(TWO.site,))
+    assert checks.due(1.0) == [ONE]
+    if not ends_late:
+        checks.failed(ONE, "no route", 1.0)
+    checks.set_sites((housed,), 2.0)
+    if ends_late:
+        checks.failed(ONE, "no route", 3.0)
+    assert checks.findings() == {}
+    assert checks.due(4.0) == [housed]

@@ -488,7 +488,7 @@ def test_a_slow_address_gets_the_rest_of_its_time_after_the_others(listening, tm
             raise TimeoutError
         return connect(place, timeout_s)
 
-    monkeypatch.setattr(socket, "create_connection", slowly)
+    monkeypatch.setattr(join_conversation, "connect_blocking", slowly)
     token = decode_token(listening.token(seeds=(slow, dead)))
     joining.admit(token, keystore.prepare_join(tmp_path / "identity"), 30.0, Ways())
     assert tried == [(slow, 5.0), (dead, 5.0), (slow, 25.0)]

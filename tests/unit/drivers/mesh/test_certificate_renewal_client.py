@@ -1,5 +1,7 @@
 """Renewal calls over TLS: the issuer is verified before the request is sent."""
 
+import asyncio
+import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
 from datetime import timedelta
@@ -9,7 +11,7 @@ import pytest
 
 from agent.drivers.mesh.certificate_renewal_client import ANSWER_BYTES_MAX, RenewalCalls
 from agent.drivers.mesh.server import MeshServer
-from agent.drivers.network import tls
+from agent.drivers.network import tcp_connect, tls
 from agent.drivers.system.clock import wall
 from agent.drivers.system.keystore import SiteKeys
 from agent.foundation.errors import Malformed, Refused, Unreachable
@@ -110,3 +112,16 @@ async def test_nonsense_is_malformed(issuer: Issuer, tmp_path: Path, answer: byt
     keys = joined(issuer.keys, tmp_path / "edge")
     with pytest.raises(Malformed):
         await RenewalCalls(lambda: keys).ask(issuer.where)
+
+
+async def test_a_load_balancer_is_asked_for_small_packets(issuer: Issuer) -> None:
+    sizes = []
+
+    def accept(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        sizes.append(writer.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG))
+        writer.close()
+
+    async with await asyncio.start_server(accept, "127.0.0.1", 0) as balancer:
+        with pytest.raises(Unreachable):
+            await RenewalCalls(lambda: issuer.keys).ask(Endpoint(*balancer.sockets[0].getsockname(), 9))
+    assert max(sizes) <= tcp_connect.SEGMENT_BYTES

@@ -31,7 +31,7 @@ class Scripted:
         self.connections += 1
         while self.answers:
             head = await reader.readuntil(b"\r\n\r\n")
-            self.heard.append(head + await reader.readexactly(int(head.split(b"Length: ")[1])))
+            self.heard.append(head + await reader.readexactly(int(head.split(b"Length: ")[1].split()[0])))
             answer = self.answers.pop(0)
             writer.write(answer[:20])
             await writer.drain()
@@ -66,7 +66,8 @@ async def test_a_connection_is_used_again_after_a_whole_response(scripted: Scrip
     assert scripted.connections == 1
     host = f"127.0.0.1:{scripted.asked.port}".encode()
     assert scripted.heard[1] == (
-        b"POST /v2/a%20b?c=d HTTP/1.1\r\nHost: " + host + b"\r\nName: value\r\nContent-Length: 4\r\n\r\nbody"
+        b"POST /v2/a%20b?c=d HTTP/1.1\r\nHost: " + host + b"\r\nName: value\r\nContent-Length: 4\r\n"
+        b"Atoll-Heartbeat: now\r\n\r\nbody"
     )
 
 

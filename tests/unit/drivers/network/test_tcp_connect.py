@@ -1,11 +1,12 @@
 """Attempts that start one after the other, of which the first success counts."""
 
 import asyncio
+import socket
 from unittest.mock import Mock
 
 import pytest
 
-from agent.drivers.network.tcp_connect import first_success
+from agent.drivers.network.tcp_connect import SEGMENT_BYTES, connect_blocking, first_success
 
 NEVER_S = 1000.0
 
@@ -50,3 +51,12 @@ async def test_a_late_attempt_may_still_win_and_the_loser_is_closed():
 async def test_if_all_fail_the_first_error_is_raised():
     with pytest.raises(OSError, match="first"):
         await first_success([(fails("first"), 0.0), (fails("second"), 0.0)])
+
+
+def test_a_blocking_connection_asks_the_other_end_for_small_packets() -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as balancer,
+        connect_blocking(("localhost", balancer.getsockname()[1]), 30),
+        balancer.accept()[0] as accepted,
+    ):
+        assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG) <= SEGMENT_BYTES

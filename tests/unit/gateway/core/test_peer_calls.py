@@ -1,9 +1,10 @@
 """Calls to other sites: certificates, connections that break or are all in use, and several answers."""
 
 import asyncio
+import errno
 import socket
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager, closing
+from contextlib import ExitStack, asynccontextmanager, closing, suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -15,7 +16,7 @@ from aiohttp import web
 from aiohttp.client_proto import ResponseHandler
 
 from agent.drivers.mesh.unreachable_reason import NotConnected
-from agent.drivers.network import tls, tls_handshake_limits
+from agent.drivers.network import request_heartbeat, tls, tls_handshake_limits
 from agent.drivers.system import clock
 from agent.drivers.system.keystore import SiteKeys, found_cluster
 from agent.foundation.errors import Busy, Unreachable
@@ -95,7 +96,7 @@ async def test_with_an_ended_certificate_nobody_is_called_until_it_is_renewed(ke
 
 
 async def test_a_site_that_cannot_be_connected_has_got_nothing(peers) -> None:
-    with pytest.raises(NotConnected, match=r"port refused: Cannot connect to host \S+ \["):
+    with pytest.raises(NotConnected, match=r"port refused: Connect"):
         await call(peers, REMOTE)
 
 
@@ -314,3 +315,71 @@ async def test_a_connection_that_closes_before_the_request_leaves_is_replaced(ke
             found = await call(peers, remote, body=b"x", may_repeat=False, before_sending=lose_connection)
             assert found.body == b"here"
     assert len(set(transports)) == 2
+
+
+@pytest.mark.parametrize(("homes", "text"), [((), "has no home yet"), ((REMOTE.site,), "no route: it is down")])
+async def test_a_failure_does_not_name_a_port_that_was_not_called(keys, homes, text) -> None:
+    async def dial(*_):
+        raise OSError(errno.EHOSTUNREACH, "it is down")
+
+    peers = PeerClient(keys, Callers(keys), 1 << 20, dial)
+    with pytest.raises(NotConnected, match=text) as caught:
+        await call(peers, replace(REMOTE, data_port=7412, homes=homes))
+    await peers.close()
+    assert "7412" not in caught.value.why
+
+
+@pytest.fixture
+def quick_heartbeats(monkeypatch) -> None:
+    monkeypatch.setattr(request_heartbeat, "INTERVAL_S", 0.02)
+    monkeypatch.setattr(request_heartbeat, "SILENT_S_MAX", 1.0)
+
+
+@pytest.mark.usefixtures("quick_heartbeats")
+@pytest.mark.parametrize("may_repeat", [True, False])
+async def test_connections_that_died_behind_a_load_balancer_are_given_up(keys, peers, may_repeat) -> None:
+    ends, dead = [], []
+
+    async def answer(_: web.Request) -> web.Response:
+        return web.Response(body=b"here")
+
+    async def copy(reader, writer) -> None:
+        ends.append(writer)
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65536):
+                if writer not in dead:
+                    writer.write(data)
+
+    async def balance(reader, writer) -> None:
+        far_reader, far_writer = await asyncio.open_connection("127.0.0.1", site.data_port)
+        await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+
+    async with site_with(keys, web.get("/", answer)) as site, raw_site(keys, balance, has_tls=False) as remote:
+        await asyncio.gather(*(call(peers, remote) for _ in range(3)))
+        dead += ends
+        if not may_repeat:
+            with pytest.raises(Unreachable, match="broken off"):
+                await call(peers, remote, within_s=20, may_repeat=False)
+        assert (await call(peers, remote, within_s=20, may_repeat=may_repeat)).body == b"here"
+        await peers.close()
+        await asyncio.gather(*(one.wait_closed() for one in ends), return_exceptions=True)
+
+
+@pytest.mark.usefixtures("quick_heartbeats")
+@pytest.mark.parametrize("is_older", [False, True])
+async def test_slow_answers_are_awaited_and_keep_their_connection(keys, peers, monkeypatch, is_older) -> None:
+    async def slowly(request: web.Request) -> web.StreamResponse:
+        response, pause_s = web.StreamResponse(), float(request.match_info["pause"])
+        await asyncio.sleep(pause_s)
+        await response.prepare(request)
+        await response.write(b"one ")
+        await asyncio.sleep(pause_s)
+        await response.write(b"two")
+        return response
+
+    if is_older:
+        monkeypatch.setattr(request_heartbeat, "_send", lambda _: False)
+    async with site_with(keys, web.get("/{pause}", slowly)) as remote:
+        await call(peers, remote, "/0")
+        answer = await call(peers, remote, "/1.3", within_s=30, may_repeat=False)
+    assert (answer.body, answer.is_cold) == (b"one two", False)
