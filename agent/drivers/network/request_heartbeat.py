@@ -26,6 +26,7 @@ async def send_heartbeats(request: web.Request, handler: Handler) -> web.StreamR
     if (first := request.headers.get(HEADER)) is None:
         return await handler(request)
     loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
 
     def beat() -> None:
         nonlocal timer
