@@ -1,6 +1,7 @@
 """``atoll enrol list``, ``accept`` and ``reject``: the machines that wait at the issuers."""
 
 import argparse
+import re
 import sys
 from typing import Any
 
@@ -119,7 +120,15 @@ def _matching(rows: list[Row], text: str) -> list[Row]:
     """
     wanted = text.strip().lower()
     by_id = [row for row in rows if len(wanted) >= ID_DIGITS and row["machine"].startswith(wanted)]
-    return by_id or [row for row in rows if wanted and wanted in (row["serial"].lower(), row["mac"].lower())]
+    mac = _with_colons(wanted)
+    return by_id or [row for row in rows if wanted and (wanted == row["serial"].lower() or mac == row["mac"].lower())]
+
+
+def _with_colons(text: str) -> str:
+    """Spell a MAC address in lower case as Linux does; other text stays as it is."""
+    groups = re.split(r"[-:.\s\u2010-\u2015]", text)
+    digits = "".join(one.zfill(2) for one in groups if one)  # macOS leaves out leading zeros
+    return bytes.fromhex(digits).hex(":") if re.fullmatch("[0-9a-f]{12}", digits) else text
 
 
 def _find(rows: list[Row], text: str) -> Row:
