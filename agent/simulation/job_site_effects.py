@@ -86,6 +86,10 @@ class SimulatedContext:
         """The fixed part of the job's model, and its first parameters."""
         return tuple(Digest(one) for one in (job.base, job.start) if one)
 
+    def awaits_code(self, job: Job) -> bool:
+        """Whether the code is approved, but not here."""
+        return self._site.has_approved and not self.may_run(job)
+
     def awaits_approval(self, job: Job) -> bool:
         """Whether the operator has not approved the code yet."""
         return bool(job.code) and not self._site.has_approved

@@ -36,6 +36,7 @@ REFUSED_KEY = "code_refused "
 READ_MAX = 10_000
 """Most bundles whose result is remembered: one for each job."""
 SHOWN_CHARS = 12
+NOT_ARRIVED = "the job's code has not arrived here yet"
 NOT_ALLOWED = "the job's code may not run here"
 
 
@@ -163,7 +164,7 @@ class CodePermission:
         if self.lacks_approval(digest, allowed):
             how = self._how_to_approve(digest, "its operator")
             return f"the job's code is not approved here; {how}"
-        return self._faults.get(digest, "the job's code has not arrived here yet")
+        return self._faults.get(digest, NOT_ARRIVED)
 
     @property
     def why_no_models(self) -> str:

@@ -14,6 +14,7 @@ from types import MappingProxyType
 from agent.catalog.catalog import Catalog
 from agent.election.committee_selection import Seat, choose_substitute
 from agent.federation.job_state_machine import JobMachine, Restored
+from agent.federation.rounds.aggregator_takeover import STILL_READING
 from agent.federation.rounds.sum_contribution import FORGOTTEN_SUMS, SUM_KEY
 from agent.federation.state import effect_queue, tombstone
 from agent.federation.state import events as job_events
@@ -30,7 +31,7 @@ from agent.identity.certificates import Identity
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.member_addresses import is_hidden, is_reachable
 from agent.membership.swim import Swim
-from agent.site.code_permission import CodePermission
+from agent.site.code_permission import NOT_ARRIVED, CodePermission
 from agent.site.mesh.blocked_port_detection import Reachability
 from agent.site.restored_state import JOBS_KEPT, SiteCapabilities
 from agent.site.unreachable_reason_codes import NO_ANSWER
@@ -151,6 +152,8 @@ class SiteJobContext:
             return why
         allowed = self._code_allowed(job, "none")
         reason = self.code.refusal(job, allowed) or self._label_refusal(job)
+        if reason == NOT_ARRIVED and self.is_held(Digest(job.code)):
+            return STILL_READING
         missing = [] if reason else [one for one in self.needed(job) if not self.is_held(one)]
         if missing:
             names = {
@@ -239,6 +242,10 @@ class SiteJobContext:
         """See ``JobContext``."""
         wheels = job.wheels if self.code.needs_wheels(Digest(job.code)) else b""
         return tuple(Digest(one) for one in (job.base, wheels, job.start) if one)
+
+    def awaits_code(self, job: Job) -> bool:
+        """See ``JobContext``."""
+        return self.code.refusal(job, self._code_allowed(job, "approved")) == NOT_ARRIVED
 
     def awaits_approval(self, job: Job) -> bool:
         """Whether the operator lets approved code run on the job's data set, and the job's code is not approved."""

@@ -12,7 +12,7 @@ from agent.drivers.mesh.client import MeshClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.election.unique_ballots import quorum_of
 from agent.federation.job_state_machine import JobMachine
-from agent.federation.rounds.aggregator_takeover import NOT_ALLOWED, NOT_APPROVED, STILL_FETCHING
+from agent.federation.rounds.aggregator_takeover import NOT_ALLOWED, NOT_APPROVED, STILL_FETCHING, STILL_READING
 from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.site.site import Site
@@ -96,7 +96,7 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
     standings = {one.name: one.standing for one in reports if one.standing is not None}
     able = {name: one for name, one in standings.items() if not one.cannot_aggregate}
     if not able and all(one.standing or one.silent_because for one in reports):
-        return _no_candidate(standings)
+        return _no_candidate(standings, silent)
     if collisions := sum(one.collisions for one in able.values()):
         return (
             "collisions",
@@ -121,19 +121,27 @@ def _cause(job: str, reports: Sequence[MemberReport]) -> tuple[str, str, str]:
     return "under_way", "the committee is electing one", ""
 
 
-def _no_candidate(standings: Mapping[str, Standing]) -> tuple[str, str, str]:
+def _no_candidate(standings: Mapping[str, Standing], away: Sequence[str]) -> tuple[str, str, str]:
     reasons = Counter[str]()
     for one in standings.values():  # they nominate the same sites
         reasons |= Counter(dict(one.declined))
     reasons.update(one.cannot_aggregate for one in standings.values())
     told = "; ".join(f'{n} say{"s" * (n == 1)} "{why}"' for why, n in reasons.most_common(REASONS_SHOWN_MAX))
     mend = "change that at one site, or start one that can train; the job then goes on by itself"
-    if STILL_FETCHING in reasons:
+    if STILL_READING in reasons:
+        mend = "wait; the job goes on by itself"
+    elif STILL_FETCHING in reasons:
         mend = "wait, and keep the site running at which the job was submitted"
-    if NOT_APPROVED in reasons or NOT_ALLOWED in reasons:
+    elif NOT_APPROVED in reasons:
         mend = (
             "approve the job's code at one site at least: see atoll code list there. If atoll job show says"
             " that a data set refuses the job, correct that first"
+        )
+    elif NOT_ALLOWED in reasons:
+        mend = "atoll code list at those sites says whether the code is approved, and what else keeps it from running"
+    if away and NOT_APPROVED in reasons:
+        mend = (
+            f"if the code is approved at {', '.join(away)}, the job goes on when one of them is back. Otherwise {mend}"
         )
     return "no_candidate", f"none of the {reasons.total()} sites asked can aggregate: {told}", mend
 

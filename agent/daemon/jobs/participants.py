@@ -15,7 +15,7 @@ from agent.foundation.ids import SiteId
 from agent.membership.member import Member
 from agent.site.site import Site
 from agent.wire.membership_records import Feature
-from agent.wire.mesh_calls import CohortReport, CohortReportEntry, CohortWanted, Notice, NoticeReply
+from agent.wire.mesh_calls import COHORT_TOLD_MAX, CohortReport, CohortReportEntry, CohortWanted, Notice, NoticeReply
 
 ASKED_MAX = 64
 """Sites asked one by one, all at once: a screen has no room for more."""
@@ -39,7 +39,11 @@ class JobCohorts:
         # The aggregator's list still has a site that stopped during the round; an update that has arrived counts.
         fetched = {one["name"] for one in rows if one["state"] == "fetched"}
         offline = [one for one in offline if one["name"] not in fetched]
-        if machine.job.sites_per_round:  # the round does not lack sites that were not sampled
+        gone = {one["site"] for one in offline}
+        able = sum(one["state"] not in ("out", "withdrawn") and one["site"] not in gone for one in rows)
+        is_short = bool(waiting_for) and len(rows) < COHORT_TOLD_MAX and able < machine.job.sites_min
+        # A round lacks sites outside its sample only if too few others are left to draw from.
+        if machine.job.sites_per_round and not is_short:
             needed = {one["site"] for one in rows} | {site.hex() for site in machine.committee}
             offline = [one for one in offline if one["site"] in needed]
         names = {one["name"] for one in offline}

@@ -56,6 +56,7 @@ NOT_REACHED = "the aggregator cannot be reached from here either"
 NOT_KNOWN = "this epoch is not known here yet"
 CANNOT_AGGREGATE = "this site does not aggregate"
 STILL_FETCHING = "this site still fetches the job's files"
+STILL_READING = "this site allows the job's code, and is still reading it"
 NOT_APPROVED = "this site's operator may still approve the job's code"
 NOT_ALLOWED = "the job's code may not run at this site"
 CODE_FAILED = "the job's code has failed here: "
@@ -132,16 +133,14 @@ class AggregatorClaim:
         if now < self._unable_until:
             return self._unable_because[:400]
         context, job = self._context, self._job
-        # Every site fetches the code, but other files only where the code may run.
-        files = [Digest(job.code)] if job.code else []
-        files += context.needed(job) if context.may_run(job) else ()
-        is_complete = all(map(context.is_held, files))
-        may = context.can_aggregate() and context.may_hold(job, self._me)
-        if may and not is_complete:
+        if not (context.can_aggregate() and context.may_hold(job, self._me)):
+            return context.why_not_aggregate()[:400] or CANNOT_AGGREGATE
+        # The asking site remembers the answer, so files are the reason only if nothing else is.
+        if context.awaits_code(job):
+            return STILL_READING if context.is_held(Digest(job.code)) else STILL_FETCHING
+        if context.may_run(job) and not all(map(context.is_held, context.needed(job))):
             return STILL_FETCHING
-        if may:
-            return NOT_APPROVED if context.awaits_approval(job) else NOT_ALLOWED
-        return context.why_not_aggregate()[:400] or CANNOT_AGGREGATE
+        return NOT_APPROVED if context.awaits_approval(job) else NOT_ALLOWED
 
     def consider(
         self, value: JobValue | None, now: float, *, has_resigned: bool = False, is_asked_by_it: bool = False
@@ -452,7 +451,7 @@ class SuccessorSearch:
         if self._tries < SEARCHES_MAX:
             self._again_at = now + SEARCH_PAUSE_S
             return
-        if None in replies or STILL_FETCHING in reasons or NOT_KNOWN in reasons:
+        if None in replies or {STILL_FETCHING, STILL_READING, NOT_KNOWN}.intersection(reasons):
             return
         if faults := _starting_with(CODE_FAILED, (self._own_reason, *reasons)):
             self._failed(f"the job's code fails at every site that could begin the job: {faults}", now)

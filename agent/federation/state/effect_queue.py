@@ -63,6 +63,10 @@ class JobContext(Signer, Protocol):
         """Files that the job's code needs to run here: its model's fixed part, and packages that this site lacks."""
         ...
 
+    def awaits_code(self, job: Job) -> bool:
+        """Whether the operator allows the job's code, which this site has yet to fetch or, after a start, to read."""
+        ...
+
     def awaits_approval(self, job: Job) -> bool:
         """Whether the job's code may not run here yet, because this site's operator has not approved it."""
         ...

@@ -117,6 +117,10 @@ class RegionContext:
         """As for the whole job."""
         return self._around.needed(self._whole)
 
+    def awaits_code(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
+        """See ``JobContext``."""
+        return False
+
     def awaits_approval(self, job: Job) -> bool:  # noqa: ARG002 - the protocol's shape
         """As for the whole job."""
         return self._around.awaits_approval(self._whole)

@@ -109,10 +109,12 @@ def test_the_shared_part_of_a_personal_model_is_fetched_without_an_error(sites: 
     assert (found["missing"], list(found["left_out"])) == ({}, ["model.onnx"])
 
 
-def test_every_site_names_the_one_that_was_stopped(sites: list[Daemon]) -> None:
+@pytest.mark.parametrize("keys", [{}, {"sites_per_round": 3}], ids=["all", "sampled"])
+def test_every_site_names_the_one_that_was_stopped(sites: list[Daemon], keys: dict[str, int]) -> None:
     *left, stopped = sites
-    stopped.stop()
-    job = submit(left[0], sites_min=3)
+    if stopped.name in left[0].alive():
+        stopped.stop()
+    job = submit(left[0], sites_min=3, **keys)
 
     def is_named() -> bool:
         shown = (site.cli("job", "show", job, ok=False).stdout for site in left)

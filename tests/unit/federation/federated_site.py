@@ -124,6 +124,9 @@ class Around:
         wheels = job.wheels if self.lacks_packages else b""
         return tuple(Digest(one) for one in (job.base, wheels) if one)
 
+    def awaits_code(self, job: Job) -> bool:  # noqa: ARG002
+        return False
+
     def awaits_approval(self, job: Job) -> bool:  # noqa: ARG002
         return self.is_undecided
 

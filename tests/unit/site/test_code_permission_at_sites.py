@@ -6,6 +6,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from agent.bundles.code_bundle import CodeBundle, SourceFile
+from agent.federation.rounds.aggregator_takeover import NOT_APPROVED, STILL_FETCHING, STILL_READING
 from agent.federation.state import events as job
 from agent.foundation.ids import Digest
 from agent.identity import reviews
@@ -55,6 +56,21 @@ def test_a_job_begins_when_its_code_is_approved_and_not_before(world):
     assert site.persisted[-1].row["key"] == f"code_approved {CODE.hex()}"
     world.run(5)
     assert of(site, job.Initialise)
+
+
+def test_a_site_says_whether_it_lacks_the_approval_or_the_code():
+    world = World()
+    site = world.add(code="approved")
+    world.submit(site, replace(a_job("j-1", site.site.me), recipe="code", code=CODE))
+    machine = site.site.site_jobs.find("j-1")
+    assert machine.standing(world.now).cannot_aggregate == NOT_APPROVED
+    for event, why in (
+        (CodeDecided(1, CODE, is_approved=True), STILL_FETCHING),
+        (BlobStored(CODE), STILL_READING),  # as after a restart
+        (BlobLoaded(CODE, BUNDLE), ""),
+    ):
+        world.feed(site, event)
+        assert machine.standing(world.now).cannot_aggregate == why
 
 
 def test_a_cancelled_job_is_not_logged_as_refused_whenever_its_code_is_read(world):

@@ -3,7 +3,13 @@
 from typing import Any
 
 from agent.daemon.jobs.election import MemberReport, explained
-from agent.federation.rounds.aggregator_takeover import CANNOT_AGGREGATE, NOT_APPROVED
+from agent.federation.rounds.aggregator_takeover import (
+    CANNOT_AGGREGATE,
+    NOT_ALLOWED,
+    NOT_APPROVED,
+    STILL_FETCHING,
+    STILL_READING,
+)
 from agent.wire.mesh_calls import Standing
 
 
@@ -41,3 +47,11 @@ def test_a_member_of_an_older_version_votes_and_may_be_able_to_aggregate() -> No
     unable = member("a", cannot_aggregate=CANNOT_AGGREGATE)
     found = explained("j", [unable, MemberReport("old"), silent("c")])
     assert (found["cause"], found["committee"][1]["state"]) == ("under_way", "unknown")
+
+
+def test_nobody_is_asked_for_an_approval_that_may_have_been_given() -> None:
+    undecided = [member(name, cannot_aggregate=NOT_APPROVED) for name in "ab"]
+    for why in (STILL_READING, STILL_FETCHING):
+        assert explained("j", [*undecided, member("c", cannot_aggregate=why)])["mend"].startswith("wait")
+    assert explained("j", [*undecided, silent("c")])["mend"].startswith("if the code is approved at c,")
+    assert "approve the" not in explained("j", [member("a", cannot_aggregate=NOT_ALLOWED)])["mend"]
