@@ -26,7 +26,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final, Literal
 
-from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts, evaluate_gates, rounded
+from agent.catalog.rollout_gates import NO_COUNTS, REPORTED_MAX, RequestCounts, evaluate_gates, rounded
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
@@ -35,6 +35,8 @@ from agent.wire.membership_records import Comparison, Gate, RolloutProgress, Sta
 from agent.wire.messagepack_codec import pack
 
 TABLE = "rollouts"
+FAILED_COUNTS_KEY = "rollout_counts "
+"""Followed by a model's name, the key in ``meta`` of ``RolloutState.counts``."""
 REASON_CHARS_MAX = 400
 PLACES_REMEMBERED_MAX: Final = 65_536
 """Cache size: a thousand sites with sixty rollouts. A hash takes a microsecond."""
@@ -44,6 +46,7 @@ NAMES_SHOWN = 3
 _BEGUN = (Stage.TRYING, Stage.PASSED, Stage.ENDED)
 _UNFINISHED = (Stage.WAITING, Stage.TRYING)
 GONE_BACK = (Stage.FAILED, Stage.STOPPED, Stage.ALONE)
+FAILED_HERE = (Stage.FAILED, Stage.ALONE)
 GONE_ON = (Stage.PASSED, Stage.ENDED)
 _DURABLE_STAGES = (*GONE_BACK, *GONE_ON)
 """Stages that survive a restart; others start again."""
@@ -95,6 +98,8 @@ class RolloutState:
     stage: Stage = Stage.WAITING
     gate: Gate = Gate.NONE
     reason: str = ""
+    counts: RequestCounts = field(default=NO_COUNTS, compare=False)
+    """The counters at the moment when the version failed here."""
 
 
 def is_rollout(deployment: Deployment) -> bool:
@@ -228,15 +233,13 @@ class SiteRollout:
         state = self.state
         if state.stage in (Stage.ENDED, Stage.UNABLE, Stage.STOPPED):
             return RolloutProgress(self.id, state.stage, comparison=self.comparison)
-        return RolloutProgress(
-            self.id,
-            state.stage,
-            rounded(self._reported.requests),
-            rounded(self._reported.errors),
-            rounded(self._reported.p99_ms),
-            state.gate,
-            comparison=self.comparison,
+        is_final = state.stage in FAILED_HERE  # numbers that change no more need no rounding
+        counts = state.counts if is_final else self._reported
+        requests, errors, p99_ms = (
+            min(round(one), REPORTED_MAX) if is_final else rounded(one)
+            for one in (counts.requests, counts.errors, counts.p99_ms)
         )
+        return RolloutProgress(self.id, state.stage, requests, errors, p99_ms, state.gate, comparison=self.comparison)
 
     def as_peer(self, name: str) -> RolloutPeer:
         """Return this site as the others see it."""
@@ -298,7 +301,11 @@ class SiteRollout:
         gate, reason = self._gate(terms, here)
         if gate is not Gate.NONE:
             failed = Stage.ALONE if has_ended_at_most(peers.values()) else Stage.FAILED
-            return RolloutState(failed, gate, reason[:REASON_CHARS_MAX])
+            if gate is Gate.INVALID:  # these requests have proved to be the version's errors, not the callers'
+                self.counts = RequestCounts(
+                    self.counts.all, self.counts.errors + self.counts.invalid, self.counts.times
+                )
+            return RolloutState(failed, gate, reason[:REASON_CHARS_MAX], self.counts)
         if self.state.stage is Stage.TRYING:
             return self._next_while_trying(terms, here, now)
         if any(_is_awaited(p) and p.stage not in GONE_ON for p in peers.values()):
@@ -318,7 +325,9 @@ class SiteRollout:
     def _measure(self, here: LocalVersion) -> None:
         if self.state.stage is Stage.PASSED and self.observed_since is None:  # after a restart
             self._base, self.observed_since = here.tried, -math.inf
-        if self.observed_since is not None:
+        if self.state.stage in FAILED_HERE:
+            self.counts = self.state.counts
+        elif self.observed_since is not None:
             self.counts = here.tried.minus(self._base)
 
     def _is_count_awaited(self, terms: Rollout, peers: Mapping[SiteId, RolloutPeer]) -> bool:

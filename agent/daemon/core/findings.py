@@ -49,6 +49,8 @@ class Finding:
 
     With a key, the alert's text is only the evidence.
     """
+    fleet_problem: str = ""
+    """If the problem is the fleet's, a sentence that is the same at all sites. The web UI shows it once."""
 
     @property
     def name(self) -> str:

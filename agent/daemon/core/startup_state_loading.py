@@ -14,7 +14,8 @@ from typing import Any, TypeVar
 
 from agent.catalog.history import TABLE as FORMER
 from agent.catalog.own_versions import OWN_VERSION_KEY, OwnVersion
-from agent.catalog.rollout import RolloutState
+from agent.catalog.rollout import FAILED_COUNTS_KEY, RolloutState
+from agent.catalog.rollout_gates import NO_COUNTS, RequestCounts
 from agent.config.field_validators import split_host_port
 from agent.daemon.core.privacy_ledgers import LOSS_KEY
 from agent.daemon.core.store_queries import read_meta, read_rows
@@ -151,7 +152,7 @@ async def token_seeds(store: Store) -> tuple[tuple[str, int], ...]:
 
 async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     """Load all durable state; rows that do not decode are logged and left out."""
-    tables = ("peers", "documents", "jobs", "register", "updates", "models", "overrides", "rollouts", tombstone.TABLE)
+    tables = ("peers", "documents", "jobs", "register", "updates", "models", "overrides", tombstone.TABLE)
     rows = {name: await read_rows(store, f"SELECT * FROM {name}") for name in tables}  # noqa: S608 - constants
     # Leave out who was counted: for many jobs that is more data than everything else.
     rows["rounds"] = await read_rows(store, "SELECT job, round, contributions FROM rounds")
@@ -160,6 +161,9 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["sums"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{SUM_KEY}%")
     rows["terms"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{TERMS_KEY}%")
     rows["own"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{OWN_VERSION_KEY}%")
+    rows["rollouts"] = await read_rows(
+        store, "SELECT rollouts.*, value AS counts FROM rollouts LEFT JOIN meta ON key = ? || model", FAILED_COUNTS_KEY
+    )
     peers = _decoded(
         rows["peers"],
         lambda row: Introduction(unpack(Passport, row["passport"]), Signed(row["record"], row["signature"])),
@@ -192,8 +196,9 @@ def _override(row: Row) -> ModelOverride:
 
 
 def _rollout_state(row: Row) -> tuple[str, tuple[bytes, RolloutState]]:
+    counts = unpack(RequestCounts, row["counts"]) if row["counts"] else NO_COUNTS
     try:
-        state = RolloutState(Stage(row["stage"]), Gate(row["gate"]), row["reason"])
+        state = RolloutState(Stage(row["stage"]), Gate(row["gate"]), row["reason"], counts)
     except ValueError as error:
         raise Malformed(f"rollout of {row['model']}", why=str(error)) from None
     return row["model"], (row["rollout"], state)

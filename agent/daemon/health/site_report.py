@@ -59,7 +59,8 @@ class SiteReport:
         status = await self._status()
         return {
             **{key: status[key] for key in STATUS_KEYS},
-            "reasons": [redacted(reason) for reason in status["reasons"]],
+            "reasons": [redacted(reason) for reason in status["reasons"] if reason not in status["fleet_problems"]],
+            "fleet_problems": [*status["fleet_problems"].values()],
             "load": self._load(),
             "models": [{key: model[key] for key in ("name", "version", "state")} for model in status["models"]],
             **await asyncio.to_thread(self._disk_space),

@@ -38,6 +38,7 @@ class AdminStatus:
         Keys: site, name, cluster, region, tier, jurisdiction, version, uptime_s, boot_epoch,
         needs_restart [keys of changed settings that are not in effect yet],
         state (``starting`` | ``ready`` | ``isolated`` | ``draining``), reasons [str],
+        fleet_problems {one of the reasons: its ``Finding.fleet_problem``},
         members {alive, suspect, dead, left}, processes [{name, pid, state, restarts, rss_bytes}],
         of which model workers have worker (its index), is_up, device (accelerators that it sees; empty:
         any), providers [str] (that its models got), models, loading (counts), runtime, sandbox,
@@ -73,6 +74,7 @@ class AdminStatus:
             "needs_restart": core.reloading.needs_restart,
             "state": state,
             "reasons": [*why, *reasons_of(findings)],
+            "fleet_problems": {one.evidence: one.fleet_problem for one in findings if one.fleet_problem},
             "members": {
                 **{name: states.count(name) for name in ("suspect", "left")},
                 "dead": states.count("dead") + len(core.away()),

@@ -3,14 +3,13 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from agent.catalog.rollout import FAILED_HERE
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
 from agent.daemon.models.child_process import ChildProcess
 from agent.daemon.models.workers import Workers
 from agent.site.site import Site
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
-
-FAILED_HERE = (Stage.FAILED, Stage.ALONE)
 
 
 def process_check(code: str, child: ChildProcess, now: float) -> Finding:
@@ -46,7 +45,9 @@ def rollout_checks(site: Site) -> Iterator[Finding]:
     """Every site shows a rollout that was taken back, but only a site where it failed sends an alert."""
     reasons = site.site_blobs.rollouts.rollback_reasons
     remedy = "publish a better version, or try again: atoll rollout resume MODEL --again"
-    yield from for_each("rollout", "advice", reasons(), remedy, readers=~Reader.ALERTS)
+    alone = reasons((Stage.ALONE,))
+    for one in for_each("rollout", "advice", reasons(), remedy, readers=~Reader.ALERTS):
+        yield one if one.evidence in alone else replace(one, fleet_problem=one.evidence.partition(": ")[0])
     remedy = "atoll rollout status says more; publish a better version"
     yield from for_each("rollout", "problem", reasons(FAILED_HERE), remedy, readers=Reader.ALERTS)
 

@@ -168,6 +168,7 @@ class SiteViews:
 
         Keys: total (sites in the cluster), matching, page, page_size, counts {kind: sites that match but for their
         kind}, regions (the same sites, see ``by_region``; of too many, those with the most trouble), region_count,
+        fleet_problems [str] (each once, however many sites report it),
         places {name of a site or region: [latitude, longitude]}, sites [{site, name, region, tier, jurisdiction,
         is_here, kind (``good``, ``warning``, ``bad``, ``off``), state, causes [str], rtt_ms, load, models (their
         number), version, power_w, temperature_c, coordinate (milliseconds; the last one is the height), firmware (None
@@ -204,7 +205,11 @@ class SiteViews:
                     "versions": machine.versions,
                     "differences": notes[machine.site],
                 }
+        bodies = (one.body for one in reports.values() if one.body is not None)
         return {
+            "fleet_problems": sorted({str(one) for body in bodies for one in body.get("fleet_problems", ())})[
+                :REASONS_MAX
+            ],
             "total": len(everybody),
             "matching": len(matching),
             "page": page,

@@ -14,6 +14,8 @@ from typing import Literal
 from agent.catalog.deployment_site_matching import Placement, SiteProperties, place_of, selects
 from agent.catalog.own_versions import OwnVersions
 from agent.catalog.rollout import (
+    FAILED_COUNTS_KEY,
+    FAILED_HERE,
     GONE_BACK,
     GONE_ON,
     TABLE,
@@ -27,7 +29,7 @@ from agent.catalog.rollout import (
     rollout_id,
 )
 from agent.catalog.rollout_gates import NO_COUNTS, Meter, RequestCounts
-from agent.foundation.database_write_requests import Delete, Write
+from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.foundation.ids import SiteId
 from agent.foundation.state_machine_interface import NEVER
 from agent.identity.claims import Claims
@@ -41,6 +43,7 @@ from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.limits import TRIALS_PER_RECORD_MAX
 from agent.wire.membership_records import Comparison, Feature, RolloutProgress, Stage
+from agent.wire.messagepack_codec import pack
 
 LOOK_INTERVAL_S = 0.5
 """Many members change at once when a cluster is in trouble; a rollback still takes only seconds."""
@@ -284,10 +287,14 @@ class Rollouts:
             here = self._after_comparison(deployment, part, self._local_version(one, part))
             while part.step(deployment.rollout, peers, here, now):
                 writes.append(part.row(deployment.model))
+                if part.state.stage in FAILED_HERE:
+                    writes.append(
+                        Put("meta", {"key": FAILED_COUNTS_KEY + deployment.model, "value": pack(part.counts)})
+                    )
             self.own.note_stage(deployment, has_passed=part.state.stage in GONE_ON)
         writes += self.own.take_writes({one.deployment.model for one in placed if is_rollout(one.deployment)})
         for model in self.parts.keys() - present.keys():
-            writes.append(Delete(TABLE, (model,)))
+            writes += Delete(TABLE, (model,)), Delete("meta", (FAILED_COUNTS_KEY + model,))
             self._stored.pop(model, None)
             self._holders.pop(model, None)
         self.parts = present

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from daemon_cluster import Daemon, that_met, wait_for
 from onnx import TensorProto, helper
+from page_client import viewer
 from serving_site import save_model, times_model
 
 from agent.catalog.rollout_gates import ERRORS_OF_MIN
@@ -144,6 +145,12 @@ def stages(sites: list[Daemon], version: str) -> list[str]:
     return sorted(row["here"]["stage"] for row in rows if row["version"] == version)
 
 
+def failed_counts(sites: list[Daemon]) -> set[tuple[int, int]]:
+    """Requests and errors of the site where the version has failed, wherever these sites show them."""
+    rows = [one for found in map(row, sites) for wave in ([found["here"]], *found["waves"]) for one in wave]
+    return {(one["requests"], one["errors"]) for one in rows if one["stage"] == "failed"}
+
+
 def test_a_good_version_reaches_all_and_no_request_fails(sites: list[Daemon], load: Load) -> None:
     berlin = sites[0]
     file = golden(berlin, 2.0)
@@ -181,6 +188,11 @@ def test_a_version_that_answers_its_golden_question_wrongly_serves_nobody(sites:
     load.stop()
     assert {(value, status) for _, value, status in load.seen} == {("2.0", 200)}
     assert "the rollout of m:3 was taken back" in berlin.cli("status").stdout
+    page = viewer(berlin)
+    wait_for(lambda: all(one["version"] for one in page("/data/sites")["sites"]), 60, "all have reported", sites)
+    shown = page("/data/sites")
+    assert shown["fleet_problems"] == ["the rollout of m:3 was taken back"]
+    assert "m:3" not in str([one["causes"] for one in shown["sites"] + page("/data/upgrade")["sites"]])
     refused = berlin.cli("rollout", "resume", "m", ok=False)
     assert "has failed" in refused.stderr
 
@@ -197,9 +209,13 @@ def test_a_version_that_fails_is_taken_back_and_hits_its_wave_alone(sites: list[
     wait_for(lambda: sum(load.seen.values()) > 30, 20, "some more are answered", sites)
     load.stop()
     assert {(value, status) for _, value, status in load.seen} == {("2.0", 200)}
+    errors, _, requests, *_ = row(failed)["here"]["reason"].split()
+    counted = {(int(requests), int(errors))}
+    wait_for(lambda: failed_counts(sites) == counted, 10, "all show its requests", sites)
     failed.stop()
     failed.start().wait_ready()
     wait_for(lambda: row(failed)["here"]["stage"] == "failed", 10, "it remembers", sites)
+    assert failed_counts([failed]) == counted
 
 
 def test_a_version_with_other_inputs_than_clients_send_is_taken_back(sites: list[Daemon], load: Load) -> None:
@@ -217,6 +233,8 @@ def test_a_version_with_other_inputs_than_clients_send_is_taken_back(sites: list
     wait_for(lambda: stages(sites, "5") == ["failed", "stopped", "stopped"], 30, "all back", sites)
     reasons = " ".join(row(site)["here"]["reason"] for site in sites)
     assert "requests do not fit it (status 400)" in reasons
+    ((requests, errors),) = failed_counts(sites)
+    assert f"{errors} of {requests} requests do not fit" in reasons
     load.take_until_back()
     wait_for(lambda: sum(load.seen.values()) > 30, 20, "some more are answered", sites)
     load.stop()

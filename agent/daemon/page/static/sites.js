@@ -37,7 +37,7 @@ function asRow(one) {
 const reason = (row) => row.causes[0] ?? row.state;
 
 export function mount(root, site) {
-  let answer = { sites: [], places: {}, regions: [], counts: {}, total: 0, matching: 0, page: 0, page_size: 1 };
+  let answer = { sites: [], fleet_problems: [], places: {}, regions: [], counts: {}, total: 0, matching: 0, page: 0, page_size: 1 };
   let [region, page] = ["", 0];
   let [followed, stop] = [null, () => {}];
   const picture = PICTURES.find(([name]) => name === localStorage.getItem("sites"))?.[0] ?? "map";
@@ -78,7 +78,9 @@ export function mount(root, site) {
   const aside = element("aside", { class: "panel site-details", "aria-label": "Site", hidden: true });
   const parts = element("div", { class: "with-details" }, element("div", { class: "site-stage" }, place, note), trouble, aside);
   const pictures = choice("Picture", PICTURES, picture, showPicture);
-  root.append(element("div", { class: "bar" }, filters, search, pictures), pages, parts);
+  const fleetText = element("span");
+  const fleet = element("div", { class: "bar fleet-problems", role: "status", hidden: true }, badge("warning", "Fleet"), fleetText, element("a", { href: "#/models" }, "See the models"));
+  root.append(fleet, element("div", { class: "bar" }, filters, search, pictures), pages, parts);
 
   function showOnly(kind) {
     only = only === kind ? null : kind;
@@ -275,6 +277,8 @@ export function mount(root, site) {
 
   function update(isAsked) {
     for (const [kind, { count }] of counts) setText(count, answer.counts[kind] ?? 0);
+    fleet.hidden = !answer.fleet_problems.length;
+    setText(fleetText, answer.fleet_problems.join("; "));
     const first = answer.page * answer.page_size;
     const some = answer.matching > answer.page_size ? `${first + 1} to ${first + answer.sites.length} of ` : "";
     const regions = answer.region_count > answer.regions.length ? `, of which ${answer.regions.length} are shown` : "";

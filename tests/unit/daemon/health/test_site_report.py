@@ -11,8 +11,9 @@ async def test_one_report_serves_all_who_ask_at_once(tmp_path):
     async def status():
         asked.append(1)
         model = {"name": "m", "version": "1", "state": "ready", "reason": "cannot read /home/jane/x"}
-        reasons = ["passphrase: correct-horse is wrong"]
-        return {**dict.fromkeys(STATUS_KEYS, 0), "reasons": reasons, "models": [model], "jobs": ["j"]}
+        reasons = ["passphrase: correct-horse is wrong", "m:2 failed: at rome"]
+        shared = {"fleet_problems": {reasons[1]: "m:2 failed"}}
+        return {**dict.fromkeys(STATUS_KEYS, 0), **shared, "reasons": reasons, "models": [model], "jobs": ["j"]}
 
     report = SiteReport(status, lambda: 0.5, tmp_path)
     first, second = await asyncio.gather(report.answer({}, "x"), report.answer({}, "y"))
@@ -20,5 +21,6 @@ async def test_one_report_serves_all_who_ask_at_once(tmp_path):
     assert len(asked) == 1
     assert first["models"] == [{"name": "m", "version": "1", "state": "ready"}]
     assert first["reasons"] == ["passphrase: [hidden] is wrong"]
+    assert first["fleet_problems"] == ["m:2 failed"]
     assert first["load"] == 0.5
     assert "jobs" not in first
