@@ -114,6 +114,16 @@ async def test_sites_open_by_mouse_and_keyboard(browser: Chromium, page: Simulat
     await browser.until("document.querySelectorAll('.mark').length === 16")
 
 
+async def test_a_problem_that_all_sites_report_is_shown_once(browser: Chromium, page: SimulatedPage) -> None:
+    await page.open("sites")
+    await browser.until(ALL_MARKS)
+    assert not await browser.run("document.querySelector('.fleet-problems').checkVisibility()")
+    for report in page._reports.known.values():
+        report.body = {**(report.body or {}), "fleet_problems": ["the rollout of m:2 was taken back"]}
+    page.tell("/data/sites")
+    await browser.until("document.body.innerText.split('m:2 was taken back').length === 2")
+
+
 async def test_a_hidden_tab_gives_its_connection_back(page: SimulatedPage) -> None:
     """A browser opens only six to a site, and people open more tabs."""
     await page.open("training")
