@@ -50,6 +50,7 @@ nav:
       - operate/upgrade.md
       - operate/backup.md
       - operate/web-ui.md
+      - operate/reverse-proxy.md
       - operate/history.md
       - operate/metrics.md
       - operate/alerts.md

@@ -1,9 +1,7 @@
 """Debian's MQTT broker and its clients on loopback. They are unpacked into ``.cache``, so no service starts."""
 
-import fcntl
 import getpass
 import json
-import shutil
 import socket
 import subprocess
 import sysconfig
@@ -11,6 +9,7 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.debian_programs import unpacked_program
 from tests.process.certificates import certificate
 
 FOLDER = Path(__file__).parents[1] / ".cache/mosquitto"
@@ -19,21 +18,7 @@ ENVIRONMENT = {"LD_LIBRARY_PATH": f"{FOLDER}/usr/lib/{sysconfig.get_config_var('
 
 
 def program(name: str) -> Path:
-    FOLDER.parent.mkdir(exist_ok=True)
-    with FOLDER.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not FOLDER.exists():
-            part = FOLDER.with_suffix(".part")
-            shutil.rmtree(part, ignore_errors=True)
-            part.mkdir()
-            download = ["apt-get", "-qq", "download", *PACKAGES]
-            if subprocess.run(download, cwd=part, check=False).returncode:
-                subprocess.run(["apt-get", "-qq", "update"], check=False)
-                subprocess.run(download, cwd=part, check=True)
-            for package in part.glob("*.deb"):
-                subprocess.run(["dpkg-deb", "--extract", package, part], check=True)
-            part.rename(FOLDER)
-    return next(FOLDER.glob(f"usr/*bin/{name}"))
+    return unpacked_program(name, FOLDER, PACKAGES)
 
 
 def _wait(is_done, timeout_s, describe) -> None:

@@ -66,7 +66,7 @@ PROTECTING = _keys(
         "listen": "http_host http_tokens http_certificate http_key http_port http_names grpc_port "
         "metrics_port mesh_host"
         " mesh_port data_port announce",
-        "page": "host port viewers",
+        "page": "host port viewers url proxies proxy_account user_header groups_header roles",
         # Where the site connects to, and what it sends there.
         "network": "inbound proxy proxy_user proxy_password_file no_proxy relay_in",
         "discovery": "interfaces deny_interfaces seeds",

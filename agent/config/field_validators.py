@@ -41,6 +41,11 @@ IS_NAME_OR_STAR = Matches(re.compile(rf"\*|{NAME.pattern}"), f"it must be '*' or
 
 IS_SERVER_NAME = Matches(re.compile(r"[A-Za-z0-9][A-Za-z0-9 ._-]{0,63}"), "it must be a name such as triton")
 IS_VARIABLE = Matches(re.compile(r"(?:[A-Za-z_][A-Za-z0-9_]*)?"), "it must be the name of an environment variable")
+IS_HEADER = Matches(re.compile(r"[A-Za-z0-9_-]*"), "it must be the name of an HTTP header")
+IS_GROUP_ROLE = Matches(
+    re.compile(r"[^,\s](?:[^,]*[^,\s])?=(?:viewer|reviewer|admin)"),
+    "it must be GROUP=viewer, GROUP=reviewer or GROUP=admin, without a comma",
+)
 IS_MODEL_OR_EMPTY = Matches(re.compile(f"(?:{MODEL.pattern})?"), "it must be the name of a model, without a version")
 IS_MODEL_OR_STAR = Matches(
     re.compile(rf"\*|{MODEL.pattern}"), "it must be '*' or a model's name: letters, digits, '.', '_' and '-'"
@@ -115,6 +120,22 @@ def server_url(value: object) -> str | None:
     if not is_server or not is_host(parts.hostname or "") or parts.query or parts.fragment:
         return f"is {str(value)!r}; it must be the address of a server, {example}"
     return None
+
+
+def page_url(value: object) -> str | None:
+    """The address at which browsers open the web UI, or nothing."""
+    if value and (server_url(value) or not re.fullmatch(r"[A-Za-z0-9_.~/-]*", urlsplit(str(value)).path)):
+        return "must be the address that browsers open, such as https://ops.example.org/atoll/"
+    return None
+
+
+def trusted_network(value: object) -> str | None:
+    """An IP address or a network, but not the whole internet."""
+    try:
+        network = ip_network(str(value))
+    except ValueError:
+        return f"is {value!r}; it must be an IP address, or a network such as 10.0.4.0/28"
+    return None if network.prefixlen else f"is {value!r}, which trusts everybody; name the proxy's address"
 
 
 def proxy_url(value: object) -> str | None:

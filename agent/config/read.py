@@ -141,6 +141,16 @@ def _problems_of_page(settings: SiteSettings) -> Iterator[Problem]:
         yield Problem(
             ("page", "host"), "page.host needs listen.http_certificate: other machines reach the web UI over TLS only"
         )
+    page, together = settings.page, ("proxies", "user_header", "groups_header", "roles")
+    given = next((key for key in (*together, "proxy_account") if getattr(page, key)), None)
+    if given and (missing := [f"page.{key}" for key in ("url", *together) if not getattr(page, key)]):
+        yield Problem(("page", given), f"page.{given} needs {', '.join(missing)} as well")
+    if page.proxies and page.is_local and not page.proxy_account:
+        yield Problem(
+            ("page", "proxies"),
+            "page.proxies needs page.proxy_account, such as www-data, for a proxy on this machine,"
+            " or page.host for one on another",
+        )
 
 
 def _problems_of_launcher(settings: SiteSettings) -> Iterator[Problem]:

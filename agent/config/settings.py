@@ -15,6 +15,8 @@ from typing import Annotated, Literal
 
 from agent.bundles.code_bundle import PROCESSES_MAX, RANKS_MAX
 from agent.config.field_validators import (
+    IS_GROUP_ROLE,
+    IS_HEADER,
     IS_JURISDICTION,
     IS_MODEL_OR_EMPTY,
     IS_MODEL_OR_STAR,
@@ -34,6 +36,7 @@ from agent.config.field_validators import (
     map_place,
     named_keys,
     network_interface,
+    page_url,
     program_name,
     proxy_exception,
     proxy_url,
@@ -42,6 +45,7 @@ from agent.config.field_validators import (
     receiver_url,
     server_url,
     split_host_port,
+    trusted_network,
     webhook_url,
 )
 from agent.config.stream_settings import SINKS_MAX, SOURCES_MAX, SinkPart, SourcePart
@@ -380,6 +384,12 @@ class PagePart:
     port: Annotated[int, Between(1, 65_535)] = 8003
     places: Annotated[tuple[str, ...], LengthLimit(PLACES_MAX), Each(map_place)] = ()
     viewers: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), named_keys] = ()
+    url: Annotated[str, page_url] = ""
+    proxies: Annotated[tuple[str, ...], LengthLimit(16), Each(trusted_network)] = ()
+    proxy_account: Annotated[str, LengthLimit(256)] = ""
+    user_header: Annotated[str, IS_HEADER] = ""
+    groups_header: Annotated[str, IS_HEADER] = ""
+    roles: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), Each(IS_GROUP_ROLE)] = ()
 
     @property
     def viewers_by_key(self) -> dict[bytes, str]:

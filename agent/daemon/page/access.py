@@ -47,11 +47,13 @@ class Session:
     until: float
     admin: bytes = b""
     """Id of the key that signed in; after a one-time link empty, or ``READ_ONLY``."""
+    person: tuple[str, Role] | None = None
+    """The name and role that a reverse proxy vouches for. Such a session lasts for one request."""
 
     @property
     def is_local(self) -> bool:
         """Whether it began with a link that allows changes, which only users of the admin socket get."""
-        return not self.admin
+        return not self.admin and self.person is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,6 +161,8 @@ class PageAuthentication:
 
     def role(self, session: Session) -> Role | None:
         """What the session may do now; None if its key may no longer sign in."""
+        if session.person:
+            return session.person[1]
         if session.admin == READ_ONLY:
             return "viewer"
         return "admin" if session.is_local else self._holder(session.admin)[1]

@@ -92,6 +92,7 @@ class AdminPage:
         """Open the web UI to admins elsewhere, and to people who were signed in when the agent stopped."""
         former_port = await self._resume()
         await self._open_to_admins(spawn)
+        await self._open_to_proxy()
         if former_port:
             # If both ports are in use, `atoll ui` opens the web UI at another one.
             with suppress(OSError):
@@ -127,6 +128,17 @@ class AdminPage:
             _log.error("admins cannot open the web UI at %s port %d: %s", page.host, page.port, error)
             return
         spawn(certificate.follow())
+
+    async def _open_to_proxy(self) -> None:
+        """Serve the web UI to a reverse proxy on this machine, which knows only the port in the settings."""
+        page = self._settings.page
+        if not (page.url and page.is_local):
+            return
+        try:
+            async with self._opening:
+                await self._serve_here(await self._loaded(), page.port)
+        except OSError as error:
+            _log.error("the proxy cannot reach the web UI at %s port %d: %s", page.host, page.port, error)
 
     async def stop(self) -> None:
         """End all streams and stop listening."""
@@ -192,6 +204,7 @@ class AdminPage:
             about=about,
             views=self._views,
             names=self._settings.listen.http_names,
+            settings=self._settings.page,
             context=certificate.context if certificate else None,
         )
         self._servers.append(server)

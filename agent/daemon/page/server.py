@@ -36,6 +36,7 @@ from aiohttp import web
 from aiohttp.hdrs import METH_GET, ORIGIN
 from aiohttp.typedefs import Handler
 
+from agent.config.settings import PagePart
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute, Role, View, may_use
@@ -44,6 +45,7 @@ from agent.daemon.page.compression import packed
 from agent.daemon.page.compression import response as compressed_response
 from agent.daemon.page.connection_owner import browser_address
 from agent.daemon.page.loop_share import LoopShare
+from agent.daemon.page.reverse_proxy import ReverseProxy
 from agent.daemon.page.shared_answers import SharedAnswers
 from agent.drivers.network.tls_handshake_limits import HandshakeGate
 from agent.foundation.errors import AtollError, Refused, UsageError
@@ -76,6 +78,7 @@ HEADERS = {
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
     "Cache-Control": "no-store",
+    "X-Accel-Buffering": "no",  # nginx would hold back events and generated text
 }
 SESSION: web.RequestKey[Session] = web.RequestKey("session", Session)
 _LINKS = {".css": "stylesheet", ".js": "modulepreload"}
@@ -98,9 +101,9 @@ def _read_files() -> dict[str, _File]:
     bodies = {path: path.read_bytes() for path in paths}
     index = bodies[STATIC / "index.html"].decode()
     links = "".join(
-        f'<link rel="{_LINKS[path.suffix]}" href="/static/{path.name}" />'
+        f'<link rel="{_LINKS[path.suffix]}" href="static/{path.name}" />'
         for path in paths
-        if path.suffix in _LINKS and f'"/static/{path.name}"' not in index
+        if path.suffix in _LINKS and f'"static/{path.name}"' not in index
     )
     bodies[STATIC / "index.html"] = index.replace("</head>", f"{links}</head>").encode()
     return {
@@ -130,12 +133,14 @@ class PageServer:
         about: Json,
         names: Collection[str],
         views: Sequence[View],
+        proxy: ReverseProxy,
     ) -> None:
         """Use ``start``."""
         etags = "".join(file.etag for _, file in sorted(files.items()))
         self._access, self._files = access, files
         self._about = {**about, "page": hashlib.sha256(etags.encode()).hexdigest()[:16]}
-        self._names = frozenset(name.lower() for name in names)
+        self._names = frozenset(name.lower() for name in names) | proxy.names
+        self._proxy = proxy
         self._views = sorted(views, key=lambda view: view.position)
         self._roles: dict[str, Role] = {}
         """The lowest role that may use a route, by its method and its path as it was registered."""
@@ -157,6 +162,7 @@ class PageServer:
         about: Json,
         views: Sequence[View] = (),
         names: Collection[str] = (),
+        settings: PagePart | None = None,
         context: ssl.SSLContext | None = None,
     ) -> Self:
         """Listen at ``host``.
@@ -170,12 +176,14 @@ class PageServer:
             about: what the page is told of the site once somebody has signed in.
             views: the entries of the navigation.
             names: host names that browsers may use, besides addresses and local names.
+            settings: what they say of a reverse proxy is used.
             context: settings and certificate for TLS; None on loopback.
 
         Raises:
             OSError: the address cannot be bound.
         """
-        self = cls(access, await asyncio.to_thread(_read_files), about, names, views)
+        proxy = await asyncio.to_thread(ReverseProxy, settings or PagePart())
+        self = cls(access, await asyncio.to_thread(_read_files), about, names, views, proxy)
         self._scheme = "http" if context is None else "https"
         self._runner = web.AppRunner(
             self._application(routes), access_log=None, handle_signals=False, shutdown_timeout=1.0
@@ -262,11 +270,20 @@ class PageServer:
             Refused: it comes from one, or its Host header is not a name of this machine.
         """
         host, origin = request.headers.get("Host"), request.headers.get(ORIGIN)
-        check_names(host, origin, self._names)
-        is_ours = origin == f"{self._scheme}://{host}"
-        if request.method != METH_GET and not is_ours:
+        mend = "behind a proxy, set [page] url to the address that browsers open"
+        try:
+            check_names(host, origin, self._names)
+        except Refused as error:
+            raise Refused(error.what, why=error.why, mend=f"{error.mend}; {mend}") from None
+        # A foreign page cannot set this header: that needs a preflight request, which is refused here.
+        scheme = "https" if request.headers.get("X-Forwarded-Proto") == "https" else self._scheme
+        own = f"{scheme}://{host}"
+        expected = self._proxy.origin or own
+        if request.method != METH_GET and origin not in (own, expected):
             raise Refused(
-                "only the web UI itself may make changes", why=f"the request comes from {origin or 'no page'!r:.80}"
+                "only the web UI itself may make changes",
+                why=f"the request comes from {origin or 'no page'!r:.80}, but the web UI is at {expected!r:.80}",
+                mend=mend,
             )
         fetch_site = request.headers.get("Sec-Fetch-Site", "none")
         if request.path != "/" and fetch_site not in ("same-origin", "none"):
@@ -275,6 +292,9 @@ class PageServer:
     async def _answer(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if request.path in _PUBLIC or request.path.startswith(("/static/", "/docs/")):
             return await handler(request)
+        if request.match_info.http_exception and request.path.endswith("/"):
+            mend = "a proxy must remove its sub-path: end nginx's proxy_pass with a slash, or use Caddy's handle_path"
+            return _error(404, f"the web UI has no page {request.path!r:.80}", mend=mend)
         session = self._session(request)
         if session is None:
             mend = "run `atoll ui`, or sign in with an admin's key"
@@ -285,20 +305,36 @@ class PageServer:
             raise Refused(
                 "only admins may do this",
                 why=f"you are signed in as a {role}",
-                mend="sign out, then sign in with an admin's key",
+                mend=f"{'press Use a key' if session.person else 'sign out'}, then sign in with an admin's key",
             )
         request[SESSION] = session
         if request.path == "/events":
             return await handler(request)
         if request.method == METH_GET:
             return await self._answers.answer(request, handler)
+        if session.person:
+            _log.info("%.80r (%s) asks the web UI for %s %.200r", *session.person, request.method, request.path)
         try:
             return await handler(request)
         finally:
             self._answers.expire()
 
     def _session(self, request: web.Request) -> Session | None:
-        return self._access.find(request.cookies.get(self._cookie, ""), _address(request), _now())
+        try:
+            return self._authenticate(request)
+        except Refused:
+            return None  # GET /session tells why
+
+    def _authenticate(self, request: web.Request) -> Session | None:
+        address = _address(request)
+        if session := self._access.find(request.cookies.get(self._cookie, ""), address, _now()):
+            return session
+        person = self._proxy.person(request, address)
+        return Session(address, _now(), person=person) if person else None
+
+    def _cookie_path(self, request: web.Request) -> str:
+        """Keeps the cookie from the other applications behind a proxy."""
+        return self._proxy.path if request.headers[ORIGIN] == self._proxy.origin else "/"
 
     async def _file(self, request: web.Request) -> web.StreamResponse:
         file = self._files.get(request.match_info.get("file", "index.html"))
@@ -315,11 +351,15 @@ class PageServer:
 
     # --- sessions --------------------------------------------------------------------------------
     async def _show_session(self, request: web.Request) -> web.Response:
-        session = self._session(request)
+        try:
+            session = self._authenticate(request)
+        except Refused as error:
+            return answer({"signed_in": False, "refusal": error_body(error)["error"]})
         if session is None or (role := self._access.role(session)) is None:
             return answer({"signed_in": False})
         views = [view for view in self._views if may_use(role, view.role)]
-        return answer({"signed_in": True, "is_local": session.is_local, "role": role, "views": views, **self._about})
+        about = {**self._about, "person": session.person[0]} if session.person else self._about
+        return answer({"signed_in": True, "is_local": session.is_local, "role": role, "views": views, **about})
 
     async def _challenge(self, _: web.Request) -> web.Response:
         return answer({"challenge": self._access.make_challenge(_now())})
@@ -344,14 +384,15 @@ class PageServer:
             max_age=int(SESSION_S),
             httponly=True,
             samesite="Strict",
-            secure=self._scheme == "https",
+            secure=request.headers[ORIGIN].startswith("https:"),
+            path=self._cookie_path(request),
         )
         return response
 
     async def _sign_out(self, request: web.Request) -> web.Response:
         self._access.end(request.cookies.get(self._cookie, ""))
         response = answer({})
-        response.del_cookie(self._cookie)
+        response.del_cookie(self._cookie, path=self._cookie_path(request))
         return response
 
 

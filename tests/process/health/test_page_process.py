@@ -266,7 +266,7 @@ async def test_a_late_answer_does_not_replace_a_newer_one(browser: Chromium, pag
         """import("/static/connection.js").then(async ({ connect }) => {
           const [shown, answers, real] = [[], [], fetch];
           window.EventSource = class { addEventListener() {} close() {} };
-          window.fetch = (path, more) => (path === "/x" ? new Promise((give) => answers.push(give)) : real(path, more));
+          window.fetch = (path, more) => (path === "x" ? new Promise((give) => answers.push(give)) : real(path, more));
           const connection = connect({});
           connection.follow("/x", ({ number }) => shown.push(number));
           connection.refreshAll();

@@ -15,9 +15,12 @@ export class SiteError extends Error {
 
 const silent = () => new SiteError(0, { what: "The site does not answer", why: "", mend: "" });
 
+/** A proxy may show the page under a sub-path. */
+const relative = (path) => path.replace(/^\//, "");
+
 function send(method, path, body, timeoutMs = ANSWER_MS, sending = new AbortController()) {
   setTimeout(() => sending.abort(), timeoutMs);
-  return fetch(path, {
+  return fetch(relative(path), {
     method,
     headers: body === undefined ? {} : { "Content-Type": "application/json" },
     body: body === undefined ? undefined : JSON.stringify(body),
@@ -28,7 +31,10 @@ function send(method, path, body, timeoutMs = ANSWER_MS, sending = new AbortCont
 async function answerOf(response) {
   const answer = await response.json().catch(() => ({}));
   if (response.ok && !answer.error) return answer;
-  throw new SiteError(response.status, answer.error ?? { what: response.statusText, why: "", mend: "" });
+  if (answer.error) throw new SiteError(response.status, answer.error);
+  if ([502, 503, 504].includes(response.status)) throw silent(); // a proxy answers in the site's place
+  const mend = response.status === 413 ? "Raise the proxy's limit on uploads (client_max_body_size in nginx)" : "";
+  throw new SiteError(response.status, { what: `The request failed with status ${response.status}`, why: response.statusText, mend });
 }
 
 export const request = async (method, path, body, timeoutMs) => answerOf(await send(method, path, body, timeoutMs));
@@ -40,7 +46,7 @@ export const upload = (path, file, sent) =>
     sending.upload.onprogress = (event) => sent(event.loaded);
     sending.onload = () => resolve(answerOf(new Response(sending.responseText, { status: sending.status })));
     sending.onerror = () => reject(new SiteError(0, { what: `${file.name} was not sent`, why: "The site does not answer, or the file cannot be read", mend: "" }));
-    sending.open("PUT", path);
+    sending.open("PUT", relative(path));
     sending.send(file);
   });
 
@@ -66,7 +72,7 @@ export function connect({ told, signedOut }) {
   function listen() {
     clearTimeout(retry);
     if (source || document.hidden) return;
-    source = new EventSource("/events");
+    source = new EventSource("events");
     source.onopen = () => {
       heard();
       told(true);

@@ -52,7 +52,7 @@ export function mount(root, site) {
   const tabs = [count("What left"), count("Refused"), count("Unanswered"), count("Relayed")];
   const field = (control, title) => element("span", { class: "choose" }, element("label", { for: control.id }, title), control);
   const save = element("button", { type: "button", onclick: () => told && (relayed.element.hidden ? saveFlows : saveRelayed)(told, whose || "all-sites") }, "Table as CSV");
-  const saveLog = element("a", { class: "button for-admins", href: "/data/flows/export", download: "" }, "Whole log");
+  const saveLog = element("a", { class: "button for-admins", href: "data/flows/export", download: "" }, "Whole log");
   const cut = element("p", { class: "hint" });
   const details = element("details", { class: "long", ontoggle: () => fillTable() }, element("summary", {}, "Table"), flows.element, cut);
   const left = element(

@@ -72,7 +72,7 @@ export function trial(site, name) {
     try {
       const { body, headers } = await read();
       const place = label.value.trim();
-      const response = await fetch(`/data/model/ask?${query()}`, {
+      const response = await fetch(`data/model/ask?${query()}`, {
         method: "POST",
         body,
         headers: { ...headers, ...(place ? { "Atoll-Residency": place } : {}) },

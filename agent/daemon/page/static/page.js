@@ -60,8 +60,11 @@ async function begin() {
     setTimeout(begin, RETRY_MS);
     return undefined;
   }
-  return session.signed_in ? open() : askForKey();
+  return session.signed_in ? open() : askForKey(refusalOf(session));
 }
+
+/** Why the account that a proxy has named is not signed in. */
+const refusalOf = ({ refusal }) => refusal && new SiteError(403, refusal);
 
 /** What a sign-in needs; `done` is called once somebody is signed in. */
 function signInForm(problem, done) {
@@ -91,7 +94,7 @@ function askForKey(problem) {
     element(
       "section",
       { class: "sign-in" },
-      element("img", { src: "/static/icon.svg", alt: "", width: "40", height: "40" }),
+      element("img", { src: "static/icon.svg", alt: "", width: "40", height: "40" }),
       element("h1", {}, "Sign in to Atoll"),
       signInForm(problem, begin),
     ),
@@ -110,7 +113,8 @@ async function open() {
   views = await Promise.all(session.views.map(loadView));
   top.hidden = false;
   document.body.dataset.role = session.role;
-  setText(document.getElementById("whereabouts"), `${ROLES[session.role]}at ${session.name}`);
+  setText(document.getElementById("whereabouts"), `${session.person ? `${session.person}, ` : ""}${ROLES[session.role]}at ${session.name}`);
+  setText(document.getElementById("sign-out"), session.person ? "Use a key" : "Sign out"); // only the proxy can end its session
   navigation.replaceChildren(...views.map(({ name, title }) => element("a", { href: `#/${name}` }, title)));
   connection = connect({ told: tellConnection, signedOut: signInAgain });
   navigate();
@@ -132,7 +136,7 @@ function signInAgain() {
   const done = async () => {
     const now = await request("GET", "/session");
     if (!now.signed_in) return;
-    if (now.role !== session.role) {
+    if (now.role !== session.role || now.person !== session.person) {
       location.reload(); // the views were made for the other role
       return;
     }

@@ -269,7 +269,7 @@ function drawResult(place, job) {
   place.dataset.key = key;
   if (![...ENDED, "resting"].includes(job.state) || !job.round) return place.replaceChildren();
   const link = (part, text) =>
-    element("li", { class: "for-admins" }, element("a", { href: `/data/job/result/${part}?job=${encodeURIComponent(job.id)}`, download: "" }, text));
+    element("li", { class: "for-admins" }, element("a", { href: `data/job/result/${part}?job=${encodeURIComponent(job.id)}`, download: "" }, text));
   return place.replaceChildren(
     element("h3", {}, "Result"),
     element("p", {}, job.final ? `${measured(job.final.metrics, job.mean_over_sites)} on ${number(job.final.held_out)} samples held out` : "It was not evaluated."),

@@ -30,7 +30,7 @@ export function project([latitude, longitude]) {
 
 /** The outline as {background, countries}; it is part of the page and comes from no other server. */
 export async function readWorld() {
-  const world = await (await fetch("/static/world.json")).json();
+  const world = await (await fetch("static/world.json")).json();
   const draw = (lines, end) => lines.map((line) => path(line) + end).join("");
   const background = svg(
     "g",

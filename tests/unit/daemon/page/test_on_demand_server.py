@@ -3,6 +3,7 @@
 import socket
 import ssl
 from collections.abc import AsyncIterator
+from dataclasses import asdict
 from types import SimpleNamespace
 
 import aiohttp
@@ -11,6 +12,7 @@ import pytest_asyncio
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from agent.config.settings import PagePart
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.page.access import sign_in_text
 from agent.daemon.page.on_demand_server import AdminPage
@@ -38,7 +40,7 @@ async def store(tmp_path) -> AsyncIterator[Store]:
 def made(folder, store: Store, *, port: int, is_local: bool = True, admin_routes=()) -> AdminPage:
     chain, key = certificate(folder)
     settings = SimpleNamespace(
-        page=SimpleNamespace(is_local=is_local, host=HOST, port=port, places_by_name={}),
+        page=SimpleNamespace(**asdict(PagePart(HOST, port)), is_local=is_local, places_by_name={}),
         listen=SimpleNamespace(http_certificate=chain, http_key=key, http_names=()),
         identity_dir=folder,
     )

@@ -200,13 +200,11 @@ async def test_the_page_has_its_files_and_a_strict_policy(tmp_path, monkeypatch)
         assert policy.startswith("default-src 'self';")
         assert "unsafe" not in policy
         assert "style=" not in text
-        paths = re.findall(r'(?:src|href)="(/[^"]+)"', text)
+        paths = re.findall(r'(?:src|href)="(static/[^"]+)"', text)
         for path in paths:
-            assert (await browser.get(path)).status == 200, path
-        assert {f"/static/{path.name}" for path in server.STATIC.iterdir() if path.suffix in (".css", ".js")} <= {
-            *paths
-        }
-        assert next(path for path in paths if path.endswith(".css")) == "/static/style.css", "the others override it"
+            assert (await browser.get(f"/{path}")).status == 200, path
+        assert {f"static/{path.name}" for path in server.STATIC.iterdir() if path.suffix in (".css", ".js")} <= {*paths}
+        assert next(path for path in paths if path.endswith(".css")) == "static/style.css", "the others override it"
         script = await browser.get("/static/page.js")
         assert script.headers["Content-Type"] == "text/javascript; charset=utf-8"
         again = await browser.get("/static/page.js", headers={"If-None-Match": script.headers["ETag"]})
