@@ -65,6 +65,9 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
     async def status() -> Json:
         return {"jobs": await jobs.jobs(JOBS_AGE_S)}
 
+    async def dataset_names(arguments: object, by: str) -> Json:  # noqa: ARG001 - all members may know
+        return {"names": sorted(datasets)}
+
     return JobsFeature(
         views=VIEWS,
         routes=[
@@ -78,7 +81,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *statistics.routes(),
             *privacy.routes(),
         ],
-        member_questions={QUESTION: reviews.answer, ACCOUNT_QUESTION: privacy.answer},
+        member_questions={QUESTION: reviews.answer, ACCOUNT_QUESTION: privacy.answer, "dataset-names": dataset_names},
         checks=[lambda: _checks(core)],
         slow_checks=[lambda: [privacy.check()]],
         status=status,

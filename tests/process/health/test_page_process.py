@@ -626,6 +626,39 @@ async def test_nothing_on_the_page_is_a_barrier(browser: Chromium, page: Simulat
     assert await browser.run("document.documentElement.scrollWidth") <= width
 
 
+@pytest.mark.parametrize("view", ["flows", "sites"])
+async def test_a_view_says_that_it_is_loading(browser: Chromium, page: SimulatedPage, view: str) -> None:
+    await page.open("training")
+    await browser.run(
+        "{ const [real, held] = [fetch, new Promise((go) => (window.answer = go))];"
+        "window.fetch = (path, more) => path.startsWith('static') ? real(path) : held.then(() => real(path, more));"
+        f"location.hash = '#/{view}' }}"
+    )
+    await browser.until(f"!!document.querySelector('.{view} svg') && main.innerText.includes('Loading')")
+    assert not await browser.run("/Nothing was sent|are healthy/.test(main.innerText)")
+    await browser.run("answer()")
+    await browser.until("!main.innerText.includes('Loading')")
+
+
+@pytest.mark.parametrize("site_count", [12])
+async def test_a_phone_shows_problems_first_and_whole_tables(browser: Chromium, page: SimulatedPage) -> None:
+    page.sites.rows[-1]["status"] = "dead"
+    await browser.show(360, 1400)
+    await page.open("sites", picture="table")
+    await browser.until("document.querySelector('.in-trouble td').offsetHeight > 0")
+    top = "document.querySelector('{}').offsetTop".format
+    assert await browser.run(f"{top('.in-trouble')} < {top('.site-stage')}")
+    for view in ("sites", "models/model-11", "training/digits-00000001", "flows", "upgrades"):
+        name = view.partition("/")[0]
+        await browser.run(f"location.hash = '#/{view}'")
+        await browser.until(f"!!document.querySelector('.{name}[aria-busy=false] td')")
+        await browser.run(f"document.querySelectorAll('details').forEach(one => one.open = true); {FRAMES}")
+        if folder := os.environ.get("ATOLL_PICTURES"):
+            await browser.picture(Path(folder, f"phone-{name}.png"))
+        cut = "[...document.querySelectorAll('html, .scrolling')].filter(one => one.scrollWidth > one.clientWidth)"
+        assert await browser.run(f"{cut}.map(one => one.ariaLabel)") == [], view
+
+
 async def check_barriers(browser: Chromium, width: int) -> None:
     found = await browser.run(
         "axe.run({resultTypes: ['violations']}).then(({violations}) => violations.map("

@@ -172,7 +172,7 @@ def test_a_signature_is_of_no_use_elsewhere_or_later(sites: list[Daemon], wrong:
 LATE_READS = """
 const send = fetch, held = [];
 window.fetch = async (path, options) => {
-  if (path === "/1/privacy" && !held.isOver) await new Promise((go) => held.push(go));
+  if (path === "1/privacy" && !held.isOver) await new Promise((go) => held.push(go));
   const response = await send(path, options);
   if (options.method === "DELETE") (held.isOver = true), held.forEach((go) => go());
   return response;
@@ -199,7 +199,8 @@ async def test_the_web_ui_plots_each_column(sites: list[Daemon], tmp_path: Path)
             # The site's own key has signed that. Now the browser signs.
             await browser.click("#sign-out")
             await browser.choose_file("#key", sites[0].identity_dir / "admin.key")
-            await browser.click(".datasets [type=submit]")
+            await browser.until("/visits.*paris/.test(document.querySelector('.dataset-names tbody').textContent)")
+            await browser.click(".dataset-names [title=visits]")
             await browser.click("input[name=ward]")
             await browser.press("north, <b>east</b>", "Enter")
             await browser.until("document.querySelectorAll('.bars li').length === 3")

@@ -1,12 +1,15 @@
 // Data sets: the statistics of one over all sites, with a plot for each column. Sites are asked only at a click, because each
 // reads its data and writes to its audit log. Below are the privacy ledgers of this site.
 
+import { requestLines } from "./connection.js";
 import { element, explanation, plural, setFacts, setText, svg, table } from "./elements.js";
 import { ledgerPanel } from "./privacy.js";
 import { shareBar } from "./plots.js";
 
 const HIDDEN = "hidden";
 const NAMED_MAX = 8;
+const ASKED_MAX = 200; // as many sites as the other views list
+const ASKED_TOGETHER = 16;
 const PLOTS_MAX = 120;
 const [WIDTH, HEIGHT, AXIS, SIDE] = [320, 150, 128, 8];
 const DAY_MS = 86_400_000;
@@ -55,9 +58,41 @@ export function mount(root, site) {
     button,
   );
   const ledgers = ledgerPanel(site.name);
-  root.append(element("div", { class: "stack" }, element("section", { class: "panel stack" }, form, state, problem), result, ledgers.element));
+  const names = namesPanel(site, (chosen) => button.disabled || ((name.value = chosen), name.focus(), describe()));
+  root.append(element("div", { class: "stack" }, element("section", { class: "panel stack" }, form, state, problem), result, names, ledgers.element));
   site.onItem((item) => (name.value = item));
   return site.follow("/1/privacy", (answer) => answer && ledgers.update(answer.datasets));
+}
+
+/** The sites' data sets by name. No site reads its data for this. */
+function namesPanel(site, open) {
+  const note = element("p", { class: "hint", role: "status" }, "Asking the sites for their data sets …");
+  const list = table({
+    caption: "Data sets",
+    key: ([name]) => name,
+    open: ([name]) => open(name),
+    columns: [
+      { title: "Data set", value: ([name]) => name },
+      { title: "At", value: ([, sites]) => some(sites.toSorted()) },
+    ],
+  });
+  const panel = element("section", { class: "panel long stack dataset-names" }, list.element, note);
+  async function read() {
+    const all = [...new Set([site.name, ...(await site.get("/data/site-names")).names])];
+    const [waiting, unheard, found] = [all.slice(0, ASKED_MAX), new Set(all), new Map()];
+    while (waiting.length && panel.isConnected) {
+      for (const one of await requestLines("/1/questions/dataset-names", { sites: waiting.splice(0, ASKED_TOGETHER), arguments: "{}" })) {
+        if (!Array.isArray(one.answer?.names)) continue;
+        unheard.delete(one.site);
+        for (const name of one.answer.names) found.set(name, [...(found.get(name) ?? []), one.site]);
+      }
+      list.update([...found], true);
+    }
+    if (unheard.size) return `The data sets of ${some([...unheard])} are not listed. You can enter their names above.`;
+    return found.size ? "" : "No site has a data set. A site's operator adds one with [datasets.NAME].";
+  }
+  read().catch(explanation).then((text) => setText(note, text));
+  return panel;
 }
 
 const parts = (text) => text.split(",").map((one) => one.trim()).filter(Boolean);

@@ -203,7 +203,7 @@ export function table({ caption, columns, key, open, sortBy = 0, empty = "" }) {
   const body = element("tbody");
   const whole = element(
     "table",
-    {},
+    { class: columns.length > 1 ? "cards" : null },
     element("caption", {}, caption),
     element("thead", {}, element("tr", {}, heads)),
     body,
@@ -219,7 +219,7 @@ export function table({ caption, columns, key, open, sortBy = 0, empty = "" }) {
   }
 
   function make(row) {
-    const cells = columns.map((column) => element("td", { class: column.numeric ? "numeric" : null }));
+    const cells = columns.map((column) => element("td", { class: column.numeric ? "numeric" : null, "data-title": column.title }));
     const line = { row, cells, element: element("tr", {}, cells) };
     if (open) {
       line.button = element("button", { type: "button", class: "link", onclick: () => open(line.row) });

@@ -48,7 +48,7 @@ export function mount(root, site) {
   const refused = reasons("What labels and policies refused", "Asked by");
   const failed = reasons("Sent without an answer", "Sent to");
   const relayed = relays();
-  const count = (title) => [title, element("strong", {}, "0")];
+  const count = (title) => [title, element("strong", {}, "–")];
   const tabs = [count("What left"), count("Refused"), count("Unanswered"), count("Relayed")];
   const field = (control, title) => element("span", { class: "choose" }, element("label", { for: control.id }, title), control);
   const save = element("button", { type: "button", onclick: () => told && (relayed.element.hidden ? saveFlows : saveRelayed)(told, whose || "all-sites") }, "Table as CSV");
@@ -204,7 +204,7 @@ function overTime(answer) {
 }
 
 function reasons(title, whoTitle) {
-  const empty = element("p", { class: "hint" }, "None in this period.");
+  const empty = element("p", { class: "empty", hidden: true }, "None in this period.");
   const cut = element("p", { class: "hint" });
   const rows = table({
     caption: title,

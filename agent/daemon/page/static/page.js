@@ -215,9 +215,9 @@ function navigate() {
   for (const one of messages.querySelectorAll(".bad")) one.remove(); // they are about the view before
   const mine = (view = { name, end: null, onItem: null });
   const root = element("div", { class: `view ${name}` }, element("h1", { class: "unseen" }, title));
-  main.replaceChildren(root);
+  main.replaceChildren(root, element("p", { class: "loading", role: "status" }, "Loading …"));
   try {
-    const { site, stop } = siteFor(mine);
+    const { site, stop } = siteFor(mine, root);
     mine.end = stop; // also if the view fails halfway
     const end = mount(root, site);
     mine.end = () => {
@@ -230,22 +230,39 @@ function navigate() {
   }
 }
 
-function siteFor(mine) {
+function siteFor(mine, root) {
   const ends = [];
   const end = (one) => (ends.push(one), one);
+  const unanswered = new Set();
+  /** Marks the view as loading until the returned function is called. */
+  function loading() {
+    const done = () => unanswered.delete(done) && setAttribute(root, "aria-busy", unanswered.size > 0);
+    unanswered.add(done);
+    setAttribute(root, "aria-busy", true);
+    return done;
+  }
+  let latestRead = null; // a view that repeats a read still shows the answer before
   const site = {
     name: session.name,
     signsHere,
     isAdmin,
-    get: (path) => request("GET", path),
+    get(path) {
+      const done = path === latestRead ? undefined : loading();
+      latestRead = path;
+      return request("GET", path).finally(done);
+    },
     async post(path, body = {}) {
       const answer = await request("POST", path, body);
       connection?.refreshAll();
       return answer;
     },
-    follow: (path, handler) => end(connection.follow(path, handler)),
+    follow(path, handler) {
+      const done = loading();
+      const stop = connection.follow(path, (answer, error) => (done(), handler(answer, error)));
+      return end(() => (done(), stop()));
+    },
     ask,
-    askAll,
+    askAll: (...given) => askAll(...given).finally(loading()),
     statistics,
     sign,
     mayReview: () => session.role !== "viewer",

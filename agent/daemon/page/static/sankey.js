@@ -13,12 +13,12 @@ const LETTER = 6.6; // pixels, at most
 const OTHERS = "others";
 
 export function sankey(title) {
-  let [links, show, measure, width] = [[], String, "bytes", 0];
+  let [links, show, measure, width] = [null, String, "bytes", 0];
   const picture = svg("svg", { role: "img", "aria-label": title, class: "sankey" });
   const place = element("div", { class: "drawing" }, picture);
 
   function draw() {
-    if (!width) return;
+    if (!width || !links) return;
     if (!links.length) {
       picture.setAttribute("viewBox", `0 0 ${width} 80`);
       picture.replaceChildren(svg("text", { class: "empty", x: width / 2, y: 44 }, "Nothing was sent in this period"));

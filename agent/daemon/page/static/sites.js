@@ -52,7 +52,7 @@ export function mount(root, site) {
     "div",
     { class: "filters", role: "group", "aria-label": "Show only sites that are" },
     FILTERS.map(([kind, title]) => {
-      const count = element("strong", {}, "0");
+      const count = element("strong", {}, "–");
       const button = element("button", { type: "button", "aria-pressed": "false", onclick: () => showOnly(kind) }, badge(kind, title), count);
       counts.set(kind, { button, count });
       return button;
