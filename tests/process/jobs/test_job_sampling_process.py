@@ -62,8 +62,8 @@ def test_each_round_counts_its_sample_and_a_site_without_data_serves_the_result(
     found = shown(sites[3], job, rounds=6, state="finished")
     assert (found["sites_per_round"], "old" in found["committee"]) == (2, False)
     assert found["final"]["accuracy"] > 0.4
-    ids = {SiteId(bytes.fromhex(one["site"])): one["name"] for row in found["rounds_done"] for one in row["counted"]}
-    assert set(ids.values()) == {"a", "b", "c", "old"}
+    ids = {SiteId(bytes.fromhex(one.get("/1/status")["site"])): one.name for one in sites if one.name != "empty"}
+    assert all(counted(row) <= set(ids.values()) for row in found["rounds_done"])  # a site may never be drawn
     seeded = Job(job, "", "", (), 6, 1, 1, 0.1, 5, 2, 1.0, "", ())
     for row in found["rounds_done"][1:]:  # a site may learn of the job too late for the first
         if row["aggregator"] != "old":
