@@ -36,6 +36,8 @@ CACHED_MAX: Final = 256
 """Labels and rankings that are kept; callers may invent labels, and a ranking takes only tens of microseconds."""
 WATCHED: Final = 2
 """Candidates of a request that get health checks: the site that gets the request, and the site that would take over."""
+RESTART_S: Final = 30.0
+"""For so long, a site that restarts for changed settings is expected to come back with its models."""
 
 _Labels = tuple[tuple[str, ...], tuple[str, ...], tuple[PolicyLabel, ...]]
 """The labels of the model, of the request, and of the policies."""
@@ -75,12 +77,18 @@ class Router:
         self._allowed: dict[_Labels, dict[str, bool]] = {}
         """Whether labels allow a jurisdiction."""
         self._rankings: dict[tuple[bytes, _Labels], _Ranking] = {}
+        self._restarting: dict[SiteId, tuple[RemoteSite, float]] = {}
+        """Sites as they were before they stopped, and until when they are expected back."""
 
     def apply(self, change: ViewChange, now_s: float) -> None:
         """Take a change of the view."""
         if change.groups != self.view.groups:
             self._allowed.clear()
         self._rankings.clear()
+        self._restarting = {site: one for site, one in self._restarting.items() if now_s < one[1]}
+        for site in change.sites_restarting:
+            if (before := self.view.sites.get(site)) is not None and not before.is_draining:
+                self._restarting[site] = before, now_s + RESTART_S
         self.view.apply(change)
         for site in change.sites_gone:
             self._index.remove(site)
@@ -114,6 +122,13 @@ class Router:
     def can_answer(self, request: RoutingRequest, now_s: float) -> bool:
         """Whether any other site may answer."""
         return next(self._eligible(request, set(), now_s), None) is not None
+
+    def expects_server(self, request: RoutingRequest, now_s: float) -> bool:
+        """Whether a site that could have answered the request has just stopped to restart."""
+        return any(
+            now_s < until and not evaluate_remote(self.view, request, remote).removed
+            for remote, until in self._restarting.values()
+        )
 
     def is_served_elsewhere(self, key: bytes) -> bool:
         """Whether any other site serves a model."""

@@ -11,9 +11,11 @@ from dataclasses import replace
 from typing import Any, Final
 
 from agent.foundation.ids import Digest, SiteId
+from agent.membership.member import Member
 from agent.membership.member_addresses import is_hidden
 from agent.site.gateway_view import known_models, local_models, own_state, policies, remote_site, revoked_sites
 from agent.site.site import Site
+from agent.upgrades.settings_state import is_beginning_change
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, RemoteSite, ViewChange
 from agent.wire.membership_records import INVENTORY_ENTRY_BYTES
@@ -151,11 +153,17 @@ class ViewChanges:
         for member in sorted(members):
             before, after = told.get(member), remote_site(site, member)
             if after != before:
+                if before is not None and _is_restarting(site.swim.members().get(member)):
+                    yield _entry("sites_restarting", member)
                 yield from _in_steps(before, after)
                 if after is None:
                     del told[member]
                 else:
                     told[member] = after
+
+
+def _is_restarting(member: Member | None) -> bool:
+    return member is not None and member.record.status != "alive" and is_beginning_change(member.record.settings)
 
 
 def _in_steps(before: RemoteSite | None, after: RemoteSite | None) -> Iterator[_Entry]:

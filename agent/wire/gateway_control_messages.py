@@ -190,6 +190,8 @@ class ViewChange:
     policies_gone: tuple[Name, ...] = ()
     has_more: bool = False
     """Further changes follow at once; a new gateway answers nothing until it has all."""
+    sites_restarting: tuple[Site, ...] = ()
+    """Sites that have just stopped for changed settings, and will be back in seconds."""
 
 
 @dataclass(frozen=True, slots=True)

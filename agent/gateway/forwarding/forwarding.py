@@ -47,7 +47,7 @@ from agent.gateway.forwarding.forwarded_answers import ForwardedAnswers, respons
 from agent.routing.policy_residency_labels import forwarded_label
 from agent.routing.retry_budget import Budget
 from agent.routing.score import Prediction, predict
-from agent.routing.site_eligibility import THROTTLED_S, Eligibility, RoutingRequest
+from agent.routing.site_eligibility import THROTTLED_S, Eligibility, RoutingRequest, evaluate_local
 from agent.routing.site_selection import expected, is_text_better_away
 from agent.serving.error_responses import (
     OK,
@@ -75,6 +75,9 @@ HEDGE_SHARE, HEDGES_SAVED_MAX = 0.05, 5.0
 RETRY_DIGITS_MAX = 6
 BUSY = frozenset({429, 503})
 NOTHING_RAN = frozenset({403, 404})
+HELD_MAX = 256
+"""Requests that wait for a restarting site; more would take the connections that other models need."""
+HELD_LOOK_S = 0.25
 
 Send = Callable[[RoutingRequest, Eligibility], Awaitable[InferenceResponse]]
 
@@ -125,6 +128,7 @@ class Forwarding:
         self._under_way = Counter[tuple[SiteId, bytes]]()
         """Unanswered requests by site and model."""
         self._hedges = Budget(HEDGE_SHARE, HEDGES_SAVED_MAX, HEDGES_SAVED_MAX)
+        self._held = 0
 
     def candidates(self, routing: RoutingRequest) -> list[tuple[Eligibility, Prediction]]:
         """The best few other sites that may answer, the best first."""
@@ -246,7 +250,7 @@ class Forwarding:
     async def try_sites(
         self, routing: RoutingRequest, deadline: float, send: Send, *, may_hedge: bool = True
     ) -> InferenceResponse | AtollError | None:
-        """Send the request to one site after the other until one answers.
+        """Send the request to one site after the other until one answers; wait if the only one is restarting.
 
         Args:
             routing: the request's model and labels.
@@ -262,6 +266,32 @@ class Forwarding:
         """
         self._retries.deposit()
         self._hedges.deposit()
+        while True:
+            outcome = await self._try_each(routing, deadline, send, may_hedge=may_hedge)
+            if isinstance(outcome, InferenceResponse) or not self._may_hold(routing, deadline, outcome):
+                return outcome
+            self._held += 1
+            try:
+                await asyncio.sleep(HELD_LOOK_S)
+            finally:
+                self._held -= 1
+
+    def _may_hold(self, routing: RoutingRequest, deadline: float, failure: AtollError | None) -> bool:
+        """Whether the request should wait, because nobody can answer it until a site has restarted."""
+        state, now_s = self._state, monotonic_s()
+        # The first site of a request knows best where else it can go.
+        if routing.hops or self._held >= HELD_MAX or now_s + 2 * HELD_LOOK_S >= deadline:
+            return False
+        if not state.router.expects_server(routing, now_s):
+            return False
+        if not evaluate_local(state.view, routing, is_worker_up=state.is_up(routing.model.key)).removed:
+            return False
+        is_unreached = isinstance(failure, NotConnected) and not isinstance(failure, NoFreeConnection)
+        return is_unreached or not state.router.can_answer(routing, now_s)
+
+    async def _try_each(
+        self, routing: RoutingRequest, deadline: float, send: Send, *, may_hedge: bool
+    ) -> InferenceResponse | AtollError | None:
         failure: AtollError | None = None
         tried: list[Eligibility] = []
         worked = 0

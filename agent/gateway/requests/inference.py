@@ -172,7 +172,12 @@ class InferenceHandler:
     async def _answer(self, request: InferenceRequest) -> InferenceResponse:
         request, local = self._with_current_version(request)
         if local.removed:
-            return await self.forwarding.run(request)
+            try:
+                return await self.forwarding.run(request)
+            except Unreachable:
+                # This site may have taken the model over while the request waited for a restarting one.
+                if (local := self._local(request.routing)).removed:
+                    raise
         # The code of a model may send a larger body to another model, but only at this site.
         may_leave = len(request.body) <= self._state.limits.request_bytes_max
         if may_leave and self.forwarding.is_better(request.routing, local):

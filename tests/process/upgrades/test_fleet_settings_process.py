@@ -1,11 +1,13 @@
 """Settings from the catalog at real sites: two shops behind routers, a hub that delegates nothing, an older site."""
 
 import socket
+from concurrent.futures import ThreadPoolExecutor
+from threading import Event
 
 import pytest
 from daemon_cluster import PATIENCE, submit_job, wait_for, write_digits
 from nat_networks import NEEDS_ROUTERS, internet
-from network_scenarios import all_meet, answers, push_doubling
+from network_scenarios import all_meet, answers, doubles, push_doubling
 from released_sites import ReleasedSite, released_program
 from rounds_faults import view
 
@@ -156,6 +158,30 @@ def test_a_shop_that_crashes_and_then_cannot_start_with_a_change_goes_back(sites
         sites["hub"].cli("settings", "resume", "port", "--again")
         wait_for(lambda: "would not start" in reasons(sites, "port")["a"], 60, "it fails", [shop])
         assert starts(shop) == before
+
+
+@pytest.mark.prove
+def test_no_request_fails_while_the_only_server_of_a_model_restarts_for_a_setting(sites):
+    hub, shop = sites["hub"], sites["a"]
+    push_doubling(hub, shop)
+    callers, is_over = (hub, sites["b"]), Event()
+    for caller in callers:
+        answers(caller, shop)
+
+    def keep_asking(caller):
+        while not is_over.wait(0.02):
+            assert doubles(caller, shop)
+
+    before = starts(shop)
+    with ThreadPoolExecutor() as pool:
+        asking = pool.map(keep_asking, callers)
+        try:
+            apply(sites, "restart", 'sites = ["a"]\nlisten.grpc_port = 8101')
+            wait_until(sites, "restart", a="ended")
+        finally:
+            is_over.set()
+        list(asking)
+    assert starts(shop) == before + 1
 
 
 @pytest.mark.prove

@@ -313,3 +313,32 @@ async def test_a_request_leaves_home_only_for_a_clear_gain(world: World) -> None
     assert world.forwarding.is_better(IN_DE, home)
     assert not world.forwarding.is_better(replace(IN_DE, hops=1), home), "it came from another site"
     assert not world.forwarding.is_better(RoutingRequest(MODEL, ("FR",)), home), "the label forbids it"
+
+
+def stop_only_server(world, server, *, is_restart=True, local=()) -> None:
+    show(world.state, replace(VIEW, local=local, sites=(server,)))
+    gone = (server.site,)
+    world.state.apply(replace(VIEW, local=(), sites=(), sites_gone=gone, sites_restarting=gone * is_restart))
+
+
+async def test_a_request_waits_for_its_only_server_to_restart(world: World) -> None:
+    stop_only_server(world, remote(1))
+    asking = asyncio.create_task(world.ask())
+    await asyncio.sleep(0)
+    assert not asking.done()
+    show(world.state, replace(VIEW, local=(), sites=(remote(1),)))
+    assert await asking == said(200, b"s1")
+
+
+@pytest.mark.parametrize("case", ["stopped", "abroad", "drained", "overdue", "too many", "served here"])
+async def test_a_request_does_not_wait_in_vain(world: World, monkeypatch, case) -> None:
+    if case == "overdue":
+        monkeypatch.setattr("agent.routing.router.RESTART_S", 0.0)
+    if case == "too many":
+        monkeypatch.setattr(module, "HELD_MAX", 0)
+    monkeypatch.setattr(world.state, "is_up", lambda _: True)
+    server = replace(remote(1, "US" if case == "abroad" else "DE"), is_draining=case == "drained")
+    stop_only_server(world, server, is_restart=case != "stopped", local=VIEW.local * (case == "served here"))
+    asking = asyncio.create_task(world.ask())
+    await asyncio.sleep(0)
+    assert asking.result() is None
