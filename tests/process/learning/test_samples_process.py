@@ -270,6 +270,8 @@ async def test_a_person_labels_classes_and_boxes_in_the_browser(shop, tmp_path):
                 {"label": "dog", "box": pytest.approx([64, 36, 192, 108], abs=1)},
             ]
             await browser.show(390, 800, is_dark=True)
+            await keys("n")
+            await browser.run("document.querySelector('.boxes .selected').style.left = '99%'")  # its caption sticks out
             await browser.picture(tmp_path / "phone.png")
             assert await browser.run("document.documentElement.scrollWidth") <= 390
             await keys("f")
