@@ -69,7 +69,7 @@ class AdminTrust:
         named = {key: sorted(one) for key, one in certified.items()}
         found = report(self.trust_log, names, named, policies(site))
         retired = {key.hex() for key in retired_issuers(site)}
-        found["issuers"] = [one | {"is_retired": one["id"] in retired} for one in found["issuers"]]
+        found["issuers"] = [one | {"is_retired": True} if one["id"] in retired else one for one in found["issuers"]]
         mine = self.issuing.issuer
         own = "" if mine is None else mine.hex()
         return {**found, "own_issuer": own, "sites": sorted(sites, key=lambda row: str(row["name"]))}

@@ -45,13 +45,14 @@ def report(
     Returns:
         Keys: height, head, doubt (why it may be older than it was; empty is good), fork (None or
         {height, branches [{number, first, tip, height, is_shown, entries}]}), issuers [{id, site,
-        name, expires_at, certified [name]}], admins [id], admin_names {id: name}, revoked [{id, name, reason, kind}],
-        jurisdictions, groups {name: [jurisdiction]}, law (digest of
+        name, expires_at, certified [name]}], admins [id], admin_names {id: name} (if any has a name),
+        revoked [{id, name, reason, kind}], jurisdictions, groups {name: [jurisdiction]}, law (digest of
         both and of the policies, as audit entries have it), entries [{height, at, by, action, text}].
     """
     reasons = log.reasons()
     removed, revoked_names = _past(log)
     names = {**revoked_names, **names, **log.admin_names()}
+    admin_names = {key.hex(): name for key, name in log.admin_names().items()}
     return {
         "height": log.height,
         "head": log.head.hex(),
@@ -68,7 +69,7 @@ def report(
             for key, one in sorted(log.holders().items())
         ],
         "admins": sorted(key.hex() for key in log.admins()),
-        "admin_names": {key.hex(): name for key, name in log.admin_names().items()},
+        **({"admin_names": admin_names} if admin_names else {}),
         "revoked": [
             {
                 "id": key.hex(),
