@@ -129,7 +129,12 @@ class Rack:
         return found
 
     def trainers_on(self, host: str) -> list[psutil.Process]:
-        return [one for one in self.running_on(host) if one.name() == "trainer"]
+        found = []
+        for process in self.running_on(host):
+            with contextlib.suppress(psutil.NoSuchProcess):
+                if process.name() == "trainer":
+                    found.append(process)
+        return found
 
 
 @contextlib.contextmanager

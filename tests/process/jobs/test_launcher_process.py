@@ -208,7 +208,8 @@ def held(rack: Rack, sites: list[Daemon], but: Path | None = None) -> Path:
 
 def wait_until_empty(rack: Rack) -> None:
     wait_for(lambda: not rack.slurm("squeue", "-h") and not [*rack.shared.iterdir()], 30, "the rack holds nothing")
-    assert not [one for node in NODES for one in rack.trainers_on(node)]
+    # Slurm does not wait for a trainer that is killed with its parent, and at its low priority that takes a while.
+    wait_for(lambda: not any(map(rack.trainers_on, NODES)), 10, "the trainers have ended")
 
 
 def state_of_core(site: Daemon, job: str) -> str:
