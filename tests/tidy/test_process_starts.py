@@ -11,6 +11,7 @@ STARTS = re.compile(
 SUPERVISED = {
     "cli/demo/cluster.py": 1,  # the demo's sites
     "daemon/models/child_process.py": 1,  # the gateway and the workers of models
+    "daemon/page/commands.py": 1,  # a command, which converses with the web UI
     "daemon/page/deployment.py": 1,  # a push, which converses with the web UI
     "drivers/hardware/gpu_sensors.py": 1,
     "drivers/launcher/attempt.py": 1,  # the guard, which outlives the agent

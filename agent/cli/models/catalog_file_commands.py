@@ -153,6 +153,7 @@ def rollback(args: argparse.Namespace) -> int:
     if not documents:
         raise NotFound(f"there is no {args.kind} {args.name} here", mend="`atoll get` shows what there is")
     (_, present), *former = documents
+    former = [one for one in former if args.to is not None or not _are_same_settings(one[1], present)]
     if not former:
         raise NotFound(
             f"this site knows no earlier version of {args.kind} {args.name}",
@@ -188,6 +189,14 @@ def rollback(args: argparse.Namespace) -> int:
     else:
         _print_change(key, present, found)
     return 0
+
+
+def _are_same_settings(former: Body, present: Body) -> bool:
+    """Whether only a pause or a new try lies between them. Going back there would let the same settings spread."""
+    if not (isinstance(former, FleetSettings) and isinstance(present, FleetSettings)):
+        return False
+    rollout = replace(former.rollout, attempt=present.rollout.attempt, is_paused=present.rollout.is_paused)
+    return replace(former, rollout=rollout) == present
 
 
 def _to_sign_again(former: Body) -> Body:

@@ -38,6 +38,8 @@ def load_signer(args: argparse.Namespace) -> Ed25519PrivateKey:
     Raises:
         ConfigError: there is none, or it cannot be used.
     """
+    if hasattr(args, "load_signer"):  # the web UI runs the command, and the key is in a browser
+        return cast("Ed25519PrivateKey", args.load_signer())
     path = admin_key_path(args)
     if not path.exists():
         raise ConfigError(

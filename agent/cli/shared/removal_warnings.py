@@ -29,6 +29,9 @@ def warn_first(args: argparse.Namespace, warnings: Sequence[str]) -> None:
 
     It asks nothing: a script that is started at a terminal has that terminal as its input, and would wait for ever.
     """
+    if warnings and hasattr(args, "confirm"):  # the web UI runs the command, and has a person to ask
+        args.confirm(warnings)
+        return
     for text in warnings:
         print(f"atoll: WARNING: {text}", file=sys.stderr)
     if warnings and not (args.yes or args.json) and sys.stdin.isatty():

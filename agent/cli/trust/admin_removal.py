@@ -48,7 +48,8 @@ def remove(args: argparse.Namespace) -> int:
         text = f"when this is imported: {done}; the import needs another admin's key to keep the documents"
         return write_entry(args, entry, text, fields)
     takeover = _takeover(client, known.log, {admin})
-    signer, steps = _other_admin(args, known.log, {admin}), _planned(args, takeover)
+    signer = None if args.dry_run else _other_admin(args, known.log, {admin})
+    steps = _planned(args, takeover)
     if args.dry_run:
         text = f"admin {admin.hex()[:8]} has signed {len(steps)} documents; nothing was changed"
         return print_result(args, known, text, {**fields, "documents": rows_of(steps)})

@@ -22,8 +22,9 @@ class PageRoute(web.RouteDef):
     """A route that the web UI serves to ``role`` and the roles above it.
 
     The web UI does not serve other routes of the admin API at all, and serves its own other routes to admins only.
-    No route that gives out keys may be a ``PageRoute``. Of the data of applications, only the samples that the site's
-    operator has consented to keep are given out, and only to admins. A camera's picture is for admins.
+    No route that gives out stored keys may be a ``PageRoute``; a new token is shown once, to the admin who creates it.
+    Of the data of applications, only the samples that the site's operator has consented to keep are given out, and
+    only to admins. A camera's picture is for admins.
     """
 
     role: Role
@@ -47,3 +48,5 @@ class View:
     """The lowest role that is offered the view. This protects no data; the roles of its routes do."""
     position: int = 100
     """Views with lower positions come first."""
+    group: str = "Fleet"
+    """The heading above it. Groups are in the order of their first views."""

@@ -64,7 +64,7 @@ def in_short(waves: Sequence[Sequence[Json]]) -> list[Counter[str]]:
 
 def by_attention(rollout: Json) -> list[str]:
     """The names of a rollout's sites: failed ones first, then late ones and those on trial."""
-    late, order = set(rollout["late"]), {"failed": 0, "alone": 0, "trying": 2}
+    late, order = set(rollout["late"]), {"failed": 0, "alone": 0, "refuses": 1, "trying": 2}
     sites = [site for wave in rollout["waves"] for site in wave]
     sites.sort(key=lambda one: 1 if one["name"] in late else order.get(one["stage"], 3))
     return [one["name"] for one in sites]

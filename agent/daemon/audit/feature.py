@@ -13,7 +13,7 @@ from agent.daemon.core.findings import for_each
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.keystore import SiteKeys
 
-VIEWS = [View("flows", "Data flows", "flows.js", "viewer", position=70)]
+VIEWS = [View("flows", "Data flows", "flows.js", "viewer", position=70, group="Security")]
 
 
 @dataclass(kw_only=True, eq=False, repr=False)

@@ -1,6 +1,7 @@
 """Wires the settings from the catalog."""
 
 from agent.config.stored_documents import StoredDocuments
+from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
 from agent.daemon.fleet_settings.health import SiteHealth
@@ -8,6 +9,8 @@ from agent.daemon.fleet_settings.status import LABELS_QUESTION, AdminSettings
 from agent.daemon.fleet_settings.trials import SettingsTrials
 from agent.daemon.models.serving_supervisor import GatewayProcess
 from agent.wire.catalog_documents import FleetSettings
+
+VIEWS = [View("settings", "Settings", "fleet_settings.js", position=75)]
 
 
 def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayProcess) -> Feature:
@@ -19,6 +22,7 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     trials.protect()
     remedy = "an admin changes the document, or the operator here [fleet]: atoll settings status"
     return Feature(
+        views=VIEWS,
         routes=admin.routes(),
         questions={"settings-origins": admin.origins},
         member_questions={"settings-reasons": admin.own_reasons, LABELS_QUESTION: admin.own_labels},

@@ -9,16 +9,27 @@ from aiohttp import web
 
 from agent.catalog.deployment_site_matching import place_of
 from agent.catalog.rollout import RolloutPeer
-from agent.catalog.settings_documents import attempt_id, selects_labels, selects_place, unmatched, unmatched_places
+from agent.catalog.settings_documents import (
+    attempt_id,
+    selects_labels,
+    selects_place,
+    unmatched,
+    unmatched_places,
+    values_of,
+)
 from agent.config.layers import overridden
 from agent.config.origins import with_origins
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
+from agent.daemon.api.roles import PageRoute
+from agent.daemon.api.site_listing import LISTED_MAX, by_attention, shortened
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.site_names import NAMED_MAX
 from agent.daemon.core.wave_report import own_progress, wave_report
 from agent.daemon.fleet_settings.trials import SettingsTrials, stage_word
-from agent.foundation.errors import AtollError
+from agent.foundation.errors import AtollError, Malformed
 from agent.foundation.secret_redaction import redacted
+from agent.identity.admin_names import admin_title
 from agent.upgrades.settings_rollout import SiteView, order_of, peers_of
 from agent.upgrades.settings_state import reported
 from agent.wire.catalog_documents import FleetSettings
@@ -98,6 +109,22 @@ class AdminSettings:
                 row["warnings"] = await self._warnings(body, view, told) if body.is_active else []
         if has_reasons:
             await self._add_reasons(found)
+        return found
+
+    async def overview(self, name: str, find: str) -> list[Json]:
+        """The rollouts for the web UI, ``shortened``, with the further keys values, selects, priority and author.
+
+        Sites are listed only if a document is named, and only those whose names contain ``find``.
+        """
+        view, found = self._trials.view(), []
+        for document, body in view.documents:
+            if name in ("", body.name):
+                rollout = self._rollout(body, view)
+                listed = [one for one in by_attention(rollout) if find in one][:LISTED_MAX] if name else []
+                author = admin_title(document.author, self._core.site.trust.admin_names())
+                signed = {"author": author, "is_signed": document.author in view.admins}
+                found.append(shortened(rollout, listed) | _content(body) | signed)
+        await self._add_reasons(found)
         return found
 
     def _rollout(self, body: FleetSettings, view: SiteView) -> Json:
@@ -203,7 +230,24 @@ class AdminSettings:
             )
             return answer({"documents": found})
 
-        return [web.get("/1/settings", show), web.get("/1/settings/rollouts", rollouts)]
+        async def overview(request: web.Request) -> web.Response:
+            query = request.query
+            return answer({"documents": await self.overview(query.get("name", ""), query.get("find", ""))})
+
+        return [
+            web.get("/1/settings", show),
+            web.get("/1/settings/rollouts", rollouts),
+            PageRoute("admin", web.get("/1/settings/overview", overview)),
+        ]
+
+
+def _content(body: FleetSettings) -> Json:
+    values: Json = {}
+    with suppress(Malformed):  # the sites refuse such a document, and say why
+        values = values_of(body)
+    lists = {key: list(getattr(body, key)) for key in ("sites", "regions", "tiers", "jurisdictions", "labels")}
+    selects = {key: one[:NAMED_MAX] + ["…"] * (len(one) > NAMED_MAX) for key, one in lists.items() if one}
+    return {"values": values, "selects": selects, "priority": body.priority}
 
 
 def _details(told: RolloutProgress) -> Json:

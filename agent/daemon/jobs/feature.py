@@ -26,9 +26,9 @@ from agent.drivers.database.audit_log import AuditLog
 JOBS_AGE_S = 10.0
 """A site that does not follow a job reads it at most this often, because monitoring may poll every site."""
 VIEWS = [
-    View("datasets", "Data sets", "datasets.js", position=40),
-    View("training", "Training", "training.js", "viewer", position=50),
-    View("code", "Code", "code.js", "viewer", position=60),
+    View("datasets", "Data sets", "datasets.js", position=40, group="Train"),
+    View("training", "Training", "training.js", "viewer", position=50, group="Train"),
+    View("code", "Code", "code.js", "viewer", position=60, group="Security"),
 ]
 
 

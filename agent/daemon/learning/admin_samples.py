@@ -13,7 +13,7 @@ from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
 from agent.site.site_events_and_effects import Reconfigured
 
-LABEL_VIEW = View("label", "Label", "label.js", position=45)
+LABEL_VIEW = View("label", "Label", "label.js", position=45, group="Train")
 
 
 class AdminSamples:

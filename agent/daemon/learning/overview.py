@@ -25,7 +25,7 @@ from agent.foundation.errors import AtollError
 from agent.wire.membership_records import Comparison
 
 QUESTION = "learning"
-VIEW = View("learning", "Learning", "learning.js", "viewer", position=52)
+VIEW = View("learning", "Learning", "learning.js", "viewer", position=52, group="Train")
 ASKED_AT_ONCE = 16
 WAIT_S = 5.0
 """An operator is waiting; a site that answers later is shown the next time."""

@@ -13,6 +13,7 @@ from aiohttp import web
 
 from agent.config.settings import ListenPart
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.findings import Finding, problem_if
 from agent.daemon.core.listen_checks import host_port
 from agent.drivers.database.sqlite_utils_light_import import Database
@@ -189,7 +190,7 @@ class AdminApplications:
             return answer(await self.revoke(_name(await read_object(request, {"name"}))))
 
         return [
-            web.get("/1/applications/tokens", show),
+            PageRoute("admin", web.get("/1/applications/tokens", show)),
             web.post("/1/applications/tokens", create),
             web.post("/1/applications/revoke", revoke),
         ]

@@ -27,7 +27,7 @@ from agent.drivers.system.clock import monotonic_s
 from agent.site.gateway_view_changes import ViewChanges
 from agent.wire.gateway_settings import GatewaySettings
 
-VIEWS = [View("models", "Models", "models.js", "viewer", position=20)]
+VIEWS = [View("models", "Models", "models.js", "viewer", position=20, group="Serve")]
 
 GATEWAY_CHECK_S = 20.0
 """How often a starting gateway is checked; one that has failed is reported, and started again and again."""

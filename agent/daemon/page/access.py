@@ -55,6 +55,13 @@ class Session:
         """Whether it began with a link that allows changes, which only users of the admin socket get."""
         return not self.admin and self.person is None
 
+    @property
+    def title(self) -> str:
+        """Who it is, for the log."""
+        if self.person:
+            return f"the account {self.person[0]!r:.80}"
+        return f"{'the operator' if self.is_local else f'the key {short(self.admin)}'} at {self.address:.200}"
+
 
 @dataclass(frozen=True, slots=True)
 class KeptSession:

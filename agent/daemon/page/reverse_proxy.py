@@ -47,7 +47,7 @@ class ReverseProxy:
                 why=f"it sent no {settings.user_header}",
                 mend="have the proxy set this header, or correct [page] user_header",
             )
-        groups = {one.strip() for one in listed.split(",")}
+        groups = {one.strip(" \t") for one in listed.split(",")}  # other white space is part of a group's name
         role: Role
         for role in reversed(get_args(Role)):
             if any(f"{group}={role}" in settings.roles for group in groups):
@@ -57,6 +57,16 @@ class ReverseProxy:
             why=f"its groups in {settings.groups_header} are {listed!r:.200}",
             mend="have one of them added to [page] roles",
         )
+
+    def account(self, request: web.Request, address: str) -> str:
+        """The name that the proxy vouches for, with or without a role; empty if there is none."""
+        if not self._settings.proxies or not address:
+            return ""
+        try:
+            self._check_sender(address, request.get_extra_info("sockname", ("",))[0])
+            return _header(request, self._settings.user_header)
+        except Refused:
+            return ""
 
     def _check_sender(self, address: str, own_host: str) -> None:
         host, _, account_id = address.partition(" user ")

@@ -83,6 +83,8 @@ HEADERS = {
 SESSION: web.RequestKey[Session] = web.RequestKey("session", Session)
 _LINKS = {".css": "stylesheet", ".js": "modulepreload"}
 """The page names all modules, so that a browser fetches them at once and not one import after the other."""
+_REPEATED = ("challenge", "log", "report", "waiting")
+"""Questions that only read, and that the page repeats every few seconds; they would fill the log."""
 _PUBLIC = ("/", "/session", "/session/challenge")
 
 _log = logging.getLogger("atoll.page")
@@ -312,8 +314,11 @@ class PageServer:
             return await handler(request)
         if request.method == METH_GET:
             return await self._answers.answer(request, handler)
-        if session.person:
-            _log.info("%.80r (%s) asks the web UI for %s %.200r", *session.person, request.method, request.path)
+        if account := self._proxy.account(request, _address(request)):
+            # The path of a reply holds the id of its command, which only one browser may know.
+            path = "/commands" if request.path.startswith("/commands/") else request.path
+            if request.match_info.get("question") not in _REPEATED:
+                _log.info("%.80r (%s) asks the web UI for %s %.200r", account, role, request.method, path)
         try:
             return await handler(request)
         finally:
@@ -327,10 +332,15 @@ class PageServer:
 
     def _authenticate(self, request: web.Request) -> Session | None:
         address = _address(request)
-        if session := self._access.find(request.cookies.get(self._cookie, ""), address, _now()):
+        if session := self._access.find(request.cookies.get(self._cookie, ""), self._holder(request), _now()):
             return session
         person = self._proxy.person(request, address)
         return Session(address, _now(), person=person) if person else None
+
+    def _holder(self, request: web.Request) -> str:
+        """To whom a cookie is bound. Everybody behind a proxy has its address, so there the account counts too."""
+        account = self._proxy.account(request, address := _address(request))
+        return f"{address} account {account!r}" if account else address
 
     def _cookie_path(self, request: web.Request) -> str:
         """Keeps the cookie from the other applications behind a proxy."""
@@ -365,7 +375,7 @@ class PageServer:
         return answer({"challenge": self._access.make_challenge(_now())})
 
     async def _sign_in(self, request: web.Request) -> web.Response:
-        body, address = await read_object(request), _address(request)
+        body, address = await read_object(request), self._holder(request)
         if "link" in body:
             secret = self._access.open_link(_text(body, "link"), address, _now())
         else:

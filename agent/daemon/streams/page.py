@@ -28,7 +28,7 @@ from agent.daemon.core.site_names import name_of
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, NotFound, Unreachable
 
-VIEW: Final = View("streams", "Streams", "streams.js", "viewer", position=25)
+VIEW: Final = View("streams", "Streams", "streams.js", "viewer", position=25, group="Serve")
 ASKED_AT_ONCE: Final = 8
 ANSWER_S: Final = 8.0
 """A site that takes longer is named as missing, so that it does not hold up the others."""

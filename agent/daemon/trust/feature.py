@@ -7,6 +7,7 @@ from random import SystemRandom
 
 from agent.config.proxy_settings import proxy_of
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check, Finding
 from agent.daemon.trust import only_admin_key, removed_key_checks
@@ -20,6 +21,8 @@ from agent.drivers.mesh.server import MeshServer
 from agent.identity.certificates import key_id
 from agent.identity.expired_certificate_instructions import join_commands
 from agent.wire.mesh_calls import Introduction
+
+VIEWS = [View("people", "People and keys", "people.js", position=95, group="Security")]
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -80,6 +83,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         return {"certificate": renewing.summary(), "trust": admin.summary()}
 
     return TrustFeature(
+        views=VIEWS,
         routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *SiteDependents(site, core.mesh).routes()],
         questions={"token": joining.token_for_admin, "renew": renewing.renew_for_admin},
         calls=[issuing.wrap],

@@ -8,6 +8,7 @@ from aiohttp import web
 
 from agent.daemon.api.http_server import read_base64_list
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.state_machine_driver import Driver
@@ -181,7 +182,7 @@ class AdminTrust:
             return answer({"request": base64.b64encode(packed).decode()})
 
         return [
-            web.get("/1/trust", show),
+            PageRoute("admin", web.get("/1/trust", show)),
             web.get("/1/trust/entries", entries),
             web.post("/1/trust/entries", submit),
             web.post("/1/trust/issuer-request", issuer_request),

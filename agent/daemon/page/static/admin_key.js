@@ -2,7 +2,7 @@
 
 const SPKI = "302a300506032b6570032100"; // RFC 8410: the fixed part before an Ed25519 public key
 
-let key = null; // {id, secret}
+let key = null; // {id, public, secret}
 
 export const hex = (data) => Array.from(new Uint8Array(data), (byte) => byte.toString(16).padStart(2, "0")).join("");
 const fromHex = (text) => Uint8Array.from(text.match(/../g), (pair) => parseInt(pair, 16));
@@ -23,11 +23,12 @@ export async function readKey(file) {
   const { x } = await crypto.subtle.exportKey("jwk", readable);
   const open = fromBase64(x.replaceAll("-", "+").replaceAll("_", "/"));
   const id = hex(await crypto.subtle.digest("SHA-256", fromHex(SPKI + hex(open))));
-  key = { id, secret: await crypto.subtle.importKey("pkcs8", data, "Ed25519", false, ["sign"]) };
+  key = { id, public: hex(open), secret: await crypto.subtle.importKey("pkcs8", data, "Ed25519", false, ["sign"]) };
   return id;
 }
 
 export const keyId = () => key?.id ?? null;
+export const publicKey = () => key.public;
 
 /** Signs bytes; the result is hexadecimal. */
 export const signBytes = async (data) => hex(await crypto.subtle.sign("Ed25519", key.secret, data));

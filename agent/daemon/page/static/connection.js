@@ -4,6 +4,8 @@ const REFRESH_MS = 45_000; // the site forgets paths that nobody has asked for i
 const RETRY_MS = 3_000;
 const SILENT_MS = 40_000; // the site tells something every 15 s; a lost network tells nothing
 const ANSWER_MS = 60_000;
+const PROXY_REFUSES = 407;
+const STREAM_MS = 3_600_000; // longer than the site lets a command run
 
 /** A failure as the site tells it: what happened, why, and how to mend it. */
 export class SiteError extends Error {
@@ -25,13 +27,18 @@ function send(method, path, body, timeoutMs = ANSWER_MS, sending = new AbortCont
     headers: body === undefined ? {} : { "Content-Type": "application/json" },
     body: body === undefined ? undefined : JSON.stringify(body),
     signal: sending.signal,
+    redirect: "manual", // the site never redirects; a proxy does, to its sign-in
   }).catch(() => Promise.reject(silent()));
 }
 
 async function answerOf(response) {
-  const answer = await response.json().catch(() => ({}));
-  if (response.ok && !answer.error) return answer;
-  if (answer.error) throw new SiteError(response.status, answer.error);
+  const answer = await response.json().catch(() => null);
+  if (answer?.error?.what) throw new SiteError(response.status, answer.error);
+  if (response.ok && answer) return answer;
+  if (response.ok && response.headers.get("Content-Type")?.includes("json")) throw silent(); // it was cut off
+  if (response.ok || response.type === "opaqueredirect" || [401, 403].includes(response.status)) {
+    throw new SiteError(PROXY_REFUSES, { what: "The proxy did not pass the request on", why: "Your session there may have ended", mend: "Reload the page to sign in again" });
+  }
   if ([502, 503, 504].includes(response.status)) throw silent(); // a proxy answers in the site's place
   const mend = response.status === 413 ? "Raise the proxy's limit on uploads (client_max_body_size in nginx)" : "";
   throw new SiteError(response.status, { what: `The request failed with status ${response.status}`, why: response.statusText, mend });
@@ -50,16 +57,39 @@ export const upload = (path, file, sent) =>
     sending.send(file);
   });
 
+const hasLines = (response) => response.ok && response.headers.get("Content-Type") === "application/x-ndjson";
+
 /** A POST whose answer has an object in each line. */
 export async function requestLines(path, body) {
   const response = await send("POST", path, body);
-  if (!response.ok) return answerOf(response);
+  if (!hasLines(response)) return answerOf(response);
   const text = await response.text().catch(() => Promise.reject(silent()));
   return text.split("\n").filter(Boolean).map((line) => JSON.parse(line));
 }
 
+/** The same, but yields each object as it arrives. The lines just end if the connection is lost or `signal` aborts. */
+export async function* streamLines(path, body, signal) {
+  const sending = new AbortController();
+  signal.addEventListener("abort", () => sending.abort());
+  try {
+    const response = await send("POST", path, body, STREAM_MS, sending);
+    if (!hasLines(response)) await answerOf(response);
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+    let rest = "";
+    for (;;) {
+      const { value, done } = await reader.read().catch(() => ({ done: true }));
+      if (done) return;
+      const lines = (rest + value).split("\n");
+      rest = lines.pop();
+      for (const line of lines) if (line) yield JSON.parse(line);
+    }
+  } finally {
+    sending.abort();
+  }
+}
+
 /**
- * Opens the stream. `told(isConnected)` learns whether the site answers, `signedOut()` that the session is over. A hidden
+ * Opens the stream. `told(isConnected, refusal)` learns whether the site answers, `signedOut()` that the session is over. A hidden
  * tab has none: browsers open only six connections to a site, and each stream keeps one.
  */
 export function connect({ told, signedOut }) {
@@ -92,7 +122,7 @@ export function connect({ told, signedOut }) {
     told(false);
     if (source?.readyState === EventSource.CONNECTING) return; // the browser tries again
     pause();
-    const session = await request("GET", "/session").catch(() => null);
+    const session = await request("GET", "/session").catch((error) => void (error.status === PROXY_REFUSES && told(false, error)));
     if (session && !session.signed_in) signedOut();
     else retry = setTimeout(listen, RETRY_MS);
   }

@@ -1,11 +1,11 @@
 // Add a site: accept a machine that waits, or create a join token. Both are questions to the issuers, which only admins may ask.
 
+import { TIERS } from "./actions.js";
 import { keyId } from "./admin_key.js";
 import { badge, day, duration, element, explanation, setText, table } from "./elements.js";
 
 const ASK_EVERY_MS = 5_000;
 const ID_DIGITS = 12;
-const TIERS = ["edge", "regional", "core"];
 const LIFETIMES = [
   [3_600, "1 hour"],
   [86_400, "1 day"],
@@ -36,7 +36,7 @@ export function mount(root, site) {
       { title: "Place", value: placeOf },
     ],
   });
-  const how = element("p", { class: "hint" }, "For many machines, put a key from ", element("code", {}, "atoll enrol key create"), " into their image. Each machine then waits here.");
+  const how = element("p", { class: "hint" }, "For many machines, put a key from ", element("a", { href: "#/people" }, "People and keys"), " into their image. Each machine then waits here.");
   root.append(element("div", { class: "stack" }, problem, waiting.element, tokenForm(site, () => issuers), panel("Enrolment keys", how, keys.element)));
 
   site.follow("/1/enrolment", (answer, error) => {

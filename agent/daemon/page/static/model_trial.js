@@ -77,6 +77,7 @@ export function trial(site, name) {
         body,
         headers: { ...headers, ...(place ? { "Atoll-Residency": place } : {}) },
         signal: asking.signal,
+        redirect: "error", // a proxy's sign-in page is no answer of the model
       });
       const by = response.headers.get("Atoll-Served-By");
       const who = () => `Answered ${by ? `by ${by} ` : ""}in ${took()}`;

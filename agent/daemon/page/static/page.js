@@ -13,6 +13,7 @@
 //                               none answers; goesOn(count) learns how many are done, and ends it by returning false
 //   statistics(asked)           the statistics of {dataset, columns, classes} over all sites; an admin's key signs the request
 //   sign(draft)                 has an admin's key sign the documents of {bodies: [base64]}, and submits them
+//   run(command, names, options, progress)  runs a command of agent/daemon/page/commands.py; progress: see actions.js
 //   mayReview()                 whether the session may read code and sign it
 //   review(digest, isApproved)  signs code with the key of a reviewer or an admin, or withdraws that
 //   item, onItem(handler)       what follows the view's name in the address: #/sites/shop-7
@@ -21,10 +22,10 @@
 //   attempt(action)             runs an async action and tells its failure
 //   confirm(question, answer)   asks before something that is hard to undo
 //   explain(title, ...parts)    a window with a paragraph for each part
-//   open(title, read, isLog)    a window with the text that the async function read() returns
+//   open(title, read)           a window with the text that the async function read() returns
 
-import { fromBase64, keyId, readKey, signBytes } from "./admin_key.js";
-import { SiteError, connect, request, requestLines } from "./connection.js";
+import { fromBase64, keyId, publicKey, readKey, signBytes } from "./admin_key.js";
+import { SiteError, connect, request, requestLines, streamLines } from "./connection.js";
 import { clock, element, explanation, setAttribute, setText } from "./elements.js";
 
 const ROLES = { admin: "", reviewer: "reviewer ", viewer: "read-only " };
@@ -34,6 +35,7 @@ const RETRY_MS = 3_000;
 const main = document.getElementById("main");
 const top = document.getElementById("top");
 const navigation = top.querySelector("nav");
+const menu = document.getElementById("menu");
 const messages = document.getElementById("messages");
 const state = document.getElementById("connection");
 
@@ -109,13 +111,17 @@ async function signIn(file) {
   await request("POST", "/session", { challenge, admin, signature: await signBytes(signed) });
 }
 
+const showSession = ({ person, role, name }) => setText(document.getElementById("whereabouts"), `${person ? `${person}, ` : ""}${ROLES[role]}at ${name}`);
+
 async function open() {
   views = await Promise.all(session.views.map(loadView));
   top.hidden = false;
   document.body.dataset.role = session.role;
-  setText(document.getElementById("whereabouts"), `${session.person ? `${session.person}, ` : ""}${ROLES[session.role]}at ${session.name}`);
+  showSession(session);
   setText(document.getElementById("sign-out"), session.person ? "Use a key" : "Sign out"); // only the proxy can end its session
-  navigation.replaceChildren(...views.map(({ name, title }) => element("a", { href: `#/${name}` }, title)));
+  const links = (group) => session.views.filter((one) => one.group === group).map(({ name, title }) => element("a", { href: `#/${name}` }, title));
+  const groups = [...new Set(session.views.map((one) => one.group))];
+  navigation.replaceChildren(...groups.map((one) => element("div", { role: "group", "aria-label": one }, element("span", { "aria-hidden": "true" }, one), links(one))));
   connection = connect({ told: tellConnection, signedOut: signInAgain });
   navigate();
 }
@@ -152,8 +158,10 @@ function signInAgain() {
 }
 
 /** Below the view, where it moves nothing. */
-function tellConnection(isConnected) {
-  if (isConnected) {
+function tellConnection(isConnected, refusal) {
+  if (refusal) {
+    state.replaceChildren(element("p", { class: "message warning" }, explanation(refusal)));
+  } else if (isConnected) {
     if (state.firstChild) checkPage();
     state.replaceChildren();
   } else if (!state.firstChild) {
@@ -165,6 +173,7 @@ function tellConnection(isConnected) {
 /** A site that was upgraded may answer in a way that this page does not know. */
 async function checkPage() {
   const now = await request("GET", "/session").catch(() => null);
+  if (now?.signed_in && now.name !== session.name) showSession((session = { ...session, name: now.name })); // it was renamed
   if (!now?.signed_in || now.page === session.page) return;
   const load = element("button", { type: "button", onclick: () => location.reload() }, "Load it");
   state.replaceChildren(element("p", { class: "message warning" }, `${session.name} has a new version of this page. `, load));
@@ -203,7 +212,8 @@ function navigate() {
   const { name, item } = address();
   const { title, mount } = views.find((one) => one.name === name);
   document.title = [item, title, session.name, "Atoll"].filter(Boolean).join(" · ");
-  for (const link of navigation.children) {
+  setText(menu, title);
+  for (const link of navigation.querySelectorAll("a")) {
     if (link.getAttribute("href") === `#/${name}`) setAttribute(link, "aria-current", "page");
     else link.removeAttribute("aria-current");
   }
@@ -243,7 +253,9 @@ function siteFor(mine, root) {
   }
   let latestRead = null; // a view that repeats a read still shows the answer before
   const site = {
-    name: session.name,
+    get name() {
+      return session.name;
+    },
     signsHere,
     isAdmin,
     get(path) {
@@ -265,6 +277,7 @@ function siteFor(mine, root) {
     askAll: (...given) => askAll(...given).finally(loading()),
     statistics,
     sign,
+    run,
     mayReview: () => session.role !== "viewer",
     review,
     get item() {
@@ -285,6 +298,8 @@ function siteFor(mine, root) {
   return { site, stop: () => ends.forEach((one) => one()) };
 }
 
+menu.addEventListener("click", () => setAttribute(menu, "aria-expanded", menu.getAttribute("aria-expanded") !== "true"));
+navigation.addEventListener("click", () => setAttribute(menu, "aria-expanded", false));
 window.addEventListener("hashchange", navigate);
 document.querySelector(".skip").addEventListener("click", (event) => {
   event.preventDefault();
@@ -349,6 +364,24 @@ async function sign(draft) {
   if (signsHere()) return request("POST", "/sign", draft);
   await haveKey();
   return signWithKey(draft);
+}
+
+async function run(command, names, options, { print, note, warn, signal }) {
+  let [id, end] = [null, null];
+  const reply = (text) => (signal.throwIfAborted(), request("POST", `/commands/${id}`, { reply: text }));
+  for await (const message of streamLines("/commands", { command, names, options }, signal)) {
+    if ("id" in message) id = message.id;
+    else if ("output" in message) print(message.output);
+    else if ("note" in message) note(message.note);
+    else if ("key" in message) await Promise.resolve(haveKey()).then(() => reply(publicKey()));
+    else if ("sign" in message) await reply(await signBytes(fromBase64(message.sign)));
+    else if ("warnings" in message) await warn(message.warnings).then(() => reply(""));
+    else end = message;
+  }
+  connection?.refreshAll();
+  if (!end) throw new Error(`The connection to ${session.name} ended first, so the change may or may not have been made. Check before you try again`);
+  if (end.error) throw new SiteError(400, end.error);
+  if (end.code) throw new Error("It is not complete; the lines above say what remains");
 }
 
 /** A review is a person's, so it is never signed with the site's own key. */
@@ -427,7 +460,7 @@ function confirm(question, answer, why = "") {
   });
 }
 
-async function openText(title, read, isLog = false) {
+async function openText(title, read) {
   const text = element("pre", { tabindex: "0", "aria-label": title }, "…");
   const dialog = openDialog(
     [element("h2", {}, title), text],
@@ -436,7 +469,6 @@ async function openText(title, read, isLog = false) {
   dialog.classList.add("wide");
   try {
     setText(text, await read());
-    if (isLog) text.scrollTop = text.scrollHeight; // the latest
   } catch (error) {
     text.replaceWith(element("p", { class: "problem" }, explanation(error)));
   }

@@ -14,6 +14,10 @@ const KINDS = {
   accepted: ["good", "found it better"],
   declined: ["off", "not better there"],
   alone: ["warning", "went back alone"],
+  unchanged: ["good", "unchanged"],
+  refuses: ["warning", "refused"],
+  older: ["warning", "too old"],
+  silent: ["off", "without a report"],
   outside: ["off", "not meant"],
 };
 const FAILURES = {
@@ -30,7 +34,7 @@ const CHANGES = [
   ["back", "Go back", "danger"],
 ];
 const LATE_NAMED_MAX = 10;
-const ORDER = ["passed", "ended", "accepted", "trying", "comparing", "declined", "alone", "failed", "stopped", "unable", "waiting"];
+const ORDER = ["passed", "ended", "accepted", "trying", "comparing", "declined", "alone", "failed", "stopped", "unable", "waiting", "unchanged", "refuses", "older", "silent"];
 
 function stateOf(rollout) {
   if (rollout.is_stopped) return ["bad", "failed; the previous version serves"];
@@ -91,7 +95,7 @@ export function waves() {
 
 /** Buttons that keep their places, as a rollout may change its state below a finger: `{element, allow(changes)}`. */
 export function changeButtons(act) {
-  const buttons = CHANGES.map(([change, title, look]) => element("button", { type: "button", class: look, disabled: true, onclick: () => act(change, title) }, title));
+  const buttons = CHANGES.map(([change, title, look]) => element("button", { type: "button", class: look, "data-action": title, disabled: true, onclick: () => act(change, title) }, title));
   return {
     element: element("span", { class: "actions for-admins" }, buttons),
     allow: (changes) => CHANGES.forEach(([change], index) => (buttons[index].disabled = !changes.includes(change))),

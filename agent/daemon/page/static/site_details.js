@@ -1,9 +1,11 @@
-// One site: how it is, what it serves, its log and settings, and the buttons to drain and upgrade it.
+// One site: how it is, what it serves, its log and settings, and the buttons that manage it.
 
+import { actionButton } from "./actions.js";
 import { badge, bytes, day, duration, element, explanation, instant, number, percent, setChildren, setFacts, setText } from "./elements.js";
+import { move, remove, rename, renew, restart } from "./site_actions.js";
+import { openLog } from "./site_log.js";
 import { upgradeSite } from "./upgrade_changes.js";
 
-const LOG_LINES = 100;
 const NO_SENSOR = "not measured";
 const WAYS = { reversed: ": it connects to this site when asked", relayed: ", which cannot decrypt the traffic" };
 
@@ -17,20 +19,24 @@ export function siteDetails(aside, name, site, near) {
   const heading = element("h2", { tabindex: "-1" }, name);
   const state = element("p", { class: "state" });
   const drain = element("button", { type: "button", class: "drain", disabled: true, onclick: changeDrain }, "Drain");
-  const log = element("button", { type: "button", onclick: () => site.open(`Log of ${name}`, readLog, true) }, "Log");
+  const log = element("button", { type: "button", onclick: () => openLog(site, name) }, "Log");
   const settings = element("button", { type: "button", onclick: () => site.open(`Settings of ${name}`, readSettings) }, "Settings");
   const upgrade = element("button", { type: "button", class: "upgrade", disabled: true, onclick: offerUpgrade }, "Upgrade");
+  let latest = null; // the site's row
+  const action = (title, describe, look) => Object.assign(actionButton(title, () => describe(site, latest), title, look), { disabled: true });
+  const changes = [action("Restart", restart), action("Renew", renew), action("Rename", rename), action("Move", move)];
+  const removal = action("Remove", remove, "danger");
+  const asking = [drain, log, settings, ...changes]; // these need the site's answer
   const causes = element("ul", { class: "causes" });
   const facts = element("dl", { class: "facts" });
   const models = element("ul", { class: "models" });
   const history = element("p", {}, element("a", { href: `#/history/${name}/` }, "Requests and load over time"));
   const content = element("div", { class: "site-content", hidden: true }, history, causes, facts, element("h3", {}, "Models"), models);
   let isDraining = false;
-  let version = null;
   aside.replaceChildren(
     element("div", { class: "bar title" }, heading, element("button", { type: "button", class: "quiet", "aria-label": "Close", onclick: () => site.show("") }, "✕")),
     state,
-    element("div", { class: "site-actions for-admins" }, drain, log, settings, upgrade),
+    element("div", { class: "site-actions for-admins" }, drain, log, settings, upgrade, changes, removal),
     content,
   );
   heading.focus({ preventScroll: false });
@@ -38,7 +44,7 @@ export function siteDetails(aside, name, site, near) {
   function changeDrain() {
     return site.attempt(async () => {
       const question = isDraining ? `Give ${name} work again?` : `Drain ${name}?`;
-      const why = isDraining ? "" : "It takes no more work from other sites. Its own applications are served as before.";
+      const why = isDraining ? "Other sites send it requests and training rounds again." : "It takes no more work from other sites. Its own applications are served as before.";
       if (!(await site.confirm(question, isDraining ? "Undrain" : "Drain", why))) return;
       await site.ask(name, isDraining ? "undrain" : "drain");
       site.tell(isDraining ? `${name} takes work again` : `${name} is draining`);
@@ -46,12 +52,7 @@ export function siteDetails(aside, name, site, near) {
   }
 
   function offerUpgrade() {
-    return site.attempt(async () => upgradeSite(site, name, version, (await site.get(`/data/upgrade/release?site=${encodeURIComponent(name)}`)).release));
-  }
-
-  async function readLog() {
-    const { records } = await site.ask(name, "log", { lines: LOG_LINES });
-    return records.map((one) => `${instant(one.at)} ${one.level} ${one.text}`).join("\n") || "No records";
+    return site.attempt(async () => upgradeSite(site, name, latest.version, (await site.get(`/data/upgrade/release?site=${encodeURIComponent(name)}`)).release));
   }
 
   async function readSettings() {
@@ -63,17 +64,17 @@ export function siteDetails(aside, name, site, near) {
   const close = site.follow(`/data/sites/${name}`, (answer, error) => {
     if (!answer) {
       state.replaceChildren(element("span", { class: "problem" }, explanation(error)));
-      drain.disabled = log.disabled = settings.disabled = true;
+      for (const one of [...asking, removal]) one.disabled = true;
       return;
     }
     content.hidden = false;
     const { site: row, report, serving, problem } = answer;
     isDraining = row.state === "draining";
-    version = row.version;
-    upgrade.disabled = false;
+    latest = row;
+    upgrade.disabled = removal.disabled = false;
     setChildren(state, [badge(row.kind, row.state)]);
     setText(drain, isDraining ? "Undrain" : "Drain");
-    drain.disabled = log.disabled = settings.disabled = row.kind === "bad" || row.state === "left";
+    for (const one of asking) one.disabled = row.kind === "bad" || row.state === "left";
     setChildren(causes, row.causes.map((one) => element("li", {}, one)));
     setFacts(facts, factsOf(row, report, problem, near()));
     const rows = report ? report.models.map((one) => [`${one.name}:${one.version}`, one.state]) : serving.map((one) => [one, "ready"]);

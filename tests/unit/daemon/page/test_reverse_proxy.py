@@ -46,6 +46,7 @@ async def test_the_highest_role_counts_but_only_if_a_proxy_is_configured() -> No
         ({"proxy_account": ""}, DANA, "[page] proxy_account"),
         ({}, DANA[1:], "[page] user_header"),
         ({}, DANA[:1], "[page] roles"),
+        ({}, [DANA[0], ("Groups", "staff\u00a0,guests")], "[page] roles"),
         ({}, [*DANA, ("Groups", "staff")], "more than once"),
     ],
 )

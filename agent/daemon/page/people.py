@@ -1,0 +1,29 @@
+"""``GET /data/people``: the submitters and reviewers in the catalog, and the viewers and groups of this site's page."""
+
+from aiohttp import web
+
+from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.core.feature_interface import Core
+from agent.identity.reviews import id_of
+from agent.wire.catalog_documents import Reviewer, Submitter
+
+
+def routes(core: Core) -> list[web.RouteDef]:
+    """Routes of this module, for admins."""
+
+    async def show(_: web.Request) -> web.Response:
+        catalog, page = core.site.catalog, core.settings.page
+        return answer(
+            {
+                "submitters": [_row(one.name, one.key) for one in catalog.of_kind(Submitter) if one.is_active],
+                "reviewers": [_row(one.owner, one.key) for one in catalog.of_kind(Reviewer) if one.is_active],
+                "viewers": [_row(name, key) for key, name in page.viewers_by_key.items()],
+                "groups": [one.rsplit("=", 1) for one in page.roles if page.proxies],
+            }
+        )
+
+    return [web.get("/data/people", show)]
+
+
+def _row(name: str, key: bytes) -> Json:
+    return {"name": name, "id": id_of(key).hex()}

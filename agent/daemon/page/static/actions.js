@@ -1,0 +1,89 @@
+// The dialog of an action: it says the consequence, asks for what it needs, and shows warnings, progress and the outcome.
+
+import { element, explanation, setText } from "./elements.js";
+
+const OUTPUT_CHARS_MAX = 100_000;
+export const TIERS = ["edge", "regional", "core"];
+
+/** A button that opens the dialog of `describe()`. `label` tells it from the same button of other rows. */
+export const actionButton = (title, describe, label = title, look = null) =>
+  element("button", { type: "button", class: look, "data-action": label, "aria-label": label, onclick: () => openAction(describe()) }, title);
+
+/** A secret or a command, with a button that copies it. */
+export function copyable(text) {
+  const copy = () => navigator.clipboard.writeText(text).then(() => setText(button, "Copied"), () => setText(button, "Select it to copy it"));
+  const button = element("button", { type: "button", onclick: copy }, "Copy");
+  return element("div", { class: "stack" }, element("pre", { class: "token", tabindex: "0" }, text), element("div", {}, button));
+}
+
+/** A checkbox if `value` is a boolean, a select if there are `options`, else text. `mustBe`: what has to be typed. */
+function field({ name, title, value = "", options, hint, isOptional, mustBe }) {
+  const help = hint && element("span", { class: "hint" }, hint);
+  if (typeof value === "boolean") return element("label", { class: "check" }, element("input", { type: "checkbox", name, checked: value }), title, help);
+  const control = options
+    ? element("select", { name }, options.map((one) => element("option", { selected: one === value }, one)))
+    : element("input", { type: "text", name, value, required: !isOptional, autocomplete: "off", autocapitalize: "none", spellcheck: "false" });
+  if (mustBe) control.addEventListener("input", () => control.setCustomValidity(control.value.trim() === mustBe ? "" : `Type ${mustBe}`));
+  return element("label", {}, title, control, help);
+}
+
+/**
+ * Opens the dialog. `run(values, progress)` does the work, and may return text or elements to show at its end. `progress`
+ * has print(text), note(text), warn(texts), which resolves once the person goes on, and a signal that closing aborts.
+ * Without `run`, the dialog only shows `consequence` and `more`.
+ */
+export function openAction({ title, consequence, more, answer, isDangerous, fields = [], run }) {
+  const closing = new AbortController();
+  const inputs = element("fieldset", { class: "stack" }, fields.map(field));
+  const output = element("pre", { class: "output", role: "log", tabindex: "0" });
+  const warnings = element("div", { class: "message warning", role: "alert" });
+  const status = element("div", { class: "stack", role: "status" });
+  const problem = element("p", { class: "problem", role: "alert" });
+  const submit = element("button", { type: "submit", class: isDangerous ? "danger" : "primary" });
+  const close = element("button", { type: "button", class: "close", onclick: () => dialog.close() });
+  const form = element("form", { class: "stack" }, element("h2", {}, title), element("p", {}, consequence), more, inputs, output, warnings, status, problem, element("div", { class: "answers" }, close, submit));
+  const dialog = element("dialog", { class: "action", "aria-label": title, onclose: () => (closing.abort(), dialog.remove()) }, form);
+  let goOn = null;
+
+  function enter(state) {
+    dialog.dataset.state = state;
+    inputs.disabled = state === "running" || state === "warned";
+    inputs.hidden = submit.hidden = state === "done";
+    submit.disabled = state === "running";
+    setText(submit, state === "warned" ? `${answer} anyway` : answer);
+    setText(close, { running: "Stop", done: "Close", failed: "Close" }[state] ?? "Cancel");
+    status.replaceChildren(...(state === "running" ? [element("progress", { "aria-label": "Under way" }), element("p", { class: "hint" }, "Keep this open. If you stop, what is done stays done.")] : []));
+    if (state !== "warned") warnings.replaceChildren();
+    if (state !== "running") close.focus(); // a second Enter must neither stop it nor pass over a warning
+  }
+
+  function print(text) {
+    setText(output, (output.textContent + text).slice(-OUTPUT_CHARS_MAX));
+    output.scrollTop = output.scrollHeight;
+  }
+
+  function warn(texts) {
+    warnings.replaceChildren(...texts.map((one) => element("p", {}, one)));
+    enter("warned");
+    return new Promise((resolve) => (goOn = resolve)).then(() => enter("running"));
+  }
+
+  async function begin() {
+    const values = Object.fromEntries([...inputs.elements].map((one) => [one.name, one.type === "checkbox" ? one.checked : one.value.trim()]));
+    for (const one of [output, problem]) setText(one, "");
+    enter("running");
+    try {
+      const result = await run(values, { print, note: print, warn, signal: closing.signal });
+      enter("done");
+      status.append(...[result ?? []].flat());
+    } catch (error) {
+      enter("failed");
+      setText(problem, explanation(error));
+    }
+  }
+
+  form.addEventListener("submit", (event) => (event.preventDefault(), dialog.dataset.state === "warned" ? goOn() : begin()));
+  enter(run ? "form" : "done");
+  document.body.append(dialog);
+  dialog.showModal();
+}

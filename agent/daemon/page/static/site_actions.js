@@ -1,0 +1,95 @@
+// What an admin does to one site: each function describes a dialog of actions.js for the site's row.
+
+import { TIERS } from "./actions.js";
+import { request } from "./connection.js";
+import { duration, instant } from "./elements.js";
+
+const LOOK_MS = 1_000;
+const BACK_MS = 300_000; // as `atoll restart`
+
+/** The site's first report that `isNew` accepts. The page waits itself, as a command would end with the page's own site. */
+async function cameBack(name, signal, isNew) {
+  for (const until = performance.now() + BACK_MS; !signal.aborted && performance.now() < until; ) {
+    await new Promise((resolve) => setTimeout(resolve, LOOK_MS));
+    const report = await request("POST", `/1/sites/${name}/report`, {}).catch(() => null);
+    if (report && report.state !== "starting" && (await isNew(report))) return report;
+  }
+  throw new Error(`${name} is not back after ${duration(BACK_MS / 1000)}. Its log, or journalctl -u atoll on its machine, says why`);
+}
+
+async function change(site, row, wanted, { print, warn, signal }) {
+  const { after, notes, deletes, waits_for: waits, bodies } = await site.post("/1/moves/plan", { site: row.name, ...wanted });
+  if (!bodies.length) return "This changes nothing.";
+  for (const one of notes) print(`${one}\n`);
+  if (deletes.length || waits.length) await warn([...deletes, ...waits]);
+  signal.throwIfAborted();
+  await site.sign({ bodies });
+  if (waits.length) return `It is ordered, and happens by itself later: ${waits.join("; ")}`;
+  print(`Waiting for ${row.name} to come back with its new certificate …\n`);
+  const isDone = ({ moves }) => moves.every((one) => one.site !== row.site);
+  await cameBack(after.name, signal, () => request("GET", "/1/moves").then(isDone, () => false));
+  site.show(after.name);
+  return `It is now ${after.name}, in ${after.region}, ${after.tier}, ${after.jurisdiction}.`;
+}
+
+export const restart = (site, { name }) => ({
+  title: `Restart ${name}?`,
+  consequence: "Its agent finishes the requests that it has begun, and starts again. The machine keeps running.",
+  answer: "Restart",
+  fields: [{ name: "force", title: "Force", value: false, hint: "Also during an upgrade, or if no other site serves one of its models. Requests may then fail." }],
+  async run({ force }, { print, signal }) {
+    const { boot_epoch: former } = await site.ask(name, "restart", { force });
+    print(`Waiting for ${name} to come back …\n`);
+    const report = await cameBack(name, signal, (one) => one.boot_epoch !== former);
+    return `${name} is ${report.state} again.`;
+  },
+});
+
+export const renew = (site, { name }) => ({
+  title: `Renew the certificate of ${name}?`,
+  consequence: "It asks an issuer for a new certificate now, before that is due. It keeps serving.",
+  answer: "Renew",
+  async run() {
+    const { renewed_by: by, expires_at: until } = await site.ask(name, "renew");
+    return `Renewed by ${by === "this site itself" ? name : by}, and valid until ${instant(until)}.`;
+  },
+});
+
+export const rename = (site, row) => ({
+  title: `Rename ${row.name}`,
+  consequence: "It keeps its identity, models, history and budgets, and restarts once with a new certificate.",
+  answer: "Rename",
+  fields: [{ name: "name", title: "New name", value: row.name }],
+  run: (wanted, progress) => change(site, row, wanted, progress),
+});
+
+export const move = (site, row) => ({
+  title: `Move ${row.name}`,
+  consequence: "It keeps its identity, history and budgets. The deployments, policies and settings of its new place then apply to it.",
+  answer: "Move",
+  fields: [
+    { name: "region", title: "Region", value: row.region },
+    { name: "tier", title: "Tier", value: row.tier, options: TIERS },
+    { name: "jurisdiction", title: "Jurisdiction", value: row.jurisdiction, hint: "A change needs the site's own consent. You first see which data and models must go." },
+    { name: "force", title: "Force", value: false, hint: "Also if a model loses its last server." },
+  ],
+  run: (place, progress) => change(site, row, place, progress),
+});
+
+export function remove(site, row) {
+  if (row.is_here) return { title: `${row.name} serves this page`, consequence: "Remove it in the web UI of another site, which can tell the rest of the cluster." };
+  return {
+    title: `Remove ${row.name}?`,
+    consequence: "Every site refuses it from now on. This cannot be undone: the machine can only join again as a new site. Its disk is not erased.",
+    answer: "Remove",
+    isDangerous: true,
+    fields: [
+      { name: "reason", title: "Reason", isOptional: true, hint: "Optional. It is shown to the site, and kept in the trust log." },
+      { name: "confirm", title: `Type ${row.name} to confirm`, mustBe: row.name },
+    ],
+    async run({ reason }, progress) {
+      await site.run("site revoke", [row.site], { reason }, progress);
+      site.show("");
+    },
+  };
+}
