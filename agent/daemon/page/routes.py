@@ -19,7 +19,7 @@ _LOCAL = {"0.0.0.0": "127.0.0.1", "[::]": "[::1]"}  # noqa: S104 - compared, not
 
 def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: ModelsFeature) -> list[web.RouteDef]:
     """Return them. Called in a thread, as loading the modules takes a moment."""
-    from agent.daemon.page import commands, flows, history, model_trials, models, people, training  # noqa: PLC0415
+    from agent.daemon.page import commands, flows, history, model_trials, models, training  # noqa: PLC0415
 
     site, applications = core.site, serving.applications
     catalog = AdminCatalog(site.catalog, core.store, site.trust.admin_names)
@@ -40,7 +40,6 @@ def view_routes(core: Core, audit: AuditFeature, jobs: JobsFeature, serving: Mod
     )
     return [
         *commands.PageCommands(core.settings.admin_socket, core.settings.identity_dir / "admin.key").routes(),
-        *people.routes(core),
         *curves.routes(),
         *models.routes(PageModels(site, serving.admin, AdminRollouts(site), catalog, serving.requests)),
         *model_trials.routes(gateway),

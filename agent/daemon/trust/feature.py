@@ -10,7 +10,7 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check, Finding
-from agent.daemon.trust import only_admin_key, removed_key_checks
+from agent.daemon.trust import only_admin_key, people, removed_key_checks
 from agent.daemon.trust.certificate_renewal import CertificateRenewal, CertificateUsers
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
@@ -84,7 +84,13 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
 
     return TrustFeature(
         views=VIEWS,
-        routes=[*joining.routes(), *renewing.routes(), *admin.routes(), *SiteDependents(site, core.mesh).routes()],
+        routes=[
+            *joining.routes(),
+            *renewing.routes(),
+            *admin.routes(),
+            *people.routes(core),
+            *SiteDependents(site, core.mesh).routes(),
+        ],
         questions={"token": joining.token_for_admin, "renew": renewing.renew_for_admin},
         calls=[issuing.wrap],
         checks=[certificate_checks, admin.checks],

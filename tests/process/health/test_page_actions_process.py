@@ -79,7 +79,7 @@ async def test_the_next_account_in_a_browser_does_not_inherit_a_sign_in_with_a_k
     await browser.choose_file("#key", sites[0].identity_dir / "admin.key")
     await shows(browser, "(you)")
     await become(browser, "dana")
-    reads = ("1/trust", "data/people", "1/applications/tokens", "1/settings/overview")
+    reads = ("1/trust", "1/people", "1/applications/tokens", "1/settings/overview")
     changes = ("commands", "commands/0", "1/sites/hub/restart", "1/sites/hub/log")
     for route in (*(f"GET {one}" for one in reads), *(f"POST {one}" for one in changes)):
         assert await status_of(browser, route) == 403, route

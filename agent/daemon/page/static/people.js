@@ -71,7 +71,7 @@ function signers(site, role, title, about, removal) {
     title,
     about,
     add: { title: `Add a ${role}`, consequence: about, answer: "Add", fields: [NAME, PUBLIC], run: ({ name, key }, progress) => site.run(`${role} add`, [name, key], {}, progress) },
-    path: "/data/people",
+    path: "/1/people",
     rows: (people) => people[`${role}s`],
     columns: [{ title: "Name", value: (row) => row.name }, keyColumn],
     actions: (row) => actionButton("Remove", () => remove(row), `Remove ${role} ${row.name}`, "danger"),
@@ -90,7 +90,7 @@ const reviewers = (site) =>
 const viewers = (site) => ({
   title: "Viewers and company groups",
   about: `They may sign in to this page. [page] in the settings file of ${site.name} lists them.`,
-  path: "/data/people",
+  path: "/1/people",
   rows: (people) => [...people.viewers.map((one) => ({ ...one, role: "viewer", how: `key ${short(one)}` })), ...people.groups.map(([name, role]) => ({ id: role, name, role, how: "company account" }))],
   columns: [
     { title: "Name", value: (row) => row.name },

@@ -1,8 +1,9 @@
-"""``GET /data/people``: the submitters and reviewers in the catalog, and the viewers and groups of this site's page."""
+"""``GET /1/people``: the submitters and reviewers in the catalog, and the viewers and groups of this site's page."""
 
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core
 from agent.identity.reviews import id_of
 from agent.wire.catalog_documents import Reviewer, Submitter
@@ -22,7 +23,7 @@ def routes(core: Core) -> list[web.RouteDef]:
             }
         )
 
-    return [web.get("/data/people", show)]
+    return [PageRoute("admin", web.get("/1/people", show))]
 
 
 def _row(name: str, key: bytes) -> Json:
