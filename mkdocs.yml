@@ -46,6 +46,7 @@ nav:
       - operate/networks.md
       - operate/scaling.md
       - operate/fleet-settings.md
+      - operate/move.md
       - operate/reload.md
       - operate/upgrade.md
       - operate/backup.md

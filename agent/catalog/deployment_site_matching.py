@@ -31,11 +31,17 @@ class SiteProperties:
     region: str
     tier: str
     jurisdiction: str
+    aliases: tuple[str, ...] = ()
+
+    def is_among(self, sites: tuple[str, ...]) -> bool:
+        """As ``Claims.is_among``."""
+        names = as_set(sites)
+        return not names or self.name in names or any(one in names for one in self.aliases)
 
 
 def place_of(claims: Claims) -> SiteProperties:
     """Return a site's place from its certificate."""
-    return SiteProperties(claims.name, claims.region, claims.tier, claims.jurisdiction)
+    return SiteProperties(claims.name, claims.region, claims.tier, claims.jurisdiction, claims.aliases)
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,11 +214,9 @@ def _why_not_selected(deployment: Deployment, place: SiteProperties, groups: Seq
     """Return why the deployment does not select a site; empty if it does."""
     if not deployment.is_active:
         return "the deployment was withdrawn"
-    for names, mine, what in (
-        (as_set(deployment.sites), place.name, "sites"),
-        (deployment.tiers, place.tier, "tiers"),
-        (deployment.regions, place.region, "regions"),
-    ):
+    if not place.is_among(deployment.sites):
+        return f"{place.name} is not among its sites"
+    for names, mine, what in ((deployment.tiers, place.tier, "tiers"), (deployment.regions, place.region, "regions")):
         if names and mine not in names:
             return f"{mine} is not among its {what}"
     if not is_within(place.jurisdiction, deployment.jurisdictions, groups):

@@ -7,7 +7,7 @@ from dataclasses import replace
 from difflib import get_close_matches
 from typing import Any
 
-from agent.catalog.deployment_site_matching import SiteProperties, as_set
+from agent.catalog.deployment_site_matching import SiteProperties
 from agent.foundation.errors import Malformed
 from agent.wire.catalog_documents import HEALTHY_S, FleetSettings, Rollout
 from agent.wire.limits import NESTING_MAX
@@ -55,7 +55,7 @@ def _is_deeper(value: object, levels: int) -> bool:
 def selects_place(body: FleetSettings, place: SiteProperties, groups: Sequence[Group]) -> bool:
     """Whether the document is for a site there, if that has the labels."""
     return (
-        (not body.sites or place.name in as_set(body.sites))
+        place.is_among(body.sites)
         and (not body.regions or place.region in body.regions)
         and (not body.tiers or place.tier in body.tiers)
         and is_within(place.jurisdiction, body.jurisdictions, groups)
@@ -72,7 +72,7 @@ def unmatched_places(body: FleetSettings, places: Sequence[SiteProperties], grou
     countries = {one.jurisdiction for one in places}
     used = {name for name in body.jurisdictions if any(is_within(one, (name,), groups) for one in countries)}
     lists = (
-        ("no site is named", body.sites, {one.name for one in places}),
+        ("no site is named", body.sites, {name for one in places for name in (one.name, *one.aliases)}),
         ("no site is in the region", body.regions, {one.region for one in places}),
         ("no site has the tier", body.tiers, {one.tier for one in places}),
         ("no site is in the jurisdiction", body.jurisdictions, used),

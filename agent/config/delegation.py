@@ -89,7 +89,7 @@ HARMLESS: Mapping[str, tuple[str, ...]] = {
 FILE_ONLY = _keys(
     {
         "site": "name state_dir runtime_dir",
-        "fleet": "labels delegate paths",
+        "fleet": "labels delegate paths move_to",
         "upgrades": "needs_consent consent",
         "serving.llama_server": "program",
         "training.launcher": "command folder processes threads wait_minutes network",

@@ -113,6 +113,7 @@ class FleetPart:
     labels: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_NAME)] = ()
     delegate: Annotated[tuple[str, ...], LengthLimit(256)] = ()
     paths: Annotated[tuple[Path, ...], LengthLimit(64), Each(absolute_path)] = ()
+    move_to: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,6 +25,7 @@ from agent.daemon.learning.feature import wire_learning
 from agent.daemon.mesh.feature import wire_mesh
 from agent.daemon.models.feature import wait_for_gateway, wire_models
 from agent.daemon.models.serving_supervisor import GatewayProcess
+from agent.daemon.moves.feature import wire_moves
 from agent.daemon.page.feature import wire_page
 from agent.daemon.startup import open_core
 from agent.daemon.storage.feature import wire_storage
@@ -76,7 +77,7 @@ async def _run(stored: StoredDocuments, config: Path | None, addresses: Addresse
     async with Lifecycle() as lifecycle:
         core, inference = await _start(stored, config, addresses, lifecycle)
         if await lifecycle.wait_for_stop():
-            core.driver.feed(StopAnnounced())
+            core.driver.feed(StopAnnounced(lifecycle.is_restarting))
             # The next agent then starts at once, and answers the clients that connect from now on.
             is_upgraded = lifecycle.notifier.is_active and core.site.upgrade.is_under_way
             is_followed = bool(addresses.kept) and (is_upgraded or lifecycle.is_restarting)
@@ -107,6 +108,7 @@ async def _start(
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
     core.add(wire_learning(core))
+    core.add(wire_moves(core, trust))
     core.add(wire_fleet_settings(core, stored, models.inference))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.

@@ -27,6 +27,7 @@ from agent.daemon.hardware.feature import detected_hardware
 from agent.daemon.jobs.trainer_settings import trainers_of
 from agent.daemon.mesh.gossip import gossip_socket
 from agent.daemon.mesh.network import MeshNetwork
+from agent.daemon.moves.cleanup import clean_up_after_move
 from agent.daemon.trust.log_loading import open_trust
 from agent.daemon.upgrades.database_downgrade import take_back
 from agent.daemon.upgrades.installer_link import installed_journal, installed_program
@@ -70,6 +71,7 @@ async def open_core(
     blobs = BlobStore(
         settings.blobs_dir, reserve_bytes=settings.storage.blob_reserve_bytes, bytes_max=settings.storage.blob_bytes_max
     )
+    await clean_up_after_move(settings, keys.identity.claims.jurisdiction, blobs)
     await blobs.sweep()
     stored = replace(await restore(store, blobs, keys.site), settings_progress=progress)
     if stored.barred_because:

@@ -450,7 +450,7 @@ def _interned(claims: Claims, cluster: bytes) -> Claims:
 
 
 def _check_names(claims: Claims) -> None:
-    for text in (claims.name, claims.region, *claims.roles):
+    for text in (claims.name, claims.region, *claims.roles, *claims.aliases):
         if not is_name(text):
             raise Malformed("site certificate holds an invalid name")
     if not is_jurisdiction(claims.jurisdiction):

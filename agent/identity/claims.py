@@ -4,13 +4,15 @@ Routing and residency decisions take jurisdiction, region and tier only from her
 change them itself.
 """
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Annotated, Literal
 
 from agent.foundation.errors import UsageError
 from agent.foundation.valid_name_patterns import JOB_ID, JURISDICTION, MODEL, NAME
-from agent.wire.membership_records import Identifier, Name, Site
-from agent.wire.messagepack_codec import AtMost, Range
+from agent.wire.limits import ALIASES_MAX
+from agent.wire.membership_records import Counter, Identifier, Name, Site
+from agent.wire.messagepack_codec import AtMost, Range, omitted
 
 Tier = Literal["edge", "regional", "core"]
 TIERS: tuple[Tier, ...] = ("edge", "regional", "core")
@@ -42,6 +44,23 @@ class Claims:
     certificate is known (``agent.identity.replaced_identities``)."""
     life_s: Annotated[int, Range(0, LIFE_S_MAX)] = 0
     """Lifetime of its certificates, seconds; 0: ``LIFE_S_MAX``. Every renewal keeps it."""
+    moves: Counter = omitted(0)
+    """Number of the last ``SiteMove`` that this site, or one that it replaces, has made."""
+    aliases: Annotated[tuple[Name, ...], AtMost(ALIASES_MAX)] = omitted(())
+    """Former names that documents used when the site was renamed."""
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names by which documents select the site."""
+        return self.name, *self.aliases
+
+    def is_among(self, sites: Collection[str]) -> bool:
+        """Whether a document's list of sites selects this one; an empty list selects all."""
+        return not sites or any(one in sites for one in self.names)
+
+    def is_only(self, sites: Collection[str]) -> bool:
+        """Whether a document's list of sites names this one and no other."""
+        return len(sites) == 1 and self.is_among(sites)
 
 
 def is_name(text: str) -> bool:

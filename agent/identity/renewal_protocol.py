@@ -1,8 +1,8 @@
 """Certificate renewal: an issuer certifies a known key again, with the same claims.
 
-Only the dates and the gossip key can change; other claims need a new token. An expired certificate
-may be renewed for ``EXPIRED_GRACE``, a revoked one never. The site signs the request with its key,
-so no TLS client certificate is needed, and a site with an expired certificate can return
+Only the dates and the gossip key can change; name and place need an admin's ``SiteMove``.
+An expired certificate may be renewed for ``EXPIRED_GRACE``, a revoked one never. The site signs the request with its
+key, so no TLS client certificate is needed, and a site with an expired certificate can return
 (``agent.drivers.network.tls.renew_context``).
 
 Replaying a request is harmless: the new certificate is for the same key.
@@ -18,7 +18,9 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from agent.foundation.errors import Refused
 from agent.foundation.ids import SiteId, short
 from agent.identity.certificates import EXPIRED_GRACE, Identity, IssuerKey, is_signed_with, issue_site, verify_passport
+from agent.identity.claims import Claims
 from agent.identity.trust_log import TrustLog
+from agent.wire.documents.site_move import SiteMove
 from agent.wire.limits import TRUST_ENTRY_BYTES_MAX
 from agent.wire.membership_records import Chain, Counter, Endpoint, Identifier, Passport, Signature, Site
 from agent.wire.mesh_calls import TrustHeads
@@ -49,10 +51,12 @@ class RenewalRequest:
     at_ms: Counter
     """Unix time."""
     signature: Signature
-    """Made with the site's key; excludes ``trust_head``, which older versions do not know."""
+    """Made with the site's key; excludes the fields below, which older versions do not know."""
     trust_head: Annotated[bytes, AtMost(32)] = omitted(b"")
     """Hash of the last trust log entry known to the sender. With an expired certificate it can make
     no other call, so this is how it learns of revocations."""
+    move: SiteMove | None = omitted(None)
+    """The admin's order that the site is ready to follow. Older issuers ignore it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,12 +88,13 @@ def make_renewal(
     gossip_private: X25519PrivateKey,
     now: datetime,
     trust_head: bytes = b"",
+    move: SiteMove | None = None,
 ) -> RenewalRequest:
     """Create a request that only ``issuer`` accepts."""
     gossip = gossip_private.public_key().public_bytes_raw()
     unsigned = RenewalRequest(issuer, passport, gossip, int(now.timestamp() * 1000), b"")
     signature = site_private.sign(_DOMAIN + pack(unsigned))
-    return replace(unsigned, signature=signature, trust_head=trust_head)
+    return replace(unsigned, signature=signature, trust_head=trust_head, move=move)
 
 
 def with_trust(reply: RenewalReply, request: RenewalRequest, log: TrustLog) -> RenewalReply:
@@ -126,20 +131,22 @@ def check_renewal(me: SiteId, request: RenewalRequest, log: TrustLog, now: datet
             mend="set the clock that is wrong; the renewal is tried again by itself",
         )
     identity = verify_passport(request.passport, log.root, now, log.reasons(), grace=EXPIRED_GRACE)
-    body = _DOMAIN + pack(replace(request, signature=b"", trust_head=b""))
+    body = _DOMAIN + pack(replace(request, signature=b"", trust_head=b"", move=None))
     if not is_signed_with(identity.public_key, request.signature, body):
         raise Refused(f"the renewal is not signed by {short(identity.site)}")
     return identity
 
 
-def renew(issuer: IssuerKey, me: SiteId, request: RenewalRequest, log: TrustLog, now: datetime) -> RenewalReply:
-    """Certify a member again.
+def renew(
+    issuer: IssuerKey, me: SiteId, request: RenewalRequest, log: TrustLog, now: datetime, claims: Claims | None = None
+) -> RenewalReply:
+    """Certify a member again; ``claims`` replace those of its certificate.
 
     Raises:
         Refused, Malformed: as ``check_renewal``; or the issuer's own certificate has expired.
     """
     identity = check_renewal(me, request, log, now)
-    claims = replace(identity.claims, gossip_key=request.gossip_public_key)
+    claims = replace(claims or identity.claims, gossip_key=request.gossip_public_key)
     leaf = issue_site(issuer, identity.public_key, claims, now)
     return RenewalReply((leaf, issuer.certificate))
 
@@ -166,7 +173,9 @@ def check_renewed(former: Identity, chain: tuple[bytes, ...], log: TrustLog, now
     if (identity.site, identity.claims.gossip_key) != (former.site, former.claims.gossip_key):
         raise Refused("the issuer certified another key than asked for")
     dates, present = ((one.not_before, one.not_after) for one in (identity, former))
-    if dates != present and (dates[0] < present[0] or dates[1] <= present[1]):
+    # Members keep the later of two certificates, so one with other claims must be later.
+    is_same = dates == present and identity.claims == former.claims
+    if not is_same and (dates[0] < present[0] or dates[1] <= present[1]):
         raise Refused(
             "the new certificate is no newer than the present one",
             why=f"it begins {identity.not_before.isoformat()}, the present one {former.not_before.isoformat()}",

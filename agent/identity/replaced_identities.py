@@ -5,7 +5,7 @@ this certificate refuses them, unless the new identity is itself revoked: after 
 revoking the thief's site brings the real one back.
 
 The outcome does not depend on the order in which certificates and revocations arrive. A certificate
-only retires identities with the same name as its own.
+only retires identities with the same name as its own, unless a move may have changed either name.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -44,7 +44,7 @@ class Retirements:
     def replacement(self, identity: Identity, revoked: Collection[bytes]) -> Identity | None:
         """The identity that replaced ``identity``; None if it is current."""
         for other in self._valid_replacements(identity.site, revoked):
-            if other.claims.name == identity.claims.name:
+            if other.claims.name == identity.claims.name or other.claims.moves:
                 return other
         return None
 

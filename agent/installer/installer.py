@@ -181,10 +181,12 @@ class Installer:
         try:
             order = unpack(InstallerOrder, data, ORDER_BYTES_MAX)
             present, journal, root = (self._folders.present, self._machine.journal, self._root_certificate())
+            name, *aliases = self._site_names(root)
             checked = check_order(
                 order,
                 root=root,
-                site=self._site_name(root),
+                site=name,
+                aliases=aliases,
                 journal=journal,
                 present=present,
                 machine=platform.machine(),
@@ -235,8 +237,8 @@ class Installer:
             ) from None
         return certificate.public_bytes(Encoding.DER)
 
-    def _site_name(self, root: bytes) -> str:
-        """This site's name, from the certificate of its key; empty if that is not valid.
+    def _site_names(self, root: bytes) -> tuple[str, ...]:
+        """This site's name and aliases, from the certificate of its key; an empty name if that is not valid.
 
         The agent has the certificates of other sites too, but not their keys.
         """
@@ -249,8 +251,8 @@ class Installer:
             identity = read_passport(passport, root)
             key = load_pem_private_key(plain_pem(secret), None)
             if isinstance(key, Ed25519PrivateKey) and site_id(key.public_key()) == identity.site:
-                return identity.claims.name
-        return ""
+                return identity.claims.names
+        return ("",)
 
     def _unpack(self, package: Package) -> None:
         """Copy the package to where the agent cannot change it, checking each piece, and unpack it."""

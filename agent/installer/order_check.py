@@ -7,6 +7,7 @@ consent, even an admin's signature is not enough.
 """
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from agent.distribution.manifest import Manifest, parse
@@ -43,6 +44,7 @@ def check_order(
     machine: str,
     wall_s: float,
     only: str | None = None,
+    aliases: Sequence[str] = (),
 ) -> Package | BackOrdered | None:
     """Return what to do; None if the order has been carried out already.
 
@@ -55,13 +57,14 @@ def check_order(
         machine: the type of this machine.
         wall_s: Unix time.
         only: ``UpgradesPart.only``, from root's file.
+        aliases: the former names in this site's certificate.
 
     Raises:
         Refused: it is not signed as it must be, or not allowed.
         Malformed: it does not decode.
     """
     release = check_release(order.document, trust=order.trust, root=root, removed=journal.all_removed)
-    if release.sites and site not in release.sites:
+    if release.sites and {site, *aliases}.isdisjoint(release.sites):
         raise Refused(
             f"version {release.version} is not signed for {site or 'this site'}",
             why="" if site else "its certificate is missing or damaged",

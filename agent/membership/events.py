@@ -82,6 +82,7 @@ class LocalChanged:
     homes: tuple[SiteId, ...] | None = None
     sends_alerts: bool | None = None
     settings: bytes | None = None
+    is_restarting: bool = False
 
 
 @dataclass(frozen=True, slots=True)

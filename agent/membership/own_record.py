@@ -60,6 +60,7 @@ class OwnRecord:
             addresses=wanted.addresses if change.addresses is None else change.addresses,
             homes=wanted.homes if change.homes is None else change.homes,
             settings=wanted.settings if change.settings is None else change.settings,
+            is_restarting=wanted.is_restarting or change.is_restarting,
         )
         if change.sends_alerts is not None:
             self._wanted = replace(self._wanted, sends_alerts=change.sends_alerts)

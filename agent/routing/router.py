@@ -37,7 +37,7 @@ CACHED_MAX: Final = 256
 WATCHED: Final = 2
 """Candidates of a request that get health checks: the site that gets the request, and the site that would take over."""
 RESTART_S: Final = 30.0
-"""For so long, a site that restarts for changed settings is expected to come back with its models."""
+"""For so long, a site that restarts is expected to come back with its models."""
 
 _Labels = tuple[tuple[str, ...], tuple[str, ...], tuple[PolicyLabel, ...]]
 """The labels of the model, of the request, and of the policies."""

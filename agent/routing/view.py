@@ -18,6 +18,8 @@ class View:
         self.local: dict[bytes, LocalModel] = {}
         self.known: dict[bytes, KnownModel] = {}
         self.sites: dict[SiteId, RemoteSite] = {}
+        self.moved: dict[SiteId, str] = {}
+        """The jurisdictions of sites that have moved, whether they run or not."""
         self.revoked: set[SiteId] = set()
         self.policies: tuple[Policy, ...] = ()
         """Active policies, sorted by name."""
@@ -46,6 +48,7 @@ class View:
         self.throttled_because, self.refuses_all = change.throttled_because, change.refuses_all
         self.revoked.difference_update(change.revoked_gone)
         self.revoked.update(change.revoked)
+        self.moved.update((one.site, one.jurisdiction) for one in change.moved)
         if change.policies or change.policies_gone:
             policies = {one.name: one for one in (*self.policies, *change.policies)}
             names = sorted(policies.keys() - change.policies_gone)
@@ -83,6 +86,8 @@ class View:
             if remote is not None and self._named.get(remote.name) == site:
                 del self._named[remote.name]
         for remote in sites:
+            if (before := self.sites.get(remote.site)) is not None and self._named.get(before.name) == remote.site:
+                del self._named[before.name]
             self.sites[remote.site], self._named[remote.name] = remote, remote.site
 
     def versions(self, name: str) -> tuple[KnownModel, ...]:

@@ -17,7 +17,7 @@ from agent.site.gateway_view import known_models, local_models, own_state, polic
 from agent.site.site import Site
 from agent.upgrades.settings_state import is_beginning_change
 from agent.wire.catalog_documents import Policy
-from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, RemoteSite, ViewChange
+from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, MovedSite, RemoteSite, ViewChange
 from agent.wire.membership_records import INVENTORY_ENTRY_BYTES
 from agent.wire.model_inventory import offset_of
 
@@ -151,6 +151,11 @@ class ViewChanges:
             self._members.update(site.swim.members())
         members, self._members = self._members, set()
         for member in sorted(members):
+            if (identity := site.identities.known(member)) is not None and identity.claims.moves:
+                place = MovedSite(member, identity.claims.jurisdiction)
+                if self._told["moved"].get(member) != place:
+                    self._told["moved"][member] = place
+                    yield _entry("moved", place)
             before, after = told.get(member), remote_site(site, member)
             if after != before:
                 if before is not None and _is_restarting(site.swim.members().get(member)):
@@ -163,7 +168,9 @@ class ViewChanges:
 
 
 def _is_restarting(member: Member | None) -> bool:
-    return member is not None and member.record.status != "alive" and is_beginning_change(member.record.settings)
+    if member is None or member.record.status == "alive":
+        return False
+    return member.record.is_restarting or is_beginning_change(member.record.settings)
 
 
 def _in_steps(before: RemoteSite | None, after: RemoteSite | None) -> Iterator[_Entry]:

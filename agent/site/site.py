@@ -286,7 +286,7 @@ class Site:
         self.site_models = site_blobs.site_models
         self.upgrade = SiteUpgrade(
             me=me,
-            name=identity.claims.name,
+            claims=identity.claims,
             program=settings.program,
             catalog=self.catalog,
             swim=self.swim,
@@ -438,8 +438,8 @@ class Site:
                 self.identity = identity
                 self.state_sync.recertified(passport, identity)
                 self.inbound.set_clock_wrong(is_wrong=self._is_clock_wrong(now), now=now)
-            case StopAnnounced():
-                self._members.step(swim_events.LocalChanged(status="draining"), now)
+            case StopAnnounced(is_restarting):
+                self._members.step(swim_events.LocalChanged(status="draining", is_restarting=is_restarting), now)
             case LeaveRequested():
                 self._members.step(swim_events.Leave(), now)
             case job.Persisted(token):

@@ -315,6 +315,8 @@ class Recertified:
 class StopAnnounced:
     """This site stops after its running requests, so others should send it no new ones."""
 
+    is_restarting: bool = False
+
 
 @dataclass(frozen=True, slots=True)
 class LeaveRequested:

@@ -19,6 +19,7 @@ from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
+from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.membership.events import LocalChanged
 from agent.membership.member import Member
@@ -85,7 +86,7 @@ class SiteUpgrade:
         self,
         *,
         me: SiteId,
-        name: str,
+        claims: Claims,
         program: Program,
         catalog: Catalog,
         swim: Swim,
@@ -97,7 +98,7 @@ class SiteUpgrade:
         update_record: Callable[[LocalChanged, float], None],
     ) -> None:
         """``stored``: the ``UpgradeState`` in the database; empty: none."""
-        self._me, self._name, self._program = me, name, program
+        self._me, self._claims, self._program = me, claims, program
         self._catalog, self._swim, self._identities = catalog, swim, identities
         self._site_blobs, self._emit, self._update_record = site_blobs, emit, update_record
         self._transfers = transfers
@@ -149,7 +150,7 @@ class SiteUpgrade:
         found: dict[SiteId, RolloutPeer] = {}
         for site, member in self._swim.members().items():
             identity, trial = self._identities.get(site), self._trial_of(member, id_, now)
-            if identity is None or (named and identity.claims.name not in named):
+            if identity is None or not identity.claims.is_among(named):
                 continue
             if trial is None and (member.state == "left" or now > self._known_at + ANNOUNCED_S):
                 continue
@@ -214,7 +215,7 @@ class SiteUpgrade:
         release, entry = self.newest(), self._catalog.get(_KEY)
         if release is not None:
             self._site_blobs.offer([Digest(one.manifest) for one in release.builds])
-        if release is None or entry is None or (release.sites and self._name not in release.sites):
+        if release is None or entry is None or not self._claims.is_among(release.sites):
             self.part, self._peers, self._known_at = None, {}, now
             self._announce(now)
             return
@@ -320,12 +321,12 @@ class SiteUpgrade:
 
     def _is_cut_off(self, release: Release) -> bool:
         """Whether this site cannot learn how the version does at others."""
-        is_alone = release.is_withdrawn or release.sites == (self._name,)
+        is_alone = release.is_withdrawn or self._claims.is_only(release.sites)
         return self._swim.is_isolated and not is_alone
 
     def _waits_for_hours(self, release: Release, now: float) -> bool:
         """Whether the package waits for the hours of a paid link; one that is signed for this site alone does not."""
-        return release.sites != (self._name,) and self._transfers.closed_for_s(now) > 0
+        return not self._claims.is_only(release.sites) and self._transfers.closed_for_s(now) > 0
 
     def _why_unhealthy(self) -> str:
         """What is missing to how this site was before; empty if it is healthy."""

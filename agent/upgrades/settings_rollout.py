@@ -448,7 +448,7 @@ def peers_of(body: FleetSettings, view: SiteView, *, is_new: bool) -> dict[SiteI
 
 def _is_cut_off(change: _Change, view: SiteView) -> bool:
     """Whether this site cannot learn how the change does at others."""
-    return view.is_isolated and change.body.sites != (view.claims.name,)
+    return view.is_isolated and not view.claims.is_only(change.body.sites)
 
 
 def _ready(health: Health) -> tuple[bytes, ...]:

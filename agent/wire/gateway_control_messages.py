@@ -157,6 +157,14 @@ class BlobLabel:
 
 
 @dataclass(frozen=True, slots=True)
+class MovedSite:
+    """Where a site is now; certificates from before its move are valid for some more days."""
+
+    site: Site
+    jurisdiction: Name
+
+
+@dataclass(frozen=True, slots=True)
 class ViewChange:
     """The state of this site, and the entries of the gateway's view that are new, changed or gone."""
 
@@ -191,7 +199,8 @@ class ViewChange:
     has_more: bool = False
     """Further changes follow at once; a new gateway answers nothing until it has all."""
     sites_restarting: tuple[Site, ...] = ()
-    """Sites that have just stopped for changed settings, and will be back in seconds."""
+    """Sites that have just stopped to restart, and will be back in seconds."""
+    moved: tuple[MovedSite, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

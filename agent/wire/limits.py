@@ -124,3 +124,6 @@ QUESTION_BYTES_MAX = 16 << 10
 
 ANSWER_BYTES_MAX = 1 << 20
 """Its answer: 5,000 lines of a log, or the state of a site with thousands of models."""
+
+ALIASES_MAX = 4
+"""Former names in a site's certificate, which must stay below 2 KiB."""

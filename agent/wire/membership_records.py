@@ -263,6 +263,8 @@ class SiteRecord:
     """Number of records in a row, up to this one, that changed only measurements. They spread by state syncs only."""
     settings: Annotated[bytes, AtMost(SETTINGS_PER_SITE_MAX * SETTINGS_PROGRESS_BYTES)] = omitted(b"")
     """Its progress with each document of settings that applies to it (``upgrades/settings_state.py``)."""
+    is_restarting: bool = omitted(False)
+    """It stops only to start again, so requests that no other site can answer wait for it."""
 
 
 LOAD_PERCENT_MAX = 10**8

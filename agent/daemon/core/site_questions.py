@@ -145,7 +145,10 @@ class SiteQuestions:
     def _member(self, name: str) -> Member:
         site, members = self._site, self._site.swim.members()
         known = self._by_name.get(name, [])
-        if self._named != len(members) or not known or not all(one in members for one in known):
+        is_current = all(
+            one in members and (its := site.identities.get(one)) and its.claims.name == name for one in known
+        )
+        if self._named != len(members) or not known or not is_current:
             self._by_name, self._named = {}, len(members)
             for key in members:
                 if (identity := site.identities.get(key)) is not None:

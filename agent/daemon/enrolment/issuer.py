@@ -224,6 +224,7 @@ class EnrolmentIssuer:
     def _holders(self, wanted: Admission) -> set[SiteId]:
         admitted = (one.site for one in self._admissions.named(wanted.name, wanted.at_s))
         living = {one for one in admitted if not self._site.identities.is_gone(one)}
+        living = {one for one in living if not self._joining.has_other_name(one, wanted.name)}
         return (living | self._joining.sites_named(wanted.name)) - {wanted.site}
 
     async def _record(self, admissions: list[Admission]) -> None:

@@ -73,7 +73,7 @@ class ReloadAndRestart:
         if models := served_only_here(self._site):
             raise Refused(
                 f"no other site serves {_listed(models)} now",
-                why="requests that other sites pass on would fail for some seconds",
+                why="requests that other sites pass on would have to wait for it",
                 mend="have another site serve it first, or add --force",
             )
 

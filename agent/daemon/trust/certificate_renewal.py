@@ -7,9 +7,9 @@ this process, by the gateway, and in the passport that members receive.
 import asyncio
 import logging
 from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from random import Random
-from typing import Any, assert_never
+from typing import Any, Protocol, assert_never
 
 from aiohttp import web
 
@@ -28,7 +28,8 @@ from agent.foundation.errors import AtollError, Refused, Unreachable
 from agent.foundation.ids import SiteId, short
 from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER, Woke
-from agent.identity.certificates import Identity, issuer_end, key_id, read_passport
+from agent.identity.certificates import RENEWAL_SHARE, Identity, issuer_end, key_id, read_passport
+from agent.identity.claims import Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.renewal_plan import (
     AskIssuer,
@@ -54,10 +55,12 @@ from agent.identity.renewal_protocol import (
     renew_myself,
     with_trust,
 )
+from agent.identity.site_moves import moved, newest_claims
 from agent.identity.trust_log import TrustLog
 from agent.membership.member_addresses import is_hidden
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Recertified, TrustFetched
+from agent.wire.documents.site_move import SiteMove
 from agent.wire.membership_records import STATEMENTS, Closed, Endpoint, SiteRecord
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
@@ -83,6 +86,22 @@ class CertificateUsers:
     joining: JoinServer
     feed: Callable[[Recertified | TrustFetched], None]
     tell_gateway: Callable[[], None]
+
+
+class Moving(Protocol):
+    """Decides about renewals that change a site's name or place."""
+
+    def wanted(self) -> SiteMove | None:
+        """Return the move that this site is ready to make."""
+
+    async def require_allowed(self, asker: Identity, move: SiteMove) -> None:
+        """Raise ``Refused`` unless an admin has ordered the move, and its name is free."""
+
+    async def prepare(self, after: Claims) -> None:
+        """Store what must be on disk before a certificate with other claims is."""
+
+    def finish(self, after: Claims) -> None:
+        """Restart with the stored certificate."""
 
 
 class CertificateRenewal:
@@ -123,6 +142,8 @@ class CertificateRenewal:
         self._plan: RenewalPlan | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._waiting: list[asyncio.Future[str]] = []
+        self.moving: Moving | None = None
+        self._has_moved = False
         self.renewed_by = ""
         """Who renewed it last since the start."""
 
@@ -187,7 +208,8 @@ class CertificateRenewal:
 
     async def _ask(self, candidate: RenewalAddress) -> None:
         try:
-            reply = await self._calls.ask(candidate.endpoint)
+            move = self._wanted_move()
+            reply = await self._calls.ask(candidate.endpoint, move)
             if reply.trust_entries and self._users is not None:
                 self._users.feed(TrustFetched(reply.trust_entries))
             if not reply.chain:
@@ -195,7 +217,7 @@ class CertificateRenewal:
                 said = f"no issuer; it names {len(named)}" if named else "no issuer, knows of none"
                 self._step(RenewalRefused(candidate, said, tuple(named)))
                 return
-            await self._take(reply.chain)
+            await self._take(reply.chain, move)
         except AtollError as error:
             self._step(RenewalRefused(candidate, str(error)))
         else:
@@ -205,13 +227,28 @@ class CertificateRenewal:
     async def _certify_myself(self) -> None:
         try:
             assert self.keys.issuer is not None, "asked before"
-            await self._take(renew_myself(self.keys.issuer, self.keys.identity, wall()))
+            own, move = self.keys.identity, self._wanted_move()
+            wanted = replace(own, claims=await self._claims_for(own, move))
+            await self._take(renew_myself(self.keys.issuer, wanted, wall()), move)
         except AtollError as error:
             self._step(RenewalRefused(None, str(error)))
         else:
             self._granted("this site itself")
 
-    async def _take(self, chain: tuple[bytes, ...]) -> None:
+    def _wanted_move(self) -> SiteMove | None:
+        """A renewal that is due comes first, so that a refused move cannot let the certificate expire."""
+        own = self.keys.identity
+        is_due = wall() >= own.renew_at() or own.issuer in self._retired()
+        return None if self.moving is None or is_due else self.moving.wanted()
+
+    async def _claims_for(self, asker: Identity, move: SiteMove | None) -> Claims:
+        claims = newest_claims(asker.claims, self._identities.known(asker.site))
+        if move is None or self.moving is None or claims != asker.claims:
+            return claims
+        await self.moving.require_allowed(asker, move)
+        return moved(claims, move)
+
+    async def _take(self, chain: tuple[bytes, ...], move: SiteMove | None) -> None:
         """Verify the new certificate, write it to disk, then use it."""
         assert self._users is not None, "started"
         renewed = check_renewed(self.keys.identity, chain, self._trust, wall())
@@ -219,6 +256,19 @@ class CertificateRenewal:
         # certificate has expired cannot hear of it, so a renewal that is due takes any issuer.
         if renewed.issuer in self._retired() and wall() < self.keys.identity.renew_at():
             raise Refused("that issuer is retired")
+        if self._has_moved:
+            raise Refused("this site is restarting with a new certificate")
+        own = self.keys.identity
+        # An older issuer drops the claims that it does not know. That is still better than no certificate.
+        is_urgent = own.not_after - wall() < (own.not_after - own.begins_at) * RENEWAL_SHARE
+        if renewed.claims.moves < (own.claims.moves if move is None else move.number) and not is_urgent:
+            raise Refused("that issuer is too old to certify a renamed or moved site", mend="upgrade it")
+        if renewed.claims != own.claims and self.moving is not None:
+            await self.moving.prepare(renewed.claims)
+            await asyncio.to_thread(keystore.store_chain, self.keys, chain)
+            self._has_moved = True
+            self.moving.finish(renewed.claims)
+            return
         self.keys = keys = await asyncio.to_thread(keystore.store_chain, self.keys, chain)
         users = self._users
         users.joining.recertified(keys)
@@ -297,7 +347,7 @@ class CertificateRenewal:
         if issuer is None or not self._may_certify():
             referred = RenewalReply((), tuple(self._referrals()))
             return pack(with_trust(referred, request, self._trust))
-        reply = renew(issuer, me, request, self._trust, wall())
+        reply = renew(issuer, me, request, self._trust, wall(), await self._claims_for(asker, request.move))
         _log.info("certificate of %s (%s) renewed", asker.claims.name, short(asker.site))
         return pack(with_trust(reply, request, self._trust))
 

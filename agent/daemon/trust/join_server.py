@@ -40,6 +40,7 @@ from agent.identity.join_tokens import (
 from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.replaced_identities import predecessors
+from agent.identity.site_moves import alias_in_use
 from agent.identity.trust_log import TrustLog
 from agent.site.site import Site
 from agent.wire.membership_records import Closed, SiteRecord
@@ -130,6 +131,7 @@ class JoinServer:
                 why="a new site must call the token's issuer, and this one has [network] inbound = false",
                 mend=self._other_issuers(),
             )
+        self._require_no_alias({one.name for one in requests})
         made = [self._token(one) for one in requests]
         async with self._lock:
             await self._forget_expired(len(made))
@@ -186,6 +188,15 @@ class JoinServer:
             Refused: this site is not an issuer, or its own certificate has expired.
         """
         issuer, site = self._require_issuer(), joiner_of(request)
+        self._require_no_alias({claims.name})
+        own = self._identities.known(site)
+        if own is not None and own.claims.moves and own.claims.jurisdiction != claims.jurisdiction:
+            raise Refused(f"this site has moved to {own.claims.jurisdiction}", mend="use a token for that jurisdiction")
+        # Documents that select a renamed site by a former name also select its replacement.
+        for one in self.known_sites():
+            if one.claims.name == claims.name and one.claims.moves > claims.moves:
+                claims = replace(claims, moves=one.claims.moves, aliases=one.claims.aliases)
+        unseen = [one for one in unseen if not self.has_other_name(one, claims.name)]
         former = (*predecessors(claims.name, self._known(), site), *unseen)
         replaces = tuple(one for one in dict.fromkeys(former) if one != site)[:REPLACES_MAX]
         chain = certify(issuer, request, replace(claims, replaces=replaces), wall())
@@ -194,11 +205,35 @@ class JoinServer:
 
     def sites_named(self, name: str) -> set[SiteId]:
         """The sites that have this name, also those whose certificates have expired."""
-        named = (one for one in self._known() if one.claims.name == name)
+        named = (one for one in self._known() if name in one.claims.names)
         return {one.site for one in named if not self._identities.is_gone(one.site)}
 
     def _known(self) -> tuple[Identity, ...]:
-        return (*self._identities.identities(), *self._book)
+        # The peer book is as it was at the start, and a site may have been renamed since.
+        book = (self._identities.known(one.site) or one for one in self._book)
+        return tuple({one.site: one for one in (*self._identities.identities(), *book)}.values())
+
+    def known_sites(self) -> list[Identity]:
+        """This site and all others that may return, also those whose certificates have expired."""
+        skipped = self._trust.revoked() | self._identities.retired() | {self._keys.site}
+        return [self._keys.identity, *(one for one in self._known() if one.site not in skipped)]
+
+    def has_other_name(self, site: SiteId, name: str) -> bool:
+        """Whether a site that was admitted as ``name`` has been renamed."""
+        known = self._identities.known(site)
+        return known is not None and known.claims.moves > 0 and known.claims.name != name
+
+    def _require_no_alias(self, names: Collection[str]) -> None:
+        for one in self.known_sites():
+            for name in one.claims.aliases:
+                if name in names:
+                    raise Refused(f"the name {name} is taken", why=alias_in_use(name, one.claims))
+
+    async def has_open_token(self, name: str) -> bool:
+        """Whether a machine could still join under this name with a token of this site."""
+        rows = await read_rows(self._store, "SELECT row FROM tokens WHERE expires_at > ?", wall().timestamp())
+        tokens = (unpack(TokenRow, one["row"]) for one in rows)
+        return any(one.name == name and one.state == "open" for one in tokens)
 
     def warning(self) -> str:
         """Why a token of this site may be of no use; empty if nothing is known against it."""

@@ -23,6 +23,7 @@ from agent.foundation.ids import SiteId
 from agent.identity.certificates import read_passport
 from agent.identity.join_tokens import IssuerProof
 from agent.identity.renewal_protocol import REPLY_ENTRIES_BYTES_MAX, RenewalReply, make_renewal
+from agent.wire.documents.site_move import SiteMove
 from agent.wire.membership_records import Endpoint, Passport
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -41,7 +42,7 @@ class RenewalCalls:
         """``keys`` and ``trust_head`` return this site's current ones."""
         self._keys, self._trust_head, self._proxy = keys, trust_head, proxy
 
-    async def ask(self, endpoint: Endpoint) -> RenewalReply:
+    async def ask(self, endpoint: Endpoint, move: SiteMove | None = None) -> RenewalReply:
         """Ask the site at ``endpoint``; the returned chain is not verified yet.
 
         Raises:
@@ -55,7 +56,7 @@ class RenewalCalls:
             if there == keys.site:
                 raise Unreachable("this site itself answers", why="it is its own address")
             made = make_renewal(
-                there, keys.passport, keys.site_private, keys.gossip_private, wall(), self._trust_head()
+                there, keys.passport, keys.site_private, keys.gossip_private, wall(), self._trust_head(), move
             )
             return pack(made)
 

@@ -9,6 +9,7 @@ import errno
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import lru_cache, partial
 
@@ -153,6 +154,17 @@ class Callers:
         return read_verified_leaf(leaf, self._root)
 
 
+_ROUTED_TO: ContextVar[RemoteSite | None] = ContextVar("routed_to", default=None)
+"""The site that this task calls, as routing knew it."""
+
+
+def _require_routed_place(identity: Identity) -> None:
+    """Refuse a new connection to a site that has left the jurisdiction for which the request was routed."""
+    remote, claims = _ROUTED_TO.get(), identity.claims
+    if claims.moves and remote and remote.site == identity.site and remote.jurisdiction != claims.jurisdiction:
+        raise Refused(f"{remote.name} has moved to {claims.jurisdiction}")
+
+
 class PeerClient:
     """Calls to other sites over pooled, pinned TLS connections."""
 
@@ -168,7 +180,7 @@ class PeerClient:
 
         ``doubt``: see ``RelayWatch``.
         """
-        verify = tls.verifier(keys, lambda: callers.revoked, clock.wall)
+        verify = tls.verifier(keys, lambda: callers.revoked, clock.wall, _require_routed_place)
         self._context = tls.client_context(keys, is_data=True)
         self._identity = keys.identity
         self._body_bytes_max = body_bytes_max
@@ -240,6 +252,7 @@ class PeerClient:
             DeadlineExceeded: the response did not come in time.
         """
         self._require_certificate(remote)
+        _ROUTED_TO.set(remote)
         with self._long_request(remote) if is_long else nullcontext(self._pool) as pool:
             send = partial(self._call, pool, remote, method, path, headers, body, deadline, on_answer, text_until)
             return await self._sent(send, remote, deadline, before_sending, may_repeat=may_repeat)

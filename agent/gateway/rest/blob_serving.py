@@ -149,6 +149,8 @@ class BlobEndpoints:
         if label is None:
             raise NotFound(f"no blob {short(digest)} here")
         name, place, why = identity.claims.name, identity.claims.jurisdiction, ""
+        if is_within(place, label, self._state.view.groups):  # the certificate may be from before a move
+            place = self._state.view.moved.get(identity.site, place)
         if not is_within(place, label, self._state.view.groups):
             why = f"it may be held in {', '.join(label)}, the site is in {place}"
         elif not self._state.view.is_reader(digest, identity.site):

@@ -110,7 +110,7 @@ class SiteBlobs:
 
         def is_meant(trained: Published) -> bool:
             version, sites = trained
-            return (not sites or claims.name in sites) and is_within(self._place, version.residency, identities.groups)
+            return claims.is_among(sites) and is_within(self._place, version.residency, identities.groups)
 
         deployed = DeployedCatalog(catalog, site_jobs, is_meant)
         self.rollouts = Rollouts(

@@ -152,7 +152,7 @@ class ModelVersions:
         versions += [
             version
             for version, sites in newest(self._not_retired())
-            if (not sites or self._claims.name in sites)
+            if self._claims.is_among(sites)
             and (version.name, version.version) not in known
             and not self._rollouts.deployed.is_gated(version)
             and is_within(self._claims.jurisdiction, version.residency, self._identities.groups)

@@ -11,6 +11,7 @@ from agent.wire import catalog_documents as bodies
 from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, UnknownDocument
 from agent.wire.documents import file_tables as tables
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
+from agent.wire.documents.site_move import MOVE, SiteMove
 from agent.wire.documents.stream import Stream, StreamTable
 from agent.wire.membership_records import Feature
 from agent.wire.messagepack_codec import Tagged
@@ -193,6 +194,15 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         names=lambda one: (one.name,),
         effect="restricts",
         summary=lambda one: f"retirement of issuer {one.name[:8]}: atoll trust",
+    ),
+    DocumentKind[SiteMove](
+        15,
+        MOVE,
+        SiteMove,
+        names=lambda one: (one.name, one.site_name, one.region, *one.aliases),
+        jurisdictions=lambda one: (one.jurisdiction,),
+        is_in_use=lambda _: False,  # there is at most one for each site
+        summary=lambda one: f"site {one.name[:8]} as {one.site_name} ({one.region}, {one.tier}, {one.jurisdiction})",
     ),
 )
 PROTECTED_JOB_TAG: Final = 12

@@ -50,7 +50,7 @@ class World:
     asked: list[Endpoint] = field(default_factory=list)
     reply: Callable[[Endpoint], RenewalReply] | None = None
 
-    async def ask(self, endpoint: Endpoint) -> RenewalReply:
+    async def ask(self, endpoint: Endpoint, _move=None) -> RenewalReply:
         self.asked.append(endpoint)
         if self.reply is None:
             raise Unreachable("it does not answer", why="connection refused")

@@ -18,7 +18,7 @@ from aiohttp.client_proto import ResponseHandler
 from agent.drivers.mesh.unreachable_reason import NotConnected
 from agent.drivers.network import request_heartbeat, tls, tls_handshake_limits
 from agent.drivers.system import clock
-from agent.drivers.system.keystore import SiteKeys, found_cluster
+from agent.drivers.system.keystore import SiteKeys, found_cluster, store_chain
 from agent.foundation.errors import Busy, Unreachable
 from agent.foundation.ids import SiteId
 from agent.gateway.core import peer_calls
@@ -27,6 +27,7 @@ from agent.gateway.core.peer_calls import Callers, NoFreeConnection, PeerClient,
 from agent.gateway.core.shutdown import Shutdown
 from agent.gateway.rest.http_listeners import open_members_listener
 from agent.identity.certificates import Identity, check_standing, read_verified_leaf
+from agent.identity.renewal_protocol import renew_myself
 from agent.serving.error_responses import DeadlineExceeded
 from agent.serving.request import HEADER_NAME
 from agent.wire.gateway_control_messages import RemoteSite
@@ -98,6 +99,22 @@ async def test_with_an_ended_certificate_nobody_is_called_until_it_is_renewed(ke
 async def test_a_site_that_cannot_be_connected_has_got_nothing(peers) -> None:
     with pytest.raises(NotConnected, match=r"port refused: Connect"):
         await call(peers, REMOTE)
+
+
+async def test_a_site_that_has_moved_gets_no_request_that_was_routed_to_its_former_place(keys, peers) -> None:
+    abroad = replace(keys.identity, claims=replace(keys.identity.claims, jurisdiction="FR", moves=1))
+    bodies = []
+
+    async def take(request: web.Request) -> web.Response:
+        bodies.append(await request.read())
+        return web.Response()
+
+    moved = store_chain(keys, renew_myself(keys.issuer, abroad, clock.wall()))
+    async with site_with(moved, web.post("/", take)) as remote:
+        with pytest.raises(NotConnected, match="has moved to FR"):
+            await call(peers, replace(remote, jurisdiction="DE"), body=b"for DE")
+        await call(peers, replace(remote, jurisdiction="FR"), body=b"for FR")
+    assert bodies == [b"for FR"]
 
 
 async def test_nothing_is_sent_before_the_caller_allows_it(keys, peers) -> None:

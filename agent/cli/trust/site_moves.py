@@ -1,0 +1,110 @@
+"""``atoll site rename``, ``move`` and ``consent``."""
+
+import argparse
+import sys
+import time
+from dataclasses import replace
+from typing import cast
+
+from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies, unpack_body
+from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import clean, print_json
+from agent.drivers.system.clock import monotonic_s
+from agent.foundation.errors import AtollError, NotFound, Refused, UsageError
+from agent.wire.documents.site_move import MOVE, SiteMove, move_name
+
+LOOK_S = 0.5
+LOADING_S_MAX = 20.0
+"""How long to wait for the site's models after its start; a model whose server is down never loads."""
+
+
+def move(args: argparse.Namespace) -> int:
+    """Print the plan, order the move, and wait for it; 1 if the site has not made it yet."""
+    client, given = admin_client(args), vars(args)
+    wanted = {key: given[key] for key in ("name", "region", "tier", "jurisdiction") if given.get(key) is not None}
+    if given.get("cancel"):
+        if wanted or args.dry_run:
+            raise UsageError("--cancel takes no new name or place, and no --dry-run")
+        return _cancel(args, client)
+    plan = client.post("/1/moves/plan", {"site": args.site, "force": args.force, **wanted})
+    orders = [cast("SiteMove", unpack_body(one)) for one in plan.pop("bodies")]
+    _tell(args, f"{_place(plan['before'])} -> {_place(plan['after'])}", plan)
+    state, last = ("planned", "nothing was changed") if orders else ("unchanged", "there is nothing to change")
+    if orders and not args.dry_run:
+        signer = load_signer(args)
+        if plan["deletes"] and not given.get("yes"):
+            raise Refused("the move would delete files at the site", why="--dry-run lists them", mend="add --yes")
+        submit_bodies(client, signer, orders)
+        if not plan["waits_for"]:
+            plan["waits_for"] = _wait(client, plan["site"], orders[0], args.timeout)
+            _tell(args, "", {"waits_for": plan["waits_for"]})
+        state, last = "done", f"done: {_place(plan['after'])} is running"
+        if plan["waits_for"]:
+            state = "waiting"
+            last = f"ordered: the site follows as soon as it can; `atoll site move {args.site} --cancel` withdraws it"
+    _finish(args, last, plan | {"state": state})
+    return int(state == "waiting")
+
+
+def consent(args: argparse.Namespace) -> int:
+    """Let an admin move this site to a jurisdiction, once."""
+    told = admin_client(args).post("/1/moves/consent", {"jurisdiction": args.jurisdiction})
+    _tell(args, "", told)
+    _finish(args, f"an admin may move this site to {told['jurisdiction']}, once", told)
+    return 0
+
+
+def _cancel(args: argparse.Namespace, client: AdminClient) -> int:
+    for row in client.get("/1/moves")["moves"]:
+        if args.site in (row["site"], row["before"]["name"]) and (
+            order := find_body(client, SiteMove, MOVE, move_name(bytes.fromhex(row["site"])))
+        ):
+            submit_bodies(client, load_signer(args), [replace(order, is_active=False)])
+            _finish(args, f"cancelled: the move to {_place(row['after'])}", row | {"state": "cancelled"})
+            return 0
+    raise NotFound(f"no move of {args.site} is waiting", mend="to undo a move that was made, move the site back")
+
+
+def _wait(client: AdminClient, site: str, order: SiteMove, timeout_s: float) -> list[str]:
+    """Return what the move still waits for when the time is up; nothing once the site serves in its new place."""
+    until, reasons = monotonic_s() + timeout_s, ["it has not restarted yet"]
+    while monotonic_s() < until:
+        time.sleep(LOOK_S)
+        try:
+            former = [one["before"]["name"] for one in client.get("/1/moves")["moves"] if one["site"] == site]
+            path = f"/1/sites/{former[0] if former else order.site_name}"
+            told = client.post(f"{path}/{MOVE}")
+            reasons = told["waits_for"] or ["it has not restarted yet"]
+            if not former and told["moves"] == order.number and _is_serving(client.post(f"{path}/report")):
+                return []
+        except AtollError as error:
+            reasons = [str(error)]
+    return reasons
+
+
+def _is_serving(report: Json) -> bool:
+    is_loading = any(one["state"] == "loading" for one in report["models"])
+    return bool(report["state"] != "starting" and (not is_loading or report["uptime_s"] > LOADING_S_MAX))
+
+
+def _place(place: Json) -> str:
+    return f"{place['name']} ({place['region']}, {place['tier']}, {place['jurisdiction']})"
+
+
+def _tell(args: argparse.Namespace, title: str, plan: Json) -> None:
+    if args.json:
+        return
+    if title:
+        print(clean(title))
+    for key, word in (("notes", "note"), ("deletes", "deletes"), ("waits_for", "waits")):
+        for text in plan.get(key, ()):
+            print(f"{word:9}{clean(text)}")
+    sys.stdout.flush()
+
+
+def _finish(args: argparse.Namespace, text: str, result: Json) -> None:
+    if args.json:
+        print_json(result)
+    else:
+        print(clean(text))

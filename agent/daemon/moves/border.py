@@ -1,0 +1,128 @@
+"""Finds what this site has that cannot go with it to another jurisdiction or region."""
+
+from collections.abc import Iterator
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.moves.cleanup import Cleanup
+from agent.daemon.trust.site_dependents import SiteDependents
+from agent.drivers.processes.job_logs import KEPT
+from agent.foundation.countries import folded
+from agent.foundation.ids import Digest
+from agent.identity.claims import Claims
+from agent.site.gateway_view import policies
+from agent.site.site import Site
+from agent.wire.catalog_documents import ModelVersion, Release
+from agent.wire.residency_matching import is_within
+
+
+def is_crossed(before: Claims, after: Claims) -> bool:
+    """Whether a move changes the jurisdiction."""
+    return folded(before.jurisdiction) != folded(after.jurisdiction)
+
+
+def forbidden_versions(site: Site, place: str) -> dict[str, ModelVersion]:
+    """Return the model versions that may not be in ``place``, by ``name:version``."""
+    return {
+        f"{one.name}:{one.version}": one
+        for one in _versions(site)
+        if not is_within(place, one.residency, site.trust.groups)
+    }
+
+
+def _versions(site: Site) -> list[ModelVersion]:
+    trained = (one for one, _ in site.versions.published())
+    return [*site.site_blobs.rollouts.own.versions(), *trained, *site.catalog.of_kind(ModelVersion)]
+
+
+def job_obstacles(site: Site, after: Claims) -> list[str]:
+    """Return a sentence for each running job that relies on the site's present place."""
+    found, region = [], site.identity.claims.region
+    for machine in site.site_jobs.machines.values():
+        job = machine.job
+        if machine.is_over:
+            continue
+        if site.me in machine.holders and not is_within(after.jurisdiction, job.residency, site.trust.groups):
+            found.append(
+                f"it is on the committee of job {job.id}, which must stay in {', '.join(job.residency)}: wait for the"
+                " job's end, or replace the site with `atoll job replace`"
+            )
+        # Its data would count in the models of two regions, or a region would lose a member of its committee.
+        has_part = job.dataset in site.settings.datasets or any(site.me in one.committee for one in job.regions)
+        if job.regions and has_part and after.region != region:
+            found.append(
+                f"job {job.id} trains by regions, and counts on it in {region}: wait for its end, or cancel it"
+            )
+    return found
+
+
+async def obstacles(core: Core, place: str) -> list[str]:
+    """Return a sentence for each thing that may not be in ``place``, and that a move must not delete by itself."""
+    site, settings = core.site, core.settings
+    labels = {f"datasets.{name}": one.residency for name, one in settings.datasets.items()}
+    labels |= {f"sources.{name}": one.residency for name, one in settings.sources.items()}
+    found = [
+        f"the data of [{table}] must stay in {', '.join(label)}: take them off the machine and remove that table, or"
+        f" add {place} to its residency"
+        for table, label in labels.items()
+        if not is_within(place, label, site.trust.groups)
+    ]
+    if forbidden := forbidden_versions(site, place):
+        found += [
+            f"it has the only copy of {name}, which may not be in {place}: deploy that at another site, or retire it"
+            for name in (await SiteDependents(site, core.mesh).of(site.me))["only_copies"]
+            if name in forbidden
+        ]
+    return found
+
+
+def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
+    """Return what a move to ``place`` deletes, and the same for people."""
+    site, settings, groups = core.site, core.settings, core.site.trust.groups
+    kept = {Digest(build.manifest) for release in site.catalog.of_kind(Release) for build in release.builds}
+    kept.update(blob for one in _versions(site) if is_within(place, one.residency, groups) for blob in one.blobs)
+    told, paths, named = list[str](), list[Path](), set[Digest]()
+    for name, version in forbidden_versions(site, place).items():
+        if not site.held.isdisjoint(version.blobs):
+            told.append(f"model {name}, which must stay in {', '.join(version.residency)}")
+            named.update(version.blobs)
+            paths.append(settings.model_logs_dir / f"{version.name}.log")
+    for job, machine in site.site_jobs.machines.items():
+        references = machine.references()
+        blobs = references.needed | references.named
+        if is_within(place, machine.job.residency, groups):
+            kept |= blobs
+            continue
+        paths += [settings.jobs_dir / job, settings.jobs_dir / KEPT / f"{job}.log"]
+        if not site.held.isdisjoint(blobs):
+            told.append(f"the files of job {job}, which must stay in {', '.join(machine.job.residency)}")
+            named |= blobs
+    if told:  # these caches were made from models and jobs, and are filled again
+        paths += [*(settings.state_dir / "engines").glob("*"), *settings.packages_dir.glob("*")]
+    if unnamed := site.held - kept - named:
+        told.append(f"blobs that no model or job names: {len(unnamed)}")
+    for folder, why in _forbidden_samples(core, place):
+        told.append(f"the samples of data set {folder.name}, because {why}")
+        paths.append(folder)
+    relative = tuple(str(one.relative_to(settings.state_dir)) for one in paths)
+    return Cleanup(place, tuple(sorted(kept)), relative), told
+
+
+def _forbidden_samples(core: Core, place: str) -> Iterator[tuple[Path, str]]:
+    """Samples are kept requests, so they may go only where those requests could have been answered."""
+    site, groups = core.site, core.site.trust.groups
+    here, models = site.identity.claims.jurisdiction, {one.name for one in forbidden_versions(site, place).values()}
+    strict = [
+        one
+        for one in policies(site)
+        if is_within(here, one.origins, groups) and (one.needs_label or not is_within(place, one.answer_in, groups))
+    ]
+    for folder in sorted(core.settings.samples_dir.glob("*/")):
+        part = core.settings.datasets.get(folder.name)
+        if part is None or not part.collect:
+            yield folder, "it collects no more, so nothing says where they may be"
+        elif not is_within(place, part.residency, groups) or part.collect in models:
+            yield folder, f"it or its model may not be in {place}"
+        elif any(fnmatchcase(part.collect, pattern) for one in strict for pattern in one.models or ("*",)):
+            yield folder, f"a policy restricts the requests to {part.collect}"

@@ -1,0 +1,175 @@
+"""Tells an admin what a move would change, and drafts its document."""
+
+import base64
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import orjson
+
+from agent.catalog.deployment_site_matching import place_of, selects
+from agent.catalog.settings_documents import selects_place
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.feature_interface import Core
+from agent.daemon.moves.border import forbidden_versions, is_crossed
+from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
+from agent.identity.certificates import Identity
+from agent.identity.claims import Claims, check_place
+from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
+from agent.identity.site_moves import is_pending, moved, name_clash
+from agent.site.site import Site
+from agent.wire.catalog_documents import Deployment, FleetSettings, Job, Release
+from agent.wire.documents.kinds import BODIES
+from agent.wire.documents.site_move import MOVE, SiteMove, move_name
+from agent.wire.limits import ALIASES_MAX
+from agent.wire.residency_matching import is_within
+
+PLACE = ("name", "region", "tier", "jurisdiction")
+
+
+def pending(site: Site, known: Sequence[Identity]) -> list[Json]:
+    """Return the moves whose new certificates this site has not seen. Keys: site, before, after."""
+    moves = {one.name: one for one in site.catalog.of_kind(SiteMove)}
+    found = ((one, moves.get(move_name(one.site))) for one in known)
+    return [_row(one, move) for one, move in found if move is not None and is_pending(move, one.claims)]
+
+
+def _row(identity: Identity, move: SiteMove) -> Json:
+    places = {"before": identity.claims, "after": moved(identity.claims, move)}
+    return {"site": identity.site.hex()} | {
+        when: {key: getattr(claims, key) for key in PLACE} for when, claims in places.items()
+    }
+
+
+async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any]) -> Json:
+    """Plan a move. Keys: as of ``pending``; notes, deletes and waits_for (sentences); bodies to sign (base64).
+
+    Raises:
+        UsageError, NotFound: there is no such site, or the name or place cannot be used.
+        Refused: the site is too old, or a model would lose its last server and ``force`` is not set.
+    """
+    for key, value in wanted.items():
+        if not isinstance(value, bool if key == "force" else str):
+            raise UsageError(f"{key}: expected {'true or false' if key == 'force' else 'text'}")
+    site, target = core.site, _find(known, wanted.get("site", ""))
+    before, move = target.claims, _draft(site, target, wanted)
+    after = moved(before, move)
+    result = _row(target, move) | {"notes": [], "deletes": [], "waits_for": [], "bodies": []}
+    result["notes"] += [
+        f"its former name {name} goes on selecting it, as used by {', '.join(_users_of(site, name))}"
+        if name in after.aliases
+        else f"no document selects it as {name}, so that name becomes free"
+        for name in before.names
+        if name != after.name
+    ]
+    waiting = pending(site, [target])
+    if replace(after, moves=before.moves) == before:
+        result["notes"] += ["an earlier move still waits; --cancel withdraws it"] * len(waiting)
+        return result
+    if after.name != before.name and (clash := name_clash(move, known, site.catalog.of_kind(SiteMove))):
+        raise UsageError(f"the name {after.name} is taken", why=clash)
+    result["notes"] += [
+        *(f"this replaces the waiting move to {', '.join(one['after'].values())}" for one in waiting),
+        *_model_notes(site, known, target, after, is_forced=wanted.get("force", False)),
+        *_settings_notes(site, before, after),
+    ]
+    return result | await _ask(core, before, after) | {"bodies": [base64.b64encode(BODIES.pack(move)).decode()]}
+
+
+def _find(known: Sequence[Identity], name: str) -> Identity:
+    found = [one for one in known if name in (one.claims.name, one.site.hex())]
+    if not found:
+        raise NotFound(f"no site is called {name!r:.80}", mend="atoll members lists them")
+    if len(found) > 1:
+        ids = " or ".join(one.site.hex() for one in found)
+        raise UsageError(f"{len(found)} sites are called {name}", mend=f"give the id instead: {ids}")
+    return found[0]
+
+
+def _draft(site: Site, target: Identity, wanted: Mapping[str, Any]) -> SiteMove:
+    before, key, trust = target.claims, move_name(target.site), site.trust
+    name, region, tier, place = (wanted.get(one, getattr(before, one)) for one in PLACE)
+    if place != before.jurisdiction:
+        place = parse_jurisdiction(place, zones_of(trust.jurisdictions, trust.groups))
+        if trust.jurisdictions and place not in trust.jurisdictions:
+            raise UsageError(f"sites may not be in {place}", why=f"this cluster has {', '.join(trust.jurisdictions)}")
+    tier = check_place(name, region, tier, place, ())
+    aliases = tuple(one for one in before.names if one != name and _users_of(site, one))
+    if len(aliases) > ALIASES_MAX:
+        raise UsageError(
+            f"a site keeps at most {ALIASES_MAX} former names",
+            mend=f"replace {aliases[-1]} by {before.name} in {', '.join(_users_of(site, aliases[-1]))}",
+        )
+    last = max([before.moves, *(one.number for one in site.catalog.of_kind(SiteMove) if one.name == key)])
+    return SiteMove(MOVE, key, last + 1, name, region, tier, place, aliases)
+
+
+def _users_of(site: Site, name: str) -> list[str]:
+    """Return the documents that select a site by this name."""
+    of_kind = site.catalog.of_kind
+    orphans = (one for _, one in site.removed_keys.orphans.of_kind(FleetSettings))
+    lists = (
+        *((f"deployment.{one.model}", one.sites) for one in of_kind(Deployment) if one.is_active),
+        *((f"settings.{one.name}", one.sites) for one in (*of_kind(FleetSettings), *orphans) if one.is_active),
+        *((f"the upgrade to {one.version}", one.sites) for one in of_kind(Release)),
+        *((f"job {one.id}", one.deploy_sites) for one in of_kind(Job) if not one.is_cancelled),
+        *((f"model {one.name}", sites) for one, sites in site.versions.published()),
+    )
+    return sorted({title for title, sites in lists if name in sites})
+
+
+def _model_notes(
+    site: Site, known: Sequence[Identity], target: Identity, after: Claims, *, is_forced: bool
+) -> Iterator[str]:
+    groups, versions = site.trust.groups, site.versions.all_versions()
+    running = {site.me, *(key for key, one in site.swim.members().items() if one.state == "alive")}
+    others = [place_of(one.claims) for one in known if one.site in running and one is not target]
+    deployments = {one.name: Deployment(one.name, one.version, sites) for one, sites in site.versions.published()}
+    deployments |= {one.model: one for one in site.catalog.of_kind(Deployment)}
+    for name, deployment in deployments.items():
+        if (version := versions.get((name, deployment.version))) is None or version.is_retired:
+            continue
+        was, will = (selects(deployment, version.residency, place_of(one), groups) for one in (target.claims, after))
+        if will and not was:
+            yield f"it {'may begin' if deployment.replicas else 'begins'} to serve {name}"
+        elif was and not will:
+            is_last = not any(selects(deployment, version.residency, one, groups) for one in others)
+            if is_last and not is_forced:
+                raise Refused(
+                    f"no running site would serve {name} after the move",
+                    why=f"its deployment or its residency excludes the new place of {target.claims.name}",
+                    mend="deploy it at another site first, or add --force",
+                )
+            yield f"it no longer serves {name}" + ", and no other running site does" * is_last
+
+
+def _settings_notes(site: Site, before: Claims, after: Claims) -> Iterator[str]:
+    for body in site.catalog.of_kind(FleetSettings):
+        was, will = (selects_place(body, place_of(one), site.trust.groups) for one in (before, after))
+        if body.is_active and was != will:
+            condition = ", if it has one of the labels" * bool(body.labels)
+            yield f"settings.{body.name} {'begins' if will else 'ceases'} to apply to it{condition}"
+
+
+async def _ask(core: Core, before: Claims, after: Claims) -> Json:
+    """Return ``deletes`` and ``waits_for`` as the site tells them, or as far as the catalog does if it is off."""
+    place = after.jurisdiction
+    arguments = orjson.dumps({"region": after.region, "jurisdiction": place})
+    try:
+        told = await core.questions.ask(before.name, MOVE, arguments)
+    except (Unreachable, NotFound):
+        told = {"waits_for": ["it does not answer now"]}
+        if is_crossed(before, after):
+            told["waits_for"].append(f"it must consent, and have no data set or source that may not be in {place}")
+            told["deletes"] = [
+                f"model {name}, if it has that"
+                for name, one in forbidden_versions(core.site, place).items()
+                if is_within(before.jurisdiction, one.residency, core.site.trust.groups)
+            ] + [f"any samples and files of jobs that may not be in {place}; only the site itself can list them"]
+    except Refused as error:
+        is_older = "older version" in error.why or "does not know the question" in error.why
+        why, mend = ("it runs an older version of Atoll", "upgrade it first") if is_older else (error.why, "")
+        raise Refused(f"{before.name} cannot be renamed or moved", why=why, mend=mend) from None
+    if isinstance(moves := told.get("moves"), int) and moves > before.moves:
+        raise Busy(f"{before.name} has just moved, and its new certificate is not known here yet", mend="try again")
+    return {key: [*map(str, some)] for key in ("deletes", "waits_for") if isinstance(some := told.get(key), list)}

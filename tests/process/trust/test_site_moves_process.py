@@ -1,0 +1,193 @@
+"""Sites are renamed and moved from another site, while requests run."""
+
+import http.client
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from threading import Event
+
+import pytest
+from daemon_cluster import Daemon, digits, patient, running, submit_job, that_met, token_for, wait_for
+from nat_networks import NEEDS_ROUTERS, internet
+from network_scenarios import QUESTION, ROOT, all_meet, answers, post, push_doubling
+from released_sites import ReleasedSite, released_program
+
+from agent.drivers.network import tls
+from agent.drivers.system import keystore
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+PLACE = ("--region", "south", "--tier", "edge", "--jurisdiction", "DE")
+
+
+def claims(site):
+    return keystore.load(site.identity_dir).identity.claims
+
+
+def served_by(caller, model):
+    with closing(http.client.HTTPConnection(caller.http, timeout=patient(20))) as connection:
+        connection.request("POST", f"/v2/models/{model}/infer", json.dumps(QUESTION))
+        return json.load(connection.getresponse())["parameters"]["served_by"]
+
+
+def fetch_status(holder, context, digest):
+    with closing(http.client.HTTPSConnection(holder.host, 7412, context=context, timeout=patient(20))) as connection:
+        connection.request("GET", f"/blobs/{digest}/manifest")
+        return connection.getresponse().status
+
+
+@contextmanager
+def no_request_fails(model, *callers):
+    is_over = Event()
+
+    def keep_asking(caller):
+        for _ in range(6000):
+            status, text = post(caller, f"/v2/models/{model}/infer", QUESTION)
+            assert status == 200, text
+            if is_over.wait(0.1):
+                return
+
+    with ThreadPoolExecutor() as pool:
+        asking = pool.map(keep_asking, callers)
+        try:
+            yield
+        finally:
+            is_over.set()
+        list(asking)
+
+
+def waiting(admin, *words):
+    done = admin.cli("site", *words, "--json", ok=False)
+    assert done.returncode == 1, done
+    return " ".join(json.loads(done.stdout)["waits_for"])
+
+
+def arrives(hub, site, **place):
+    def has_arrived():
+        return place.items() <= site.get("/1/status").items() and not hub.get("/1/moves")["moves"] and site.is_ready()
+
+    wait_for(has_arrived, 90, f"{site.name} at {place}", [hub, site])
+
+
+def test_a_shop_is_renamed_and_then_leaves_its_country_without_what_must_stay():
+    with that_met({"hub": "DE", "shop": "DE"}) as sites:
+        hub, shop = sites
+        key, first_chain = keystore.load(shop.identity_dir).site, (shop.identity_dir / "chain.pem").read_bytes()
+        push = ("model", "push", str(ROOT / "examples/double.onnx"), "--name", "shop", "--residency", "DE")
+        hub.cli(*push, "--sites", "shop", "--no-check")
+        wait_for(lambda: served_by(hub, "shop") == "shop", 30, "the shop serves", sites)
+        first_certificate = tls.client_context(keystore.load(shop.identity_dir), is_data=True)
+        digest = shop.get("/1/blobs")["blobs"][0]["digest"]
+        assert fetch_status(hub, first_certificate, digest) == 200
+        assert "the name hub is taken" in hub.cli("site", "rename", "shop", "hub", ok=False).stderr
+        assert "no admin key" in shop.cli("site", "rename", "shop", "kehl", ok=False).stderr
+
+        told = hub.cli("site", "move", "shop", "--name", "kehl", "--tier", "regional", "--timeout", "5m").stdout
+        assert "as used by deployment.shop" in told
+        wait_for(lambda: served_by(hub, "shop") == "kehl", 30, "it keeps its model", sites)
+        assert "no site is called" in hub.cli("renew", "shop", ok=False).stderr
+        assert "former name shop" in hub.cli("token", "create", "--name", "shop", *PLACE, ok=False).stderr
+        hub.cli("renew", "kehl")
+        assert (claims(shop).names, claims(shop).tier) == (("kehl", "shop"), "regional")
+
+        samples = shop.state_dir / "samples/former"
+        samples.mkdir(parents=True)
+        shop.configure(f'[fleet]\ndelegate = ["*"]\n[datasets.sales]\npath = "{ROOT}/examples"\nresidency = ["DE"]')
+        shop.cli("reload")
+        abroad = ("move", "kehl", "--jurisdiction", "FR")
+        assert "no running site would serve shop" in hub.cli("site", *abroad, ok=False).stderr
+        refused = hub.cli("site", *abroad, "--force", ok=False)
+        assert "--yes" in refused.stderr
+        for words in ("deletes  model shop:", "samples of data set former", "[datasets.sales] must stay in DE"):
+            assert words in refused.stdout
+        assert hub.get("/1/moves")["moves"] == []
+        assert "has not consented" in waiting(hub, *abroad, "--force", "--yes")
+        wait_for(lambda: len(shop.admin.post("/1/sites/-/move")["waits_for"]) == 2, 30, "the shop waits", sites)
+        assert "[datasets.sales]" in shop.cli("site", "consent", "fr").stdout
+        assert (claims(shop).jurisdiction, samples.exists()) == ("DE", True)
+        assert [*(shop.state_dir / "blobs/data").iterdir()]
+        shop.configure()
+        shop.cli("reload", ok=False)  # it may restart before it answers
+        arrives(hub, shop, name="kehl", jurisdiction="FR")
+        assert ([*(shop.state_dir / "blobs/data").iterdir()], samples.exists()) == ([], False)
+        shop.stop()
+        wait_for(
+            lambda: fetch_status(hub, first_certificate, digest) == 403, 30, "its old certificate is no use", sites
+        )
+
+        # As after restoring an old backup: the issuer does not renew the former place.
+        (shop.identity_dir / "chain.pem").write_bytes(first_chain)
+        shop.start()
+        arrives(hub, shop, name="kehl", jurisdiction="FR")
+        assert keystore.load(shop.identity_dir).site == key
+        waiting(hub, "move", "kehl", "--jurisdiction", "DE", "--yes")
+        hub.cli("site", "move", "kehl", "--cancel")
+        assert hub.get("/1/moves")["moves"] == []
+
+
+@pytest.mark.prove
+class TestBehindRouters:
+    pytestmark = NEEDS_ROUTERS
+
+    def test_no_request_fails_and_older_sites_follow(self):
+        with internet() as net:
+            hub = net.site("hub", net.server("hub")).found()
+            old = net.site("old", net.server("old"), kind=ReleasedSite)
+            old.program = released_program(net.folder / "released")
+            image = '[fleet]\nmove_to = ["FR"]\n[network]\nrelay_in = ["DE"]'
+            a, b = (net.site(name, net.shop(name), image) for name in "ab")
+            sites = [hub, *(site.join(hub) for site in (old, a, b))]
+            all_meet([hub, a, b])
+            push_doubling(hub, a)
+            for caller in (hub, b):
+                answers(caller, a)
+            admin = ("--admin-key", str(hub.identity_dir / "admin.key"))
+            with no_request_fails("a", hub, a, b):
+                b.cli("site", "rename", "a", "kehl", *admin)
+                b.cli("site", "move", "kehl", "--jurisdiction", "FR", "--region", "west", *admin)
+                hub.cli("site", "rename", "hub", "centre")
+            wait_for(lambda: "centre" in old.alive(), 60, "the older site knows the new name", sites)
+            assert "older version" in hub.cli("site", "rename", "old", "x", ok=False).stderr
+
+
+@pytest.mark.prove
+def test_a_site_that_is_off_follows_later_and_its_replacement_keeps_its_models():
+    with that_met({"hub": "DE", "shop": "DE"}) as sites:
+        hub, shop = sites
+        push_doubling(hub, shop)
+        token_for(hub, "promised")
+        assert "join token" in waiting(hub, "rename", "shop", "promised", "--timeout", "10s")
+        shop.stop()
+        assert "does not answer" in waiting(hub, "rename", "shop", "kehl")
+        assert "is being renamed" in hub.cli("site", "rename", "hub", "kehl", ok=False).stderr
+        shop.start()
+        arrives(hub, shop, name="kehl")
+        shop.stop()
+        spare = Daemon(hub.folder.parent, "kehl")
+        with running(spare):
+            spare.cli("join", token_for(hub, "kehl"))
+            spare.start().wait_ready()
+            wait_for(lambda: served_by(hub, "shop") == "kehl", 60, "the replacement serves", [hub, spare])
+            hub.cli("site", "rename", "kehl", "bonn")
+            assert {one["name"] for one in hub.get("/1/members")["members"]} == {"hub", "bonn"}
+
+
+@pytest.mark.prove
+def test_a_job_goes_on_without_a_site_that_leaves_its_residency():
+    with that_met(dict.fromkeys(("hub", "a", "b", "c"), "DE"), digits(200)) as sites:
+        hub = sites[0]
+        job = submit_job(hub, rounds=5000, residency=["DE"])
+
+        def round_():
+            return hub.json("job", "show", job)["round"]
+
+        def plan(site):
+            return hub.json("site", "move", site.name, "--jurisdiction", "FR", "--dry-run")
+
+        wait_for(lambda: all((one.state_dir / "jobs" / job).exists() for one in sites) and round_(), 120, "it trains")
+        (leaving,) = (one for one in sites if "committee" not in " ".join(plan(one)["waits_for"]))
+        assert f"the files of job {job}" in leaving.cli("site", "consent", "FR").stdout
+        hub.cli("site", "move", leaving.name, "--jurisdiction", "FR", "--yes")
+        then = round_()
+        wait_for(lambda: round_() > then + 2, 120, "the job goes on", sites)
+        assert [*(leaving.state_dir / "blobs/data").iterdir()] == []
+        assert not (leaving.state_dir / "jobs" / job).exists()
