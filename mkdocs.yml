@@ -40,6 +40,7 @@ nav:
       - operate/platforms.md
       - operate/gpus.md
       - operate/many-machines.md
+      - operate/fleet-life.md
       - operate/join.md
       - operate/enrol.md
       - operate/removing-keys.md

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
+from agent.audit.admin_commands import command_in
 from agent.audit.code_reviews import review_in
 from agent.audit.egress_report import ANSWERED, Receiver, Sum, is_within
 from agent.audit.hash_chain import AuditEntry, Decision
@@ -86,7 +87,7 @@ class DataFlows:
     def add(self, entry: AuditEntry) -> None:
         """Add the next entry."""
         one = entry.decision
-        if review_in(entry) is not None:
+        if review_in(entry) or command_in(entry):
             return  # nothing has left
         if (refusal := refusal_in(one)) is not None:
             site = refusal.who.removeprefix("site ") if refusal.who.startswith("site ") else ""

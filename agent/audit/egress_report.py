@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final, NamedTuple
 
+from agent.audit.admin_commands import command_in
 from agent.audit.code_reviews import review_in
 from agent.audit.hash_chain import AuditEntry, Decision
 from agent.audit.refusals import refusal_in
@@ -100,6 +101,8 @@ class EgressReport:
         self.relayed = RelayedTraffic()
         self.reviews: deque[dict[str, Any]] = deque(maxlen=LINES_MAX)
         """The latest entries about reviewers, as ``review_in`` returns them."""
+        self.commands: deque[dict[str, Any]] = deque(maxlen=LINES_MAX)
+        """Likewise those of ``command_in``."""
 
     def add(self, entry: AuditEntry) -> None:
         """Add an entry.
@@ -112,9 +115,12 @@ class EgressReport:
             return  # nothing has left
         if (review := review_in(entry)) is not None:
             self.reviews.append(review)
-            return
-        if self._jurisdiction and folded(self._jurisdiction) not in map(folded, one.label):
-            return
+        elif (command := command_in(entry)) is not None:
+            self.commands.append(command)
+        elif not self._jurisdiction or folded(self._jurisdiction) in map(folded, one.label):
+            self._count(one)
+
+    def _count(self, one: Decision) -> None:
         self.relayed.add(one)
         if is_carried(one):
             return  # the data of other sites

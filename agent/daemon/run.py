@@ -19,6 +19,7 @@ from agent.daemon.enrolment.feature import wire_enrolment
 from agent.daemon.fleet_settings.feature import wire_fleet_settings
 from agent.daemon.hardware.feature import wire_hardware
 from agent.daemon.health.feature import wire_health
+from agent.daemon.health.reload_and_restart import is_needed_by_others
 from agent.daemon.history.feature import wire_history
 from agent.daemon.jobs.feature import wire_jobs
 from agent.daemon.learning.feature import wire_learning
@@ -38,6 +39,8 @@ from agent.drivers.telemetry.recent_log import keep_recent
 from agent.site.site_events_and_effects import LeaveRequested, StopAnnounced
 from agent.upgrades.settings_state import packed_progress
 
+NOTICE_S = 2.0
+"""Time for the news of a restart to reach other sites, which then hold the requests that nobody else can answer."""
 SWITCH_INTERVAL_S = 0.0005
 """Longest time that a thread keeps the interpreter when another needs it (Python's default: 5 ms).
 The store's thread needs it for microseconds around each fsync, and a forwarded request waits for
@@ -77,9 +80,11 @@ async def _run(stored: StoredDocuments, config: Path | None, addresses: Addresse
     async with Lifecycle() as lifecycle:
         core, inference = await _start(stored, config, addresses, lifecycle)
         if await lifecycle.wait_for_stop():
-            core.driver.feed(StopAnnounced(lifecycle.is_restarting))
             # The next agent then starts at once, and answers the clients that connect from now on.
             is_upgraded = lifecycle.notifier.is_active and core.site.upgrade.is_under_way
+            core.driver.feed(StopAnnounced(is_upgraded or lifecycle.is_restarting))
+            if lifecycle.is_restarting and is_needed_by_others(core.site):
+                await asyncio.sleep(NOTICE_S)
             is_followed = bool(addresses.kept) and (is_upgraded or lifecycle.is_restarting)
             await lifecycle.complete(inference.complete(REQUESTS_S_MAX, is_followed=is_followed))
             # Announce the leave before anything closes; it spreads while the children end. After

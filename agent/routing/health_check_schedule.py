@@ -13,7 +13,7 @@ sites that its requests use or would use:
 Pure: time (monotonic seconds) and randomness are passed in.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -77,9 +77,17 @@ class _Path:
 class HealthCheckSchedule:
     """Decides when to check which site; one entry for each member in use."""
 
-    def __init__(self, sites: Mapping[SiteId, RemoteSite], rng: Rng) -> None:
-        """``sites``: the live members; the owner reports each change with ``changed`` or ``forget``."""
-        self._sites, self._rng = sites, rng
+    def __init__(
+        self,
+        sites: Mapping[SiteId, RemoteSite],
+        rng: Rng,
+        is_expected: Callable[[SiteId, float], bool] = lambda *_: False,
+    ) -> None:
+        """``sites``: the live members; the owner reports each change with ``changed`` or ``forget``.
+
+        ``is_expected``: whether requests may be waiting for a site at that time; the pauses then do not grow.
+        """
+        self._sites, self._rng, self._is_expected = sites, rng, is_expected
         self._paths: dict[SiteId, _Path] = {}
         self._routine_at = 0.0
 
@@ -190,6 +198,8 @@ class HealthCheckSchedule:
         path.is_open, path.obstacle, path.is_under_way = False, reason, False
         path.checked_at = now_s
         path.next_at = now_s + path.pause_s * self._rng.uniform(0.8, 1.2)
+        if self._is_expected(remote.site, now_s) and not path.remote.is_metered:
+            return
         pause_s_max = METERED_RETRY_S_MAX if path.remote.is_metered else RETRY_S_MAX
         path.pause_s = min(path.pause_s * 2, max(pause_s_max, len(self._paths) * NEW_S))
 

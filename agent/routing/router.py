@@ -71,7 +71,7 @@ class Router:
         """Start with an empty view."""
         self.view = View(ViewChange(SiteId(bytes(32)), "", "", is_draining=False))
         self.latency = SiteLatency(rng)
-        self.checks = HealthCheckSchedule(self.view.sites, rng)
+        self.checks = HealthCheckSchedule(self.view.sites, rng, self._is_expected)
         self.polls = WaitPollSchedule()
         self._index = SiteIndex(rng.random())
         self._allowed: dict[_Labels, dict[str, bool]] = {}
@@ -79,6 +79,8 @@ class Router:
         self._rankings: dict[tuple[bytes, _Labels], _Ranking] = {}
         self._restarting: dict[SiteId, tuple[RemoteSite, float]] = {}
         """Sites as they were before they stopped, and until when they are expected back."""
+        self._expected: dict[bytes, list[tuple[RemoteSite, float]]] = {}
+        """Those of them that served a model; waiting requests ask often, and a hub has hundreds of guests."""
 
     def apply(self, change: ViewChange, now_s: float) -> None:
         """Take a change of the view."""
@@ -86,9 +88,9 @@ class Router:
             self._allowed.clear()
         self._rankings.clear()
         self._restarting = {site: one for site, one in self._restarting.items() if now_s < one[1]}
+        self._expected.clear()
         for site in change.sites_restarting:
-            if (before := self.view.sites.get(site)) is not None and not before.is_draining:
-                self._restarting[site] = before, now_s + RESTART_S
+            self._expect(site, now_s + RESTART_S)
         self.view.apply(change)
         for site in change.sites_gone:
             self._index.remove(site)
@@ -96,6 +98,16 @@ class Router:
         for remote in change.sites:
             self._index.put(remote)
             self.checks.changed(remote, now_s)
+
+    def _expect(self, site: SiteId, until: float) -> None:
+        """Expect a restarting site back, and its guests, which may be out of reach without it."""
+        if (before := self.view.sites.get(site)) is None:
+            return
+        guests = () if before.homes else (one for one in self.view.sites.values() if site in one.homes)
+        self._restarting |= {one.site: (one, until) for one in (before, *guests) if not one.is_draining}
+
+    def _is_expected(self, site: SiteId, now_s: float) -> bool:
+        return site in self._restarting and now_s < self._restarting[site][1]
 
     def candidates(
         self, request: RoutingRequest, in_flight: Mapping[SiteId, int], now_s: float
@@ -124,10 +136,12 @@ class Router:
         return next(self._eligible(request, set(), now_s), None) is not None
 
     def expects_server(self, request: RoutingRequest, now_s: float) -> bool:
-        """Whether a site that could have answered the request has just stopped to restart."""
+        """Whether a site that could have answered the request, or its home, has just stopped to restart."""
+        if (key := request.model.key) not in self._expected:
+            self._expected[key] = [one for one in self._restarting.values() if one[0].served(key) is not None]
         return any(
             now_s < until and not evaluate_remote(self.view, request, remote).removed
-            for remote, until in self._restarting.values()
+            for remote, until in self._expected[key]
         )
 
     def is_served_elsewhere(self, key: bytes) -> bool:

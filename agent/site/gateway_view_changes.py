@@ -15,7 +15,6 @@ from agent.membership.member import Member
 from agent.membership.member_addresses import is_hidden
 from agent.site.gateway_view import known_models, local_models, own_state, policies, remote_site, revoked_sites
 from agent.site.site import Site
-from agent.upgrades.settings_state import is_beginning_change
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import BlobLabel, KnownModel, LocalModel, MovedSite, RemoteSite, ViewChange
 from agent.wire.membership_records import INVENTORY_ENTRY_BYTES
@@ -168,9 +167,7 @@ class ViewChanges:
 
 
 def _is_restarting(member: Member | None) -> bool:
-    if member is None or member.record.status == "alive":
-        return False
-    return member.record.is_restarting or is_beginning_change(member.record.settings)
+    return member is not None and member.record.is_restarting
 
 
 def _in_steps(before: RemoteSite | None, after: RemoteSite | None) -> Iterator[_Entry]:

@@ -171,9 +171,3 @@ def reported(progress: bytes, id_: bytes) -> RolloutProgress | None:
             is_up = bool(flags >> _UP_SHIFT & 1)
             return RolloutProgress(id_, Stage(flags & _MASK), gate=gate, is_up=is_up)
     return None
-
-
-def is_beginning_change(progress: bytes) -> bool:
-    """Whether ``SiteRecord.settings`` says that the site has begun a change, and is not healthy with it yet."""
-    flags = progress[_ID_BYTES::SETTINGS_PROGRESS_BYTES]
-    return any(one & _MASK == Stage.TRYING and not one >> _UP_SHIFT & 1 for one in flags)

@@ -127,14 +127,13 @@ class Host(Machine):
 
     def new_socket(self, kind: socket.SocketKind = socket.SOCK_STREAM) -> socket.socket:
         """An IPv4 socket of this machine, for the test's own use."""
+        with ThreadPoolExecutor(1, initializer=self.enter) as thread:
+            return self.net.stack.enter_context(thread.submit(socket.socket, socket.AF_INET, kind).result())
 
-        def create() -> socket.socket:
-            with Path("/run/netns", self.space).open() as space:
-                assert ctypes.CDLL(None).setns(space.fileno(), CLONE_NEWNET) == 0
-            return socket.socket(socket.AF_INET, kind)
-
-        with ThreadPoolExecutor(1) as thread:  # which stays in the namespace
-            return self.net.stack.enter_context(thread.submit(create).result())
+    def enter(self) -> None:
+        """Move the calling thread, and the processes that it starts, to this machine's network for good."""
+        with Path("/run/netns", self.space).open() as space:
+            assert ctypes.CDLL(None).setns(space.fileno(), CLONE_NEWNET) == 0
 
     def listening(self) -> set[str]:
         """Its open ports, such as ``tcp 7411``."""

@@ -187,7 +187,7 @@ def report(args: argparse.Namespace) -> int:
         for row in rows
     ]
     if args.json:
-        print_json({"rows": rows, "relayed": relayed, "reviews": reviews, "datasets": ledgers})
+        print_json({"rows": rows, "relayed": relayed, "reviews": reviews, "datasets": ledgers} | answer)
     elif args.relays_csv:
         cells = ({**row, "receiver": row["name"], "label": _label(row)} for row in relayed)
         header = [key.replace("_", " ") for key in _RELAYED_KEYS]
@@ -202,6 +202,7 @@ def report(args: argparse.Namespace) -> int:
         print_table(columns, shown, nothing=f"{what}{own} has left this site{when}.")
         _print_relayed(relayed, "this site")
         _print_reviews(reviews)
+        _print_commands(answer.get("commands", []))
         print_ledgers(ledgers)
     return 1 if any(row["is_within"] is False for row in rows) else 0
 
@@ -238,6 +239,13 @@ def _print_reviews(reviews: Sequence[dict[str, Any]]) -> None:
     ]
     print("\nCode that reviewers have approved for this site:")
     print_table(("time", "code", "state", "reviewer", "public key"), rows, nothing="")
+
+
+def _print_commands(commands: Sequence[dict[str, Any]]) -> None:
+    if commands:
+        print("\nWhat admins have ordered from other sites:")
+        rows = [(utc(one["at"], with_seconds=True), one["command"], one["by"], one["site"]) for one in commands]
+        print_table(("time", "command", "by", "from"), rows, nothing="")
 
 
 def _label(row: dict[str, Any]) -> str:

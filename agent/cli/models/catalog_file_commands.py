@@ -104,11 +104,12 @@ def get(args: argparse.Namespace) -> int:
         print_json({"documents": [_described(row, body) for row, body in rows]})
         return 0
     texts = []
-    for _, body in rows:
+    for row, body in rows:
         kind = kind_of(body)
         text = write(body) if kind.summary is None else f"{kind.summary(body)}\n"
         # What ``apply`` does not take, such as a job, is a comment.
-        texts.append(text if kind.table else "".join(f"# {line}\n" for line in text.splitlines()))
+        text = text if kind.table else "".join(f"# {line}\n" for line in text.splitlines())
+        texts.append(f"# signed by {_signer(row)}\n{text}" if "author_name" in row else text)
     print("\n".join(texts) or "# The catalog is empty.\n", end="")
     return 0
 
@@ -132,7 +133,7 @@ def history(args: argparse.Namespace) -> int:
             (
                 _stamp(row),
                 utc(row["wall_ms"] / 1000, with_seconds=True),
-                f"{row['author_name']} ({row['author'][:12]})" if "author_name" in row else row["author"][:12],
+                _signer(row),
                 "; ".join(changes(former, body)) or "signed again",
             )
             for (row, body), (_, former) in pairs
@@ -395,6 +396,11 @@ def _print_change(key: Key, former: Body | None, body: Body) -> None:
 
 def _stamp(row: dict[str, Any]) -> str:
     return f"{row['wall_ms']}.{row['count']}"
+
+
+def _signer(row: dict[str, Any]) -> str:
+    key: str = row["author"][:12]
+    return f"{clean(row['author_name'])} ({key})" if "author_name" in row else key
 
 
 def _described(row: dict[str, Any], body: Body) -> dict[str, Any]:

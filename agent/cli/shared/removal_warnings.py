@@ -45,10 +45,14 @@ def warn_of_site(args: argparse.Namespace, client: AdminClient, name: str, site:
         found = client.get("/1/dependents", site=site)
     except (NotFound, UsageError, RemoteFault):
         return {}  # an agent of an earlier release
-    warnings = [
+    warn_first(args, warnings_of(name, found))
+    return found
+
+
+def warnings_of(name: str, found: Json) -> list[str]:
+    """Return a warning for each kind of thing that depends on a site; ``found``: the answer of ``/1/dependents``."""
+    return [
         f"{name}: {text.format(names=abridged(found[key], NAMES_SHOWN_MAX))}"
         for key, text in _OF_A_SITE.items()
         if found[key]
     ]
-    warn_first(args, warnings)
-    return found

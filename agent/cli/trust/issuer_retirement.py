@@ -9,7 +9,7 @@ from agent.cli.shared.catalog_document_submission import find_body, load_signer,
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
-from agent.cli.shared.removal_warnings import warn_first, warn_of_site
+from agent.cli.shared.removal_warnings import warn_first
 from agent.cli.shared.site_questions import SiteAsker
 from agent.cli.trust.log_changes import find_issuer
 from agent.cli.trust.log_files import from_agent
@@ -26,32 +26,54 @@ AT_ONCE_MAX = 8
 
 def retire(args: argparse.Namespace) -> int:
     """Retire an issuer, and wait for the running sites; 1 while another site still has its certificate."""
-    client, signer = admin_client(args), load_signer(args)
+    client = admin_client(args)
     issuer = find_issuer(from_agent(client), args.issuer)
     name = clean(issuer["name"] or issuer["id"][:8])
     result: Json = {"issuer": issuer["id"], "name": issuer["name"], "is_retired": not args.undo}
-    enrolment = {} if args.undo else client.get("/1/enrolment")
-    if not args.undo:
-        result["issuers"] = _successors(enrolment, name)
-        result["warnings"] = _key_warnings(enrolment, name)
+    if args.undo:
+        _publish(args, client, issuer, is_retired=False)
+    else:
+        result |= plan_hand_over(client, name)
         warn_first(args, result["warnings"])
-        result["dependents"] = warn_of_site(args, client, name, issuer["site"]) if issuer["site"] else {}
-    wanted = RetiredIssuer(RETIREMENT, issuer["id"][:ID_DIGITS], is_active=not args.undo)
-    if find_body(client, RetiredIssuer, RETIREMENT, wanted.name) != wanted:
-        submit_bodies(client, signer, [wanted])
-    if not args.undo:
-        result |= _move_sites(args, client, issuer)
-        for other in result["issuers"] if enrolment["keys"] else ():
-            if why := _ask(args, other, "copy-admissions"):
-                result["warnings"].append(text := f"{other} may not know how many machines {name} has enrolled: {why}")
-                print(f"atoll: WARNING: {clean(text)}", file=sys.stderr)
+        hand_over(args, client, issuer, result)
     if args.json:
         print_json(result)
     elif args.undo:
         print(f"{name} admits sites and renews certificates again")
     else:
-        _print(result, name)
-    return 1 if result.get("off") or result.get("waiting") else 0
+        print_sites(result, name)
+        if not has_sites_left(result):
+            print(f"next       with the root key: atoll issuer remove {name}")
+            print(f"           or, if its machine goes too: atoll site retire {name}")
+    return int(has_sites_left(result))
+
+
+def plan_hand_over(client: AdminClient, name: str) -> Json:
+    """Return the ``issuers`` that take over, and ``warnings``; raises ``Refused`` if there is no such issuer."""
+    enrolment = client.get("/1/enrolment")
+    return {"issuers": _successors(enrolment, name), "warnings": _key_warnings(enrolment, name)}
+
+
+def hand_over(args: argparse.Namespace, client: AdminClient, issuer: Json, plan: Json) -> None:
+    """Carry out a plan of ``plan_hand_over``, and add the sites that are ``moved``, ``off`` and ``waiting`` to it."""
+    _publish(args, client, issuer, is_retired=True)
+    plan |= _move_sites(args, client, issuer)
+    for other in plan["issuers"] if client.get("/1/enrolment")["keys"] else ():
+        if why := _ask(args, other, "copy-admissions"):
+            text = f"{other} may not know how many machines {issuer['name']} has enrolled: {why}"
+            plan["warnings"].append(text)
+            print(f"atoll: WARNING: {clean(text)}", file=sys.stderr)
+
+
+def has_sites_left(result: Json) -> bool:
+    """Whether removing the issuer now would lock sites out."""
+    return bool(result.get("off") or result.get("waiting"))
+
+
+def _publish(args: argparse.Namespace, client: AdminClient, issuer: Json, *, is_retired: bool) -> None:
+    signer, wanted = load_signer(args), RetiredIssuer(RETIREMENT, issuer["id"][:ID_DIGITS], is_active=is_retired)
+    if find_body(client, RetiredIssuer, RETIREMENT, wanted.name) != wanted:
+        submit_bodies(client, signer, [wanted])
 
 
 def _successors(enrolment: Json, name: str) -> list[str]:
@@ -111,17 +133,17 @@ def _ask(args: argparse.Namespace, site: str, question: str) -> str:
     return ""
 
 
-def _print(result: Json, name: str) -> None:
-    print(f"{name} is retired: sites now join and renew at {clean(', '.join(result['issuers']))}")
+def print_sites(result: Json, name: str) -> None:
+    """Print how far the hand-over has come."""
+    print(f"{name} issues no more certificates: sites now join and renew at {clean(', '.join(result['issuers']))}")
     for key in ("moved", "off"):
         if result[key]:
             print(f"{key:10} {', '.join(map(clean, result[key]))}")
     for site, why in result["waiting"].items():
         print(f"waiting    {clean(site)}: {clean(why)}")
-    if result["off"] or result["waiting"]:
+    if has_sites_left(result):
         print(
             f"next       keep {name} running, so that the remaining sites find the other issuers; then run this again"
         )
-    else:
-        print(f"next       with the root key: atoll issuer remove {name}")
-        print(f"           if its machine goes too: atoll site revoke {name}")
+    if result["off"]:
+        print("           for a site that will not come back: atoll site revoke NAME")

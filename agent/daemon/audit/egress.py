@@ -133,6 +133,7 @@ class AdminEgressAudit:
             ],
             "relayed": report.relayed.rows(claims.name, claims.jurisdiction),
             "reviews": [*report.reviews],
+            **({"commands": [*report.commands]} if report.commands else {}),
         }
 
     async def flows(self, selection: Selection) -> Json:

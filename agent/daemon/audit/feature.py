@@ -4,6 +4,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from agent.audit.admin_commands import command_decision
 from agent.daemon.api.roles import View
 from agent.daemon.audit.egress import AdminEgressAudit, described
 from agent.daemon.audit.routes import routes
@@ -11,7 +12,9 @@ from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
 from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.system.clock import wall_s
 from agent.drivers.system.keystore import SiteKeys
+from agent.foundation.ids import SiteId
 
 VIEWS = [View("flows", "Data flows", "flows.js", "viewer", position=70, group="Security")]
 
@@ -37,6 +40,12 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
     core.lifecycle.close_later(log.close)
     witnessing = await AuditWitnessing.open(site, log, core.store, core.mesh, core.signer)
     egress = AdminEgressAudit(site, log, witnessing, keys)
+
+    def record(question: str, admin: str, sender: SiteId) -> None:
+        if any(question in feature.audited for feature in core.features):
+            log.note(command_decision(question, admin, sender), int(wall_s() * 1000))
+
+    core.questions.on_admin_answered = record
     remedy = (
         "keep both logs (atoll audit export), and ask who had access to that machine; if it was restored"
         " from a backup, `atoll audit accept NAME` ends this"
@@ -45,6 +54,7 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
         views=VIEWS,
         routes=routes(egress),
         questions={"data-flows": egress.answer, "accept-audit-log": witnessing.accept},
+        audited=["accept-audit-log"],
         calls=[witnessing.wrap],
         checks=[lambda: for_each("audit-log", "problem", witnessing.reasons(), remedy)],
         tasks=[witnessing.run],

@@ -57,6 +57,8 @@ class Feature:
     """The feature's views in the web UI."""
     questions: Mapping[str, QuestionHandler] = field(default_factory=dict)
     """What admins may ask from other sites, by name."""
+    audited: Sequence[str] = ()
+    """Those of the ``questions`` that change something; the audit log records which admin has asked them."""
     member_questions: Mapping[str, QuestionHandler] = field(default_factory=dict)
     """What every member may ask."""
     calls: Sequence[Callable[[Handle], Handle]] = ()

@@ -58,6 +58,8 @@ class SiteQuestions:
         self._site, self._mesh, self._away = site, mesh, away
         self._challenges = Challenges(site.me, site.identity.claims.name)
         self._questions: dict[str, _Question] = {}
+        self.on_admin_answered: Callable[[str, str, SiteId], None] = lambda *_: None
+        """Gets the question, the admin and the admin's site; set by the feature ``audit``."""
         self._under_way = 0
         self._by_name: dict[str, list[SiteId]] = {}
         self._named = 0
@@ -96,12 +98,14 @@ class SiteQuestions:
             self._challenges.issue(sender, challenge, now)
             return {"site": self._site.me.hex(), "challenge": challenge.hex()}
         question = self._known(asked.question)
-        by = short(sender)
-        if not question.is_for_members:
-            self._challenges.check(sender, asked, self._site.trust.admins(), now)
-            assert asked.proof is not None, "checked"
-            by = f"{admin_title(asked.proof.author, self._site.trust.admin_names())} at site {by}"
-        return await question.answer(_object(asked.arguments), by)
+        if question.is_for_members:
+            return await question.answer(_object(asked.arguments), short(sender))
+        self._challenges.check(sender, asked, self._site.trust.admins(), now)
+        assert asked.proof is not None, "checked"
+        admin = admin_title(asked.proof.author, self._site.trust.admin_names())
+        answer = await question.answer(_object(asked.arguments), f"{admin} at site {short(sender)}")
+        self.on_admin_answered(asked.question, admin, sender)
+        return answer
 
     def _known(self, name: str) -> _Question:
         found = self._questions.get(name)

@@ -43,6 +43,7 @@ async def wire_enrolment(core: Core, joining: JoinServer, state: CopiedState) ->
         views=VIEWS,
         routes=overview.routes(core.site, issuer, ask),
         questions=issuer.questions(),
+        audited=["accept", "reject"],
         member_questions=issuer.member_questions(),
         tasks=[issuer.keep_copying, enrol_if_copy],
         issuer=issuer,

@@ -33,6 +33,7 @@ def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFea
     return HealthFeature(
         routes=[*status.routes(), *commands.routes(), *doctor.routes()],
         questions={**asked.questions(), **restarting.questions()},
+        audited=["drain", "undrain", "reload", "restart"],
         member_questions={"report": report.answer},
         checks=[restarting.checks],
         slow_checks=[lambda: limit_usage.checks(limit_usage.uses(site, audit, models.applications.here))],

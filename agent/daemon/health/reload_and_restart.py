@@ -78,6 +78,12 @@ class ReloadAndRestart:
             )
 
 
+def is_needed_by_others(site: Site) -> bool:
+    """Whether this site is the only server of a model, or the only home of another site."""
+    homes = (one.record.homes for one in site.swim.members().values() if one.state == "alive")
+    return (site.me,) in homes or bool(served_only_here(site))
+
+
 def served_only_here(site: Site) -> list[str]:
     """Return the model versions that this site serves and no other available member does; none if it is alone."""
     others = [one for one in site.swim.members().values() if one.state in ("alive", "suspect")]

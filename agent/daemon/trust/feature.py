@@ -92,6 +92,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
             *SiteDependents(site, core.mesh).routes(),
         ],
         questions={"token": joining.token_for_admin, "renew": renewing.renew_for_admin},
+        audited=["token", "renew"],
         calls=[issuing.wrap],
         checks=[certificate_checks, admin.checks],
         slow_checks=[

@@ -286,8 +286,10 @@ class Forwarding:
             return False
         if not evaluate_local(state.view, routing, is_worker_up=state.is_up(routing.model.key)).removed:
             return False
-        is_unreached = isinstance(failure, NotConnected) and not isinstance(failure, NoFreeConnection)
-        return is_unreached or not state.router.can_answer(routing, now_s)
+        if failure is None or isinstance(failure, ForwardDeclined | NoFreeConnection):
+            return not state.router.can_answer(routing, now_s)
+        # A request with an idempotency key does not come here if it may have run.
+        return not _may_have_run(failure) or self._retries.withdraw()
 
     async def _try_each(
         self, routing: RoutingRequest, deadline: float, send: Send, *, may_hedge: bool

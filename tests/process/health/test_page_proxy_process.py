@@ -2,51 +2,20 @@
 
 import base64
 import getpass
-import re
 import socket
 import subprocess
 from contextlib import contextmanager
 
 import aiohttp
 import pytest
-from certificates import certificate
 from chromium import Chromium
-from daemon_cluster import ROOT, found, running, scratch, start_together, wait_for
-
-from tests.debian_programs import unpacked_program
+from daemon_cluster import found, running, scratch, start_together, wait_for
+from reverse_proxies import PORT, URL, from_manual, proxy_command
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
-NAME = "ops.example.org"
-URL = f"https://{NAME}/atoll/"
-PORT = 8443
-NGINX = """daemon off; master_process off; pid pid; events {{}}
-http {{
-    access_log off;
-    client_body_temp_path t; proxy_temp_path t; fastcgi_temp_path t; uwsgi_temp_path t; scgi_temp_path t;
-    map $remote_user $groups {{ dana staff; omar "staff, platform"; eve guests; }}
-    server {{
-        listen {host}:{port} ssl; ssl_certificate {pem}; ssl_certificate_key {key};
-        {more}
-        {manual}
-    }}
-}}"""
 ACCOUNTS = """auth_basic company; auth_basic_user_file users;
 proxy_set_header X-Forwarded-User $remote_user; proxy_set_header X-Forwarded-Groups $groups;"""
-CADDY = """{{
-    admin off
-    auto_https off
-}}
-:{port} {{
-    bind {host}
-    tls {pem} {key}
-    {manual}
-}}"""
-
-
-def from_manual(language: str, index: int = -1) -> str:
-    text = (ROOT / "docs/operate/reverse-proxy.md").read_text()
-    return re.findall(f"```{language}\n(.*?)```", text, re.DOTALL)[index]
 
 
 def listens(host: str, port: int) -> bool:
@@ -77,15 +46,7 @@ async def browser(hub, tmp_path_factory):
 
 @contextmanager
 def proxy(name, host, folder, more=""):
-    template, *arguments = {
-        "nginx": (NGINX, "-e", "stderr", "-p", folder, "-c"),
-        "caddy": (CADDY, "run", "--adapter", "caddyfile", "--config"),
-    }[name]
-    pem, key = certificate(folder)
-    manual = from_manual("text", ("nginx", "caddy").index(name)).replace("127.0.0.1", host)
-    (folder / "conf").write_text(template.format(host=host, port=PORT, pem=pem, key=key, manual=manual, more=more))
-    program = unpacked_program(name, ROOT / ".cache" / name, (name,))
-    with subprocess.Popen([program, *arguments, folder / "conf"], env={"HOME": str(folder)}) as process:
+    with subprocess.Popen(proxy_command(name, host, folder, more=more), env={"HOME": str(folder)}) as process:
         try:
             wait_for(lambda: listens(host, PORT), what=f"{name} listens")
             yield

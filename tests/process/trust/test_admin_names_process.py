@@ -28,6 +28,12 @@ def test_a_second_admin_ends_the_advice_and_is_shown_by_name(tmp_path) -> None:
         assert f"anna ({first[:8]})" in shop.cli("trust").stdout
         hub.cli("renew", "shop", "--admin-key", file)
         wait_for(lambda: f"by admin bob ({bob['admin'][:8]})" in shop.log(), 30, "the log names bob", sites)
+        hub.cli("status", "shop")
+        (order,) = wait_for(lambda: shop.get("/1/audit/report")["commands"], 30, "the audit log names bob", sites)
+        assert (order["command"], order["by"], order["site"]) == ("renew", f"admin bob ({bob['admin'][:8]})", "hub")
+        report = shop.cli("audit", "report").stdout
+        assert report.startswith("Nothing has left")
+        assert order["by"] in report
 
         shop.stop()
         shop.program = released_program(tmp_path / "released")
@@ -44,4 +50,5 @@ def test_a_second_admin_ends_the_advice_and_is_shown_by_name(tmp_path) -> None:
         hub.stop()
         hub.start().wait_ready()
         assert [one["author_name"] for one in hub.json("history", "scope", "till")["history"]] == ["anna", "robert"]
+        assert hub.cli("get").stdout.startswith(f"# signed by anna ({first[:12]})\n")
         assert "robert (" in hub.cli("history", "scope", "till").stdout

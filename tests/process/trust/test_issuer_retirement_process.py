@@ -19,7 +19,7 @@ def keys(site: Daemon) -> dict[str, tuple[str, int]]:
     return {one["name"]: (one["state"], one["used"]) for one in site.get("/1/enrolment")["keys"]}
 
 
-def test_a_hub_is_retired_from_another_site() -> None:
+def test_a_hub_is_retired_from_another_site() -> None:  # noqa: PLR0915 - the steps share their sites
     with that_met(dict.fromkeys(("old", "new", "shop", "closed"), "DE")) as sites:
         old, new, shop, closed = sites
         first, second = (Daemon(old.folder.parent, name, "[discovery]\nmdns = false") for name in ("first", "second"))
@@ -38,9 +38,15 @@ def test_a_hub_is_retired_from_another_site() -> None:
         wait_for(lambda: keys(new), 30, "new knows the key", sites)
         assert "atoll issuer retire old" in old.cli("issuer", "remove", "old", *root, ok=False).stderr
 
-        done = new.cli(*retire, "--json", ok=False)
+        assert "is this site itself" in old.cli("site", "retire", "old", *root, ok=False).stderr
+        assert "there is no root key" in new.cli("site", "retire", "old", *admin, ok=False).stderr
+        assert "(retired)" not in new.cli("trust").stdout
+        root_key = ("--root-key", str(old.identity_dir / "operator/root.key"))
+        for_good = ("site", "retire", "old", *admin, *root, *root_key, "--grace", "2s")
+        done = new.cli(*for_good, "--json", ok=False)
         told = json.loads(done.stdout)
         assert (done.returncode, told["off"], told["waiting"]) == (1, ["closed"], {})
+        assert not new.get("/1/trust")["revoked"]
         assert "enrolment key early know no address" in done.stderr
         assert {issuer_of(one) for one in (old, new, shop)} == {successor}
         assert new.admin.post("/1/sites/-/enrolled")["used"] == {"early": 1}
@@ -62,8 +68,10 @@ def test_a_hub_is_retired_from_another_site() -> None:
         wait_for(lambda: {"new", "shop", "closed"} <= set(old.alive()), 30, "all are back", sites)
         assert "atoll issuer remove old" in old.cli(*retire).stdout
         old.cli("enrol", "key", "create", "late", *PLACE)
-        assert old.json("issuer", "remove", "old", *root)["locked_out"] == []
-        wait_for(lambda: "late" in keys(new) and new.get("/1/trust")["revoked"], 30, "new has heard", sites)
+        wait_for(lambda: "late" in keys(new), 30, "new has heard", sites)
+        assert "old is revoked, and its issuer key removed" in new.cli(*for_good).stdout
+        assert new.json(*for_good)["is_revoked"]
+        assert sorted(one["kind"] for one in new.get("/1/trust")["revoked"]) == ["issuer", "site"]
         old.stop()
         wanted = {"early": ("unreachable", 2), "late": ("valid", 0)}
         wait_for(lambda: keys(new) == wanted, 60, "the first key's address is gone", sites)

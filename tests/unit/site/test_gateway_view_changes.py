@@ -22,6 +22,7 @@ from agent.site.site_events_and_effects import (
     GatewayChanged,
     LeaveRequested,
     ModelOverridden,
+    StopAnnounced,
 )
 from agent.wire.catalog_documents import Policy
 from agent.wire.gateway_control_messages import TO_GATEWAY, ViewChange, model_key
@@ -98,6 +99,15 @@ def test_the_gateway_follows_a_cluster(piece_cost: int, monkeypatch: pytest.Monk
         world.run(8)
         gateway.check()
     assert [remote.name for remote in gateway.state.view.sites.values()] == ["site-2"]
+
+
+@pytest.mark.parametrize("is_restarting", [True, False])
+def test_the_gateway_hears_whether_a_stopping_site_will_be_back(is_restarting) -> None:
+    world, (_, other), gateway = cluster(2)
+    world.feed(other, StopAnnounced(is_restarting))
+    world.feed(other, LeaveRequested())
+    world.run(2)
+    assert [one for piece in gateway.follow() for one in piece.sites_restarting] == [other.site.me] * is_restarting
 
 
 def test_a_change_of_a_member_reads_and_sends_only_that_member() -> None:

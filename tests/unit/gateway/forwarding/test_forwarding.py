@@ -342,3 +342,33 @@ async def test_a_request_does_not_wait_in_vain(world: World, monkeypatch, case) 
     asking = asyncio.create_task(world.ask())
     await asyncio.sleep(0)
     assert asking.result() is None
+
+
+def restart_home(world) -> RemoteSite:
+    hub = replace(remote(2), serving=())
+    guest = replace(remote(1), homes=(hub.site,))
+    show(world.state, replace(VIEW, local=(), sites=(hub, guest)))
+    world.state.apply(replace(VIEW, local=(), sites=(), sites_gone=(hub.site,), sites_restarting=(hub.site,)))
+    return guest
+
+
+@pytest.mark.parametrize("failure", [NotConnected("no relay reaches it"), Unreachable("the connection broke off")])
+async def test_a_request_waits_while_the_home_of_its_server_restarts(world: World, failure) -> None:
+    async def fail_once() -> InferenceResponse:
+        del world.acts["s1"]
+        raise failure
+
+    restart_home(world)
+    world.acts["s1"] = fail_once
+    assert await world.ask() == said(200, b"s1")
+
+
+async def test_checks_of_a_site_slow_down_only_when_requests_no_longer_wait_for_it(world: World) -> None:
+    guest, checks, began = restart_home(world), world.state.checks, time.monotonic()
+    checked = []
+    for second in range(60):
+        if checks.due(began + second):
+            checks.failed(guest, "no relay reaches it", began + second)
+            checked.append(second)
+    assert checked[:20] == list(range(20))
+    assert len(checked) < 40

@@ -1,0 +1,22 @@
+"""Audit entries that name the admin who has changed this site from another one."""
+
+from typing import Any, Final
+
+from agent.audit.hash_chain import AuditEntry, Decision
+from agent.foundation.ids import SiteId
+
+_ORDERED_BY: Final = "ordered by "
+
+
+def command_decision(command: str, admin: str, sender: SiteId) -> Decision:
+    """Return the entry for a command that came from the site ``sender``; ``admin``: as ``admin_title`` gives it."""
+    return Decision("other", command, sender, (), 0, _ORDERED_BY + admin)
+
+
+def command_in(entry: AuditEntry) -> dict[str, Any] | None:
+    """Return at (Unix time), command, by and site of such an entry; None for other entries."""
+    one = entry.decision
+    if one.kind != "other" or not one.detail.startswith(_ORDERED_BY):
+        return None
+    by = one.detail.removeprefix(_ORDERED_BY)
+    return {"at": entry.at_ms / 1000, "command": one.subject, "by": by, "site": one.name}

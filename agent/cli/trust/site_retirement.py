@@ -1,0 +1,100 @@
+"""``atoll site retire``: takes a site's work from it, and only then excludes it from the cluster."""
+
+import argparse
+import contextlib
+import sys
+import time
+
+from agent.cli.shared.catalog_document_submission import load_signer
+from agent.cli.shared.client import AdminClient, Json
+from agent.cli.shared.config_lookup import admin_client
+from agent.cli.shared.output import abridged, clean, print_json
+from agent.cli.shared.removal_warnings import NAMES_SHOWN_MAX, warn_first, warnings_of
+from agent.cli.shared.site_questions import SiteAsker
+from agent.cli.trust.issuer_retirement import hand_over, has_sites_left, plan_hand_over, print_sites
+from agent.cli.trust.log_changes import append_entry, print_result
+from agent.cli.trust.log_files import VerifiedTrustLog, from_agent, open_root
+from agent.drivers.system.clock import wall
+from agent.foundation.errors import AtollError, Refused, UsageError
+from agent.identity.certificates import RootKey, key_id
+from agent.identity.trust_log_entries import RemoveIssuer
+from agent.identity.trust_log_signing import sign_entry, sign_revocation
+
+
+def retire(args: argparse.Namespace) -> int:
+    """Retire a site; 1 while other sites still need it. A second run goes on where the first has ended."""
+    client, signer = admin_client(args), load_signer(args)
+    known = from_agent(client)
+    site, name = known.find(args.site)
+    who = clean(name or site.hex()[:8])
+    if any(row["self"] and row["id"] == site.hex() for row in known.sites):
+        raise UsageError(
+            f"{who} is this site itself",
+            why="keys that are only on this machine would go with it",
+            mend="run the command at a site that stays",
+        )
+    if key_id(signer.public_key()) not in known.log.admins():
+        raise Refused("this key is not an admin's", mend="give an admin's key with --admin-key FILE")
+    issuer = next((row for row in known.issuers if row["site"] == site.hex()), None)
+    dependents = client.get("/1/dependents", site=site.hex())
+    result: Json = {"site": site.hex(), "name": name, "is_revoked": False, "dependents": dependents, "warnings": []}
+    result |= plan_hand_over(client, who) if issuer else {}
+    is_running = any(row["id"] == site.hex() and not row.get("is_away") for row in known.sites)
+    if is_running and not args.force:
+        _require_dispensable(who, dependents)
+    root = open_root(args) if issuer else None
+    warn_first(args, [*result["warnings"], *warnings_of(who, dependents)])
+    if issuer:
+        hand_over(args, client, issuer, result)
+        if not args.json:
+            print_sites(result, who)
+        if has_sites_left(result):
+            if args.json:
+                print_json(result)
+            return 1
+    _drain(args, name)
+    if issuer and root:
+        _remove_issuer(client, issuer, root)
+    if site not in (known := from_agent(client)).log.revoked():
+        known = append_entry(
+            client, known, lambda now: sign_revocation(now.log, site, args.reason, signer, wall(), name)
+        )
+    text = f"{who} is revoked{', and its issuer key removed' if issuer else ''}; you can switch its machine off"
+    return print_result(args, known, text, result | {"is_revoked": True})
+
+
+def _require_dispensable(name: str, dependents: Json) -> None:
+    for key, why, mend in (
+        ("only_served", "no other site serves {}", "deploy them at another site too, or remove them"),
+        ("guests", "it is the only site that these can call: {}", "add another hub"),
+    ):
+        if names := dependents[key]:
+            raise Refused(
+                f"requests would fail without {name}",
+                why=why.format(abridged(names, NAMES_SHOWN_MAX)),
+                mend=f"{mend}; or add --force",
+            )
+
+
+def _drain(args: argparse.Namespace, name: str) -> None:
+    if not name:
+        return  # a site that this one has never met
+    with contextlib.suppress(AtollError):  # a site that is off has no requests
+        SiteAsker(args, name).ask("drain")
+        if not args.json:
+            print(f"{clean(name)} is drained; its requests get {args.grace:g} s to finish", file=sys.stderr)
+    # Also the time in which the other sites learn each other's new certificates.
+    time.sleep(args.grace)
+
+
+def _remove_issuer(client: AdminClient, issuer: Json, root: RootKey) -> None:
+    def sign(known: VerifiedTrustLog) -> bytes:
+        if late := [
+            one["name"] for one in known.sites if one["issuer"] == issuer["id"] and one["id"] != issuer["site"]
+        ]:
+            raise Refused(
+                f"{abridged(late, NAMES_SHOWN_MAX)} turned up with certificates of that issuer", mend="run this again"
+            )
+        return sign_entry(known.log, RemoveIssuer(bytes.fromhex(issuer["id"])), root.private_key, wall())
+
+    append_entry(client, from_agent(client), sign)
