@@ -9,6 +9,7 @@ Ages are measured in running time, so that setting the clock expires nothing.
 """
 
 import logging
+import os
 import shutil
 import sqlite3
 from collections import Counter
@@ -90,7 +91,7 @@ class Outbox:
         self._database: sqlite3.Connection | None = None
         self._taken: dict[str, int] = {}
         """The last id that each sink has taken, so that delivery goes on while the disk refuses writes."""
-        self._last_id = self._reserved = 0
+        self._last_id = self._reserved = self._synced_id = 0
         self._started_at = 0.0
 
     def add(self, stream: str, sink: str, label: Sequence[str], bodies: Sequence[bytes]) -> None:
@@ -132,9 +133,17 @@ class Outbox:
             database.execute("UPDATE events SET sink = '' WHERE sink = ? AND id <= ?", (sink, last_id))
 
     def after(self, stream: str, last_id: int) -> list[Event]:
-        """Return the next batch of a stream's events, delivered or not."""
+        """Return the next batch of a stream's events, delivered or not.
+
+        They are synced first: what one reader has seen must reach the sink and other readers, also after a power cut.
+        """
         with self._opened() as database:
-            return _select(database, "stream = ? AND id > ?", stream, last_id)
+            events = _select(database, "stream = ? AND id > ?", stream, last_id)
+            if events and events[-1].id > self._synced_id:
+                with Path(f"{self.path}-wal").open("rb") as log:  # SQLite holds no lock on this file
+                    os.fdatasync(log)
+                self._synced_id = self._last_id
+            return events
 
     def last_id(self) -> int:
         """Return an id that no stored event exceeds, and every later one will."""
