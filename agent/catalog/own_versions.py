@@ -69,14 +69,17 @@ class OwnVersions:
             return None
         return own.candidate if own.has_passed and own is not self.of(deployment) else own.served
 
-    def begin(self, deployment: Deployment, catalog: VersionCatalog) -> None:
-        """Make the entry for a rollout, unless it exists or this site has the version that all have."""
+    def begin(self, deployment: Deployment, catalog: VersionCatalog, start: str) -> None:
+        """Make the entry for a rollout, unless it exists or this site has the version that all have.
+
+        ``start``: the version for a site that has none of its own.
+        """
         terms, model = deployment.rollout, deployment.model
         assert terms is not None
-        self._drop_taken_back(model, terms.previous, catalog)
+        self._drop_taken_back(model, start, catalog)
         if self.of(deployment) is not None:
             return
-        served = self.served_before(deployment) or catalog.model(model, terms.previous)
+        served = self.served_before(deployment) or catalog.model(model, start)
         if served is None or (candidate := catalog.model(model, deployment.version)) is None:
             return
         if not (terms.better_on or catalog.has_job(model)) and served.version == terms.previous:
@@ -93,6 +96,10 @@ class OwnVersions:
         if catalog.is_taken_back(own.served):
             own = replace(own, served=catalog.model(model, previous) or own.served)
         self.by_model[model] = own
+
+    def forget(self, model: str) -> None:
+        """Start again as a new site does."""
+        del self.by_model[model]
 
     def compared(self, model: str, rollout: bytes, comparison: Comparison, reason: str) -> None:
         """Note how far a comparison is. A decision is final, and news of an earlier rollout is ignored."""

@@ -355,6 +355,8 @@ class Site:
                 self.upgrade.fetch_failed(digest, now)
                 if self.site_models.fetch_failed(digest, reason, now):
                     self.site_blobs.serving_changed(now)
+                if self.site_blobs.rollouts.own.by_model:  # it may have to give up its own version
+                    self.site_blobs.schedule_rollout_check(now)
                 self._outbox.append(GatewayChanged())
                 self._job_effects(self.site_jobs.blob(event, now), now)
             case BlobDamaged(digest):

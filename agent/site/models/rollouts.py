@@ -283,7 +283,9 @@ class Rollouts:
                 peers = self._current_peers(deployment, one.holders)
                 followed.add(deployment.model)
             self._peers_seen += len(peers)
-            self.own.begin(deployment, self.deployed)
+            if self._is_own_version_gone(deployment.model):
+                self.own.forget(deployment.model)
+            self.own.begin(deployment, self.deployed, self.deployed.start_of(deployment, self._index.ready))
             here = self._after_comparison(deployment, part, self._local_version(one, part))
             while part.step(deployment.rollout, peers, here, now):
                 writes.append(part.row(deployment.model))
@@ -302,6 +304,22 @@ class Rollouts:
         self._index.changed_for_rollouts.clear()
         self._forget_counts()
         return writes
+
+    def _is_own_version_gone(self, model: str) -> bool:
+        """Whether this site lacks the file of its own version, as after a restore, and no other has reason to keep it.
+
+        A site that is cut off cannot tell, and goes on trying.
+        """
+        own = self.own.by_model.get(model)
+        if own is None or own.has_passed or self.deployed.model(model, own.served.version) is not None:
+            return False
+        key = model_key(model, own.served.version)
+        item = self._site_models.items.get(key)
+        if item is None or not item.is_stuck or key in self._index.ready:
+            return False
+        # Members from the peer book count as alive at first, so one must have answered since the start.
+        members = self._swim.members().values()
+        return any(one.state == "alive" and self._swim.heard_at(one.site) is not None for one in members)
 
     def _failed(self, part: SiteRollout) -> list[SiteId]:
         """The sites that report a failure, which is all that matters once this site has ended."""

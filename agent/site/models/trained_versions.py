@@ -138,6 +138,23 @@ class DeployedCatalog:
         written = self._written(deployment.model)
         return written is not None and written.version != deployment.version
 
+    def start_of(self, deployment: Deployment, ready: Container[bytes]) -> str:
+        """The version with which a site enters a rollout; ``ready`` has the keys of those that other sites serve.
+
+        A job's rollout follows the pushed version, whose own rollout may have failed. Sites no longer report that, so
+        if they only serve other versions, its predecessor is the safe start.
+        """
+        assert deployment.rollout is not None
+        model, start = deployment.model, deployment.rollout.previous
+        written = self._written(model)
+        if written is None or written.rollout is None or written.version != start or model_key(model, start) in ready:
+            return start
+        former = self.model(model, written.rollout.previous)
+        if former is None or former.is_retired:
+            return start
+        others = (former.version, *self._trained.get(model, ()))
+        return former.version if any(model_key(model, one) in ready for one in others) else start
+
     def has_job(self, model: str) -> bool:
         """Whether a job has published this model, or may do so."""
         return model in self._publishers

@@ -13,7 +13,7 @@ from agent.site.models.trained_versions import newest, published, version_name
 from agent.site.site_events_and_effects import ModelFailed
 from agent.wire.catalog_documents import Repeat, Rollout
 from tests.unit.site.models.test_rollouts import NEW, Six
-from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model
+from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model, remembered
 
 
 def test_the_newest_job_counts_however_ids_sort() -> None:
@@ -191,3 +191,37 @@ def test_a_version_neither_answers_nor_passes_while_its_jobs_code_is_starting(mo
     six.publish()
     six.world.run(20)
     assert (six.stages()[0], six.answering("1")) == ("TRYING", 6)
+
+
+@pytest.mark.parametrize(("has_failed", "start"), [(True, "1"), (False, "2")])
+def test_a_site_that_joins_a_jobs_rollout_starts_at_the_pushed_version_unless_that_has_failed(has_failed, start):
+    six = Gated(repeat=Repeat(1, 0.0, 99))
+    *others, new = six.nodes
+    pushed = replace(deployment("2"), rollout=Rollout("1", 1, (100.0,), observe_s=5.0))
+    six.submit(replace(pushed, sites=tuple(node.site.identity.claims.name for node in others)))
+    six.world.run(3)
+    if has_failed:
+        six.world.feed(others[0], ModelFailed(NEW, "it crashed", is_crash=True))
+    six.world.run(15)
+    refuse(six, "job.1")
+    six.publish()
+    six.world.run(5)
+    six.world.submit(others[0], pushed)
+    six.world.run(5)
+    assert (six.answering(start), new.stage(start)) == (6, "ready")
+
+
+def test_a_restored_site_gives_up_a_kept_version_once_it_finds_that_no_site_has_its_file():
+    six = Six()
+    six.begin(Rollout("1", 2, better_on="door"))
+    six.world.run(5)
+    *others, lost = six.nodes
+    stored = remembered(lost)
+    backup = replace(stored, own_versions=(replace(stored.own_versions[0], served=model("9")),), blobs=frozenset())
+    six.world.down = {node.site.me for node in others}
+    restored = six.world.add(stored=backup, again=lost)
+    six.world.run(120)
+    assert restored.stage("9")
+    six.world.down.clear()
+    six.world.run(120)
+    assert (restored.stage("1"), restored.stage("9")) == ("ready", "")
