@@ -95,6 +95,7 @@ MACHINES = {
     "drivers/network/tls.py": {"_trust", "reload_certificate", "renew_context"},
     "drivers/training/worker_process.py": {"_last_line"},
     "gateway/grpc/message_classes.py": {"_load"},
+    "daemon/moves/own_move.py": {"OwnMove._has_consent"},  # written by the agent
     "daemon/page/server.py": {"_read_files"},  # its own static files
     "cli/parser.py": {"_commands"},  # its own tables
     "cli/site/new_site_files.py": {"add_settings"},  # changes a file only if it is plain UTF-8

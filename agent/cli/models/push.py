@@ -290,7 +290,9 @@ def _warn_of_absent_sites(client: AdminClient, plan: PushPlan, expected: Sequenc
     deployment, residency = plan.deployment, ", ".join(plan.version.residency)
     present = set(expected)
     absent = [name for name in deployment.sites if name not in present]
-    members = {row["name"]: row for row in client.get("/1/members")["members"]} if absent else {}
+    rows = client.get("/1/members")["members"] if absent else []
+    members = {name: row for row in rows for name in (row["name"], *row.get("aliases", ()))}
+    absent = [name for name in absent if name not in members or members[name]["name"] not in present]
     if len(absent) > ROWS_MAX:
         text = "they serve it once they are alive, if its residency allows"
         print(f"atoll: {abridged(absent, NAMES_SHOWN_MAX)} do not get it now; {text}", file=sys.stderr)

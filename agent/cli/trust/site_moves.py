@@ -19,21 +19,32 @@ LOADING_S_MAX = 20.0
 """How long to wait for the site's models after its start; a model whose server is down never loads."""
 
 
+def rename(args: argparse.Namespace) -> int:
+    """Give a site another name."""
+    return _order(args, {"name": args.name}, may_delete=False)
+
+
 def move(args: argparse.Namespace) -> int:
-    """Print the plan, order the move, and wait for it; 1 if the site has not made it yet."""
-    client, given = admin_client(args), vars(args)
-    wanted = {key: given[key] for key in ("name", "region", "tier", "jurisdiction") if given.get(key) is not None}
-    if given.get("cancel"):
+    """Give a site another place, or cancel its waiting move."""
+    given = vars(args)
+    wanted = {key: given[key] for key in ("name", "region", "tier", "jurisdiction") if given[key] is not None}
+    if args.cancel:
         if wanted or args.dry_run:
             raise UsageError("--cancel takes no new name or place, and no --dry-run")
-        return _cancel(args, client)
+        return _cancel(args, admin_client(args))
+    return _order(args, wanted, may_delete=args.yes)
+
+
+def _order(args: argparse.Namespace, wanted: Json, *, may_delete: bool) -> int:
+    """Print the plan, order the move, and wait for it; 1 if the site has not made it yet."""
+    client = admin_client(args)
     plan = client.post("/1/moves/plan", {"site": args.site, "force": args.force, **wanted})
     orders = [cast("SiteMove", unpack_body(one)) for one in plan.pop("bodies")]
     _tell(args, f"{_place(plan['before'])} -> {_place(plan['after'])}", plan)
     state, last = ("planned", "nothing was changed") if orders else ("unchanged", "there is nothing to change")
     if orders and not args.dry_run:
         signer = load_signer(args)
-        if plan["deletes"] and not given.get("yes"):
+        if plan["deletes"] and not may_delete:
             raise Refused("the move would delete files at the site", why="--dry-run lists them", mend="add --yes")
         submit_bodies(client, signer, orders)
         if not plan["waits_for"]:

@@ -193,8 +193,9 @@ class EnrolmentIssuer:
         """
         if original.site == self._site.me:
             return True
+        present = self._site.identities.known(original.site) or original  # the copy may be older than a rename
         try:
-            answer = await self._ask(original.claims.name, CHALLENGE, {})
+            answer = await self._ask(present.claims.name, CHALLENGE, {})
         except Unreachable:
             return False
         return answer.get("site") == original.site.hex()

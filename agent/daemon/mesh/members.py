@@ -75,6 +75,7 @@ class AdminMembers:
             "status": "draining" if is_draining else member.state,
             "endpoint": host_port(record.endpoint.host, record.endpoint.mesh_port),
             "unreachable": "" if member.state in LOST else unreachable_reason(record),
+            **({"aliases": claims.aliases} if claims and claims.aliases else {}),
         }
 
     def summary(self, wanted: SiteFilter, rows_max: int) -> Json:
@@ -132,6 +133,7 @@ class AdminMembers:
             "serving": _serving(site.swim.serving, models),
             "incarnation": record.incarnation,
             "self": True,
+            **({"aliases": claims.aliases} if claims.aliases else {}),
         }
 
     def _away(self, identity: Identity, endpoint: Endpoint) -> Json:

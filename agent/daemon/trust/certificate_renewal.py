@@ -29,7 +29,7 @@ from agent.foundation.ids import SiteId, short
 from agent.foundation.private_addresses import is_private
 from agent.foundation.state_machine_interface import NEVER, Woke
 from agent.identity.certificates import RENEWAL_SHARE, Identity, issuer_end, key_id, read_passport
-from agent.identity.claims import Claims
+from agent.identity.claims import LIFE_S_MAX, Claims
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.renewal_plan import (
     AskIssuer,
@@ -260,7 +260,7 @@ class CertificateRenewal:
             raise Refused("this site is restarting with a new certificate")
         own = self.keys.identity
         # An older issuer drops the claims that it does not know. That is still better than no certificate.
-        is_urgent = own.not_after - wall() < (own.not_after - own.begins_at) * RENEWAL_SHARE
+        is_urgent = (own.not_after - wall()).total_seconds() < (own.claims.life_s or LIFE_S_MAX) * RENEWAL_SHARE
         if renewed.claims.moves < (own.claims.moves if move is None else move.number) and not is_urgent:
             raise Refused("that issuer is too old to certify a renamed or moved site", mend="upgrade it")
         if renewed.claims != own.claims and self.moving is not None:

@@ -1,5 +1,6 @@
 """Sites are renamed and moved from another site, while requests run."""
 
+import asyncio
 import http.client
 import json
 from concurrent.futures import ThreadPoolExecutor
@@ -12,8 +13,12 @@ from nat_networks import NEEDS_ROUTERS, internet
 from network_scenarios import QUESTION, ROOT, all_meet, answers, post, push_doubling
 from released_sites import ReleasedSite, released_program
 
+from agent.drivers.mesh.certificate_renewal_client import RenewalCalls
 from agent.drivers.network import tls
 from agent.drivers.system import keystore
+from agent.foundation.errors import Refused
+from agent.wire.documents.site_move import MOVE, SiteMove, move_name
+from agent.wire.membership_records import Endpoint
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 PLACE = ("--region", "south", "--tier", "edge", "--jurisdiction", "DE")
@@ -80,6 +85,10 @@ def test_a_shop_is_renamed_and_then_leaves_its_country_without_what_must_stay():
         assert fetch_status(hub, first_certificate, digest) == 200
         assert "the name hub is taken" in hub.cli("site", "rename", "shop", "hub", ok=False).stderr
         assert "no admin key" in shop.cli("site", "rename", "shop", "kehl", ok=False).stderr
+        unordered = SiteMove(MOVE, move_name(key), 1, "shop", "north", "edge", "CH")
+        calls = RenewalCalls(lambda: keystore.load(shop.identity_dir))
+        with ThreadPoolExecutor() as pool, pytest.raises(Refused, match="no admin's order"):
+            pool.submit(asyncio.run, calls.ask(Endpoint(hub.host, 7411, 7412), unordered)).result()
 
         told = hub.cli("site", "move", "shop", "--name", "kehl", "--tier", "regional", "--timeout", "5m").stdout
         assert "as used by deployment.shop" in told
@@ -169,6 +178,31 @@ def test_a_site_that_is_off_follows_later_and_its_replacement_keeps_its_models()
             wait_for(lambda: served_by(hub, "shop") == "kehl", 60, "the replacement serves", [hub, spare])
             hub.cli("site", "rename", "kehl", "bonn")
             assert {one["name"] for one in hub.get("/1/members")["members"]} == {"hub", "bonn"}
+            push = ("model", "push", str(ROOT / "examples/double.onnx"), "--name", "shop", "--no-check")
+            assert "no site" not in hub.cli(*push, "--version", "2", "--sites", "shop").stderr
+            hub.cli(*push, "--version", "3", "--sites", "bonn")
+            assert "that name becomes free" in hub.cli("site", "move", "bonn").stdout
+            token_for(hub, "shop")
+
+
+@pytest.mark.prove
+def test_a_moved_site_keeps_its_privacy_ledger_and_its_audit_log():
+    def bind(site):
+        (path := site.folder / "visits.csv").write_text("age\n" + "".join(f"{20 + n / 50}\n" for n in range(3000)))
+        site.configure(
+            f'[fleet]\nmove_to = ["FR"]\n[datasets.visits]\npath = "{path}"\nstatistics = ["*"]\n'
+            "[datasets.visits.privacy]\nepsilon_total = 4.0"
+        )
+
+    with that_met(dict.fromkeys(("hub", "a", "b"), "DE"), bind) as (hub, shop, _):
+        describe = ("dataset", "describe", "visits", "--epsilon", "1", "--range", "age=0,100")
+        hub.cli(*describe)
+        before = shop.get("/1/privacy")["datasets"]
+        hub.cli("site", "move", "a", "--name", "lyon", "--jurisdiction", "FR")
+        assert shop.get("/1/privacy")["datasets"] == before
+        hub.cli(*describe)
+        assert shop.get("/1/privacy")["datasets"][0]["spent"] > before[0]["spent"] > 0
+        shop.cli("audit", "verify")
 
 
 @pytest.mark.prove

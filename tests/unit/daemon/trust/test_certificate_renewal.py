@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Coroutine
+from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -159,6 +160,26 @@ async def test_a_certificate_that_is_not_proven_is_not_stored(tmp_path: Path, mo
         await one.renewing.renew()
     assert keystore.load(edge.directory).chain == edge.chain
     await one.renewing.stop()
+
+
+async def test_a_moved_site_takes_an_older_issuers_certificate_only_near_the_end_of_its_own(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hub = founded(tmp_path / "hub")
+    edge, now = joined(hub, tmp_path / "edge", life_s=3000), datetime.now(UTC)
+
+    def chain(minutes: int, **claims: Any) -> tuple[bytes, ...]:
+        own, at = edge.identity, now + timedelta(minutes=minutes)
+        return issue_site(hub.issuer, own.public_key, replace(own.claims, **claims), at), hub.issuer.certificate
+
+    for age, outcome in ((0, pytest.raises(Unreachable, match="too old to certify")), (45, nullcontext())):
+        one = world(keystore.store_chain(edge, chain(-age, moves=1)), (introduction(hub, HUB_AT),))
+        one.reply = lambda _: RenewalReply(chain(1))
+        one.start(monkeypatch)
+        with outcome:
+            await one.renewing.renew()
+        assert keystore.load(edge.directory).identity.claims.moves == (0 if age else 1)
+        await one.renewing.stop()
 
 
 async def test_a_site_without_an_issuer_key_says_where_issuers_are(
