@@ -1,0 +1,23 @@
+"""Files for ``atoll job submit``."""
+
+from agent.federation.job_spec import parse_job_spec
+from agent.foundation.errors import ConfigError, UsageError
+from agent.foundation.text_file_encoding import decode_text
+from agent.foundation.toml_reading import parse_toml
+from tests.fuzz.harness import ROOT
+from tests.fuzz.mutations import mutate_text
+from tests.fuzz.samples import accepted, manual_toml
+
+REFUSALS = (ConfigError, UsageError)
+mutate = mutate_text
+
+
+def seeds():
+    heads = (b"", b'name = "a"\ndataset = "b"\ncode = "c.py"\n', b'name = "a"\ndataset = "b"\nrecipe = "trees"\n')
+    examples = (one.read_bytes() for one in sorted((ROOT / "examples").rglob("*.toml")))
+    return accepted(run, [*examples, *(head + one for one in manual_toml() for head in heads)])
+
+
+def run(data, _folder):
+    text = decode_text(data, "job.toml")
+    parse_job_spec(parse_toml(text, "job.toml"), text)

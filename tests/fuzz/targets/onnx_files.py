@@ -1,0 +1,93 @@
+"""ONNX files, through everything that reads or rewrites one outside ONNX Runtime."""
+
+import io
+from contextlib import suppress
+
+import onnx
+from google.protobuf.message import DecodeError as Unparsed
+from agent.serving.onnx.protobuf_wire_format import DecodeError
+
+from agent.foundation.errors import Malformed, Refused
+from agent.serving.onnx.attention_window import attention_window
+from agent.serving.onnx.class_labels import labels_in
+from agent.serving.onnx.external_data import weights_file
+from agent.serving.onnx.graph import Unreadable
+from agent.serving.onnx.half_attention import with_half_attention
+from agent.serving.onnx.joined_files import split
+from agent.serving.onnx.map_and_sequence_rewriting import with_tensors_only
+from agent.serving.onnx.metadata_props import encoded_notes, read_notes
+from agent.serving.onnx.non_onnx_file_detection import wrong_file_type
+from agent.serving.onnx.operator_fusion import with_fused_operators
+from agent.serving.onnx.row_independence import why_rows_depend
+from agent.serving.onnx.row_independence_of_operators import RULES
+from tests.fuzz.harness import ROOT
+from tests.fuzz.mutations import INTEGERS, mutate_text
+from tests.unit.serving.onnx import test_half_attention, test_operator_fusion as fusion
+from tests.unit.serving.onnx.row_graphs import _signature
+
+REFUSALS = (Malformed, Refused, Unreadable)
+SIGNATURE = _signature(onnx.load_from_string(fusion.model(fusion.HARD_SWISH)))
+ATTRIBUTES = {"INT": 1, "INTS": [1, 1], "STRING": "nchw->nc"}
+
+
+def seeds():
+    yield from map(fusion.model, (fusion.HARD_SWISH, fusion.HARD_SIGMOID, fusion.TWO_CLIPS, fusion.WEIGHTED))
+    yield onnx.parser.parse_model(test_half_attention.TEXT).SerializeToString()
+    yield from (one.read_bytes() for one in sorted((ROOT / "tests/recorded/converted-models").iterdir()))
+    yield (ROOT / "agent/cli/doctor/gpu/models/text/model.onnx").read_bytes()
+    yield (ROOT / "examples/double.onnx").read_bytes() + encoded_notes({"names": "{0: 'cat', 1: 'dog'}"})
+    for operator in {rule: name for name, rule in RULES.items()}.values():
+        yield from (model_with(operator, other) for other in "xcs")
+
+
+def model_with(operator, other):
+    """A model with one such operator, whose further inputs are the first one, a constant or a shape."""
+    model = onnx.parser.parse_model(
+        '<ir_version: 9, opset_import: ["" : 18]> g (float[N,3,H,W] x) => (float[N] y) <int64[1] c = {1}> {s = Shape(x)}'
+    )
+    schema = onnx.defs.get_schema(operator)
+    given = {name: ATTRIBUTES.get(one.type.name) for name, one in schema.attributes.items()}
+    model.graph.node.append(onnx.helper.make_node(operator, ["x", *other * (len(schema.inputs) - 1)], ["y"], **given))
+    return model.SerializeToString()
+
+
+def mutate(data, random):
+    """Change, repeat or drop one field, and keep the lengths of the messages around it right."""
+    with suppress(Unparsed, ValueError, IndexError):
+        messages, places = [onnx.load_from_string(data)], []
+        for message in messages:
+            for field, value in message.ListFields():
+                values = value if field.is_repeated else [value]
+                places += [(message, field, at, one) for at, one in enumerate(values)]
+                messages.extend(values if field.message_type else ())
+        message, field, at, old = random.choice(places)
+        new = random.choice([one for _, other, _, one in places if other is field])
+        if isinstance(old, int | float):
+            new = random.choice((*INTEGERS, old + 1, old - 1, -old))
+        elif isinstance(old, str) and not random.randrange(4):
+            new = random.choice([*RULES]) if field.name == "op_type" else mutate_text(old.encode(), random).decode()
+        if field.is_repeated:
+            values, step = getattr(message, field.name), random.randrange(4)
+            if step != 0:
+                values.insert(at + 1, new)
+            if step != 1:
+                del values[at]
+        elif field.message_type or new == old:
+            message.ClearField(field.name)
+        else:
+            setattr(message, field.name, new)
+        return messages[0].SerializeToString()
+    return data
+
+
+def run(data, _folder):
+    wrong_file_type(io.BytesIO(data))
+    why_rows_depend(data, SIGNATURE)
+    with_fused_operators(data)
+    with_tensors_only(data)
+    split(data)
+    labels_in(read_notes(data))
+    weights_file(data)
+    if attention_window(data) is not None:
+        with suppress(DecodeError):
+            with_half_attention(data, has_half_products=True)
