@@ -11,7 +11,7 @@ export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help venv mnist demo docs package check quick-tests lint test all-tests prove bench gpu format clean
+.PHONY: help venv mnist demo docs package check quick-tests lint test all-tests prove fuzz bench gpu format clean
 
 help: ## this list
 	@sed -n 's/^\([a-z%-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
@@ -69,6 +69,11 @@ all-tests: $(MNIST)
 
 prove: export ATOLL_PROVE = 1
 prove: all-tests ## all tests, the random ones with all their cases, seeds and faults
+
+# atheris is installed only here: it has no wheel for every machine that runs the tests.
+fuzz: $(READY) ## fuzz each parser for 20 CPU minutes, resuming from .cache/fuzz; FUZZ="--help" lists options
+	$(BIN)/python -m pip install --quiet --constraint constraints.txt atheris
+	$(BIN)/python -m tests.fuzz $(FUZZ)
 
 bench: $(READY) $(MNIST) ## every benchmark; results go to benchmarks/results
 	@set -e; for file in $(wildcard benchmarks/bench_*.py); do \

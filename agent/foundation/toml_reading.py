@@ -11,6 +11,7 @@ Supported types: str, int, float, bool, Path, Literal of str, ``X | None`` for k
 """
 
 import re
+import sys
 import tomllib
 import types
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -36,6 +37,8 @@ _TYPOGRAPHIC = {
     "\N{NO-BREAK SPACE}": "a no-break space: write an ordinary one",
     "`": "a backquote, as web pages mark code with: remove it",
 }
+NESTING_MAX = 100
+"""Levels of tables and lists: far more than any file has, and few enough for Python's stack."""
 PROBLEMS_MAX = 50
 """Problems listed at most: about a screen."""
 
@@ -201,13 +204,28 @@ def parse_toml(text: str, source: object) -> dict[str, Any]:
         ConfigError: not TOML.
     """
     try:
-        return tomllib.loads(text)
+        found = tomllib.loads(text)
+        _check_extent(found, NESTING_MAX)
     except tomllib.TOMLDecodeError as error:
         mend = _typography_hint(text, str(error)) or _duplicate_table_hint(str(error))
         mend = mend or "correct the syntax there, or check that this is the right file"
         raise ConfigError(f"{source} is not valid TOML", why=str(error), mend=mend) from None
     except RecursionError:
         raise ConfigError(f"{source} is not valid TOML", why="it is nested too deep") from None
+    except (OverflowError, ValueError):
+        raise ConfigError(f"{source} is not valid TOML", why="a number has hundreds of digits") from None
+    return found
+
+
+def _check_extent(value: object, levels: int) -> None:
+    """Raise for values that Python can read, but cannot print or compute with."""
+    if levels < 0:
+        raise RecursionError
+    if isinstance(value, int):
+        float(value)
+    elif isinstance(value, dict | list):
+        for inner in value.values() if isinstance(value, dict) else value:
+            _check_extent(inner, levels - 1)
 
 
 def _typography_hint(text: str, message: str) -> str:
@@ -348,6 +366,8 @@ def _plain(expected: Any, given: object) -> object:
             raise _WrongType("is not a path")
         return Path(text)
     if expected is float and isinstance(given, int) and not isinstance(given, bool):
+        if abs(given) > sys.float_info.max:  # only from JSON
+            raise _WrongType("has hundreds of digits; it must be a smaller number")
         return float(given)
     expected = origin or expected
     if isinstance(given, expected) and (expected is bool or not isinstance(given, bool)):

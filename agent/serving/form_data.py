@@ -26,6 +26,8 @@ HEADER_BYTES_MAX = 8192
 """The limit for all headers of a field together; the same as for an HTTP header."""
 HEADERS_MAX = 32
 """The most headers of a field. RFC 7578 allows three, and libraries add a few."""
+_PARAMETER_ERRORS = (TypeError, ValueError)
+"""What ``email`` raises for a parameter with a wrong character set or wrongly numbered parts (RFC 2231)."""
 
 # The parser logs a warning for every malformed form, so a client could fill the log.
 logging.getLogger("python_multipart").setLevel(logging.ERROR)
@@ -47,7 +49,10 @@ def read_multipart(body: bytes, content_type: str) -> list[FormField]:
     """
     header = Message()
     header["Content-Type"] = content_type
-    boundary = header.get_boundary("").encode("utf-8", "replace")
+    try:
+        boundary = header.get_boundary("").encode("utf-8", "replace")
+    except _PARAMETER_ERRORS:
+        boundary = b""
     if not boundary:
         raise UsageError(
             f"the Content-Type {MULTIPART} names no boundary",
@@ -131,9 +136,12 @@ class _Form:
             raise UsageError(f"the form has more than {FIELDS_MAX} fields")
         # The library's own reader of parameters skips ``name*=``, which aiohttp sends for names outside ASCII.
         head = HeaderParser().parsestr(self._head.decode("utf-8", "replace"))
-        field = FormField(_name(head, len(self.fields) + 1), b"".join(self._content))
-        if field.content or head.get_filename() != "":
-            self.fields.append(field)
+        try:
+            field = FormField(_name(head, len(self.fields) + 1), b"".join(self._content))
+            if field.content or head.get_filename() != "":
+                self.fields.append(field)
+        except _PARAMETER_ERRORS:
+            raise FormParserError("its Content-Disposition is wrongly encoded") from None
         self._head, self._content = bytearray(), []
 
     def _end(self) -> None:

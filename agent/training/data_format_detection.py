@@ -8,12 +8,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
-from zipfile import BadZipFile, ZipFile
+from zipfile import ZipFile
 
 from agent.foundation.errors import ConfigError
 from agent.foundation.magic_numbers import SQLITE, ZIP
 from agent.foundation.text_file_encoding import HEAD_BYTES as TEXT_HEAD_BYTES
 from agent.foundation.text_file_encoding import encoding_of
+from agent.foundation.zip_errors import ZIP_ERRORS
 from agent.training.folder_layouts import coco_files, is_yolo
 from agent.training.idx_file_names import TRAINED_ON, find
 
@@ -119,7 +120,7 @@ def _format_of_boxes(folder: Path, files: Sequence[Path]) -> Format | None:
 
 def _is_workbook(path: Path, head: bytes) -> bool:
     if head.startswith(ZIP):
-        with suppress(BadZipFile), ZipFile(path) as archive:
+        with suppress(*ZIP_ERRORS), ZipFile(path) as archive:
             return not _WORKBOOK_PARTS.isdisjoint(archive.namelist())
     return head.startswith(_OLD_OFFICE) and path.suffix.lower() == ".xls"
 

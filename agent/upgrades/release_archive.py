@@ -126,6 +126,8 @@ def read_index(archive: BinaryIO) -> tuple[PackedFile, ...]:
         raise Malformed("the package's index does not decode", why=str(error)) from None
     files = unpack(Index, plain, INDEX_BYTES_MAX).files
     _check(files)
+    if any(one.offset > end for one in files):
+        raise Malformed("the package's index names a place beyond its end")
     return files
 
 

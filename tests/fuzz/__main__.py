@@ -27,7 +27,7 @@ class Progress:
     cpu_s: float = 0.0
     edges: int = 0
     new_edges: int = 0
-    """Edges of our code that the last turn has reached first."""
+    """Edges of the code that the last turn has reached first."""
 
 
 def progress_of(state):
@@ -51,7 +51,12 @@ def take_turn(state, seconds):
     before_s = sum(os.times()[2:4])
     with tempfile.TemporaryDirectory(prefix="atoll-fuzz-") as temporary, (state / "log").open("wb") as output:
         command = [sys.executable, "-m", "tests.fuzz.turn", state.name, state, temporary, str(seconds)]
-        env = os.environ | {"TMPDIR": temporary, "OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1"}
+        env = os.environ | {
+            "TMPDIR": temporary,
+            "RUST_BACKTRACE": "0",
+            "OMP_NUM_THREADS": "1",
+            "OPENBLAS_NUM_THREADS": "1",
+        }
         code = subprocess.run(command, cwd=ROOT, env=env, stdout=output, stderr=output, check=False).returncode
         log = (state / "log").read_text(errors="replace")
         if not (began := re.search(r"fuzzing from CPU second (\S+)", log)):

@@ -68,7 +68,9 @@ def _peak_bytes():
 
 
 def _finding(error):
-    codes = [frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__) if frame.f_code.co_filename != __file__]
+    codes = [
+        frame.f_code for frame, _ in traceback.walk_tb(error.__traceback__) if frame.f_code.co_filename != __file__
+    ]
     ours = [one for one in codes if one.co_filename.startswith(str(ROOT / "agent"))] or codes
     place = ours[0 if isinstance(error, Hang | RecursionError) else -1]  # these two strike anywhere
     name = f"{type(error).__name__}-{Path(place.co_filename).stem}-{place.co_name}"

@@ -8,22 +8,26 @@ INTEGERS = (0, 1, -1, 2, 3, 255, 65_536, 2**31 - 1, -(2**31), 2**32, 2**63 - 1, 
 _VALUES = (*INTEGERS, 2**64 - 1, None, True, 0.5, 1e308, float("nan"), "", b"", "..", "/", "\0", "²", "a" * 300, [])
 _NUMBERS = (*map(str, INTEGERS), "1e308", "1e999", "1e-320", "0.5", "9" * 20, "9" * 400, "9" * 5000, "0x" + "f" * 4000)
 _WORDS = ("nan", "NaN", "inf", "null", "true", '""', "[]", "{}", "[[]]", '["a"]', "0001-01-01", "9999-12-31T23:59:59Z")
-_NESTED = tuple("[" * depth + "]" * depth for depth in (40, 70, 300, 900, 3000))
+_NESTED = tuple("[" * depth + "]" * depth for depth in (40, 70, 300, 900, 1020, 3000))
 _LETTERS = ("²", "٣", "İ", "\u2028", r"\u0000", r"\ud800", r"\n", "%", "[", "]", ":", "/", "..", "*", "@", "a" * 300)
-_VALUE = re.compile(rb'"[^"\n]*"|[\w.+-]+')
-_WORD = re.compile(rb"[A-Za-z_]+|\d+")
-_GROUP = re.compile(rb"\[[^][]*\]|\{[^{}]*\}")
-_LINE = re.compile(rb".*\n|.+")
+_REPLACEMENTS = (
+    (re.compile(rb"\b\d+(?:\.\d+)?"), _NUMBERS),
+    (re.compile(rb"\d+"), ("0", "00", "13", "24", "32", "60", "9999", "²", "٣")),
+    (re.compile(rb'(?<=[=:,] )(?:"[^"\n]*"(?!:)|[\w.+-]+)|\[[^][]*\]|\{[^{}]*\}'), _WORDS + _NESTED),
+    (re.compile(rb'\w+(?=[^"\s]*"(?!:))'), _LETTERS),
+    (re.compile(rb"\w+"), _NUMBERS + _WORDS + _LETTERS),
+    (re.compile(rb".*\n|.+"), ()),
+)
+"""What replaces a number, a part of a date or an address, a value, a word in quotes, any word, and a line."""
 
 
 def mutate_text(data, random):
     """Replace a word, a value or a line by an extreme value, or by another one of the input."""
-    found = list(random.choice((_VALUE, _VALUE, _WORD, _WORD, _GROUP, _LINE)).finditer(data))
-    if not found:
+    pattern, extremes = random.choice(_REPLACEMENTS)
+    if not (found := list(pattern.finditer(data))):
         return data
     old, other = random.choice(found), random.choice(found)[0]
-    new = random.choice(random.choice((_NUMBERS, _WORDS + _NESTED, _LETTERS))).encode()
-    new = random.choice((new, new, new, old[0][:-1] + new + old[0][-1:], other, old[0] + other, b""))
+    new = random.choice((*map(str.encode, extremes), other, old[0] + other, b""))
     return data[: old.start()] + new + data[old.end() :]
 
 
@@ -33,7 +37,7 @@ def mutate_packed(data, random):
         root = [msgpack.unpackb(data)]
         lists = [root]
         for one in lists:
-            lists.extend(inner for inner in one if isinstance(inner, list))  # noqa: B909 - breadth first
+            lists.extend(inner for inner in one if isinstance(inner, list))
         parent, at = random.choice([(one, at) for one in lists for at in range(len(one))])
         old = parent[at]
         if isinstance(old, str) and random.getrandbits(1):

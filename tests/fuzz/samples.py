@@ -1,17 +1,17 @@
 """Seeds that several targets share."""
 
 import io
+import json
+import re
 import zipfile
+from contextlib import suppress
 from dataclasses import fields, is_dataclass
 from enum import Enum
 from types import UnionType
 from typing import Annotated, Literal, NewType, Union, get_args, get_origin, get_type_hints
-from agent.wire.messagepack_codec import Length, Range
-import json
-import re
-from contextlib import suppress
 
 from agent.foundation.errors import AtollError
+from agent.wire.messagepack_codec import Length, Range
 from tests.fuzz.harness import ROOT
 
 

@@ -26,6 +26,7 @@ class Turn:
         self.folder.mkdir()
         self.current = os.open(temporary / "input", os.O_WRONLY | os.O_CREAT)
         self.ends_at = math.inf
+        self.seeds = list(target.seeds())
 
     def check(self, data):
         # Python's signal handlers cannot interrupt native code; this timer's signal ends the process.
@@ -58,6 +59,8 @@ class Turn:
             self.ends_at = time.process_time() + self.seconds
             os.write(2, f"fuzzing from CPU second {sum(os.times()[:4]):.2f}\n".encode())
         random = Random(seed)
+        if not random.randrange(3):  # most of the corpus is refused early
+            data = random.choice(self.seeds)
         if random.randrange(3) and (new := self.target.mutate(data, random)) != data:
             return new[:size_max]
         return atheris.Mutate(data, min(size_max, len(data) + 256))
@@ -65,9 +68,9 @@ class Turn:
 
 def main():
     name, state, temporary, seconds = sys.argv[1], Path(sys.argv[2]), Path(sys.argv[3]), float(sys.argv[4])
-    with atheris.instrument_imports(include=["agent"], enable_loader_override=False):
+    with atheris.instrument_imports(include=["agent", "tarfile"], enable_loader_override=False):
         turn = Turn(load(name), state, temporary, seconds)
-        for seed in turn.target.seeds():
+        for seed in turn.seeds:
             (state / "corpus" / hashlib.sha1(seed).hexdigest()).write_bytes(seed)
             turn.target.run(seed, turn.folder)  # some parsers are imported on first use
     memory_bytes = psutil.Process().memory_info().data + 2 * MEMORY_BYTES_MAX

@@ -20,7 +20,7 @@ from pathlib import Path
 from shutil import copyfileobj, rmtree
 from tempfile import mkdtemp
 from typing import BinaryIO
-from zipfile import BadZipFile, ZipFile
+from zipfile import ZipFile
 
 from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name, parse_sdist_filename, parse_wheel_filename
@@ -35,6 +35,7 @@ from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
+from agent.foundation.zip_errors import ZIP_ERRORS
 
 AT_EVERY_SITE = ("atoll-agent[train]", "torch", "numpy", "safetensors")
 ONLY_WHEELS = ("--only-binary", ":all:", "--no-input", "--disable-pip-version-check", "--retries", "1")
@@ -290,7 +291,7 @@ def _requirements_in(file: Path) -> Sequence[str]:
             headers = BytesHeaderParser().parsebytes(archive.read(name))
     except OSError as error:
         raise unreadable(file, error) from None
-    except (BadZipFile, StopIteration):
+    except (*ZIP_ERRORS, StopIteration):
         raise UsageError(f"{file} is not a wheel", mend="download it again") from None
     return headers.get_all("Requires-Dist", [])
 

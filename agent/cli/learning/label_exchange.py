@@ -2,18 +2,18 @@
 
 import argparse
 import json
-import zlib
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
-from zipfile import BadZipFile, ZipFile, is_zipfile
+from zipfile import ZipFile, is_zipfile
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
 from agent.cli.shared.text_files import read_text, unwritable
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.text_file_encoding import decode_text
+from agent.foundation.zip_errors import ZIP_ERRORS
 from agent.learning.label_exports import read_export
 from agent.learning.labels import Label
 
@@ -80,7 +80,7 @@ def _text(file: Path) -> str:
             (name,) = (one for one in archive.namelist() if Path(one).name == CVAT_FILE)
             with archive.open(name) as content:
                 return decode_text(content.read(FILE_BYTES_MAX), file)
-    except (BadZipFile, OSError, RuntimeError, ValueError, zlib.error):
+    except ZIP_ERRORS:
         mend = "export 'CVAT for images 1.1' from CVAT, or JSON from Label Studio"
         raise UsageError(f"{file} does not have one readable {CVAT_FILE}", mend=mend) from None
 

@@ -11,7 +11,6 @@ import os
 import re
 import stat
 import zipfile
-import zlib
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -23,6 +22,7 @@ from agent.cli.shared.text_files import unreadable
 from agent.distribution.manifest import build, digest_of, encode
 from agent.foundation.errors import Malformed, UsageError
 from agent.foundation.ids import Digest
+from agent.foundation.zip_errors import ZIP_ERRORS
 from agent.serving.onnx.external_data import WeightsFile, weights_file
 from agent.serving.onnx.non_onnx_file_detection import wrong_file_type, wrong_folder_type
 from agent.wire.limits import BLOB_BYTES_MAX, CHUNK_BYTES
@@ -115,7 +115,7 @@ def _archive(file: BinaryIO) -> zipfile.ZipFile | None:
     """Open a ZIP archive with a single ONNX file; None if it is something else."""
     try:
         archive = zipfile.ZipFile(file)
-    except (zipfile.BadZipFile, OSError, ValueError):
+    except ZIP_ERRORS:
         return None
     return archive if len(_graphs(archive)) == 1 else None
 
@@ -151,7 +151,7 @@ def _member(archive: zipfile.ZipFile, name: str, path: Path, bytes_max: int, sta
         file = stack.enter_context(archive.open(name))
         while file.read(CHUNK_BYTES):
             pass
-    except (zipfile.BadZipFile, zlib.error, EOFError, OSError, RuntimeError) as error:
+    except ZIP_ERRORS as error:
         raise UsageError(
             f"{shown} cannot be read", why=str(error), mend="unpack the archive, and push the folder"
         ) from None

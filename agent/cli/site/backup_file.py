@@ -15,12 +15,16 @@ import json
 import os
 import re
 import tarfile
+import zlib
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
 from typing import IO, Any, BinaryIO, cast
 
+from agent.cli.shared.tar_entries import CheckedEntry
 from agent.drivers.system.age_encryption import PIECE_BYTES, DecryptedReader, EncryptedWriter
 from agent.foundation.errors import Corruption, Refused
+from agent.foundation.text_file_encoding import decode_text
 
 FORMAT = 1
 ABOUT = "backup.json"
@@ -30,6 +34,25 @@ ABOUT_BYTES_MAX = 1 << 16
 
 _STATE_FILE = re.compile(r"state/(atoll\.db(-wal)?|audit\.journal|identity(/[^/.][^/]*)+)")
 """Files that may be unpacked. None is outside the state folder, whoever made the archive."""
+_MADE_AT_MAX = 1e11
+"""Unix time of a year that still has four digits."""
+
+
+@dataclass(frozen=True, slots=True)
+class Part:
+    """One file in a backup."""
+
+    backup: BinaryIO
+    content: IO[bytes]
+
+    def read(self, size: int = PIECE_BYTES, /) -> bytes:
+        """Return at most ``size`` bytes; raises ``Corruption``."""
+        with _reporting_damage(self.backup):
+            return self.content.read(size)
+
+    def text(self, bytes_max: int) -> str:
+        """Return the content as text; raises ``Corruption``."""
+        return decode_text(self.read(bytes_max), self.backup.name, Corruption)
 
 
 def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: Iterable[tuple[str, BinaryIO]]) -> None:
@@ -48,7 +71,7 @@ def write_backup(file: BinaryIO, passphrase: str, about: dict[str, Any], parts: 
             archive.addfile(entry, part)
 
 
-def read_backup(file: BinaryIO, passphrase: str) -> Iterator[tuple[str, IO[bytes]]]:
+def read_backup(file: BinaryIO, passphrase: str) -> Iterator[tuple[str, Part]]:
     """Yield the parts of a backup in their order; each must be read before the next one.
 
     Raises:
@@ -57,24 +80,28 @@ def read_backup(file: BinaryIO, passphrase: str) -> Iterator[tuple[str, IO[bytes
         Corruption: it was cut or changed.
     """
     plain = DecryptedReader(file, passphrase)
-    try:
-        with tarfile.open(fileobj=cast("BinaryIO", plain), mode="r|gz", bufsize=PIECE_BYTES) as archive:
-            for number, entry in enumerate(archive):
-                part = archive.extractfile(entry)
-                if part is None or not (
-                    entry.name == (ABOUT, SETTINGS)[number]
-                    if number < 2  # noqa: PLR2004 - the two that come first
-                    else _STATE_FILE.fullmatch(entry.name)
-                ):
-                    raise _not_a_backup(file, f"it has {entry.name!r:.80}")
-                yield entry.name, part
-    except tarfile.TarError as error:
-        raise _not_a_backup(file, str(error)) from None
+    expected = [ABOUT, SETTINGS]
+    with (
+        _reporting_damage(file),
+        gzip.GzipFile(fileobj=cast("BinaryIO", plain), mode="rb") as unpacked,
+        tarfile.open(fileobj=unpacked, mode="r|", bufsize=PIECE_BYTES, tarinfo=CheckedEntry) as archive,
+    ):
+        for entry in archive:
+            content = archive.extractfile(entry)
+            if content is None or not (
+                entry.name == expected.pop(0) if expected else _STATE_FILE.fullmatch(entry.name)
+            ):
+                raise _not_a_backup(file, f"it has {entry.name!r:.80}")
+            yield entry.name, (part := Part(file, content))
+            while part.read(PIECE_BYTES):  # ``tarfile`` would skip all that the header claims, even beyond the end
+                pass
+    if expected:
+        raise _not_a_backup(file, f"it has no {expected[0]}")
     while plain.read(PIECE_BYTES):  # to its end: only the last piece proves that nothing is missing
         pass
 
 
-def read_about(part: IO[bytes], database: int) -> dict[str, Any]:
+def read_about(part: Part, database: int) -> dict[str, Any]:
     """What ``backup.json`` says.
 
     Args:
@@ -83,16 +110,29 @@ def read_about(part: IO[bytes], database: int) -> dict[str, Any]:
 
     Raises:
         Refused: a newer version of Atoll has written the backup.
+        Corruption: it is damaged.
     """
-    about: dict[str, Any] = json.loads(part.read(ABOUT_BYTES_MAX))
-    if about["format"] > FORMAT or about["database"] > database:
-        raise Refused(
-            f"the backup was made by a newer Atoll ({about['atoll']})",
-            why=f"its format is {about['format']} and its database {about['database']}; this version"
-            f" knows {FORMAT} and {database}",
-            mend=f"install Atoll {about['atoll']} or a newer one, then restore it",
-        )
-    return about
+    with _reporting_damage(part.backup):
+        about: dict[str, Any] = json.loads(part.read(ABOUT_BYTES_MAX))
+    match about:
+        case {"format": int(form), "database": int(schema), "atoll": version} if form > FORMAT or schema > database:
+            raise Refused(
+                f"the backup was made by a newer Atoll ({version})",
+                why=f"its format is {form} and its database {schema}; this version knows {FORMAT} and {database}",
+                mend=f"install Atoll {version} or a newer one, then restore it",
+            )
+        case {"format": int(), "database": int(), "atoll": _, "name": str(), "site": str(), "made_at": at}:
+            if isinstance(at, int | float) and 0 <= at <= _MADE_AT_MAX:
+                return about
+    raise _not_a_backup(part.backup, f"its {ABOUT} lacks a value, or has a wrong one")
+
+
+@contextmanager
+def _reporting_damage(file: BinaryIO) -> Iterator[None]:
+    try:
+        yield
+    except (tarfile.TarError, gzip.BadGzipFile, zlib.error, EOFError, RecursionError, ValueError) as error:
+        raise _not_a_backup(file, str(error)) from None
 
 
 def _not_a_backup(file: BinaryIO, why: str) -> Corruption:

@@ -10,7 +10,7 @@ import os
 import shutil
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import config_option, config_path
@@ -19,7 +19,7 @@ from agent.cli.shared.passphrase import known_passphrase
 from agent.cli.shared.service_user import adopt
 from agent.cli.shared.text_files import create_private, read_text, unreadable
 from agent.cli.site.backup import BACKUP
-from agent.cli.site.backup_file import STATE, read_about, read_backup
+from agent.cli.site.backup_file import STATE, Part, read_about, read_backup
 from agent.cli.site.new_site_files import keep_root_certificate, make_state_dir, write_new_settings
 from agent.cli.site.packaged_service import is_packaged
 from agent.config.read import FILE_BYTES_MAX, load, parse
@@ -55,7 +55,7 @@ def restore(args: argparse.Namespace) -> int:
         passphrase = normalized(known_passphrase(args.passphrase_file, BACKUP))
         parts = read_backup(file, passphrase)
         about = read_about(next(parts)[1], SCHEMA_VERSION)
-        text = next(parts)[1].read(FILE_BYTES_MAX).decode()
+        text = next(parts)[1].text(FILE_BYTES_MAX)
         if found is None:
             found = parse(text, f"the settings in {args.file}")
             _check_unused(found, is_replacing=args.replace)
@@ -120,7 +120,7 @@ def _check_unused(found: SiteSettings, *, is_replacing: bool) -> None:
         )
 
 
-def _write(path: Path, part: IO[bytes]) -> None:
+def _write(path: Path, part: Part) -> None:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     with create_private(path) as file:
         shutil.copyfileobj(part, file)

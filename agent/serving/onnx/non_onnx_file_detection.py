@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from agent.foundation.magic_numbers import ZIP
+from agent.foundation.zip_errors import ZIP_ERRORS
 
 HEAD_BYTES: Final = 4096
 """Enough bytes to recognize every known type."""
@@ -178,7 +179,7 @@ def _of_zip(file: BinaryIO) -> WrongFileType:
     try:
         with zipfile.ZipFile(file) as archive:
             names = archive.namelist()[:NAMES_MAX]
-    except (zipfile.BadZipFile, OSError, ValueError, RuntimeError):
+    except ZIP_ERRORS:
         return WrongFileType("the beginning of a ZIP or PyTorch file", "it is cut off: fetch it again")
     for pattern, kind, mend in _BY_NAME_INSIDE:
         if found := next((name for name in names if re.search(pattern, name)), ""):

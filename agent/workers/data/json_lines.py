@@ -38,8 +38,11 @@ def read_json(path: Path, *, is_lenient: bool = False) -> Cells:
     cells.has_sure_text = encoding != CODE_PAGE
     cells.skipped = skipped
     for line, found in _objects(path, encoding, [] if is_lenient else None):
-        if found:
-            cells.add([_cell(found.get(name)) for name in names], line)
+        try:
+            if found:
+                cells.add([_cell(found.get(name)) for name in names], line)
+        except RecursionError:  # orjson reads deeper nesting than Python writes
+            raise _bad(path, f"{'item' if is_list else 'line'} {line}", "it is nested too deep") from None
     cells.pack()
     return cells
 
@@ -84,7 +87,7 @@ def _parsed(path: Path, line: int, text: str) -> Any:
     except orjson.JSONDecodeError:
         try:
             return json.loads(text, parse_int=_whole)  # also takes NaN, which Python writes
-        except ValueError as error:
+        except (RecursionError, ValueError) as error:
             raise _bad(path, f"line {line}", str(error)) from None
 
 

@@ -164,7 +164,7 @@ class StreamRun:
         lost = self._windows.lost
         try:
             rows = self._windows.add(only_fields(reading.values, self._stream.fields), reading.topic)
-        except (AtollError, TypeError) as error:  # orjson reads deeper nesting than it writes
+        except AtollError as error:
             self._problem = self._input_problem(error)
             self._counts["failed"] += 1
             return None

@@ -41,7 +41,7 @@ def run(data, _folder):
     # The steps of ``atoll restore``.
     parts = read_backup(File(data), PASSPHRASE)
     about = read_about(next(parts)[1], 1)
-    next(parts)[1].read(1 << 20).decode()
+    next(parts)[1].text(1 << 20)
     for name, part in parts:
         assert ".." not in name.split("/")
         assert "\0" not in name

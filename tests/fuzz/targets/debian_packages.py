@@ -1,7 +1,6 @@
 """The package for ``atoll upgrade``: whole, or its archive of files, which gets its checksums here."""
 
 import gzip
-import io
 import lzma
 import tarfile
 import tempfile

@@ -3,8 +3,8 @@
 import tempfile
 from pathlib import Path
 
-from gguf import GGUFWriter
 import numpy as np
+from gguf import GGUFWriter
 
 from agent.foundation.errors import Malformed
 from agent.serving.language.gguf_header import read_header, task_of

@@ -1,6 +1,7 @@
 """Exports of Label Studio and CVAT, up to the labels that a site stores. The first byte chooses the task."""
 
 import json
+import zipfile
 
 from agent.cli.learning.label_exchange import CVAT_FILE, _text
 from agent.foundation.errors import UsageError
@@ -8,7 +9,6 @@ from agent.learning.label_exports import read_export
 from agent.learning.labels import checked_label
 from tests.fuzz.mutations import mutate_in_place, mutate_text
 from tests.fuzz.samples import zipped
-import zipfile
 
 REFUSALS = (UsageError,)
 TASKS = ("boxes", "class", "value")

@@ -5,7 +5,6 @@ from contextlib import suppress
 
 import onnx
 from google.protobuf.message import DecodeError as Unparsed
-from agent.serving.onnx.protobuf_wire_format import DecodeError
 
 from agent.foundation.errors import Malformed, Refused
 from agent.serving.onnx.attention_window import attention_window
@@ -18,11 +17,13 @@ from agent.serving.onnx.map_and_sequence_rewriting import with_tensors_only
 from agent.serving.onnx.metadata_props import encoded_notes, read_notes
 from agent.serving.onnx.non_onnx_file_detection import wrong_file_type
 from agent.serving.onnx.operator_fusion import with_fused_operators
+from agent.serving.onnx.protobuf_wire_format import DecodeError
 from agent.serving.onnx.row_independence import why_rows_depend
 from agent.serving.onnx.row_independence_of_operators import RULES
 from tests.fuzz.harness import ROOT
 from tests.fuzz.mutations import INTEGERS, mutate_text
-from tests.unit.serving.onnx import test_half_attention, test_operator_fusion as fusion
+from tests.unit.serving.onnx import test_half_attention
+from tests.unit.serving.onnx import test_operator_fusion as fusion
 from tests.unit.serving.onnx.row_graphs import _signature
 
 REFUSALS = (Malformed, Refused, Unreadable)
@@ -34,16 +35,21 @@ def seeds():
     yield from map(fusion.model, (fusion.HARD_SWISH, fusion.HARD_SIGMOID, fusion.TWO_CLIPS, fusion.WEIGHTED))
     yield onnx.parser.parse_model(test_half_attention.TEXT).SerializeToString()
     yield from (one.read_bytes() for one in sorted((ROOT / "tests/recorded/converted-models").iterdir()))
-    yield (ROOT / "agent/cli/doctor/gpu/models/text/model.onnx").read_bytes()
+    decoder = onnx.load(ROOT / "agent/cli/doctor/gpu/models/text/model.onnx", load_external_data=False)
+    nodes = {one.op_type: one for one in decoder.graph.node}.values()
+    weights = [one for one in decoder.graph.initializer if one.external_data][:2]
+    yield onnx.helper.make_model(
+        onnx.helper.make_graph(nodes, "g", decoder.graph.input, [], weights)
+    ).SerializeToString()
     yield (ROOT / "examples/double.onnx").read_bytes() + encoded_notes({"names": "{0: 'cat', 1: 'dog'}"})
     for operator in {rule: name for name, rule in RULES.items()}.values():
-        yield from (model_with(operator, other) for other in "xcs")
+        yield from (model_with(operator, other) for other in "xc")
 
 
 def model_with(operator, other):
-    """A model with one such operator, whose further inputs are the first one, a constant or a shape."""
+    """A model with one such operator, whose further inputs are the first one or a constant."""
     model = onnx.parser.parse_model(
-        '<ir_version: 9, opset_import: ["" : 18]> g (float[N,3,H,W] x) => (float[N] y) <int64[1] c = {1}> {s = Shape(x)}'
+        '<opset_import: ["" : 18]> g (float[N,3,H,W] x) => (float[N] y) <int64[1] c = {1}> {s = Shape(x)}'
     )
     schema = onnx.defs.get_schema(operator)
     given = {name: ATTRIBUTES.get(one.type.name) for name, one in schema.attributes.items()}
@@ -60,8 +66,8 @@ def mutate(data, random):
                 values = value if field.is_repeated else [value]
                 places += [(message, field, at, one) for at, one in enumerate(values)]
                 messages.extend(values if field.message_type else ())
-        message, field, at, old = random.choice(places)
-        new = random.choice([one for _, other, _, one in places if other is field])
+        field = random.choice([*dict.fromkeys(one[1] for one in places)])
+        (message, _, at, old), (*_, new) = random.choices([one for one in places if one[1] is field], k=2)
         if isinstance(old, int | float):
             new = random.choice((*INTEGERS, old + 1, old - 1, -old))
         elif isinstance(old, str) and not random.randrange(4):

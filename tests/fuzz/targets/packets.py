@@ -1,5 +1,7 @@
 """UDP packets. The first byte chooses: a member's gossip, which is encrypted here; a stranger's; a TXT record."""
 
+from dataclasses import replace
+
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from agent.foundation.errors import Malformed
@@ -10,7 +12,6 @@ from agent.wire.mdns_advert import Advert, read_advert
 from agent.wire.membership_records import STATEMENTS, Signed
 from tests.fuzz.mutations import mutate_after_first_byte
 from tests.fuzz.samples import sample, transcript
-from dataclasses import replace
 
 REFUSALS = (Malformed,)
 SENDER, RECEIVER = b"s" * 32, b"r" * 32

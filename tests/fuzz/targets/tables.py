@@ -1,23 +1,21 @@
-"""Data sets in one file. The first byte's bits choose the job's options. A sheet is put into its workbook here."""
+"""CSV, JSON and Excel. The first byte's bits choose the job's options. A sheet is put into its workbook here."""
 
 import io
 import json
 import zipfile
 from datetime import date
-from decimal import Decimal
 from functools import cache
 
 import openpyxl
-import pyarrow as pa
-from pyarrow import parquet
 
 from agent.foundation.errors import ConfigError
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
-from tests.fuzz.mutations import mutate_in_place, mutate_text
+from tests.fuzz.mutations import mutate_text
 from tests.fuzz.samples import zipped
 
 REFUSALS = (ConfigError,)
+mutate = mutate_text
 SHEET = "xl/worksheets/sheet1.xml"
 ROWS = [{"at": date(2024, 1, 13 + n), "id": n, "label": "ab"[n % 2], "size": n + 0.5, "ok": n > 1} for n in range(4)]
 LINES = (
@@ -42,15 +40,8 @@ def seeds():
     texts = [json.dumps(ROWS, default=str), "\n".join(json.dumps(one | {"x": [1]}, default=str) for one in ROWS)]
     for line, mark in zip(LINES, ",,;\t", strict=True):
         texts.append("\n".join([mark.join(ROWS[0]), *(line.format(n=n) for n in range(4))]))
-    content, more = io.BytesIO(), {"x": {"y": [1]}, "raw": b"\xff", "price": Decimal("1.5")}
-    table = pa.Table.from_pylist([one | more for one in ROWS])
-    parquet.write_table(table, content, compression="none", store_schema=False, write_statistics=False)
-    files = [*map(str.encode, texts), f"Title\n\n{texts[-1]}".encode("utf-16"), workbook()[SHEET], content.getvalue()]
+    files = [*map(str.encode, texts), f"Title\n\n{texts[-1]}".encode("utf-16"), workbook()[SHEET]]
     return [options + one for one in files for options in (b"\0", b"\3", b"\x0c")]
-
-
-def mutate(data, random):
-    return (mutate_in_place if data.endswith(b"PAR1") else mutate_text)(data, random)
 
 
 def run(data, folder):

@@ -7,7 +7,17 @@ from typing import Annotated, Literal
 import pytest
 
 from agent.foundation.errors import ConfigError
-from agent.foundation.toml_reading import Between, Each, Keys, LengthLimit, Matches, Problem, keys_of, read_toml
+from agent.foundation.toml_reading import (
+    Between,
+    Each,
+    Keys,
+    LengthLimit,
+    Matches,
+    Problem,
+    keys_of,
+    read_table,
+    read_toml,
+)
 
 WORD = Matches(re.compile("[a-z]+"), "it must be lower-case letters")
 
@@ -108,3 +118,17 @@ def test_a_table_that_was_pasted_a_second_time_is_told_where_to_go() -> None:
 )
 def test_a_key_on_the_wrong_side_of_a_section_s_line_is_told_its_place(text: str, said: str) -> None:
     assert said in refusal(text)
+
+
+@pytest.mark.parametrize("number", ["9" * 400, "9" * 5000, f"[0x{'f' * 4000}]"], ids=len)
+def test_a_number_that_python_cannot_convert_or_print_is_refused(number):
+    assert "hundreds of digits" in refusal(f"ratio = {number}")
+
+
+def test_such_a_number_from_json_is_a_problem_of_its_key():
+    _, (problem,) = read_table(keys_of(Outer), Outer, {"ratio": 10**400})
+    assert problem.told.startswith("ratio has hundreds of digits")
+
+
+def test_a_key_with_thousands_of_parts_is_refused():
+    assert "nested too deep" in refusal(f"[kind{'.a' * 3000}]")

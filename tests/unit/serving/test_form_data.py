@@ -95,3 +95,12 @@ def test_a_header_that_the_email_package_has_folded_is_read():
     assert b";\r\n filename" in body
     fields = read_multipart(body, form["Content-Type"])
     assert [(one.name, one.content) for one in fields] == [("file", b"one\r\n two")]
+
+
+@pytest.mark.parametrize("parameter", ["{0}*0*=a; {0}*=b", "{0}*=\0''a", "{0}*=idna''a"])
+def test_a_wrongly_encoded_parameter_is_refused(parameter):
+    with pytest.raises(UsageError, match="names no boundary"):
+        read_multipart(form(), f"multipart/form-data; {parameter.format('boundary')}")
+    for given in (parameter.format("name"), f"name=a; {parameter.format('filename')}"):
+        with pytest.raises(UsageError, match="wrongly encoded"):
+            read_multipart(form(f"Content-Disposition: form-data; {given}\r\n\r\n".encode()), TYPE)

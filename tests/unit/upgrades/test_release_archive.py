@@ -1,12 +1,14 @@
 """The package of a version: complete, mostly the same as the one before, and written nowhere else."""
 
 import io
+import zlib
 from random import Random
 
 import pytest
 
 from agent.foundation.errors import Malformed
-from agent.upgrades.release_archive import CHUNK_BYTES, PackedFile, contents, read_index, write_archive
+from agent.upgrades.release_archive import CHUNK_BYTES, Index, PackedFile, contents, read_index, write_archive
+from agent.wire.messagepack_codec import pack
 
 NOISE = Random(1).randbytes(3 * CHUNK_BYTES + 1234)
 PLACE = "lib/python3.11/site-packages"
@@ -78,3 +80,9 @@ def test_damage_is_found() -> None:
     for junk in (b"", b"12345678", b"x" * 100, archive.getvalue()[:-9] + bytes(9)):
         with pytest.raises(Malformed):
             read_index(io.BytesIO(junk))
+
+
+def test_a_file_beyond_the_end_of_the_package_is_refused():
+    index = zlib.compress(pack(Index((PackedFile("a", 0o644, 7, offset=2**63 - 1),))))
+    with pytest.raises(Malformed, match="beyond its end"):
+        read_index(io.BytesIO(index + len(index).to_bytes(8)))

@@ -20,9 +20,13 @@ from agent.workers.streams.sources.source import Reading, Source
 
 READING_BYTES_MAX: Final = 64 << 10
 """Room for some thousand samples of a vibration sensor."""
+NESTING_MAX: Final = 100
+"""Levels of lists and objects. orjson reads more of them than it writes."""
 _POLL_S: Final = 0.5
 _NOT_JSON: Final = Fault(
-    "unreadable", "the topic's messages are not JSON, or larger than 64 KiB", 'publish readings like {"celsius": 21.5}'
+    "unreadable",
+    "the topic's messages are not JSON, nested too deep, or larger than 64 KiB",
+    'publish readings like {"celsius": 21.5}',
 )
 
 
@@ -77,5 +81,13 @@ def _reading(message: MQTTMessage) -> Reading | None:
     if len(message.payload) <= READING_BYTES_MAX:
         with contextlib.suppress(ValueError):
             value, now = orjson.loads(message.payload), monotonic_s()
-            return Reading(value if isinstance(value, dict) else {"value": value}, message.topic, now, now)
+            if not _is_too_deep(value):
+                return Reading(value if isinstance(value, dict) else {"value": value}, message.topic, now, now)
     return None
+
+
+def _is_too_deep(value: object, levels: int = NESTING_MAX) -> bool:
+    if not isinstance(value, dict | list):
+        return False
+    inner = value.values() if isinstance(value, dict) else value
+    return not levels or any(_is_too_deep(one, levels - 1) for one in inner if isinstance(one, dict | list))

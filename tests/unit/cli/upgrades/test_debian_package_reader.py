@@ -1,11 +1,14 @@
 """``agent.cli.upgrades.debian_package_reader``: the version, its files and its type of machine."""
 
+import tarfile
+import tracemalloc
 from pathlib import Path
 
 import pytest
 
-from agent.cli.upgrades.debian_package_reader import DebianPackage
+from agent.cli.upgrades.debian_package_reader import MAGIC, VERSIONS, DebianPackage
 from agent.foundation.errors import UsageError
+from tests.fuzz.targets import debian_packages as target
 from tests.unit.cli.debian_packages import package
 
 
@@ -38,3 +41,22 @@ def test_damaged_files_are_refused(tmp_path: Path, kind: str) -> None:
         path.write_bytes(whole[:place] + bytes([whole[place] ^ 0x55]) + whole[place + 1 :])
         with path.open("rb") as file, pytest.raises(UsageError, match="is not a package of Atoll"):
             list(DebianPackage(path, file).files())
+
+
+DAMAGED = {
+    "part of 2 GiB": MAGIC + b"%-48s%-10d`\n" % (b"data.tar", 2**31 - 1),
+    "like LZMA with 4 GiB": target.package(b"?" + b"\xff" * 13),
+    "link to nothing": target.package(target.member(f"{VERSIONS}1/a", kind=tarfile.LNKTYPE, link="b")),
+    "name is no UTF-8": target.package(target.member(f"{VERSIONS}1/\udcff")),
+}
+
+
+@pytest.mark.parametrize("name", DAMAGED)
+def test_a_wrong_header_is_refused_with_little_memory(name, tmp_path):
+    tracemalloc.start()
+    try:
+        with pytest.raises(UsageError, match="is not a package of Atoll"):
+            target.run(DAMAGED[name], tmp_path)
+        assert tracemalloc.get_traced_memory()[1] < 64 << 20
+    finally:
+        tracemalloc.stop()

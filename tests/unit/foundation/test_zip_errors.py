@@ -1,0 +1,25 @@
+"""Each reader of ZIP files refuses damage that ``zipfile`` does not report as ``BadZipFile``."""
+
+import zipfile
+
+import pytest
+
+from agent.cli.bundles.wheel_locking import _requirements_in
+from agent.cli.learning.label_exchange import CVAT_FILE, _text
+from agent.foundation.errors import AtollError
+from agent.training.data_format_detection import format_of
+from tests.fuzz.samples import zipped
+
+WHOLE = zipped(dict.fromkeys((CVAT_FILE, "a-1.dist-info/METADATA"), b"text"), zipfile.ZIP_LZMA)
+DAMAGED = {
+    "version": WHOLE.replace(b"PK\1\2?\3?", b"PK\1\2?\3\xff"),
+    "compression": WHOLE.replace(b"\5\0]", b"\5\0\xff"),
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGED)
+@pytest.mark.parametrize("read", [_requirements_in, _text, format_of])
+def test_a_damaged_archive_is_refused(read, damage, tmp_path):
+    (path := tmp_path / "a-1-py3-none-any.whl").write_bytes(DAMAGED[damage])
+    with pytest.raises(AtollError):
+        read(path)
