@@ -14,7 +14,7 @@ _REPLACEMENTS = (
     (re.compile(rb"\b\d+(?:\.\d+)?"), _NUMBERS),
     (re.compile(rb"\d+"), ("0", "00", "13", "24", "32", "60", "9999", "²", "٣")),
     (re.compile(rb'(?<=[=:,] )(?:"[^"\n]*"(?!:)|[\w.+-]+)|\[[^][]*\]|\{[^{}]*\}'), _WORDS + _NESTED),
-    (re.compile(rb'\w+(?=[^"\s]*"(?!:))'), _LETTERS),
+    (re.compile(rb'\b\w++(?=[^"\s]{0,80}"(?!:))'), _LETTERS),
     (re.compile(rb"\w+"), _NUMBERS + _WORDS + _LETTERS),
     (re.compile(rb".*\n|.+"), ()),
 )

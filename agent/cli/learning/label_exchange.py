@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
-from zipfile import ZipFile, is_zipfile
+from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile, is_zipfile
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
@@ -77,8 +77,10 @@ def _text(file: Path) -> str:
         return read_text(file, FILE_BYTES_MAX)
     try:
         with ZipFile(file) as archive:
-            (name,) = (one for one in archive.namelist() if Path(one).name == CVAT_FILE)
-            with archive.open(name) as content:
+            # With other methods, which CVAT does not use, ``zipfile`` takes as much memory as the file asks for.
+            entries = (one for one in archive.infolist() if one.compress_type in (ZIP_STORED, ZIP_DEFLATED))
+            (entry,) = (one for one in entries if Path(one.filename).name == CVAT_FILE)
+            with archive.open(entry) as content:
                 return decode_text(content.read(FILE_BYTES_MAX), file)
     except ZIP_ERRORS:
         mend = "export 'CVAT for images 1.1' from CVAT, or JSON from Label Studio"

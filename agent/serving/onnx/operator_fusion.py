@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 BYTES_MAX: Final = 256 << 20
 """Larger models are not copied for this: they spend their time on matrices."""
+CHANNELS_MAX: Final = 1 << 16
+"""Far more than any convolution has. A file may claim any number, and new constants get that length."""
 OPSETS: Final = range(9, 27)
 """Versions of ONNX in which the new operators mean the same."""
 
@@ -125,7 +127,7 @@ class _Fusion:
         """Replace ``x * a + b``."""
         x, scale = self._with_number(at, "Mul")
         last = self._next(at)
-        if scale is None or last is None or {at, last} & self.new.keys():
+        if scale is None or channels > CHANNELS_MAX or last is None or {at, last} & self.new.keys():
             return
         _, shift = self._with_number(last, "Add")
         if shift is None:

@@ -28,7 +28,7 @@ SHAPES = {
 
 def seeds():
     yield from (b"\0" + CVAT, b"\1" + CVAT)
-    for compression in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED, zipfile.ZIP_BZIP2, zipfile.ZIP_LZMA):
+    for compression in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED):
         yield b"\0" + zipped({CVAT_FILE: CVAT}, compression)
     yield from (b"\0" + label_studio(kind, value | {kind: ["cat"]}) for kind, value in SHAPES.items())
     yield b"\1" + label_studio("choices", {"choices": ["cat"], "taxonomy": [["animal", "cat"]]})

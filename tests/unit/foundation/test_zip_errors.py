@@ -23,3 +23,9 @@ def test_a_damaged_archive_is_refused(read, damage, tmp_path):
     (path := tmp_path / "a-1-py3-none-any.whl").write_bytes(DAMAGED[damage])
     with pytest.raises(AtollError):
         read(path)
+
+
+def test_an_export_whose_compression_has_no_memory_limit_is_refused(tmp_path):
+    (path := tmp_path / "export.zip").write_bytes(WHOLE)
+    with pytest.raises(AtollError, match="does not have one readable"):
+        _text(path)
