@@ -1,6 +1,6 @@
 """The label of a sample: a class, a number, or boxes in the picture's pixels."""
 
-import math
+import sys
 from collections.abc import Sequence
 from functools import lru_cache
 from typing import Any, Final, Literal, TypeAlias, TypedDict
@@ -73,7 +73,7 @@ def checked_label(given: Any, task: Task, classes: Sequence[str], size: tuple[in
 
 
 def _is_number(value: Any) -> bool:
-    return isinstance(value, int | float) and math.isfinite(value)
+    return isinstance(value, int | float) and abs(value) <= sys.float_info.max
 
 
 _numbers = lru_cache(16)(ClassNumbers)

@@ -134,19 +134,22 @@ class RequestParser:
 
 def _checked(text: bytes | memoryview, binary_bytes: int, signature: Signature) -> InferRequest:
     content = _object(text)
-    parameters = _parameters(content, "request")
-    _refuse_unsupported(parameters)
-    items = content.get("inputs")
-    if isinstance(items, list) and any(isinstance(one, dict) and one.get("name") == PICTURE.name for one in items):
-        signature = picture_signature(signature) or signature
-    inputs = _inputs(items, signature, len(text), binary_bytes)
-    return InferRequest(
-        inputs=inputs,
-        outputs=_outputs(content.get("outputs"), parameters, signature),
-        id=_id(content.get("id")),
-        timeout_us=_timeout(parameters.get("timeout")),
-        parameters=parameters,
-    )
+    try:
+        parameters = _parameters(content, "request")
+        _refuse_unsupported(parameters)
+        items = content.get("inputs")
+        if isinstance(items, list) and any(isinstance(one, dict) and one.get("name") == PICTURE.name for one in items):
+            signature = picture_signature(signature) or signature
+        inputs = _inputs(items, signature, len(text), binary_bytes)
+        return InferRequest(
+            inputs=inputs,
+            outputs=_outputs(content.get("outputs"), parameters, signature),
+            id=_id(content.get("id")),
+            timeout_us=_timeout(parameters.get("timeout")),
+            parameters=parameters,
+        )
+    except RecursionError:  # orjson reads deeper nesting than an error message can quote
+        raise UsageError("the request is nested too deep") from None
 
 
 def _object(text: bytes | memoryview) -> dict[str, Any]:

@@ -12,6 +12,7 @@ Sources: microsoft/onnxruntime ``docs/ContribOperators.md``,
 from typing import TYPE_CHECKING, Final
 
 from agent.serving.onnx.editable_model import FLOAT, FLOAT16, EditableModel, new_node, splice
+from agent.serving.onnx.protobuf_wire_format import DecodeError
 
 if TYPE_CHECKING:
     from onnx import NodeProto
@@ -34,6 +35,13 @@ def with_half_attention(content: bytes, *, has_half_products: bool = False) -> b
     Raises:
         DecodeError: it is no ONNX model.
     """
+    try:
+        return _rewritten(content, has_half_products=has_half_products)
+    except (IndexError, UnicodeDecodeError):
+        raise DecodeError("an operator lacks an input or an output, or has a name that is not UTF-8") from None
+
+
+def _rewritten(content: bytes, *, has_half_products: bool) -> bytes:
     model = EditableModel(content)
     graph = model.proto.graph
     floats = {one.name for one in graph.input if one.type.tensor_type.elem_type == FLOAT}

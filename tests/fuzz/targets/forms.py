@@ -8,6 +8,7 @@ from agent.serving.form_data import MULTIPART, URLENCODED
 from agent.serving.model_signature import FREE, PYTHON, Signature, TensorSpec
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.request import parse_request
+from agent.workers.runtime.tensors import array_of
 from tests.fuzz.mutations import mutate_text
 
 REFUSALS = (UsageError,)
@@ -43,7 +44,9 @@ def run(data, _folder):
     content_type, _, body = data[1:].partition(b"\n")
     model = MODELS[sum(data[:1]) % len(MODELS)]
     if content_type:
-        parse_request(*infer_request(body, content_type.decode(errors="surrogateescape"), model), model)
+        body, length = infer_request(body, content_type.decode(errors="surrogateescape"), model)
     else:  # the Open Inference Protocol, with binary tensors after the line of JSON
         header, _, binary = body.partition(b"\n")
-        parse_request(header + binary, len(header) if binary else None, model)
+        body, length = header + binary, len(header) if binary else None
+    for tensor in parse_request(body, length, model).inputs:
+        array_of(tensor, memoryview(body))

@@ -214,3 +214,9 @@ def test_a_json_part_that_was_checked_is_known_again_with_the_same_length_behind
 def test_a_timeout_beyond_the_longest_run_is_cut_to_it() -> None:
     given = body(parameters={"timeout": 2**63})
     assert parse_request(given, None, MODEL).timeout_us == TIMEOUT_US_MAX
+
+
+@pytest.mark.parametrize("text", [body(item(shape="deep")), body(parameters={"timeout": "deep"})])
+def test_a_value_that_is_too_deep_to_be_quoted_is_refused(text):
+    with pytest.raises(UsageError):
+        parse_request(text.replace(b'"deep"', b"[" * 1020 + b"]" * 1020), None, MODEL)

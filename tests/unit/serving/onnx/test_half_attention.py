@@ -54,3 +54,12 @@ def test_what_needs_no_change_stays_as_it_is() -> None:
     assert with_half_attention(other) is other
     with pytest.raises(DecodeError):
         with_half_attention(b"no model")
+
+
+def test_an_operator_with_a_damaged_name_or_without_outputs_is_refused():
+    model = parser.parse_model(TEXT)
+    misnamed = model.SerializeToString().replace(b"\1x", b"\1\x99")
+    model.graph.node[0].ClearField("output")
+    for content in (misnamed, model.SerializeToString()):
+        with pytest.raises(DecodeError, match="an operator lacks"):
+            with_half_attention(content)

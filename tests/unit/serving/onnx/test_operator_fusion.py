@@ -110,3 +110,9 @@ def test_a_model_with_other_numbers_stays_as_it_is(middle: str) -> None:
     """The constants would not fit."""
     content = model(middle, kind="double")
     assert with_fused_operators(content) is content
+
+
+def test_no_constants_are_made_for_an_impossible_number_of_channels():
+    claimed = load_from_string(model(HARD_SWISH))
+    claimed.graph.initializer[0].dims[0] = 1 << 60
+    assert "BatchNormalization" not in operators(with_fused_operators(claimed.SerializeToString()))
