@@ -73,7 +73,7 @@ def take_turn(state, seconds):
 def show(state):
     found = progress_of(state)
     figures = f"{found.cpu_s / 60:5.1f} CPU minutes {found.edges:5} edges ({found.new_edges} new)"
-    print(f"{state.name:16} {figures}", *findings_of(state), sep="\n    ", flush=True)
+    print(f"{state.name:18} {figures}", *findings_of(state), sep="\n    ", flush=True)
 
 
 def main():

@@ -7,7 +7,7 @@ import pytest
 
 from agent.foundation.errors import Corruption
 from tests.fuzz.targets import backups
-from tests.fuzz.targets.debian_packages import member
+from tests.fuzz.targets.deb_files import member
 
 SETTINGS = member("atoll.toml", b"# none")
 

@@ -8,7 +8,7 @@ import pytest
 
 from agent.cli.upgrades.debian_package_reader import MAGIC, VERSIONS, DebianPackage
 from agent.foundation.errors import UsageError
-from tests.fuzz.targets import debian_packages as target
+from tests.fuzz.targets import deb_files as target
 from tests.unit.cli.debian_packages import package
 
 
