@@ -19,7 +19,7 @@ from pathlib import Path
 from tests.fuzz.harness import NAMES, ROOT
 
 GROWING_SHARE = 3
-"""A target whose last turn has reached new code gets this many times the time of another."""
+"""A target whose last turn has reached new code gets this many times the turns of another."""
 
 
 @dataclass
@@ -28,6 +28,8 @@ class Progress:
     edges: int = 0
     new_edges: int = 0
     """Edges of the code that the last turn has reached first."""
+    turns: int = 0
+    """Turns are shared out, and not time, or a target that crashes at once would get all turns."""
 
 
 def progress_of(state):
@@ -42,7 +44,7 @@ def findings_of(state):
 def next_target(states, budget_s):
     """Return the state folder of the target whose turn it is; None if all have had their time."""
     left = {one: found for one in states if (found := progress_of(one)).cpu_s < budget_s}
-    return min(left, key=lambda one: left[one].cpu_s / (GROWING_SHARE if left[one].new_edges else 1), default=None)
+    return min(left, key=lambda one: left[one].turns / (GROWING_SHARE if left[one].new_edges else 1), default=None)
 
 
 def take_turn(state, seconds):
@@ -66,7 +68,8 @@ def take_turn(state, seconds):
             (state / f"findings/exit{code}.txt").write_text(log[-4000:])
     edges = [int(one) for one in re.findall(r" cov: (\d+)", log[log.index("INITED") :])]
     spent_s = sum(os.times()[2:4]) - before_s - float(began[1])
-    progress = Progress(progress_of(state).cpu_s + spent_s, edges[-1], edges[-1] - edges[0])
+    former = progress_of(state)
+    progress = Progress(former.cpu_s + spent_s, edges[-1], edges[-1] - edges[0], former.turns + 1)
     (state / "progress.json").write_text(json.dumps(asdict(progress)))
 
 

@@ -54,7 +54,7 @@ def test_a_hang_is_a_finding():
 
 def test_a_target_with_growing_coverage_goes_first_until_its_time_is_spent(tmp_path):
     states = stale, growing = tmp_path / "stale", tmp_path / "growing"
-    for state, progress in ((stale, {"cpu_s": 60}), (growing, {"cpu_s": 120, "new_edges": 1})):
+    for state, progress in ((stale, {"cpu_s": 60, "turns": 1}), (growing, {"cpu_s": 120, "turns": 2, "new_edges": 1})):
         state.mkdir()
         (state / "progress.json").write_text(json.dumps(progress))
     assert [next_target(states, budget_s) for budget_s in (200, 100, 60)] == [growing, stale, None]

@@ -41,7 +41,7 @@ def golden_question(value: object) -> str | None:
         return f"has {len(text)} characters; at most {GOLDEN_CHARS_MAX} are allowed"
     try:
         found = json.loads(text) if text else {"inputs": [], "outputs": []}
-    except ValueError as error:
+    except (RecursionError, ValueError) as error:
         return f"is not JSON: {error}"
     if isinstance(found, dict) and all(isinstance(found.get(part), list) for part in ("inputs", "outputs")):
         return None
@@ -64,7 +64,7 @@ class ModelTable:
     bytes: Annotated[int, Between(1, MODEL_FILES_MAX * BLOB_BYTES_MAX)]
     format: Literal["onnx"] = "onnx"
     residency: Places = ()
-    source: str = ""
+    source: Annotated[str, LengthLimit(256)] = ""
     golden: Annotated[str, golden_question] = ""
     is_retired: bool = False
     weights: Annotated[str, IS_DIGEST_OR_EMPTY] = ""

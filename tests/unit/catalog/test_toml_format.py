@@ -148,3 +148,9 @@ def test_a_job_with_trees_and_privacy_is_written_as_toml_and_json() -> None:
     told = tomllib.loads(write(job))["job"]["a-00000001"]
     assert (told["trees"]["features"], told["privacy"]["secure_sum"]) == (["age"], True)
     assert json.loads(json.dumps(table_of(job)))["trees"] == told["trees"]
+
+
+@pytest.mark.parametrize(("key", "length"), [("source", 257), ("golden", 3000)])
+def test_a_text_that_sites_could_not_read_is_refused_with_its_key(key, length):
+    with pytest.raises(ConfigError, match=key):
+        read(write(replace(MODEL, **{key: "[" * length})), "catalog.toml")
