@@ -8,9 +8,8 @@ Both agents run on the same machine in the same run, on loopback in a private ne
 control process (keys, TLS, SQLite with fsync) without gateway and model worker; see ``mesh_site``. Partitions use two
 namespaces joined by a veth.
 
-The simulated sites run membership alone, with the state sync of 0.1: it brings the evidence against 16 random dead
-members, not against those that the caller lacks. A few sites therefore take over a minute to learn the last of 100
-deaths. `bench-fleet` runs today's sync.
+The simulated sites run membership and the members' half of the state sync. All pages of a sync arrive at one instant
+and cost no CPU time, so their join is faster than a real one; `bench-fleet` simulates whole sites.
 """
 
 import argparse

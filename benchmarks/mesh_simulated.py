@@ -18,7 +18,7 @@ from random import Random
 from typing import Any
 
 import harness
-from report import Row, row, show
+from report import Row, publish, row
 
 SITES = 1000
 SECONDS = 300.0
@@ -33,7 +33,7 @@ QUIET_AFTER_S, IDLE_FOR_S = 120.0, 30.0
 """Gossip about the start has ended by then, and coordinates are stable."""
 MEMBERS = 5000
 MEMBER_BYTES = 3000.0
-"""Keeps a control process of about 45 MiB within 60 MiB at 5,000 members."""
+"""Adds 15 MB to the control process at 5,000 members."""
 NOW = datetime(2026, 5, 1, 12, 0, tzinfo=UTC)
 
 
@@ -259,4 +259,4 @@ if __name__ == "__main__":
             gc.disable()
         print(json.dumps({"thousand": thousand, "idle": idle, "memory": memory}[sys.argv[1]]()))
     else:
-        show(measure())
+        publish("mesh", {"simulated sites": measure()})

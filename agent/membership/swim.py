@@ -266,32 +266,6 @@ class Swim:
         mine = MemberHead(self._me, self._own.record.sequence)
         return (mine, *(MemberHead(p.site, p.record.sequence) for p in self._roster.peers()))
 
-    def wanted(self, heads: Sequence[MemberHead]) -> tuple[SiteId, ...]:
-        """Sites of which the owner of ``heads`` knows a newer record than this site."""
-        return tuple(
-            head.site
-            for head in heads
-            if head.site != self._me
-            and ((peer := self._roster.get(head.site)) is None or peer.record.sequence < head.sequence)
-        )
-
-    def statements_for(self, site: SiteId, heads: Sequence[MemberHead]) -> tuple[tuple[SiteId, Signed], ...]:
-        """What ``site``, which knows ``heads``, lacks: (speaker, statement) pairs.
-
-        These are newer records, the accusations against ``site`` itself so that it can refute them,
-        and the accusations against some dead members, so that a new site need not probe them.
-        """
-        known = {head.site: head.sequence for head in heads}
-        pairs = []
-        if known.get(self._me, -1) < self._own.record.sequence:
-            pairs.append((self._me, self._own.signed))
-        pairs += [
-            (peer.site, peer.signed)
-            for peer in self._roster.peers()
-            if known.get(peer.site, -1) < peer.record.sequence and peer.site != site
-        ]
-        return (*pairs, *self.evidence_for(site))
-
     def evidence_for(self, site: SiteId) -> tuple[tuple[SiteId, Signed], ...]:
         """Accusations to send to ``site``: those against itself, and against up to 16 dead members."""
         dead = self._roster.dead()

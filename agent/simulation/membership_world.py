@@ -1,18 +1,22 @@
 """Simulates N membership machines on an unreliable network, from one seed.
 
 The world stands in for everything below membership: the envelope (unknown senders and stale boot
-epochs are dropped), ICMP (a dead process on a living host refuses), state sync over TCP (all or
-nothing, no loss), a stopped process (no steps, no wake-ups, packets wait).
+epochs are dropped), ICMP (a dead process on a living host refuses), the calls of a state sync (all pages
+of ``MemberSync`` at one instant, or none), a stopped process (no steps, no wake-ups, packets wait).
 """
 
 import hashlib
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from random import Random
+from types import SimpleNamespace
+from typing import Any
 
 from agent.foundation.ids import SiteId
 from agent.foundation.signer_interface import Signer
 from agent.foundation.state_machine_interface import NEVER, Woke
+from agent.identity.gossip_encryption import SHORT_ID_BYTES
 from agent.membership.events import (
     Heard,
     Introduced,
@@ -34,11 +38,13 @@ from agent.membership.settings import Settings
 from agent.membership.swim import Swim
 from agent.simulation.membership_checks import MembershipChecks
 from agent.simulation.network import Faults, Network
+from agent.site.mesh.member_sync import MemberSync
+from agent.site.mesh.membership_discovery_and_sync import PAGES_MAX
 from agent.site.mesh.simultaneous_join_batching import JoinBatching
 from agent.wire.gossip import GOSSIP, GossipMessage
 from agent.wire.limits import PACKET_BYTES_MAX
-from agent.wire.membership_records import Accusation, Endpoint, Feature, Signed, SiteRecord
-from agent.wire.mesh_calls import MemberHead
+from agent.wire.membership_records import Accusation, Endpoint, Feature, Passport, Signed, SiteRecord
+from agent.wire.mesh_calls import Introduction, SyncReply, SyncRequest
 
 ENVELOPE_BYTES = 37
 IP_UDP_BYTES = 28
@@ -68,6 +74,26 @@ class FakeNotary:
         return signature == hashlib.blake2b(body, key=site, digest_size=64).digest()
 
 
+class _Passports:
+    """Stands in for a site's identities and trust log in a sync. A passport is the site's id, and never expires."""
+
+    _IDENTITY = SimpleNamespace(not_before=datetime(2026, 1, 1, tzinfo=UTC), not_after=datetime(2999, 1, 1, tzinfo=UTC))
+
+    def __init__(self, by_short_id: dict[bytes, SiteId]) -> None:
+        self.resolve = by_short_id.get
+
+    def passport(self, site: SiteId) -> Passport:
+        return Passport((site,))
+
+    def get(self, _: SiteId) -> SimpleNamespace:
+        return self._IDENTITY
+
+    def revoked(self) -> frozenset[SiteId]:
+        return frozenset()
+
+    known, retired = get, revoked
+
+
 @dataclass(slots=True)
 class MembershipSite:
     """One simulated site: its machine, and state that survives a restart."""
@@ -79,9 +105,10 @@ class MembershipSite:
     place: bytes = b""
     """The stored coordinate."""
     swim: Swim | None = None
+    sync: MemberSync = field(init=False)
     boot_epoch: int = 0
     wake: float = NEVER
-    arrivals: JoinBatching[tuple[MemberHead, ...]] = field(default_factory=JoinBatching)
+    arrivals: JoinBatching[None] = field(default_factory=JoinBatching)
     is_metered: bool = False
     bytes_sent: int = 0
     bytes_received: int = 0
@@ -176,6 +203,7 @@ class MembershipWorld:
         self.settings = settings
         self.network: Network[SiteId] = Network(self.rng, self._deliver, faults)
         self.sites: dict[SiteId, MembershipSite] = {}
+        self._by_short_id: dict[bytes, SiteId] = {}
         self.metered: frozenset[int] = frozenset()
         """Numbers of the sites that are to be on metered links."""
         self.made: dict[bytes, SiteId] = {}
@@ -224,6 +252,10 @@ class MembershipWorld:
             now=self.local(site),
             read=self._statements.read,
         )
+        self._by_short_id[me[:SHORT_ID_BYTES]] = me
+        passports: Any = _Passports(self._by_short_id)
+        site.sync = MemberSync(passports.passport(me), passports, site.swim, passports)
+        site.sync.recertified(passports.passport(me), passports.get(me))
         site.wake = NEVER
         self._started(site)
         seeds = list(seeds)
@@ -412,36 +444,52 @@ class MembershipWorld:
             delay_s = 0.0 if refused else SYNC_TIMEOUT_S
             self.network.call_at(self.now + delay_s, self.step, site.id, end)
             return
-        heads = site.swim.heads()
         site.known.add(other.id)
         other.known.add(site.id)
         is_new = site.id not in other.swim.members()
         self._introduce(other, ((site.id, site.swim.signed),), is_caller=True)
         if not is_new:
-            self._answer_sync(site, other, boot, heads)
+            self._answer_sync(site, other, boot)
             return
         # As ``site.mesh.membership_discovery_and_sync`` does: sites that join at the same time are answered together.
-        other.arrivals.add(boot, site.id, heads, self.now)
+        other.arrivals.add(boot, site.id, None, self.now)
         self.network.call_at(other.arrivals.due_at, self._answer_arrivals, other)
 
     def _answer_arrivals(self, other: MembershipSite) -> None:
-        for boot, site, heads in other.arrivals.take(self.now):
-            self._answer_sync(self.sites[site], other, boot, heads)
+        for boot, site, _ in other.arrivals.take(self.now):
+            self._answer_sync(self.sites[site], other, boot)
 
-    def _answer_sync(
-        self, site: MembershipSite, other: MembershipSite, boot: int, heads: tuple[MemberHead, ...]
-    ) -> None:
+    def _answer_sync(self, site: MembershipSite, other: MembershipSite, boot: int) -> None:
         if site.swim is None or site.boot_epoch != boot:
             return
         if other.swim is None:
             self.step(site.id, SyncEnded(other.id, succeeded=False))
             return
-        reply = other.swim.statements_for(site.id, heads)
-        wanted = set(other.swim.wanted(heads))
-        push = [(member.site, member.signed) for member in site.swim.members().values() if member.site in wanted]
-        self._introduce(other, (*push, *site.swim.evidence_for(other.id)))
-        self._introduce(site, reply)
+        for page in range(PAGES_MAX):
+            if not self._sync_page(site, other, is_next=page > 0):
+                break
         self.step(site.id, SyncEnded(other.id, succeeded=True))
+
+    def _sync_page(self, site: MembershipSite, other: MembershipSite, *, is_next: bool) -> bool:
+        """Exchange a request, its reply and a push, as ``SiteMembership`` does; return whether another page follows."""
+        sync, roots = site.sync, (site.sync.root(), other.sync.root())
+        request = sync.describe(SyncRequest(sync.me(has_passport=True), (), ()), other.id, is_next_page=is_next)
+        answer = other.sync.answer(request, site.id, 0.0)
+        reply = SyncReply(
+            (), (), answer.wanted, (), load_percent=0, member_parts=answer.parts, wanted_heads=answer.wanted_heads
+        )
+        push = sync.push(reply, other.id)
+        self._introduce_members(site, answer.members)
+        self._introduce_members(other, push.members)
+        is_complete = answer.is_all and push.is_all
+        has_parts = sync.note_reply(other.id, reply, is_complete=is_complete)
+        return has_parts if is_complete else bool(answer.parts) or roots != (sync.root(), other.sync.root())
+
+    def _introduce_members(self, site: MembershipSite, members: list[Introduction]) -> None:
+        """Introduce the statements whose speaker's passport the site has, or gets with them."""
+        new = {one.passport.chain[0] for one in members if one.passport.chain}
+        pairs = ((self.made[one.record.body], one.record) for one in members)
+        self._introduce(site, (pair for pair in pairs if pair[0] in site.known or pair[0] in new))
 
     def _introduce(
         self, site: MembershipSite, pairs: Iterable[tuple[SiteId, Signed]], *, is_caller: bool = False

@@ -170,7 +170,14 @@ class Town:
     def _sync(self, one: Townsman, site: SiteId) -> None:
         other = self.sites[site]
         for asker, answerer in ((one, other), (other, one)):
-            pairs = answerer.swim.statements_for(asker.site, asker.swim.heads())
+            swim, known = answerer.swim, {head.site: head.sequence for head in asker.swim.heads()}
+            newer = (
+                held
+                for held in (swim, *swim.members().values())
+                if held.record.sequence > known.get(held.record.site, -1)
+            )
+            pairs = [(held.record.site, held.signed) for held in newer if held.record.site != asker.site]
+            pairs += swim.evidence_for(asker.site)
             self.step(asker, Introduced(tuple(signed for _, signed in pairs)))
         self.step(one, SyncEnded(site, succeeded=True))
 

@@ -22,7 +22,6 @@ from agent.membership.events import (
 )
 from agent.wire.gossip import Ack, Gossip, Ping
 from agent.wire.membership_records import Accusation, Signed, SiteRecord
-from agent.wire.mesh_calls import MemberHead
 
 
 def test_a_site_that_knows_nobody_sleeps() -> None:
@@ -324,15 +323,13 @@ def test_round_trips_are_measured() -> None:
     assert one.swim.members()[site("a")].rtt_s == 0.0
 
 
-def test_heads_name_everybody_and_what_is_wanted_is_what_they_know_better() -> None:
+def test_heads_name_everybody() -> None:
     one = OneSite("ab")
     heads = {head.site: head.sequence for head in one.swim.heads()}
     assert heads == {site("me"): BOOT, site("a"): BOOT, site("b"): BOOT}
-    theirs = (MemberHead(site("a"), BOOT + 1), MemberHead(site("b"), BOOT), MemberHead(site("c"), 1))
-    assert one.swim.wanted(theirs) == (site("a"), site("c"))
 
 
-def test_a_newcomer_gets_records_and_the_evidence_against_itself_and_the_dead() -> None:
+def test_a_newcomer_gets_the_evidence_against_itself_and_the_dead() -> None:
     one = OneSite()
     one.silent = {"a"}
     one.run(6)
@@ -340,12 +337,11 @@ def test_a_newcomer_gets_records_and_the_evidence_against_itself_and_the_dead() 
     one.run(5)
     assert one.state("a") == "dead"
     one.hear("b", accusation("b", "d"))
-    pairs = one.swim.statements_for(site("d"), (MemberHead(site("b"), BOOT),))
-    assert {speaker for speaker, _ in pairs} == {site(name) for name in ("me", "a", "b", "c")}
+    pairs = one.swim.evidence_for(site("d"))
+    assert {speaker for speaker, _ in pairs} == {site(name) for name in ("me", "b", "c")}
     bodies = [statement.body for _, statement in pairs]
     assert signed(accusation("b", "d")).body in bodies
     assert signed(accusation("c", "a")).body in bodies
-    assert signed(record("b")).body not in bodies
 
 
 def test_a_newcomer_does_not_gossip_what_its_first_sync_taught_it() -> None:
