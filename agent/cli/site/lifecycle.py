@@ -27,6 +27,7 @@ def run(args: argparse.Namespace) -> int:
     privileged_ports.keep_from_children(listen.data_port, listen.http_port, listen.grpc_port, listen.metrics_port)
     try:
         with memory_tuning.importing():
+            memory_tuning.import_aiohttp_without_authorities()
             from agent.daemon.run import main as run_agent  # noqa: PLC0415 - the whole agent
         code = run_agent(stored, own_config(args))
     except Exception as error:

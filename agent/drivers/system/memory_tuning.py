@@ -5,18 +5,20 @@ heap, where one small remaining block keeps them all allocated. The control proc
 allocate little, and bursts of 256 KiB buffers (two per TLS connection). With one heap, and mmap for large
 blocks, its memory returns to the former size after forty sites have joined (mallopt(3)).
 
-Python's garbage collector scans all objects repeatedly while 600 modules are imported and finds nothing, which
+Python's garbage collector scans all objects repeatedly while 1,000 modules are imported and finds nothing, which
 takes a tenth of the start-up time.
 """
 
 import contextlib
 import ctypes
 import gc
+import importlib
 import os
 from collections.abc import Iterator
 from pathlib import Path
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD, _M_ARENA_MAX = -1, -3, -8
+_AUTHORITIES = "SSL_CERT_FILE"
 _LARGE_BYTES = 128 << 10
 """glibc's initial value; setting it prevents it from growing."""
 _BLOCK_BYTES_MAX = 32 << 20
@@ -54,6 +56,22 @@ def resident_bytes(pid: int | None) -> int:
     return 0
 
 
+def import_aiohttp_without_authorities() -> None:
+    """Import aiohttp, but keep it from reading the machine's file of certificate authorities, twice.
+
+    This is for a process that gives each TLS connection a context of its own. Those contexts are not affected.
+    """
+    former = os.environ.get(_AUTHORITIES)
+    os.environ[_AUTHORITIES] = os.devnull
+    try:
+        importlib.import_module("aiohttp")
+    finally:
+        if former is None:
+            del os.environ[_AUTHORITIES]
+        else:
+            os.environ[_AUTHORITIES] = former
+
+
 @contextlib.contextmanager
 def importing() -> Iterator[None]:
     """Disable garbage collection while modules are imported.
@@ -61,6 +79,7 @@ def importing() -> Iterator[None]:
     Afterwards the collector ignores these objects, which makes later collections faster.
     """
     was_enabled = gc.isenabled()
+    gc.collect()  # garbage that is frozen stays for ever, such as the parser of the command line
     gc.disable()
     try:
         yield
