@@ -2,7 +2,8 @@
 
 Writing to a file that already has its size takes one flush. The audit chain in the database takes that and three
 changes of process and thread, for which a forwarded request would have to wait. The control process adds the entries to
-the chain within a second. After a crash it adds those that only the journal has.
+the chain later, many in one commit. After a crash it adds those that only the journal has. The outcomes of requests
+take the same way.
 
 The journal is written from its start again whenever the chain has all of its records. Records have consecutive numbers
 and a checksum, so the first one that does not follow its predecessor is the end: the rest is older, or was never
@@ -17,7 +18,7 @@ from typing import Final
 
 from agent.audit.hash_chain import ENTRY_BYTES_MAX, Decision
 from agent.foundation.errors import Malformed
-from agent.wire.gateway_control_messages import AuditBlob, AuditForward
+from agent.wire.gateway_control_messages import AuditBlob, AuditForward, AuditOutcome
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import pack, unpack
 
@@ -38,8 +39,11 @@ class JournalEntry:
     decision: Decision
 
 
-def decision_of(message: AuditForward | AuditBlob) -> Decision:
+def decision_of(message: AuditForward | AuditBlob | AuditOutcome) -> Decision:
     """Return the decision that the gateway reports."""
+    if isinstance(message, AuditOutcome):
+        request, outcome = message.request[:200], message.outcome[:200]
+        return Decision("outcome", request, message.receiver, message.label, message.bytes, outcome)
     if isinstance(message, AuditBlob):
         return Decision(
             "blob",

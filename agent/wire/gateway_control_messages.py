@@ -476,6 +476,7 @@ class AuditOutcome:
     """Size of the response."""
     outcome: Text
     """HTTP status, or why there is none."""
+    journaled: Counter = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -111,6 +111,7 @@ class AuditWitnessing:
 
     async def tell_now(self) -> None:
         """Send the head to each witness that does not have it yet."""
+        await self._audit.flush()
         head = self._audit.head
         if head == START:
             return

@@ -58,7 +58,11 @@ class AuditWriter(Protocol):
         ...
 
     def record(self, decision: Decision, at_ms: int, journaled: int) -> None:
-        """Write a decision soon that is in the journal."""
+        """Write a decision or an outcome that is in the journal, later."""
+        ...
+
+    async def flush(self) -> None:
+        """Write everything that waits."""
         ...
 
 
@@ -151,6 +155,7 @@ class GatewayProcess:
     def _gateway_gone(self, _: str) -> None:
         self.gateway_ready.clear()
         self._connections.gateway_gone()
+        self._spawn(self._audit_log.flush())  # its last outcomes may not have reached the journal
         for number in tuple(self._taken):
             self._applications_taken(number)  # the next gateway starts with the current tokens
 
@@ -173,16 +178,10 @@ class GatewayProcess:
                 pass  # ``ChildProcess`` has noted it
             case gateway_control_messages.AuditForward() | gateway_control_messages.AuditBlob():
                 self._audit(message)
+            case gateway_control_messages.AuditOutcome(journaled=0):
+                self._audit_log.note(decision_of(message), int(wall_s() * 1000))
             case gateway_control_messages.AuditOutcome():
-                outcome = Decision(
-                    "outcome",
-                    message.request[:200],
-                    message.receiver,
-                    message.label,
-                    message.bytes,
-                    message.outcome[:200],
-                )
-                self._audit_log.note(outcome, int(wall_s() * 1000))
+                self._audit_log.record(decision_of(message), int(wall_s() * 1000), message.journaled)
             case gateway_control_messages.AuditRefusal():
                 refusal = RefusedRequests(message.subject, message.who, message.why, message.count)
                 decision = decision_about(refusal, message.site)

@@ -9,9 +9,10 @@ returns, without a task in between.
 
 Outcomes of decisions are written later, as nobody waits for them: with the next decision, or after ``NOTE_DELAY_S``.
 Commits of their own would delay the decisions that arrive meanwhile. They are chained and signed when they arrive, if
-no commit is under way, so that the next decision does not wait for that either. The same holds for decisions that are
-in the audit journal (``agent.audit.write_ahead_journal_format``). If their commit fails, it is repeated until it
-succeeds.
+no commit is under way, so that the next decision does not wait for that either.
+
+Entries that are in the audit journal (``agent.audit.write_ahead_journal_format``) are on disk already, and wait up to
+``JOURNALED_DELAY_S``. If their commit fails, it is repeated until it succeeds.
 """
 
 import asyncio
@@ -39,6 +40,9 @@ NOTES_MAX: Final = 1024
 """Once this many outcomes wait, they are written without further delay."""
 NOTE_DELAY_S: Final = 1.0
 """A power cut may lose outcomes of this last second; the decisions themselves are on disk."""
+JOURNALED_DELAY_S: Final = 60.0
+"""A commit writes 20 kB or more however few its entries are, which wears out flash memory if it comes every second.
+Whoever reads the chain or tells its head to the witnesses calls ``flush`` first."""
 
 JOURNALED: Final = "audit.journaled"
 """Row of ``meta``: number of the last journal record that the chain has."""
@@ -94,6 +98,8 @@ class AuditLog:
         self._note_timer: asyncio.TimerHandle | None = None
         self._commit: asyncio.Future[None] | None = None
         """The commit under way."""
+        self._is_due = False
+        """Whether the next commit is to begin as soon as that one has ended."""
         self._durable = head
         self.fault = ""
         """Why the last entries could not be written; empty if they were. Nothing may leave this site meanwhile."""
@@ -155,7 +161,7 @@ class AuditLog:
         self._write_soon(_PendingEntry(self._describe(outcome), at_ms))
 
     def record(self, decision: Decision, at_ms: int, journaled: int) -> None:
-        """Add a decision soon whose entry the journal has under the number ``journaled``."""
+        """Add a decision or an outcome that the journal has under the number ``journaled``."""
         self._write_soon(_PendingEntry(self._describe(decision), at_ms, journaled=journaled))
 
     async def _recover(self, journal: Path) -> None:
@@ -173,11 +179,16 @@ class AuditLog:
         if len(self._notes) + len(self._batch.entries) >= NOTES_MAX:
             self._start()
         else:
-            self._start_later()
+            self._start_within(JOURNALED_DELAY_S if entry.journaled else NOTE_DELAY_S)
 
-    def _start_later(self) -> None:
-        if self._note_timer is None:
-            self._note_timer = asyncio.get_running_loop().call_later(NOTE_DELAY_S, self._start)
+    def _start_within(self, delay_s: float) -> None:
+        loop = asyncio.get_running_loop()
+        due = loop.time() + delay_s
+        if self._note_timer is not None:
+            if self._note_timer.when() <= due:
+                return
+            self._note_timer.cancel()
+        self._note_timer = loop.call_at(due, self._start)
 
     async def verified(self, known: Iterable[Head]) -> Verifier:
         """Verify the whole chain and that it contains the heads ``known``; the verifier has the findings."""
@@ -200,6 +211,7 @@ class AuditLog:
 
         A clock that was set back may hide entries of the time in between.
         """
+        await self.flush()
         return await self._store.read(partial(_last_before, at_ms=at_ms))
 
     async def close(self) -> None:
@@ -219,7 +231,8 @@ class AuditLog:
         if self._note_timer is not None:
             self._note_timer.cancel()
             self._note_timer = None
-        if self._commit is not None:
+        self._is_due = self._commit is not None
+        if self._is_due:
             return
         self._chain_waiting()
         if not self._batch.entries:
@@ -254,7 +267,7 @@ class AuditLog:
                     entry.done.set_result(head)
             if journaled := _last_journaled(batch):
                 self.on_chained(journaled, "")
-        if self._waiting or self._note_timer is None:  # without a timer, outcomes are due
+        if self._is_due:
             self._start()
 
     def _refuse(self, batch: _Batch, error: BaseException) -> None:
@@ -268,7 +281,7 @@ class AuditLog:
                 _log.error("not in the audit log: %s of %s: %s", entry.decision.detail, entry.decision.subject, error)
         if journaled := _last_journaled(batch):
             self._notes[:0] = [entry for entry, _ in batch.entries if entry.journaled]
-            self._start_later()
+            self._start_within(NOTE_DELAY_S)
             self.on_chained(journaled, str(error))
 
 

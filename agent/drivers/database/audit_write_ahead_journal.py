@@ -1,12 +1,15 @@
 """Writes the audit journal (``agent.audit.write_ahead_journal_format``) in its own thread.
 
-All records that wait share one flush.
+All records that wait share one flush. A record has some 150 bytes, for which the page cache would write 4,096 or more,
+so the file is written directly, in sectors, where the disk and the file system allow it.
 """
 
 import asyncio
 import contextlib
 import errno
+import fcntl
 import logging
+import mmap
 import os
 import queue
 import threading
@@ -19,10 +22,15 @@ from agent.audit.write_ahead_journal_format import JOURNAL_BYTES, JournalEntry, 
 RUN_BITS: Final = 30
 """Random bits that begin the numbers of a run, so that a later run does not repeat them."""
 COUNT_BITS: Final = 32
+SECTOR_BYTES: Final = 512
+LATER_S: Final = 0.9
+"""How long a record for which nobody waits may wait for another one's flush; the manual promises a second."""
 
 _log = logging.getLogger("gateway")
 Done = Callable[[str], None]
 """Called in the loop's thread with the error, which is empty if the record is on disk."""
+_Record = tuple[int, bytes, Done | None]
+"""Offset in the file, content, and who waits for it."""
 
 
 class AuditJournal:
@@ -32,7 +40,11 @@ class AuditJournal:
         """Open the file in the background; until then ``append`` refuses records. Needs a running loop."""
         self._path = path
         self._loop = asyncio.get_running_loop()
-        self._queue: queue.SimpleQueue[tuple[int, bytes, Done] | None] = queue.SimpleQueue()
+        self._queue: queue.SimpleQueue[list[_Record] | None] = queue.SimpleQueue()
+        self._held: list[_Record] = []
+        """Records that the thread has not been given yet."""
+        self._timer: asyncio.TimerHandle | None = None
+        self._has_written = False
         self._last = int.from_bytes(os.urandom(4)) >> (32 - RUN_BITS) << COUNT_BITS
         """Number of the last record."""
         self._in_chain = self._last
@@ -46,13 +58,35 @@ class AuditJournal:
 
     def append(self, entry: JournalEntry, done: Done) -> int:
         """Begin to write an entry; ``done`` is called when it is on disk. Return its number, or 0 without room."""
+        number = self._hold(entry, done)
+        self._release()
+        return number
+
+    def append_later(self, entry: JournalEntry) -> int:
+        """Write an entry with the next one, or within ``LATER_S``. Return its number, or 0 if it is refused."""
+        if not self._has_written:
+            # If the chain got a number of this run first, a recovery would add the last run's records once more.
+            return 0
+        if self._timer is None:
+            self._timer = self._loop.call_later(LATER_S, self._release)
+        return self._hold(entry, None)
+
+    def _release(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if self._held:
+            self._queue.put(self._held)
+            self._held = []
+
+    def _hold(self, entry: JournalEntry, done: Done | None) -> int:
         if self._in_chain == self._last:
             self._end = 0
         record = encode(self._last + 1, entry)
         if not self._is_open or self._fault or self._end + len(record) > JOURNAL_BYTES:
             return 0
         self._last += 1
-        self._queue.put((self._end, record, done))
+        self._held.append((self._end, record, done))
         self._end += len(record)
         return self._last
 
@@ -66,6 +100,7 @@ class AuditJournal:
 
     def close(self) -> None:
         """End the thread when it has written everything."""
+        self._release()
         self._queue.put(None)
 
     def _opened(self) -> None:
@@ -74,37 +109,66 @@ class AuditJournal:
     # --- the journal's thread --------------------------------------------------------------------
     def _run(self) -> None:
         try:
-            descriptor = _open(self._path)
+            file = _SectorFile(self._path)
         except OSError as error:
             _log.warning("no audit journal, so forwarded requests take longer: %s", error)
             return
         try:
             self._call(self._opened)
             while (first := self._queue.get()) is not None:
-                self._write(descriptor, first)
+                self._write(file, first)
         finally:
-            os.close(descriptor)
+            file.close()
 
-    def _write(self, descriptor: int, first: tuple[int, bytes, Done]) -> None:
-        """Write ``first`` and all records that wait, with one flush."""
-        group = [first]
+    def _write(self, file: "_SectorFile", group: list[_Record]) -> None:
+        """Write ``group`` and all records that wait, with one flush."""
         with contextlib.suppress(queue.Empty):
             while (one := self._queue.get_nowait()) is not None:
-                group.append(one)
+                group += one
             self._queue.put(None)
         if not self._fault:
             try:
                 for place, records in _joined(group):
-                    _write_all(descriptor, records, place)
+                    file.write(records, place)
+                self._has_written = True
             except OSError as fault:
                 self._fault = f"the audit journal cannot be written: {fault.strerror}"
                 _log.warning("%s; until a restart, forwarded requests take longer", self._fault)
         error = self._fault
-        self._call(lambda: [done(error) for _, _, done in group])
+        self._call(lambda: [done(error) for _, _, done in group if done is not None])
 
     def _call(self, callback: Callable[[], object]) -> None:
         with contextlib.suppress(RuntimeError):  # the loop is closed
             self._loop.call_soon_threadsafe(callback)
+
+
+class _SectorFile:
+    """A file that is written from its start onwards, in whole sectors."""
+
+    def __init__(self, path: Path) -> None:
+        self._content = memoryview(mmap.mmap(-1, JOURNAL_BYTES))
+        """What this run has written. Direct writes need aligned memory, which a mapping is."""
+        self._descriptor = _open(path)
+        self._flags = fcntl.fcntl(self._descriptor, fcntl.F_GETFL)
+        with contextlib.suppress(OSError):  # the file system has no direct writes
+            fcntl.fcntl(self._descriptor, fcntl.F_SETFL, self._flags | os.O_DIRECT)
+
+    def write(self, records: bytes, place: int) -> None:
+        end = place + len(records)
+        self._content[place:end] = records
+        start = place - place % SECTOR_BYTES
+        sectors = self._content[start : end + -end % SECTOR_BYTES]
+        try:
+            _write_all(self._descriptor, sectors, start)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            # The disk's sectors are larger, so the page cache costs nothing more.
+            fcntl.fcntl(self._descriptor, fcntl.F_SETFL, self._flags)
+            _write_all(self._descriptor, sectors, start)
+
+    def close(self) -> None:
+        os.close(self._descriptor)
 
 
 def read_journal(path: Path) -> list[tuple[int, JournalEntry]]:
@@ -120,7 +184,7 @@ def read_journal(path: Path) -> list[tuple[int, JournalEntry]]:
         return []
 
 
-def _joined(group: list[tuple[int, bytes, Done]]) -> list[tuple[int, bytes]]:
+def _joined(group: list[_Record]) -> list[tuple[int, bytes]]:
     """Join adjacent records into (offset, bytes); there are several only if the journal wraps around."""
     pieces: list[tuple[int, bytes]] = []
     for place, record, _ in group:
@@ -131,7 +195,7 @@ def _joined(group: list[tuple[int, bytes, Done]]) -> list[tuple[int, bytes]]:
     return pieces
 
 
-def _write_all(descriptor: int, content: bytes, place: int) -> None:
+def _write_all(descriptor: int, content: bytes | memoryview, place: int) -> None:
     """Write all of ``content``: a disk that becomes full may take a part of it without an error.
 
     The file's ``O_DSYNC`` also flushes it. A second call for that would have to wait for the interpreter once more,

@@ -413,6 +413,9 @@ class ControlChannel:
     def outcome(self, request_id: str, receiver: SiteId, label: tuple[str, ...], size: int, text: str) -> None:
         """Send the outcome of a forward for the audit log; nobody waits for it."""
         outcome = AuditOutcome(request_id, receiver, label, size, text)
+        if self._journal is not None and self._is_journal_used:
+            number = self._journal.append_later(JournalEntry(int(wall_s() * 1000), decision_of(outcome)))
+            outcome = AuditOutcome(request_id, receiver, label, size, text, number)
         try:
             self._channel.post_later(FROM_GATEWAY.pack(outcome))
         except (Busy, Unreachable) as error:

@@ -21,6 +21,9 @@ import psutil
 import pytest
 from daemon_cluster import ATOLL, Daemon, patient, running, scratch, that_met, wait_for
 
+from agent.drivers.database.audit_write_ahead_journal import AuditJournal, read_journal
+from tests.unit.drivers.database.test_audit_write_ahead_journal import entry, written
+
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 
 ROOT = os.geteuid() == 0
@@ -154,6 +157,35 @@ def test_no_epoch_comes_back_after_a_power_cut(pair: tuple[Daemon, Daemon], rece
             assert len(epochs) == 1
             assert not epochs & used, "an epoch that was on the wire was not on the disk"
             used |= epochs
+
+
+@pytest.mark.root
+@needs_root
+@pytest.mark.parametrize("sector_bytes", [512, 4096])
+async def test_the_audit_journal_keeps_its_entries_through_a_power_cut(tmp_path: Path, sector_bytes: int) -> None:
+    image, disk = tmp_path / "image", tmp_path / "disk"
+    with formatted_device(image, sector_bytes) as device, mounted("ext4", device, disk):
+        journal = AuditJournal(disk / "audit.journal")
+        await written(journal, entry(0))
+        for number in range(1, 61, 2):
+            journal.append_later(entry(number))
+            await written(journal, entry(number + 1))
+        cut_power(disk)
+        left = shutil.copy(image, tmp_path / "left")
+        journal.close()
+    with mounted("ext4", str(left), disk, "-o", "loop"):
+        assert [one for _, one in read_journal(disk / "audit.journal")] == [entry(n) for n in range(61)]
+
+
+@contextlib.contextmanager
+def formatted_device(image: Path, sector_bytes: int) -> Iterator[str]:
+    subprocess.run(["mkfs.ext4", "-q", "-b", "4096", str(image), "16M"], check=True)
+    attach = ["losetup", "--find", "--show", f"--sector-size={sector_bytes}", str(image)]
+    device = subprocess.check_output(attach, text=True).strip()
+    try:
+        yield device
+    finally:
+        subprocess.run(["losetup", "--detach", device], check=True)
 
 
 def cut_power(disk: Path) -> None:

@@ -139,16 +139,17 @@ def test_the_page_tries_models_and_reads_the_logs_of_all_sites(sites: list[Daemo
 def test_a_site_that_loses_its_power_keeps_the_entry_of_what_has_just_left(sites: list[Daemon]) -> None:
     berlin, paris = sites
 
-    def forwarded() -> int:
+    def forwarded(key: str) -> int:
         rows = berlin.json("audit", "report")["rows"]
-        return sum(row["entries"] for row in rows if row["kind"] == "forward")
+        return sum(row[key] for row in rows if row["kind"] == "forward")
 
-    before = forwarded()
+    entries, answered = forwarded("entries"), forwarded("answered")
     for _ in range(3):
         served_by(berlin)
     berlin.crash()
     berlin.start().wait_ready()
-    assert forwarded() == before + 3
+    assert forwarded("entries") == entries + 3
+    assert forwarded("answered") >= answered + 2, "an outcome is on disk with the next request's entry"
     assert berlin.get("/1/audit/verify")["findings"] == []
     wait_for(lambda: len(berlin.alive()) == 2, 20, "they meet again", [berlin, paris])
 

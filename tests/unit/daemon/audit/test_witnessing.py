@@ -46,7 +46,12 @@ def made(me: SiteId, other: SiteId, mesh: Any, log: Any) -> AuditWitnessing:
 
 async def test_after_an_admin_has_accepted_a_restored_log_nobody_objects() -> None:
     mesh: Any = Mesh()
-    log: Any = SimpleNamespace(head=SimpleNamespace(sequence=4, hash=b"h" * 32), fault="")
+
+    async def flush() -> None:
+        """Witnesses must also hear of the entries that only the journal had."""
+        log.head = SimpleNamespace(sequence=4, hash=b"h" * 32)
+
+    log: Any = SimpleNamespace(head=SimpleNamespace(sequence=3, hash=b"g" * 32), fault="", flush=flush)
     mesh.witness = made(WITNESS, RESTORED, mesh, log)
     restored = made(RESTORED, WITNESS, mesh, log)
     before = sign_head(RESTORED, 10, b"x" * 32, 1, Notary(RESTORED))

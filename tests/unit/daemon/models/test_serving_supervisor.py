@@ -49,6 +49,9 @@ class Audit:
         assert at_ms > 0
         self.noted.append(outcome)
 
+    async def flush(self) -> None:
+        pass
+
 
 class Changes:
     """Has one message after any number of changes; its name counts them."""

@@ -196,6 +196,7 @@ async def test_a_journaled_decision_is_written_again_until_the_disk_takes_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit_log, "NOTE_DELAY_S", 0.01)
+    monkeypatch.setattr(audit_log, "JOURNALED_DELAY_S", 0.01)
     store = await Store.open(tmp_path / "atoll.db")
     log = await AuditLog.open(store, site=ME, signer=Notary(ME))
     chained = asyncio.Queue[tuple[int, str]]()
@@ -216,6 +217,35 @@ async def test_a_journaled_decision_is_written_again_until_the_disk_takes_it(
     assert found == (8, "")
     assert await kinds(store) == ["forward", "forward"]
     assert await findings(log, log.head) == []
+    await store.close()
+
+
+async def test_journaled_entries_wait_for_a_commit_but_do_not_delay_other_entries(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(audit_log, "NOTE_DELAY_S", 0.0)
+    monkeypatch.setattr(audit_log, "JOURNALED_DELAY_S", 3600.0)
+    store = await Store.open(tmp_path / "atoll.db")
+    log = await AuditLog.open(store, site=ME, signer=Notary(ME))
+    chained = asyncio.Queue[int]()
+    log.on_chained = lambda number, _: chained.put_nowait(number)
+    for number in (1, 2, 3):
+        log.record(decision(number), number, number)
+        await asyncio.sleep(0.01)
+    log.note(outcome(3), 4)
+    assert await asyncio.wait_for(chained.get(), 30) == 3
+    await store.close()
+
+
+async def test_a_commit_that_becomes_due_during_another_follows_it_at_once(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(audit_log, "JOURNALED_DELAY_S", 3600.0)
+    store = await Store.open(tmp_path / "atoll.db")
+    log = await AuditLog.open(store, site=ME, signer=Notary(ME))
+    chained = asyncio.Queue[int]()
+    log.on_chained = lambda number, _: chained.put_nowait(number)
+    log.submit(decision(1), 1)
+    log.note(outcome(1), 2)
+    log._start()  # as the outcome's timer does
+    log.record(decision(2), 3, 1)
+    assert await asyncio.wait_for(chained.get(), 30) == 1
     await store.close()
 
 

@@ -1,4 +1,5 @@
 import asyncio
+import os
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,7 @@ def entry(n: int) -> JournalEntry:
 async def written(journal: AuditJournal, one: JournalEntry) -> int:
     """Write an entry as soon as the file is open."""
     done = asyncio.get_running_loop().create_future()
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(30):
         while not (number := journal.append(one, done.set_result)):  # noqa: ASYNC110 - opened by a thread
             await asyncio.sleep(0.001)
         assert await done == ""
@@ -49,6 +50,35 @@ async def test_the_file_is_written_from_its_start_only_when_the_chain_has_all(
     journal.chained(last)
     following = await written(journal, entry(3))
     assert read_journal(path) == [(following, entry(3))]
+    journal.close()
+
+
+async def test_an_entry_that_nobody_waits_for_shares_the_next_write_of_a_sector_or_two(tmp_path, monkeypatch) -> None:
+    path, sizes, pwrite = tmp_path / "audit.journal", [], os.pwrite
+    journal = AuditJournal(path)
+    await written(journal, entry(0))
+    monkeypatch.setattr(os, "pwrite", lambda file, data, at: sizes.append(len(data)) or pwrite(file, data, at))
+    for n in range(1, 21, 2):
+        journal.append_later(entry(n))
+        await written(journal, entry(n + 1))
+    assert [one for _, one in read_journal(path)] == [entry(n) for n in range(21)]
+    assert len(sizes) == 10
+    assert set(sizes) == {512, 1024}
+    journal.close()
+
+
+async def test_an_entry_that_nobody_waits_for_is_written_though_no_other_follows(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(audit_write_ahead_journal, "LATER_S", 0.01)
+    path = tmp_path / "audit.journal"
+    journal = AuditJournal(path)
+    async with asyncio.timeout(30):
+        while not journal._is_open:  # noqa: ASYNC110 - opened by a thread
+            await asyncio.sleep(0.01)
+        assert journal.append_later(entry(0)) == 0, "the file still holds the last run"
+        await written(journal, entry(1))
+        journal.append_later(entry(2))
+        while len(read_journal(path)) < 2:  # noqa: ASYNC110 - nobody is told
+            await asyncio.sleep(0.01)
     journal.close()
 
 
