@@ -1,6 +1,9 @@
 """The steps of ``atoll demo``: discovery, serving, federated training and recovery, compared with plain PyTorch.
 
 Run: make bench-demo        (or: python benchmarks/bench_demo.py [--runs 3])
+
+The job uses secure sums; plain PyTorch masks nothing. The aggregator is killed when some of a round's updates are
+trained, and its successor uses them, so the next commit can come sooner than a whole round would.
 """
 
 import json
@@ -62,6 +65,7 @@ def _rows(demos: list[dict[str, Any]], plain: dict[str, float]) -> list[Row]:
         ),
         row("round overhead over plain PyTorch, 2 processes", overheads, "s", 0.5),
         row("aggregator SIGKILL in mid-round to next commit", of("kill_to_commit_s"), "s", 3.0),
+        row("the same, relative to an ordinary round", [d["kill_to_commit_s"] / d["round_s"] for d in demos], "x", 1.2),
         row("killed site restarted to serving the same digest", of("return_s"), "s"),
         row("job submitted to served at every living site", of("submit_to_served_s"), "s"),
         row("the whole demo", of("total_s"), "s", 180.0),
