@@ -38,7 +38,8 @@ the bare work, without a cluster; the packaged model servers are in the plots, a
 and p2pfl ran as separate processes, not in their simulators.
 
 This page is generated from the `.json` files in this folder. Each table below gives the command that produced it, the
-date, the commit and the machine.
+date, the commit and the machine. A table describes that commit, not later ones. *Never* means not before the benchmark
+stopped waiting.
 
 A figure is the median of its runs unless its name says otherwise; their range follows in parentheses. All sites run on
 one machine, over loopback or between network namespaces. Shared machines vary in speed by up to a half from day to day,

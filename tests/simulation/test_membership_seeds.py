@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from membership_mutants import MUTANTS, SHOWN_BY
 
-from agent.simulation.membership_chaos import MembershipSeedResult, live
+from agent.simulation.membership_chaos import Chaos, MembershipSeedResult, MembershipUnderTest, live
 from tests.effort import portion
 
 ROOT = Path(__file__).parents[2]
@@ -32,9 +32,13 @@ def unchanged(seed: int) -> MembershipSeedResult:
 
 
 def test_sites_do_not_count_as_agreed_while_one_is_still_stopped():
-    ending = live(1046)
-    assert any("its clock are stopped for 8 s" in line for line in ending.account)
-    assert not ending.broken
+    chaos = Chaos(1, sites=10, seconds=0.0, parts=MembershipUnderTest())
+    chaos._begin()
+    chaos.world.suspend(chaos.ids[1], 8)
+    chaos._stands_still(chaos.ids[1], 8)
+    assert chaos.world.has_converged()
+    chaos._end()
+    assert chaos.result.agreed_after_s >= 8
 
 
 @pytest.mark.timeout(300)

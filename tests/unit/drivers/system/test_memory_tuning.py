@@ -3,6 +3,7 @@ import os
 import subprocess
 import sys
 
+import certifi
 import pytest
 
 from agent.drivers.system import memory_tuning
@@ -63,3 +64,19 @@ def test_a_burst_of_large_buffers_is_given_back() -> None:
 def test_the_memory_of_a_process_is_told_and_one_that_is_gone_has_none() -> None:
     assert memory_tuning.resident_bytes(os.getpid()) > 1 << 20
     assert memory_tuning.resident_bytes(None) == memory_tuning.resident_bytes(2**22 + 1) == 0
+
+
+AUTHORITIES = """
+import ssl
+from agent.drivers.system import memory_tuning
+
+memory_tuning.import_aiohttp_without_authorities()
+from aiohttp.connector import _SSL_CONTEXT_VERIFIED
+
+print(len(_SSL_CONTEXT_VERIFIED.get_ca_certs()), len(ssl.create_default_context().get_ca_certs()) > 0)
+"""
+
+
+def test_aiohttp_loads_no_authorities_while_later_contexts_do(monkeypatch) -> None:
+    monkeypatch.setenv("SSL_CERT_FILE", certifi.where())
+    assert subprocess.check_output([sys.executable, "-c", AUTHORITIES], text=True).split() == ["0", "True"]
