@@ -3,7 +3,8 @@
 Both run the same library with the same three models. In Atoll, the Python model `examples/serving/ocr` calls them as
 ONNX models of the site. BentoML is also measured with one worker per core, which is not its default. All servers stay
 running and are loaded in turn, with one connection per client. Their settings are in the functions `atoll` and
-`bentoml` of `benchmarks/bench_code_models.py`.
+`bentoml` of `benchmarks/bench_code_models.py`. Times cover only the requests that were answered within a run, so
+a server that lets some clients wait can have a low median.
 
 Run: make bench-code_models      (or: python benchmarks/bench_code_models.py [--seconds 10] [--rounds 3])
 """

@@ -6,6 +6,9 @@ The state machines (``JobMachine`` of the job and of each region) and the averag
 are real. These are simulated: the network (10 ms on average, 1 Gbit/s at each site, where blobs queue), the disks (5
 ms) and the training (0.02 s on average; some sites take ten times as long). A round's time is virtual, from commit to
 commit. Its cost is the CPU time that this machine needs to simulate all sites.
+
+In large rounds, *one aggregator* has groups of sites average their updates first. The job has ``sites_min = 2``, and an
+early round can end with few updates, so the shortest times are not those of all sites.
 """
 
 import io
