@@ -11,6 +11,7 @@ SQLite's checkpoints, which write each entry once more. Memory is read at the en
 """
 
 import asyncio
+import compileall
 import contextlib
 import http.client
 import os
@@ -40,6 +41,7 @@ def main() -> None:
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--seconds", type=int, default=1800)
     seconds = parser.parse_args().seconds
+    compileall.compile_dir(harness.ROOT / "agent", quiet=1)  # as in the package: compiling leaves a larger heap
     with scratch() as folder, _own_disk(folder, "defaults") as plain, _own_disk(folder, "lazytime") as lazy:
         serving = Daemon(folder, "serving")
         forwarding = [Daemon(folder, f"on-{disk.name}", state_dir=disk / "state") for disk in (plain, lazy)]
