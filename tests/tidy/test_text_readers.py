@@ -142,6 +142,7 @@ MACHINES = {
     "daemon/core/effect_runner.py": {"_start_of"},  # a blob
     "cli/jobs/trial_runner.py": {"JobTrial.printed"},  # a trainer's log
     "workers/onnx/holdout_accuracy_check.py": {"_read"},
+    "workers/streams/sinks/outbox.py": {"Outbox.after"},
     "workers/streams/sources/connector.py": {"open_camera.opened"},
     "workers/streams/sources/decoder.py": {"_decode_video", "main"},
     "workers/data/idx_images.py": {"_read"},
