@@ -67,6 +67,9 @@ class Clocks:
     def __init__(self) -> None:
         """Start without reports."""
         self._offsets_ms: dict[SiteId, float] = {}
+        self.heard_at = 0.0
+        self.are_outdated = False
+        """The other clocks may have been set since. Their reports stay until the next one replaces them all."""
 
     def __len__(self) -> int:
         """Number of members with a report."""
@@ -76,6 +79,9 @@ class Clocks:
         """Record a member's Unix time in milliseconds at ``now`` (monotonic, seconds); 0: not reported."""
         if wall_ms == 0:
             return
+        if self.are_outdated:
+            self._offsets_ms.clear()
+        self.heard_at, self.are_outdated = now, False
         self._offsets_ms.pop(site, None)
         self._offsets_ms[site] = wall_ms - 1000.0 * now
         if len(self._offsets_ms) > CLOCKS_MAX:

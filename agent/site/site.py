@@ -332,6 +332,7 @@ class Site:
                 self.discovery.retry_soon(now)
                 self._members.contact_candidates(now)
             case WallClock(offset_s):
+                self._members.check_clocks(self._wall_offset_s, offset_s, now)
                 self._wall_offset_s = offset_s
                 self.inbound.set_clock_wrong(is_wrong=self._is_clock_wrong(now), now=now)
                 self._rest_or_train(now)
@@ -515,7 +516,7 @@ class Site:
         identity, wall_s = self.identity, self.wall_s(now)
         if not identity.not_before.timestamp() <= wall_s <= identity.not_after.timestamp():
             return True
-        is_outvoted = self.clocks_heard >= CLOCKS_MIN
+        is_outvoted = self.clocks_heard >= CLOCKS_MIN and not self._members.clocks.are_outdated
         return is_outvoted and abs(self.clock_ahead_s) > BACKDATE.total_seconds()
 
     def _woke(self, now: float) -> None:

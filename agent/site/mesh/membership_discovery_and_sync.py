@@ -12,7 +12,7 @@ from typing import Protocol, assert_never
 
 from agent.catalog.catalog import Catalog
 from agent.catalog.history import DocumentHistory
-from agent.catalog.hybrid_clock import Clocks, HybridClock
+from agent.catalog.hybrid_clock import DIFFERS_MS, Clocks, HybridClock
 from agent.foundation.database_write_requests import Put, Scalar, Write
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import SiteId
@@ -65,6 +65,10 @@ PAGE_S_MAX = 3.0
 """A page takes a tenth of a second; a site that has not asked for the next by then has given up."""
 FORGET_EVERY_S = 3600.0
 """How often expired documents are removed from the catalog."""
+CLOCKS_SETTLE_S = 3.0
+"""Members whose clocks jump together with this site's need a moment to notice it."""
+CLOCKS_UNHEARD_S = 300.0
+"""How long a hub stays closed because of clocks that it no longer hears."""
 WITNESSES = 2
 """Number of members with which a duplicate syncs: to see the other's records, or so that they can report it."""
 _REPEATED_REASONS = (swim_events.CATALOG_DIFFERS, swim_events.VIEWS_DIFFER)
@@ -155,6 +159,7 @@ class SiteMembership:
         self.is_isolated = False
         self._was_away = True
         """True from a start or an isolation until this site has fetched all that one member has."""
+        self._asks_clocks_at: float | None = None
         self._homes: tuple[SiteId, ...] = ()
         """As last announced; with homes, a hidden site takes replicas."""
         self.clocks = Clocks()
@@ -196,10 +201,31 @@ class SiteMembership:
             if writes := self.state_sync.forget(self._host.wall_s(now)):
                 self._emit(Persist(tuple(writes)))
                 self._host.catalog_changed(now)
+        if self._asks_clocks_at is not None and now >= self._asks_clocks_at:  # probes wake it often enough
+            self._asks_clocks_at = None
+            self._sync_with_witnesses()
         if self.duplicates.take_look(now):
             self.step(swim_events.Refute(), now)
             self._sync_with_witnesses()
         self.contact_candidates(now)
+
+    def check_clocks(self, before_s: float, offset_s: float, now: float) -> None:
+        """Ask for the members' clocks again if old reports speak against this site's; takes its last two offsets.
+
+        A clock that jumps may be right, as after a pause of a virtual machine. And a hub that calls its clock wrong
+        loses its guests, so it would never hear that theirs were set.
+        """
+        if abs(self.clocks.ahead_ms(offset_s)) <= DIFFERS_MS:
+            return
+        has_jumped = 1000 * abs(offset_s - before_s) > DIFFERS_MS
+        is_closed_hub = self.inbound.closed & (Closed.CLOCK | Closed.MESH) == Closed.CLOCK
+        is_unheard = is_closed_hub and now > self.clocks.heard_at + CLOCKS_UNHEARD_S
+        if has_jumped or (is_unheard and not self.clocks.are_outdated):
+            self.clocks.are_outdated, self._asks_clocks_at = True, now + CLOCKS_SETTLE_S
+
+    def _clock_heard(self, site: SiteId, wall_ms: int, now: float) -> None:
+        if self._asks_clocks_at is None:
+            self.clocks.heard(site, wall_ms, now)
 
     def _inbound_changed(self, closed: Closed, now: float) -> None:
         """Others can call this site, or no longer can; tell them in this site's record."""
@@ -465,7 +491,7 @@ class SiteMembership:
         if who is not None:
             self.state_sync.note_reply(who, reply)
             has_parts = self.state_sync.members.note_reply(who, reply, is_complete=is_complete)
-            self.clocks.heard(who, reply.wall_ms, now)
+            self._clock_heard(who, reply.wall_ms, now)
             self._load_heard(who, reply.load_percent, now)
             if not reply.parts:
                 self._warn_of_refusals(who, [one for one in errors if one != FORGOTTEN])

@@ -19,7 +19,7 @@ from agent.site.site_events_and_effects import WallClock
 from agent.wire.catalog_documents import Key, Stamp, UnknownDocument
 from agent.wire.documents.kinds import key_of
 from agent.wire.limits import OLDER_SITES_MAX
-from agent.wire.membership_records import Feature
+from agent.wire.membership_records import Closed, Feature
 from agent.wire.mesh_calls import SyncRequest
 from agent.wire.messagepack_codec import Tagged
 from tests.unit.site.sites_of_one_cluster import OFFSET_S, Node, World, a_job, deployment, model, remembered
@@ -118,6 +118,37 @@ def test_a_site_whose_clock_is_far_from_the_others_signs_nothing_and_says_why() 
     wrong.site.step(WallClock(OFFSET_S), world.now)
     assert wrong.site.clock_ahead_s == pytest.approx(0.0, abs=1.0)
     wrong.site.next_stamp(int(wrong.site.wall_s(world.now) * 1000))
+
+
+def hub_after_a_jump(jumping: int) -> tuple[World, Node]:
+    """The first of four sites, a while after the clocks of so many have jumped by a day."""
+    world = World()
+    hub, *others = (world.add() for _ in range(4))
+    for node in others:
+        world.meet(hub, node)
+    world.run(60.0)
+    for node in world.nodes[:jumping]:
+        world.feed(node, WallClock(OFFSET_S + 86_400))
+    world.run(5.0)
+    world.feed(hub, WallClock(OFFSET_S + 86_400))
+    return world, hub
+
+
+def test_a_hub_stays_open_when_all_clocks_jump_together() -> None:
+    _, hub = hub_after_a_jump(4)
+    assert not any("clock" in one for one in hub.noted)
+    assert hub.site.clock_ahead_s == pytest.approx(0.0, abs=1.0)
+
+
+def test_a_hub_that_is_outvoted_opens_again_when_it_no_longer_hears_the_other_clocks() -> None:
+    world, hub = hub_after_a_jump(1)
+    assert hub.site.inbound.closed == Closed.CLOCK
+    world.down = {node.site.me for node in world.nodes[1:]}
+    world.run(301.0)
+    world.feed(hub, WallClock(OFFSET_S + 86_400))
+    assert not hub.site.inbound.closed
+    with pytest.raises(Refused, match="ahead of"):
+        hub.site.next_stamp(int(hub.site.wall_s(world.now) * 1000))
 
 
 def test_a_member_whose_documents_are_refused_is_named_once() -> None:
