@@ -22,6 +22,8 @@ PAUSE_SHARE = 0.1
 PAUSE_MIN_S, PAUSE_MAX_S = 2.0, 900.0
 ASK_TIMEOUT_S = 20.0
 """A site that counts for longer answers the next poll."""
+QUICK_POLLS_MAX = 3
+"""Polls of one rest that are repeated soon because a site has declined: it may not know a new aggregator yet."""
 ASKED_MAX = 64
 """Calls at once, so that a large fleet's answers come in over time."""
 
@@ -73,6 +75,7 @@ class RowPoll:
         self._unasked: list[SiteId] = []
         self._open: set[SiteId] = set()
         self._replies: dict[SiteId, NoticeReply] = {}
+        self._quick_polls, self._was_declined = 0, False
         self.waiting_for = ""
 
     def begin(self, value: JobValue, now: float) -> None:
@@ -82,6 +85,7 @@ class RowPoll:
         cycle = value.cycle
         self._notice = Notice(self._job.id, 0, value.round, self._me, count_for=cycle.number + 1)
         self._since = self._at = now
+        self._quick_polls = QUICK_POLLS_MAX
         self.waiting_for = "the sites to count their rows"
         if cycle.number:
             least_s = self._job.repeat.hours_min * HOUR_S
@@ -105,6 +109,7 @@ class RowPoll:
             others = [one for one in self._context.alive() if one != self._me]
             self._unasked = [*(one for one in others if self._context.may_hold(self._job, one)), self._me]
             self._at, self._open, self._replies = NEVER, set(), {}
+            self._was_declined = False
             self._ask(now)
 
     def _ask(self, now: float) -> None:
@@ -120,6 +125,7 @@ class RowPoll:
         if notice is not self._notice:
             return
         self._open.remove(site)
+        self._was_declined |= isinstance(reply, Declined)
         if isinstance(reply, NoticeReply):
             self._replies[site] = reply
         if self._open or self._unasked:
@@ -151,3 +157,5 @@ class RowPoll:
                 self.waiting_for = f"{least} sites with rows (sites_min), {len(able)} so far"
                 self.waiting_for += "".join(f"; at {count}: {why}" for why, count in reasons)
             self._at = now + min(max(PAUSE_MIN_S, PAUSE_SHARE * (now - self._since)), PAUSE_MAX_S)
+            if self._was_declined and self._quick_polls:
+                self._at, self._quick_polls = now + PAUSE_MIN_S, self._quick_polls - 1
