@@ -1,0 +1,95 @@
+"""Each check of the year can fail, its plans leave nothing out, and its clock and disks do what they claim."""
+
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+import year_actions
+import year_checks as checks
+import year_faults
+from year_machines import DAY_S, Clock, Disk, isolated
+from year_plan import FAULTS, ROUTINE, SPARED, STEPS_MIN, plan
+
+from agent.drivers.system.clock import wall_s
+from agent.workers.streams.sinks.outbox import Outbox
+
+
+def answer(version, *data):
+    return {"model_name": "scale", "model_version": version, "outputs": [{"data": [*data]}]}
+
+
+def event(number, reading, factor=3):
+    return {"id": number, "version": "3", "answer": [[factor, factor * reading]]}
+
+
+def finding(check, *, ok=False):
+    return {"check": check, "ok": ok, "evidence": ""}
+
+
+A, B = event(1, 5), event(2, 6)
+CASES = {
+    "another version's answer": (checks.wrong_answer, ["scale", 5], answer("3", 3, 15), answer("3", 2, 10)),
+    "another request's answer": (checks.wrong_answer, ["scale", 5], answer("3", 3, 15), answer("3", 3, 18)),
+    "a wrong event": (checks.wrong_events, [], [A, B], [A, event(2, 6, -3)]),
+    "a repeated reading": (checks.wrong_events, [], [A, B], [A, event(2, 5)]),
+    "an id that falls": (checks.wrong_events, [], [A, B], [B, event(1, 7)]),
+    "a lost event": (checks.lost_events, [[A, B]], [A, A, B], [A]),
+    "a reused id": (checks.lost_events, [[A]], [A, B], [A, event(1, 6)]),
+    "a shorter audit log": (checks.lost_audit_entries, [[A, B]], [A, B], [A]),
+    "a rewritten audit log": (checks.lost_audit_entries, [[A]], [A, B], [B, B]),
+    "an unaudited request": (checks.unaudited_requests, [["a"]], {"a", "b"}, {"b"}),
+    "a refund": (checks.lost_charges, [{"epsilon": 2}], {"epsilon": 3}, {"epsilon": 1.9}),
+    "a forgotten account": (checks.lost_charges, [{"job": 1}], {"job": 1}, {}),
+    "a token that works again": (checks.differences, [{"anna": 401}], {"anna": 401}, {"anna": 200}),
+    "a further document": (checks.differences, [{}], {}, {"policy": "1"}),
+    "a problem": (checks.complaints, [], [finding("clock", ok=True)], [finding("clock")]),
+    "another problem than the excused": (checks.complaints, [[finding("clock")]], ["clock"], ["disk"]),
+    "a traceback": (checks.tracebacks, [], "ready", "Traceback (most recent call last)"),
+    "a leak of files": (checks.growth, ["files"], [9, 20, 30] + [40] * 25, [*range(28)]),
+    "a leak of memory": (checks.growth, ["memory"], [0] * 20 + [9 << 20] * 8, [at << 19 for at in range(28)]),
+    "a leak of blobs": (checks.growth, ["disk"], [0, 9 << 20, 0] * 9, [at << 18 for at in range(28)]),
+}
+
+
+@pytest.mark.parametrize(("check", "given", "right", "wrong"), CASES.values(), ids=CASES)
+def test_a_check_reports_only_the_wrong_observation(check, given, right, wrong):
+    assert not list(check(*given, right))
+    assert list(check(*given, wrong))
+
+
+@pytest.mark.parametrize("length", [STEPS_MIN, 29])
+def test_each_plan_has_every_action_and_fault(length):
+    for seed in range(20):
+        steps = plan(seed, length)
+        assert steps == plan(seed, length) != plan(seed + 1, length)
+        assert {name for one in steps for name in one.actions} == set(ROUTINE) <= vars(year_actions).keys()
+        assert {name for one in steps for name in one.faults.values()} == set(FAULTS) <= vars(year_faults).keys()
+        assert not any(SPARED in (one.restarted, *one.faults) for one in steps)
+
+
+@pytest.mark.root
+def test_the_clock_moves_only_for_isolated_processes_even_without_an_environment(tmp_path):
+    within, command = isolated(tmp_path), ["env", "-i", sys.executable, "-c", "import time; print(time.time())"]
+    Clock(tmp_path).advance(100)
+    times = (float(subprocess.check_output(words)) for words in (within + command, command))
+    assert [round((one - wall_s()) / DAY_S) for one in times] == [100, 0]
+
+
+@pytest.mark.root
+def test_a_power_cut_loses_no_event_that_a_reader_has_got_and_no_id_is_reused(tmp_path):
+    disk = Disk(tmp_path / "disk")
+    try:
+        with closing(Outbox(disk.folder, wall_s=lambda: 1.0)) as outbox:
+            for _ in range(2):
+                outbox.add("pump", "out", (), [b'{"n":1}'])
+                read = outbox.after("pump", 0)
+            outbox.add("pump", "out", (), [b'{"n":2}'])
+            last_id = outbox.last_id()
+            disk.lose_power()
+        disk.regain_power()
+        with closing(Outbox(disk.folder, wall_s=lambda: 1.0)) as outbox:
+            assert outbox.next_batch("out")[:2] == read
+            assert outbox.last_id() >= last_id
+    finally:
+        disk.unmount()

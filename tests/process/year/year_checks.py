@@ -1,0 +1,81 @@
+"""What must hold all year. Each check is a pure function of observations, and yields its violations."""
+
+from collections import Counter
+from itertools import pairwise
+from statistics import median
+
+SAMPLES_MIN = 12
+"""A shorter run is still filling its caches, and says nothing about growth."""
+GROWTH_MAX = {"memory": 2 << 20, "files": 3, "disk": 1 << 20}
+"""Noise between two quarters of a run, in bytes or files."""
+
+
+def wrong_answer(model: str, number: int, answer: dict):
+    version = int(answer["model_version"])
+    if (answer["model_name"], answer["outputs"][0]["data"]) != (model, [version, version * number]):
+        yield f"{model} was asked for {number}: {answer}"
+
+
+def wrong_events(heard: list[dict]):
+    """Each reading is 1 and a number that grows, which the model multiplies by its version."""
+    readings = []
+    for event in heard:
+        ((factor, product),) = event["answer"]
+        if factor != int(event["version"]) or product % factor:
+            yield f"wrong answer in {event}"
+        else:
+            readings.append((event["id"], product / factor))
+    for earlier, later in pairwise(readings):
+        if later[0] <= earlier[0] or later[1] <= earlier[1]:
+            yield f"id and reading {later} follow {earlier}"
+
+
+def lost_events(acknowledged: list[dict], found: list[dict]):
+    """An event may come twice, but its id never belongs to another."""
+    by_id = {}
+    for event in found:
+        if by_id.setdefault(event["id"], event) != event:
+            yield f"two events have the id {event['id']}"
+    if lost := [event for event in acknowledged if by_id.get(event["id"]) != event]:
+        yield f"{len(lost)} events are lost, first {lost[0]}"
+
+
+def lost_audit_entries(before: list[dict], now: list[dict]):
+    if now[: len(before)] != before:
+        yield f"the {len(now)} entries do not begin with the {len(before)} earlier ones"
+
+
+def unaudited_requests(forwarded: list[str], audited: set[str]):
+    if missing := [request for request in forwarded if request not in audited]:
+        yield f"{len(missing)} forwarded requests have no entry, first {missing[0]}"
+
+
+def lost_charges(before: dict[str, float], now: dict[str, float]):
+    for name, amount in before.items():
+        if now.get(name, 0) < amount:
+            yield f"{name} is {now.get(name, 0)}, but should be at least {amount}"
+
+
+def differences(wanted: dict, found: dict):
+    for key in sorted(wanted.keys() | found.keys()):
+        if wanted.get(key) != found.get(key):
+            yield f"{key} is {found.get(key)}, not {wanted.get(key)}"
+
+
+def complaints(doctor: list[dict], excused=()):
+    for one in doctor:
+        if not one["ok"] and one["check"] not in excused:
+            yield f"doctor says {one['check']}: {one['evidence']}"
+
+
+def tracebacks(log: str):
+    for text, times in Counter(part[:2500] for part in log.split("Traceback")[1:]).most_common(2):
+        yield f"{times} times: Traceback{text}"
+
+
+def growth(resource: str, samples: list[int]):
+    """The first quarter warms up. A leak grows from the second to the third, and again to the fourth."""
+    if len(samples) >= SAMPLES_MIN:
+        levels = [median(samples[len(samples) * at // 4 : len(samples) * (at + 1) // 4]) for at in (1, 2, 3)]
+        if all(later - earlier > GROWTH_MAX[resource] for earlier, later in pairwise(levels)):
+            yield f"{resource} keeps growing: {levels}"
