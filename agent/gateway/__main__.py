@@ -21,6 +21,7 @@ from agent.drivers.network.private_socket import listen_privately
 from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system import keystore, memory_tuning
+from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.errors import AtollError, Malformed
 from agent.gateway.core.control_channel import ControlChannel
@@ -58,6 +59,9 @@ defaults, the pages of every body would be returned and fetched again."""
 
 SETTLED_S_MAX, SETTLED_STEP_S = 20.0, 0.05
 """Most clients wait for 30 s. After this time, they get an error or another site's answer."""
+
+REJOIN_S = 15.0
+"""Time for a restarted site to find the others, which may have restarted with it."""
 
 SWITCH_INTERVAL_S = 0.00005
 """Longest time that the loop keeps the interpreter when the journal's thread needs it (Python's default: 5 ms)."""
@@ -237,6 +241,8 @@ def _inherited(descriptor: int | None) -> socket.socket | None:
 
 def _new_state(settings: GatewaySettings, site: str) -> SiteState:
     state = SiteState(settings.limits)
+    if settings.rejoins:
+        state.rejoins_until = monotonic_s() + REJOIN_S
     if settings.collector:
         try:
             from agent.drivers.telemetry.span_export import SpanExport  # noqa: PLC0415 - an extra that few sites have

@@ -131,6 +131,10 @@ class HealthCheckSchedule:
             return remote.closed
         return path.obstacle or ("" if path.is_open else remote.closed)
 
+    def is_open(self, remote: RemoteSite) -> bool:
+        """Whether the site has answered since its last failed check."""
+        return (path := self._path(remote)) is not None and path.is_open
+
     def findings(self) -> dict[SiteId, str]:
         """Return the obstacle of each checked site that has one, or whose record says that it cannot be called."""
         return {

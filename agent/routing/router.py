@@ -8,6 +8,7 @@ Pure: time (monotonic seconds) and randomness are passed in.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
 from itertools import chain, islice
 from typing import Final
 
@@ -36,6 +37,8 @@ CACHED_MAX: Final = 256
 """Labels and rankings that are kept; callers may invent labels, and a ranking takes only tens of microseconds."""
 WATCHED: Final = 2
 """Candidates of a request that get health checks: the site that gets the request, and the site that would take over."""
+RECONNECT_S: Final = 5.0
+"""Time for a guest to return to its homes; they close its connections when the issuer of a former certificate goes."""
 RESTART_S: Final = 30.0
 """For so long, a site that restarts is expected to come back with its models."""
 
@@ -106,6 +109,13 @@ class Router:
         guests = () if before.homes else (one for one in self.view.sites.values() if site in one.homes)
         self._restarting |= {one.site: (one, until) for one in (before, *guests) if not one.is_draining}
 
+    def connection_failed(self, remote: RemoteSite, now_s: float) -> None:
+        """Check the site at once. A guest that could be reached until now may just be connecting to its homes again."""
+        if remote.homes and self.checks.is_open(remote) and not self._is_expected(remote.site, now_s):
+            self._restarting[remote.site] = remote, now_s + RECONNECT_S
+            self._expected.clear()
+        self.checks.connect_failed(remote, now_s)
+
     def _is_expected(self, site: SiteId, now_s: float) -> bool:
         return site in self._restarting and now_s < self._restarting[site][1]
 
@@ -136,13 +146,22 @@ class Router:
         return next(self._eligible(request, set(), now_s), None) is not None
 
     def expects_server(self, request: RoutingRequest, now_s: float) -> bool:
-        """Whether a site that could have answered the request, or its home, has just stopped to restart."""
+        """Whether a site that could have answered the request is about to be reachable again."""
         if (key := request.model.key) not in self._expected:
             self._expected[key] = [one for one in self._restarting.values() if one[0].served(key) is not None]
         return any(
             now_s < until and not evaluate_remote(self.view, request, remote).removed
             for remote, until in self._expected[key]
         )
+
+    def stopping_server(self, request: RoutingRequest) -> Eligibility | None:
+        """Return a site that may answer the request, but for the restart that it has announced."""
+        for site in self._restarting:
+            if (remote := self.view.sites.get(site)) is not None and remote.is_draining:
+                found = evaluate_remote(self.view, request, replace(remote, is_draining=False))
+                if not found.removed:
+                    return found
+        return None
 
     def is_served_elsewhere(self, key: bytes) -> bool:
         """Whether any other site serves a model."""

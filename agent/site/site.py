@@ -31,7 +31,6 @@ from agent.identity.certificates import BACKDATE, Identity
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.trust_log import TrustLog
 from agent.membership import events as swim_events
-from agent.membership.member_addresses import addresses_of, is_hidden
 from agent.membership.records_and_accusations import Read, read_statement
 from agent.membership.settings import Settings as SwimSettings
 from agent.serving.named.model_names import needs_code
@@ -85,6 +84,7 @@ from agent.site.site_events_and_effects import (
     SiteEvent,
     StopAnnounced,
     Submitted,
+    SyncRequested,
     Then,
     Throttled,
     TrustFetched,
@@ -441,6 +441,8 @@ class Site:
                 self.identity = identity
                 self.state_sync.recertified(passport, identity)
                 self.inbound.set_clock_wrong(is_wrong=self._is_clock_wrong(now), now=now)
+            case SyncRequested(member):
+                self._members.sync_with(member, reason="")
             case StopAnnounced(is_restarting):
                 self._members.step(swim_events.LocalChanged(status="draining", is_restarting=is_restarting), now)
             case LeaveRequested():
@@ -576,10 +578,7 @@ class Site:
             # call shows who is at that address today.
             record = record_of(peer)
             if record is not None and record.site not in {self.me, *self.identities.retired()}:
-                # Hidden sites would take the places of those through which the others are found.
-                for one in () if is_hidden(record) and record.homes else addresses_of(record):
-                    where = Endpoint(one.host, one.port, record.endpoint.data_port)
-                    self.discovery.learn(where, "book", record.site, now)
+                self._members.look_for(record, now)
         self._job_context.is_behind = self.is_behind
         self.state_sync.restore(stored.documents)
         self._count_reviews()  # before jobs and models ask; it is no news

@@ -312,6 +312,13 @@ class Recertified:
 
 
 @dataclass(frozen=True, slots=True)
+class SyncRequested:
+    """This site should exchange all that it knows with a member now, passports included."""
+
+    member: SiteId
+
+
+@dataclass(frozen=True, slots=True)
 class StopAnnounced:
     """This site stops after its running requests, so others should send it no new ones."""
 
@@ -353,6 +360,7 @@ SiteEvent = (
     | InstallerReported
     | DrainRequested
     | Recertified
+    | SyncRequested
     | StopAnnounced
     | LeaveRequested
     | swim.Heard

@@ -47,6 +47,8 @@ class GatewaySettings:
     """The inherited socket at ``grpc_port``."""
     waits_for_models: bool = True
     """Whether clients at the inherited sockets, who may be there since a restart, wait until the models are loaded."""
+    rejoins: bool = False
+    """Whether the site has restarted, so that requests without a server should wait a little for the other sites."""
     metrics_port: int | None = None
     data_host: str = ""
     """Empty: no port for other sites."""

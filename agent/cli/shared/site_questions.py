@@ -9,11 +9,19 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from agent.cli.shared.catalog_document_submission import load_signer
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
+from agent.foundation.errors import AtollError
 from agent.foundation.ids import SiteId
 from agent.identity.admin_challenges import sign_question
 
 HERE = "-"
 """Means this site in paths of the admin API."""
+_OLDER = ("it runs an older version", "does not know the question")
+"""Parts of the errors that a site gives if its release knows no questions at all, or not this question."""
+
+
+def is_too_old(error: AtollError) -> bool:
+    """Whether a site has declined a question because its release does not know it."""
+    return any(words in str(error) for words in _OLDER)
 
 
 class SiteAsker:

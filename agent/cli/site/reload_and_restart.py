@@ -6,15 +6,13 @@ from typing import Any
 
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
-from agent.cli.shared.site_questions import HERE, SiteAsker
+from agent.cli.shared.site_questions import HERE, SiteAsker, is_too_old
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Refused, Unreachable
 
 LOOK_S = 0.5
 LOADING_S_MAX = 20.0
 """How long to wait for a site's models after its start; a model whose server is down never loads."""
-_OLDER = ("it runs an older version", "does not know the question")
-"""Parts of the errors that a site gives if its release knows no questions at all, or not this question."""
 
 
 def reload(args: argparse.Namespace) -> int:
@@ -50,7 +48,7 @@ def _ask(args: argparse.Namespace, question: str, **arguments: Any) -> dict[str,
     try:
         return SiteAsker(args, args.site).ask(question, **arguments)
     except AtollError as error:
-        if not any(words in str(error) for words in _OLDER):
+        if not is_too_old(error):
             if error.what.endswith("declines to answer"):
                 raise Refused(f"{args.site} does not {question}", why=error.why) from None
             raise

@@ -3,23 +3,24 @@
 import argparse
 import sys
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from agent.cli.shared.catalog_document_submission import find_body, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient, Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.removal_warnings import warn_first
-from agent.cli.shared.site_questions import SiteAsker
+from agent.cli.shared.site_questions import SiteAsker, is_too_old
 from agent.cli.trust.log_changes import find_issuer
 from agent.cli.trust.log_files import from_agent
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Refused
 from agent.wire.documents.retired_issuer import ID_DIGITS, RETIREMENT, RetiredIssuer
 
-LOOK_S = 1.0
-ASK_AGAIN_S = 10.0
-"""Time for the news of a renewal to arrive here, before the site is asked to renew again."""
+SYNC = "sync-certificates"
+PAUSE_S, PAUSE_S_MAX = 1.0, 10.0
 AT_ONCE_MAX = 8
 """Sites that are asked at the same time, so that the remaining issuers are not flooded."""
 
@@ -99,29 +100,62 @@ def _key_warnings(enrolment: Json, name: str) -> list[str]:
 
 
 def _move_sites(args: argparse.Namespace, client: AdminClient, issuer: Json) -> Json:
-    """Ask the issuer's running sites to renew, until this site has seen their new certificates or the time is up."""
+    """Have the issuer's running sites renew, and all running sites learn the new certificates, within the timeout.
+
+    A site that knows only a member's old certificate would drop that member when the issuer is removed.
+    """
     until = monotonic_s() + args.timeout
-    due: dict[str, float] = {}
-    errors: dict[str, str] = {}
-    with ThreadPoolExecutor(AT_ONCE_MAX) as pool:
-        while True:
-            left = [one for one in client.get("/1/trust")["sites"] if one["issuer"] == issuer["id"]]
-            running, now = [one["name"] for one in left if not one.get("is_away")], monotonic_s()
-            if not running or now >= until:
-                break
-            if not due and not args.json:
-                print(f"waiting for the new certificates of running sites: {len(running)}", file=sys.stderr)
-            due = dict.fromkeys(running, now + LOOK_S) | due  # the retirement has to reach them first
-            names = sorted((one for one in running if due[one] <= now), key=due.__getitem__)[:AT_ONCE_MAX]
-            errors.update(zip(names, pool.map(lambda one: _ask(args, one, "renew"), names), strict=True))
-            due |= dict.fromkeys(names, monotonic_s() + ASK_AGAIN_S)
-            if len(names) < AT_ONCE_MAX:
-                time.sleep(LOOK_S)
+    running = {one["name"]: one for one in client.get("/1/trust")["sites"] if not one.get("is_away")}
+    own = [name for name, one in running.items() if one["issuer"] == issuer["id"]]
+    if own and not args.json:
+        print(f"waiting for the new certificates of running sites: {len(own)}", file=sys.stderr)
+    waiting = _repeat(client, own, partial(_renew, args, issuer), until)
+    moved = set(own) - waiting.keys()
+    waiting = waiting or _repeat(client, list(running), partial(_sync, args, issuer), until)
+    left = [one for one in client.get("/1/trust")["sites"] if one["issuer"] == issuer["id"]]
+    away = [one for one in left if one.get("is_away")]
     return {
-        "moved": sorted(due.keys() - {one["name"] for one in left}),
-        "off": [one["name"] for one in left if one.get("is_away") and one["id"] != issuer["site"]],
-        "waiting": {one: errors.get(one) or "no new certificate was seen here yet" for one in running},
+        "moved": sorted(moved - {one["name"] for one in away}),
+        "off": [one["name"] for one in away if one["id"] != issuer["site"]],
+        "waiting": waiting,
     }
+
+
+def _repeat(client: AdminClient, sites: list[str], attempt: Callable[[str], str], until: float) -> dict[str, str]:
+    """Try each site until ``attempt`` gives no reason or the site stops; returns the reasons that remain in the end."""
+    waiting = dict.fromkeys(sites, "the time was up before it was asked")
+
+    def in_time(site: str) -> str:
+        try:
+            return attempt(site) if monotonic_s() < until else waiting[site]
+        except AtollError as error:
+            return str(error)
+
+    pause_s = PAUSE_S
+    with ThreadPoolExecutor(AT_ONCE_MAX) as pool:
+        while waiting and monotonic_s() < until:
+            time.sleep(pause_s)  # also at first, for the retirement to reach the sites
+            pause_s = min(1.5 * pause_s, PAUSE_S_MAX)
+            reasons = dict(zip(waiting, pool.map(in_time, waiting), strict=True))
+            running = {one["name"] for one in client.get("/1/trust")["sites"] if not one.get("is_away")}
+            waiting = {site: why for site, why in reasons.items() if why and site in running}
+    return waiting
+
+
+def _renew(args: argparse.Namespace, issuer: Json, site: str) -> str:
+    asker = SiteAsker(args, site)
+    asker.ask("renew")
+    return "it has not heard of the retirement yet" if asker.ask(SYNC)["issuer"] == issuer["id"] else ""
+
+
+def _sync(args: argparse.Namespace, issuer: Json, site: str) -> str:
+    try:
+        count = SiteAsker(args, site).ask(SYNC)["members"].get(issuer["id"])
+    except Refused as error:
+        if is_too_old(error):
+            return ""
+        raise
+    return f"it has not seen the new certificates of {count} sites yet" if count else ""
 
 
 def _ask(args: argparse.Namespace, site: str, question: str) -> str:

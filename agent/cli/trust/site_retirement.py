@@ -83,8 +83,7 @@ def _drain(args: argparse.Namespace, name: str) -> None:
         SiteAsker(args, name).ask("drain")
         if not args.json:
             print(f"{clean(name)} is drained; its requests get {args.grace:g} s to finish", file=sys.stderr)
-    # Also the time in which the other sites learn each other's new certificates.
-    time.sleep(args.grace)
+        time.sleep(args.grace)
 
 
 def _remove_issuer(client: AdminClient, issuer: Json, root: RootKey) -> None:

@@ -21,6 +21,8 @@ class Addresses:
         """See ``kept_listener``."""
         self.may_clients_wait = False
         """Whether this start may be a restart, during which clients have connected."""
+        self.is_restart = False
+        """Whether an earlier run has left its sockets to this one."""
 
     @property
     def mesh_host(self) -> str:
@@ -35,7 +37,8 @@ class Addresses:
         """
         settings, own = self.plan.settings, self.plan.own()
         self.kept = kept_listener.taken_over(settings.listen)
-        self.may_clients_wait = notifier.is_active or bool(self.kept)
+        self.is_restart = bool(self.kept)
+        self.may_clients_wait = notifier.is_active or self.is_restart
         listen_checks.require_certificate(settings.listen)
         self.mesh_hosts = own.binds if settings.network.inbound else ()
         listen_checks.require_free(settings.listen, self.mesh_hosts, kept=self.kept)

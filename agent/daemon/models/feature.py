@@ -56,7 +56,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         addresses = core.addresses
         plan = worker_plan(settings, core.hardware, site.identity.claims.name)
         gateway = gateway_settings(settings, addresses.mesh_host, addresses.kept, plan.quiet_runs)
-        return replace(gateway, waits_for_models=addresses.may_clients_wait), plan
+        return replace(gateway, waits_for_models=addresses.may_clients_wait, rejoins=addresses.is_restart), plan
 
     gateway, plan = of_processes(core.settings)
     inference = GatewayProcess(

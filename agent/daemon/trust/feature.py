@@ -15,7 +15,7 @@ from agent.daemon.trust.certificate_renewal import CertificateRenewal, Certifica
 from agent.daemon.trust.issuer_promotion import IssuerSetup
 from agent.daemon.trust.join_server import JoinServer, living_records
 from agent.daemon.trust.log_commands import AdminTrust
-from agent.daemon.trust.retired_issuers import retired_issuers
+from agent.daemon.trust.retired_issuers import retired_issuers, sync_certificates
 from agent.daemon.trust.site_dependents import SiteDependents
 from agent.drivers.mesh.server import MeshServer
 from agent.identity.certificates import key_id
@@ -91,7 +91,11 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
             *people.routes(core),
             *SiteDependents(site, core.mesh).routes(),
         ],
-        questions={"token": joining.token_for_admin, "renew": renewing.renew_for_admin},
+        questions={
+            "token": joining.token_for_admin,
+            "renew": renewing.renew_for_admin,
+            "sync-certificates": partial(sync_certificates, driver),
+        },
         audited=["token", "renew"],
         calls=[issuing.wrap],
         checks=[certificate_checks, admin.checks],

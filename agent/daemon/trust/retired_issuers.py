@@ -1,7 +1,19 @@
-"""Finds the issuers that an admin has retired."""
+"""Finds the issuers that an admin has retired, and spreads the certificates that replace theirs."""
 
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any
+
+from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.state_machine_driver import Driver
+from agent.foundation.ids import SiteId
+from agent.membership.roster import LOST
 from agent.site.site import Site
+from agent.site.site_events_and_effects import SyncRequested
 from agent.wire.documents.retired_issuer import ID_DIGITS, RetiredIssuer
+
+SYNCS_MAX = 2
+"""All sites choose the same issuers, at which the certificates meet; the second is for sites that miss the first."""
 
 
 def retired_issuers(site: Site) -> frozenset[bytes]:
@@ -10,3 +22,19 @@ def retired_issuers(site: Site) -> frozenset[bytes]:
     issuers = site.trust.holders()
     retired = frozenset(key for key in issuers if key.hex()[:ID_DIGITS] in named)
     return retired if len(retired) < len(issuers) else frozenset()
+
+
+async def sync_certificates(driver: Driver, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG001 - the same for all
+    """Begin to exchange certificates with the working issuers; regular syncs take minutes to spread them.
+
+    Answers with this site's ``issuer``, and ``members``: how many running members it knows with each issuer.
+    """
+    site, retired = driver.site, retired_issuers(driver.site)
+    running = {key for key, one in site.swim.members().items() if one.state not in LOST}
+    issuers = {SiteId(one.site) for key, one in site.trust.holders().items() if key not in retired}
+    for issuer in sorted(issuers & running)[:SYNCS_MAX]:
+        driver.feed(SyncRequested(issuer))
+    return {
+        "issuer": site.identity.issuer.hex(),
+        "members": dict(Counter(one.issuer.hex() for one in map(site.identities.get, running) if one)),
+    }

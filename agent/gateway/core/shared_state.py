@@ -53,6 +53,8 @@ class SiteState:
         self.limits = limits
         self.admission = self._new_admission()
         """Admission control of the model workers; each model with code has its own."""
+        self.rejoins_until = 0.0
+        """Until then, this restarted site may not have met the servers of a model again; monotonic seconds."""
         self.metrics = GatewayMetrics()
         self.version_counts: dict[bytes, VersionCounts] = {}
         """Runs of the models that this site is to serve, by key."""

@@ -268,6 +268,13 @@ class Forwarding:
         self._hedges.deposit()
         while True:
             outcome = await self._try_each(routing, deadline, send, may_hedge=may_hedge)
+            # Two restarting sites must not hold requests for each other: neither stops before its requests end.
+            if (
+                outcome is None
+                and self._state.shutdown.is_begun
+                and (last := self._state.router.stopping_server(routing))
+            ):
+                outcome = await self._attempt(routing, last, send)
             if isinstance(outcome, InferenceResponse) or not self._may_hold(routing, deadline, outcome):
                 return outcome
             self._held += 1
@@ -282,7 +289,8 @@ class Forwarding:
         # The first site of a request knows best where else it can go.
         if routing.hops or self._held >= HELD_MAX or now_s + 2 * HELD_LOOK_S >= deadline:
             return False
-        if not state.router.expects_server(routing, now_s):
+        is_rejoining = now_s < state.rejoins_until and isinstance(failure or self._no_site_error(routing), Unreachable)
+        if not (is_rejoining or state.router.expects_server(routing, now_s)):
             return False
         if not evaluate_local(state.view, routing, is_worker_up=state.is_up(routing.model.key)).removed:
             return False
@@ -515,7 +523,7 @@ class Forwarding:
             now_s, is_connected = monotonic_s(), not isinstance(error, NotConnected)
             is_broken = site_latency.failed(site, now_s, is_connected=is_connected)
             self._state.metrics.routing["broken"] += is_broken
-            checks.connect_failed(remote, now_s)
+            self._state.router.connection_failed(remote, now_s)
             raise
         except (DeadlineExceeded, asyncio.CancelledError) as error:
             if gate.opened_at is None or (answers is not None and answers.has_begun):

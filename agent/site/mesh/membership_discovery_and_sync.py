@@ -428,6 +428,12 @@ class SiteMembership:
         return identity.claims.name if identity is not None else site.hex()[:8]
 
     # --- discovery and state sync ----------------------------------------------------------------
+    def look_for(self, record: SiteRecord, now: float) -> None:
+        """Try the addresses of a site that has been a member."""
+        # Hidden sites would take the places of those through which the others are found.
+        for one in () if is_hidden(record) and record.homes else addresses_of(record):
+            self.discovery.learn(Endpoint(one.host, one.port, record.endpoint.data_port), "book", record.site, now)
+
     def contact_candidates(self, now: float) -> None:
         """Start a state sync with each address that discovery has due."""
         if now < self.discovery.wake_at():
@@ -529,14 +535,14 @@ class SiteMembership:
         text = f"{count} of {self._name(site)}'s documents are refused: {first}"
         self._emit(Noted(text, is_warning=True))
 
-    def sync_with(self, site: SiteId) -> None:
-        """Sync with a member that knows documents this site lacks, unless a sync with it is running."""
+    def sync_with(self, site: SiteId, reason: str = swim_events.CATALOG_DIFFERS) -> None:
+        """Sync with a member, by default only the documents, unless a sync with it is running."""
         member = self.swim.members().get(site)
         if member is None:
             return
         endpoint = member.record.endpoint
         if (endpoint.host, endpoint.mesh_port) not in self._syncing:
-            self._sync(site, endpoint, reason=swim_events.CATALOG_DIFFERS)
+            self._sync(site, endpoint, reason=reason)
 
     # --- the trust log ---------------------------------------------------------------------------
     def learn_trust(self, entries: Sequence[bytes], theirs: TrustHeads | None, now: float) -> bool:
@@ -552,6 +558,10 @@ class SiteMembership:
             return
         gone, effects = self.state_sync.remove_refused(writes)
         self._emit(*effects)
+        for site in gone:
+            # Only its issuer was removed. It may have a new certificate already, and be this site's only way in.
+            if not self._identities.is_gone(site):
+                self.look_for(self.swim.members()[site].record, now)
         if gone:
             self.step(swim_events.Revoked(gone), now)
             self._host.members_changed(now)

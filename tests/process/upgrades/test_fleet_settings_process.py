@@ -2,6 +2,7 @@
 
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 from threading import Event
 
 import pytest
@@ -160,28 +161,50 @@ def test_a_shop_that_crashes_and_then_cannot_start_with_a_change_goes_back(sites
         assert starts(shop) == before
 
 
-@pytest.mark.prove
-def test_no_request_fails_while_the_only_server_of_a_model_restarts_for_a_setting(sites):
-    hub, shop = sites["hub"], sites["a"]
-    push_doubling(hub, shop)
-    callers, is_over = (hub, sites["b"]), Event()
-    for caller in callers:
-        answers(caller, shop)
+@contextmanager
+def requests_between_shops(sites):
+    """Each shop is the only server of a model, for which the hub and the other shop ask; no request may fail."""
+    hub, a, b, is_over = sites["hub"], sites["a"], sites["b"], Event()
+    pairs = [(hub, a), (hub, b), (a, b), (b, a)]
+    for shop in (a, b):
+        push_doubling(hub, shop)
+    for pair in pairs:
+        answers(*pair)
 
-    def keep_asking(caller):
-        while not is_over.wait(0.02):
-            assert doubles(caller, shop)
+    def keep_asking(pair):
+        while not is_over.wait(0.05):
+            assert doubles(*pair)
 
-    before = starts(shop)
-    with ThreadPoolExecutor() as pool:
-        asking = pool.map(keep_asking, callers)
+    with ThreadPoolExecutor(len(pairs)) as pool:
+        asking = pool.map(keep_asking, pairs)
         try:
-            apply(sites, "restart", 'sites = ["a"]\nlisten.grpc_port = 8101')
-            wait_until(sites, "restart", a="ended")
+            yield
         finally:
             is_over.set()
         list(asking)
-    assert starts(shop) == before + 1
+
+
+@pytest.mark.prove
+def test_no_request_fails_while_only_servers_restart_in_turn_and_then_together_for_a_protection(sites):
+    with requests_between_shops(sites):
+        for places in ('["FR", "IT"]', '["FR"]'):
+            wanted = [starts(sites[name]) + 1 for name in "ab"]
+            apply(sites, "relays", f'sites = ["a", "b"]\nnetwork.relay_in = {places}')
+            wait_for(lambda wanted=wanted: [starts(sites[name]) for name in "ab"] == wanted, 90, "both restart")
+            wait_until(sites, "relays", a="ended", b="ended")
+
+
+@pytest.mark.prove
+def test_no_request_fails_while_an_only_server_restarts_to_take_a_setting_back(sites):
+    shop = sites["a"]
+    with requests_between_shops(sites):
+        before = starts(shop)
+        apply(sites, "restart", 'sites = ["a"]\nlisten.grpc_port = 8101', observe_s=600)
+        wait_for(lambda: starts(shop) == before + 1, 60, "it restarts", [shop])
+        answers(sites["hub"], shop)
+        apply(sites, "restart", 'sites = ["a"]\nis_active = false')
+        wait_for(lambda: starts(shop) == before + 2, 60, "it goes back", [shop])
+        answers(sites["hub"], shop)
 
 
 @pytest.mark.prove

@@ -372,3 +372,34 @@ async def test_checks_of_a_site_slow_down_only_when_requests_no_longer_wait_for_
             checked.append(second)
     assert checked[:20] == list(range(20))
     assert len(checked) < 40
+
+
+@pytest.mark.parametrize(("law", "outcome"), [("DE", said(200, b"s1")), ("US", None)])
+async def test_a_stopping_site_sends_its_requests_to_a_server_that_is_about_to_restart(world, law, outcome) -> None:
+    server = remote(1, law)
+    show(world.state, replace(VIEW, local=(), sites=(server,)))
+    stopping = replace(server, is_draining=True)
+    world.state.apply(replace(VIEW, local=(), sites=(stopping,), sites_restarting=(server.site,)))
+    world.state.shutdown.begin(60, is_followed=True)
+    assert await world.ask() == outcome
+
+
+async def test_a_restarted_site_waits_for_a_server_unless_a_label_forbids_the_request(world: World) -> None:
+    show(world.state, replace(VIEW, local=(), sites=()))
+    world.state.rejoins_until = time.monotonic() + 60
+    allowed, forbidden = (asyncio.create_task(world.ask(one)) for one in (IN_DE, RoutingRequest(MODEL, ("FR",))))
+    await asyncio.sleep(0)
+    assert (allowed.done(), forbidden.done()) == (False, True)
+    show(world.state, replace(VIEW, local=(), sites=(remote(1),)))
+    assert await allowed == said(200, b"s1")
+
+
+@pytest.mark.parametrize(("is_guest", "has_answered"), [(True, True), (True, False), (False, True)])
+async def test_only_a_guest_that_has_answered_before_gets_time_to_connect_again(world, is_guest, has_answered) -> None:
+    server, router = replace(remote(1), homes=(remote(2).site,) * is_guest), world.state.router
+    show(world.state, replace(VIEW, local=(), sites=(server,)))
+    if has_answered:
+        router.checks.reached(server, 0.0)
+    for now_s in (0.0, 4.0):
+        router.connection_failed(server, now_s)
+    assert [router.expects_server(IN_DE, now_s) for now_s in (4.0, 6.0)] == [is_guest and has_answered, False]

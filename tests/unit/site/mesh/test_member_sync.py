@@ -13,7 +13,7 @@ from agent.identity.trust_log_entries import RemoveIssuer
 from agent.identity.trust_log_signing import sign_entry
 from agent.membership.events import PERIODIC, Heard
 from agent.site.mesh import member_sync
-from agent.site.site_events_and_effects import CallReceived, Recertified
+from agent.site.site_events_and_effects import CallReceived, Recertified, SyncRequested, TrustFetched
 from agent.wire.gossip import Gossip
 from agent.wire.membership_records import STATEMENTS, Accusation, Passport, Signed, SiteRecord
 from agent.wire.mesh_calls import CALLS, REPLIES, Introduction, Push, Reply, SyncReply
@@ -178,6 +178,30 @@ def test_a_member_removed_with_its_issuer_returns_with_a_renewed_passport(behind
     pair.feed(late, CallReceived(0, ahead.site.me, Push((), (), (entry,))))
     pair.sync()
     assert member.site.me in late.alive()
+
+
+def test_sites_that_knew_only_passports_of_a_removed_issuer_find_each_other_again():
+    world = World()
+    keys, nodes = world.keys, world.fleet("DE", "DE")
+    successor = make_issuer(keys.root, Random(99).randbytes, NOW)
+    entry = sign_entry(nodes[0].site.trust, RemoveIssuer(nodes[0].site.identity.issuer), keys.root.private_key, NOW)
+    for node in nodes:
+        passport = issued(node, successor, 1)
+        world.feed(node, Recertified(read_passport(passport, keys.root.certificate), passport))
+        world.feed(node, TrustFetched((entry,)))
+        assert not node.alive()
+    world.run(10)
+    assert all(node.alive() for node in nodes)
+
+
+def test_requested_syncs_spread_a_renewed_passport_at_once():
+    world = World()
+    hub, one, other = world.fleet("DE", "DE", "DE")
+    passport = issued(one, world.keys.issuer, 1)
+    world.feed(one, Recertified(read_passport(passport, world.keys.root.certificate), passport))
+    for node in (one, other):
+        world.feed(node, SyncRequested(hub.site.me))
+    assert other.site.identities.passport(one.site.me) == passport
 
 
 def test_a_site_that_was_sent_its_own_passport_still_tells_renewals_after_that_one_has_expired():
