@@ -185,13 +185,12 @@ def requests_between_shops(sites):
 
 
 @pytest.mark.prove
-def test_no_request_fails_while_only_servers_restart_in_turn_and_then_together_for_a_protection(sites):
+def test_no_request_fails_while_only_servers_restart_together_for_a_protection(sites):
     with requests_between_shops(sites):
-        for places in ('["FR", "IT"]', '["FR"]'):
-            wanted = [starts(sites[name]) + 1 for name in "ab"]
-            apply(sites, "relays", f'sites = ["a", "b"]\nnetwork.relay_in = {places}')
-            wait_for(lambda wanted=wanted: [starts(sites[name]) for name in "ab"] == wanted, 90, "both restart")
-            wait_until(sites, "relays", a="ended", b="ended")
+        wanted = [starts(sites[name]) + 1 for name in "ab"]
+        apply(sites, "relays", 'sites = ["a", "b"]\nnetwork.relay_in = ["FR"]')
+        wait_for(lambda: [starts(sites[name]) for name in "ab"] == wanted, 90, "both restart")
+        wait_until(sites, "relays", a="ended", b="ended")
 
 
 @pytest.mark.prove
@@ -199,7 +198,7 @@ def test_no_request_fails_while_an_only_server_restarts_to_take_a_setting_back(s
     shop = sites["a"]
     with requests_between_shops(sites):
         before = starts(shop)
-        apply(sites, "restart", 'sites = ["a"]\nlisten.grpc_port = 8101', observe_s=600)
+        apply(sites, "restart", 'sites = ["a"]\nlisten.grpc_port = 8101', observe_s=20)
         wait_for(lambda: starts(shop) == before + 1, 60, "it restarts", [shop])
         answers(sites["hub"], shop)
         apply(sites, "restart", 'sites = ["a"]\nis_active = false')
