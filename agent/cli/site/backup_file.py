@@ -121,10 +121,12 @@ def read_about(part: Part, database: int) -> dict[str, Any]:
                 why=f"its format is {form} and its database {schema}; this version knows {FORMAT} and {database}",
                 mend=f"install Atoll {version} or a newer one, then restore it",
             )
-        case {"format": int(), "database": int(), "atoll": _, "name": str(), "site": str(), "made_at": at}:
-            if isinstance(at, int | float) and 0 <= at <= _MADE_AT_MAX:
-                return about
-    raise _not_a_backup(part.backup, f"its {ABOUT} lacks a value, or has a wrong one")
+        case {"format": int(), "database": int(), "atoll": _, "name": str(), "site": str(), "made_at": at} if (
+            isinstance(at, int | float) and 0 <= at <= _MADE_AT_MAX
+        ):
+            return about
+        case _:
+            raise _not_a_backup(part.backup, f"its {ABOUT} lacks a value, or has a wrong one")
 
 
 @contextmanager
