@@ -17,7 +17,7 @@ from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import wall_s
 from agent.foundation.database_write_requests import Put, Scalar
-from agent.foundation.errors import AtollError, UsageError
+from agent.foundation.errors import AtollError, StoreFault, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.foundation.signer_interface import Signer
 from agent.site.site import Site
@@ -79,6 +79,8 @@ class AuditWitnessing:
             try:
                 receipt, writes = self._witness.take(sender, message.testimony, seen_ms)
                 await self._store.commit(writes)
+            except StoreFault:  # the sender would take ``Declined`` for an objection to its log
+                return ReceiptKnown(None)
             except AtollError as error:
                 if alarm := self._witness.contradiction(sender):
                     _log.error("audit log of %s: %s", short(sender), error)

@@ -2,12 +2,13 @@
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
 from agent.audit.witnesses import Witness, sign_head
 from agent.daemon.audit.witnessing import AuditWitnessing
-from agent.foundation.errors import UsageError
+from agent.foundation.errors import StoreFault, UsageError
 from agent.foundation.ids import SiteId
 from agent.wire import mesh_calls
 from tests.unit.membership.mesh_of_statements import Notary
@@ -66,3 +67,12 @@ async def test_after_an_admin_has_accepted_a_restored_log_nobody_objects() -> No
     assert (restored.objections, mesh.witness.alarm_of(RESTORED)) == ({}, "")
     with pytest.raises(UsageError):
         await mesh.witness.accept({"site": "paris"}, "an admin")
+
+
+async def test_a_witness_whose_disk_is_full_does_not_object(monkeypatch) -> None:
+    mesh = Mesh()
+    log = SimpleNamespace(head=SimpleNamespace(sequence=3, hash=b"g" * 32), fault="", flush=AsyncMock())
+    mesh.witness, site = made(WITNESS, RESTORED, mesh, log), made(RESTORED, WITNESS, mesh, log)
+    monkeypatch.setattr(Rows, "commit", AsyncMock(side_effect=StoreFault("the disk is full")))
+    await site.tell_now()
+    assert (site.objections, Rows.commit.await_count) == ({}, 1)
