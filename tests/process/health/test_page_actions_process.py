@@ -80,7 +80,7 @@ async def test_the_next_account_in_a_browser_does_not_inherit_a_sign_in_with_a_k
     await shows(browser, "(you)")
     await become(browser, "dana")
     reads = ("1/trust", "1/people", "1/applications/tokens", "1/settings/overview")
-    changes = ("commands", "commands/0", "1/sites/hub/restart", "1/sites/hub/log")
+    changes = ("commands", "commands/0", "1/sites/hub/restart", "1/sites/hub/log", "1/moves/plan")
     for route in (*(f"GET {one}" for one in reads), *(f"POST {one}" for one in changes)):
         assert await status_of(browser, route) == 403, route
     await become(browser, "omar")
@@ -192,6 +192,25 @@ async def test_keys_are_shown_once_and_revoked(sites, browser) -> None:
     assert hub.get("/1/enrolment")["keys"][0]["state"] == "revoked"
 
 
+async def test_a_site_is_renamed_and_a_move_abroad_warns_of_its_consent(sites, browser) -> None:
+    hub, shop = sites
+    await act(browser, "#/sites/shop", "Rename", "failed", name="hub")
+    await act(browser, "#/sites/shop", "Rename", name="store")
+    assert shop.get("/1/status")["name"] == "store"
+    await browser.until("document.querySelector('.site-details h2').innerText === 'store'")
+    assert "consent" in await act(browser, "#/sites/store", "Move", "warned", jurisdiction="FR", force=True)
+    assert hub.get("/1/moves")["moves"] == []
+
+
+@pytest.mark.prove
+async def test_the_site_of_the_page_is_renamed_and_moved(sites, browser) -> None:
+    await act(browser, "#/sites/hub", "Rename", name="centre")
+    await browser.until("whereabouts.innerText.endsWith('at centre')")
+    await act(browser, "#/sites/centre", "Move", region="south", tier="regional")
+    assert sites[0].get("/1/status")["region"] == "south"
+    wait_for(lambda: "store" in sites[0].alive(), 120, "the shop has found the hub", sites)
+
+
 async def test_a_site_is_removed_on_a_phone_only_after_its_name_and_the_warnings(sites, browser) -> None:
     hub, _ = sites
     (shop,) = (one["id"] for one in hub.get("/1/trust")["sites"] if not one["self"])
@@ -200,10 +219,10 @@ async def test_a_site_is_removed_on_a_phone_only_after_its_name_and_the_warnings
     await browser.click("#menu")
     await check_view(browser, "menu")
     await browser.click("nav [href='#/sites']")
-    await begin(browser, "#/sites/shop", "Remove", confirm="sho")
+    await begin(browser, "#/sites/store", "Remove", confirm="stor")
     assert await browser.run(f"{DIALOG}.dataset.state") == "form"
     await browser.click("[name=confirm]")
-    await browser.press("p")
+    await browser.press("e")
     await browser.click(SUBMIT)
     await browser.until(f"{DIALOG}.innerText.includes('no other site serves types:1')")
     await check_view(browser, "warning")
@@ -211,5 +230,5 @@ async def test_a_site_is_removed_on_a_phone_only_after_its_name_and_the_warnings
     await finish(browser, "warned")
     wait_for(lambda: not command.is_running(), what="cancelling ends the command")
     assert hub.get("/1/trust")["revoked"] == []
-    await act(browser, "#/sites/shop", "Remove", confirm="shop", reason="--closed")
-    assert [(one["name"], one["reason"]) for one in hub.get("/1/trust")["revoked"]] == [("shop", "--closed")]
+    await act(browser, "#/sites/store", "Remove", confirm="store", reason="--closed")
+    assert [(one["name"], one["reason"]) for one in hub.get("/1/trust")["revoked"]] == [("store", "--closed")]
