@@ -17,6 +17,7 @@ import argparse
 import base64
 import io
 import json
+import shlex
 import sys
 import threading
 from collections.abc import Sequence
@@ -83,6 +84,7 @@ def main(arguments: Sequence[str]) -> None:
     browser = Browser(sys.stdin, sys.stdout)
     try:
         args = _parse(arguments)
+        args.page_command = shlex.join(["atoll", *(one for one in arguments if not one.startswith("-"))])
         args.confirm = lambda warnings: browser.ask(warnings=warnings)
         if getattr(args, "admin_key", None) is None:
             args.load_signer = cache(lambda: BrowserKey(browser))

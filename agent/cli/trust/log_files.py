@@ -147,6 +147,11 @@ def open_root(args: Namespace) -> RootKey:
         ConfigError: it is not there, or does not open.
         UsageError: there is no passphrase.
     """
+    if hasattr(args, "page_command"):
+        raise UsageError(
+            "this needs the root key, which never enters the web UI",
+            mend=f"run this where that key is: {args.page_command}",
+        )
     path: Path | None = args.root_key
     if path is None:
         path = settings(args).identity_dir / "operator" / "root.key"

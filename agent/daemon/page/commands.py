@@ -40,6 +40,7 @@ COMMANDS = {
     "rollback settings": "",
     "settings pause": "",
     "settings resume": "again",
+    "site retire --force": "reason",  # what --force overrides comes back as a warning to confirm
     "site revoke": "reason",
     "submitter add": "",
     "submitter remove": "",

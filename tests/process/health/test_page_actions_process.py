@@ -139,19 +139,31 @@ async def test_another_site_and_that_of_the_page_restart(sites, browser) -> None
     wait_for(lambda: "shop" in hub.alive(), 120, "the shop has found the hub", sites)
 
 
+async def test_a_site_is_renamed_and_a_move_abroad_warns_of_its_consent(sites, browser) -> None:
+    hub, shop = sites
+    await act(browser, "#/sites/shop", "Rename", "failed", name="hub")
+    await act(browser, "#/sites/shop", "Rename", name="store")
+    assert shop.get("/1/status")["name"] == "store"
+    await browser.until("document.querySelector('.site-details h2').innerText === 'store'")
+    assert "consent" in await act(browser, "#/sites/store", "Move", "warned", jurisdiction="FR", force=True)
+    assert hub.get("/1/moves")["moves"] == []
+
+
 async def test_going_back_from_paused_settings_restores_the_values_before_them(sites, browser) -> None:
     hub, _ = sites
-    for share in (2, 4):
-        (file := hub.folder / "fleet.toml").write_text(
-            f'[settings.shops.serving]\nshares = ["till={share}"]\n[settings.shops.rollout]\nobserve_s = 3000\n'
-            '[settings.logs.log]\nlevel = "debug"'
-        )
+
+    def apply(text: str) -> None:
+        (file := hub.folder / "fleet.toml").write_text(text)
         hub.cli("apply", str(file))
+
+    apply('[settings.logs.log]\nlevel = "debug"')
     await browser.click("nav [href='#/settings']")
     await shows(browser, "not in effect at 2 sites")
     await check_view(browser, "all-settings")
     await browser.click("td [title=logs]")
     await shows(browser, "delegate")
+    for share in (2, 4):
+        apply(f'[settings.shops]\nserving.shares = ["till={share}"]\nrollout.observe_s = 3000')
     await act(browser, "#/settings/shops", "Pause")
     assert hub.get("/1/settings/rollouts", name="shops")["documents"][0]["is_paused"]
     await shows(browser, "Wave 2:")
@@ -192,16 +204,6 @@ async def test_keys_are_shown_once_and_revoked(sites, browser) -> None:
     assert hub.get("/1/enrolment")["keys"][0]["state"] == "revoked"
 
 
-async def test_a_site_is_renamed_and_a_move_abroad_warns_of_its_consent(sites, browser) -> None:
-    hub, shop = sites
-    await act(browser, "#/sites/shop", "Rename", "failed", name="hub")
-    await act(browser, "#/sites/shop", "Rename", name="store")
-    assert shop.get("/1/status")["name"] == "store"
-    await browser.until("document.querySelector('.site-details h2').innerText === 'store'")
-    assert "consent" in await act(browser, "#/sites/store", "Move", "warned", jurisdiction="FR", force=True)
-    assert hub.get("/1/moves")["moves"] == []
-
-
 @pytest.mark.prove
 async def test_the_site_of_the_page_is_renamed_and_moved(sites, browser) -> None:
     await act(browser, "#/sites/hub", "Rename", name="centre")
@@ -232,3 +234,20 @@ async def test_a_site_is_removed_on_a_phone_only_after_its_name_and_the_warnings
     assert hub.get("/1/trust")["revoked"] == []
     await act(browser, "#/sites/store", "Remove", confirm="store", reason="--closed")
     assert [(one["name"], one["reason"]) for one in hub.get("/1/trust")["revoked"]] == [("store", "--closed")]
+
+
+@pytest.mark.prove
+async def test_an_issuer_is_retired_but_its_key_is_removed_only_in_a_terminal(sites, browser) -> None:
+    hub, _ = sites
+    spare = admit(hub, "spare")
+    with running(spare):
+        spare.start().wait_ready()
+        wait_for(lambda: "spare" in hub.alive(), 120, "the spare has joined", [hub, spare])
+        hub.cli("issuer", "add", "spare", "--passphrase-file", str(hub.folder / "passphrase"))
+        wait_for(lambda: spare.get("/1/trust")["own_issuer"], 120, "the spare is an issuer", [spare])
+        name = hub.get("/1/status")["name"]
+        await act(browser, PEOPLE, f"Retire {name}")
+        assert {one["issuer"] for one in hub.get("/1/trust")["sites"]} == {spare.get("/1/trust")["own_issuer"]}
+        await act(browser, PEOPLE, f"Reinstate {name}")
+        assert "atoll site retire" in await act(browser, "#/sites/spare", "Remove", "failed", confirm="spare")
+        assert "It keeps issuer key" in await act(browser, "#/sites/spare", "Remove", confirm="spare", at_once=True)

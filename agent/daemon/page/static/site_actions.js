@@ -84,15 +84,16 @@ export function remove(site, row) {
   if (row.is_here) return { title: `${row.name} serves this page`, consequence: "Remove it in the web UI of another site, which can tell the rest of the cluster." };
   return {
     title: `Remove ${row.name}?`,
-    consequence: "Every site refuses it from now on. This cannot be undone: the machine can only join again as a new site. Its disk is not erased.",
+    consequence: "It is drained, and then every site refuses it. This cannot be undone: the machine can only join again as a new site. Its disk is not erased.",
     answer: "Remove",
     isDangerous: true,
     fields: [
       { name: "reason", title: "Reason", isOptional: true, hint: "Optional. It is shown to the site, and kept in the trust log." },
+      { name: "at_once", title: "At once, without draining", value: row.kind === "bad" || row.state === "left", hint: "For a machine that is stolen or off. Its running requests fail." },
       { name: "confirm", title: `Type ${row.name} to confirm`, mustBe: row.name },
     ],
-    async run({ reason }, progress) {
-      await site.run("site revoke", [row.site], { reason }, progress);
+    async run({ reason, at_once: isUrgent }, progress) {
+      await site.run(isUrgent ? "site revoke" : "site retire --force", [row.site], { reason }, progress);
       site.show("");
     },
   };
