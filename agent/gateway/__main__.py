@@ -34,6 +34,7 @@ from agent.gateway.forwarding.peer_health_checks import HealthChecker
 from agent.gateway.openai.api import OpenAiApi
 from agent.gateway.requests.authorization import Authorizer
 from agent.gateway.requests.bodies import BodyReader
+from agent.gateway.requests.body_heap import KEPT_FREE_BYTES
 from agent.gateway.requests.inference import InferenceHandler
 from agent.gateway.requests.internal_calls import InternalCallServer
 from agent.gateway.requests.metadata import ServerMetadata
@@ -52,10 +53,6 @@ if TYPE_CHECKING:
     from agent.gateway.grpc.server import GrpcServer
 
 _log = logging.getLogger("gateway")
-
-KEPT_FREE_BYTES = 4 << 20
-"""Freed memory that the heap keeps for the next request; larger blocks are returned to the system at once. With glibc's
-defaults, the pages of every body would be returned and fetched again."""
 
 SETTLED_S_MAX, SETTLED_STEP_S = 20.0, 0.05
 """Most clients wait for 30 s. After this time, they get an error or another site's answer."""

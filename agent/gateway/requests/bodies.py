@@ -12,6 +12,7 @@ from aiohttp.http_exceptions import HttpProcessingError
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Busy, UsageError
 from agent.gateway.core.fair_places import add_count
+from agent.gateway.requests.body_heap import BodyHeap
 from agent.serving.error_responses import TooLarge, TooSlow, UnknownEncoding
 
 BODY_TIMEOUT_S = 10.0
@@ -79,6 +80,7 @@ class BodyReader:
         """Incomplete bodies, in the order in which they began."""
         self._paused = 0
         """How many of them are paused."""
+        self._heap = BodyHeap()
 
     def body(
         self, request: web.Request, application: str, bytes_max: int | None = None, deadline: float | None = None
@@ -112,14 +114,18 @@ class BodyReader:
         """Begin the block of ``body``; ``release`` must follow, also after an error."""
         request, deadline = reading.request, reading.deadline
         self._reading[reading] = None
-        if request.content.is_eof():  # it has arrived completely
-            self._take(reading, request.content.read_nowait())
+        # What has arrived completely is taken at once, but a large body only if there is memory for it.
+        content = request.content
+        if content.is_eof() and (content.total_bytes <= READ_BYTES or self._has_room(reading)):
+            self._take(reading, content.read_nowait())
         else:
             until = monotonic_s() + BODY_TIMEOUT_S if deadline is None else deadline
             await self._read(request, reading, until)
         del self._reading[reading]
         add_count(self._complete, reading.application, 1)
         self._make_room()
+        if reading.size > READ_BYTES:
+            self._heap.keep()
         # Else the body would be in memory twice while the request waits.
         chunks, reading.chunks = reading.chunks, []
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
@@ -137,15 +143,17 @@ class BodyReader:
     async def _read(self, request: web.Request, reading: _Reading, deadline: float) -> None:
         content, begun = request.content, monotonic_s()
         try:
-            while True:
+            while not content.at_eof() or content.exception():
+                if request.content_length and content.total_bytes > reading.size and self._has_plenty_of_room():
+                    self._take(reading, (await content.readchunk())[0])  # it has arrived, so it needs no timer
+                    continue
                 late_s = begun + BODY_TIMEOUT_S + reading.size / BODY_BYTES_PER_S_MIN
                 async with asyncio.timeout(late_s - monotonic_s()):
                     if self._has_plenty_of_room():
-                        chunk = await content.readany()
+                        # ``readany`` joins what has arrived: a needless copy, unless a client chose tiny chunks.
+                        chunk = (await content.readchunk())[0] if request.content_length else await content.readany()
                     else:  # the rest stays in the connection's buffer until there is memory
                         chunk = await content.read(1)
-                if not chunk:
-                    return
                 self._take(reading, chunk)
                 if len(chunk) == 1:
                     begun += await self._wait_for_room(request, reading, deadline)

@@ -14,10 +14,12 @@ import asyncio
 import logging
 from collections.abc import Iterator
 from typing import Any, cast
+from weakref import WeakSet
 
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
+from agent.drivers.system.clock import monotonic_s
 from agent.gateway.requests.bodies import BODY_BYTES_PER_S_MIN, BODY_TIMEOUT_S, PAUSED
 from agent.serving.error_responses import INTERNAL_ERROR, SERVER_ERROR, error_body
 
@@ -29,6 +31,11 @@ SPARED_S = 0.1
 """A new connection's request may still be on its way, or unread if many arrive at once."""
 REPLACED_AFTER_S = 1.0
 """An honest client has sent its request, or its next one, by then."""
+UNREAD_BYTES = 32 << 10
+"""Reading from a connection pauses at twice this size until the data is used, as a thousand clients may send large
+bodies at once."""
+READ_AHEAD_BYTES, READ_AHEAD_CONNECTIONS_MAX = 512 << 10, 16
+"""The same for a few connections, which hold 20 MiB at most. Each pause costs system calls and a turn of the loop."""
 FLUSH_POLL_S = 0.01
 REVIEW_S = 2.0
 """How often connections are checked, while there are any."""
@@ -49,7 +56,7 @@ class Connection(web.RequestHandler):
     def __init__(self, connections: "ConnectionLimits", server: web.Server, **settings: Any) -> None:
         """``settings``: keyword arguments of ``web.RequestHandler``."""
         settings |= {"access_log": None, "loop": asyncio.get_running_loop()}
-        super().__init__(server, **settings)
+        super().__init__(server, read_bufsize=connections.grant_buffer(self), **settings)
         self._connections = connections
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -107,6 +114,8 @@ class ConnectionLimits:
         self._unread: dict[Connection, tuple[tuple[float, int], float]] = {}
         """For connections with unread data: when the request began, how much had been written, and by when it must be
         read."""
+        self._reading_ahead: WeakSet[Connection] = WeakSet()
+        """Weak, because ``remove`` is not called for a connection whose TLS handshake fails."""
         self._timer: asyncio.TimerHandle | None = None
         self._due_at = 0.0
         """When the next review should begin."""
@@ -115,9 +124,16 @@ class ConnectionLimits:
         """The number of connections."""
         return len(self._new) + len(self._active) + len(self._idle)
 
+    def grant_buffer(self, one: Connection) -> int:
+        """Return the size of a new connection's read buffer."""
+        if len(self._reading_ahead) >= READ_AHEAD_CONNECTIONS_MAX:
+            return UNREAD_BYTES
+        self._reading_ahead.add(one)
+        return READ_AHEAD_BYTES
+
     def add(self, one: Connection) -> bool:
         """Add a new connection; False if there is no room for it."""
-        now = _now()
+        now = monotonic_s()
         if len(self) >= (self._connections_max or CONNECTIONS_MAX) and not self._replace_one(now):
             return False
         self._new[one] = now
@@ -129,11 +145,12 @@ class ConnectionLimits:
         """Remove a closed connection."""
         for state in (self._new, self._active, self._idle, self._unread):
             state.pop(one, None)
+        self._reading_ahead.discard(one)
 
     async def flush(self, within_s: float) -> None:
         """Wait until clients have received what was written to them, ``within_s`` at most."""
-        until = _now() + within_s
-        while _now() < until:
+        until = monotonic_s() + within_s
+        while monotonic_s() < until:
             # a response whose handler has just ended gets written meanwhile
             await asyncio.sleep(FLUSH_POLL_S)
             if not any(map(_unsent, (*self._active, *self._idle))):
@@ -147,12 +164,12 @@ class ConnectionLimits:
             one = cast("Connection", request.protocol)
             self._new.pop(one, None)
             self._idle.pop(one, None)
-            self._active[one] = (_now(), request)
+            self._active[one] = (monotonic_s(), request)
             try:
                 return await handler(request)
             finally:
                 if self._active.pop(one, None) is not None:
-                    self._idle[one] = _now()
+                    self._idle[one] = monotonic_s()
 
         return track
 
@@ -190,11 +207,11 @@ class ConnectionLimits:
 
     def _schedule_review(self) -> None:
         delay_s = min(REVIEW_S, HEADERS_TIMEOUT_S)
-        self._due_at = _now() + delay_s
+        self._due_at = monotonic_s() + delay_s
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._review)
 
     def _review(self) -> None:
-        now, self._timer = _now(), None
+        now, self._timer = monotonic_s(), None
         # On a busy machine, requests may wait unread while this process does not run.
         late_s = max(0.0, now - self._due_at)
         for one, since in tuple(self._new.items()):
@@ -225,7 +242,3 @@ def _unsent(one: Connection) -> int:
     """Return how many bytes the client has not received; with TLS, including those of TLS itself."""
     transport = cast("asyncio.WriteTransport | None", one.transport)
     return 0 if transport is None else transport.get_write_buffer_size()
-
-
-def _now() -> float:
-    return asyncio.get_running_loop().time()

@@ -31,9 +31,6 @@ from agent.wire.gateway_control_messages import Adopt
 IDLE_TIMEOUT_S = 30.0
 """Longest time between requests; longer than usual for clients, so that they close first."""
 BACKLOG = 256
-UNREAD_BYTES = 32 << 10
-"""Reading from a connection pauses at twice this size until the data is used, as a thousand clients may send large
-bodies at once."""
 CLOSE_S = 0.5
 """Time for handlers that still run when the port closes; ``shutdown`` has waited for them before."""
 FLUSH_S = 1.0
@@ -212,14 +209,7 @@ async def _build_application(
     assert handlers is not None
 
     def accept() -> asyncio.Protocol:
-        return Connection(
-            connections,
-            handlers,
-            keepalive_timeout=IDLE_TIMEOUT_S,
-            lingering_time=1.0,
-            max_headers=64,
-            read_bufsize=UNREAD_BYTES,
-        )
+        return Connection(connections, handlers, keepalive_timeout=IDLE_TIMEOUT_S, lingering_time=1.0, max_headers=64)
 
     return runner, accept, connections
 

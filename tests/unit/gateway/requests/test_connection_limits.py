@@ -182,7 +182,7 @@ async def test_an_answer_that_is_read_steadily_may_take_long(
 async def test_a_stream_goes_on_while_its_client_reads(listener: Listener, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its connection always has data that the client has not received yet."""
     now_s, connections = 0.0, listener._connections
-    monkeypatch.setattr(connection_limits, "_now", lambda: now_s)
+    monkeypatch.setattr(connection_limits, "monotonic_s", lambda: now_s)
     reader, writer = await connect(listener, b"GET /stream HTTP/1.1\r\nHost: x\r\n\r\n")
     for _ in range(20):
         for _ in range(256):  # 16 MiB are more than all buffers hold
@@ -244,7 +244,7 @@ async def test_a_new_connection_is_not_blamed_for_the_time_in_which_the_gateway_
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     now_s = [0.0]
-    monkeypatch.setattr(connection_limits, "_now", lambda: now_s[0])
+    monkeypatch.setattr(connection_limits, "monotonic_s", lambda: now_s[0])
     limits = connection_limits.ConnectionLimits()
     limits.add(Mock(transport=None))
     for at_s, left in ((30.0, 1), (32.0, 1), (34.0, 1), (36.0, 1), (38.0, 0)):
@@ -253,3 +253,12 @@ async def test_a_new_connection_is_not_blamed_for_the_time_in_which_the_gateway_
         limits._timer.cancel()
         limits._review()
         assert len(limits) == left
+
+
+def test_only_a_few_connections_read_ahead_and_closed_ones_pass_that_on() -> None:
+    limits, most = connection_limits.ConnectionLimits(), connection_limits.READ_AHEAD_CONNECTIONS_MAX
+    large, small = connection_limits.READ_AHEAD_BYTES, connection_limits.UNREAD_BYTES
+    first, *others, late, later = [Mock() for _ in range(most + 3)]
+    assert [limits.grant_buffer(one) for one in (first, *others)] == [*[large] * most, small]
+    limits.remove(first)
+    assert [limits.grant_buffer(one) for one in (late, later)] == [large, small]
