@@ -155,7 +155,7 @@ class Year:
         if (answer := infer(site, "far", fleet.token))[0] != 200:
             yield f"far answers {answer}"
         # Events that a full disk has refused are reported for an hour of running time, so that somebody sees it.
-        yield from checks.complaints(site.get("/1/doctor")["checks"], ["outbox-disk"] * site.had_full_disk)
+        yield from checks.complaints(site.get("/1/doctor")["checks"], ["outbox disk"] * site.had_full_disk)
 
     def check_restart(self, site: YearSite) -> None:
         """The site restarts without its network, so that no other can tell it what it has forgotten."""
@@ -210,7 +210,7 @@ class Year:
         for site in self.fleet.running():
             with self.violations.collecting(f"the commands at {site.name}"):
                 doctor = json.loads(site.cli("doctor", "--json", ok=False).stdout)["checks"]
-                self.violations.add(site.name, checks.complaints(doctor, ["outbox-disk"] * site.had_full_disk))
+                self.violations.add(site.name, checks.complaints(doctor, ["outbox disk"] * site.had_full_disk))
                 site.cli("audit", "verify")
             self.violations.add(f"the log of {site.name}", checks.tracebacks(site.log()))
         for (resource, user), samples in self.samples.items():
