@@ -37,7 +37,7 @@ from booted_upgrades import ended
 from daemon_cluster import wait_for
 from debian_package import BYTES_MAX, site_package
 from namespaces import lan
-from report import Row, publish, row
+from report import NotMeasured, Row, publish, row
 
 from tests.process.upgrades.test_package_process import (
     ANSWERING_S,
@@ -182,6 +182,8 @@ def _planted_faults() -> Row:
         [sys.executable, "-m", "pytest", "-rpf", test], cwd=harness.ROOT, capture_output=True, text=True, check=False
     )
     outcomes = re.findall(r"^(PASSED|FAILED) ", done.stdout, re.MULTILINE)
+    if not outcomes:
+        raise NotMeasured(f"{test} has not run: {done.stdout[-500:]}{done.stderr[-500:]}")
     name = f"doctor: planted faults named, of {len(outcomes)}"
     return row(name, outcomes.count("PASSED"), goal=28, is_least=True)
 

@@ -33,7 +33,7 @@ import harness
 import mesh_scenarios as scene
 from mesh_agents import Agent, Atoll, Serf, make_identities
 from mesh_cluster import set_up_network
-from report import Row, publish, row, show
+from report import Row, check_complete, leave_out, publish, row, show
 
 IN_NAMESPACE = "ATOLL_BENCH_MESH_NAMESPACE"
 PACKAGES = {"serf": "serf", "nft": "nftables", "ip": "iproute2"}
@@ -60,11 +60,13 @@ def main() -> int:
         with tempfile.NamedTemporaryFile("w", suffix=".json") as file:
             json.dump(more, file)
             file.flush()
-            return subprocess.run(
+            code = subprocess.run(
                 ["unshare", "-n", sys.executable, *sys.argv],
                 env={**os.environ, "ATOLL_BENCH_MESH_MORE": file.name},
                 check=False,
             ).returncode
+        check_complete()
+        return code
     began = time.monotonic()
     found = asyncio.run(_measure(asked))
     tables = _tables(found, asked.sizes, _serf_version())
@@ -73,6 +75,7 @@ def main() -> int:
     if asked.quick or asked.only or asked.no_serf:
         for rows in tables.values():
             show(rows)
+        check_complete()
     else:
         publish("mesh", tables)
     return 0
@@ -98,7 +101,7 @@ async def _measure(asked: argparse.Namespace) -> Found:
             try:
                 figures = await scene.SCENES[name](kind, sites, identities, plan)
             except RuntimeError as error:
-                print(f"{name}, {kind.peer}, {sites} sites FAILED: {error}", flush=True)
+                leave_out(f"{name}, {kind.peer}, {sites} sites: {error}")
                 continue
             found.setdefault((kind.peer, sites), {}).update(figures)
             short = {key: [round(v, 3) for v in values[:8]] for key, values in figures.items()}
@@ -144,7 +147,7 @@ def _other(module: str) -> list[Row]:
     try:
         made: list[Row] = importlib.import_module(module).measure()
     except Exception:  # noqa: BLE001 - the other rows are still worth having
-        print(f"benchmarks/{module}.py FAILED, its rows are missing", flush=True)
+        leave_out(f"benchmarks/{module}.py has failed")
         traceback.print_exc()
         return []
     print(f"{module}  {time.monotonic() - began:.1f} s", flush=True)

@@ -24,7 +24,7 @@ from tempfile import TemporaryDirectory
 
 import harness
 from daemon_cluster import Daemon, wait_for
-from report import Row, commit, publish, row
+from report import Row, commit, leave_out, publish, row
 from serving_site import times_model
 from wan_cluster import five_sites, truths_s
 from wan_switch import why_not
@@ -91,7 +91,7 @@ def _is_same(found: list[float], expected: list[float]) -> bool:
 def wide() -> list[Row]:
     """Share of requests that went to the right site, and answers around a kill."""
     if reason := why_not():
-        print(f"the simulated WAN is left out: {reason}", flush=True)
+        leave_out(f"the simulated WAN: {reason}")
         return []
     with five_sites() as (_, daemons):
         return _wide({daemon.name: daemon for daemon in daemons})

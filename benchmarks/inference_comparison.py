@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from inference_peers import payloads
 from inference_servers import ATOLL, FLOOR, WRAPPERS, Server, Site, floor, peers, running, scratch
 from inference_setup import MODELS
-from report import Row, row
+from report import Row, leave_out, row
 
 CONCURRENCY = (1, 8)
 SLICES, SLICE_S = 5, 1.0
@@ -73,7 +73,7 @@ def measure(names: list[str]) -> list[Row]:
             try:
                 found[server.name] = _alone(server, is_compared=False)
             except RuntimeError as error:
-                print(f"{server.name} is left out: {error}", flush=True)
+                leave_out(f"{server.name}: {error}")
         calibrations.append(raw())
     limit = {
         model: {key: statistics.median(one[model][key] for one in calibrations) for key in ("p50_us", "rps2", "cpu_ms")}

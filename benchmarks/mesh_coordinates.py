@@ -9,7 +9,7 @@ compared with these configured delays.
 import time
 
 import harness  # noqa: F401 - sets the import path
-from report import Row, row, show
+from report import NotMeasured, Row, row, show
 from wan_cluster import error_median, five_sites
 from wan_switch import why_not
 
@@ -20,8 +20,7 @@ GOAL_PERCENT = 15.0
 def measure(runs: int = 1) -> list[Row]:
     """Median relative error of the estimates over all ordered pairs, some time after the last join."""
     if reason := why_not():
-        print(f"the simulated WAN is left out: {reason}", flush=True)
-        return []
+        raise NotMeasured(f"the simulated WAN: {reason}")
     found = [_run(number) for number in range(runs)]
     what = "median relative error of all pairs"
     rows = [

@@ -47,6 +47,26 @@ so compare figures within a table rather than between tables.
 """
 
 
+_left_out: list[str] = []
+
+
+class NotMeasured(Exception):
+    """A part of a benchmark has not run, so the benchmark must not end as a success."""
+
+
+def leave_out(reason: str) -> None:
+    """Go on without a part, because the others are still worth having; ``publish`` fails when it has stored them."""
+    print(f"not measured: {reason}", flush=True)
+    _left_out.append(reason)
+
+
+def check_complete() -> None:
+    """Raise ``NotMeasured`` if a part was left out since the last call."""
+    reasons, _left_out[:] = _left_out[:], []
+    if reasons:
+        raise NotMeasured("; ".join(reasons))
+
+
 def row(
     name: str,
     runs: float | Sequence[float] | None,
@@ -100,6 +120,9 @@ def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
         benchmark: ``mesh`` for ``bench_mesh.py``.
         tables: rows by the table's title, "" for an only table. A table replaces the file's former one of that title;
             without rows it was not measured, and the former one stays.
+
+    Raises:
+        NotMeasured: a table has no rows, or a part was left out. The others are published.
     """
     stamp = {"date": datetime.now(UTC).date().isoformat(), "commit": commit(), "machine": _machine()}
     file = RESULTS / f"{benchmark}.json"
@@ -109,9 +132,12 @@ def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
         show(rows)
         if rows:
             found[title] = [{"table": title, **one, **stamp} for one in rows]
+        else:
+            leave_out(f"the table {title!r} of {benchmark}")
     lines = (json.dumps(one, ensure_ascii=False) for rows in found.values() for one in rows)
     file.write_text("[\n" + ",\n".join(lines) + "\n]\n")
     _write_page()
+    check_complete()
 
 
 def page() -> str:

@@ -60,6 +60,21 @@ def test_headlines_and_plots_follow_a_new_run(
     assert ">0.123 s<" not in report.PLOTS.read_text()
 
 
+def test_a_benchmark_that_lacks_a_part_publishes_the_others_and_fails(
+    report: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    shutil.copytree(report.RESULTS, tmp_path, dirs_exist_ok=True)
+    for name, file in (("RESULTS", ""), ("PAGE", "README.md"), ("PLOTS", "peers.svg")):
+        monkeypatch.setattr(report, name, tmp_path / file)
+    measured = {"first": [report.row("a new figure", 1.0)]}
+    with pytest.raises(report.NotMeasured, match="the table 'second' of language"):
+        report.publish("language", measured | {"second": []})
+    assert "a new figure" in report.PAGE.read_text()
+    report.leave_out("a peer does not start")
+    with pytest.raises(report.NotMeasured, match=r"^a peer does not start$"):
+        report.publish("language", measured)
+
+
 @pytest.mark.slow
 def test_benchmarks_import_what_is_there() -> None:
     missing = [
