@@ -27,7 +27,7 @@ from agent.serving.json_size_limits import check_tensor_json_size
 from agent.serving.json_tensor_validation import flat_values
 from agent.serving.json_with_nan import read_json, write_json
 from agent.serving.model_signature import FREE, Signature, TensorSpec
-from agent.serving.python_function_signature import Kind, kinds_of
+from agent.serving.python_function_signature import Kind, at_index, kinds_of, list_length
 
 JSON_BYTES_MAX = 4 << 20
 """Longest JSON that is converted, in a request or an answer. The gateway answers nobody else meanwhile, some 50 ms."""
@@ -57,6 +57,7 @@ class _Input:
     spec: TensorSpec
     kind: Kind
     is_optional: bool
+    takes_list: bool
 
     @property
     def name(self) -> str:
@@ -88,22 +89,27 @@ def infer_request(body: bytes, content_type: str, signature: Signature) -> tuple
     Raises:
         UsageError: the body does not fit the model; the text names the input, and what was expected and given.
     """
-    inputs = _inputs(signature)
+    inputs = _inputs(signature, allows_lists=True)
     return _request(_read(body, content_type, inputs), inputs, signature, like=body)
 
 
 def form_request(fields: Sequence[FormField], signature: Signature) -> tuple[bytes, int]:
-    """Return what ``infer_request`` does, for a form that has been read.
+    """Return what ``infer_request`` does, for a form that has been read and asks for a single answer.
 
     Raises:
         UsageError: as ``infer_request``.
     """
-    return _request(_grouped(fields), _inputs(signature), signature)
+    return _request(_grouped(fields), _inputs(signature, allows_lists=False), signature)
 
 
-def _inputs(signature: Signature) -> dict[str, _Input]:
+def _inputs(signature: Signature, *, allows_lists: bool) -> dict[str, _Input]:
     kinds = kinds_of(signature)
-    return {spec.name: _Input(spec, kinds.inputs[spec.name], spec.name in kinds.optional) for spec in signature.inputs}
+    return {
+        spec.name: _Input(
+            spec, kinds.inputs[spec.name], spec.name in kinds.optional, allows_lists and spec.name in kinds.lists
+        )
+        for spec in signature.inputs
+    }
 
 
 def _request(
@@ -238,9 +244,26 @@ def _converted(one: _Input, given: list[_Given]) -> _Tensor:
     if one.kind == "json":
         values = [_json_text(one, value) for value in given]
         return _element(values[0] if len(values) == 1 else b"[%b]" % b",".join(values))
+    if one.takes_list and len(given) > 1:
+        return _list(one, given)
+    if one.takes_list and isinstance(given[0], _Json) and isinstance(given[0].value, list):
+        return _list(one, given[0].value)
     if len(given) > 1:
         raise one.wrong(f"{len(given)} fields of this name")
     return _element(_file(one, given[0]))
+
+
+def _list(one: _Input, items: Sequence[Any]) -> _Tensor:
+    """Return the tensor for the bytes of repeated fields, or for the values of a JSON list."""
+    shape, parts = (len(items), 1, 1), list[bytes]()
+    list_length(one.name, shape)
+    for at, item in enumerate(items):
+        try:
+            content = _file(one, item if isinstance(item, bytes) else _Json(item))
+        except UsageError as error:
+            raise at_index(at, error) from None
+        parts += _LENGTH.pack(len(content)), content
+    return _Tensor(shape, content=parts)
 
 
 def _element(content: bytes) -> _Tensor:

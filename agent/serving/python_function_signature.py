@@ -29,6 +29,10 @@ MODELS = "models"
 """Its parameter for calls of other models."""
 OUTPUT = "output"
 """Name of the output, unless the function returns a ``TypedDict``."""
+LISTS = "lists"
+"""The note with ``Kinds.lists``."""
+LIST_LENGTH_MAX = 1000
+"""The gateway converts a list in one go, and a form can hardly have more fields."""
 METADATA_BYTES_MAX = 65_536
 """As ``agent.wire.worker_messages.ModelLoaded``."""
 
@@ -60,6 +64,8 @@ class Kinds:
     """Inputs that a request may leave out."""
     is_stream: bool = False
     """Whether a request may get several answers, one after the other."""
+    lists: frozenset[str] = frozenset()
+    """Inputs for which a request may send a list, and then gets a list of answers (``list_length``)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,12 +98,44 @@ def kinds_of(signature: Signature) -> Kinds:
         }
 
     optional = _parsed(notes.get("optional"))
+    lists = _parsed(notes[LISTS]) if LISTS in notes else None
     return Kinds(
         read(signature.inputs, "inputs"),
         read(signature.outputs, "outputs"),
         frozenset(map(str, optional if isinstance(optional, list) else ())),
         notes.get("streams") == "true",
+        frozenset(map(str, lists if isinstance(lists, list) else ())),
     )
+
+
+def with_lists(signature: Signature) -> Signature:
+    """Return the signature by which requests are parsed: ``list_length`` checks the shapes of lists."""
+    lists = kinds_of(signature).lists
+    inputs = (replace(one, is_any_shape=True) if one.name in lists else one for one in signature.inputs)
+    return replace(signature, inputs=tuple(inputs)) if lists else signature
+
+
+def list_length(name: str, shape: tuple[int, ...]) -> int | None:
+    """Return the length of an input that may be a list; None for a single value.
+
+    A list has the shape [N], [N, 1] or [N, 1, 1]. Only the last is also a list for N = 1, because clients send single
+    values in the other two.
+
+    Raises:
+        UsageError: another shape, or too long a list.
+    """
+    if not shape or shape[1:] not in ((), (1,), (1, 1)):
+        raise UsageError(f"wrong shape of input {name!r}", why=f"expected [1] or [N], given {[*shape]!r:.200}")
+    if shape[0] > LIST_LENGTH_MAX:
+        raise UsageError(
+            f"{name} is a list of {shape[0]}, and the limit is {LIST_LENGTH_MAX}", mend="send it in several requests"
+        )
+    return None if shape in ((1,), (1, 1)) else shape[0]
+
+
+def at_index(index: int, error: UsageError) -> UsageError:
+    """Return the error for a list, one of whose items has caused ``error``."""
+    return UsageError(f"at index {index} of the list: {error.what}", why=error.why, mend=error.mend)
 
 
 def _parsed(text: str | None) -> Any:

@@ -113,7 +113,7 @@ MACHINES = {
     "serving/safetensors_files.py": {"weight_files"},
     "cli/models/tokenizer_files.py": {"_templates"},
     "workers/convert/tokenizer_export.py": {"export"},
-    "workers/pipelines/export/conversion.py": {"load_converted"},
+    "workers/pipelines/export/conversion.py": {"load_converted", "round_converted"},
     "workers/pipelines/export/text_models.py": {"TextModel.__init__"},
     "workers/pipelines/export/timm_backbone.py": {"load_without_timm"},
     "workers/pipelines/recordings.py": {"read_recording"},

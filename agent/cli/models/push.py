@@ -120,7 +120,7 @@ def _push_path(args: argparse.Namespace) -> int:
         with converted_encoder(args.file, task, report) as files:
             return _push(args, LANGUAGE, files, golden=golden_of(task))
     if pipeline:
-        with converted_pipeline(args.file, pipeline, report) as files:
+        with converted_pipeline(args.file, pipeline, report, args.precision) as files:
             return _push(args, PIPELINE, files)
     if is_language_model(args.file):
         with converted(args.file, report, args.precision) as files:
@@ -152,10 +152,12 @@ def _check_task(args: argparse.Namespace) -> None:
 def _check_precision(args: argparse.Namespace) -> None:
     if args.precision is None:
         return
+    if args.upstream is None and (args.task or pipeline_task(args.file)):
+        return  # ``converted_pipeline`` checks it
     if args.upstream is not None or encoder_task(args.file) or not is_language_model(args.file):
         raise UsageError(
             f"--precision does nothing for {args.file}",
-            why="only models that generate text are rounded when they are converted",
+            why="only models that generate text or do a Hugging Face task are rounded when they are converted",
             mend="leave it out",
         )
 

@@ -30,6 +30,10 @@ def model_document(signature: Signature, *, is_token_required: bool) -> Schema:
         MULTIPART: {"schema": _object(inputs, required, is_form=True)},
         JSON: {"schema": _object(inputs, required)},
     }
+    fields = content[JSON]["schema"]["properties"]  # tools would show no button for a file in a form with a choice
+    fields |= {
+        one: {"anyOf": [fields[one], {"type": "array", "items": fields[one]}]} for one in kinds.lists & fields.keys()
+    }
     if len(required) == 1 and (file := _FILES.get(inputs[required[0]][1])):
         content[file] = {}
     described["requestBody"] = {"required": bool(required), "content": content}

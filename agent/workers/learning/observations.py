@@ -2,9 +2,11 @@
 
 import math
 import struct
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
+from itertools import cycle
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -17,13 +19,13 @@ from agent.serving.named.questions import read_question
 from agent.serving.named.rows import EPOCH, Row
 from agent.serving.onnx.class_labels import labels_in
 from agent.serving.onnx.ultralytics_signature import picture_signature
-from agent.serving.python_function_signature import kinds_of
+from agent.serving.python_function_signature import kinds_of, list_length, with_lists
 from agent.serving.request import InputTensor, parse_request
 from agent.streams.answers import Result, read_answer, read_response
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.pictures import Picture
-from agent.workers.runtime.code_values import read_base64
-from agent.workers.runtime.tensors import array_of
+from agent.workers.runtime.code_values import read_base64, read_value
+from agent.workers.runtime.tensors import all_elements, array_of
 
 Input: TypeAlias = Picture | dict[str, Any]
 """A picture, or the cells of a row by their columns. A text is a row with one cell."""
@@ -102,9 +104,11 @@ def _named_row(row: Row, columns: tuple[Column, ...]) -> Input:
 def _of_tensors(request: TappedRequest, signature: Signature) -> tuple[list[Input], list[Result], str]:
     if (names := names_of(signature)) is not None and names.columns:
         raise UsageError("a request has prepared tensors, from which its rows cannot be recovered", mend=_SEND)
-    parsed = parse_request(request.body, request.header_bytes, signature)
+    parsed = parse_request(request.body, request.header_bytes, with_lists(signature))
     kinds = kinds_of(picture_signature(signature) or signature)
     given = [one for one in parsed.inputs if one.spec.name not in kinds.optional] or parsed.inputs[:1]
+    if any(one.spec.name in kinds.lists and list_length(one.spec.name, one.shape) is not None for one in parsed.inputs):
+        return *_of_lists(request, given, signature), parsed.id or ""
     parts = [_rows(one, kinds.inputs.get(one.spec.name, "tensor"), request.body, signature) for one in given]
     inputs: list[Input] = parts[0]
     if len(parts) > 1:
@@ -116,6 +120,24 @@ def _of_tensors(request: TappedRequest, signature: Signature) -> tuple[list[Inpu
     labels = labels_in(dict(signature.notes))
     answers = _answers_by_row(result.value)
     return inputs, [read_answer(one, labels, may_have_boxes=is_picture) for one in answers], parsed.id or ""
+
+
+def _of_lists(
+    request: TappedRequest, given: Sequence[InputTensor], signature: Signature
+) -> tuple[list[Input], list[Result]]:
+    """Return the items of a request with lists, and their answers. A single value belongs to every item."""
+    answers = read_response(request.answer, request.answer_header_bytes, signature, may_have_boxes=False).value
+    kinds, rows = kinds_of(signature).inputs, [dict[str, Any]() for _ in answers]
+    for tensor in given:
+        name, elements = tensor.spec.name, all_elements(tensor, memoryview(request.body))
+        if kinds[name] in ("image", "file"):
+            pictures: list[Input] = [
+                Picture(read_base64(one, name) if isinstance(one, str) else one) for one in elements
+            ]
+            return pictures, [read_answer(one, may_have_boxes=True) for one in answers]
+        for row, value in zip(rows, cycle(read_value(kinds[name], one, name) for one in elements)):
+            row[name] = value
+    return [*rows], [read_answer(one, may_have_boxes=False) for one in answers]
 
 
 def _answers_by_row(value: Any) -> list[Any]:

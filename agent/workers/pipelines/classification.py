@@ -4,13 +4,13 @@ Source: huggingface/transformers ``pipelines/text_classification.py`` and ``pipe
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import numpy as np
 
-from agent.workers.pipelines.pipeline import check_choice, check_range, softmax
-from agent.workers.pipelines.texts import TextPipeline
+from agent.workers.pipelines.pipeline import check_choice, check_range, for_each, softmax
+from agent.workers.pipelines.texts import Prepared, TextPipeline
 from agent.workers.runtime.tensors import Array
 
 
@@ -38,7 +38,9 @@ def best_labels(logits: Array, settings: Mapping[str, Any], top_k: int | None, f
 class TextClassification(TextPipeline):
     """Classifies a text, or a pair of texts."""
 
-    def answer(
+    lists = ("text", "text_pair")
+
+    def prepare(
         self,
         text: str,
         *,
@@ -46,11 +48,18 @@ class TextClassification(TextPipeline):
         top_k: int | None = 1,
         function_to_apply: str = "",
         truncation: bool = False,
-    ) -> list[dict[str, Any]]:
-        """Return ``label`` and ``score`` of the best classes."""
+    ) -> Prepared:
+        """Answer with ``label`` and ``score`` of the best classes."""
         tokens = self.tokens(text, text_pair or None)
         if truncation:
             tokens = self.truncated(tokens, self.context)
         self.check_length(tokens, "send truncation=true to classify its beginning")
-        (logits,) = self.run(self.feeds(tokens))
-        return best_labels(logits[0], self.settings, top_k, function_to_apply)
+        return Prepared(
+            [self.feeds(tokens)], lambda found: best_labels(next(found)[0][0], self.settings, top_k, function_to_apply)
+        )
+
+    def answer_list(self, items: Iterable[dict[str, Any]]) -> list[Any]:
+        """Return the best classes of each text; without ``top_k`` the best class itself, as transformers does."""
+        items = [*for_each(dict, items)]
+        found = super().answer_list(items)
+        return [best if "top_k" in item else best[0] for item, best in zip(items, found, strict=True)]

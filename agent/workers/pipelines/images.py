@@ -58,6 +58,8 @@ def _resized(width: int, height: int, settings: Mapping[str, Any]) -> tuple[int,
 class ImageClassification(Pipeline):
     """Says what an image shows."""
 
+    lists = ("image",)
+
     def answer(self, image: Image.Image, *, top_k: int | None = 5, function_to_apply: str = "") -> list[dict[str, Any]]:
         """Return ``label`` and ``score`` of the best classes."""
         (logits,) = self.run({"pixel_values": pixel_values(image, self.settings)})
@@ -66,6 +68,8 @@ class ImageClassification(Pipeline):
 
 class ObjectDetection(Pipeline):
     """Says where in an image which objects are."""
+
+    lists = ("image",)
 
     def answer(self, image: Image.Image, *, threshold: float = 0.5) -> list[dict[str, Any]]:
         """Return ``score``, ``label`` and ``box`` of each object whose score is above the threshold."""

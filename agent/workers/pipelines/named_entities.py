@@ -3,13 +3,15 @@
 Source: huggingface/transformers ``pipelines/token_classification.py``.
 """
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
 import numpy as np
 
 from agent.workers.pipelines.pipeline import check_choice, check_range, softmax
-from agent.workers.pipelines.texts import TextPipeline, Token, windows
+from agent.workers.pipelines.text_batches import Outputs
+from agent.workers.pipelines.texts import Prepared, TextPipeline, Token, windows
 from agent.workers.runtime.tensors import Array
 
 STRATEGIES: Final = ("none", "simple", "first", "average", "max")
@@ -30,15 +32,15 @@ class _Scored:
 class NamedEntities(TextPipeline):
     """Labels the tokens of a text."""
 
-    def answer(
+    def prepare(
         self,
         text: str,
         *,
         aggregation_strategy: str = "none",
         ignore_labels: list[str] | None = None,
         stride: int | None = None,
-    ) -> list[Entity]:
-        """Return the entities. With ``stride``, a long text is read in parts that overlap by this many tokens."""
+    ) -> Prepared:
+        """Answer with the entities. ``stride``: a long text is read in parts that overlap by this many tokens."""
         strategy = aggregation_strategy.lower()
         check_choice("aggregation_strategy", strategy, STRATEGIES)
         parts = [tokens := self.tokens(text)]
@@ -49,16 +51,19 @@ class NamedEntities(TextPipeline):
             parts = windows(tokens, 0, self.context, stride)
         ignored = ["O"] if ignore_labels is None else ignore_labels
         label = "entity" if strategy == "none" else "entity_group"
-        found = [
-            entity
-            for window in parts
-            for entity in self._entities(self._scored(text, window), strategy)
-            if entity[label] not in ignored
-        ]
-        return _without_overlaps(found) if len(parts) > 1 else found
 
-    def _scored(self, text: str, window: list[Token]) -> list[_Scored]:
-        (logits,) = self.run(self.feeds(window))
+        def finish(outputs: Iterator[Outputs]) -> list[Entity]:
+            found = [
+                entity
+                for window, (logits,) in zip(parts, outputs, strict=True)
+                for entity in self._entities(self._scored(text, window, logits), strategy)
+                if entity[label] not in ignored
+            ]
+            return _without_overlaps(found) if len(parts) > 1 else found
+
+        return Prepared([*map(self.feeds, parts)], finish)
+
+    def _scored(self, text: str, window: list[Token], logits: Array) -> list[_Scored]:
         marks_subwords = getattr(self.tokenizer.model, "continuing_subword_prefix", None)
         found = []
         for index, (token, scores) in enumerate(zip(window, softmax(logits[0]), strict=True)):

@@ -3,7 +3,7 @@
 import json
 import threading
 from base64 import b64decode
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pkgutil import resolve_name
 from typing import Any, Final
 
@@ -11,6 +11,7 @@ import numpy as np
 
 from agent.foundation.errors import UsageError
 from agent.serving.pipeline_tasks import TASKS
+from agent.serving.python_function_signature import at_index
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.session import ModelSession, run_options
 from agent.workers.runtime.tensors import Array
@@ -42,11 +43,24 @@ class Pipeline:
     """
 
     answer: Callable[..., Any]
+    lists: tuple[str, ...] = ()
+    """The inputs for which a request may send a list."""
+    makes_batches = False
+    """Whether requests that wait at the same time share a run."""
 
     def __init__(self, notes: Mapping[str, str], sessions: list[ModelSession]) -> None:
         """``sessions``: of the model's graph, and of its decoder if it has one."""
         self.settings: dict[str, Any] = json.loads(notes[SETTINGS])
         self.sessions, self.request = sessions, Request()
+
+    @property
+    def declaration(self) -> Callable[..., Any]:
+        """The method whose parameters are the inputs of the model."""
+        return self.answer
+
+    def answer_list(self, items: Iterable[dict[str, Any]]) -> list[Any]:
+        """Return the answer for each set of arguments."""
+        return [*for_each(self.answer, items)]
 
     def run(self, feeds: dict[str, Array], graph: int = 0) -> list[Array]:
         """Return all outputs of a graph.
@@ -55,6 +69,9 @@ class Pipeline:
             UsageError, RunFailed, Terminated: as ``ModelSession.run``.
         """
         self.request.check()
+        return self._run(feeds, graph)
+
+    def _run(self, feeds: dict[str, Array], graph: int = 0) -> list[Array]:
         session = self.sessions[graph]
         names = [spec.name for spec in session.signature.outputs]
         return session.run_named(names, feeds, run_options())
@@ -79,6 +96,17 @@ def open_pipeline(model: bytes, notes: Mapping[str, str], open_graph: Callable[[
     except (LookupError, TypeError, ValueError) as error:
         why = f"{type(error).__name__}: {error}"
         raise LoadRefused("the file is not that of a pipeline", why=why) from None
+
+
+def for_each(call: Callable[..., Any], items: Iterable[dict[str, Any]]) -> Iterator[Any]:
+    """Call a function with each set of arguments. A ``UsageError`` says which item of the list has caused it."""
+    done = 0
+    try:
+        for item in items:
+            yield call(**item)
+            done += 1
+    except UsageError as error:
+        raise at_index(done, error) from None
 
 
 def softmax(scores: Array) -> Array:

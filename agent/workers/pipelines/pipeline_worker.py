@@ -82,7 +82,7 @@ class PipelineWorker:
             metadata=requests.signature.metadata().decode(),
             service_us=requests.service_us or sum(one.service_us for one in pipeline.sessions),
             passed_over=tuple(passed_over),
-            requests=min(self._settings.requests, threads + 1),
+            requests=self._settings.requests if pipeline.makes_batches else min(self._settings.requests, threads + 1),
         )
 
     def _handle(self, message: object, descriptors: list[int]) -> None:

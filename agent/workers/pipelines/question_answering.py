@@ -11,7 +11,8 @@ import numpy as np
 
 from agent.foundation.errors import UsageError
 from agent.workers.pipelines.pipeline import check_range, softmax
-from agent.workers.pipelines.texts import TextPipeline, Token, windows
+from agent.workers.pipelines.text_batches import Outputs
+from agent.workers.pipelines.texts import Prepared, TextPipeline, Token, windows
 from agent.workers.runtime.tensors import Array
 
 WINDOW_TOKENS, OVERLAP_TOKENS = 384, 128
@@ -23,7 +24,9 @@ ANSWERS_MAX: Final = 100
 class QuestionAnswering(TextPipeline):
     """Answers a question with words of its context."""
 
-    def answer(
+    lists = ("question", "context")
+
+    def prepare(
         self,
         question: str,
         context: str,
@@ -31,24 +34,29 @@ class QuestionAnswering(TextPipeline):
         top_k: int = 1,
         max_answer_len: int = 15,
         handle_impossible_answer: bool = False,
-    ) -> Any:
-        """Return ``answer``, ``score``, ``start`` and ``end``; a list of these if there are several."""
+    ) -> Prepared:
+        """Answer with ``answer``, ``score``, ``start`` and ``end``; a list of these if there are several."""
         check_range("top_k", top_k, 1, ANSWERS_MAX)
         check_range("max_answer_len", max_answer_len, 1, WINDOW_TOKENS)
-        answers: dict[str, dict[str, Any]] = {}
-        impossible = 1.0
-        for window in self.parts(question, context):
-            starts, ends = self._probabilities(window)
-            impossible = min(impossible, float(starts[0] * ends[0]))
-            # More than are wanted, since several may be widened to the same words.
-            for score, start, end in _spans(window, starts, ends, 2 * top_k + 10, max_answer_len):
-                new = {"score": 0.0, "start": start, "end": end, "answer": context[start:end]}
-                answers.setdefault(context[start:end].lower(), new)["score"] += score
-        found = [*answers.values()]
-        if handle_impossible_answer:
-            found.append({"score": impossible, "start": 0, "end": 0, "answer": ""})
-        found = sorted(found, key=lambda one: -one["score"])[:top_k]
-        return found[0] if len(found) == 1 else found
+        parts = self.parts(question, context)
+
+        def finish(outputs: Iterator[Outputs]) -> Any:
+            answers: dict[str, dict[str, Any]] = {}
+            impossible = 1.0
+            for window, logits in zip(parts, outputs, strict=True):
+                starts, ends = self._probabilities(window, logits)
+                impossible = min(impossible, float(starts[0] * ends[0]))
+                # More than are wanted, since several may be widened to the same words.
+                for score, start, end in _spans(window, starts, ends, 2 * top_k + 10, max_answer_len):
+                    new = {"score": 0.0, "start": start, "end": end, "answer": context[start:end]}
+                    answers.setdefault(context[start:end].lower(), new)["score"] += score
+            found = [*answers.values()]
+            if handle_impossible_answer:
+                found.append({"score": impossible, "start": 0, "end": 0, "answer": ""})
+            found = sorted(found, key=lambda one: -one["score"])[:top_k]
+            return found[0] if len(found) == 1 else found
+
+        return Prepared([*map(self.feeds, parts)], finish)
 
     def parts(self, question: str, context: str) -> list[list[Token]]:
         """Return the question with each part of the context.
@@ -66,13 +74,13 @@ class QuestionAnswering(TextPipeline):
             raise UsageError(f"the question has {asked} tokens, and the limit is {most}")
         return windows(tokens, 1, length, stride)
 
-    def _probabilities(self, window: list[Token]) -> list[Array]:
+    def _probabilities(self, window: list[Token], logits: Outputs) -> list[Array]:
         """Return for each token the probabilities that the answer begins there and that it ends there.
 
         The class token stands for "no answer".
         """
         is_possible = [one.text == 1 or one.id == self.settings["class_token"] for one in window]
-        return [softmax(np.where(is_possible, one[0], -10_000.0)) for one in self.run(self.feeds(window))]
+        return [softmax(np.where(is_possible, one[0], -10_000.0)) for one in logits]
 
 
 def _spans(

@@ -1,5 +1,6 @@
 """Answers the gateway's requests for a pipeline. Each connection has a thread, and all share the model."""
 
+import json
 import time
 import traceback
 from collections.abc import Generator, Mapping
@@ -7,14 +8,14 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from agent.foundation.errors import AtollError
-from agent.serving.python_function_signature import read_signature
-from agent.serving.request import RequestParser
+from agent.foundation.errors import AtollError, UsageError
+from agent.serving.python_function_signature import LISTS, list_length, read_signature, with_lists
+from agent.serving.request import InferRequest, RequestParser
 from agent.workers.pipelines.pipeline import Pipeline
 from agent.workers.python_models.function_model import FunctionModel
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
-from agent.workers.runtime.tensors import send_answer
+from agent.workers.runtime.tensors import all_elements, send_answer
 
 
 class PipelineRequests(FunctionModel):
@@ -22,8 +23,8 @@ class PipelineRequests(FunctionModel):
 
     def __init__(self, pipeline: Pipeline, name: str, version: str, site: str) -> None:
         """``site``: this site's name, for answers."""
-        declared = read_signature(pipeline.answer, name, version)
-        notes = (*declared.signature.notes, ("task", pipeline.settings["task"]))
+        declared = read_signature(pipeline.declaration, name, version)
+        notes = (*declared.signature.notes, ("task", pipeline.settings["task"]), (LISTS, json.dumps(pipeline.lists)))
         super().__init__(replace(declared, signature=replace(declared.signature, notes=notes)))
         self._pipeline, self._site = pipeline, site
 
@@ -31,9 +32,34 @@ class PipelineRequests(FunctionModel):
         """Yield the only answer."""
         yield self._pipeline.answer(**arguments)
 
+    def result(self, request: InferRequest, body: memoryview) -> Any:
+        """Return the answer, or a list of answers for lists; the other inputs hold for each item.
+
+        Raises:
+            UsageError: an input is wrong, or the lists differ in length.
+        """
+        lists = {
+            one.spec.name: all_elements(one, body)
+            for one in request.inputs
+            if one.spec.name in self._pipeline.lists and list_length(one.spec.name, one.shape) is not None
+        }
+        shared = {one.spec.name: self._argument(one, body) for one in request.inputs if one.spec.name not in lists}
+        if not lists:
+            return self._pipeline.answer(**shared)
+        if len({*map(len, lists.values())}) > 1:
+            raise UsageError(
+                "the lists differ in length",
+                why=", ".join(f"{name} has {len(one)}" for name, one in lists.items()),
+                mend="send equally many, or a single value that holds for all",
+            )
+        return self._pipeline.answer_list(  # decodes one image at a time
+            shared | {name: self._value(name, one) for name, one in zip(lists, row, strict=True)}
+            for row in zip(*lists.values(), strict=True)
+        )
+
     def serve(self, link: GatewayConnection) -> None:
         """Answer requests until the gateway closes its end."""
-        parser = RequestParser(self.signature)
+        parser = RequestParser(with_lists(self.signature))
         while (work := link.receive()) is not None:
             try:
                 self._answer(work, parser)
@@ -54,7 +80,7 @@ class PipelineRequests(FunctionModel):
         work.begin_run()  # decoding an image may end the process, too
         work.input_us = round((work.run_at - begun) * 1e6)
         try:
-            found = self._pipeline.answer(**self.arguments(request, body))
+            found = self.result(request, body)
         finally:
             work.mark_running(False)
         work.ended_at = time.monotonic()

@@ -4,16 +4,18 @@ Long texts are cut here: the truncation of ``tokenizers`` is a setting that all 
 lose the parts after the first.
 """
 
-from collections.abc import Mapping
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from functools import partial
+from itertools import islice
+from typing import Any, Final, NamedTuple
 
 import numpy as np
 from tokenizers import Tokenizer
 
 from agent.foundation.errors import UsageError
-from agent.workers.pipelines.pipeline import TOKENIZER, Pipeline
+from agent.workers.pipelines.pipeline import TOKENIZER, Pipeline, for_each
+from agent.workers.pipelines.text_batches import Feeds, Outputs, TextBatches, in_batches, run_packed, token_count
 from agent.workers.runtime.session import ModelSession
-from agent.workers.runtime.tensors import Array
 
 TEXT_CHARS_MAX: Final = 200_000
 """The most characters in a request. Tokenizing cannot be interrupted, and takes a fraction of a second for this many.
@@ -32,8 +34,19 @@ class Token(NamedTuple):
     """Its characters in its text."""
 
 
+class Prepared(NamedTuple):
+    """What the model has to read for one answer."""
+
+    texts: list[Feeds]
+    finish: Callable[[Iterator[Outputs]], Any]
+    """Takes the outputs of all these texts, and returns the answer."""
+
+
 class TextPipeline(Pipeline):
-    """A pipeline with a tokenizer."""
+    """A pipeline with a tokenizer. A task adds ``prepare`` instead of ``answer``, so that texts can share a run."""
+
+    prepare: Callable[..., Prepared]
+    lists: tuple[str, ...] = ("text",)
 
     def __init__(self, notes: Mapping[str, str], sessions: list[ModelSession]) -> None:
         super().__init__(notes, sessions)
@@ -42,6 +55,33 @@ class TextPipeline(Pipeline):
         self.tokenizer.no_truncation()
         self.context: int = self.settings["context"]
         """Most tokens that the model reads at once."""
+        packed = self.settings.get("packed")
+        self.makes_batches = packed in ("texts", "tokens")
+        self._batches = TextBatches(partial(run_packed, self._run, is_classifier=packed == "texts"))
+
+    @property
+    def declaration(self) -> Callable[..., Any]:
+        """The method whose parameters are the inputs of the model."""
+        return self.prepare
+
+    def answer(self, *given: Any, **named: Any) -> Any:
+        """Return the answer for the arguments of ``prepare``."""
+        texts, finish = self.prepare(*given, **named)
+        return finish(self.run_texts(texts))
+
+    def answer_list(self, items: Iterable[dict[str, Any]]) -> list[Any]:
+        """Return the answer for each set of arguments."""
+        found = []
+        for batch in in_batches(for_each(self.prepare, items), lambda one: token_count(*one.texts)):
+            outputs = self.run_texts(text for one in batch for text in one.texts)
+            found += [one.finish(islice(outputs, len(one.texts))) for one in batch]
+        return found
+
+    def run_texts(self, texts: Iterable[Feeds]) -> Iterator[Outputs]:
+        """Yield the outputs of each text; raises as ``run``."""
+        for batch in in_batches(texts, token_count):
+            self.request.check()
+            yield from self._batches.run(batch) if self.makes_batches else map(self.run, batch)
 
     def tokens(self, text: str, pair: str | None = None) -> list[Token]:
         """Return all tokens.
@@ -53,6 +93,7 @@ class TextPipeline(Pipeline):
             raise UsageError(
                 f"the text has {chars} characters, and the limit is {TEXT_CHARS_MAX}", mend="send it in parts"
             )
+        self.request.check()
         found = self.tokenizer.encode(text, pair)
         return [*map(Token, found.ids, found.type_ids, found.sequence_ids, found.word_ids, found.offsets)]
 
@@ -73,7 +114,7 @@ class TextPipeline(Pipeline):
             tokens = before + inside[first : first + count] + after
         return tokens
 
-    def feeds(self, tokens: list[Token]) -> dict[str, Array]:
+    def feeds(self, tokens: list[Token]) -> Feeds:
         """Return the inputs of the graph."""
         given = {"input_ids": [one.id for one in tokens], "token_type_ids": [one.type for one in tokens]}
         inputs = self.sessions[0].signature.inputs

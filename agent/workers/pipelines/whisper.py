@@ -124,6 +124,8 @@ class _Segment:
 class Whisper(Pipeline):
     """Transcribes a recording, or translates it into English."""
 
+    lists = ("audio",)
+
     def __init__(self, notes: Mapping[str, str], sessions: list[ModelSession]) -> None:
         super().__init__(notes, sessions)
         self._tokenizer = Tokenizer.from_str(notes[TOKENIZER])

@@ -5,7 +5,7 @@ Each label becomes a sentence, the hypothesis, and the model rates how likely th
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 import numpy as np
@@ -13,12 +13,12 @@ import numpy as np
 from agent.foundation.errors import UsageError
 from agent.serving.pipeline_tasks import ENTAILMENT
 from agent.workers.pipelines.pipeline import softmax
-from agent.workers.pipelines.texts import TextPipeline
+from agent.workers.pipelines.text_batches import Feeds, Outputs
+from agent.workers.pipelines.texts import Prepared, TextPipeline
 from agent.workers.runtime.session import ModelSession
-from agent.workers.runtime.tensors import Array
 
 LABELS_MAX: Final = 1000
-"""The model runs once for each label. Large sets of intents or topics have a few hundred."""
+"""The model reads the text once for each label. Large sets of intents or topics have a few hundred."""
 TEMPLATE_CHARS_MAX: Final = 10_000
 """A template is one sentence."""
 _TEMPLATE: Final = re.compile(r"(?:[^{}]|{{|}})*\{0?\}(?:[^{}]|{{|}})*")
@@ -34,7 +34,7 @@ class ZeroShotClassification(TextPipeline):
         self._classes = [0 if entailment else -1, entailment]
         """The places of contradiction and entailment among the model's outputs."""
 
-    def answer(
+    def prepare(
         self,
         text: str,
         candidate_labels: list[str] | str,
@@ -42,8 +42,8 @@ class ZeroShotClassification(TextPipeline):
         hypothesis_template: str = "This example is {}.",
         multi_label: bool = False,
         truncation: bool = False,
-    ) -> dict[str, Any]:
-        """Return the text as ``sequence``, and ``labels`` with their ``scores``, the best first."""
+    ) -> Prepared:
+        """Answer with the text as ``sequence``, and ``labels`` with their ``scores``, the best first."""
         labels = _checked_labels(candidate_labels)
         if not text:
             raise UsageError("the text is empty")
@@ -53,13 +53,17 @@ class ZeroShotClassification(TextPipeline):
                 why=f"given {hypothesis_template!r:.80}",
                 mend='send one like "This text is about {}.", and write other braces twice',
             )
-        logits = np.stack([self._logits(text, hypothesis_template.format(one), cuts=truncation) for one in labels])
-        scores = softmax(logits)[:, 1] if multi_label or len(labels) == 1 else softmax(logits[:, 1])
-        best = np.argsort(-scores, kind="stable")
-        return {"sequence": text, "labels": [labels[at] for at in best], "scores": scores[best].tolist()}
 
-    def _logits(self, text: str, hypothesis: str, *, cuts: bool) -> Array:
-        """Return the logits of contradiction and entailment. Only the text may be cut, never the hypothesis."""
+        def finish(outputs: Iterator[Outputs]) -> dict[str, Any]:
+            logits = np.stack([one[0, self._classes] for (one,) in outputs])
+            scores = softmax(logits)[:, 1] if multi_label or len(labels) == 1 else softmax(logits[:, 1])
+            best = np.argsort(-scores, kind="stable")
+            return {"sequence": text, "labels": [labels[at] for at in best], "scores": scores[best].tolist()}
+
+        return Prepared([self._pair(text, hypothesis_template.format(one), cuts=truncation) for one in labels], finish)
+
+    def _pair(self, text: str, hypothesis: str, *, cuts: bool) -> Feeds:
+        """Return the model's input for one label. Only the text may be cut, never the hypothesis."""
         tokens = self.tokens(text, hypothesis)
         places = [at for at, one in enumerate(tokens) if one.text == 0]
         if (excess := len(tokens) - self.context) >= max(len(places), 1):
@@ -72,8 +76,7 @@ class ZeroShotClassification(TextPipeline):
             first = places[-excess] if self.settings["truncation_side"] == "right" else places[0]
             del tokens[first : first + excess]
         self.check_length(tokens, "send truncation=true to classify its beginning")
-        logits: Array = self.run(self.feeds(tokens))[0][0, self._classes]
-        return logits
+        return self.feeds(tokens)
 
 
 def _checked_labels(given: object) -> list[str]:

@@ -156,6 +156,13 @@ def only_element(tensor: InputTensor, body: memoryview) -> memoryview | str:
     return element
 
 
+def all_elements(tensor: InputTensor, body: memoryview) -> Sequence[memoryview | str]:
+    """Return each element of a BYTES input, as ``only_element`` does."""
+    if tensor.data is not None:
+        return [*map(str, array_of(tensor, body).flat)]
+    return elements_of(body[tensor.start : tensor.start + tensor.size], tensor)
+
+
 def send_answer(
     work: Work,
     request: InferRequest,

@@ -93,6 +93,8 @@ def test_speech_is_transcribed_as_by_transformers(site: Daemon, hears: Any) -> N
     speech = SPEECH.read_bytes()
     assert "front" in (wanted := hears(speech))["text"].lower()
     assert ask(site, "whisper", audio=speech) == wanted
+    url, parts = f"http://{site.http}/v2/models/whisper/ask", [("audio", recording(np.zeros(RATE))), ("audio", speech)]
+    assert httpx.post(url, files=parts, timeout=600, trust_env=False).json() == [{"text": ""}, wanted]
     if PROVES:
         prompt = transformers.AutoTokenizer.from_pretrained(WHISPER).get_prompt_ids("FRONT LEFT!", "pt")
         assert ask(site, "whisper", audio=speech, prompt="FRONT LEFT!") == hears(speech, prompt_ids=prompt)
@@ -275,6 +277,36 @@ def test_a_real_model_answers_as_its_pipeline(site: Daemon, task: str, model: st
         field = {"image": given.read_bytes()} if isinstance(given, Path) else {"text": given}
         for more in ({}, options):
             assert ask(site, name, **field, **more) == like(theirs(str(given), **more))
+
+
+@pytest.mark.prove
+def test_int8_answers_alike_alone_in_lists_from_many_clients_and_at_a_released_site(site: Daemon) -> None:
+    model, texts = "distilbert/distilbert-base-uncased-finetuned-sst-2-english", [TEXT[at:] for at in range(0, 80, 4)]
+    old = admit(site, "former", extra=f'[discovery]\nseeds = ["{site.host}:7411"]\n')
+    old.program = released_program(old.folder / "released", "e815cd27")
+    path = "/v2/models/rounded/ask"
+    with running(old), httpx.Client(timeout=600, trust_env=False) as client:
+        old.start().wait_ready(120)
+        wait_for(lambda: "former" in site.cli("members").stdout, 120, "it has joined", (site, old))
+        push(site, model, "rounded", "--precision", "int8", "--sites", "new,former")
+
+        def own_answer() -> Any:
+            answer = post(old, "rounded", text=TEXT)
+            return answer.headers.get("Atoll-Served-By") == "former" and answer.json()
+
+        released = wait_for(own_answer, 120, "it answers itself", (site, old))
+        assert client.post(f"http://{old.http}{path}", json=[TEXT]).status_code == 400
+    alone = [ask(site, "rounded", text=one)[0] for one in texts]
+    assert released == alone[:1]
+    assert httpx.post(f"http://{site.http}{path}", json=texts, timeout=600, trust_env=False).json() == alone
+    tensor = {"name": "text", "datatype": "BYTES", "shape": [len(texts)], "data": texts}
+    url = f"http://{site.http}/v2/models/rounded/infer"
+    (output,) = httpx.post(url, json={"inputs": [tensor]}, timeout=600, trust_env=False).json()["outputs"]
+    assert json.loads(output["data"][0]) == alone
+    with ThreadPoolExecutor(8) as threads:
+        assert [*threads.map(lambda one: ask(site, "rounded", text=one)[0], texts)] == alone
+    wanted = transformers.pipeline("text-classification", model)(texts)
+    assert alone == [one | {"score": pytest.approx(one["score"], abs=0.05)} for one in wanted]
 
 
 @pytest.mark.timeout(3600)  # the model has 400 million weights

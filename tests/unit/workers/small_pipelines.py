@@ -8,14 +8,20 @@ import warnings
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 import torch
 import transformers
 from PIL import Image
 from sklearn.datasets import load_sample_image
 
+from agent.serving.model_signature import signature_of_metadata
+from agent.serving.plain_input_conversion import infer_request
+from agent.serving.python_function_signature import with_lists
+from agent.serving.request import parse_request
 from agent.workers.pipelines.export.conversion import compare, convert, load_converted
 from agent.workers.pipelines.pipeline import Pipeline
+from agent.workers.pipelines.request_loop import PipelineRequests
 
 CONTEXT = 48
 WORDS = ("the", "truck", "brings", "parcel", "##s", "to", "who", "on", "thursday", ".", "?", ",")
@@ -36,7 +42,7 @@ def labels(*names: str) -> dict[str, Any]:
 def text_folder(path: Path, architecture: str, **settings: Any) -> Path:
     """Save a BERT with WordPiece, or a RoBERTa with byte-level BPE."""
     letters = string.ascii_lowercase
-    if architecture.startswith("Bert"):
+    if architecture.startswith(("Bert", "DistilBert", "Electra", "Albert")):
         tokens = ("[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *WORDS, *letters, *(f"##{one}" for one in letters))
         tokenizer = transformers.BertTokenizer(
             vocab={one: at for at, one in enumerate(dict.fromkeys(tokens))}, model_max_length=CONTEXT
@@ -52,7 +58,7 @@ def text_folder(path: Path, architecture: str, **settings: Any) -> Path:
         tokenizer = transformers.RobertaTokenizer.from_pretrained(path, model_max_length=CONTEXT)
         positions = CONTEXT + 2
     tokenizer.save_pretrained(path)
-    return _saved(path, architecture, vocab_size=len(tokenizer), max_position_embeddings=positions, **SIZES, **settings)
+    return _saved(path, architecture, vocab_size=len(tokenizer), max_position_embeddings=positions, **SIZES | settings)
 
 
 def image_folder(path: Path, architecture: str, processor: Any, **settings: Any) -> Path:
@@ -79,6 +85,14 @@ def converted(task: str, folder: Path) -> Pipeline:
     pipeline = load_converted(target)
     assert compare(original, pipeline).startswith("compared with transformers: the same")
     return pipeline
+
+
+def asked(pipeline: Pipeline, **request: Any) -> Any:
+    """Answer the body that httpx makes of these arguments, converted as the gateway converts it for ``ask``."""
+    model, sent = PipelineRequests(pipeline, "m", "1", "site"), httpx.Request("POST", "/", **request)
+    signature = signature_of_metadata(model.signature.metadata().decode())
+    body, json_bytes = infer_request(sent.read(), sent.headers["Content-Type"], signature)
+    return model.result(parse_request(body, json_bytes, with_lists(model.signature)), memoryview(body))
 
 
 def photograph(name: str = "china.jpg") -> Image.Image:

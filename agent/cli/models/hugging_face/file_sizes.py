@@ -74,7 +74,7 @@ class SizeCheck:
         config = config_if_any(root)
         stored = _bits_in(config.get("dtype") or config.get("torch_dtype")) or BITS_MAX
         is_rounded = not encoder_task(root) and not pipeline_task(root)
-        least = length * (self._bits if is_rounded else BITS_MAX) // stored
+        least = length * (self._bits if is_rounded or self.precision else BITS_MAX) // stored
         if least > BLOB_BYTES_MAX:
             raise UsageError(
                 f"{root} is too large",

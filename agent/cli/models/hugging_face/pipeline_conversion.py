@@ -64,7 +64,7 @@ def _lacking(config: dict[str, Any], name: str) -> str:
 
 @contextlib.contextmanager
 def converted_pipeline(
-    path: Path, task: str, report: Callable[[str], None] | None = None
+    path: Path, task: str, report: Callable[[str], None] | None = None, precision: str | None = None
 ) -> Iterator[tuple[ModelFile, ...]]:
     """Convert the folder, and open the files to publish.
 
@@ -73,6 +73,12 @@ def converted_pipeline(
     Raises:
         UsageError: the packages for that are missing, or sites would not answer as transformers does; says why.
     """
+    if precision not in (None, "int8", "fp32"):
+        raise UsageError(
+            f"--precision {precision} is only for models that generate text",
+            why=f"{path} is one for {task}",
+            mend="give int8, or leave it out to keep fp32",
+        )
     if not checked_weights(path):
         raise UsageError(
             f"{path} cannot be converted",
@@ -96,12 +102,14 @@ def converted_pipeline(
     if sys.stderr.isatty():
         print(f"atoll: converting the model for {task}, which takes about a minute", file=sys.stderr)
     with tempfile.TemporaryDirectory(prefix="atoll-") as made:
-        done = run_converter(EXPORTER, task, path, "compare" if report else "", folder=made)
+        done = run_converter(EXPORTER, task, path, "compare" if report else "", precision or "fp32", folder=made)
         if done.failure:
             raise UsageError(
                 f"{path} cannot be converted for {task}",
                 why=clean(done.reason),
-                mend="export it to ONNX yourself, and prepare its input in a Python model",
+                mend=""
+                if "--precision" in done.reason
+                else "export it to ONNX yourself, and prepare its input in a Python model",
             )
         if report is not None:
             report(clean(done.text))

@@ -6,16 +6,19 @@ It reads only safetensors, and runs no code from the model's folder.
 import json
 import mmap
 import sys
-from base64 import b64encode
+import tempfile
+from base64 import b64decode, b64encode
 from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any, Final
 
 import numpy as np
+import onnx
 import onnx_ir
 
 from agent.serving.onnx.metadata_props import encoded_notes, read_notes
 from agent.serving.pipeline_tasks import TASKS
+from agent.workers.pipelines.export.int8 import round_graph
 from agent.workers.pipelines.export.original import Original, Unsupported
 from agent.workers.pipelines.pipeline import DECODER, SETTINGS, TOKENIZER, Pipeline, open_pipeline
 from agent.workers.runtime.session import ModelSession
@@ -27,6 +30,10 @@ ERROR_MAX: Final = 2e-3
 """Largest allowed difference, relative to the largest number. Sums in another order make up to 4e-4 in DETR's scores,
 and one level of a pixel makes 4e-3 or more.
 """
+ROUNDED_ERROR_MAX: Final = 0.25
+"""Largest allowed root mean square of the differences with 8 bits, relative to the spread of an input's scores. BERT,
+ResNet and Whisper have less than 0.1, and unrelated scores have more than 1.
+"""
 
 
 def convert(task: str, source: Path, target: Path) -> Original:
@@ -36,7 +43,24 @@ def convert(task: str, source: Path, target: Path) -> Original:
         Unsupported: sites would answer differently. transformers and PyTorch raise many other kinds.
     """
     original: Original = resolve_name(f"{__package__}.{TASKS[task].original}")(task, source)
-    graphs = original.graphs()
+    notes = {SETTINGS: json.dumps({"task": task, **original.settings}), TOKENIZER: original.tokenizer}
+    _write(original.graphs(), notes, target)
+    return original
+
+
+def round_converted(source: Path, target: Path) -> None:
+    """Write the files of ``convert`` into another folder, with weights of 8 bits."""
+    notes = dict(read_notes(model := (source / GRAPH).read_bytes()))
+    stored = [model, b64decode(notes[DECODER])] if DECODER in notes else [model]
+    graphs = [onnx_ir.from_proto(onnx.load_model_from_string(one)) for one in stored]
+    for one in graphs:
+        one.metadata_props.clear()
+        onnx_ir.external_data.set_base_dir(one.graph, source)
+        round_graph(one)
+    _write(graphs, notes, target)
+
+
+def _write(graphs: list[Any], notes: dict[str, str], target: Path) -> None:
     values: list[Any] = [
         value
         for one in graphs
@@ -48,11 +72,9 @@ def convert(task: str, source: Path, target: Path) -> Original:
     for value, tensor in zip(values, stored, strict=True):
         value.const_value = tensor
     first, *others = (onnx_ir.to_proto(one).SerializeToString() for one in graphs)
-    notes = {SETTINGS: json.dumps({"task": task, **original.settings}), TOKENIZER: original.tokenizer}
     if others:
         notes[DECODER] = b64encode(others[0]).decode()
     (target / GRAPH).write_bytes(first + encoded_notes(notes))
-    return original
 
 
 def load_converted(folder: Path) -> Pipeline:
@@ -84,10 +106,38 @@ def compare(original: Original, pipeline: Pipeline) -> str:
     return f"compared with transformers: the same {inputs}, and scores that differ by {errors['scores']:.4%}"
 
 
-def run(task: str, source: str, compares: str) -> str:
-    """Convert into the working folder, for ``confined_converter``; return the result of the comparison, if any."""
+def compare_rounded(original: Original, pipeline: Pipeline) -> str:
+    """Return a sentence that says how much the model with 8 bits differs from the original.
+
+    Raises:
+        Unsupported: too much.
+    """
+    errors, same = [], list[bool]()
+    for what, ours, theirs in original.pairs(pipeline):
+        found, wanted = np.asarray(ours), np.asarray(theirs)
+        errors.append(np.sqrt(np.mean((found - wanted) ** 2)) / max(1, wanted.std()))
+        if what == "scores":
+            same.extend((found.argmax(-1) == wanted.argmax(-1)).flat)
+    told = f"scores differ by up to {np.max(errors):.1%} of their spread"
+    if not np.max(errors) <= ROUNDED_ERROR_MAX:  # NaN fails too
+        raise Unsupported(f"with int8, its {told}, and the limit is {ROUNDED_ERROR_MAX:.0%}; leave out --precision")
+    return f"with int8: the same best choice at {sum(same)} of {len(same)} places, and {told}"
+
+
+def run(task: str, source: str, compares: str, precision: str) -> str:
+    """Convert into the working folder, for ``confined_converter``; return the result of the comparison, if any.
+
+    The model is also compared before it is rounded, because the error of rounding would hide a wrong export.
+    """
+    target = Path.cwd()
     try:
-        original = convert(task, Path(source), Path.cwd())
-        return compare(original, load_converted(Path.cwd())) if compares else ""
+        with tempfile.TemporaryDirectory(dir=target) as scratch:
+            exact = Path(scratch) if precision == "int8" else target
+            original = convert(task, Path(source), exact)
+            told = compare(original, load_converted(exact)) if compares else ""
+            if exact == target:
+                return told
+            round_converted(exact, target)
+        return f"{told}; {compare_rounded(original, load_converted(target))}" if compares else ""
     except Unsupported as error:
         sys.exit(str(error))

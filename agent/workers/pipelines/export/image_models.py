@@ -125,7 +125,7 @@ class ImageModel(Original):
             with torch.inference_mode():
                 wanted = self._model(**given)
             for name, found in zip(self._outputs, pipeline.run({"pixel_values": values}), strict=True):
-                yield "scores", found, wanted[name]
+                yield "scores" if name == "logits" else "boxes", found, wanted[name]
 
 
 def _picture(width: int, height: int) -> Image.Image:

@@ -19,11 +19,19 @@ from agent.workers.pipelines.export.original import (
     load_model,
     traced,
 )
+from agent.workers.pipelines.export.packed_texts import can_pack, packed_graph
 from agent.workers.pipelines.texts import TextPipeline
 
 TRIED_TOKENS_MAX: Final = 512
 """Of the long text in the comparison."""
 _TEXT: Final = "Zoë's  truck brings 12 PARCELS to São Paulo,\nand 東京 🙂 (unbelievably) on Thursday. "
+_SENTENCES: Final = (
+    "Maria Silva of Siemens thanked the night shift in Lisbon for their excellent work.",
+    "The pump broke again, and nobody answers the phone.",
+    "When does the pharmacy open on Sunday?",
+    "Prices rose by three percent after the Bank of England met in March.",
+    "I would gladly order here again!",
+)
 
 
 class TextModel(Original):
@@ -56,6 +64,9 @@ class TextModel(Original):
             "class_token": tokenizer.cls_token_id,
             **label_settings(self._model.config),
         }
+        if can_pack(self._model.config):
+            is_classifier = "ForSequenceClassification" in TASKS[task].architectures
+            self.settings["packed"] = "texts" if is_classifier else "tokens"  # what the outputs are for
 
     def _context(self) -> int:
         positions = getattr(self._model.config, "max_position_embeddings", None) or 0
@@ -70,22 +81,25 @@ class TextModel(Original):
         return int(min(limits))
 
     def graphs(self) -> list[Any]:
-        """Export it for one text of any length, which needs no mask."""
+        """Export it for one row of any length, which needs no mask."""
         given = self._tokenizer(_TEXT, truncation=True, max_length=16, return_tensors="pt")
         inputs = {name: given[name] for name in self._inputs}
+        if packed := self.settings.get("packed"):
+            return [packed_graph(self._model, inputs, self._outputs, is_classifier=packed == "texts")]
         module = NamedOutputs(self._model, self._inputs, self._outputs)
         return [traced(module, inputs, self._outputs, {name: {1: "tokens"} for name in inputs})]
 
     def pairs(self, pipeline: TextPipeline) -> Iterator[Pair]:
-        """Compare a word, a pair with a special token, and a text as long as the model takes."""
+        """Compare a word, a pair with a special token, sentences and a text as long as the model takes, as a list."""
         length = min(pipeline.context, TRIED_TOKENS_MAX)
         special = self._tokenizer.unk_token or ""
-        for texts in (("Yes",), (f"Who {special}?", _TEXT), (_TEXT * (length // 10),)):
+        tried = [("Yes",), (f"Who {special}?", _TEXT), *((one,) for one in _SENTENCES), (_TEXT * (length // 10),)]
+        inputs = [pipeline.feeds(pipeline.truncated(pipeline.tokens(*texts), length)) for texts in tried]
+        for texts, feeds, outputs in zip(tried, inputs, pipeline.run_texts(inputs), strict=True):
             given = self._tokenizer(*texts, truncation=True, max_length=length, return_tensors="pt")
-            feeds = pipeline.feeds(pipeline.truncated(pipeline.tokens(*texts), length))
             for name in self._inputs:
                 yield "token ids", feeds[name], given[name]
             with torch.inference_mode():
                 wanted = self._model(**given)
-            for name, found in zip(self._outputs, pipeline.run(feeds), strict=True):
+            for name, found in zip(self._outputs, outputs, strict=True):
                 yield "scores", found, wanted[name]

@@ -11,7 +11,7 @@ from agent.foundation.errors import UsageError
 from agent.workers.pipelines.classification import best_labels
 from agent.workers.pipelines.export.original import label_settings
 from agent.workers.pipelines.texts import TEXT_CHARS_MAX
-from tests.unit.workers.small_pipelines import CONTEXT, TEXT, converted, labels, like, text_folder
+from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, converted, labels, like, text_folder
 
 pytestmark = pytest.mark.slow
 
@@ -30,6 +30,37 @@ def both(tmp_path_factory: pytest.TempPathFactory) -> tuple[Any, Any]:
 def test_a_text_is_classified_as_by_transformers(both: Any, text: str, options: dict) -> None:
     ours, theirs = both
     assert ours.answer(text, **options) == like(theirs(text, **options))
+
+
+@pytest.mark.parametrize("options", [{}, {"top_k": 1}, {"top_k": None}])
+@pytest.mark.parametrize("texts", [[TEXT], [TEXT[:at] for at in range(50)]])
+def test_a_list_is_classified_as_by_transformers(both: Any, texts: list[str], options: dict) -> None:
+    ours, theirs = both
+    assert asked(ours, json={"text": texts, **options}) == like(theirs(texts, **options))
+
+
+def test_repeated_fields_are_a_list_and_a_single_value_holds_for_each_item(both: Any) -> None:
+    ours, theirs = both
+    wanted = like(theirs([{"text": "Who?", "text_pair": one} for one in (TEXT, "to")]))
+    assert asked(ours, data={"text": "Who?", "text_pair": [TEXT, "to"]}) == wanted
+    assert asked(ours, json={"text": ["Who?"] * 2, "text_pair": [TEXT, "to"]}) == wanted
+    assert asked(ours, data={"text": '["a", "b"]'}) == like(theirs('["a", "b"]'))
+    assert asked(ours, json=[]) == []
+
+
+@pytest.mark.parametrize(
+    ("given", "told"),
+    [
+        ({"text": ["a", "b", TEXT * 9]}, "^at index 2 of the list: the text has .* send truncation=true"),
+        ({"text": ["a", ["b"]]}, "^at index 1 of the list: text: expected a text in UTF-8, given a list"),
+        ({"text": ["a"], "text_pair": ["b", "c"]}, "text has 1, text_pair has 2"),
+        ({"text": ["a"] * 1001}, "the limit is 1000"),
+        ({"text": "a", "function_to_apply": ["none"]}, "expected a text in UTF-8, given a list"),
+    ],
+)
+def test_a_wrong_list_is_refused(both: Any, given: dict, told: str) -> None:
+    with pytest.raises(UsageError, match=told):
+        asked(both[0], json=given)
 
 
 @pytest.mark.parametrize(("first", "second"), [(1, 1), (9, 0), (30, 1), (1, 30), (20, 30), (30, 20)])

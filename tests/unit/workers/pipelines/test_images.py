@@ -5,6 +5,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+import sklearn.datasets
 import transformers
 from PIL import Image
 
@@ -13,7 +14,7 @@ from agent.workers.pipelines.export.image_models import PROCESSORS, image_settin
 from agent.workers.pipelines.export.original import Unsupported
 from agent.workers.pipelines.images import pixel_values
 from tests.effort import only_first
-from tests.unit.workers.small_pipelines import SIZES, converted, image_folder, labels, like, photograph
+from tests.unit.workers.small_pipelines import SIZES, asked, converted, image_folder, labels, like, photograph
 
 pytestmark = pytest.mark.slow
 
@@ -100,6 +101,11 @@ def test_an_image_is_classified_as_by_transformers(tmp_path: Path) -> None:
     for mode, options in (("RGB", {}), ("P", {"top_k": 99}), ("LA", {"function_to_apply": "none"})):
         image = photograph().convert(mode)
         assert ours.answer(image, **options) == like(theirs(image, **options))
+    paths = sorted(Path(sklearn.datasets.__file__).with_name("images").glob("*.jpg"))
+    files = [("image", one.read_bytes()) for one in paths]
+    assert asked(ours, files=files) == like(theirs([*map(str, paths)]))
+    with pytest.raises(UsageError, match="at index 2 of the list: input 'image' is not an image"):
+        asked(ours, files=[*files, ("image", files[0][1][:50])])
 
 
 @pytest.mark.parametrize("name", only_first(1, [*DETECTORS][:2]))

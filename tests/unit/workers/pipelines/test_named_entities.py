@@ -7,7 +7,7 @@ import transformers
 
 from agent.foundation.errors import UsageError
 from agent.workers.pipelines.named_entities import STRATEGIES
-from tests.unit.workers.small_pipelines import TEXT, converted, labels, like, text_folder
+from tests.unit.workers.small_pipelines import TEXT, asked, converted, labels, like, text_folder
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Tokenizer does not support real words")]
 
@@ -46,3 +46,9 @@ def test_a_long_text_does_not_lose_its_end_silently(both: Any) -> None:
     with pytest.raises(UsageError, match="stride is not from 0 to 24"):
         both[0].answer(TEXT * 7, stride=47)
     assert both[0].answer("", aggregation_strategy="first") == []
+
+
+def test_a_list_gets_the_entities_of_transformers(both: Any) -> None:
+    ours, theirs = both
+    texts, options = [TEXT, f"{TEXT} " * 20, "to Zoe"], {"aggregation_strategy": "simple", "stride": 9}
+    assert asked(ours, json={"text": texts, **options}) == like(theirs(texts, **options))

@@ -14,7 +14,7 @@ from transformers.pipelines.document_question_answering import select_starts_end
 
 from agent.foundation.errors import UsageError
 from agent.workers.pipelines.question_answering import ANSWERS_MAX
-from tests.unit.workers.small_pipelines import CONTEXT, TEXT, converted, like, text_folder
+from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, converted, like, text_folder
 
 pytestmark = pytest.mark.slow
 
@@ -78,3 +78,9 @@ def test_what_cannot_be_answered_is_refused(ours: Any, question: str, context: s
 def test_more_answers_than_the_limit_are_refused(ours: Any) -> None:
     with pytest.raises(UsageError, match="top_k"):
         ours.answer(TEXT, CONTEXT, top_k=ANSWERS_MAX + 1)
+
+
+def test_several_questions_share_a_context(ours: Any) -> None:
+    questions, context = ["Who?", "The truck?"], f"{TEXT} " * 4
+    wanted = [ours.answer(one, context) for one in questions]
+    assert asked(ours, json={"question": questions, "context": context}) == wanted

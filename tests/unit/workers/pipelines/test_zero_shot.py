@@ -10,7 +10,7 @@ from agent.foundation.errors import UsageError
 from agent.workers.pipelines.pipeline import SETTINGS, TOKENIZER
 from agent.workers.pipelines.zero_shot import LABELS_MAX, ZeroShotClassification
 from agent.workers.runtime.exceptions import Terminated
-from tests.unit.workers.small_pipelines import CONTEXT, TEXT, converted, labels, like, text_folder
+from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, converted, labels, like, text_folder
 
 pytestmark = pytest.mark.slow
 
@@ -89,3 +89,9 @@ def test_many_labels_are_given_up_when_nobody_waits(both: Any) -> None:
     ours.request.check = check
     with pytest.raises(Terminated):
         ours.answer(TEXT, ["truck"] * LABELS_MAX)
+
+
+def test_a_list_is_rated_as_by_transformers(both: Any) -> None:
+    ours, theirs = both
+    texts = [TEXT[at:] for at in range(0, 40, 5)]
+    assert asked(ours, json={"text": texts, "candidate_labels": LABELS}) == like(theirs(texts, LABELS))

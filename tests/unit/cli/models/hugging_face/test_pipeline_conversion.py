@@ -50,6 +50,11 @@ def test_missing_weights_and_packages_are_named(tmp_path: Path, monkeypatch: pyt
         converted_pipeline(path, "image-classification").__enter__()
 
 
+def test_a_task_takes_no_precision_but_int8_and_fp32(tmp_path: Path) -> None:
+    with pytest.raises(UsageError, match=r"--precision int4 is only for .* give int8"):
+        converted_pipeline(tmp_path, "image-classification", None, "int4").__enter__()
+
+
 def classifier(path: Path, labels: object) -> Path:
     config = {"architectures": ["BartForSequenceClassification"], "num_labels": 2, "id2label": labels}
     (path / "config.json").write_text(json.dumps(config))

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import transformers
 
-from agent.workers.pipelines.export.conversion import compare, convert
+from agent.workers.pipelines.export.conversion import compare, compare_rounded, convert
 from agent.workers.pipelines.export.original import Unsupported
 from agent.workers.pipelines.export.text_models import TextModel
 from agent.workers.pipelines.export.whisper_model import generation_settings
@@ -48,6 +48,13 @@ def test_a_tokenizer_that_does_more_than_its_file_is_refused(tmp_path: Path) -> 
     file.write_text(json.dumps(json.loads(file.read_text()) | {"split_special_tokens": True}))
     with pytest.raises(Unsupported, match="other token ids than transformers"):
         converted("text-classification", tmp_path)
+
+
+@pytest.mark.parametrize("found", [[1.0, 3.0], [1.0, np.nan]])
+def test_a_model_that_loses_too_much_with_int8_is_refused(found: list[float]) -> None:
+    original = SimpleNamespace(pairs=lambda _: [("scores", [0.0], [0.0]), ("scores", found, [1.0, 2.0])])
+    with pytest.raises(Unsupported, match="leave out --precision"):
+        compare_rounded(original, None)
 
 
 @pytest.mark.parametrize("found", [[1.0, 2.01], [1.0, np.nan], [1.0]])

@@ -1,0 +1,121 @@
+"""Rounds the weights of an exported graph to 8 bits.
+
+Matrices are multiplied as integers, for which their input is rounded at each run. ONNX Runtime's own dynamic
+quantization takes one scale for the whole input, so an answer would depend on the other texts of its batch. Here each
+token has its own scale, which is also more accurate (Yao et al. 2022, "ZeroQuant"). A few of a token's features are so
+large that its scale would erase the others, so both factors are first rotated, which spreads them out and keeps the
+product (Ashkboos et al. 2024, "QuaRot").
+
+Embeddings and convolutions are only stored with 8 bits, and computed with 32.
+"""
+
+import math
+from typing import Any, Final
+
+import numpy as np
+import onnx_ir
+from onnx_ir.passes.common import NameFixPass, RemoveUnusedNodesPass
+
+from agent.workers.runtime.tensors import Array
+
+WEIGHTS_MIN: Final = 1 << 15
+"""Smaller tensors, such as a classifier's last matrix, take little time and count much."""
+STEPS, ZERO = 127, 128
+"""Levels are unsigned: with signed ones, sums overflow on processors without VNNI."""
+ROTATED: Final = 32
+"""Features that are rotated together. The rotation takes as long as this many further outputs in float32."""
+_SCALE_MIN: Final = np.float32(1e-20)
+"""Keeps a row of zeros from being divided by zero."""
+
+
+def round_graph(model: Any) -> None:
+    """Replace the large weights of an ``onnx_ir`` model."""
+    rewriter = _Rewriter(model.graph)
+    for node in [*model.graph]:
+        if (matrix := _matrix(node)) is not None:
+            rewriter.multiply_as_integers(node, matrix)
+        elif node.op_type in ("Gather", "Conv"):
+            rewriter.store_as_integers(node, int(node.op_type == "Conv"))
+    model.opset_imports["com.microsoft"] = 1
+    NameFixPass()(RemoveUnusedNodesPass()(model).model)
+
+
+def _weights(value: Any) -> Array | None:
+    """Return the numbers of a value if they are constant and worth rounding."""
+    source = value.producer()
+    if source is not None and source.op_type == "Transpose" and (found := _weights(source.inputs[0])) is not None:
+        return found.transpose(source.attributes.get_ints("perm"))
+    tensor = value.const_value
+    if tensor is None or tensor.dtype != onnx_ir.DataType.FLOAT or tensor.size < WEIGHTS_MIN or len(tensor.shape) <= 1:
+        return None
+    return np.asarray(tensor.numpy())
+
+
+def _matrix(node: Any) -> Array | None:
+    """Return the weights of a linear layer, with a row for each output."""
+    if node.op_type not in ("MatMul", "Gemm") or (found := _weights(node.inputs[1])) is None or found.shape[2:]:
+        return None
+    given = node.attributes
+    if (given.get_float("alpha", 1), given.get_float("beta", 1), given.get_int("transA", 0)) != (1, 1, 0):
+        return None
+    return found if given.get_int("transB", 0) else found.T
+
+
+def _rounded(weights: Array) -> tuple[Array, Array]:
+    """Return signed levels, and a scale for each index of the first dimension."""
+    scales = np.maximum(np.abs(weights).max(tuple(range(1, weights.ndim)), keepdims=True) / STEPS, _SCALE_MIN)
+    return np.rint(weights / scales), scales
+
+
+def _hadamard(size: int) -> Array:
+    """Return an orthogonal matrix whose numbers are all equally large; ``size`` is a power of two."""
+    found = np.ones((1, 1))
+    while len(found) < size:
+        found = np.block([[found, found], [found, -found]]) / math.sqrt(2)
+    return found.astype(np.float32)
+
+
+class _Rewriter:
+    """Adds nodes before the one that they replace."""
+
+    def __init__(self, graph: Any) -> None:
+        self._graph = graph
+        self._inputs: dict[Any, tuple[Any, Any]] = {}
+        """Levels and scales of each rounded input; queries, keys and values share one."""
+
+    def multiply_as_integers(self, node: Any, matrix: Array) -> None:
+        given, one, zero = node.inputs[0], np.float32(1), np.uint8(ZERO)
+        rotation = _hadamard(size := math.gcd(matrix.shape[1], ROTATED))
+        matrix = (matrix.reshape(-1, size) @ rotation).reshape(matrix.shape)
+        if given not in self._inputs:
+            blocks = self._add(node, "MatMul", self._add(node, "Reshape", given, np.array([-1, size])), rotation)
+            rotated = self._add(node, "Reshape", blocks, self._add(node, "Shape", given))
+            largest = self._add(node, "ReduceMax", self._add(node, "Abs", rotated), np.array([-1]))
+            scale = self._add(node, "Max", self._add(node, "Div", largest, np.float32(STEPS)), _SCALE_MIN)
+            steps = self._add(node, "Div", rotated, scale)
+            self._inputs[given] = self._add(node, "QuantizeLinear", steps, one, zero), scale
+        (rows, scale), (levels, scales) = self._inputs[given], _rounded(matrix)
+        factors = rows, (levels.T + ZERO).astype(np.uint8, order="C"), one, scales.ravel(), zero, zero
+        found = self._add(node, "Mul", self._add(node, "MatMulIntegerToFloat", *factors, domain="com.microsoft"), scale)
+        for bias in filter(None, node.inputs[2:]):
+            found = self._add(node, "Add", found, bias)
+        onnx_ir.convenience.replace_nodes_and_values(self._graph, node, [node], [], node.outputs, [found])
+
+    def store_as_integers(self, node: Any, at: int) -> None:
+        """ONNX Runtime computes the floats once, when it loads the model."""
+        if (weights := _weights(node.inputs[at])) is not None:
+            levels, scales = _rounded(weights)
+            floats = self._add(node, "Cast", levels.astype(np.int8), to=int(onnx_ir.DataType.FLOAT))
+            node.replace_input_with(at, self._add(node, "Mul", floats, scales))
+
+    def _add(self, before: Any, operator: str, *inputs: Any, domain: str = "", **attributes: int) -> Any:
+        values = [one if isinstance(one, onnx_ir.Value) else self._constant(one) for one in inputs]
+        node = onnx_ir.node(operator, values, attributes, domain=domain)
+        self._graph.insert_before(before, node)
+        return node.outputs[0]
+
+    def _constant(self, numbers: Any) -> Any:
+        tensor = onnx_ir.tensor(np.asarray(numbers), name=f"int8_{len(self._graph.initializers)}")
+        value = onnx_ir.val(tensor.name, tensor.dtype, tensor.shape, const_value=tensor)
+        self._graph.register_initializer(value)
+        return value
