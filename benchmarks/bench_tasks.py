@@ -124,6 +124,8 @@ def texts(client: Client, rounds: int) -> Iterator[Row]:
     for one in both:
         errors = (abs(_positive(a) - _positive(b)) for a, b in zip(alone[one], listed[TRANSFORMERS], strict=True))
         yield row(f"largest difference from a probability of transformers, {one}", 100 * max(errors), "points")
+        flipped = sum(a["label"] != b["label"] for a, b in zip(alone[one], listed[TRANSFORMERS], strict=True))
+        yield row(f"texts with another label than in transformers, {one}", flipped)
 
 
 def _positive(answer: dict[str, Any]) -> float:
