@@ -116,6 +116,6 @@ class _Rewriter:
 
     def _constant(self, numbers: Any) -> Any:
         tensor = onnx_ir.tensor(np.asarray(numbers), name=f"int8_{len(self._graph.initializers)}")
-        value = onnx_ir.val(tensor.name, tensor.dtype, tensor.shape, const_value=tensor)
+        value = onnx_ir.val(tensor.name, tensor.dtype, np.shape(numbers), const_value=tensor)
         self._graph.register_initializer(value)
         return value

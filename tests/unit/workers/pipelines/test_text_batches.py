@@ -1,7 +1,6 @@
 """Requests that wait at the same time share a run, and each gets its own outputs or error."""
 
 import threading
-import time
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import numpy as np
@@ -24,15 +23,16 @@ def queued(*requests: list[int]) -> tuple[list[Future], list[list[int]]]:
         return lengths
 
     batches, answers = TextBatches(run), []
+    start_next, arrived = batches._start_next, threading.Semaphore(0)
+    batches._start_next = lambda: (start_next(), arrived.release())
     with ThreadPoolExecutor(RUNS_MAX + len(requests)) as threads:
         try:
             for lengths in (*[[1]] * RUNS_MAX, *requests):
                 answers.append(threads.submit(batches.run, [{"input_ids": np.zeros((1, one))} for one in lengths]))
-                while len(runs) + len(batches._waiting) < len(answers):
-                    time.sleep(0.001)
+                arrived.acquire()
         finally:
             go.set()
-    return answers[RUNS_MAX:], sorted(runs[RUNS_MAX:])
+    return answers[RUNS_MAX:], sorted(runs)[RUNS_MAX:]
 
 
 def test_waiting_requests_share_a_run_until_it_is_full() -> None:
