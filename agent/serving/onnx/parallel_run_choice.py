@@ -16,6 +16,8 @@ PAUSE_RUNS, PAUSE_S_MAX = 50, 10.0
 """If several threads were not faster, they are tried again after a pause of this many times their last run, so that
 trying costs little.
 """
+FIRST_PAUSE_RUNS, RECOVERED_RUNS = 5, 20
+"""The first pause is short, because most disturbances are. So is one after ``RECOVERED_RUNS`` runs without a pause."""
 MEASURE_AGAIN_RUNS = 500
 """After this many runs on several threads, one run gets a single thread again, which is too seldom to affect the 99th
 percentile. The earlier measurement may be from a cold run, or from another version.
@@ -43,6 +45,8 @@ class _Times:
     paused_until: float = 0.0
     runs: int = 0
     """The runs on several threads since the last run on a single thread."""
+    probation_runs: int = 0
+    """For so many more runs on several threads, a pause is a long one."""
 
 
 @dataclass(slots=True)
@@ -83,6 +87,8 @@ class ParallelChoice:
         times.parallel = known + SMOOTHING * (run_us / (input_bytes or 1) - known)
         times.runs += 1
         if times.parallel > GAIN_MIN * times.single:
-            pause_s = min(PAUSE_RUNS * run_us / 1e6, PAUSE_S_MAX)
-            times.parallel, times.paused_until = 0.0, now + pause_s
+            pause_s = min((PAUSE_RUNS if times.probation_runs else FIRST_PAUSE_RUNS) * run_us / 1e6, PAUSE_S_MAX)
+            times.parallel, times.paused_until, times.probation_runs = 0.0, now + pause_s, RECOVERED_RUNS
+        elif times.probation_runs:
+            times.probation_runs -= 1
         return round(times.single * (input_bytes or 1))

@@ -29,12 +29,23 @@ def test_several_threads_stay_while_they_are_faster_even_after_one_slow_run() ->
 @pytest.mark.parametrize(("run_us", "pause_s"), [(100_000, 5), (900_000, 10)])
 def test_several_threads_that_gain_nothing_pause_and_are_tried_again(run_us, pause_s) -> None:
     choice, runs = measured(), 0
+    choice.record_parallel(LARGE, 300_000, 0.0)  # the first pause, which is short
     while choice.is_worthwhile(LARGE, 5.0) and runs < 100:
         choice.record_parallel(LARGE, run_us, 5.0)
         runs += 1
     assert runs < 10
     assert not choice.is_worthwhile(LARGE, 4.0 + pause_s)
     assert choice.is_worthwhile(LARGE, 5.0 + pause_s)
+
+
+def test_a_passing_disturbance_causes_only_a_short_pause() -> None:
+    choice = measured()
+    for now in (0.0, 60.0):
+        choice.record_parallel(LARGE, 300_000, now)
+        assert not choice.is_worthwhile(LARGE, now + 1)
+        assert choice.is_worthwhile(LARGE, now + 2)
+        for _ in range(20):
+            choice.record_parallel(LARGE, 60_000, now + 2)
 
 
 def test_a_time_that_was_measured_too_long_is_corrected() -> None:
