@@ -414,7 +414,7 @@ def test_a_named_task_is_taken_instead_of_the_usual_one(
     (folder := tmp_path / "reranker").mkdir()
     (folder / "config.json").write_text('{"architectures": ["BertForSequenceClassification"], "num_labels": 1}')
     tasks = []
-    converted = lambda _, task, __: tasks.append(task) or model_push.opened(tmp_path / "m.onnx")  # noqa: E731
+    converted = lambda _, task, *__: tasks.append(task) or model_push.opened(tmp_path / "m.onnx")  # noqa: E731
     monkeypatch.setattr(model_push, "converted_pipeline", converted)
     found = atoll(
         "model", "push", folder, "--name", "m", "--config", founded, "--no-wait", "--task", "text-classification"
