@@ -7,12 +7,13 @@ as reading a body into it.
 import asyncio
 
 from agent.drivers.system.memory_tuning import keep_free, trim_heap
-from agent.gateway.core.idle_slot_memory import IDLE_S
 
 KEPT_FREE_BYTES = 4 << 20
 """Freed memory that the heap always keeps for the next request."""
 BUSY_FREE_BYTES = 32 << 20
 """The same while large bodies come: a body of 16 MiB, in chunks and joined."""
+IDLE_S = 10.0
+"""The memory is returned one to two times this long after the last one: cameras send a picture every few seconds."""
 
 
 class BodyHeap:
