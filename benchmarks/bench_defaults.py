@@ -1,11 +1,14 @@
 """ONNX models with default settings, by the clock: Atoll beside plain ONNX Runtime in the caller's process.
 
-Run: make bench-defaults        (two minutes, on an idle machine)
+Run: make bench-defaults        (three minutes, on an idle machine)
 
 Plain ONNX Runtime has its default settings, so it uses all cores, and several clients are threads that share one
 session. It pays nothing for HTTP. Atoll is the complete daemon, called over HTTP with binary tensors; it fuses
 operators where its push has allowed that. A second site differs only by ``threads_per_run = 1``. The three take turns,
 and each ratio is of one turn. The clients are threads of the benchmark, on the same machine.
+
+Single pictures are sent with tritonclient to a site that has just started, each after a pause of 0.3 s. Each of five
+runs compares the medians of 15 pictures.
 
 The models: ``det`` detects text in an image, and ``cls`` classifies text orientation in about a millisecond.
 """
@@ -21,6 +24,7 @@ from functools import partial
 
 import harness
 import onnxruntime
+import tritonclient.http as triton
 from inference_peers import payloads
 from inference_servers import ATOLL, Body, Site, binary, running, scratch
 from inference_setup import MODELS, set_up
@@ -41,6 +45,7 @@ WARM_UP_S = 1.5
 """Atoll loads the copy of a model for idle cores meanwhile."""
 NOT_FALLEN = 0.95
 """Equal settings differ by this much between turns."""
+SINGLE_RUNS, SINGLE_PICTURES, SINGLE_PAUSE_S, SINGLE_GOAL = 5, 15, 0.3, 0.95
 
 Client = Callable[[], AbstractContextManager[Callable[[], object]]]
 """Opens a client, which is a function that has the model answer once."""
@@ -104,6 +109,32 @@ def _compare(contenders: dict[str, Client], clients: int, goal: float | None) ->
     ]
 
 
+def _single_ms(site: Site) -> list[float]:
+    """Start the site; return the median time of one picture there, and in plain ONNX Runtime."""
+    feeds = payloads.feeds("det", {"x": (1, 3, 640, 640)})
+    tensor = triton.InferInput("x", list(feeds["x"].shape), "FP32").set_data_from_numpy(feeds["x"])
+    session = onnxruntime.InferenceSession(MODELS / "det.onnx", providers=["CPUExecutionProvider"])
+    times: tuple[list[float], ...] = ([], [])
+    with running(site), triton.InferenceServerClient(f"{site.host}:{site.port}") as client:
+        contenders = partial(client.infer, "det", [tensor]), partial(session.run, None, feeds)
+        for _ in range(1 + SINGLE_PICTURES):
+            for kept, ask in zip(times, contenders, strict=True):
+                time.sleep(SINGLE_PAUSE_S)
+                began = time.perf_counter()
+                ask()
+                kept.append((time.perf_counter() - began) * 1000)
+    return [statistics.median(one[1:]) for one in times]
+
+
+def _single_pictures(site: Site) -> list[Row]:
+    ours, plain = zip(*(_single_ms(site) for _ in range(SINGLE_RUNS)), strict=True)
+    ratios = [b / a for a, b in zip(ours, plain, strict=True)]
+    return [
+        row("time of one picture", ours, "ms", others={PLAIN: statistics.median(plain)}),
+        row(f"speed relative to {PLAIN}, worst run", ratios, "x", SINGLE_GOAL, is_least=True, of=min),
+    ]
+
+
 def main() -> int:
     """Measure and publish."""
     harness.argument_parser(__doc__).parse_args()
@@ -114,6 +145,7 @@ def main() -> int:
             ATOLL: Site(folder / "default", unless_set={}),
             ONE_THREAD: Site(folder / "one", "threads_per_run = 1", host="127.0.64.2", unless_set={}),
         }
+        tables["det, 640 x 640, single pictures"] = _single_pictures(sites[ATOLL])
         with running(*sites.values()):
             for title, model, shape, goal in CASES:
                 body, feeds = binary(model, {"x": shape}), payloads.feeds(model, {"x": shape})

@@ -1,14 +1,14 @@
 """Inference at one site: speed compared with other model servers, and behavior under faults and overload.
 
 Run: make bench-inference       (or: python benchmarks/bench_inference.py [--only PART ...])
-``--only small_model`` compares just the tiny model with the minimal server, in a minute.
+``--only minimal_server`` compares just with the minimal server, in three minutes.
 Installs what it needs: BentoML, MLServer, LitServe and PyTriton in environments of their own, three ONNX models from
 packages, and wrk (as root, from Debian).
 
 The models: ``vad`` detects speech (tiny), ``cls`` classifies text orientation, ``det`` detects text in an image
 (large). Each inference uses one thread without spinning, and two run concurrently. Batching is off except where its
 gain is measured. Atoll is the complete daemon with identity, gateway, sandboxed worker, admission, audit and metrics;
-see ``inference_servers``.
+see ``inference_servers``. It fuses operators by default; here that is off unless a row says so, to compare equal work.
 """
 
 import sys
@@ -25,7 +25,7 @@ from report import publish
 
 def main() -> int:
     """Measure and publish; 1 if a part failed."""
-    names = ["other_servers", "small_model", *inference_scenarios.PARTS]
+    names = ["other_servers", "minimal_server", *inference_scenarios.PARTS]
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--only", choices=names, nargs="+", help="measure only these parts")
     parser.add_argument("--peers", choices=PEERS, nargs="*", default=list(PEERS), help="packaged servers")
@@ -33,7 +33,7 @@ def main() -> int:
     asked = parser.parse_args()
     parts = inference_scenarios.PARTS | {
         "other_servers": partial(inference_comparison.measure, asked.peers),
-        "small_model": inference_comparison.small_model,
+        "minimal_server": inference_comparison.minimal_server,
         "memory_drift": partial(inference_scenarios.drift, asked.drift_requests),
     }
     wanted = asked.only or names

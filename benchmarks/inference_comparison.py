@@ -19,8 +19,9 @@ from report import Row, leave_out, row
 
 CONCURRENCY = (1, 8)
 SLICES, SLICE_S = 5, 1.0
-SMALL_SLICES = 20
-OF_FLOOR = 0.9
+PAIRED_SLICES = 16
+FUSED = "with fused operators"
+OF_FLOOR = {"vad": 0.95, "cls": 1.0, "det": 1.0}
 RAW_S = 0.4
 ADDED_MS = {"vad": 0.8, "cls": 1.2, "det": 1.8}
 SHARE = {"vad": 0.25, "cls": 0.65, "det": 0.88}
@@ -82,31 +83,42 @@ def measure(names: list[str]) -> list[Row]:
     return _rows(found, limit)
 
 
-def small_model() -> list[Row]:
-    """Only the tiny model at concurrency 8, in more slices.
-
-    Each is compared with the minimal server's slice next to it.
-    """
-    found: dict[str, list[dict[str, float]]] = {ATOLL: [], FLOOR: []}
+def minimal_server() -> list[Row]:
+    """Only the minimal server and concurrency 8, in more slices; each ratio is of neighbouring slices."""
     with scratch() as folder:
-        servers = [Site(folder / "site", "batch_rows_max = 1"), floor()]
-        with running(*servers):
-            for _ in range(1 + SMALL_SLICES):
-                for server in servers:
-                    found[server.name].append(_slice(server, "vad", 8))
-                servers.reverse()
-    ours, least = found[ATOLL][1:], found[FLOOR][1:]  # the first ones warm up
+        servers = {
+            ATOLL: Site(folder / "site", "batch_rows_max = 1"),
+            FLOOR: floor(),
+            FUSED: Site(folder / "fused", "batch_rows_max = 1\nfuse_operators = true", host="127.0.64.2"),
+        }
+        with running(*servers.values()):
+            return [one for model in payloads.MODELS for one in _paired(servers, model)]
+
+
+def _paired(servers: dict[str, Server], model: str) -> list[Row]:
+    names = [name for name in servers if (name, model) != (FUSED, "vad")]  # it has nothing to fuse
+    found: dict[str, list[dict[str, float]]] = {name: [] for name in names}
+    for name in names:
+        _slice(servers[name], model, 8)  # warms up
+    for _ in range(PAIRED_SLICES):
+        for name in names:
+            found[name].append(_slice(servers[name], model, 8))
+        names.reverse()
+    least = found.pop(FLOOR)
     rows = [
         row(
-            f"vad: {name} at concurrency 8",
-            [one[key] for one in ours],
+            f"{model}: {name} at concurrency 8",
+            [one[key] for one in found[ATOLL]],
             unit,
             others={FLOOR: statistics.median(one[key] for one in least)},
         )
         for name, key, unit in (("CPU time of a request", "cpu_ms", "ms"), ("requests a second", "rps", "/s"))
     ]
-    ratios = [one["rps"] / other["rps"] for one, other in zip(ours, least, strict=True)]
-    return [*rows, row(f"vad: the same, relative to {FLOOR}", ratios, "x", OF_FLOOR, is_least=True)]
+    for name, ours in found.items():
+        ratios = [one["rps"] / other["rps"] for one, other in zip(ours, least, strict=True)]
+        what, goal = ("the same", OF_FLOOR[model]) if name == ATOLL else (FUSED, None)
+        rows.append(row(f"{model}: {what}, relative to {FLOOR}", ratios, "x", goal, is_least=True))
+    return rows
 
 
 def _alone(server: Server, *, is_compared: bool = True) -> Found:
@@ -190,7 +202,6 @@ def _rows(found: dict[str, Found], limit: dict[str, dict[str, float]]) -> list[R
                 is_least=True,
                 others={FLOOR: least},
             ),
-            row(f"{model}: the same, relative to {FLOOR}", middle(share(ours)) / least, "x", OF_FLOOR, is_least=True),
             row(
                 f"{model}: CPU time of a request at concurrency 8",
                 ours.all(model, 8, "cpu_ms"),
