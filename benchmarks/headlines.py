@@ -46,7 +46,7 @@ HEADLINES = (
     Headline(
         "Requests to a tiny ONNX model, 8 clients",
         "inference",
-        "other_servers",
+        "minimal_server",
         "vad: requests a second at concurrency 8",
         is_more_better=True,
     ),
