@@ -8,6 +8,10 @@ Both servers get the same requests over HTTP and take turns. No prompt is cached
 forbidden. The differences are no larger than those between runs, in which the ratio has been as low as 0.93 for one
 stream and for the prompt, and 1.2 for four. The last rows show what a site leaves of the machine: how much CPU time a
 busy loop gets for each core but one while it generates.
+
+ONNX Runtime's kernel for matrices of 8 bits (``MatMulNBits``) takes 83 to 90 % of the model's time in all three cases,
+and attention most of the rest. On a processor with AVX2, products in float32, flash attention, and prompts in pieces of
+64 or 512 tokens are no faster.
 """
 
 import json
