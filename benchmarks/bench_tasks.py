@@ -1,12 +1,15 @@
 """Hugging Face tasks by the clock, on an idle machine: a site beside transformers and faster-whisper.
 
-Run: make bench-tasks       (or: python benchmarks/bench_tasks.py [--rounds 7])
+Run: make bench-tasks       (or: python benchmarks/bench_tasks.py [--rounds 7] [--only Speech])
 Installs faster-whisper into .cache. The recording is made of the voices in Debian's alsa-utils.
 
 The models are DistilBERT (SST-2), ResNet-50 and Whisper tiny, pushed without options unless a row says int8. The site
 has default settings and is asked over HTTP by clients on the same cores. The others are called in the clients' process:
 ``transformers.pipeline`` in float32 with batches of 8, and faster-whisper with int8. All take turns, and Whisper has
 five beams in each. The 64 texts have three lengths from 7 to 21 tokens; transformers pads each batch to the longest.
+
+Eight clients that each wait for their answer leave only a few texts for each batch. Batches without padding, a last
+layer that computes only the first token, and int8 together do not make that twice as fast as transformers.
 """
 
 import http.client
@@ -70,14 +73,15 @@ class Client(threading.local):
 def main() -> int:
     parser = harness.argument_parser(__doc__)
     parser.add_argument("--rounds", type=int, default=7)
-    rounds = parser.parse_args().rounds
+    parser.add_argument("--only", nargs="+", choices=("Texts", "Pictures", "Speech"))
+    asked = parser.parse_args()
     with scratch() as folder:
         site = found(folder, "site", extra="[discovery]\nmdns = false")
         with running(site):
             client = Client(site.start().wait_ready())
-            publish("tasks", {"Texts": [*texts(client, rounds)]})
-            publish("tasks", {"Pictures": [*pictures(client, rounds)]})
-            publish("tasks", {"Speech": [*speech(client, rounds, folder)]})
+            parts = {"Texts": texts, "Pictures": pictures, "Speech": partial(speech, folder=folder)}
+            for title in asked.only or parts:
+                publish("tasks", {title: [*parts[title](client, asked.rounds)]})
     return 0
 
 
