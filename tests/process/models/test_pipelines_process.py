@@ -306,7 +306,8 @@ def test_int8_answers_alike_alone_in_lists_from_many_clients_and_at_a_released_s
     with ThreadPoolExecutor(8) as threads:
         assert [*threads.map(lambda one: ask(site, "rounded", text=one)[0], texts)] == alone
     wanted = transformers.pipeline("text-classification", model)(texts)
-    assert alone == [one | {"score": pytest.approx(one["score"], abs=0.05)} for one in wanted]
+    for ours, one in zip(alone, wanted, strict=True):  # the same error of a logit moves an unsure score further
+        assert ours == one | {"score": pytest.approx(one["score"], abs=0.05 if one["score"] > 0.9 else 0.15)}
 
 
 @pytest.mark.timeout(3600)  # the model has 400 million weights
