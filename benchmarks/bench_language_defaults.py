@@ -5,8 +5,8 @@ Installs llama.cpp into .cache, and compiles its kernels for this processor, whi
 
 The model is SmolLM2-135M-Instruct: pushed without options, and in Q8_0, which agrees with the original as often.
 Both servers get the same requests over HTTP and take turns. No prompt is cached, and the tokens that end an answer are
-forbidden. The differences are no larger than those between runs, in which the ratio has been as low as 0.93 for one
-stream and for the prompt, and 1.2 for four. The last rows show what a site leaves of the machine: how much CPU time a
+forbidden. The ratios vary between runs: from 0.88 to 1.06 for one stream, from 1.2 to 1.38 for four, and from 0.93 to
+1.15 for the prompt. The last rows show what a site leaves of the machine: how much CPU time a
 busy loop gets for each core but one while it generates.
 
 ONNX Runtime's kernel for matrices of 8 bits (``MatMulNBits``) takes 83 to 90 % of the model's time in all three cases,
