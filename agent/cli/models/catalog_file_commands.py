@@ -154,13 +154,12 @@ def rollback(args: argparse.Namespace) -> int:
     if not documents:
         raise NotFound(f"there is no {args.kind} {args.name} here", mend="`atoll get` shows what there is")
     (_, present), *former = documents
-    former = [one for one in former if args.to is not None or not _are_same_settings(one[1], present)]
     if not former:
         raise NotFound(
             f"this site knows no earlier version of {args.kind} {args.name}",
             mend="try `atoll history` at another site, or change it with `atoll apply`",
         )
-    row, found = former[0] if args.to is None else _of_stamp(former, args.to)
+    row, found = _previous(documents) if args.to is None else _of_stamp(former, args.to)
     key = Key(args.kind, args.name)
     # It is signed below as it is, and could be anything, such as a version of the agent.
     if key_of(found) != key:
@@ -189,7 +188,18 @@ def rollback(args: argparse.Namespace) -> int:
         _print_changed_as_json([key])
     else:
         _print_change(key, present, found)
+    _warn_if_paused(found)
     return 0
+
+
+def _previous(documents: list[tuple[dict[str, Any], Body]]) -> tuple[dict[str, Any], Body]:
+    """The version that a rollback restores; the present one for settings that have never had other values."""
+    (row, present), *former = documents
+    for one in former:
+        if not _are_same_settings(one[1], present):
+            return one
+    _warn_of_settings(row["name"], "this site knows no earlier values; to withdraw it, apply it with is_active = false")
+    return row, present
 
 
 def _are_same_settings(former: Body, present: Body) -> bool:
@@ -381,7 +391,16 @@ def _warn_of_unmatched_sites(client: AdminClient, bodies: Iterable[Body]) -> Non
     if names := {one.name for one in bodies if isinstance(one, FleetSettings)}:
         for row in client.get("/1/settings/rollouts", warnings="1")["documents"]:
             for warning in row["warnings"] if row["name"] in names else ():
-                print(f"atoll: WARNING: settings.{row['name']}: {clean(warning)}", file=sys.stderr)
+                _warn_of_settings(row["name"], warning)
+
+
+def _warn_if_paused(body: Body) -> None:
+    if isinstance(body, FleetSettings) and body.rollout.is_paused:
+        _warn_of_settings(body.name, f"that version was paused, so sites wait for `atoll settings resume {body.name}`")
+
+
+def _warn_of_settings(name: str, warning: str) -> None:
+    print(f"atoll: WARNING: settings.{clean(name)}: {clean(warning)}", file=sys.stderr)
 
 
 def _print_changed_as_json(keys: Iterable[Key]) -> None:
