@@ -34,6 +34,7 @@ from agent.wire.statistics_messages import COLUMN_CHARS_MAX, DESCRIBED_COLUMNS_M
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.data.local_data import read_local_data
+from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
 
 HISTOGRAMS_MAX = 64
@@ -61,15 +62,21 @@ def main() -> None:
     os.nice(NICENESS)
     torch.set_num_threads(1)
     given = unpack(SumsRequest, sys.stdin.buffer.read())
-    found: DataSums | SumsFailed
+    report_aborts_with(_write_error)
     try:
         if not (path := Path(given.data.path)).exists():
             raise Unsuitable("the file or folder of its data set is missing")
         confine(read=paths_read(path), memory_bytes=given.memory_bytes or None)
         found = sums_of(given.data, given.allowed, parse_request(given.request))
     except (AtollError, OSError, MemoryError) as error:
-        found = SumsFailed(str(error)[:1000], summary_of(error))
-    sys.stdout.buffer.write(FROM_SUMS.pack(found))
+        _write_error(error)
+    else:
+        sys.stdout.buffer.write(FROM_SUMS.pack(found))
+
+
+def _write_error(error: Exception) -> None:
+    sys.stdout.buffer.write(FROM_SUMS.pack(SumsFailed(str(error)[:1000], summary_of(error))))
+    sys.stdout.buffer.flush()
 
 
 def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsRequest) -> DataSums:

@@ -25,6 +25,7 @@ from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 from agent.workers.accuracy.held_out_rows import HeldOutRows
 from agent.workers.accuracy.model_link import ModelLink
 from agent.workers.accuracy.questions import question_for, text_columns
+from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
 
 ROWS_MAX = 2000
@@ -71,16 +72,27 @@ def main() -> None:
     os.nice(NICENESS)
     request = unpack(AccuracyRequest, sys.stdin.buffer.read())
     models = [*map(ModelLink, request.workers)]
+    report_aborts_with(lambda error: _write(_unreadable(error)))
     try:
         confine(read=paths_read(Path(request.path)), memory_bytes=request.memory_bytes or None)
         data = LocalData(request.path, request.query, request.holdout)
         reply = measure(data, request.terms, models)
     except Unmeasurable as error:
         reply = AccuracyReply(problem=str(error))
-    except (AtollError, OSError, MemoryError) as error:  # the text may have cells
-        print(f"the held-out rows cannot be read: {error}", file=sys.stderr)  # noqa: T201 - into the log
-        reply = AccuracyReply(problem="the data cannot be read")
+    except (AtollError, OSError, MemoryError) as error:
+        reply = _unreadable(error)
+    _write(reply)
+
+
+def _unreadable(error: Exception) -> AccuracyReply:
+    """Log the error, and return a reply without its text, which may have cells."""
+    print(f"the held-out rows cannot be read: {error}", file=sys.stderr, flush=True)  # noqa: T201 - into the log
+    return AccuracyReply(problem="the data cannot be read")
+
+
+def _write(reply: AccuracyReply) -> None:
     sys.stdout.buffer.write(pack(reply))
+    sys.stdout.buffer.flush()
 
 
 if __name__ == "__main__":

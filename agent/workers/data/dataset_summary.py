@@ -21,6 +21,7 @@ from agent.training.trainer_messages import LocalData
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.data_use import skipped_files
 from agent.workers.data.local_data import read_local_data
+from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
 
 CLASSES_MAX = 50
@@ -34,12 +35,19 @@ def main() -> None:
     parser.add_argument("path", type=Path)
     parser.add_argument("query", nargs="?", default="")
     given = parser.parse_args()
+    report_aborts_with(_print_error)
     try:
         confine(read=paths_read(given.path))
         found = check(LocalData(str(given.path), given.query))
     except AtollError as error:
-        found = {"error": {"what": error.what, "why": error.why, "mend": error.mend}}
-    json.dump(found, sys.stdout)
+        _print_error(error)
+    else:
+        json.dump(found, sys.stdout)
+
+
+def _print_error(error: AtollError) -> None:
+    json.dump({"error": {"what": error.what, "why": error.why, "mend": error.mend}}, sys.stdout)
+    sys.stdout.flush()
 
 
 def check(data: LocalData) -> dict[str, object]:

@@ -14,6 +14,7 @@ from arro3.io import read_parquet as open_parquet
 
 from agent.workers.data.column_buffer import Cell, Cells
 from agent.workers.data.errors import DatasetUnreadable
+from agent.workers.sandbox.library_aborts import abort_reported_as
 
 Convert = Callable[[Array], list[Cell]]
 EXTENSION = "ARROW:extension:name"
@@ -26,24 +27,34 @@ def read_parquet(path: Path) -> Cells:
     Raises:
         DatasetUnreadable: it is damaged, or uses something that the reader does not support.
     """
+    aborted = DatasetUnreadable(
+        f"cannot read {path.name}",
+        why="it is damaged, or a part of it does not fit into memory",
+        mend="write the Parquet file again, or allow more memory",
+    )
     try:
-        schema = open_parquet(path).schema
-        fields = [schema.field(at) for at in range(len(schema))]
-        cells = Cells(path.name, [field.name for field in fields], "row")
-        cells.opaque = _opaque_columns(path, fields, cells.rows_packed)
-        converters = [_converter(one, is_opaque=at in cells.opaque) for at, one in enumerate(fields)]
-        rows = chain.from_iterable(
-            zip(*(convert(one) for convert, one in zip(converters, batch.columns, strict=True)), strict=True)
-            for batch in open_parquet(path, batch_size=cells.rows_packed)
-        )
-        for number, row in enumerate(rows, start=1):
-            cells.add(row, number)
+        with abort_reported_as(aborted):
+            return _cells(path)
     except (MemoryError, KeyboardInterrupt):
         raise
     except BaseException as error:  # noqa: BLE001 - a panic in Rust is no Exception
         raise DatasetUnreadable(
             f"cannot read {path.name}", why=str(error), mend="write the Parquet file again"
         ) from None
+
+
+def _cells(path: Path) -> Cells:
+    schema = open_parquet(path).schema
+    fields = [schema.field(at) for at in range(len(schema))]
+    cells = Cells(path.name, [field.name for field in fields], "row")
+    cells.opaque = _opaque_columns(path, fields, cells.rows_packed)
+    converters = [_converter(one, is_opaque=at in cells.opaque) for at, one in enumerate(fields)]
+    rows = chain.from_iterable(
+        zip(*(convert(one) for convert, one in zip(converters, batch.columns, strict=True)), strict=True)
+        for batch in open_parquet(path, batch_size=cells.rows_packed)
+    )
+    for number, row in enumerate(rows, start=1):
+        cells.add(row, number)
     cells.pack()
     return cells
 

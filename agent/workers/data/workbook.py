@@ -4,6 +4,7 @@ Numbers stay as they are stored, whatever format the sheet shows them in. The ot
 file would have.
 """
 
+from collections.abc import Iterator, Sequence
 from datetime import date, time, timedelta
 from itertools import islice
 from pathlib import Path
@@ -14,6 +15,7 @@ from agent.workers.data.column_buffer import Cell, Cells
 from agent.workers.data.delimited_layout import layout_of
 from agent.workers.data.delimited_text import LINES_LOOKED_AT
 from agent.workers.data.errors import DatasetUnreadable
+from agent.workers.sandbox.library_aborts import abort_reported_as
 
 SHEETS_SHOWN = 10
 _NAME_IT = 'name the sheet in the configuration of the data set: query = "NAME"'
@@ -25,13 +27,20 @@ def read_workbook(path: Path, wanted: str) -> Cells:
     Raises:
         DatasetUnreadable: the file is damaged, or it is not clear which sheet or row to take.
     """
+    too_large = _bad(
+        path,
+        "a sheet does not fit into memory, where the empty cells up to its last one count too",
+        "delete the cells far from the table (Ctrl+End goes to the last one), or save the table as CSV",
+    )
     try:
         # By its content: given a path, calamine trusts the suffix.
-        with path.open("rb") as file, CalamineWorkbook.from_filelike(file) as workbook:
+        with abort_reported_as(too_large), path.open("rb") as file, CalamineWorkbook.from_filelike(file) as workbook:
             return _cells(path, _sheet(path, workbook, wanted))
     except (DatasetUnreadable, MemoryError, KeyboardInterrupt):
         raise
     except BaseException as error:  # noqa: BLE001 - a panic in Rust is no Exception
+        if "Cell limit exceeded" in str(error):
+            raise too_large from None
         raise _bad(path, str(error), "save it again as .xlsx, without a password") from None
 
 
@@ -48,8 +57,7 @@ def _sheet(path: Path, workbook: CalamineWorkbook, wanted: str) -> CalamineSheet
 
 
 def _cells(path: Path, sheet: CalamineSheet) -> Cells:
-    filled = ((at, row) for at, row in enumerate(sheet.iter_rows(), 1) if row.count("") < len(row))
-    first = [(at, [_shown(one) for one in row]) for at, row in islice(filled, LINES_LOOKED_AT)]
+    first = [(at, [_shown(one) for one in row]) for at, row in islice(_filled_rows(sheet), LINES_LOOKED_AT)]
     if (layout := layout_of(first)) is None:
         raise _bad(
             path,
@@ -57,10 +65,15 @@ def _cells(path: Path, sheet: CalamineSheet) -> Cells:
             "write the names of the columns into the first row, and move notes beside the table to another sheet",
         )
     cells = Cells(f"{path.name} sheet {sheet.name!r}", layout.names, "row")
-    for number, row in islice(enumerate(sheet.iter_rows(), 1), layout.lines, None):
-        cells.add([_cell(one) for one in row], number)
+    for number, row in _filled_rows(sheet):
+        if number > layout.lines:
+            cells.add([_cell(one) for one in row], number)
     cells.pack()
     return cells
+
+
+def _filled_rows(sheet: CalamineSheet) -> Iterator[tuple[int, Sequence[float | str | date | time | timedelta]]]:
+    return ((number, row) for number, row in enumerate(sheet.iter_rows(), 1) if row.count("") < len(row))
 
 
 def _cell(value: float | str | date | time | timedelta) -> Cell:

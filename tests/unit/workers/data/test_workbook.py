@@ -85,3 +85,11 @@ def test_an_error_names_the_row_as_the_sheet_numbers_it(tmp_path: Path) -> None:
     saved(tmp_path / "visits.xlsx", [[34, 61.5], [51, 93.5]])
     with pytest.raises(ConfigError, match="no row of the sheet 'Visits' has a name"):
         columns(tmp_path / "visits.xlsx")
+
+
+def test_a_cell_in_the_last_corner_of_a_sheet_is_named_as_the_cause(tmp_path: Path) -> None:
+    workbook = saved(path := tmp_path / "visits.xlsx")
+    workbook.active["XFD1048576"] = "note"
+    workbook.save(path)
+    with pytest.raises(ConfigError, match="delete the cells far from the table"):
+        columns(path)
