@@ -69,7 +69,7 @@ def take_turn(state, seconds):
     edges = [int(one) for one in re.findall(r" cov: (\d+)", log[log.index("INITED") :])]
     spent_s = sum(os.times()[2:4]) - before_s - float(began[1])
     former = progress_of(state)
-    progress = Progress(former.cpu_s + spent_s, edges[-1], edges[-1] - edges[0], former.turns + 1)
+    progress = Progress(former.cpu_s + spent_s, max(edges), max(edges) - edges[0], former.turns + 1)
     (state / "progress.json").write_text(json.dumps(asdict(progress)))
 
 

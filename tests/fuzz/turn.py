@@ -1,50 +1,80 @@
 """Fuzzes one target for some CPU seconds: ``python -m tests.fuzz.turn TARGET STATE TEMPORARY SECONDS``.
 
-The process runs in the workers' sandbox, without a network, and can write only in these two folders.
+Inputs run in a child in the workers' sandbox, without a network, which can write only in these two folders.
 """
 
 import hashlib
-import math
 import os
 import signal
 import sys
 import time
+from functools import partial
+from multiprocessing.sharedctypes import RawValue
 from pathlib import Path
 from random import Random
 
 import atheris
 import psutil
 
+from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
 from tests.fuzz.harness import HANG_CPU_S, INPUT_BYTES_MAX, MEMORY_BYTES_MAX, ROOT, check, load
+
+REFUSED = 100
+"""The exit code of a child that has refused an input after a library's abort, as a worker does."""
 
 
 class Turn:
     def __init__(self, target, state, temporary, seconds):
-        self.target, self.state, self.seconds = target, state, seconds
+        self.target, self.state, self.temporary, self.seconds = target, state, temporary, seconds
         self.folder = temporary / "files"
         self.folder.mkdir()
         self.current = os.open(temporary / "input", os.O_WRONLY | os.O_CREAT)
-        self.ends_at = math.inf
+        self.forked_at = 0.0
+        self.began_at = RawValue("d", -1)
+        """The CPU second of the first mutation, shared with all children."""
         self.seeds = list(target.seeds())
+
+    def corpus_file(self, data):
+        return self.state / "corpus" / hashlib.sha1(data).hexdigest()
 
     def check(self, data):
         # Python's signal handlers cannot interrupt native code; this timer's signal ends the process.
         signal.setitimer(signal.ITIMER_VIRTUAL, 3 * HANG_CPU_S)
         return check(self.target, data, self.folder)
 
+    def in_child(self, function):
+        """Return the exit code of a confined child that exits with the result of ``function``."""
+        self.forked_at = sum(os.times()[:4])
+        if (child := os.fork()) == 0:
+            memory_bytes = psutil.Process().memory_info().data + MEMORY_BYTES_MAX
+            confine(read=(ROOT,), write=(self.state, self.temporary), memory_bytes=memory_bytes)
+            report_aborts_with(lambda _: os._exit(REFUSED))
+            os._exit(bool(function()))
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+
+    def cpu_s(self):
+        """Return the CPU time of this child, its parent and all earlier children."""
+        return self.forked_at + time.process_time()
+
     def retry_findings(self):
         """Move the findings that are fixed into the corpus. Each runs in a child, which it may crash."""
         for path in (self.state / "findings").glob("*.input"):
-            if (child := os.fork()) == 0:
-                os._exit(self.check(path.read_bytes()) is not None)
-            if os.waitpid(child, 0)[1] == 0:
-                (self.state / "corpus" / path.name).write_bytes(path.read_bytes())
+            if (code := self.in_child(partial(self.check, path.read_bytes()))) == 0:
+                self.corpus_file(path.read_bytes()).write_bytes(path.read_bytes())
+            if code in (0, REFUSED):
                 path.unlink()
                 path.with_suffix(".txt").unlink(missing_ok=True)
 
+    def fuzz(self):
+        # libFuzzer's time-out is in wall time, and the process may get no CPU for hours.
+        limits = (f"-max_len={INPUT_BYTES_MAX}", "-timeout=86400", "-rss_limit_mb=0", "-mutate_depth=3")
+        arguments = [self.state.name, str(self.state / "corpus"), f"-artifact_prefix={self.temporary}/", *limits]
+        atheris.Setup(arguments, self.test, custom_mutator=self.mutate)
+        atheris.Fuzz()
+
     def test(self, data):
-        if time.process_time() > self.ends_at:
+        if 0 <= self.began_at.value < self.cpu_s() - self.seconds:
             os._exit(0)  # libFuzzer's own limit is in wall time; it has written the corpus already
         os.pwrite(self.current, data, 0)  # for the parent, if this process dies
         os.ftruncate(self.current, len(data))
@@ -55,9 +85,9 @@ class Turn:
                 path.with_suffix(".txt").write_text(finding.details, errors="backslashreplace")
 
     def mutate(self, data, size_max, seed):
-        if self.ends_at == math.inf:  # imports and the stored corpus do not count
-            self.ends_at = time.process_time() + self.seconds
-            os.write(2, f"fuzzing from CPU second {sum(os.times()[:4]):.2f}\n".encode())
+        if self.began_at.value < 0:  # imports and the first pass over the stored corpus do not count
+            self.began_at.value = self.cpu_s()
+            os.write(2, f"fuzzing from CPU second {self.began_at.value:.2f}\n".encode())
         random = Random(seed)
         if not random.randrange(3):  # most of the corpus is refused early
             data = random.choice(self.seeds)
@@ -71,14 +101,13 @@ def main():
     with atheris.instrument_imports(include=["agent", "tarfile"], enable_loader_override=False):
         turn = Turn(load(name), state, temporary, seconds)
         for seed in turn.seeds:
-            (state / "corpus" / hashlib.sha1(seed).hexdigest()).write_bytes(seed)
+            turn.corpus_file(seed).write_bytes(seed)
             turn.target.run(seed, turn.folder)  # some parsers are imported on first use
-    memory_bytes = psutil.Process().memory_info().data + 2 * MEMORY_BYTES_MAX
-    confine(read=(ROOT,), write=(state, temporary), memory_bytes=memory_bytes, may_fork=True)
     turn.retry_findings()
-    flags = (f"-max_len={INPUT_BYTES_MAX}", "-timeout=86400", "-rss_limit_mb=0", f"-artifact_prefix={temporary}/")
-    atheris.Setup([name, str(state / "corpus"), "-mutate_depth=3", *flags], turn.test, custom_mutator=turn.mutate)
-    atheris.Fuzz()
+    while (code := turn.in_child(turn.fuzz)) == REFUSED:
+        # An input that just fitted into memory once would otherwise end each child before its first mutation.
+        turn.corpus_file((temporary / "input").read_bytes()).unlink(missing_ok=True)
+    sys.exit(abs(code))
 
 
 if __name__ == "__main__":

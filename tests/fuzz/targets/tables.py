@@ -1,8 +1,10 @@
-"""CSV, JSON and Excel. The first byte's bits choose the job's options. A sheet is put into its workbook here."""
+"""CSV, JSON, SQLite and Excel. The first byte's bits choose the job's options. A sheet gets its workbook here."""
 
 import io
 import json
+import sqlite3
 import zipfile
+from contextlib import closing
 from datetime import date
 from functools import cache
 
@@ -11,11 +13,10 @@ import openpyxl
 from agent.foundation.errors import ConfigError
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
-from tests.fuzz.mutations import mutate_text
+from tests.fuzz.mutations import mutate_in_place, mutate_text
 from tests.fuzz.samples import zipped
 
 REFUSALS = (ConfigError,)
-mutate = mutate_text
 SHEET = "xl/worksheets/sheet1.xml"
 ROWS = [{"at": date(2024, 1, 13 + n), "id": n, "label": "ab"[n % 2], "size": n + 0.5, "ok": n > 1} for n in range(4)]
 LINES = (
@@ -36,11 +37,24 @@ def workbook():
         return {name: archive.read(name) for name in archive.namelist() if "theme" not in name}
 
 
+def database():
+    with closing(sqlite3.connect(":memory:")) as made:
+        made.executescript(f"pragma page_size = 512; create table visits ({', '.join(ROWS[0])})")
+        rows = [one | {"at": str(one["at"]), "ok": b"\xff"} for one in ROWS]
+        made.executemany("insert into visits values (:at, :id, :label, :size, :ok)", rows)
+        made.commit()
+        return made.serialize()
+
+
+def mutate(data, random):
+    return (mutate_in_place if data.startswith(b"SQLite", 1) else mutate_text)(data, random)
+
+
 def seeds():
     texts = [json.dumps(ROWS, default=str), "\n".join(json.dumps(one | {"x": [1]}, default=str) for one in ROWS)]
     for line, mark in zip(LINES, ",,;\t", strict=True):
         texts.append("\n".join([mark.join(ROWS[0]), *(line.format(n=n) for n in range(4))]))
-    files = [*map(str.encode, texts), f"Title\n\n{texts[-1]}".encode("utf-16"), workbook()[SHEET]]
+    files = [*map(str.encode, texts), f"Title\n\n{texts[-1]}".encode("utf-16"), workbook()[SHEET], database()]
     return [options + one for one in files for options in (b"\0", b"\3", b"\x0c")]
 
 
