@@ -31,6 +31,13 @@ def mutate_text(data, random):
     return data[: old.start()] + new + data[old.end() :]
 
 
+def with_line_of(other, data, random):
+    """Insert a line of another input, which combines keys that no seed has together."""
+    lines = data.split(b"\n")
+    lines.insert(random.randint(1, len(lines)), random.choice(other.split(b"\n")))
+    return b"\n".join(lines)
+
+
 def mutate_packed(data, random):
     """Replace, repeat or drop one value of a MessagePack array."""
     try:

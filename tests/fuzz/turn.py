@@ -19,6 +19,7 @@ import psutil
 from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
 from tests.fuzz.harness import HANG_CPU_S, INPUT_BYTES_MAX, MEMORY_BYTES_MAX, ROOT, check, load
+from tests.fuzz.mutations import with_line_of
 
 REFUSED = 100
 """The exit code of a child that has refused an input after a library's abort, as a worker does."""
@@ -91,6 +92,8 @@ class Turn:
         random = Random(seed)
         if not random.randrange(3):  # most of the corpus is refused early
             data = random.choice(self.seeds)
+        if not random.randrange(8):
+            return with_line_of(random.choice(self.seeds), data, random)[:size_max]
         if random.randrange(3) and (new := self.target.mutate(data, random)) != data:
             return new[:size_max]
         return atheris.Mutate(data, min(size_max, len(data) + 256))
