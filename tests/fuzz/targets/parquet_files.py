@@ -20,6 +20,14 @@ def seeds():
         table, content = pa.table({"value": [value, None]}), io.BytesIO()
         parquet.write_table(table, content, compression="none", store_schema=False, write_statistics=False)
         yield content.getvalue()
+    columns = {
+        "category": pa.array(["a"]).dictionary_encode(),
+        "pair": pa.array([[1, 2]], pa.list_(pa.int8(), 2)),
+        "map": pa.array([[("a", 1)]], pa.map_(pa.utf8(), pa.duration("s"))),
+        "id": pa.array([bytes(16)], pa.uuid()),
+    }
+    parquet.write_table(pa.table(columns), content := io.BytesIO())  # compressed, with Arrow's schema
+    yield content.getvalue()
 
 
 def run(data, folder):
