@@ -5,6 +5,8 @@ An empty object is three bytes of a body and 80 bytes of a process that others s
 
 from typing import Final, NamedTuple
 
+import orjson
+
 from agent.foundation.errors import UsageError
 
 JSON_ITEMS_MAX: Final = 250_000
@@ -16,6 +18,8 @@ TENSOR_ITEMS_MAX: Final = 1_000_000
 """Objects, lists, keys and strings in a request with tensors, whose rows may be lists. Its numbers have no limit."""
 BYTES_PER_TENSOR_ITEM: Final = 7
 """A large body may have one item for every this many bytes. The shortest pixel of a picture, ``[0,0,0],``, has 8."""
+NESTING_MAX: Final = 254
+"""The levels that orjson writes. It reads 1,024, which are more than an error message can quote."""
 CHUNK_BYTES: Final = 1 << 16
 """The bytes that are counted at a time, so that counting takes hardly any memory."""
 _MARKS: Final = b'"{[,'
@@ -41,6 +45,21 @@ def check_json_size(*texts: bytes) -> None:
         raise _too_many("objects, lists and strings", JSON_ITEMS_MAX, "send less at once")
     if sum(one.commas for one in counts) > JSON_VALUES_MAX:
         raise _too_many("values", JSON_VALUES_MAX, "send less at once")
+
+
+def check_json_nesting(content: object, text: bytes) -> None:
+    """Refuse ``content``, which was parsed from ``text``, if it is nested too deep.
+
+    Raises:
+        UsageError: names the limit.
+    """
+    if text.count(b"[") + text.count(b"{") <= NESTING_MAX:
+        return
+    try:
+        orjson.dumps(content)  # far faster than a walk in Python
+    except orjson.JSONEncodeError as error:
+        mend = f"nest at most {NESTING_MAX} levels, and use integers of at most 64 bits"
+        raise UsageError("the request cannot be passed on", why=str(error), mend=mend) from None
 
 
 def check_tensor_json_size(text: bytes | memoryview) -> None:

@@ -6,6 +6,7 @@ import tarfile
 import tempfile
 from pathlib import Path
 
+from agent.cli.shared.tar_entries import CheckedEntry
 from agent.foundation.errors import Malformed
 
 FINE_TUNED = "fine-tuned"
@@ -26,9 +27,9 @@ def unpack_folder(archive: Path, target: Path) -> None:
         made = Path(scratch, "new")
         made.mkdir()
         try:
-            with tarfile.open(archive, "r:") as files:
+            with tarfile.open(archive, "r:", tarinfo=CheckedEntry) as files:
                 for count, entry in enumerate(files):
-                    is_plain = entry.isfile() and not entry.issparse() and _FILE.fullmatch(entry.name)
+                    is_plain = entry.isfile() and _FILE.fullmatch(entry.name)
                     if count == FILES_MAX or not is_plain:
                         raise Malformed(f"the job's code has put {entry.name!r:.80} into its result")
                     (made / entry.name).parent.mkdir(exist_ok=True)

@@ -38,7 +38,7 @@ from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
 from agent.gateway.rest.open_inference_http import Endpoints, errors_as_json, json_response
 from agent.routing.site_eligibility import RoutingRequest, resolve
 from agent.serving.error_responses import OK, ScopeLacking, error_body
-from agent.serving.json_size_limits import check_json_size
+from agent.serving.json_size_limits import check_json_nesting, check_json_size
 from agent.serving.json_with_nan import read_json
 from agent.serving.language.openai_response_bodies import TextResponse, list_response, openai_error
 from agent.serving.language.server_model_names import is_same_model
@@ -366,6 +366,7 @@ def _read(body: bytes) -> dict[str, Any]:
         content = read_json(body)
     except ValueError as error:
         raise UsageError("the request is not JSON", why=str(error)) from None
+    check_json_nesting(content, body)
     if not isinstance(content, dict) or not isinstance(content.get("model"), str):
         raise UsageError("the request names no model", mend="GET /v1/models lists them")
     return content

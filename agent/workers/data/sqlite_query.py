@@ -33,6 +33,9 @@ def read_query(path: Path, query: str) -> Cells:
                 cells.add([one.hex() if isinstance(one, bytes) else one for one in row], number)
     except (sqlite3.Error, sqlite3.Warning) as error:  # Python 3.11 warns of a second statement
         raise _bad(path, str(error)) from None
+    except UnicodeDecodeError:
+        why, mend = "a name in its schema is not UTF-8", "restore the database, or rename the table or column"
+        raise DatasetUnreadable(f"cannot read {path.name}", why=why, mend=mend) from None
     cells.pack()
     return cells
 

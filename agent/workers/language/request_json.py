@@ -10,7 +10,7 @@ import numpy as np
 import orjson
 
 from agent.foundation.errors import AtollError, UsageError
-from agent.serving.json_size_limits import check_json_size
+from agent.serving.json_size_limits import check_json_nesting, check_json_size
 from agent.serving.json_with_nan import read_json
 from agent.serving.language.model_interface import REQUEST
 from agent.serving.model_signature import Signature
@@ -27,14 +27,16 @@ def read_content(text: str) -> Any:
     """Parse the JSON of a request.
 
     Raises:
-        UsageError: it is not JSON, or has too many values.
+        UsageError: it is not JSON, or has too many values or levels.
     """
     content = text.encode()
     check_json_size(content)
     try:
-        return read_json(content)
+        parsed = read_json(content)
     except ValueError as error:
         raise UsageError(f"input {REQUEST!r} is not JSON", why=str(error)) from None
+    check_json_nesting(parsed, content)
+    return parsed
 
 
 def element(response: Any) -> Array:

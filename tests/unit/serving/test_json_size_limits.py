@@ -96,3 +96,13 @@ def test_a_grpc_message_of_empty_tensors_is_recognized_before_it_is_decoded() ->
     assert has_too_many_fields(request(inputs=[{"shape": [1] * 40_000}]).SerializeToString())
     large = request(inputs=[{"shape": [99_999], "contents": {"bytes_contents": [b"a"] * 99_999}}])
     assert not has_too_many_fields(large.SerializeToString())
+
+
+@pytest.mark.parametrize("read", [read_content, lambda text: api._read(text.encode())], ids=["worker", "gateway"])
+def test_a_request_to_a_language_model_may_not_be_nested_too_deep(read) -> None:
+    def nested(levels: int) -> str:
+        return '{"model": "m", "stop": [], "n": ' + "[" * (levels - 1) + "1" + "]" * (levels - 1) + "}"
+
+    assert read(nested(json_size_limits.NESTING_MAX))["model"] == "m"
+    with pytest.raises(UsageError, match="nest at most 254 levels"):
+        read(nested(1020))

@@ -37,7 +37,7 @@ def read_coco(folder: Path, files: Sequence[Path], images: Sequence[Path]) -> Li
             text = decode_text((folder / file).read_bytes(), folder / file, DatasetUnreadable)
             content = json.loads(text, object_hook=_without_unused)
             samples = list(_samples(content, file, named, found.skipped))
-        except (ValueError, KeyError, TypeError, AttributeError, RecursionError) as error:
+        except (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError) as error:
             raise DatasetUnreadable(
                 f"cannot read {folder / file}",
                 why=f"it lacks {error}" if isinstance(error, KeyError) else str(error),

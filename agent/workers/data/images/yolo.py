@@ -93,9 +93,10 @@ def _settings(folder: Path, files: Sequence[Path]) -> tuple[Path | None, Mapping
     found = {}
     for file in files:
         if len(file.parts) == 1 and file.suffix.lower() in (".yaml", ".yml"):
+            text = _text(folder / file)
             try:
-                content = yaml.safe_load(_text(folder / file))
-            except yaml.YAMLError as error:
+                content = yaml.safe_load(text)
+            except Exception as error:  # noqa: BLE001 - PyYAML passes on whatever int(), date() and others raise
                 raise _bad(folder / file, " ".join(str(error).split()), "correct it") from None
             if isinstance(content, dict) and {"names", "nc"} & {*content}:
                 found[file] = content

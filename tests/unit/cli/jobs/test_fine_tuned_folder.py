@@ -37,3 +37,11 @@ def test_other_files_are_refused(tmp_path, name, kind) -> None:
     with pytest.raises(Malformed, match="into its result"):
         unpack_folder(archive(tmp_path, name, kind=kind), tmp_path / "out")
     assert [one.name for one in tmp_path.iterdir()] == ["tar"]
+
+
+def test_a_header_of_an_impossible_size_is_refused(tmp_path) -> None:
+    entry = tarfile.TarInfo("a.json")
+    entry.type, entry.size = tarfile.XHDTYPE, 1 << 60
+    (tmp_path / "tar").write_bytes(entry.tobuf(tarfile.GNU_FORMAT))
+    with pytest.raises(Malformed, match="impossible size"):
+        unpack_folder(tmp_path / "tar", tmp_path / "out")

@@ -44,3 +44,9 @@ def test_other_files_have_no_query(tmp_path: Path) -> None:
     (tmp_path / "visits.csv").write_text("age\n1\n2\n")
     with pytest.raises(ConfigError, match=r"cannot query .*visits.csv; it is delimited text"):
         read_local_data(LocalData(str(tmp_path / "visits.csv"), "select age from visits"), {})
+
+
+def test_a_column_name_that_is_not_utf_8_is_refused(clinic: Path) -> None:
+    clinic.write_bytes(clinic.read_bytes().replace(b"age", "âge".encode("latin-1")))
+    with pytest.raises(ConfigError, match="schema is not UTF-8"):
+        read_local_data(LocalData(str(clinic), "select * from visits"), {})

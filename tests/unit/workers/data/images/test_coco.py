@@ -96,3 +96,10 @@ def test_a_name_that_fits_two_images_is_refused_unless_the_job_classifies_them(t
         boxes(tmp_path)
     trained, _ = read_local_data(LocalData(str(tmp_path)), {"label": ["day", "night"]})
     assert list(trained) == ["image", "label"]
+
+
+def test_an_infinite_width_is_refused(tmp_path: Path) -> None:
+    save(tmp_path / "a.jpg")
+    describe(tmp_path / "train.json", "a.jpg", CAR, size=(float("inf"), 20))
+    with pytest.raises(ConfigError, match=r"cannot read .*train\.json"):
+        boxes(tmp_path)

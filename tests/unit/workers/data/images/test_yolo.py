@@ -145,3 +145,10 @@ def test_errors_say_what_to_correct(tmp_path: Path) -> None:
     for text, why in (("train: day\nnames: [a]", "no images at day"), ("names: [a", "data.yaml; while parsing")):
         with pytest.raises(ConfigError, match=why):
             boxes(write(tmp_path, {"data.yaml": text}))
+
+
+@pytest.mark.parametrize("value", ["2024-13-01", "!!int ''", "- " * 2000], ids=["date", "number", "nested"])
+def test_a_value_that_pyyaml_cannot_build_is_refused(value: str, tmp_path: Path) -> None:
+    write(tmp_path, LAYOUTS["ultralytics"] | {"data.yaml": f"names: [car]\nmade:\n  {value}"})
+    with pytest.raises(ConfigError, match=r"cannot read .*data\.yaml"):
+        boxes(tmp_path)
