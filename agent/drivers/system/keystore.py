@@ -232,6 +232,10 @@ def prepare_join(directory: Path) -> JoinKeys:
     with _as_config_error(directory):
         directory.mkdir(mode=_FOLDER, parents=True, exist_ok=True)
         directory.chmod(_FOLDER)
+        if os.geteuid() == 0 and directory.stat().st_uid == 0:
+            # At a first boot, the agent's service starts while root still joins.
+            owner = directory.parent.stat()
+            os.chown(directory, owner.st_uid, owner.st_gid, follow_symlinks=False)
         if not (directory / "site.key").exists():
             _write(directory / "site.key", _private_pem(Ed25519PrivateKey.generate()))
         if not (directory / "gossip.key").exists():

@@ -353,3 +353,10 @@ def test_a_folder_that_cannot_be_made_is_explained(tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"")
     with pytest.raises(ConfigError, match=r"cannot write the identity folder .*/file/identity"):
         found(tmp_path / "file" / "identity")
+
+
+def test_the_agents_user_owns_the_folder_while_root_still_joins(tmp_path: Path) -> None:
+    user = os.geteuid() or 65534
+    os.chown(tmp_path, user, -1)
+    prepare_join(tmp_path / "identity")
+    assert {one.stat().st_uid for one in tmp_path.rglob("*")} == {user}
