@@ -114,6 +114,8 @@ def _move_sites(args: argparse.Namespace, client: AdminClient, issuer: Json) -> 
     waiting = waiting or _repeat(client, list(running), partial(_sync, args, issuer), until)
     left = [one for one in client.get("/1/trust")["sites"] if one["issuer"] == issuer["id"]]
     away = [one for one in left if one.get("is_away")]
+    late = (one["name"] for one in left if not one.get("is_away") and one["name"] not in running)
+    waiting |= dict.fromkeys(late, "it has started meanwhile, and has not renewed yet")
     return {
         "moved": sorted(moved - {one["name"] for one in away}),
         "off": [one["name"] for one in away if one["id"] != issuer["site"]],

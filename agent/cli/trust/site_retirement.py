@@ -52,7 +52,7 @@ def retire(args: argparse.Namespace) -> int:
             if args.json:
                 print_json(result)
             return 1
-    _drain(args, name)
+    _drain(args, known, site.hex(), checks_again=is_running and not args.force)
     if issuer and root:
         _remove_issuer(client, issuer, root)
     if site not in (known := from_agent(client)).log.revoked():
@@ -65,7 +65,7 @@ def retire(args: argparse.Namespace) -> int:
 
 def _require_dispensable(name: str, dependents: Json) -> None:
     for key, why, mend in (
-        ("only_served", "no other site serves {}", "deploy them at another site too, or remove them"),
+        ("only_served", "no other site serves {}", "deploy them at another site that is not drained, or remove them"),
         ("guests", "it is the only site that these can call: {}", "add another hub"),
     ):
         if names := dependents[key]:
@@ -76,14 +76,22 @@ def _require_dispensable(name: str, dependents: Json) -> None:
             )
 
 
-def _drain(args: argparse.Namespace, name: str) -> None:
-    if not name:
-        return  # a site that this one has never met
+def _drain(args: argparse.Namespace, known: VerifiedTrustLog, site: str, *, checks_again: bool) -> None:
+    name = next((row["name"] for row in known.sites if row["id"] == site), None)
+    if name is None:
+        return  # it is no member, and its name may be another machine's by now
     with contextlib.suppress(AtollError):  # a site that is off has no requests
         SiteAsker(args, name).ask("drain")
         if not args.json:
             print(f"{clean(name)} is drained; its requests get {args.grace:g} s to finish", file=sys.stderr)
         time.sleep(args.grace)
+    if checks_again:  # another admin may be retiring the site that was to take over
+        try:
+            _require_dispensable(clean(name), admin_client(args).get("/1/dependents", site=site))
+        except Refused:
+            with contextlib.suppress(AtollError):
+                SiteAsker(args, name).ask("undrain")
+            raise
 
 
 def _remove_issuer(client: AdminClient, issuer: Json, root: RootKey) -> None:

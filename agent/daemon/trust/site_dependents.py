@@ -49,7 +49,8 @@ class SiteDependents:
         items = site.site_models.items.items()
         ready = {one.site: one.ready for one in members.values()}
         ready[site.me] = frozenset(key for key, item in items if item.stage == "ready")
-        running = {site.me, *(one.site for one in living)} - {target}
+        # A drained site answers no other site.
+        running = {key for key in (site.me, *(one.site for one in living)) if records[key].status == "alive"} - {target}
         elsewhere = frozenset[bytes]().union(*(ready[one] for one in running))
         versions = [
             one
