@@ -60,7 +60,7 @@ class Claims:
 
     def is_only(self, sites: Collection[str]) -> bool:
         """Whether a document's list of sites names this one and no other."""
-        return len(sites) == 1 and self.is_among(sites)
+        return bool(sites) and all(one in self.names for one in sites)
 
 
 def is_name(text: str) -> bool:

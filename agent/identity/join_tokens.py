@@ -35,10 +35,10 @@ from agent.foundation.errors import Malformed, Refused, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.foundation.randomness import Entropy
 from agent.identity.certificates import Identity, IssuerKey, cluster_id, issue_site, site_id, verify_passport
-from agent.identity.claims import LIFE_S_MAX, ROLES_MAX, Claims, Tier, check_place
+from agent.identity.claims import LIFE_S_MAX, REPLACES_MAX, ROLES_MAX, Claims, Tier, check_place
 from agent.identity.trust_log import TrustLog
 from agent.wire.membership_records import Chain, Der, Identifier, Name, PackedTrustLog, Passport, Port, Signature, Site
-from agent.wire.messagepack_codec import AtMost, Length, Range, pack, unpack
+from agent.wire.messagepack_codec import AtMost, Length, Range, omitted, pack, unpack
 
 TTL_S_DEFAULT = 3600.0
 TTL_S_MAX = 7 * 86_400.0
@@ -97,6 +97,8 @@ class TokenRow:
     """The site that used it; empty before."""
     life_s: Annotated[int, Range(0, LIFE_S_MAX)] = 0
     """Lifetime of the site's certificates; 0: the longest."""
+    replaces: Annotated[tuple[Site, ...], AtMost(REPLACES_MAX)] = omitted(())
+    """The sites that had the name when the token was created."""
 
 
 @dataclass(frozen=True, slots=True)

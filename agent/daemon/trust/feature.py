@@ -20,6 +20,7 @@ from agent.daemon.trust.site_dependents import SiteDependents
 from agent.drivers.mesh.server import MeshServer
 from agent.identity.certificates import key_id
 from agent.identity.expired_certificate_instructions import join_commands
+from agent.wire.documents.site_move import SiteMove
 from agent.wire.mesh_calls import Introduction
 
 VIEWS = [View("people", "People and keys", "people.js", position=95, group="Security")]
@@ -66,6 +67,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         book,
         partial(living_records, site),
         retired,
+        lambda: site.catalog.of_kind(SiteMove),
     )
     issuing = IssuerSetup(site.trust, renewing, joining)
     core.effect_runner.on_trust.append(lambda: driver.spawn(issuing.check_certified()))

@@ -10,6 +10,7 @@ A site that joins under the name of existing identities replaces them; its certi
 import asyncio
 import logging
 import os
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -40,9 +41,10 @@ from agent.identity.join_tokens import (
 from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.replaced_identities import predecessors
-from agent.identity.site_moves import alias_in_use
+from agent.identity.site_moves import alias_in_use, with_former_names
 from agent.identity.trust_log import TrustLog
 from agent.site.site import Site
+from agent.wire.documents.site_move import SiteMove
 from agent.wire.membership_records import Closed, SiteRecord
 from agent.wire.mesh_calls import Introduction
 from agent.wire.messagepack_codec import pack, unpack
@@ -85,6 +87,7 @@ class JoinServer:
         book: Sequence[Introduction] = (),
         records: Callable[[], Mapping[SiteId, SiteRecord]] = dict,
         retired: Callable[[], Collection[bytes]] = frozenset,
+        moves: Callable[[], Sequence[SiteMove]] = tuple,
     ) -> None:
         """Serve joining sites.
 
@@ -97,8 +100,9 @@ class JoinServer:
             book: the peer book at start; its passports may have expired.
             records: returns those of this site and the living members.
             retired: returns the ids of the retired issuers.
+            moves: returns those of the catalog.
         """
-        self._records, self._retired = records, retired
+        self._records, self._retired, self._moves = records, retired, moves
         self._keys, self._trust, self._store, self.seeds = keys, trust, store, seeds
         self._identities, self._book = identities, _identities(book, keys.root)
         self._lock = asyncio.Lock()
@@ -133,9 +137,12 @@ class JoinServer:
             )
         self._require_no_alias({one.name for one in requests})
         made = [self._token(one) for one in requests]
+        named = defaultdict[str, list[SiteId]](list)
+        for one in self.known_sites():
+            named[one.claims.name].append(one.site)
         async with self._lock:
             await self._forget_expired(len(made))
-            await self._save(*(row for _, row in made))
+            await self._save(*(replace(row, replaces=tuple(named[row.name][:REPLACES_MAX])) for _, row in made))
         return [text for text, _ in made]
 
     def _token(self, request: TokenRequest) -> tuple[str, TokenRow]:
@@ -175,11 +182,23 @@ class JoinServer:
             row = await self._load(request.token_id)
             refused = self._trust.revoked() | self._identities.retired()
             changed, outcome = redeem(row, request, wall(), refused)
+            if row is not None and not isinstance(outcome, Refused):
+                self._require_no_new_owner(row, joiner_of(request))
             if changed is not None and changed != row:
                 await self._save(changed)
         if isinstance(outcome, Refused):
             raise outcome
         return pack(self.credentials(request, outcome))
+
+    def _require_no_new_owner(self, row: TokenRow, joiner: SiteId) -> None:
+        """Another issuer, which knows nothing of this token, may have given its name to a running site."""
+        for one in self.known_sites():
+            if one.claims.name == row.name and one.claims.moves and one.site not in (*row.replaces, joiner):
+                raise Refused(
+                    f"the name {row.name} is taken",
+                    why=f"site {short(one.site)} got it after this token was created",
+                    mend="create a token for another name; or a new one for this name, to replace that site",
+                )
 
     def credentials(self, request: KeyToCertify, claims: Claims, unseen: Sequence[SiteId] = ()) -> JoinReply:
         """Certify a new site's key. It replaces all known sites of its name, and those in ``unseen``.
@@ -192,10 +211,7 @@ class JoinServer:
         own = self._identities.known(site)
         if own is not None and own.claims.moves and own.claims.jurisdiction != claims.jurisdiction:
             raise Refused(f"this site has moved to {own.claims.jurisdiction}", mend="use a token for that jurisdiction")
-        # Documents that select a renamed site by a former name also select its replacement.
-        for one in self.known_sites():
-            if one.claims.name == claims.name and one.claims.moves > claims.moves:
-                claims = replace(claims, moves=one.claims.moves, aliases=one.claims.aliases)
+        claims = with_former_names(claims, self.known_sites(), self._moves())
         unseen = [one for one in unseen if not self.has_other_name(one, claims.name)]
         former = (*predecessors(claims.name, self._known(), site), *unseen)
         replaces = tuple(one for one in dict.fromkeys(former) if one != site)[:REPLACES_MAX]

@@ -12,9 +12,11 @@ from agent.catalog.rollout import is_rollout
 from agent.federation.job_state_machine import JobMachine
 from agent.federation.state.tombstone import Tombstone
 from agent.foundation.ids import Digest, JobId
+from agent.identity.site_moves import common_sites
 from agent.serving.named.model_names import load_version
 from agent.site.jobs import SiteJobs
 from agent.wire.catalog_documents import Deployment, Job, Key, ModelVersion, Stamp
+from agent.wire.documents.site_move import SiteMove
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.model_kinds import LANGUAGE, LOAD, ONNX, PIPELINE
 
@@ -196,7 +198,9 @@ class DeployedCatalog:
         since_ms = self._published_ms(written.model, written.version)
         for version, sites in reversed(self._trained[written.model].values()):
             known = self._catalog.model(version.name, version.version)
-            both = tuple(sorted({*sites} & {*written.sites})) if sites and written.sites else sites or written.sites
+            both = sites or written.sites
+            if sites and written.sites:
+                both = common_sites(sites, written.sites, self._catalog.of_kind(SiteMove))
             is_wanted = self._is_meant((version, sites)) and (both or not sites) and not (known and known.is_retired)
             if is_wanted and version.published_ms > since_ms:
                 # With ``better_on``, the written version may be a candidate that every site has declined.

@@ -60,3 +60,9 @@ def test_the_longest_claims_fit_into_a_certificate():
     move = SiteMove(MOVE, "", 2**40, name, name, "regional", name, (name,) * ALIASES_MAX)
     claims = replace(moved(SHOP.claims, move), roles=(name,) * 8, replaces=(SHOP.site,) * 8, life_s=100_000)
     assert read_passport(CLUSTER.certified(SHOP, claims), ROOT).claims == claims
+
+
+def test_a_list_with_both_names_of_a_site_names_only_that_site():
+    assert AFTER.claims.is_only(("shop", "kehl"))
+    assert not AFTER.claims.is_only(("shop", "bonn"))
+    assert not AFTER.claims.is_only(())

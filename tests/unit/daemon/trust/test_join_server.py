@@ -18,6 +18,7 @@ from agent.identity.certificates import read_passport, site_id
 from agent.identity.join_tokens import JoinReply, TokenRow, decode_token, make_request
 from agent.identity.known_identities import KnownIdentities
 from agent.identity.trust_log import TrustLog
+from agent.wire.documents.site_move import MOVE, SiteMove, move_name
 from agent.wire.membership_records import Closed, Endpoint, Passport, SiteRecord
 from agent.wire.messagepack_codec import pack, unpack
 from tests.unit.drivers.cluster_of_site_keys import founded, joined
@@ -126,3 +127,26 @@ async def test_an_issuer_that_cannot_be_called_says_where_to_create_tokens(issue
     assert "atoll issuer add cloud" in joining.warning(), "it has only port 443"
     del records[other.site]
     assert "let this site be called" in joining.warning()
+
+
+async def claims_from(issuer: Issuer, token: str):
+    reply = unpack(JoinReply, await issuer.joining.join(await issuer.request(token)))
+    return read_passport(Passport(reply.chain), reply.root).claims
+
+
+async def test_only_a_token_from_after_a_rename_replaces_the_renamed_site(issuer: Issuer) -> None:
+    early = await issuer.joining.create_token(REQUEST)
+    renamed = joined(issuer.keys, issuer.folder / "paris", moves=1, aliases=("shop",))
+    issuer.identities.admit(renamed.passport, wall())
+    with pytest.raises(Refused, match="the name paris is taken"):
+        await claims_from(issuer, early)
+    claims = await claims_from(issuer, await issuer.joining.create_token(REQUEST))
+    assert (claims.replaces, claims.aliases) == ((renamed.site,), ("shop",))
+
+
+async def test_the_successor_of_a_revoked_site_gets_its_former_names_unless_they_are_taken(issuer: Issuer) -> None:
+    issuer.identities.admit(joined(issuer.keys, issuer.folder / "kiosk").passport, wall())
+    order = SiteMove(MOVE, move_name(bytes(32)), 2, "paris", "eu", "edge", "FR", ("shop", "kiosk"))
+    parts = issuer.keys, issuer.trust, issuer.identities, issuer.store, issuer.joining.seeds
+    issuer.joining = JoinServer(*parts, moves=lambda: [order])
+    assert (await claims_from(issuer, await issuer.joining.create_token(REQUEST))).aliases == ("shop",)

@@ -9,9 +9,10 @@ from agent.federation.state.job_register_transitions import Cycle, CycleVersion,
 from agent.foundation.errors import NotFound
 from agent.foundation.ids import Digest
 from agent.site.models import version_selection
-from agent.site.models.trained_versions import newest, published, version_name
+from agent.site.models.trained_versions import DeployedCatalog, newest, published, version_name
 from agent.site.site_events_and_effects import ModelFailed
 from agent.wire.catalog_documents import Repeat, Rollout
+from agent.wire.documents.site_move import MOVE, SiteMove, move_name
 from tests.unit.site.models.test_rollouts import NEW, Six
 from tests.unit.site.sites_of_one_cluster import World, a_job, deployment, model, remembered
 
@@ -225,3 +226,15 @@ def test_a_restored_site_gives_up_a_kept_version_once_it_finds_that_no_site_has_
     six.world.down.clear()
     six.world.run(120)
     assert (restored.stage("1"), restored.stage("9")) == ("ready", "")
+
+
+def test_a_job_and_a_deployment_may_know_a_renamed_site_by_different_names():
+    six = Gated(deploy_sites=("site-1", "shop", "site-3"))
+    order = SiteMove(MOVE, move_name(bytes(32)), 1, "kehl", "north", "edge", "DE", ("shop",))
+    assert not any(six.world.submit(six.nodes[0], order))
+    six.world.submit(six.nodes[0], replace(deployment("1", sites=("site-1", "kehl", "site-4")), rollout=Rollout()))
+    six.publish()
+    site = six.nodes[0].site
+    deployed = DeployedCatalog(site.catalog, site.site_jobs, lambda _: True)
+    deployed.refresh()
+    assert (deployed.deployment("m").version, deployed.deployment("m").sites) == ("job", ("kehl", "site-1"))
