@@ -6,11 +6,17 @@ from agent.audit.hash_chain import AuditEntry, Decision
 from agent.foundation.ids import SiteId
 
 _ORDERED_BY: Final = "ordered by "
+_MOVE: Final = "move: "
 
 
 def command_decision(command: str, admin: str, sender: SiteId) -> Decision:
     """Return the entry for a command that came from the site ``sender``; ``admin``: as ``admin_title`` gives it."""
     return Decision("other", command, sender, (), 0, _ORDERED_BY + admin)
+
+
+def move_decision(change: str, by: str, site: SiteId) -> Decision:
+    """Return the entry for a change of this site's name or place. Its order is a document, so it has no sender."""
+    return command_decision(_MOVE + change, by, site)
 
 
 def command_in(entry: AuditEntry) -> dict[str, Any] | None:
@@ -19,4 +25,5 @@ def command_in(entry: AuditEntry) -> dict[str, Any] | None:
     if one.kind != "other" or not one.detail.startswith(_ORDERED_BY):
         return None
     by = one.detail.removeprefix(_ORDERED_BY)
-    return {"at": entry.at_ms / 1000, "command": one.subject, "by": by, "site": one.name}
+    sender = "" if one.subject.startswith(_MOVE) else one.name
+    return {"at": entry.at_ms / 1000, "command": one.subject, "by": by, "site": sender}

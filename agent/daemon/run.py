@@ -113,7 +113,7 @@ async def _start(
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
     core.add(wire_learning(core))
-    core.add(wire_moves(core, trust))
+    core.add(wire_moves(core, trust, audit.log))
     core.add(wire_fleet_settings(core, stored, models.inference))
 
     # These need each other, so they start once all are wired: timers, child processes, renewal, discovery.

@@ -71,7 +71,7 @@ async def open_core(
     blobs = BlobStore(
         settings.blobs_dir, reserve_bytes=settings.storage.blob_reserve_bytes, bytes_max=settings.storage.blob_bytes_max
     )
-    await clean_up_after_move(settings, keys.identity.claims.jurisdiction, blobs)
+    await clean_up_after_move(settings, keys.identity.claims.jurisdiction, trust.groups, blobs)
     await blobs.sweep()
     stored = replace(await restore(store, blobs, keys.site), settings_progress=progress)
     if stored.barred_because:

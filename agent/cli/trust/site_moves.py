@@ -71,7 +71,9 @@ def _cancel(args: argparse.Namespace, client: AdminClient) -> int:
         if args.site in (row["site"], row["before"]["name"]) and (
             order := find_body(client, SiteMove, MOVE, move_name(bytes.fromhex(row["site"])))
         ):
-            submit_bodies(client, load_signer(args), [replace(order, is_active=False)])
+            # Former names are looked up in the last order, so it must not keep a name that the site never had.
+            cancelled = replace(order, is_active=False, site_name=row["before"]["name"])
+            submit_bodies(client, load_signer(args), [cancelled])
             _finish(args, f"cancelled: the move to {_place(row['after'])}", row | {"state": "cancelled"})
             return 0
     raise NotFound(f"no move of {args.site} is waiting", mend="to undo a move that was made, move the site back")
@@ -83,6 +85,8 @@ def _wait(client: AdminClient, site: str, order: SiteMove, timeout_s: float) -> 
     while monotonic_s() < until:
         time.sleep(LOOK_S)
         try:
+            if find_body(client, SiteMove, MOVE, order.name) != order:
+                break
             former = [one["before"]["name"] for one in client.get("/1/moves")["moves"] if one["site"] == site]
             path = f"/1/sites/{former[0] if former else order.site_name}"
             told = client.post(f"{path}/{MOVE}")
@@ -91,7 +95,9 @@ def _wait(client: AdminClient, site: str, order: SiteMove, timeout_s: float) -> 
                 return []
         except AtollError as error:
             reasons = [str(error)]
-    return reasons
+    else:
+        return reasons
+    raise Refused("another order has replaced or cancelled this one", mend="`atoll get` shows it, and who signed it")
 
 
 def _is_serving(report: Json) -> bool:

@@ -5,15 +5,15 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.moves.cleanup import Cleanup
+from agent.daemon.moves.cleanup import OUTBOX, Cleanup
 from agent.daemon.trust.site_dependents import SiteDependents
 from agent.drivers.processes.job_logs import KEPT
 from agent.foundation.countries import folded
 from agent.foundation.ids import Digest
-from agent.identity.claims import Claims
+from agent.identity.claims import Claims, is_name
 from agent.site.gateway_view import policies
 from agent.site.site import Site
-from agent.wire.catalog_documents import ModelVersion, Release
+from agent.wire.catalog_documents import Job, ModelVersion, Release
 from agent.wire.residency_matching import is_within
 
 
@@ -87,7 +87,6 @@ def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
         if not site.held.isdisjoint(version.blobs):
             told.append(f"model {name}, which must stay in {', '.join(version.residency)}")
             named.update(version.blobs)
-            paths.append(settings.model_logs_dir / f"{version.name}.log")
     for job, machine in site.site_jobs.machines.items():
         references = machine.references()
         blobs = references.needed | references.named
@@ -102,11 +101,38 @@ def cleanup_for(core: Core, place: str) -> tuple[Cleanup, list[str]]:
         paths += [*(settings.state_dir / "engines").glob("*"), *settings.packages_dir.glob("*")]
     if unnamed := site.held - kept - named:
         told.append(f"blobs that no model or job names: {len(unnamed)}")
-    for folder, why in _forbidden_samples(core, place):
-        told.append(f"the samples of data set {folder.name}, because {why}")
-        paths.append(folder)
+    for text, files in _forbidden_records(core, place):
+        told.append(text)
+        paths += files
     relative = tuple(str(one.relative_to(settings.state_dir)) for one in paths)
     return Cleanup(place, tuple(sorted(kept)), relative), told
+
+
+def _forbidden_records(core: Core, place: str) -> Iterator[tuple[str, list[Path]]]:
+    """Yield what the site has recorded itself, for people and as files."""
+    if logs := _forbidden_logs(core, place):
+        yield f"logs of models and jobs that may not be in {place}: {len(logs)}", logs
+    if any(core.settings.streams_dir.glob(f"{OUTBOX}*")):  # only the stream worker can open it now
+        yield f"any events of streams whose residency excludes {place}, also those that wait for a sink", []
+    for folder, why in _forbidden_samples(core, place):
+        yield f"the samples of data set {folder.name}, because {why}", [folder]
+
+
+def _forbidden_logs(core: Core, place: str) -> list[Path]:
+    """Code may print its data, and its log outlives the files and even the document of its model or job."""
+    site, settings = core.site, core.settings
+    models = {one.name for one in _versions(site)} - {one.name for one in forbidden_versions(site, place).values()}
+    jobs = {one.id for one in site.catalog.of_kind(Job) if is_within(place, one.residency, site.trust.groups)}
+    folders = ((settings.model_logs_dir, models), (settings.jobs_dir / KEPT, jobs))
+    return [log for folder, allowed in folders for log in folder.glob("*.log") if log.stem not in allowed]
+
+
+def what_stays(place: str) -> str:
+    """Say what a move to ``place`` does not delete."""
+    return (
+        f"these go to {place} with the machine: its database (the metrics of jobs, privacy ledgers, the audit log), its"
+        " history and its own log; also your own files, backups and folders replaced-N, unless you remove them"
+    )
 
 
 def _forbidden_samples(core: Core, place: str) -> Iterator[tuple[Path, str]]:
@@ -118,7 +144,7 @@ def _forbidden_samples(core: Core, place: str) -> Iterator[tuple[Path, str]]:
         for one in policies(site)
         if is_within(here, one.origins, groups) and (one.needs_label or not is_within(place, one.answer_in, groups))
     ]
-    for folder in sorted(core.settings.samples_dir.glob("*/")):
+    for folder in sorted(one for one in core.settings.samples_dir.glob("*/") if is_name(one.name)):
         part = core.settings.datasets.get(folder.name)
         if part is None or not part.collect:
             yield folder, "it collects no more, so nothing says where they may be"

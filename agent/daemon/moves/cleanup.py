@@ -6,18 +6,25 @@ no crash lets a site run in its new place with such files.
 
 import asyncio
 import logging
-import shutil
+import sqlite3
+from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
 from agent.config.settings import SiteSettings
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.system import keystore
+from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.drivers.system.disk_errors import as_store_fault
+from agent.foundation.errors import Malformed, StoreFault
 from agent.foundation.ids import Digest
 from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.residency_matching import Group, is_within
 
 FILE_NAME = "move-cleanup"
+OUTBOX = "outbox.db"
+"""The file of ``agent.workers.streams.sinks.outbox``, which the control process may not import."""
 
 _log = logging.getLogger("atoll.move")
 
@@ -39,25 +46,71 @@ def schedule_cleanup(settings: SiteSettings, cleanup: Cleanup) -> None:
         keystore.keep_beside_keys(settings.identity_dir, FILE_NAME, pack(cleanup))
 
 
-async def clean_up_after_move(settings: SiteSettings, jurisdiction: str, blobs: BlobStore) -> None:
-    """Carry out a stored list if the site has got its certificate, and forget the list."""
+async def clean_up_after_move(settings: SiteSettings, place: str, groups: Sequence[Group], blobs: BlobStore) -> None:
+    """Carry out a stored list if the site has got its certificate for ``place``, and forget the list."""
     file = settings.identity_dir / FILE_NAME
     if not file.exists():
         return
-    with as_store_fault(f"files that may not be in {jurisdiction} cannot be deleted"):
+    try:
         data = await asyncio.to_thread(file.read_bytes)
         cleanup = unpack(Cleanup, data, len(data))
-        if cleanup.jurisdiction == jurisdiction:
+        if cleanup.jurisdiction == place:
             gone = {*blobs.list(), *blobs.list_partial()} - {*map(Digest, cleanup.kept_blobs)}
             for digest in gone:
                 await blobs.remove(digest)
-            for path in cleanup.paths:
-                await asyncio.to_thread(_delete, settings.state_dir / path)
-            _log.info("deleted what may not be in %s, including %d blobs", jurisdiction, len(gone))
-        file.unlink()
+            await asyncio.to_thread(_delete_all, [settings.state_dir / path for path in cleanup.paths])
+            await asyncio.to_thread(_delete_events, settings.streams_dir / OUTBOX, place, groups)
+            _log.info("deleted what may not be in %s, including %d blobs", place, len(gone))
+        _delete_all([file])  # durably: a list that came back would delete what has arrived since
+    except (OSError, Malformed, sqlite3.Error) as error:
+        raise StoreFault(
+            f"files that may not be in {place} cannot be deleted",
+            why=str(error),
+            mend=f"correct that and start again; or delete them yourself, and then the list {file}",
+        ) from error
+
+
+def _delete_all(paths: Sequence[Path]) -> None:
+    """Delete files and folders durably. A folder may be a link to another disk, or a mount point."""
+    for path in paths:
+        if path.is_dir():
+            _empty(path)
+            synced(path)
+        if not path.is_mount():
+            _delete(path)
+    for folder in {path.parent for path in paths}:
+        if folder.exists():
+            synced(folder)
+
+
+def _empty(folder: Path) -> None:
+    for path in folder.iterdir():
+        if path.name != "lost+found" or not folder.resolve().is_mount():  # that one belongs to root
+            _delete(path)
 
 
 def _delete(path: Path) -> None:
-    if path.is_dir():
-        shutil.rmtree(path.resolve())
-    path.unlink(missing_ok=True)
+    if path.is_dir() and not path.is_symlink():
+        path.chmod(0o700)  # a job's code may have created it without permissions
+        _empty(path)
+        path.rmdir()
+    else:
+        path.unlink(missing_ok=True)
+
+
+def _delete_events(outbox: Path, place: str, groups: Sequence[Group]) -> None:
+    """Delete the events whose label excludes ``place``, and damaged files, whose labels nobody can read."""
+    _delete_all([outbox.with_name(f"{OUTBOX}.damaged")])
+    if not outbox.exists():
+        return
+    try:
+        with closing(sqlite3.connect(outbox)) as database, database:
+            database.text_factory = lambda text: text.decode(errors="replace")
+            database.execute("PRAGMA secure_delete = ON")  # or they would stay readable in the file
+            labels = database.execute("SELECT DISTINCT label FROM events WHERE label > ''").fetchall()
+            forbidden = [row for row in labels if not is_within(place, str(row[0]).split(","), groups)]
+            database.executemany("DELETE FROM events WHERE label = ?", forbidden)
+    except sqlite3.DatabaseError as error:
+        if error.sqlite_errorcode & 0xFF not in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
+            raise
+        _delete_all([*outbox.parent.glob(f"{OUTBOX}-*"), outbox])

@@ -7,18 +7,20 @@ from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.moves.own_move import OwnMove
 from agent.daemon.trust.feature import TrustFeature
+from agent.drivers.database.audit_log import AuditLog
+from agent.identity.site_moves import PLACE
 from agent.wire.documents.site_move import MOVE, SiteMove
 
 
-def wire_moves(core: Core, trust: TrustFeature) -> Feature:
+def wire_moves(core: Core, trust: TrustFeature, audit: AuditLog) -> Feature:
     """A move is a renewal with other claims, so it builds on ``trust``."""
-    own = OwnMove(core, trust.renewing, trust.joining)
+    own = OwnMove(core, trust.renewing, trust.joining, audit)
     trust.renewing.moving = own
 
     async def plan(request: web.Request) -> web.Response:
         from agent.daemon.moves import planning  # noqa: PLC0415 - few sites ever need it
 
-        wanted = await read_object(request, ("site", "force", *planning.PLACE))
+        wanted = await read_object(request, ("site", "force", *PLACE))
         return answer(await planning.plan(core, trust.joining.known_sites(), wanted))
 
     async def pending(_: web.Request) -> web.Response:

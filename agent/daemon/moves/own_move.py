@@ -11,21 +11,26 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
+from agent.audit.admin_commands import move_decision
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.findings import Finding
 from agent.daemon.core.restart import require_startable
 from agent.daemon.moves import border
 from agent.daemon.moves.cleanup import schedule_cleanup
+from agent.daemon.moves.former_names import name_obstacles
 from agent.daemon.trust.certificate_renewal import CertificateRenewal
 from agent.daemon.trust.join_server import JoinServer
+from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system import keystore
+from agent.drivers.system.clock import wall_s
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.foundation.errors import AtollError, ConfigError, Refused, UsageError
+from agent.identity.admin_names import admin_title
 from agent.identity.certificates import Identity
 from agent.identity.claims import Claims, check_place
 from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
-from agent.identity.site_moves import is_pending, moved, name_clash
+from agent.identity.site_moves import PLACE, is_pending, moved, name_clash
 from agent.wire.catalog_documents import Key
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
 from agent.wire.residency_matching import is_within
@@ -39,12 +44,14 @@ _log = logging.getLogger("atoll.move")
 class OwnMove:
     """This site's side of a move; it implements ``Moving``."""
 
-    def __init__(self, core: Core, renewing: CertificateRenewal, joining: JoinServer) -> None:
+    def __init__(self, core: Core, renewing: CertificateRenewal, joining: JoinServer, audit: AuditLog) -> None:
+        self._audit = audit
         self._core, self._site, self._renewing, self._joining = core, core.site, renewing, joining
         self._claims = core.site.identity.claims
         self._woken = asyncio.Event()
         self._waits_for: list[str] = []
         self._cleared: SiteMove | None = None
+        self._has_caught_up = False
 
     def wake(self, _: object = None) -> None:
         """Look again, because documents or settings have changed."""
@@ -52,24 +59,37 @@ class OwnMove:
 
     async def run(self) -> None:
         """Try a pending move until it is made or cancelled."""
-        if self._pending(self._site.identity) is not None:
-            # The site may be restored from a backup that is older than its move. An issuer knows that.
-            with suppress(AtollError):
-                await self._renewing.renew()
         pause_s = RETRY_MIN_S
         while not self._core.lifecycle.is_stopping:
             pause_s = RETRY_MIN_S if self._woken.is_set() else min(2 * pause_s, RETRY_MAX_S)
             self._woken.clear()
             move = self._pending(self._site.identity)
             self._waits_for = [] if move is None else await self._try(move)
+            if self._may_have_moved():
+                with suppress(AtollError):
+                    await self._renewing.renew()
+                    self._has_caught_up = True
             with suppress(TimeoutError):
-                async with asyncio.timeout(None if move is None else pause_s):
+                async with asyncio.timeout(None if move is None and not self._may_have_moved() else pause_s):
                     await self._woken.wait()
 
-    def _pending(self, identity: Identity) -> SiteMove | None:
+    def _may_have_moved(self) -> bool:
+        """Whether the site may be restored from a backup that is older than a move, which a plain renewal repeats.
+
+        An issuer would ask only itself, and so bring its former place back into force.
+        """
+        order = self._order(self._site.identity)
+        if order is None or self._has_caught_up or self._joining.is_issuer or self._core.lifecycle.is_stopping:
+            return False
+        return (order.number if order.is_active else order.number - 1) > self._claims.moves
+
+    def _order(self, identity: Identity) -> SiteMove | None:
         entry = self._site.catalog.get(Key(MOVE, move_name(identity.site)))
-        move = None if entry is None else entry.body
-        return move if isinstance(move, SiteMove) and is_pending(move, identity.claims) else None
+        return entry.body if entry is not None and isinstance(entry.body, SiteMove) else None
+
+    def _pending(self, identity: Identity) -> SiteMove | None:
+        move = self._order(identity)
+        return move if move is not None and is_pending(move, identity.claims) else None
 
     async def _try(self, move: SiteMove) -> list[str]:
         """Return what the move waits for."""
@@ -87,7 +107,7 @@ class OwnMove:
 
     async def _obstacles(self, after: Claims) -> list[str]:
         core = self._core
-        found = border.job_obstacles(self._site, after)
+        found = border.job_obstacles(self._site, after) + name_obstacles(self._site, after)
         if border.is_crossed(self._claims, after):
             if not await asyncio.to_thread(self._has_consent, after.jurisdiction):
                 found.append(
@@ -114,9 +134,12 @@ class OwnMove:
             folder = core.settings.identity_dir
             await asyncio.to_thread(keystore.keep_beside_keys, folder, CONSENT_FILE, self._consent_to(place))
         _log.info("the operator consents to a move to %s", place)
+        self._audit.note(move_decision(f"consent to {place}", "the operator", self._site.me), int(wall_s() * 1000))
         told = await self.answer({"jurisdiction": place, "region": self._claims.region}, "")
         self.wake()
-        return told | {"jurisdiction": place}
+        is_here = not border.is_crossed(self._claims, replace(self._claims, jurisdiction=place))
+        note = "the site is there already, so this withdraws any other consent" if is_here else border.what_stays(place)
+        return told | {"jurisdiction": place, "notes": [note]}
 
     def _consent_to(self, place: str) -> bytes:
         """The consent names the present certificate's move, so the next move uses it up."""
@@ -160,6 +183,14 @@ class OwnMove:
         if border.is_crossed(self._claims, after):
             await schedule()
             self._core.lifecycle.close_later(schedule)  # to keep what arrives until the site has stopped
+        entry = self._site.catalog.get(Key(MOVE, move_name(self._site.me)))
+        admin = "an admin"  # after a restore, the order may be unknown or replaced
+        if entry is not None and isinstance(entry.body, SiteMove) and entry.body.number == after.moves:
+            admin = admin_title(entry.document.author, self._site.trust.admin_names())
+        for key in PLACE:
+            if (old := getattr(self._claims, key)) != (new := getattr(after, key)):
+                decision = move_decision(f"{key} {old} -> {new}", admin, self._site.me)
+                await self._audit.write(decision, int(wall_s() * 1000))
 
     def finish(self, after: Claims) -> None:
         """See ``Moving``."""

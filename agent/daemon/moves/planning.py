@@ -11,20 +11,19 @@ from agent.catalog.deployment_site_matching import place_of, selects
 from agent.catalog.settings_documents import selects_place
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.moves.border import forbidden_versions, is_crossed
+from agent.daemon.moves.border import forbidden_versions, is_crossed, what_stays
+from agent.daemon.moves.former_names import users_of
 from agent.foundation.errors import Busy, NotFound, Refused, Unreachable, UsageError
 from agent.identity.certificates import Identity
 from agent.identity.claims import Claims, check_place
 from agent.identity.jurisdiction_parsing import parse_jurisdiction, zones_of
-from agent.identity.site_moves import is_pending, moved, name_clash
+from agent.identity.site_moves import PLACE, is_pending, moved, name_clash
 from agent.site.site import Site
-from agent.wire.catalog_documents import Deployment, FleetSettings, Job, Release
+from agent.wire.catalog_documents import Deployment, FleetSettings
 from agent.wire.documents.kinds import BODIES
 from agent.wire.documents.site_move import MOVE, SiteMove, move_name
 from agent.wire.limits import ALIASES_MAX
 from agent.wire.residency_matching import is_within
-
-PLACE = ("name", "region", "tier", "jurisdiction")
 
 
 def pending(site: Site, known: Sequence[Identity]) -> list[Json]:
@@ -72,6 +71,7 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
         *(f"this replaces the waiting move to {', '.join(one['after'].values())}" for one in waiting),
         *_model_notes(site, known, target, after, is_forced=wanted.get("force", False)),
         *_settings_notes(site, before, after),
+        *([what_stays(after.jurisdiction)] if is_crossed(before, after) else []),
     ]
     return result | await _ask(core, before, after) | {"bodies": [base64.b64encode(BODIES.pack(move)).decode()]}
 
@@ -105,17 +105,7 @@ def _draft(site: Site, target: Identity, wanted: Mapping[str, Any]) -> SiteMove:
 
 
 def _users_of(site: Site, name: str) -> list[str]:
-    """Return the documents that select a site by this name."""
-    of_kind = site.catalog.of_kind
-    orphans = (one for _, one in site.removed_keys.orphans.of_kind(FleetSettings))
-    lists = (
-        *((f"deployment.{one.model}", one.sites) for one in of_kind(Deployment) if one.is_active),
-        *((f"settings.{one.name}", one.sites) for one in (*of_kind(FleetSettings), *orphans) if one.is_active),
-        *((f"the upgrade to {one.version}", one.sites) for one in of_kind(Release)),
-        *((f"job {one.id}", one.deploy_sites) for one in of_kind(Job) if not one.is_cancelled),
-        *((f"model {one.name}", sites) for one, sites in site.versions.published()),
-    )
-    return sorted({title for title, sites in lists if name in sites})
+    return users_of(site, name, [one for _, one in site.removed_keys.orphans.of_kind(FleetSettings)])
 
 
 def _model_notes(
@@ -165,7 +155,7 @@ async def _ask(core: Core, before: Claims, after: Claims) -> Json:
                 f"model {name}, if it has that"
                 for name, one in forbidden_versions(core.site, place).items()
                 if is_within(before.jurisdiction, one.residency, core.site.trust.groups)
-            ] + [f"any samples and files of jobs that may not be in {place}; only the site itself can list them"]
+            ] + [f"any samples, events, logs and files of jobs that may not be in {place}; only it can list them"]
     except Refused as error:
         is_older = "older version" in error.why or "does not know the question" in error.why
         why, mend = ("it runs an older version of Atoll", "upgrade it first") if is_older else (error.why, "")

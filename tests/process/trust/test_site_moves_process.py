@@ -7,7 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from threading import Event
 
+import numpy as np
 import pytest
+import tritonclient.grpc as triton
 from daemon_cluster import Daemon, digits, patient, running, submit_job, that_met, token_for, wait_for
 from nat_networks import NEEDS_ROUTERS, internet
 from network_scenarios import QUESTION, ROOT, all_meet, answers, post, push_doubling
@@ -76,7 +78,7 @@ def arrives(hub, site, **place):
 def test_a_shop_is_renamed_and_then_leaves_its_country_without_what_must_stay():
     with that_met({"hub": "DE", "shop": "DE"}) as sites:
         hub, shop = sites
-        key, first_chain = keystore.load(shop.identity_dir).site, (shop.identity_dir / "chain.pem").read_bytes()
+        key = keystore.load(shop.identity_dir).site
         push = ("model", "push", str(ROOT / "examples/double.onnx"), "--name", "shop", "--residency", "DE")
         hub.cli(*push, "--sites", "shop", "--no-check")
         wait_for(lambda: served_by(hub, "shop") == "shop", 30, "the shop serves", sites)
@@ -123,14 +125,35 @@ def test_a_shop_is_renamed_and_then_leaves_its_country_without_what_must_stay():
             lambda: fetch_status(hub, first_certificate, digest) == 403, 30, "its old certificate is no use", sites
         )
 
-        # As after restoring an old backup: the issuer does not renew the former place.
-        (shop.identity_dir / "chain.pem").write_bytes(first_chain)
         shop.start()
         arrives(hub, shop, name="kehl", jurisdiction="FR")
         assert keystore.load(shop.identity_dir).site == key
         waiting(hub, "move", "kehl", "--jurisdiction", "DE", "--yes")
         hub.cli("site", "move", "kehl", "--cancel")
         assert hub.get("/1/moves")["moves"] == []
+
+
+def test_a_move_is_audited_and_outlives_a_restore():
+    with that_met({"hub": "DE", "shop": "DE"}) as (hub, shop):
+        backup = str(shop.folder / "backup"), "--passphrase-file", str(hub.folder / "passphrase")
+        shop.cli("backup", *backup)
+        logs = [shop.state_dir / name for name in ("jobs/.logs/gone-12345678.log", "model-logs/gone.log")]
+        for log in logs:
+            log.parent.mkdir(exist_ok=True)
+            log.write_text("a row")
+        shop.cli("site", "consent", "FR")
+        told = hub.cli("site", "move", "shop", "--jurisdiction", "FR", "--yes", "--timeout", "5m").stdout
+        commands = shop.json("audit", "report").get("commands", [])
+        shop.cli("audit", "verify")
+        shop.stop()
+        assert hub.get("/1/moves")["moves"] == []
+        shop.cli("restore", *backup, "--replace")
+        shop.start()
+        arrives(hub, shop, jurisdiction="FR")
+        assert "backups" in told
+        assert not any(log.exists() for log in logs)
+        assert {one["command"] for one in commands} == {"move: consent to FR", "move: jurisdiction DE -> FR"}
+        assert hub.get("/1/trust")["admins"][0][:8] in commands[-1]["by"]
 
 
 @pytest.mark.prove
@@ -225,3 +248,98 @@ def test_a_job_goes_on_without_a_site_that_leaves_its_residency():
         wait_for(lambda: round_() > then + 2, 120, "the job goes on", sites)
         assert [*(leaving.state_dir / "blobs/data").iterdir()] == []
         assert not (leaving.state_dir / "jobs" / job).exists()
+
+
+@pytest.mark.prove
+def test_a_name_that_comes_into_use_while_a_rename_waits_is_not_lost():
+    with that_met({"hub": "DE", "shop": "DE"}) as sites:
+        hub, shop = sites
+        shop.stop()
+        waiting(hub, "rename", "shop", "kehl")
+        push_doubling(hub, shop)
+        shop.start()
+        wait_for(lambda: "deployment.shop" in str(shop.admin.post("/1/sites/-/move")), 20, "it says why", sites)
+        hub.cli("site", "rename", "shop", "kehl")
+        wait_for(lambda: served_by(hub, "shop") == "kehl", 30, "it keeps its model", sites)
+        hub.cli("site", "revoke", "kehl", "--yes")
+        shop.stop()
+        hub.cli("restart", "--force")
+        with running(spare := Daemon(hub.folder.parent, "kehl")):
+            spare.cli("join", token_for(hub, "kehl"))
+            assert claims(spare).names == ("kehl", "shop")
+
+
+@pytest.mark.prove
+def test_an_admin_learns_that_another_order_has_won():
+    with that_met({"hub": "DE", "shop": "DE"}) as (hub, _), ThreadPoolExecutor() as pool:
+        token_for(hub, "promised")
+        first = pool.submit(hub.cli, "site", "rename", "shop", "promised", "--timeout", "30s", ok=False)
+        wait_for(lambda: hub.get("/1/moves")["moves"], 30, "the first order")
+        hub.cli("site", "rename", "shop", "kehl")
+        assert "another order has replaced" in first.result().stderr
+
+
+@pytest.mark.prove
+def test_of_two_servers_of_a_model_only_one_can_be_retired():
+    with that_met(dict.fromkeys(("hub", "a", "b"), "DE")) as (hub, a, b), ThreadPoolExecutor() as pool:
+        hub.cli("model", "push", str(ROOT / "examples/double.onnx"), "--name", "m", "--sites", "a,b", "--no-check")
+        first = pool.submit(hub.cli, "site", "retire", "a", "--grace", "15s", ok=False)
+        a.wait_for_log("drained by")
+        site = b.get("/1/status")["site"]
+        wait_for(lambda: hub.get("/1/dependents", site=site)["only_served"], 5, "a does not count")
+        assert "no other site serves m" in hub.cli("site", "retire", "b", ok=False).stderr
+        b.cli("drain")
+        assert "no other site serves m" in first.result().stderr
+        wait_for(lambda: served_by(hub, "m") == "a", 30, "a serves again")
+
+
+@pytest.mark.prove
+def test_retiring_a_revoked_machine_does_not_drain_its_successor():
+    with that_met({"hub": "DE", "shop": "DE"}) as (hub, shop), running(spare := Daemon(hub.folder.parent, "spare")):
+        former = shop.get("/1/status")["site"]
+        hub.cli("site", "retire", "shop", "--grace", "1s")
+        spare.cli("join", token_for(hub, "shop"))
+        spare.start().wait_ready()
+        wait_for(lambda: hub.admin.post("/1/sites/shop/move"), 30, "the successor answers")
+        hub.cli("site", "retire", former, "--grace", "1s")
+        assert "drained by" not in spare.log()
+
+
+@pytest.mark.prove
+def test_grpc_calls_and_fleet_settings_outlive_a_rename_and_its_reversal():
+    def keep_asking(site):
+        tensor = triton.InferInput("x", [1, 2], "FP32").set_data_from_numpy(np.ones((1, 2), np.float32))
+        with triton.InferenceServerClient(f"{site.host}:8001") as client:
+            while not is_over.wait(0.05):
+                client.infer("shop", [tensor], client_timeout=patient(60))
+
+    with that_met({"hub": "DE", "shop": "DE"}) as sites, ThreadPoolExecutor() as pool:
+        (hub, shop), is_over = sites, Event()
+        push_doubling(hub, shop)
+        (file := hub.folder / "one.toml").write_text('[settings.one]\nsites = ["shop"]\nserving.shares = ["till=4"]')
+        hub.cli("apply", str(file))
+        wait_for(lambda: served_by(hub, "shop") and "till=4" in shop.cli("settings", "show").stdout, 60, "both", sites)
+        asking = pool.map(keep_asking, sites)
+        try:
+            for before, after in (("shop", "kehl"), ("kehl", "shop")):
+                hub.cli("site", "rename", before, after)
+                assert "till=4" in hub.cli("settings", "show", after).stdout
+        finally:
+            is_over.set()
+        list(asking)
+        assert claims(shop).names == ("shop",)
+
+
+@pytest.mark.prove
+class TestWithAnOlderIssuer:
+    pytestmark = NEEDS_ROUTERS
+
+    def test_a_rename_waits_for_its_upgrade(self):
+        with internet() as net:
+            hub = net.site("hub", net.server("hub"), kind=ReleasedSite)
+            hub.program = released_program(net.folder / "released", "e815cd27")
+            shop = net.site("shop", net.server("shop")).join(hub.found())
+            all_meet([hub, shop])
+            admin = ("--admin-key", str(hub.identity_dir / "admin.key"))
+            assert "too old to certify" in waiting(shop, "rename", "shop", "kehl", "--timeout", "10s", *admin)
+            arrives(hub.upgrade(), shop, name="kehl")
