@@ -316,7 +316,9 @@ def test_grpc_calls_and_fleet_settings_outlive_a_rename_and_its_reversal():
     with that_met({"hub": "DE", "shop": "DE"}) as sites, ThreadPoolExecutor() as pool:
         (hub, shop), is_over = sites, Event()
         push_doubling(hub, shop)
-        (file := hub.folder / "one.toml").write_text('[settings.one]\nsites = ["shop"]\nserving.shares = ["till=4"]')
+        (file := hub.folder / "one.toml").write_text(
+            '[settings.one]\nsites = ["shop"]\nserving.shares = ["till=4"]\nrollout.observe_s = 1'
+        )
         hub.cli("apply", str(file))
         wait_for(lambda: served_by(hub, "shop") and "till=4" in shop.cli("settings", "show").stdout, 60, "both", sites)
         asking = pool.map(keep_asking, sites)
