@@ -45,6 +45,7 @@ def are_merged(exact: NDArray[Any], kept: NDArray[Any], *, is_discrete: bool) ->
     is_merged = rounded[1:] == rounded[:-1]
     if is_discrete or not is_merged.any():
         return bool(is_merged.any())
+    values = values.astype(np.float64, copy=False)  # very large numbers are Python's integers
     with np.errstate(over="ignore", invalid="ignore"):
         least = min(GAP_MIN, GAP_SHARE_MIN * float(np.std(values[np.isfinite(values)])))
         gaps, sizes = np.diff(values)[is_merged], np.abs(values[1:][is_merged])

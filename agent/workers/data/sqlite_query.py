@@ -32,12 +32,27 @@ def read_query(path: Path, query: str) -> Cells:
                     cells.opaque.update(at for at, one in enumerate(row) if isinstance(one, bytes))
                 cells.add([one.hex() if isinstance(one, bytes) else one for one in row], number)
     except (sqlite3.Error, sqlite3.Warning) as error:  # Python 3.11 warns of a second statement
-        raise _bad(path, str(error)) from None
+        if getattr(error, "sqlite_errorcode", None) != sqlite3.SQLITE_CORRUPT:
+            raise _bad(path, str(error)) from None
+    except MemoryError:  # also what SQLite reports for a row of an impossible size
+        if _is_intact(path):
+            raise
     except UnicodeDecodeError:
         why, mend = "a name in its schema is not UTF-8", "restore the database, or rename the table or column"
         raise DatasetUnreadable(f"cannot read {path.name}", why=why, mend=mend) from None
-    cells.pack()
-    return cells
+    else:
+        cells.pack()
+        return cells
+    raise DatasetUnreadable(f"cannot read {path.name}", why="it is damaged", mend="restore the database from a backup")
+
+
+def _is_intact(path: Path) -> bool:
+    try:
+        with closing(sqlite3.connect(_address(path), uri=True)) as database:
+            database.text_factory = bytes
+            return bool(database.execute("pragma quick_check(1)").fetchone() == (b"ok",))
+    except sqlite3.Error as error:
+        return error.sqlite_errorcode != sqlite3.SQLITE_CORRUPT
 
 
 def _address(path: Path) -> str:

@@ -237,3 +237,8 @@ def test_read_leniently_a_line_of_json_or_an_image_that_does_not_fit_is_left_out
             read_local_data(LocalData(str(path)), {})
         trained, held = read_local_data(LocalData(str(path)), {}, is_lenient=True)
         assert (trained.count + held.count, len(trained.skipped)) == (10, 2)
+
+
+@pytest.mark.parametrize("form", FORMATS)
+def test_merged_fractions_are_told_beside_a_very_large_number(form: str, tmp_path: Path) -> None:
+    assert read(save(tmp_path, [1_767_225_600.25, 1_767_225_601.25, 1e20], form))[1] == "fractions"

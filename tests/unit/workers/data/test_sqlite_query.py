@@ -50,3 +50,14 @@ def test_a_column_name_that_is_not_utf_8_is_refused(clinic: Path) -> None:
     clinic.write_bytes(clinic.read_bytes().replace(b"age", "âge".encode("latin-1")))
     with pytest.raises(ConfigError, match="schema is not UTF-8"):
         read_local_data(LocalData(str(clinic), "select * from visits"), {})
+
+
+def test_a_row_that_claims_gigabytes_is_called_damaged(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.executescript("create table visits (note); insert into visits values (zeroblob(3000)), ('abcdefghi')")
+        content = database.serialize()
+    # A row begins with its size, which becomes 4 GiB; its text then goes on in another page.
+    claim = bytes.fromhex("8fffffff7f 02 04 8f7f 00")
+    (path := tmp_path / "visits.sqlite").write_bytes(content.replace(b"\x0b\x02\x02\x1fabcdef", claim))
+    with pytest.raises(ConfigError, match="it is damaged; restore the database"):
+        read_local_data(LocalData(str(path)), {})
