@@ -1,4 +1,4 @@
-"""Audit entries that name the admin who has changed this site from another one."""
+"""Audit entries that name the admin who has changed this site from another one, or in its web UI."""
 
 from typing import Any, Final
 

@@ -28,6 +28,7 @@ LIVE = (
     "serving.shares",
     "serving.text_max_s",
     "listen.http_tokens",
+    "page.roles",
     "page.viewers",
     "tracing.share",
     "training.code",

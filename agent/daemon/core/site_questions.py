@@ -14,6 +14,7 @@ from typing import Any
 import orjson
 
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.remote_admin import REMOTE_ADMIN
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import monotonic_s
@@ -128,7 +129,7 @@ class SiteQuestions:
         if name in (HERE, self._site.identity.claims.name):
             if question == CHALLENGE:
                 return {"site": self._site.me.hex(), "challenge": ""}  # no proof is needed
-            return await self._known(question).answer(_object(arguments), "the operator")
+            return await self._ask_here(question, _object(arguments))
         member = self._member(name)
         if member.state in LOST:
             has_left = member.state == "left"
@@ -145,6 +146,16 @@ class SiteQuestions:
             return _object(reply.body)
         why = reply.reason if isinstance(reply, Declined) else "its answer is of another kind"
         raise Refused(f"{name} declines to answer", why=why)
+
+    async def _ask_here(self, question: str, arguments: Json) -> Json:
+        known, admin = self._known(question), REMOTE_ADMIN.get()
+        if admin is None:
+            return await known.answer(arguments, "the operator")
+        names = self._site.trust.admin_names()
+        by = admin_title(admin.key_id, names) if admin.key_id else f"the account {admin.account!a:.80}"
+        answer = await known.answer(arguments, f"{by} in the web UI")
+        self.on_admin_answered(question, by, self._site.me)
+        return answer
 
     def _member(self, name: str) -> Member:
         site, members = self._site, self._site.swim.members()

@@ -14,6 +14,7 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from agent.daemon.api.json_bodies import Json, read_hex
+from agent.daemon.core.remote_admin import require_key_to_replace
 from agent.daemon.core.site_questions import CHALLENGE, QuestionHandler
 from agent.daemon.core.store_queries import read_rows
 from agent.daemon.trust.join_server import JoinServer
@@ -330,12 +331,14 @@ class EnrolmentIssuer:
 
     async def _accept(self, arguments: Mapping[str, Any], by: str) -> Json:
         """Accept ``machine``, optionally with ``name`` and ``replace``; answers with the new site's ``name``."""
+        if replaces := arguments.get("replace") is True:
+            require_key_to_replace()
         machine = SiteId(read_hex(arguments.get("machine"), ID_BYTES, "machine"))
         terms = self._terms(self._waiting.get(machine, wall_s()).request)
         name = arguments.get("name") or terms.automatic_name(machine)
         if not isinstance(name, str):
             raise UsageError("name: expected text")
-        await self._admit(machine, terms, name, replaces=arguments.get("replace") is True)
+        await self._admit(machine, terms, name, replaces=replaces)
         self._waiting.remove(machine)
         _log.info("machine %s (%s) is accepted as %s by %s", short(machine), terms.title, name, by)
         return {"machine": machine.hex(), "name": name}

@@ -174,6 +174,10 @@ class PageAuthentication:
             return "viewer"
         return "admin" if session.is_local else self._holder(session.admin)[1]
 
+    def is_admin(self, key_id: bytes) -> bool:
+        """Whether the key is an admin's now."""
+        return key_id in self._admins()
+
     def _holder(self, key_id: bytes) -> tuple[Ed25519PublicKey | None, Role | None]:
         if (key := self._admins().get(key_id)) is not None:
             return key, "admin"

@@ -52,7 +52,10 @@ def wire_page(
     )
     core.lifecycle.close_later(page.stop)
     return PageFeature(
-        routes=page.routes(), tasks=[deployments.remove_files], start=lambda: page.start(core.driver.spawn)
+        routes=page.routes(),
+        reconfigure=[page.reconfigure],
+        tasks=[deployments.remove_files],
+        start=lambda: page.start(core.driver.spawn),
     )
 
 

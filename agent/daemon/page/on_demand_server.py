@@ -99,6 +99,12 @@ class AdminPage:
                 async with self._opening:
                     await self._serve_here(await self._loaded(), former_port)
 
+    def reconfigure(self, settings: SiteSettings) -> None:
+        """Apply the settings of a reload."""
+        self._settings = settings
+        for server in self._servers:
+            server.set_roles(settings.page.roles)
+
     async def _resume(self) -> int:
         """Go on with the sessions of the agent before; returns the port for those on this machine, or 0."""
         if (stored := await read_meta(self._store, KEY)) is None:

@@ -1,6 +1,7 @@
 """What the web UI knows of a reverse proxy in front of it: its public address, and whom the proxy has signed in."""
 
 import pwd
+from collections.abc import Sequence
 from ipaddress import ip_address, ip_network
 from typing import get_args
 
@@ -21,6 +22,7 @@ class ReverseProxy:
         self.origin = str(url.origin()) if settings.url else ""
         self.names = {url.raw_host} if url.raw_host else set()
         self.path = f"{url.raw_path.rstrip('/')}/"
+        self.roles: Sequence[str] = settings.roles
         self._settings = settings
         self._networks = [ip_network(one) for one in settings.proxies]
         try:
@@ -50,7 +52,7 @@ class ReverseProxy:
         groups = {one.strip(" \t") for one in listed.split(",")}  # other white space is part of a group's name
         role: Role
         for role in reversed(get_args(Role)):
-            if any(f"{group}={role}" in settings.roles for group in groups):
+            if any(f"{group}={role}" in self.roles for group in groups):
                 return name, role
         raise Refused(
             f"the account {name!r:.80} has no role here",

@@ -5,6 +5,7 @@ GET     /                     the page, for everyone: it holds nothing of the si
 GET     /static/FILE          its modules, styles and data
 GET     /docs/FILE            the manual, for everyone
 GET     /session              who is signed in, in which role, at which site, the views, and a hash of the page's files
+GET     /session?key=ID       the same, and whether that key is an admin's
 POST    /session              ``{"link"}`` or ``{"challenge", "admin", "signature"}``; sets the cookie
 POST    /session/challenge    what an admin signs to sign in
 DELETE  /session              signs out
@@ -40,6 +41,7 @@ from agent.config.settings import PagePart
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute, Role, View, may_use
+from agent.daemon.core.remote_admin import REMOTE_ADMIN, RemoteAdmin
 from agent.daemon.page.access import SESSION_S, PageAuthentication, Session
 from agent.daemon.page.compression import packed
 from agent.daemon.page.compression import response as compressed_response
@@ -212,6 +214,10 @@ class PageServer:
             return self._listening.port
         return int(self._listening.sockets[0].getsockname()[1])
 
+    def set_roles(self, roles: Sequence[str]) -> None:
+        """Use these ``[page] roles`` from the next request on."""
+        self._proxy.roles = roles
+
     async def close(self) -> None:
         """Stop listening and end all streams."""
         if isinstance(self._listening, HandshakeGate):
@@ -319,9 +325,11 @@ class PageServer:
             path = "/commands" if request.path.startswith("/commands/") else request.path
             if request.match_info.get("question") not in _REPEATED:
                 _log.info("%.80r (%s) asks the web UI for %s %.200r", account, role, request.method, path)
+        before = REMOTE_ADMIN.set(None if session.is_local else RemoteAdmin(session.admin, account))
         try:
             return await handler(request)
         finally:
+            REMOTE_ADMIN.reset(before)
             self._answers.expire()
 
     def _session(self, request: web.Request) -> Session | None:
@@ -369,6 +377,8 @@ class PageServer:
             return answer({"signed_in": False})
         views = [view for view in self._views if may_use(role, view.role)]
         about = {**self._about, "person": session.person[0]} if session.person else self._about
+        if "key" in request.query:
+            about = {**about, "is_admin_key": self._access.is_admin(_bytes(request.query, "key"))}
         return answer({"signed_in": True, "is_local": session.is_local, "role": role, "views": views, **about})
 
     async def _challenge(self, _: web.Request) -> web.Response:

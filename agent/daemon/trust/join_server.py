@@ -18,6 +18,7 @@ from typing import Any
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.core.remote_admin import require_key_to_replace
 from agent.daemon.core.store_queries import read_rows
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall
@@ -335,6 +336,8 @@ class JoinServer:
     async def token_for_admin(self, arguments: Mapping[str, Any], by: str) -> Json:
         """Answer the question ``token``, as ``POST /1/tokens`` does."""
         wanted = _token_request(arguments)
+        if self.sites_named(wanted.name):
+            require_key_to_replace()
         token = await self.create_token(wanted)
         _log.info("a join token for %s was created by %s", wanted.name, by)
         return _with_warning({"token": token}, self.warning())

@@ -11,6 +11,8 @@ import pytest
 from chromium import Chromium
 from daemon_cluster import found, running, scratch, start_together, wait_for
 from reverse_proxies import PORT, URL, from_manual, proxy_command
+from serving_site import MAGIKA
+from test_page_reviews_process import deploy
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -72,6 +74,11 @@ async def test_an_admin_uses_the_page_over_tls_under_a_sub_path(name, hub, brows
             )
             assert [one for one in used if not one.startswith(URL)] == []
         assert browser.errors == []
+        if name == "caddy":  # test_page_actions_process.py uploads through nginx
+            await browser.run("location.hash = '#/models/-deploy'")
+            await browser.until("!!document.querySelector('#deploy-files')")
+            await deploy(browser, MAGIKA, "types")
+            await browser.until("document.querySelector('.deploying .good')?.innerText === 'deployed'")
         await browser.click("#sign-out")
         await browser.until("!!document.querySelector('#key')")
         assert (await browser.call("Network.getCookies"))["cookies"] == []

@@ -27,6 +27,7 @@ export async function readKey(file) {
   return id;
 }
 
+export const forgetKey = () => (key = null);
 export const keyId = () => key?.id ?? null;
 export const publicKey = () => key.public;
 

@@ -4,7 +4,7 @@ const REFRESH_MS = 45_000; // the site forgets paths that nobody has asked for i
 const RETRY_MS = 3_000;
 const SILENT_MS = 40_000; // the site tells something every 15 s; a lost network tells nothing
 const ANSWER_MS = 60_000;
-const PROXY_REFUSES = 407;
+export const PROXY_REFUSES = 407;
 const STREAM_MS = 3_600_000; // longer than the site lets a command run
 
 /** A failure as the site tells it: what happened, why, and how to mend it. */

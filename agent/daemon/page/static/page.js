@@ -24,7 +24,7 @@
 //   explain(title, ...parts)    a window with a paragraph for each part
 //   open(title, read)           a window with the text that the async function read() returns
 
-import { fromBase64, keyId, publicKey, readKey, signBytes } from "./admin_key.js";
+import { forgetKey, fromBase64, keyId, publicKey, readKey, signBytes } from "./admin_key.js";
 import { SiteError, connect, request, requestLines, streamLines } from "./connection.js";
 import { clock, element, explanation, setAttribute, setText } from "./elements.js";
 
@@ -109,6 +109,7 @@ async function signIn(file) {
   const { challenge } = await request("POST", "/session/challenge", {});
   const signed = new TextEncoder().encode(`atoll: sign in to ${location.origin} with ${challenge}`);
   await request("POST", "/session", { challenge, admin, signature: await signBytes(signed) });
+  adminKey = admin; // with any other key, the session may do nothing that an admin signs
 }
 
 const showSession = ({ person, role, name }) => setText(document.getElementById("whereabouts"), `${person ? `${person}, ` : ""}${ROLES[role]}at ${name}`);
@@ -181,6 +182,7 @@ async function checkPage() {
 
 document.getElementById("sign-out").addEventListener("click", async () => {
   leave(); // first, or the view's reads would be refused, and ask for a sign-in of their own
+  forgetKey();
   await request("DELETE", "/session").catch(() => null);
   askForKey();
 });
@@ -316,6 +318,7 @@ async function ask(name, question, given = {}) {
   const { site, challenge } = await request("POST", `${path}/challenge`, {});
   if (!challenge) return request("POST", `${path}/${question}`, { arguments: text }); // it is this site
   if (signsHere()) return request("POST", `/ask/${encodeURIComponent(name)}/${question}`, { arguments: text });
+  if (!hasAdminKey()) return haveKey().then(() => ask(name, question, given)); // the challenge may expire meanwhile
   return request("POST", `${path}/${question}`, { arguments: text, proof: await prove(name, site, question, challenge, text) });
 }
 
@@ -386,7 +389,7 @@ async function run(command, names, options, { print, note, warn, signal }) {
 
 /** A review is a person's, so it is never signed with the site's own key. */
 async function review(digest, approved) {
-  await haveKey();
+  if (!keyId()) await chooseKey();
   await signWithKey(await request("POST", "/1/reviews", { digest, key: keyId(), approved }));
   connection?.refreshAll();
 }
@@ -399,11 +402,25 @@ async function signWithKey(draft) {
 }
 
 let choosing = null;
+let adminKey = ""; // the id of the last key that the site has confirmed as an admin's
+
+const hasAdminKey = () => keyId() === adminKey;
+
+async function checkAdminKey() {
+  const id = keyId();
+  const now = await request("GET", `/session?key=${id}`);
+  if (!now.signed_in) throw new Error("Your session has ended. Reload the page to sign in again.");
+  if (!now.is_admin_key) throw new Error("This is not the key of an admin of this cluster. Choose another file.");
+  adminKey = id;
+}
+
+/** The key in the browser may be a reviewer's, or one of another cluster. */
+const findAdminKey = () => (keyId() ? checkAdminKey() : Promise.reject()).catch(() => (forgetKey(), chooseKey(checkAdminKey)));
 
 /** Questions to several sites wait for one dialog. */
-const haveKey = () => keyId() || (choosing ??= chooseKey().finally(() => (choosing = null)));
+const haveKey = () => hasAdminKey() || (choosing ??= findAdminKey().finally(() => (choosing = null)));
 
-function chooseKey() {
+function chooseKey(check) {
   const told = element("p", { role: "alert", class: "problem" });
   const file = element("input", { type: "file", id: "signing-key" });
   return new Promise((resolve, reject) => {
@@ -420,10 +437,13 @@ function chooseKey() {
     file.addEventListener("change", async () => {
       try {
         await readKey(file.files[0]);
+        await check?.();
         dialog.close("done");
         resolve();
       } catch (error) {
-        setText(told, error.message);
+        forgetKey();
+        setText(told, explanation(error));
+        file.value = "";
       }
     });
   });

@@ -1,20 +1,21 @@
 // What an admin does to one site: each function describes a dialog of actions.js for the site's row.
 
 import { TIERS, copyable } from "./actions.js";
-import { request } from "./connection.js";
+import { PROXY_REFUSES, request } from "./connection.js";
 import { duration, instant } from "./elements.js";
 
 const LOOK_MS = 1_000;
 const BACK_MS = 300_000; // as `atoll restart`
 const LOADING_S_MAX = 20; // a model whose server is down never loads
 
+const placeOf = (one) => `${one.region}, ${one.tier}, ${one.jurisdiction}`;
 const isServing = (report) => report.state !== "starting" && (report.uptime_s > LOADING_S_MAX || report.models.every((one) => one.state !== "loading"));
 
 /** The site's first report that `isNew` accepts. The page waits itself, as a command would end with the page's own site. */
 async function cameBack(name, signal, isNew) {
   for (const until = performance.now() + BACK_MS; !signal.aborted && performance.now() < until; ) {
     await new Promise((resolve) => setTimeout(resolve, LOOK_MS));
-    const report = await request("POST", `/1/sites/${name}/report`, {}).catch(() => null);
+    const report = await request("POST", `/1/sites/${name}/report`, {}).catch((error) => (error.status === PROXY_REFUSES ? Promise.reject(error) : null));
     if (report && isServing(report) && (await isNew(report))) return report;
   }
   throw new Error(`${name} is not back after ${duration(BACK_MS / 1000)}. Its log, or journalctl -u atoll on its machine, says why`);
@@ -22,18 +23,21 @@ async function cameBack(name, signal, isNew) {
 
 async function change(site, row, wanted, { print, warn, signal }) {
   const { after, notes, deletes, waits_for: waits, bodies } = await site.post("/1/moves/plan", { site: row.name, ...wanted });
-  if (!bodies.length) return "This changes nothing.";
+  if (!bodies.length) return ["This changes nothing", ...notes].join("; ");
+  // A new name keeps what selects the site, so only the notes of a move need a decision.
+  const warnings = [...(wanted.name ? [] : notes), ...deletes, ...waits];
+  if (warnings.length) await warn(warnings);
   for (const one of notes) print(`${one}\n`);
-  if (deletes.length || waits.length) await warn([...deletes, ...waits]);
   const before = waits.length ? null : await request("POST", `/1/sites/${row.name}/report`, {});
   signal.throwIfAborted();
   await site.sign({ bodies });
   if (waits.length) return [`It is ordered, but waits: ${waits.join("; ")}. This withdraws it:`, copyable(`atoll site move ${row.name} --cancel`)];
   print(`Waiting for ${row.name} to come back with its new certificate …\n`);
   const isDone = ({ moves }) => moves.every((one) => one.site !== row.site);
-  await cameBack(after.name, signal, (one) => one.boot_epoch !== before.boot_epoch && request("GET", "/1/moves").then(isDone, () => false));
+  const now = await cameBack(after.name, signal, (one) => one.boot_epoch !== before.boot_epoch && request("GET", "/1/moves").then(isDone, () => false));
   site.show(after.name);
-  return `It is now ${after.name}, in ${after.region}, ${after.tier}, ${after.jurisdiction}.`;
+  if (placeOf(now) !== placeOf(after)) throw new Error(`Another order has replaced this one: ${now.name} is in ${placeOf(now)}`);
+  return `It is now ${now.name}, in ${placeOf(now)}.`;
 }
 
 export const restart = (site, { name }) => ({
