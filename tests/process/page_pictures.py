@@ -43,7 +43,7 @@ from agent.drivers.system import keystore  # noqa: E402
 from tests.unit.cli.debian_packages import package  # noqa: E402
 
 OUT = ROOT / "docs/pictures"
-SIZE = (1180, 720)
+SIZE = (1340, 760)
 QUALITY = 60
 PLACES = {
     "mainz": ("DE", 50.0, 8.3),
@@ -66,7 +66,14 @@ MODELS = {
 }
 """The file, its sites, and its input."""
 CODE = ROOT / "agent/workers/training/recipes/mnist_2nn.py"
-JOB = 'name = "digits"\ncode = "digits.py"\ndataset = "digits"\nrounds = 12\nlearning_rate = 0.1\nsites_min = 3\n'
+JOB = f"""name = "digits"
+code = "digits.py"
+dataset = "digits"
+classes.label = {[*"0123456789"]}
+rounds = 12
+learning_rate = 0.1
+sites_min = 3
+"""
 VIEWS = {
     "sites": ("sites", ".in-trouble td"),
     "history": ("history", ".curves path.series"),
