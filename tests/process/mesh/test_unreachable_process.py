@@ -47,8 +47,9 @@ class Three:
         return next(one for one in found if one["check"] == name)
 
 
-@pytest.fixture(scope="module")
-def started() -> Iterator[Three]:
+@pytest.fixture
+def three() -> Iterator[Three]:
+    """New sites for each test: a check of ports that began during one test's cut could hide a site in the next."""
     with scratch() as folder, network(3) as net:
         sites = fleet(folder, net)
         with running(*sites):
@@ -64,27 +65,6 @@ def started() -> Iterator[Three]:
                 sites,
             )
             yield made
-
-
-@pytest.fixture
-def three(started: Three) -> Iterator[Three]:
-    started.net.heal()
-    all_see_all(started.sites)
-    wait_for(
-        lambda: not any(started.why(one, by) for one in range(3) for by in range(3)),
-        60,
-        "all can be called",
-        started.sites,
-    )
-    # A site that an earlier test has hidden is called through its homes until it finds its port open.
-    wait_for(
-        lambda: not any(row["homes"] for site in started.sites for row in rows(site).values()),
-        90,
-        "none has homes",
-        started.sites,
-    )
-    yield started
-    started.net.heal()
 
 
 def test_a_site_that_only_calls_out_is_used_through_its_homes(three: Three) -> None:
@@ -127,7 +107,7 @@ def test_a_site_without_tcp_is_named_and_not_used_until_its_ports_open(three: Th
 def test_one_cut_link_is_bridged_by_the_third_site(three: Three) -> None:
     three.net.cut([three.net.one_way(0, 1, PORTS)])
     wait_for(lambda: three.ask("single").by == "s1", 60, "s0 is answered", three.sites)
-    assert rows(three.sites[0])["s1"]["via"] == "s2"
+    assert rows(three.sites[0])["s1"]["via"] == "s2", three.sites[1].log()
     assert three.ask("single", at=2).by == "s1"
     assert rows(three.sites[2])["s1"]["connection"] == "direct"
 
