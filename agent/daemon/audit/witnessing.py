@@ -16,7 +16,7 @@ from agent.drivers.database.store import Store
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.mesh.server import Handle
 from agent.drivers.system.clock import wall_s
-from agent.foundation.database_write_requests import Put, Scalar
+from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, StoreFault, UsageError
 from agent.foundation.ids import SiteId, short
 from agent.foundation.signer_interface import Signer
@@ -118,7 +118,7 @@ class AuditWitnessing:
         if head == START:
             return
         testimony = sign_head(self._site.me, head.sequence, head.hash, int(wall_s() * 1000), self._signer)
-        await asyncio.gather(
+        receipts = await asyncio.gather(
             *(
                 self._send_head(witness, Testify(testimony))
                 for witness in self._chosen()
@@ -127,12 +127,14 @@ class AuditWitnessing:
                 or witness in self.objections
             )
         )
+        if any(receipts):
+            await self._keep([*filter(None, receipts)])
 
     def _chosen(self) -> list[SiteId]:
         members = self._site.swim.members()
         return choose(self._site.me, (s for s, one in members.items() if one.state == "alive"))
 
-    async def _send_head(self, witness: SiteId, message: Testify) -> None:
+    async def _send_head(self, witness: SiteId, message: Testify) -> Receipt | None:
         try:
             reply = await self._call(witness, message)
             if isinstance(reply, Declined):
@@ -141,14 +143,21 @@ class AuditWitnessing:
             if isinstance(reply, Witnessed) and _is_same_end(reply.receipt, message.testimony):
                 check_receipt(reply.receipt, self._signer)
                 self.objections.pop(witness, None)
-                await self._keep(reply.receipt)
+                return reply.receipt
         except AtollError as error:
             _log.info("no receipt of witness %s: %s", short(witness), error)
+        return None
 
-    async def _keep(self, receipt: Receipt) -> None:
-        row: dict[str, Scalar] = {"witness": receipt.witness, "receipt": pack(receipt)}
-        await self._store.commit([Put(RECEIPTS, row)])
-        self._receipts[receipt.witness] = receipt
+    async def _keep(self, receipts: Sequence[Receipt]) -> None:
+        """Store them in one commit, which writes as much for one receipt as for three."""
+        try:
+            await self._store.commit(
+                [Put(RECEIPTS, {"witness": one.witness, "receipt": pack(one)}) for one in receipts]
+            )
+        except AtollError as error:
+            _log.info("the witnesses' receipts are not kept: %s", error)
+        else:
+            self._receipts |= {one.witness: one for one in receipts}
 
     async def _call(self, site: SiteId, message: Call) -> Reply:
         endpoint = self._site.swim.members()[site].record.endpoint
