@@ -19,6 +19,7 @@ from tests.unit.workers.small_pipelines import SIZES, asked, converted, image_fo
 pytestmark = pytest.mark.slow
 
 CLASSIFY, DETECT = "image-classification", "object-detection"
+PATHS = sorted(Path(sklearn.datasets.__file__).with_name("images").glob("*.jpg"))
 BOUNDED = {"size": {"shortest_edge": 64, "longest_edge": 100}}
 STEPS = [
     *((CLASSIFY, name, {}) for name in PROCESSORS[CLASSIFY]),
@@ -101,9 +102,8 @@ def test_an_image_is_classified_as_by_transformers(tmp_path: Path) -> None:
     for mode, options in (("RGB", {}), ("P", {"top_k": 99}), ("LA", {"function_to_apply": "none"})):
         image = photograph().convert(mode)
         assert ours.answer(image, **options) == like(theirs(image, **options))
-    paths = sorted(Path(sklearn.datasets.__file__).with_name("images").glob("*.jpg"))
-    files = [("image", one.read_bytes()) for one in paths]
-    assert asked(ours, files=files) == like(theirs([*map(str, paths)]))
+    files = [("image", one.read_bytes()) for one in PATHS]
+    assert asked(ours, files=files) == like(theirs([*map(str, PATHS)]))
     with pytest.raises(UsageError, match="at index 2 of the list: input 'image' is not an image"):
         asked(ours, files=[*files, ("image", files[0][1][:50])])
 
@@ -119,3 +119,5 @@ def test_objects_are_found_as_by_transformers(tmp_path: Path, name: str) -> None
         assert ours.answer(image, threshold=0.0) == like(every)
         threshold = float(np.mean([one["score"] for one in every]))
         assert ours.answer(image, threshold=threshold) == like(theirs(image, threshold=threshold))
+    found = asked(ours, files=[("image", one.read_bytes()) for one in PATHS], data={"threshold": "0"})
+    assert found == like(theirs([*map(str, PATHS)], threshold=0.0))
