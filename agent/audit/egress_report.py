@@ -80,8 +80,11 @@ class Line:
 
 
 def describe(decision: Decision, receiver: Receiver | None, groups: Sequence[Group]) -> Decision:
-    """Add the receiver's name and jurisdiction to a decision, and the name in the label that allows it."""
-    if receiver is None:
+    """Add the receiver's name and jurisdiction to a decision, and the name in the label that allows it.
+
+    A decision from the journal keeps those of its own time.
+    """
+    if receiver is None or decision.place:
         return decision
     return replace(
         decision,

@@ -12,15 +12,16 @@ complete.
 
 import struct
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from agent.audit.hash_chain import ENTRY_BYTES_MAX, Decision
 from agent.foundation.errors import Malformed
-from agent.wire.gateway_control_messages import AuditBlob, AuditForward, AuditOutcome
+from agent.wire.gateway_control_messages import AuditBlob, AuditForward, AuditOutcome, RemoteSite
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import pack, unpack
+from agent.wire.residency_matching import Group, allowing
 
 JOURNAL_BYTES: Final = 1 << 20
 """Room for some 4,000 records. If more arrive before the chain has taken them over, they wait for the chain itself."""
@@ -39,11 +40,20 @@ class JournalEntry:
     decision: Decision
 
 
-def decision_of(message: AuditForward | AuditBlob | AuditOutcome) -> Decision:
-    """Return the decision that the gateway reports."""
+def decision_of(
+    message: AuditForward | AuditBlob | AuditOutcome, receiver: RemoteSite | None = None, groups: Sequence[Group] = ()
+) -> Decision:
+    """Return the decision that the gateway reports.
+
+    Give ``receiver`` and ``groups`` for the journal: by the time of a recovery, both may have changed.
+    """
+    facts: dict[str, Any] = {}
+    if receiver is not None:
+        place = receiver.jurisdiction
+        facts = {"name": receiver.name, "place": place, "allowed_by": allowing(place, message.label, groups)}
     if isinstance(message, AuditOutcome):
         request, outcome = message.request[:200], message.outcome[:200]
-        return Decision("outcome", request, message.receiver, message.label, message.bytes, outcome)
+        return Decision("outcome", request, message.receiver, message.label, message.bytes, outcome, **facts)
     if isinstance(message, AuditBlob):
         return Decision(
             "blob",
@@ -53,6 +63,7 @@ def decision_of(message: AuditForward | AuditBlob | AuditOutcome) -> Decision:
             message.bytes,
             policy=message.policy,
             relay=message.relay,
+            **facts,
         )
     detail = f"{message.model} trace {message.trace}" if message.trace else message.model
     return Decision(
@@ -64,6 +75,7 @@ def decision_of(message: AuditForward | AuditBlob | AuditOutcome) -> Decision:
         detail[:200],
         message.policy,
         relay=message.relay,
+        **facts,
     )
 
 

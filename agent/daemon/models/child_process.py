@@ -9,7 +9,7 @@ import contextlib
 import logging
 import os
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
@@ -70,6 +70,7 @@ class Callbacks:
     """See ``Liveness``."""
     start_looks: int = 0
     """Added to ``START_LOOKS``."""
+    before_restart: Callable[[], Awaitable[None]] | None = None
 
 
 class ChildProcess:
@@ -142,6 +143,8 @@ class ChildProcess:
             if self._skips_backoff:
                 self._skips_backoff, delay_s = False, BACKOFF_MIN_S
             _log.warning("%s ended (%s); it is started again in %.1f s", self.name, reason, delay_s)
+            if self._callbacks.before_restart is not None:
+                await self._callbacks.before_restart()
             await asyncio.sleep(delay_s)
             delay_s = min(delay_s * 2, BACKOFF_MAX_S)
             self.restarts += 1

@@ -61,8 +61,8 @@ class AuditWriter(Protocol):
         """Write a decision or an outcome that is in the journal, later."""
         ...
 
-    async def flush(self) -> None:
-        """Write everything that waits."""
+    async def recover(self) -> None:
+        """Add the entries that only the journal has; ``OSError`` if it cannot be read."""
         ...
 
 
@@ -129,6 +129,7 @@ class GatewayProcess:
                 self._gateway_gone,
                 self._gateway_started,
                 gateway_control_messages.TO_GATEWAY.pack(worker_messages.LivenessCheck()),
+                before_restart=self._recover_audit,
             ),
             descriptors=[one for one in (settings.http_fd, settings.grpc_fd) if one is not None],
         )
@@ -155,9 +156,15 @@ class GatewayProcess:
     def _gateway_gone(self, _: str) -> None:
         self.gateway_ready.clear()
         self._connections.gateway_gone()
-        self._spawn(self._audit_log.flush())  # its last outcomes may not have reached the journal
         for number in tuple(self._taken):
             self._applications_taken(number)  # the next gateway starts with the current tokens
+
+    async def _recover_audit(self) -> None:
+        """Take the entries whose messages were lost with the gateway, before the next one erases them."""
+        try:
+            await self._audit_log.recover()
+        except OSError as error:
+            _log.error("the audit log may lack the gateway's last requests, as its journal cannot be read: %s", error)
 
     def _from_gateway(self, data: bytes) -> None:  # noqa: C901, PLR0912, PLR0915 - one case a message
         message = gateway_control_messages.FROM_GATEWAY.unpack(data)

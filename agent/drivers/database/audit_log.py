@@ -100,6 +100,9 @@ class AuditLog:
         """The commit under way."""
         self._is_due = False
         """Whether the next commit is to begin as soon as that one has ended."""
+        self._journal: Path | None = None
+        self._recorded = 0
+        """Number of the last journal record that is in the chain or waits for its commit."""
         self._durable = head
         self.fault = ""
         """Why the last entries could not be written; empty if they were. Nothing may leave this site meanwhile."""
@@ -126,7 +129,9 @@ class AuditLog:
         last = await store.read(_last)
         opened = cls(store, site, signer, head_of(last), describe)
         if journal is not None:
-            await opened._recover(journal)
+            opened._journal, opened._recorded = journal, await store.read(_journaled)
+            await opened.recover()
+            await opened.flush()
         return opened
 
     @property
@@ -162,15 +167,21 @@ class AuditLog:
 
     def record(self, decision: Decision, at_ms: int, journaled: int) -> None:
         """Add a decision or an outcome that the journal has under the number ``journaled``."""
+        self._recorded = journaled
         self._write_soon(_PendingEntry(self._describe(decision), at_ms, journaled=journaled))
 
-    async def _recover(self, journal: Path) -> None:
-        records = await asyncio.to_thread(read_journal, journal)
-        last = await self._store.read(_journaled)
+    async def recover(self) -> None:
+        """Add the entries that only the journal has, and begin a commit. No gateway may run meanwhile.
+
+        Raises:
+            OSError: the journal cannot be read.
+        """
+        records = [] if self._journal is None else await asyncio.to_thread(read_journal, self._journal)
+        last = self._recorded
         for number, entry in records:
             if number >> COUNT_BITS != last >> COUNT_BITS or number > last:
                 self.record(entry.decision, entry.at_ms, number)
-        await self.flush()
+        self._start()  # even without any: a gateway's last outcomes may not have reached the journal
 
     def _write_soon(self, entry: _PendingEntry) -> None:
         self._notes.append(entry)

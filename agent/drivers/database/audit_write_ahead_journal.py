@@ -37,36 +37,35 @@ class AuditJournal:
     """The journal of one run of the gateway."""
 
     def __init__(self, path: Path) -> None:
-        """Open the file in the background; until then ``append`` refuses records. Needs a running loop."""
+        """Open the file in the background. Needs a running loop.
+
+        The first entry has the last run erased, so the chain must have that run by then. Entries are refused meanwhile.
+        """
         self._path = path
         self._loop = asyncio.get_running_loop()
         self._queue: queue.SimpleQueue[list[_Record] | None] = queue.SimpleQueue()
         self._held: list[_Record] = []
         """Records that the thread has not been given yet."""
         self._timer: asyncio.TimerHandle | None = None
-        self._has_written = False
+        self._is_erasing = self._has_written = False
         self._last = int.from_bytes(os.urandom(4)) >> (32 - RUN_BITS) << COUNT_BITS
         """Number of the last record."""
         self._in_chain = self._last
         """The chain has the records up to this number."""
         self._end = 0
         """Where the next record begins."""
-        self._is_open = False
         self._fault = ""
         """Why records are refused since a write failed: a reader would stop at the missing one."""
         threading.Thread(target=self._run, name="audit-journal", daemon=True).start()
 
     def append(self, entry: JournalEntry, done: Done) -> int:
-        """Begin to write an entry; ``done`` is called when it is on disk. Return its number, or 0 without room."""
+        """Begin to write an entry; ``done`` is called when it is on disk. Return its number, or 0 if refused."""
         number = self._hold(entry, done)
         self._release()
         return number
 
     def append_later(self, entry: JournalEntry) -> int:
         """Write an entry with the next one, or within ``LATER_S``. Return its number, or 0 if it is refused."""
-        if not self._has_written:
-            # If the chain got a number of this run first, a recovery would add the last run's records once more.
-            return 0
         if self._timer is None:
             self._timer = self._loop.call_later(LATER_S, self._release)
         return self._hold(entry, None)
@@ -80,15 +79,24 @@ class AuditJournal:
             self._held = []
 
     def _hold(self, entry: JournalEntry, done: Done | None) -> int:
+        if not self._has_written:
+            self._erase_last_run()
+            return 0
         if self._in_chain == self._last:
             self._end = 0
         record = encode(self._last + 1, entry)
-        if not self._is_open or self._fault or self._end + len(record) > JOURNAL_BYTES:
+        if self._fault or self._end + len(record) > JOURNAL_BYTES:
             return 0
         self._last += 1
         self._held.append((self._end, record, done))
         self._end += len(record)
         return self._last
+
+    def _erase_last_run(self) -> None:
+        """If the chain got a number of this run first, a recovery would add the last run's records once more."""
+        if not self._is_erasing:
+            self._is_erasing = True
+            self._queue.put([(0, bytes(SECTOR_BYTES), None)])
 
     def chained(self, number: int) -> None:
         """Note that the chain has the records up to ``number``, so that they may be overwritten.
@@ -103,9 +111,6 @@ class AuditJournal:
         self._release()
         self._queue.put(None)
 
-    def _opened(self) -> None:
-        self._is_open = True
-
     # --- the journal's thread --------------------------------------------------------------------
     def _run(self) -> None:
         try:
@@ -114,7 +119,6 @@ class AuditJournal:
             _log.warning("no audit journal, so forwarded requests take longer: %s", error)
             return
         try:
-            self._call(self._opened)
             while (first := self._queue.get()) is not None:
                 self._write(file, first)
         finally:

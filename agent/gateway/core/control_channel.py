@@ -383,13 +383,16 @@ class ControlChannel:
         call = self._number
         message = entry(call=call)
         if self._journal is not None and self._is_journal_used:
-            record = JournalEntry(int(wall_s() * 1000), decision_of(message))
-            number = self._journal.append(record, partial(self._journaled, call))
+            number = self._journal.append(self._journal_entry(message), partial(self._journaled, call))
             message = entry(call=call, journaled=number)
         self._channel.post(FROM_GATEWAY.pack(message))
         limit = loop.call_later(AUDIT_TIMEOUT_S, self._written, call, None)
         self._entries[call] = _AuditWrite(written, what, limit)
         return written
+
+    def _journal_entry(self, message: AuditForward | AuditBlob | AuditOutcome) -> JournalEntry:
+        view = self._state.view
+        return JournalEntry(int(wall_s() * 1000), decision_of(message, view.sites.get(message.receiver), view.groups))
 
     def _journaled(self, call: int, error: str) -> None:
         if error:
@@ -414,7 +417,7 @@ class ControlChannel:
         """Send the outcome of a forward for the audit log; nobody waits for it."""
         outcome = AuditOutcome(request_id, receiver, label, size, text)
         if self._journal is not None and self._is_journal_used:
-            number = self._journal.append_later(JournalEntry(int(wall_s() * 1000), decision_of(outcome)))
+            number = self._journal.append_later(self._journal_entry(outcome))
             outcome = AuditOutcome(request_id, receiver, label, size, text, number)
         try:
             self._channel.post_later(FROM_GATEWAY.pack(outcome))

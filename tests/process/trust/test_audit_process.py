@@ -2,6 +2,8 @@
 
 import contextlib
 import json
+import os
+import signal
 import sqlite3
 import urllib.request
 from collections.abc import Iterator
@@ -11,12 +13,17 @@ from typing import Any
 import pytest
 from daemon_cluster import Daemon, that_met, wait_for
 from inference_client import served_by
+from released_sites import released_program
 from serving_site import MAGIKA
 from tritonclient.utils import InferenceServerException
+
+from agent.drivers.database.audit_write_ahead_journal import read_journal
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(150)]
 
 REQUESTS = 4
+BEYOND_A_SOCKET = 300
+"""More messages than the kernel holds for a process that does not read."""
 
 
 @pytest.fixture(scope="module")
@@ -136,22 +143,78 @@ def test_the_page_tries_models_and_reads_the_logs_of_all_sites(sites: list[Daemo
     assert "sound" in berlin.cli("audit", "verify", str(file), "--cluster", cluster).stdout
 
 
+def forwarded(site: Daemon, key: str = "entries") -> int:
+    return sum(row[key] for row in site.get("/1/audit/report")["rows"] if row["kind"] == "forward")
+
+
 def test_a_site_that_loses_its_power_keeps_the_entry_of_what_has_just_left(sites: list[Daemon]) -> None:
     berlin, paris = sites
-
-    def forwarded(key: str) -> int:
-        rows = berlin.json("audit", "report")["rows"]
-        return sum(row[key] for row in rows if row["kind"] == "forward")
-
-    entries, answered = forwarded("entries"), forwarded("answered")
+    entries, answered = forwarded(berlin), forwarded(berlin, "answered")
     for _ in range(3):
         served_by(berlin)
     berlin.crash()
     berlin.start().wait_ready()
-    assert forwarded("entries") == entries + 3
-    assert forwarded("answered") >= answered + 2, "an outcome is on disk with the next request's entry"
+    assert forwarded(berlin) == entries + 3
+    assert forwarded(berlin, "answered") >= answered + 2, "an outcome is on disk with the next request's entry"
     assert berlin.get("/1/audit/verify")["findings"] == []
     wait_for(lambda: len(berlin.alive()) == 2, 20, "they meet again", [berlin, paris])
+
+
+def use_journal(site: Daemon, label: str = "") -> None:
+    """Send requests until one is in the journal: the first ones of a gateway wait for the chain."""
+    before = read_journal(path := site.state_dir / "audit.journal")
+
+    def is_journaled() -> bool:
+        with contextlib.suppress(InferenceServerException):
+            served_by(site, label)
+        return any(one[1].decision.kind == "forward" and one not in before for one in read_journal(path))
+
+    wait_for(is_journaled, 60, "a request is in the journal", [site])
+
+
+@pytest.mark.prove
+def test_entries_that_a_crash_left_in_the_journal_are_judged_by_the_rules_of_their_time(sites: list[Daemon]) -> None:
+    berlin, _ = sites
+    options = "--yes", "--passphrase-file", str(berlin.folder / "passphrase")
+    berlin.cli("trust", "group", "WEST", "DE,FR", *options)
+    use_journal(berlin, "WEST")
+    served_by(berlin, "WEST")
+    berlin.cli("trust", "group", "WEST", "DE", *options)
+    berlin.crash()
+    berlin.start().wait_ready()
+    assert [row["is_within"] for row in berlin.get("/1/audit/report")["rows"] if row["label"] == ["WEST"]] == [True]
+    wait_for(lambda: len(berlin.alive()) == 2, 20, "they meet again", sites)
+
+
+@pytest.mark.prove
+def test_a_gateway_that_dies_while_the_control_process_is_behind_loses_no_entry(sites: list[Daemon]) -> None:
+    berlin, _ = sites
+    use_journal(berlin)
+    before, gateway = forwarded(berlin), berlin.pid_of("gateway")
+    berlin.process.send_signal(signal.SIGSTOP)
+    try:
+        for _ in range(BEYOND_A_SOCKET):
+            served_by(berlin)
+        os.kill(gateway, signal.SIGKILL)
+    finally:
+        berlin.process.send_signal(signal.SIGCONT)
+    berlin.wait_for_log("gateway ended")
+    wait_for(lambda: forwarded(berlin) >= before + BEYOND_A_SOCKET, 10, "the log has every request", sites)
+
+
+@pytest.mark.prove
+def test_a_released_agent_and_this_one_recover_each_others_journal(sites: list[Daemon], tmp_path: Path) -> None:
+    berlin, _ = sites
+    for program in (released_program(tmp_path, "e815cd27"), berlin.program):
+        use_journal(berlin)
+        before = forwarded(berlin)
+        for _ in range(3):
+            served_by(berlin)
+        berlin.crash()
+        berlin.program = program
+        berlin.start().wait_ready(120)
+        assert forwarded(berlin) == before + 3
+        assert berlin.get("/1/audit/verify")["findings"] == []
 
 
 def test_a_log_that_lost_its_end_is_found_out_by_its_witness(sites: list[Daemon]) -> None:

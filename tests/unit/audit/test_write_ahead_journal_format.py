@@ -1,6 +1,10 @@
+from types import SimpleNamespace
+
+from agent.audit.egress_report import Receiver, describe
 from agent.audit.hash_chain import Decision
-from agent.audit.write_ahead_journal_format import JournalEntry, decode, encode
+from agent.audit.write_ahead_journal_format import JournalEntry, decision_of, decode, encode
 from agent.foundation.ids import SiteId
+from agent.wire.gateway_control_messages import AuditOutcome
 
 TO = SiteId(bytes([2]) * 32)
 
@@ -28,3 +32,11 @@ def test_a_record_that_was_not_written_completely_ends_the_journal() -> None:
         content = whole + torn[:at] + bytes(len(torn) - at) + encode(3, entry(3))
         found = [number for number, _ in decode(content)]
         assert found == [1] or torn[at:] == bytes(len(torn) - at)
+
+
+def test_a_recovered_entry_keeps_the_place_that_its_receiver_had() -> None:
+    outcome = AuditOutcome("request", bytes(32), ("FR",), 1, "200")
+    then = decision_of(outcome, SimpleNamespace(name="paris", jurisdiction="FR"))
+    ((_, recovered),) = decode(encode(1, JournalEntry(1, then)))
+    found = describe(recovered.decision, Receiver("boston", "US"), ())
+    assert (found.name, found.place, found.allowed_by) == ("paris", "FR", "FR")

@@ -49,7 +49,7 @@ class Audit:
         assert at_ms > 0
         self.noted.append(outcome)
 
-    async def flush(self) -> None:
+    async def recover(self) -> None:
         pass
 
 

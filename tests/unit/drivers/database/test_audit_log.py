@@ -264,6 +264,17 @@ async def test_after_a_crash_the_chain_gets_what_only_the_journal_has(tmp_path: 
     await store.close()
 
 
+async def test_what_a_dead_gateway_has_not_reported_is_added_once(tmp_path: Path) -> None:
+    store, journal = await Store.open(tmp_path / "atoll.db"), tmp_path / "audit.journal"
+    log = await AuditLog.open(store, site=ME, signer=Notary(ME), journal=journal)
+    journal.write_bytes(b"".join(encode(n, JournalEntry(n, decision(n))) for n in (1, 2, 3)))
+    log.record(decision(1), 1, 1)  # reported, but not committed
+    for _ in range(2):
+        await log.recover()
+    assert [decoded(row).at_ms async for rows in log.pages() for row in rows] == [1, 2, 3]
+    await store.close()
+
+
 async def test_entries_of_a_period_are_found_without_reading_all(tmp_path: Path) -> None:
     store = await Store.open(tmp_path / "atoll.db")
     log = await AuditLog.open(store, site=ME, signer=Notary(ME))

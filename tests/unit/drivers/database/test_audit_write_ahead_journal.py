@@ -41,6 +41,7 @@ async def test_the_file_is_written_from_its_start_only_when_the_chain_has_all(
 ) -> None:
     path = tmp_path / "audit.journal"
     monkeypatch.setattr(audit_write_ahead_journal, "JOURNAL_BYTES", int(2.5 * len(encode(1, entry(1)))))
+    monkeypatch.setattr(audit_write_ahead_journal, "SECTOR_BYTES", 16)
     journal = AuditJournal(path)
     first = await written(journal, entry(1))
     last = await written(journal, entry(2))
@@ -72,13 +73,25 @@ async def test_an_entry_that_nobody_waits_for_is_written_though_no_other_follows
     path = tmp_path / "audit.journal"
     journal = AuditJournal(path)
     async with asyncio.timeout(30):
-        while not journal._is_open:  # noqa: ASYNC110 - opened by a thread
-            await asyncio.sleep(0.01)
         assert journal.append_later(entry(0)) == 0, "the file still holds the last run"
         await written(journal, entry(1))
         journal.append_later(entry(2))
         while len(read_journal(path)) < 2:  # noqa: ASYNC110 - nobody is told
             await asyncio.sleep(0.01)
+    journal.close()
+
+
+async def test_no_number_is_given_while_the_file_holds_the_last_run(tmp_path, monkeypatch, caplog) -> None:
+    """If the chain got that number, the next start would add the last run's entries a second time."""
+    path = tmp_path / "audit.journal"
+    path.write_bytes(encode(7, entry(7)).ljust(JOURNAL_BYTES, b"\0"))
+    monkeypatch.setattr(os, "pwrite", lambda *_: 0)  # a full disk that copies on write
+    journal = AuditJournal(path)
+    async with asyncio.timeout(30):
+        while "cannot be written" not in caplog.text:
+            assert journal.append(entry(1), lambda _: None) == 0
+            await asyncio.sleep(0.001)
+    assert read_journal(path) == [(7, entry(7))]
     journal.close()
 
 

@@ -158,6 +158,8 @@ async def test_while_the_disk_does_not_answer_one_request_waits_for_it_and_the_o
 
 async def test_entries_go_to_the_journal_once_the_chain_has_all_earlier_ones(tmp_path: Path) -> None:
     rig = Rig(tmp_path / "audit.journal")
+    await rig.say(ViewChange(SiteId(bytes(32)), "berlin", "DE", is_draining=False))
+    assert isinstance(await rig.asked(), ViewInUse)
 
     async def sent() -> tuple[asyncio.Task[str], Any]:
         leaves = asyncio.create_task(leaving(rig))
