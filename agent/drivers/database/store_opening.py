@@ -32,6 +32,7 @@ _PRAGMAS: Final = (
     "PRAGMA foreign_keys=ON",
     "PRAGMA cell_size_check=ON",
     "PRAGMA mmap_size=0",
+    "PRAGMA cache_size=-512",  # KiB: most rows are read once, at the start, and the kernel caches the file too
     "PRAGMA wal_autocheckpoint=1000",
     f"PRAGMA journal_size_limit={WAL_BYTES_MAX}",
 )

@@ -5,7 +5,7 @@ heap, where one small remaining block keeps them all allocated. The control proc
 allocate little, and bursts of 256 KiB buffers (two per TLS connection). With one heap, and mmap for large
 blocks, its memory returns to the former size after forty sites have joined (mallopt(3)).
 
-Python's garbage collector scans all objects repeatedly while 1,000 modules are imported and finds nothing, which
+Python's garbage collector scans all objects repeatedly while 1,000 modules are imported and finds little, which
 takes a tenth of the start-up time.
 """
 
@@ -84,6 +84,7 @@ def importing() -> Iterator[None]:
     try:
         yield
     finally:
+        gc.collect()  # such as the classes that ``dataclass(slots=True)`` has replaced
         gc.freeze()
         if was_enabled:
             gc.enable()

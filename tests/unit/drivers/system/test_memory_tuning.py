@@ -2,6 +2,7 @@ import gc
 import os
 import subprocess
 import sys
+import weakref
 
 import certifi
 import pytest
@@ -31,6 +32,13 @@ def test_a_failed_import_leaves_the_collector_on() -> None:
     with pytest.raises(ImportError), memory_tuning.importing():
         raise ImportError
     assert gc.isenabled()
+
+
+def test_the_garbage_of_imports_is_not_frozen() -> None:
+    with memory_tuning.importing():
+        replaced = weakref.ref(type("Replaced", (), {}))  # a class refers to itself
+    gc.unfreeze()
+    assert replaced() is None
 
 
 BURST = """
