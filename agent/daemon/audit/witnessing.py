@@ -131,8 +131,10 @@ class AuditWitnessing:
             await self._keep([*filter(None, receipts)])
 
     def _chosen(self) -> list[SiteId]:
-        members = self._site.swim.members()
-        return choose(self._site.me, (s for s, one in members.items() if one.state == "alive"))
+        """The witnesses, and former ones that object: only they can withdraw that."""
+        alive = [site for site, one in self._site.swim.members().items() if one.state == "alive"]
+        chosen = choose(self._site.me, alive)
+        return chosen + [site for site in alive if site in self.objections and site not in chosen]
 
     async def _send_head(self, witness: SiteId, message: Testify) -> Receipt | None:
         try:

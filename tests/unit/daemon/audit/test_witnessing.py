@@ -90,3 +90,13 @@ async def test_a_witness_whose_disk_is_full_does_not_object(monkeypatch) -> None
     monkeypatch.setattr(Rows, "commit", AsyncMock(side_effect=StoreFault("the disk is full")))
     await site.tell_now()
     assert (site.objections, Rows.commit.await_count) == ({}, 1)
+
+
+async def test_a_former_witness_can_withdraw_its_objection(monkeypatch) -> None:
+    mesh = Mesh()
+    log = SimpleNamespace(head=SimpleNamespace(sequence=3, hash=b"g" * 32), fault="", flush=AsyncMock())
+    mesh.witness, site = made(WITNESS, RESTORED, mesh, log), made(RESTORED, WITNESS, mesh, log)
+    site.objections[WITNESS] = "the disk is full"
+    monkeypatch.setattr("agent.daemon.audit.witnessing.choose", lambda *_: [])
+    await site.tell_now()
+    assert site.reasons() == []
