@@ -431,6 +431,7 @@ class Swim:
                 self._roster.sites,
                 now,
                 least_s=self._sync_pause_s(now) if unmetered else METERED_SYNC_S,
+                retried=unmetered,
             )
             self._syncs.run_look_up(now)
             self._syncs.run_catalog(now)

@@ -189,8 +189,13 @@ class SyncPlan:
         if self._periodic_at > now + 1.2 * period_s:
             self._periodic_at = now + period_s * self._rng.uniform(0.8, 1.2)
 
-    def run_periodic(self, partners: Sequence[SiteId], sites: int, now: float, least_s: float = 0.0) -> None:
-        """Start the periodic sync if due; every second until the first success."""
+    def run_periodic(
+        self, partners: Sequence[SiteId], sites: int, now: float, least_s: float = 0.0, retried: Sequence[SiteId] = ()
+    ) -> None:
+        """Start the periodic sync if due; every second until the first success.
+
+        ``retried``: further members with which a failed sync is repeated, such as those behind NAT.
+        """
         if self._periodic_at > now:
             return
         self._is_brought_forward = False
@@ -204,7 +209,7 @@ class SyncPlan:
                 self._periodic_with = site
                 break
         while self._failed and self.has_joined:
-            if (site := self._failed.popleft()) in partners:
+            if (site := self._failed.popleft()) in partners or site in retried:
                 if not self.start_with_silent(site, "failed before", now):
                     self._failed.append(site)
                 break

@@ -24,6 +24,8 @@ class LastCall:
     at: float
     cause: UnreachableReason
     detail: str
+    boot_epoch: int | None = None
+    """The member's when the call began, if it was known."""
 
 
 class Reachability:
@@ -33,9 +35,11 @@ class Reachability:
         """Start without any call."""
         self._last_calls: OrderedDict[SiteId, LastCall] = OrderedDict()
 
-    def record_call(self, site: SiteId, now: float, cause: UnreachableReason, detail: str) -> None:
+    def record_call(
+        self, site: SiteId, now: float, cause: UnreachableReason, detail: str, boot_epoch: int | None = None
+    ) -> None:
         """Store the result of a call."""
-        self._last_calls[site] = LastCall(now, cause, detail)
+        self._last_calls[site] = LastCall(now, cause, detail, boot_epoch)
         self._last_calls.move_to_end(site)
         if len(self._last_calls) > MEMBERS_MAX:
             self._last_calls.popitem(last=False)
@@ -45,11 +49,12 @@ class Reachability:
         return self._last_calls.get(site)
 
     def current_call(self, member: Member) -> LastCall | None:
-        """The last call to ``member``, unless it failed before the member was alive again."""
+        """The last call to ``member``, unless it failed before the member was alive again, or had restarted."""
         called = self._last_calls.get(member.site)
         if called is None or called.cause in REACHED or member.state != "alive":
             return called
-        return called if called.at >= member.changed_at else None
+        is_same_run = called.boot_epoch in (None, member.record.boot_epoch)
+        return called if is_same_run and called.at >= member.changed_at else None
 
     def is_reachable(self, site: SiteId) -> bool:
         """Whether the last call to ``site`` was answered."""

@@ -472,10 +472,13 @@ class SiteMembership:
                 self.contact_candidates(at)  # a slot is free for the next address
             target = who if who is not None else site
             if target is not None:
-                self.reachability.record_call(target, at, ended.cause if error else UnreachableReason.ANSWERED, error)
+                cause = ended.cause if error else UnreachableReason.ANSWERED
+                self.reachability.record_call(target, at, cause, error, boot_epoch if target == site else None)
             if target is not None and target != self.me:
                 self.step(swim_events.SyncEnded(target, not error), at)
 
+        record = None if site is None else self.planner.record(site)
+        boot_epoch = None if record is None else record.boot_epoch
         address = (endpoint.host, endpoint.mesh_port)
         self._syncing.add(address)
         request = self.state_sync.request(site, reason, is_next_page=page > 0)

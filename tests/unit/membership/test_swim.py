@@ -21,7 +21,7 @@ from agent.membership.events import (
     SyncWith,
 )
 from agent.wire.gossip import Ack, Gossip, Ping
-from agent.wire.membership_records import Accusation, Signed, SiteRecord
+from agent.wire.membership_records import Accusation, Closed, Signed, SiteRecord
 
 
 def test_a_site_that_knows_nobody_sleeps() -> None:
@@ -350,3 +350,11 @@ def test_a_newcomer_does_not_gossip_what_its_first_sync_taught_it() -> None:
     one.step(Introduced(tuple(signed(record(f"s{number}")) for number in range(10))))
     one.run(3)
     assert {s.site for s in one.told() if isinstance(s, SiteRecord)} <= {site("me")}
+
+
+def test_a_failed_sync_with_a_member_behind_nat_is_repeated_until_it_succeeds() -> None:
+    one = OneSite()
+    one.hear("b", record("b", BOOT + 1, closed=int(Closed.MESH), homes=(site("a"),)))
+    one.step(SyncEnded(site("b"), succeeded=False))
+    one.run(120)
+    assert [sync.reason for sync in one.made(SyncWith) if sync.site == site("b")] == ["failed before"]

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from agent.foundation.ids import SiteId
+from agent.foundation.state_machine_interface import Woke
 from agent.site.mesh.membership_discovery_and_sync import PAGES_MAX
 from agent.site.mesh.peer_candidate_addresses import TIMEOUT_S, UNTRUSTED_TIMEOUT_S
 from agent.site.site_events_and_effects import Ask, CallEnded, Discovered, NetworkChanged
@@ -85,3 +86,14 @@ def test_a_member_that_always_has_more_is_not_asked_for_ever(
     world.run(0.5)
     asked = [ask for ask in one.asked if isinstance(ask.message, SyncRequest)]
     assert 1 <= len(asked) <= PAGES_MAX + 2
+
+
+def test_a_call_to_a_member_that_has_restarted_meanwhile_says_nothing_about_its_port(world: World) -> None:
+    one, other = world.fleet("DE", "FR")
+    world.run(5)
+    one.site._members.sync_with(other.site.me)
+    (ask,) = asked(one.site.step(Woke(), world.now))
+    world.meet(world.add(again=other), one)
+    world.run(5)
+    world.feed(one, CallEnded(ask.call, None, None, "no answer", UnreachableReason.TIMED_OUT))
+    assert one.site.reachability.fault(one.site.swim.members()[other.site.me], world.now) is None
