@@ -10,6 +10,7 @@ import year_checks as checks
 import year_faults
 from year_machines import DAY_S, Clock, Disk, isolated
 from year_plan import FAULTS, ROUTINE, SPARED, STEPS_MIN, plan
+from year_violations import Violations
 
 from agent.drivers.system.clock import wall_s
 from agent.workers.streams.sinks.outbox import Outbox
@@ -28,6 +29,7 @@ def finding(check, *, ok=False):
 
 
 A, B = event(1, 5), event(2, 6)
+ENDED = "gateway ended (killed by SIGKILL); it is started again in 0.1 s\n"
 CASES = {
     "another version's answer": (checks.wrong_answer, ["scale", 5], answer("3", 3, 15), answer("3", 2, 10)),
     "another request's answer": (checks.wrong_answer, ["scale", 5], answer("3", 3, 15), answer("3", 3, 18)),
@@ -45,6 +47,7 @@ CASES = {
     "a further document": (checks.differences, [{}], {}, {"policy": "1"}),
     "a problem": (checks.complaints, [], [finding("clock", ok=True)], [finding("clock")]),
     "another problem than the excused": (checks.complaints, [[finding("clock")]], ["clock"], ["disk"]),
+    "a crashed worker": (checks.crashed_workers, [1], ENDED, 2 * ENDED),
     "a traceback": (checks.tracebacks, [], "ready", "Traceback (most recent call last)"),
     "a leak of files": (checks.growth, ["files"], [9, 20, 30] + [40] * 25, [*range(28)]),
     "a leak of memory": (checks.growth, ["memory"], [0] * 20 + [9 << 20] * 8, [at << 19 for at in range(28)]),
@@ -56,6 +59,13 @@ CASES = {
 def test_a_check_reports_only_the_wrong_observation(check, given, right, wrong):
     assert not list(check(*given, right))
     assert list(check(*given, wrong))
+
+
+def test_a_lasting_violation_is_collected_once_and_again_if_it_returns():
+    violations = Violations(wait_s_max=0, poll_s=0)
+    for violations.step, texts in enumerate((["shop-1: 9 s"], ["shop-1: 10 s", "shop-2: 9 s"], [], ["shop-1: 9 s"])):
+        violations.eventually("late", texts.copy)
+    assert violations.found == ["step 0, late: shop-1: 9 s", "step 1, late: shop-2: 9 s", "step 3, late: shop-1: 9 s"]
 
 
 @pytest.mark.parametrize("length", [STEPS_MIN, 29])

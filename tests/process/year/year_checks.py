@@ -1,5 +1,6 @@
 """What must hold all year. Each check is a pure function of observations, and yields its violations."""
 
+import re
 from collections import Counter
 from itertools import pairwise
 from statistics import median
@@ -63,9 +64,17 @@ def differences(wanted: dict, found: dict):
 
 
 def complaints(doctor: list[dict], excused=()):
+    """``excused``: regular expressions."""
     for one in doctor:
-        if not one["ok"] and one["check"] not in excused:
-            yield f"doctor says {one['check']}: {one['evidence']}"
+        text = f"{one['check']}: {one['evidence']}"
+        if not one["ok"] and not any(re.match(pattern, text) for pattern in excused):
+            yield f"doctor says {text}"
+
+
+def crashed_workers(killed: int, log: str):
+    ended = re.findall(r"(\S+ ended \(.*\)); it is started again", log)
+    if len(ended) > killed:
+        yield f"{killed} workers were killed, but {len(ended)} have ended: {ended[:3]}"
 
 
 def tracebacks(log: str):

@@ -16,6 +16,7 @@ def kill(_: Fleet, site: YearSite):
 
 @contextmanager
 def kill_worker(fleet: Fleet, site: YearSite):
+    site.workers_killed += 1
     with suppress(psutil.NoSuchProcess):
         fleet.rng.choice(site.children()).kill()
     yield

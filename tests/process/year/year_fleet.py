@@ -2,7 +2,6 @@
 
 import json
 import socket
-import time
 from collections import Counter
 from contextlib import closing, contextmanager
 from http.client import HTTPConnection
@@ -52,30 +51,6 @@ url = "{sink}"
 START_S_MAX = 180
 
 
-class Violations:
-    """Collects what is wrong, so that one run finds all of it."""
-
-    def __init__(self) -> None:
-        self.step = 0
-        self.found: list[str] = []
-        self._began_at = time.monotonic()
-
-    def note(self, text: str) -> None:
-        print(f"{time.monotonic() - self._began_at:5.0f} s, step {self.step}: {text}", flush=True)  # noqa: T201
-
-    def add(self, check: str, texts) -> None:
-        for text in texts:
-            self.found.append(f"step {self.step}, {check}: {text}")
-            self.note(f"VIOLATION {check}: {text}")
-
-    @contextmanager
-    def collecting(self, what: str):
-        try:
-            yield
-        except Exception as error:  # noqa: BLE001 - the year goes on
-            self.add(what, [repr(error)[:700]])
-
-
 class YearSite(ReleasedSite):
     """A site with a disk of its own."""
 
@@ -86,6 +61,9 @@ class YearSite(ReleasedSite):
         self.state_dir = self.disk.folder / "state"
         self.broker: Mosquitto | None = None
         self.had_full_disk = False
+        self.workers_killed = 0
+        self.log_checked = 0
+        """Characters."""
 
     def wait_ready(self, timeout_s: float = START_S_MAX):
         return super().wait_ready(timeout_s)

@@ -76,10 +76,9 @@ def resources(site: YearSite, entries: int, events: int) -> dict[tuple[str, str]
     for path in site.state_dir.rglob("*"):
         with suppress(FileNotFoundError):
             found["disk", site.name] += path.stat().st_blocks * 512
-    for row in site.get("/1/status")["processes"]:
-        if row["pid"]:
-            with suppress(psutil.NoSuchProcess):
-                process, user = psutil.Process(row["pid"]), f"{row['name']} {row['pid']} of {site.name}"
-                memory = process.memory_info()
-                found["memory", user], found["files", user] = memory.rss - memory.shared, process.num_fds()
+    names = {row["pid"]: row["name"] for row in site.get("/1/status")["processes"]}
+    for process in (psutil.Process(site.process.pid), *site.children()):
+        with suppress(psutil.NoSuchProcess):
+            memory, user = process.memory_info(), f"{names.get(process.pid, 'process')} {process.pid} of {site.name}"
+            found["memory", user], found["files", user] = memory.rss - memory.shared, process.num_fds()
     return found

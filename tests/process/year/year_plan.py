@@ -10,6 +10,8 @@ RELEASED = ("shop-4", "shop-5")
 """They begin with the previous release."""
 SPARED = "shop-3"
 """It never restarts, which would hide a leak."""
+SPARED_LATER = "hub-2"
+"""The same in the second half of the year, for what only hubs do."""
 SEASONAL = "shop-5"
 """It is closed for a while, and misses what happens meanwhile."""
 JOINS = {"add_second_hub": "hub-2", "enrol_shop": "shop-6", "reopen_shop": SEASONAL}
@@ -46,9 +48,10 @@ def plan(seed: int, steps: int) -> list[Step]:
 
     actions, faults = _pairs(ROUTINE, rng), _pairs(FAULTS, rng)
     targets, planned = set(FOUNDERS) - {SPARED}, []
-    for due in milestones:
+    for at, due in enumerate(milestones):
         targets |= {JOINS[name] for name in due if name in JOINS}
         targets -= {SEASONAL} if "close_shop" in due else set()
+        targets -= {SPARED_LATER} if at >= (steps + 1) // 2 else set()
         # One fault of each step hits a site that has events and charges to lose.
         first = rng.choice(sorted(targets.intersection(WITH_DATA)))
         victims = (first, rng.choice(sorted(targets - {first})))

@@ -5,7 +5,9 @@ import shutil
 import sys
 import time
 from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
+from functools import cache, partial
 from pathlib import Path
 
 import year_actions
@@ -14,16 +16,22 @@ import year_faults
 import year_observations as observed
 from daemon_cluster import Daemon, patient
 from nat_networks import internet
-from year_fleet import Fleet, Violations, YearSite
+from year_fleet import Fleet, YearSite
 from year_machines import DAY_S, Clock
-from year_plan import Step, plan
+from year_plan import SPARED, Step, plan
 from year_traffic import Applications, infer
+from year_violations import Violations, with_errors
 
 from agent.drivers.system.clock import wall_s
 
 SETTLE_S_MAX = patient(150)
-POLL_S = 2.0
+NOTICE_S = 2.0
+"""In this time a site notices that its clock has jumped, or that a job is paused."""
 HASTEN_EVERY_S = 30.0
+KILLED_WORKER = r".*running; it ended \d+ s ago \(killed by SIGKILL\)"
+"""``doctor`` reports it for a minute. Only the end of the run waits for that."""
+DROPPED_EVENTS = "outbox disk:"
+"""Events that a full disk has refused are reported for an hour of running time, so that somebody sees it."""
 
 
 class Year:
@@ -38,26 +46,29 @@ class Year:
         self.audit, self.charges = defaultdict(list), defaultdict(dict)
         self.events_checked = defaultdict(int)
         self.samples = defaultdict(list)
+        self.jobs = {}
         self.hastened_at = 0.0
 
-    def run(self, steps: list[Step]) -> None:
+    def run(self, steps: list[Step], folder: Path) -> None:
         self.eventually("the start", self.unsettled)
         year_actions.roll_out_trained_versions(self.fleet)
         for self.violations.step, step in enumerate(steps, 1):
             self.violations.note(str(step))
             self.clock.advance(self.step_days)
+            time.sleep(NOTICE_S)
             self.eventually("the jump of the clocks", self.unheard_clocks)
             for name in (*step.milestones, *step.actions):
                 with self.violations.collecting(name):
                     getattr(year_actions, name)(self.fleet)
             time.sleep(step.delay_s)
             self.suffer(step)
-            self.eventually("after the faults", self.unsettled)
+            self.eventually("after the faults", partial(self.unsettled, KILLED_WORKER))
             for site in self.fleet.running():
                 with self.violations.collecting(f"the records of {site.name}"):
                     self.check_records(site)
             with self.violations.collecting(f"the restart of {step.restarted}"):
                 self.check_restart(self.fleet.sites[step.restarted])
+            (folder / "resources.txt").write_text("".join(f"{key}: {one}\n" for key, one in self.samples.items()))
         self.eventually("the end", self.unsettled)
         self.check_year()
 
@@ -71,24 +82,12 @@ class Year:
                     faults.enter_context(getattr(year_faults, fault)(self.fleet, site))
             time.sleep(step.fault_s)
 
-    def eventually(self, check: str, violations) -> None:
-        """Wait until ``violations()`` yields nothing, or collect what it yields in the end."""
-
+    def eventually(self, check: str, ask) -> None:
         def current():
             self.restart_crashed()
-            try:
-                yield from violations()
-            except Exception as error:  # noqa: BLE001 - a site may be starting
-                yield repr(error)
+            return ask()
 
-        ends_at, last = time.monotonic() + SETTLE_S_MAX, ""
-        while first := next(current(), ""):
-            if time.monotonic() > ends_at:
-                self.violations.add(check, current())
-                return
-            if first[:45] != last[:45]:  # the rest may count seconds
-                self.violations.note(f"{check}, waiting: {(last := first)[:300]}")
-            time.sleep(POLL_S)
+        self.violations.eventually(check, current)
 
     def restart_crashed(self) -> None:
         """Do what systemd does."""
@@ -100,15 +99,19 @@ class Year:
 
     def unheard_clocks(self):
         """The hub signs nothing until it has heard that the other clocks have jumped too."""
-        time.sleep(POLL_S)  # it looks at its own once a second
         if abs(self.fleet.hub.get("/1/status")["clock_ahead_s"]) > 60:
             yield "the hub doubts its clock"
 
-    def unsettled(self):
-        """Yield what the sites have yet to do by themselves."""
-        for ask in (self.unconnected, self.unfinished, self.disagreements):
+    def unsettled(self, *excused: str):
+        """Yield what the sites have yet to do by themselves. The cheap questions come first."""
+        at_hub = cache(partial(observed.shared_state, self.fleet, self.fleet.hub))
+        asks = self.unconnected, self.unfinished, partial(self.complaints, excused), partial(self.disagreements, at_hub)
+        for ask in asks:
             for site in self.fleet.running():
-                yield from (f"{site.name}: {text}" for text in ask(site))
+                yield from (f"{site.name}: {text}" for text in with_errors(ask, site))
+
+    def complaints(self, excused, site: YearSite):
+        return checks.complaints(site.get("/1/doctor")["checks"], [*excused, *[DROPPED_EVENTS] * site.had_full_disk])
 
     def unconnected(self, site: YearSite):
         if site.get("/1/status")["certificate"]["expires_at"] < wall_s() + (self.step_days + 0.5) * DAY_S:
@@ -137,13 +140,13 @@ class Year:
         """A job that has rested for days asks for new rows every 15 real minutes, but at once when it is resumed."""
         if time.monotonic() > self.hastened_at + HASTEN_EVERY_S:
             self.fleet.as_admin("job", "pause", self.fleet.standing_job)
-            time.sleep(POLL_S)
+            time.sleep(NOTICE_S)
             self.fleet.as_admin("job", "resume", self.fleet.standing_job)
             self.hastened_at = time.monotonic()
 
-    def disagreements(self, site: YearSite):
+    def disagreements(self, at_hub, site: YearSite):
         fleet = self.fleet
-        wanted = observed.shared_state(fleet, fleet.hub) | {"scale": fleet.good_version, "shares": fleet.shares}
+        wanted = at_hub() | {"scale": fleet.good_version, "shares": fleet.shares}
         wanted |= {one["name"]: 200 if one is fleet.admins[-1] else 401 for one in fleet.admins}
         found = observed.shared_state(fleet, site)
         if site.program:  # the previous release has neither streams nor standing jobs
@@ -154,8 +157,6 @@ class Year:
         yield from checks.differences(wanted, found)
         if (answer := infer(site, "far", fleet.token))[0] != 200:
             yield f"far answers {answer}"
-        # Events that a full disk has refused are reported for an hour of running time, so that somebody sees it.
-        yield from checks.complaints(site.get("/1/doctor")["checks"], ["outbox disk"] * site.had_full_disk)
 
     def check_restart(self, site: YearSite) -> None:
         """The site restarts without its network, so that no other can tell it what it has forgotten."""
@@ -168,15 +169,22 @@ class Year:
             )
 
     def check_records(self, site: YearSite) -> None:
+        self.check_log(site)
         self.check_audit(site)
         if site in self.fleet.with_data:
             self.check_events(site)
             for job in self.fleet.private_jobs[-1:]:
-                counted = observed.counted_updates(self.fleet.hub.get(f"/1/jobs/{job}"), site)
+                self.jobs[job] = self.fleet.hub.get(f"/1/jobs/{job}")
+                counted = observed.counted_updates(self.jobs[job], site)
                 self.violations.add(f"the ledger of {site.name}", checks.lost_charges(counted, observed.charges(site)))
             self.check_charges(site)
         for key, amount in observed.resources(site, len(self.audit[site]), self.events_checked[site]).items():
             self.samples[key].append(amount)
+
+    def check_log(self, site: YearSite) -> None:
+        check, log = f"the log of {site.name}", site.log()[site.log_checked :]
+        self.violations.add(check, [*checks.tracebacks(log), *checks.crashed_workers(site.workers_killed, log)])
+        site.log_checked, site.workers_killed = site.log_checked + len(log), 0
 
     def check_charges(self, site: YearSite) -> None:
         before, self.charges[site] = self.charges[site], observed.charges(site)
@@ -206,36 +214,45 @@ class Year:
         self.violations.add(f"the outbox of {site.name}", checks.lost_events(heard, stored))
         self.eventually(f"the sink of {site.name}", lambda: checks.lost_events(heard, applications.sink.events()))
 
+    def check_whole_records(self, site: YearSite) -> None:
+        """A late fault may have damaged early records. ``atoll doctor`` also has checks of its own."""
+        with self.violations.collecting(f"the records of {site.name}"):
+            self.events_checked[site] = 0
+            self.check_records(site)
+            doctor = json.loads(site.cli("doctor", "--json", ok=False).stdout)["checks"]
+            self.violations.add(site.name, checks.complaints(doctor, [DROPPED_EVENTS] * site.had_full_disk))
+            site.cli("audit", "verify")
+
     def check_year(self) -> None:
-        for site in self.fleet.running():
-            with self.violations.collecting(f"the commands at {site.name}"):
-                doctor = json.loads(site.cli("doctor", "--json", ok=False).stdout)["checks"]
-                self.violations.add(site.name, checks.complaints(doctor, ["outbox disk"] * site.had_full_disk))
-                site.cli("audit", "verify")
-            self.violations.add(f"the log of {site.name}", checks.tracebacks(site.log()))
+        with ThreadPoolExecutor(len(self.fleet.sites)) as threads:
+            list(threads.map(self.check_whole_records, self.fleet.running()))
         for (resource, user), samples in self.samples.items():
-            if len(samples) >= checks.SAMPLES_MIN:
-                self.violations.note(f"{resource} of {user}: {samples}")
             self.violations.add(user, checks.growth(resource, samples))
         totals = {
             "answers": sum(one.answers for one in self.applications.values()),
             "forwarded requests": self.fleet.done["forwarded requests"],
             "events": sum(self.events_checked.values()),
             "epsilon": sum(one.get("epsilon", 0) for one in self.charges.values()),
+            "private rounds": sum(len(job["rounds_done"]) for job in self.jobs.values()),
+            "processes that ran throughout": sum(
+                resource == "memory" and user.endswith(SPARED) and len(samples) >= self.violations.step
+                for (resource, user), samples in self.samples.items()
+            ),
         }
         self.violations.note(f"checked: {totals}")
         self.violations.add("nothing to check", (name for name, amount in totals.items() if not amount))
 
 
 def main(folder: Path, seed: int, steps: int, step_days: int) -> None:
-    """Leave the violations and the sites' logs in ``folder``."""
+    """Leave the violations, the samples of resources and the sites' logs in ``folder``."""
     Daemon.program = ()
-    violations = Violations()
+    violations = Violations(SETTLE_S_MAX)
     with internet() as net:
+        violations.note(f"seed {seed}; the sites are in {net.folder}")
         fleet = Fleet(net, seed)
         try:
             year_actions.found_fleet(fleet)
-            Year(fleet, Clock(folder), step_days, violations).run(plan(seed, steps))
+            Year(fleet, Clock(folder), step_days, violations).run(plan(seed, steps), folder)
         finally:
             (folder / "violations.json").write_text(json.dumps(violations.found))
             for log in net.folder.glob("*/log"):

@@ -7,8 +7,9 @@ from http.client import HTTPException
 from itertools import count
 
 import year_checks as checks
-from year_fleet import Violations, YearSite
+from year_fleet import YearSite
 from year_machines import on
+from year_violations import Violations
 
 PAUSE_S = 1.0
 
@@ -52,13 +53,15 @@ class Applications:
             if event is None or event["id"] > until:
                 break
             found.append(event)
+            if event["id"] == until:
+                break
         return found
 
     def _repeat(self, task) -> None:
-        with self._violations.collecting(f"an application at {self._site.name}"):
-            while not self._ended.wait(PAUSE_S):
-                with suppress(OSError, HTTPException):  # the site is down
-                    task()
+        while not self._ended.wait(PAUSE_S):
+            # A site that is down causes the suppressed errors.
+            with self._violations.collecting(f"an application at {self._site.name}"), suppress(OSError, HTTPException):
+                task()
 
     def _call(self) -> None:
         for model in ("scale", "far"):
