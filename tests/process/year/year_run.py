@@ -30,6 +30,8 @@ NOTICE_S = 2.0
 HASTEN_EVERY_S = 30.0
 KILLED_WORKER = r".*running; it ended \d+ s ago \(killed by SIGKILL\)"
 """``doctor`` reports it for a minute. Only the end of the run waits for that."""
+OLD_FAILED_CALL = "outbound calls: .*TCP port 7411 does not answer"
+"""The previous release never repeats a failed sync with a site behind NAT, and so keeps reporting it."""
 DROPPED_EVENTS = "outbox disk:"
 """Events that a full disk has refused are reported for an hour of running time, so that somebody sees it."""
 
@@ -111,7 +113,8 @@ class Year:
                 yield from (f"{site.name}: {text}" for text in with_errors(ask, site))
 
     def complaints(self, excused, site: YearSite):
-        return checks.complaints(site.get("/1/doctor")["checks"], [*excused, *[DROPPED_EVENTS] * site.had_full_disk])
+        excused = [*excused, *[DROPPED_EVENTS] * site.had_full_disk, *[OLD_FAILED_CALL] * bool(site.program)]
+        return checks.complaints(site.get("/1/doctor")["checks"], excused)
 
     def unconnected(self, site: YearSite):
         if site.get("/1/status")["certificate"]["expires_at"] < wall_s() + (self.step_days + 0.5) * DAY_S:
