@@ -76,6 +76,7 @@ class SyncPlan:
         self._look_up_with: SiteId | None = None
         self._periodic_with: SiteId | None = None
         self._failed: deque[SiteId] = deque(maxlen=FAILED_MAX)
+        self._retried_with: SiteId | None = None
         self._cpu = cpu or CpuShortage(now)
         self._budget, self._budget_at = float(settings.sync_burst), now
         self._catalog_at = NEVER
@@ -124,6 +125,10 @@ class SyncPlan:
             self._failed.remove(site)
         if not succeeded:
             self._failed.append(site)
+        if site == self._retried_with:
+            self._retried_with = None
+            if succeeded and self._failed:  # they probably failed in the same outage
+                self._periodic_at = min(self._periodic_at, now + self._rng.uniform(*REPEAT_S))
         if site == self._periodic_with:
             self._periodic_with = None
             if not succeeded and self.has_joined:
@@ -210,7 +215,9 @@ class SyncPlan:
                 break
         while self._failed and self.has_joined:
             if (site := self._failed.popleft()) in partners or site in retried:
-                if not self.start_with_silent(site, "failed before", now):
+                if self.start_with_silent(site, "failed before", now):
+                    self._retried_with = site
+                else:
                     self._failed.append(site)
                 break
 

@@ -5,7 +5,6 @@ import shutil
 import sys
 import time
 from collections import defaultdict
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import cache, partial
 from pathlib import Path
@@ -227,8 +226,8 @@ class Year:
             site.cli("audit", "verify")
 
     def check_year(self) -> None:
-        with ThreadPoolExecutor(len(self.fleet.sites)) as threads:
-            list(threads.map(self.check_whole_records, self.fleet.running()))
+        for site in self.fleet.running():
+            self.check_whole_records(site)
         for (resource, user), samples in self.samples.items():
             self.violations.add(user, checks.growth(resource, samples))
         totals = {

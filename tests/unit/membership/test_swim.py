@@ -352,9 +352,13 @@ def test_a_newcomer_does_not_gossip_what_its_first_sync_taught_it() -> None:
     assert {s.site for s in one.told() if isinstance(s, SiteRecord)} <= {site("me")}
 
 
-def test_a_failed_sync_with_a_member_behind_nat_is_repeated_until_it_succeeds() -> None:
-    one = OneSite()
-    one.hear("b", record("b", BOOT + 1, closed=int(Closed.MESH), homes=(site("a"),)))
-    one.step(SyncEnded(site("b"), succeeded=False))
-    one.run(120)
-    assert [sync.reason for sync in one.made(SyncWith) if sync.site == site("b")] == ["failed before"]
+@pytest.mark.parametrize("names", ["b", "bcde"])
+def test_failed_syncs_with_members_behind_nat_are_all_repeated_soon(names) -> None:
+    one = OneSite("a" + names)
+    for name in names:
+        one.hear(name, record(name, BOOT + 1, closed=int(Closed.MESH), homes=(site("a"),)))
+    one.run(10)
+    for name in names:
+        one.step(SyncEnded(site(name), succeeded=False))
+    one.run(2 * one.settings.sync_interval_s)
+    assert [sync.site for sync in one.made(SyncWith) if sync.reason == "failed before"] == [*map(site, names)]
