@@ -23,6 +23,8 @@ QUESTION = "history"
 READ_EVERY_S = 15.0
 WRITE_EVERY_S = 300.0
 """Writing rarely spares SD cards. If the agent is killed, up to this much history is lost."""
+RETRY_S = 15.0
+"""After a failed write, so that ``atoll doctor`` soon shows that the disk works again."""
 UNWRITTEN_MAX = 5000
 """Points that wait for the disk, a few megabytes: three days of an idle site.
 
@@ -96,7 +98,7 @@ class SiteHistory:
     async def keep_writing(self) -> None:
         """Write until cancelled."""
         while True:
-            await asyncio.sleep(WRITE_EVERY_S)
+            await asyncio.sleep(WRITE_EVERY_S if self._fault is None else RETRY_S)
             await self.write()
 
     async def write(self) -> None:

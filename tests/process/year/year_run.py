@@ -29,8 +29,8 @@ NOTICE_S = 2.0
 HASTEN_EVERY_S = 30.0
 KILLED_WORKER = r".*running; it ended \d+ s ago \(killed by SIGKILL\)"
 """``doctor`` reports it for a minute. Only the end of the run waits for that."""
-OLD_FAILED_CALL = "outbound calls: .*TCP port 7411 does not answer"
-"""The previous release never repeats a failed sync with a site behind NAT, and so keeps reporting it."""
+STALE_IN_RELEASE = "outbound calls: .*TCP port 7411 does not answer|history: the history is not written"
+"""The previous release reports these long after their cause has ended."""
 DROPPED_EVENTS = "outbox disk:"
 """Events that a full disk has refused are reported for an hour of running time, so that somebody sees it."""
 
@@ -112,7 +112,7 @@ class Year:
                 yield from (f"{site.name}: {text}" for text in with_errors(ask, site))
 
     def complaints(self, excused, site: YearSite):
-        excused = [*excused, *[DROPPED_EVENTS] * site.had_full_disk, *[OLD_FAILED_CALL] * bool(site.program)]
+        excused = [*excused, *[DROPPED_EVENTS] * site.had_full_disk, *[STALE_IN_RELEASE] * bool(site.program)]
         return checks.complaints(site.get("/1/doctor")["checks"], excused)
 
     def unconnected(self, site: YearSite):

@@ -5,6 +5,7 @@ import base64
 import threading
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -45,6 +46,19 @@ async def test_what_a_full_disk_refuses_is_kept_within_a_limit_and_written_later
     await history.close()
     assert history.check().severity == "ok"
     assert await counts(SiteHistory(file, lambda: now)) == {120: 7, 180: 7}
+
+
+async def test_a_failed_write_is_repeated_before_the_next_regular_one(tmp_path, monkeypatch) -> None:
+    history = SiteHistory(HistoryFile(tmp_path / "history.db", b""), lambda: NOW)
+    history.requests_ended(REPORT)
+    with monkeypatch.context() as full:
+        full.setattr(history_file, "RESERVE_BYTES", 1 << 60)
+        await history.write()
+    sleep = AsyncMock(side_effect=[None, asyncio.CancelledError])
+    with patch("asyncio.sleep", sleep), pytest.raises(asyncio.CancelledError):
+        await history.keep_writing()
+    assert [call.args[0] for call in sleep.await_args_list] == [site_history.RETRY_S, site_history.WRITE_EVERY_S]
+    assert history.check().severity == "ok"
 
 
 async def test_a_disk_that_hangs_stops_nothing_and_no_point_counts_twice(tmp_path: Path) -> None:
