@@ -13,7 +13,7 @@ import year_actions
 import year_checks as checks
 import year_faults
 import year_observations as observed
-from daemon_cluster import Daemon, patient
+from daemon_cluster import WITH_TRAINERS, Daemon, patient
 from nat_networks import internet
 from year_fleet import Fleet, YearSite
 from year_machines import DAY_S, Clock
@@ -248,6 +248,7 @@ class Year:
 def main(folder: Path, seed: int, steps: int, step_days: int) -> None:
     """Leave the violations, the samples of resources and the sites' logs in ``folder``."""
     Daemon.program = ()
+    WITH_TRAINERS.add(("doctor", "--json"))  # it would load PyTorch once for each data set
     violations = Violations(SETTLE_S_MAX)
     with internet() as net:
         violations.note(f"seed {seed}; the sites are in {net.folder}")
