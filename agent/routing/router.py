@@ -107,7 +107,18 @@ class Router:
         if (before := self.view.sites.get(site)) is None:
             return
         guests = () if before.homes else (one for one in self.view.sites.values() if site in one.homes)
-        self._restarting |= {one.site: (one, until) for one in (before, *guests) if not one.is_draining}
+        for one in (before, *guests):
+            if not one.is_draining:
+                self._restarting[one.site] = self._with_expected_models(one), until
+
+    def _with_expected_models(self, remote: RemoteSite) -> RemoteSite:
+        """A site that has just restarted may not have announced all its models again; then its former lists count."""
+        former, _ = self._restarting.get(remote.site, (remote, 0.0))
+        return replace(
+            remote,
+            serving=max(remote.serving, former.serving, key=len),
+            inventory=max(remote.inventory, former.inventory, key=len),
+        )
 
     def connection_failed(self, remote: RemoteSite, now_s: float) -> None:
         """Check the site at once. A guest that could be reached until now may just be connecting to its homes again."""

@@ -203,3 +203,14 @@ def test_after_any_changes_the_choice_and_the_refusal_are_those_of_looking_at_al
             error = router.no_site_error(request, is_worker_up=True)
             assert type(error) is type(expected)
             assert error.why.partition("; and ")[2] == expected.why.partition("; and ")[2]
+
+
+@pytest.mark.parametrize("next_one", ["itself", "its home"])
+def test_a_server_is_still_expected_if_another_restart_begins_before_its_models_are_known(next_one: str) -> None:
+    hub = remote(1, 1.0, serving=())
+    shop = remote(2, 1.0, homes=(hub.site,))
+    router, second = router_of(hub, shop), shop if next_one == "itself" else hub
+    router.apply(replace(HOME, sites_restarting=(shop.site,), sites_gone=(shop.site,)), 0.0)
+    router.apply(replace(HOME, sites=(replace(shop, serving=()),)), 4.0)
+    router.apply(replace(HOME, sites_restarting=(second.site,), sites_gone=(second.site,)), 5.0)
+    assert [router.expects_server(ANYWHERE, now_s) for now_s in (6.0, 34.0, 36.0)] == [True, True, False]
