@@ -34,6 +34,8 @@ ROUNDED_ERROR_MAX: Final = 0.25
 """Largest allowed root mean square of the differences with 8 bits, relative to the spread of an input's scores. BERT,
 ResNet and Whisper have less than 0.1, and unrelated scores have more than 1.
 """
+ROUNDED_BOX_ERROR_MAX: Final = 0.05
+"""The same for boxes, relative to the picture's size. With more, the box of a small object would miss it."""
 
 
 def convert(task: str, source: Path, target: Path) -> Original:
@@ -115,7 +117,13 @@ def compare_rounded(original: Original, pipeline: Pipeline) -> str:
     errors, same = [], list[bool]()
     for what, ours, theirs in original.pairs(pipeline):
         found, wanted = np.asarray(ours), np.asarray(theirs)
-        errors.append(np.sqrt(np.mean((found - wanted) ** 2)) / max(1, wanted.std()))
+        error = np.sqrt(np.mean((found - wanted) ** 2))
+        if what == "boxes" and not error <= ROUNDED_BOX_ERROR_MAX:
+            raise Unsupported(
+                f"with int8, its boxes differ by {error:.1%} of the picture, and the limit is"
+                f" {ROUNDED_BOX_ERROR_MAX:.0%}; leave out --precision"
+            )
+        errors.append(error / max(1, wanted.std()))
         if what == "scores":
             same.extend((found.argmax(-1) == wanted.argmax(-1)).flat)
     told = f"scores differ by up to {np.max(errors):.1%} of their spread"

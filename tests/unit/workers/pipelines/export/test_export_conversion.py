@@ -57,6 +57,12 @@ def test_a_model_that_loses_too_much_with_int8_is_refused(found: list[float]) ->
         compare_rounded(original, None)
 
 
+def test_a_detector_whose_boxes_move_with_int8_is_refused() -> None:
+    original = SimpleNamespace(pairs=lambda _: [("scores", [1.0], [1.0]), ("boxes", [0.4] * 4, [0.5] * 4)])
+    with pytest.raises(Unsupported, match=r"boxes differ by 10\.0% of the picture"):
+        compare_rounded(original, None)
+
+
 @pytest.mark.parametrize("found", [[1.0, 2.01], [1.0, np.nan], [1.0]])
 def test_other_scores_are_refused(found: list[float]) -> None:
     original = SimpleNamespace(pairs=lambda _: [("scores", found, [1.0, 2.0])])
