@@ -19,6 +19,7 @@ import transformers
 from daemon_cluster import Daemon, admit, found, running, scratch, wait_for
 from openai import OpenAI
 from released_sites import released_program
+from tritonclient import grpc
 
 from agent.workers.pipelines.recordings import RATE, read_recording
 from tests.effort import PROVES
@@ -74,6 +75,12 @@ def ask(site: Daemon, name: str, **fields: Any) -> Any:
     answer = post(site, name, **fields)
     assert answer.is_success, answer.text
     return answer.json()
+
+
+def through_grpc(site: Daemon, name: str, field: str, items: list, shape: tuple[int, ...]) -> Any:
+    given = grpc.InferInput(field, shape, "BYTES").set_data_from_numpy(np.array(items, object).reshape(shape))
+    with grpc.InferenceServerClient(f"{site.host}:8001") as client:
+        return json.loads(client.infer(name, [given]).as_numpy("output").item())
 
 
 def long_speech(times: int = 1) -> bytes:
@@ -303,6 +310,8 @@ def test_int8_answers_alike_alone_in_lists_from_many_clients_and_at_a_released_s
     url = f"http://{site.http}/v2/models/rounded/infer"
     (output,) = httpx.post(url, json={"inputs": [tensor]}, timeout=600, trust_env=False).json()["outputs"]
     assert json.loads(output["data"][0]) == alone
+    for shape in ((len(texts),), (2, 1), (1, 1, 1), (0,)):
+        assert through_grpc(site, "rounded", "text", texts[: shape[0]], shape) == alone[: shape[0]]
     with ThreadPoolExecutor(8) as threads:
         assert [*threads.map(lambda one: ask(site, "rounded", text=one)[0], texts)] == alone
     wanted = transformers.pipeline("text-classification", model)(texts)
