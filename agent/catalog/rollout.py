@@ -12,8 +12,8 @@ in its wave, the next site in the order stands in for it, once. Each site measur
 
 Without evidence there is no progress, and a single reported failure makes all sites go back. A site that fails,
 or learns of a failure, stores that before it acts and never starts again in the same attempt. So a partition,
-restart or late message can stop a rollout but not start one. A site that restarts while it observes starts its
-observation again.
+restart or late message can stop a rollout but not start one. A site that restarts while it observes keeps the new
+version, and starts its observation again.
 
 Availability affects only the progress of a rollout, never which sites may hold a model
 (``catalog/deployment_site_matching.py``).
@@ -48,7 +48,7 @@ _UNFINISHED = (Stage.WAITING, Stage.TRYING)
 GONE_BACK = (Stage.FAILED, Stage.STOPPED, Stage.ALONE)
 FAILED_HERE = (Stage.FAILED, Stage.ALONE)
 GONE_ON = (Stage.PASSED, Stage.ENDED)
-_DURABLE_STAGES = (*GONE_BACK, *GONE_ON)
+_DURABLE_STAGES = (*GONE_BACK, *_BEGUN)
 """Stages that survive a restart; others start again."""
 _GATE_REASONS = {
     Gate.NONE: "it went back",
@@ -446,7 +446,7 @@ def late_sites(planned: Sequence[Sequence[RolloutPeer]]) -> list[RolloutPeer]:
 
 
 def restored(id_: bytes, stored: Mapping[bytes, RolloutState]) -> RolloutState:
-    """Restore the state after a restart; an unfinished one starts again."""
+    """Restore the state after a restart; a site that had not begun waits for its turn again."""
     found = stored.get(id_, RolloutState())
     return found if found.stage in _DURABLE_STAGES else RolloutState()
 

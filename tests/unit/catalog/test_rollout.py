@@ -224,7 +224,7 @@ def test_too_few_requests_in_a_wave_keep_the_next_one_waiting() -> None:
 
 def test_a_restart_keeps_an_outcome_and_begins_an_observation_anew() -> None:
     for stage in Stage:
-        is_kept = stage not in (Stage.WAITING, Stage.TRYING, Stage.UNABLE)
+        is_kept = stage not in (Stage.WAITING, Stage.UNABLE)
         found = restored(ID, {ID: RolloutState(stage)})
         assert (found.stage is stage) == (is_kept or stage is Stage.WAITING)
     assert restored(b"another8", {ID: RolloutState(Stage.FAILED)}) == RolloutState()
