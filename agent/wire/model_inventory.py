@@ -128,14 +128,20 @@ def matches_record(packed: bytes, record: SiteRecord) -> bool:
     return record.inventory is None or record.inventory.digest == digest_of(packed)
 
 
-@lru_cache(LISTS_CACHED)
 def keys_of(serving: bytes | tuple[Served, ...], *, is_refused: bool) -> frozenset[bytes]:
     """Keys of the refused or the served models in a list, packed or not; equal sets share one object."""
-    listed = unpack_inventory(serving) if isinstance(serving, bytes) else serving
-    keys = frozenset([one.key for one in listed if one.is_refused == is_refused])
+    if isinstance(serving, bytes):
+        return _keys_of_packed(serving, is_refused=is_refused)
+    # Not cached: a short list has measured times, and so differs in nearly each record.
+    keys = frozenset([one.key for one in serving if one.is_refused == is_refused])
     if len(_KEY_SETS) >= LISTS_CACHED:
         _KEY_SETS.clear()
     return _KEY_SETS.setdefault(keys, keys)
+
+
+@lru_cache(LISTS_CACHED)
+def _keys_of_packed(packed: bytes, *, is_refused: bool) -> frozenset[bytes]:
+    return keys_of(unpack_inventory(packed), is_refused=is_refused)
 
 
 def is_long(serving: tuple[Served, ...]) -> bool:
