@@ -5,6 +5,8 @@ from pathlib import Path
 from typing import Literal
 
 SUMMARY_CHARS_MAX = 200
+DISK_FULL = "its disk is full"
+"""The summary of work that the site will try again by itself."""
 Cause = Literal["", "site", "code"]
 """Who has to act before another attempt can succeed: the site's operator or the author of the job's code. It is empty
 if an attempt may succeed without any action.

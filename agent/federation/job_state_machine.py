@@ -182,6 +182,8 @@ class JobMachine:
         is_held = context.is_held
         self.whole = WholeJobLink(job, place.parent, outbox, is_held) if place.parent else None
         """What a region's machine knows of the whole job; None for the whole job's machine."""
+        self._early_withdrawal: mesh_calls.Withdraw | None = None
+        """This site has withdrawn after it won an epoch, but before its aggregation began."""
         self.sums = SumContribution(env, boot_epoch, self._sources, self._refresh, self._gave_up_on)
         sums = self.sums if job.privacy.secure_sum else None
         self.participant: Participant | RegionDelegate
@@ -798,6 +800,8 @@ class JobMachine:
             self._claims.stop()
             self._outbox.emit(Doubt(self._me))
             self.aggregation.begin(newest, now)
+            if self._early_withdrawal is not None and self._early_withdrawal.epoch == newest.epoch:
+                self._on_withdrawn(self._me, self._early_withdrawal, now)
             self._carry_on(newest, now)
 
     def _drop_aggregation(self) -> None:
@@ -815,7 +819,9 @@ class JobMachine:
         return self.aggregation.collect(sender, offer, now)
 
     def _on_withdrawn(self, sender: SiteId, message: mesh_calls.Withdraw, now: float) -> None:
-        if self.aggregation is not None:
+        if self.aggregation is None:
+            self._early_withdrawal = message
+        else:
             self.aggregation.withdrawn(sender, message, now)
 
     def _on_resigned(self, now: float) -> None:

@@ -86,3 +86,7 @@ class StoreFault(AtollError):
         """``is_fatal``: the state of the disk is unknown, so the process must end."""
         super().__init__(what, why=why, mend=mend)
         self.is_fatal = is_fatal
+
+
+class DiskFull(StoreFault):
+    """The write can succeed once there is more free space."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
 
-from agent.bundles.error_summary import cause_of, summary_of
+from agent.bundles.error_summary import DISK_FULL, cause_of, summary_of
 from agent.config.settings import DatasetPart
 from agent.daemon.core.privacy_ledgers import Pay, PrivacyLedgers
 from agent.daemon.core.secure_sum_effects import SecureSumEffects, Step
@@ -19,7 +19,7 @@ from agent.drivers.training.new_row_counts import NewRowCounts
 from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.state import events as job
-from agent.foundation.errors import AtollError, Corruption, OutcomeUnknown, Unreachable
+from agent.foundation.errors import AtollError, Corruption, DiskFull, OutcomeUnknown, Unreachable
 from agent.foundation.ids import Digest, SiteId
 from agent.membership.events import SendGossip
 from agent.site.code_permission import NOT_ALLOWED
@@ -495,12 +495,18 @@ class EffectRunner:
             event = job.AttemptEnded(
                 effect.round,
                 full_text(error),
-                summary_of(error),
+                summary_of(error) if is_final else self._summary(error),
                 is_final,
                 cause_of(error),
                 await self._trainers.report(the_job),
             )
         self._feed(JobEventReceived(the_job.id, event))
+
+    def _summary(self, error: AtollError | OSError) -> str:
+        """Name a full disk as such. The error need not tell: what the job's code raises is withheld."""
+        if cause_of(error) or isinstance(error, UpdatesRejected):
+            return summary_of(error)
+        return DISK_FULL if isinstance(error, DiskFull) or self._blobs.room.is_disk_full() else summary_of(error)
 
     async def _evaluate(self, effect: job.Evaluate) -> None:
         """Evaluate parameters on this site's hold-out; ends in ``Evaluated``."""
@@ -576,7 +582,7 @@ class EffectRunner:
             rejected = error.rejected if isinstance(error, UpdatesRejected) else ()
             culprits = tuple(updates[index].part for index, _ in rejected)
             _job_log.warning("job %s: %s failed: %s", effect.job.id, type(effect).__name__, error)
-            event = job.WorkFailed(effect.token, summary_of(error), culprits, cause_of(error), full_text(error))
+            event = job.WorkFailed(effect.token, self._summary(error), culprits, cause_of(error), full_text(error))
         self._feed(JobEventReceived(effect.job.id, event))
 
     async def _sum_step(self, effect: Step) -> None:

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from agent.drivers.system.directory_fsync_and_listing import files_in
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.foundation.errors import StoreFault
+from agent.foundation.errors import DiskFull, StoreFault
 
 
 class BlobQuota:
@@ -74,16 +74,23 @@ class BlobQuota:
         with self._lock:
             self._counted().pop(name, None)
 
+    def is_disk_full(self) -> bool:
+        """Whether less than the reserve is free, so that nothing can be stored."""
+        try:
+            return _free_bytes(self._folders[0]) < self.reserve_bytes
+        except OSError:
+            return False
+
     def require_free(self, needed_bytes: int) -> None:
         """Check that the reserve stays free.
 
         Raises:
-            StoreFault: the disk is full; the text says how much is missing.
+            DiskFull: the text says how much is missing.
         """
         free = _free_bytes(self._folders[0])
         if free - needed_bytes < self.reserve_bytes:
             self.on_full()
-            raise StoreFault(
+            raise DiskFull(
                 "the disk is full",
                 why=f"{needed_bytes:,} bytes are needed, {free:,} are free, {self.reserve_bytes:,} stay in reserve",
                 mend=(

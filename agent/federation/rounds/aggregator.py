@@ -37,7 +37,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Literal
 
-from agent.bundles.error_summary import Cause
+from agent.bundles.error_summary import DISK_FULL, Cause
 from agent.distribution.fetch_schedule import SHARED_CHUNKS_MIN
 from agent.election.committee_reconfiguration import CommitteeRoster
 from agent.federation.rounds.aggregator_takeover import SuccessorSearch
@@ -702,6 +702,7 @@ class Aggregator:
             self._stalled_round.reset()
         # Looking for members that are away goes through all, and matters only once a site has given up.
         is_away = any(one.has_given_up for one in entries) and context.is_anyone_away()
+        is_away = is_away or any(one.reason == DISK_FULL for one in entries)  # that site may come back too
         why = self._stalled_round.hopeless_because(entries, context.alive(), now, is_anyone_away=is_away)
         if self._whole_job is not None:
             self.gave_up_because = why
@@ -924,16 +925,17 @@ class Aggregator:
         if self._failures < FAILURES_MAX:
             self._later("work", now + RETRY_S * 2**self._failures)
             return
-        if self.phase == "exporting":
+        if self.phase == "exporting" and reason != DISK_FULL:
             self._not_exported_because = not_published(self._job.id, reason)
             self._finish(now)
             return
         is_last_try = self.epoch >= FAILED_EPOCHS_MAX or self._resignations >= FAILURES_MAX
         # If this site is unable, the other sites decide whether the job fails.
-        if self.phase == "initialising" and is_last_try and not is_unable:
+        if self.phase == "initialising" and is_last_try and not is_unable and reason != DISK_FULL:
             self._fail_job(f"initialisation: {reason}", now)
             return
-        task = "make the first parameters" if self.phase == "initialising" else "average the round"
+        tasks = {"initialising": "make the first parameters", "exporting": "export the model"}
+        task = tasks.get(self.phase, "average the round")
         self.phase = "resigned"
         self._waiting_for = f"another site, because this one could not {task}: {reason}"[:400]
         self._resignations += 1

@@ -10,6 +10,7 @@ from collections import deque
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
+from agent.bundles.error_summary import DISK_FULL
 from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.rounds.update_submission import OFFER_TIMEOUT_S, RETRY_AFTER_S, OfferListener, UpdateOffer
 from agent.federation.rounds.update_weighting import is_counted
@@ -47,6 +48,8 @@ DATA_KEY = "data_report "
 """As ``COUNTS_KEY``, for the row with the columns that the update was trained on."""
 ATTEMPTS_MAX = 3
 """A data set or a recipe that fails three times in one round will not get better by itself."""
+DISK_PAUSE_S, DISK_PAUSE_MAX_S = 10.0, 300.0
+"""A site with a full disk withdraws, so that the others can go on, and tries again after a pause that doubles."""
 SEATS_KEPT = 4
 """Invitations that are remembered, because a replaced aggregator's invitation may arrive after its successor's."""
 SOON_S = 0.001
@@ -116,6 +119,7 @@ class Participant:
         self._withdrawn: tuple[int, int] | None = None
         self._is_withdrawing = False
         self._again_at = NEVER
+        self._disk_pause_s = DISK_PAUSE_S
         self._value: JobValue | None = None
         self._is_over = self._is_stopping = False
         self.is_paused = False
@@ -218,7 +222,7 @@ class Participant:
         if self._is_over:
             return
         if self._value is None or self._value.round != value.round:
-            self._failures = 0
+            self._failures, self._disk_pause_s = 0, DISK_PAUSE_S
         self._value = value
         self._update_offer.follow(value)
         if self.is_paused:
@@ -374,7 +378,7 @@ class Participant:
             has_code_failed = event.cause == "code"
             # Data that were readable in an earlier round may come back.
             self._is_final = has_code_failed or (event.cause == "site" and value.round == 0)
-            is_last = event.is_final or has_code_failed
+            is_last = event.is_final or has_code_failed or event.summary == DISK_FULL
             self._failures = ATTEMPTS_MAX if is_last else self._failures + 1
             self._data = event.data or self._data
             self._summary = event.summary or "the attempt failed"
@@ -385,6 +389,9 @@ class Participant:
             if self._failures < ATTEMPTS_MAX:
                 self._again_at = now + RETRY_AFTER_S * 2**self._failures
                 return
+            if event.summary == DISK_FULL:
+                self._again_at = now + self._disk_pause_s
+                self._disk_pause_s = min(2 * self._disk_pause_s, DISK_PAUSE_MAX_S)
         self.follow(value, now)
 
     def _give_up(self, value: JobValue, now: float) -> None:
@@ -436,6 +443,8 @@ class Participant:
         self._update_offer.woke(now)
         if now >= self._again_at:
             self._again_at = NEVER
+            if self._summary == DISK_FULL:
+                self.forget_failures()
             if self._value is not None:
                 self.follow(self._value, now)
         if now >= self._release_at:

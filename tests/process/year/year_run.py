@@ -241,6 +241,8 @@ class Year:
                 for (resource, user), samples in self.samples.items()
             ),
         }
+        failures = [job["reason"] for job in self.jobs.values() if job["state"] == "failed"]
+        self.violations.note(f"{len(failures)} of {len(self.jobs)} private jobs failed: {failures}")
         self.violations.note(f"checked: {totals}")
         self.violations.add("nothing to check", (name for name, amount in totals.items() if not amount))
 

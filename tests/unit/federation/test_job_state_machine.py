@@ -1,5 +1,6 @@
 from dataclasses import replace
 
+from agent.bundles.error_summary import DISK_FULL
 from agent.federation.job_state_machine import Restored
 from agent.federation.rounds.aggregator_takeover import CANNOT_AGGREGATE, NOT_KNOWN, NOT_REACHED
 from agent.federation.rounds.evaluation import SiteEvaluation, SiteEvaluations
@@ -214,6 +215,50 @@ def test_initialising_that_always_fails_ends_the_job_after_bounded_tries() -> No
     assert bench.machine.value.state == "failed"
     assert "no such recipe" in bench.machine.value.reason
     assert len(of(bench.effects, Initialise)) < 20
+
+
+def fail_for(bench: Bench, seconds: int, summary: str) -> None:
+    """End every attempt to train."""
+    for _ in range(seconds):
+        bench.run_to(bench.now + 1.0)
+        bench.step(AttemptEnded(1, summary, summary))
+
+
+def test_a_job_waits_for_a_full_disk_and_the_site_trains_again_by_itself() -> None:
+    bench = alone()
+    fail_for(bench, 100, DISK_FULL)
+    attempts = len(of(bench.effects, Train))
+    bench.run_to(300.0)
+    assert len(of(bench.effects, Train)) == attempts + 1 < 10
+    a_round(bench, 1)
+    assert (bench.machine.value.state, bench.machine.value.round) == ("running", 1)
+
+
+def test_a_job_fails_if_a_disk_that_it_needs_stays_full() -> None:
+    bench = alone()
+    fail_for(bench, 700, DISK_FULL)
+    assert bench.machine.value.reason.endswith("1 site gave up (its disk is full)")
+
+
+def test_an_aggregator_with_a_full_disk_does_not_end_the_job_without_its_model() -> None:
+    held = value(aggregator=ME, state="exporting", round=3, contributions=contributions(3)[0])
+    bench = Bench(job(publish="model"), restored=restored(held))
+    bench.around.held.add(digest("p0"))
+    bench.start()
+    for _ in range(10):
+        (export,) = of(bench.run_to(bench.now + 61.0), Export)
+        bench.step(WorkFailed(export.token, DISK_FULL))
+    assert bench.machine.value.state == "exporting"
+
+
+def test_a_site_that_has_given_up_and_then_becomes_the_aggregator_does_not_wait_for_itself() -> None:
+    bench = alone()
+    fail_for(bench, 5, "no such file")
+    for is_paused in (True, False):
+        bench.step(Paused(is_paused, 0))
+    bench.run_to(100.0)
+    assert bench.machine.value.epoch == 2
+    assert bench.machine.value.reason.endswith("1 site gave up (no such file)")
 
 
 def test_a_failed_mean_is_tried_again_with_the_same_updates() -> None:
