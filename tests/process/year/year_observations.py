@@ -43,6 +43,12 @@ def own_state(fleet: Fleet, site: YearSite) -> dict:
     return found
 
 
+def versions_on_trial(site: YearSite):
+    for rollout in site.get("/1/rollouts")["rollouts"]:
+        if any((one["name"], one["stage"]) == (site.name, "trying") for wave in rollout["waves"] for one in wave):
+            yield f"it still tries {rollout['model']}"
+
+
 def charges(site: YearSite) -> dict[str, float]:
     found = {}
     for ledger in site.get("/1/privacy")["datasets"]:

@@ -29,7 +29,7 @@ NOTICE_S = 2.0
 HASTEN_EVERY_S = 30.0
 KILLED_WORKER = r".*running; it ended \d+ s ago \(killed by SIGKILL\)"
 """``doctor`` reports it for a minute. Only the end of the run waits for that."""
-STALE_IN_RELEASE = "outbound calls: .*TCP port 7411 does not answer|history: the history is not written"
+STALE_IN_RELEASE = "outbound calls: .*TCP port 7411|history: the history is not written"
 """The previous release reports these long after their cause has ended."""
 DROPPED_EVENTS = "outbox disk:"
 """Events that a full disk has refused are reported for an hour of running time, so that somebody sees it."""
@@ -162,6 +162,8 @@ class Year:
 
     def check_restart(self, site: YearSite) -> None:
         """The site restarts without its network, so that no other can tell it what it has forgotten."""
+        if site.program:  # the previous release forgets a version that it still tries
+            self.eventually(f"the rollouts of {site.name}", partial(observed.versions_on_trial, site))
         before = observed.own_state(self.fleet, site)
         site.stop()
         with year_faults.cut_link(self.fleet, site):

@@ -236,7 +236,8 @@ async def test_an_attempt_that_fails_says_why(rig: Rig, base: Digest | None) -> 
 )
 async def test_a_full_disk_is_named_unless_the_attempt_must_not_be_repeated(rig, reserve, kind, is_named):
     base = await rig.blobs.put_bytes(b"x")
-    rig.blobs.room.reserve_bytes, rig.trainers.error = reserve, AttemptFailed("the job's code failed", **kind)
+    rig.blobs.room.reserve_bytes, rig.trainers.error = reserve, AttemptFailed("the job's code failed")
+    vars(rig.trainers.error).update(kind)
     rig.effect_runner.perform(job.Train(JOB, 1, base))
     (ended,) = await rig.settled()
     assert (ended.event.summary == "its disk is full") == is_named
