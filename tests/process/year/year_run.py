@@ -29,7 +29,7 @@ NOTICE_S = 2.0
 HASTEN_EVERY_S = 30.0
 KILLED_WORKER = r".*running; it ended \d+ s ago \(killed by SIGKILL\)"
 """``doctor`` reports it for a minute. Only the end of the run waits for that."""
-STALE_IN_RELEASE = "outbound calls: .*TCP port 7411|history: the history is not written"
+STALE_IN_RELEASE = "clock:|inbound calls: its clock|outbound calls: .*TCP port 7411|history: the history is not written"
 """The previous release reports these long after their cause has ended."""
 DROPPED_EVENTS = "outbox disk:"
 """Events that a full disk has refused are reported for an hour of running time, so that somebody sees it."""
