@@ -15,7 +15,8 @@ from agent.wire.catalog_documents import Job
 EMPTY = "the data set has no rows yet"
 UNREADABLE = "the data set cannot be used yet; atoll job logs at that site says why"
 FAILURE_REUSES_MAX = 10
-"""Unchanged data that could not be read are tried again after so many polls: the cause may have been elsewhere."""
+"""Unchanged data that could not be read are tried again, because the cause may have been elsewhere: at the next poll,
+and then after a number of polls that doubles up to this."""
 
 
 @dataclass(slots=True)
@@ -25,6 +26,7 @@ class _Count:
     rows: int = 0
     reason: str = ""
     reuses: int = 0
+    reuses_max: int = 1
 
 
 class NewRowCounts:
@@ -51,8 +53,9 @@ class NewRowCounts:
             return 0, ""
         fingerprint = await asyncio.to_thread(_fingerprint, data)
         policy, known = EgressPolicy.of(job, data), self._counts.get(job.id)
-        if known is None or known.fingerprint != fingerprint or known.reuses >= FAILURE_REUSES_MAX:
-            known = _Count(fingerprint, data.cycle, reason="" if fingerprint else EMPTY)
+        if known is None or known.fingerprint != fingerprint or known.reuses >= known.reuses_max:
+            most = min(2 * known.reuses, FAILURE_REUSES_MAX) if known and known.fingerprint == fingerprint else 1
+            known = _Count(fingerprint, data.cycle, reason="" if fingerprint else EMPTY, reuses_max=most)
             try:
                 known.rows = await read() if fingerprint else 0
             except AttemptFailed as error:

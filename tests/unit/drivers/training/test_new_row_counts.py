@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from agent.drivers.training.new_row_counts import EMPTY, NewRowCounts
-from agent.training.trainer_messages import LocalData
+from agent.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Privacy, Repeat
 from tests.unit.site.sites_of_one_cluster import a_job
 
@@ -39,3 +39,15 @@ def test_a_floor_makes_the_count_coarse(rows, told):
 def test_nothing_is_counted_for_a_job_that_hides_the_number_of_rows():
     job = replace(JOB, privacy=Privacy(epsilon=1.0, unit="shard"))
     assert count(NewRowCounts(), LocalData(__file__), job=job) == (0, "")
+
+
+async def test_a_failed_count_is_repeated_at_the_next_poll_and_then_more_and_more_rarely():
+    counts, read_at = NewRowCounts(), []
+
+    async def read():
+        read_at.append(poll)
+        raise AttemptFailed("the trainer was killed")
+
+    for poll in range(40):  # noqa: B007 - ``read`` uses it
+        await counts.count(JOB, LocalData(__file__), read)
+    assert read_at == [0, 1, 3, 7, 15, 25, 35]
