@@ -24,6 +24,8 @@ HELD_LEAST_S = 1.0
 """An aggregator that says "no change" sooner than this does not hold the call."""
 PAUSE_S = 0.5
 PAUSE_MAX_S = 10.0
+BROKEN_PAUSE_S = 0.1
+"""Pause after the first broken watch. No site takes over until a second one has broken, so the whole job waits."""
 NO_CHANGE = "no change yet"
 RESIGNED = "resigned"
 ENDED_HERE = "the job has ended here"
@@ -119,7 +121,8 @@ class AggregatorWatch:
             self._doubts, self._announced = 0, value.progress
             self._look(now, 0.0)
         else:
-            self._look(now, min(PAUSE_S * 2**self._doubts, PAUSE_MAX_S))
+            is_first_break = reply is None and not self._doubts
+            self._look(now, BROKEN_PAUSE_S if is_first_break else min(PAUSE_S * 2**self._doubts, PAUSE_MAX_S))
             self._doubts = min(self._doubts + 1, 16)
             if isinstance(reply, Declined) and reply.reason.startswith(RESIGNED):
                 self._resigned(now)
