@@ -64,7 +64,7 @@ def test_pauses_double_while_nothing_works_and_end_at_a_bound() -> None:
     bench = Bench()
     for _ in range(12):
         bench.answer(None)
-    assert bench.pauses[:3] == [0.5, 1.0, 2.0]
+    assert bench.pauses[:3] == [0.1, 1.0, 2.0]
     assert bench.pauses[-1] == PAUSE_MAX_S
     assert bench.doubts[:3] == [1, 2, 3]
 
