@@ -53,6 +53,11 @@ class Year:
     def run(self, steps: list[Step], folder: Path) -> None:
         self.eventually("the start", self.unsettled)
         year_actions.roll_out_trained_versions(self.fleet)
+        year_actions.train_privately(self.fleet)
+        self.eventually("the first private job", self.unfinished_first_job)
+        for site in self.fleet.with_data:
+            counted = observed.counted_updates(self.jobs[self.fleet.private_jobs[0]], site)
+            self.charges[site] = observed.charges(site) | counted
         for self.violations.step, step in enumerate(steps, 1):
             self.violations.note(str(step))
             self.clock.advance(self.step_days)
@@ -97,6 +102,13 @@ class Year:
                 self.violations.add("crash", [f"{site.name} has ended with {code}: {site.log()[-700:]}"])
                 site.process = None
                 site.start()
+
+    def unfinished_first_job(self):
+        """No fault disturbs it, so it must succeed, and each later fault has charges to lose."""
+        (name,) = self.fleet.private_jobs
+        job = self.jobs[name] = self.fleet.with_data[0].get(f"/1/jobs/{name}")
+        if job["state"] != "finished" or not job["rounds_done"]:
+            yield f"it is {job['state']} in round {job['round']}: {job['reason']}"
 
     def unheard_clocks(self):
         """The hub signs nothing until it has heard that the other clocks have jumped too."""
