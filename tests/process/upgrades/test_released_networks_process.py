@@ -26,7 +26,10 @@ def sites():
         for site in released:
             site.program = program
         hub, *others = released
-        every = [hub.found(), *(site.join(hub) for site in (*others, new))]
+        every = [hub.found(), *(site.join(hub) for site in others)]
+        # The released shop waits at a relay only once it has found this out.
+        others[0].wait_for_log("other sites cannot call this one")
+        every.append(new.join(hub))
         for site in every:
             push_doubling(hub, site)
         yield {site.name: site for site in every}
