@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
 
-from agent.bundles.error_summary import DISK_FULL, cause_of, summary_of
+from agent.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of
 from agent.config.settings import DatasetPart
 from agent.daemon.core.privacy_ledgers import Pay, PrivacyLedgers
 from agent.daemon.core.secure_sum_effects import SecureSumEffects, Step
@@ -492,21 +492,18 @@ class EffectRunner:
         except (AtollError, OSError) as error:
             is_final = isinstance(error, AttemptFailed) and error.is_final
             _job_log.warning("job %s: no update for round %d: %s", the_job.id, effect.round, error)
+            summary, cause = (summary_of(error), cause_of(error)) if is_final else self._summary_and_cause(error)
             event = job.AttemptEnded(
-                effect.round,
-                full_text(error),
-                summary_of(error) if is_final else self._summary(error),
-                is_final,
-                cause_of(error),
-                await self._trainers.report(the_job),
+                effect.round, full_text(error), summary, is_final, cause, await self._trainers.report(the_job)
             )
         self._feed(JobEventReceived(the_job.id, event))
 
-    def _summary(self, error: AtollError | OSError) -> str:
-        """Name a full disk as such. The error need not tell: what the job's code raises is withheld."""
-        if cause_of(error) or isinstance(error, UpdatesRejected):
-            return summary_of(error)
-        return DISK_FULL if isinstance(error, DiskFull) or self._blobs.room.is_disk_full() else summary_of(error)
+    def _summary_and_cause(self, error: AtollError | OSError) -> tuple[str, Cause]:
+        """Name a full disk as such. The error need not tell: it may be withheld, or blame the site's data."""
+        may_be_disk = cause_of(error) != "code" and not isinstance(error, UpdatesRejected)
+        if may_be_disk and (isinstance(error, DiskFull) or self._blobs.room.is_disk_full()):
+            return DISK_FULL, ""
+        return summary_of(error), cause_of(error)
 
     async def _evaluate(self, effect: job.Evaluate) -> None:
         """Evaluate parameters on this site's hold-out; ends in ``Evaluated``."""
@@ -582,7 +579,8 @@ class EffectRunner:
             rejected = error.rejected if isinstance(error, UpdatesRejected) else ()
             culprits = tuple(updates[index].part for index, _ in rejected)
             _job_log.warning("job %s: %s failed: %s", effect.job.id, type(effect).__name__, error)
-            event = job.WorkFailed(effect.token, self._summary(error), culprits, cause_of(error), full_text(error))
+            summary, cause = self._summary_and_cause(error)
+            event = job.WorkFailed(effect.token, summary, culprits, cause, full_text(error))
         self._feed(JobEventReceived(effect.job.id, event))
 
     async def _sum_step(self, effect: Step) -> None:

@@ -232,7 +232,13 @@ async def test_an_attempt_that_fails_says_why(rig: Rig, base: Digest | None) -> 
 
 @pytest.mark.parametrize(
     ("reserve", "kind", "is_named"),
-    [(0, {}, False), (1 << 60, {}, True), (1 << 60, {"cause": "code"}, False), (1 << 60, {"is_final": True}, False)],
+    [
+        (0, {}, False),
+        (1 << 60, {}, True),
+        (1 << 60, {"cause": "site"}, True),
+        (1 << 60, {"cause": "code"}, False),
+        (1 << 60, {"is_final": True}, False),
+    ],
 )
 async def test_a_full_disk_is_named_unless_the_attempt_must_not_be_repeated(rig, reserve, kind, is_named):
     base = await rig.blobs.put_bytes(b"x")
@@ -241,6 +247,7 @@ async def test_a_full_disk_is_named_unless_the_attempt_must_not_be_repeated(rig,
     rig.effect_runner.perform(job.Train(JOB, 1, base))
     (ended,) = await rig.settled()
     assert (ended.event.summary == "its disk is full") == is_named
+    assert ended.event.cause == ("" if is_named else kind.get("cause", ""))
 
 
 async def test_a_disk_that_fails_a_fetch_ends_the_fetch_and_nothing_else(
