@@ -22,7 +22,7 @@ from agent.drivers.processes.blocking_channel import exit_with_parent, inherited
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system import keystore, memory_tuning
 from agent.drivers.system.clock import monotonic_s
-from agent.drivers.system.cycle_collection import keep_collecting
+from agent.drivers.system.garbage_collection import keep_collecting_garbage
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.errors import AtollError, Malformed
 from agent.gateway.core.control_channel import ControlChannel
@@ -184,7 +184,7 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         control.report(),
         control.report_models(),
         inference.tap.run(),
-        keep_collecting(),
+        keep_collecting_garbage(),
         control.keep_reporting_history(),
         HealthChecker(state, peers).run(),
         *([] if settings.http_fd is None else [start(http)]),

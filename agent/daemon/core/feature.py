@@ -8,7 +8,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.reachability import clock_check
 from agent.daemon.core.state_machine_driver import Driver
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.drivers.system.cycle_collection import keep_collecting
+from agent.drivers.system.garbage_collection import keep_collecting_garbage
 from agent.site.site_events_and_effects import WallClock
 
 WALL_CHECK_S = 1.0
@@ -23,7 +23,7 @@ def wire_core(core: Core) -> Feature:
     return Feature(
         routes=site_questions.routes(core.questions),
         checks=[lambda: [clock_check(core.site)]],
-        tasks=[lambda: _follow_clocks(core.driver), core.lifecycle.watchdog, keep_collecting],
+        tasks=[lambda: _follow_clocks(core.driver), core.lifecycle.watchdog, keep_collecting_garbage],
         metrics=[core.driver.lag.render],
         reconfigure=[lambda settings: logging.getLogger().setLevel(settings.log.level.upper())],
     )

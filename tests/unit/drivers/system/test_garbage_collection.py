@@ -4,7 +4,7 @@ import asyncio
 import gc
 import weakref
 
-from agent.drivers.system.cycle_collection import keep_collecting
+from agent.drivers.system.garbage_collection import keep_collecting_garbage
 
 
 async def test_an_old_cycle_is_freed_in_a_quiet_process():
@@ -15,6 +15,6 @@ async def test_an_old_cycle_is_freed_in_a_quiet_process():
     del connection
     await asyncio.sleep(0.05)
     assert not freed.is_set()
-    collecting = asyncio.create_task(keep_collecting(0.01))
+    collecting = asyncio.create_task(keep_collecting_garbage(0.01))
     await asyncio.wait_for(freed.wait(), 60)
     collecting.cancel()

@@ -15,7 +15,7 @@ TIME_SHARE_MAX = 0.0005
 """A search stops the event loop, for longer in a large fleet. It then runs less often."""
 
 
-async def keep_collecting(every_s: float = EVERY_S) -> None:
+async def keep_collecting_garbage(every_s: float = EVERY_S) -> None:
     """Collect garbage regularly, and return its memory to the system."""
     took_s = 0.0
     while True:
