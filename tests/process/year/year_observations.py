@@ -3,6 +3,7 @@
 import base64
 from collections import Counter
 from contextlib import suppress
+from pathlib import Path
 
 import psutil
 from year_fleet import Fleet, YearSite
@@ -14,6 +15,10 @@ from agent.wire.messagepack_codec import unpack
 
 AUDIT_ENTRY_BYTES, EVENT_BYTES = 500, 400
 """The audit log and the outbox grow by design, up to limits that no run reaches."""
+WAL_BYTES = {"atoll.db-wal": 4 << 20, "outbox.db-wal": 1 << 20}
+"""SQLite's logs start empty and fill up to their checkpoint, over many steps. Only more than that is growth."""
+LASTING_STEPS = 3
+"""A relay's connections come and go by the dozen, which would hide or fake a leak. A leaked file stays open."""
 
 
 def allowed(fleet: Fleet, site: YearSite) -> dict:
@@ -76,15 +81,27 @@ def audited_requests(entries: list[dict]) -> set[str]:
     return {one.subject for one in decisions if one.kind == "forward"}
 
 
-def resources(site: YearSite, entries: int, events: int) -> dict[tuple[str, str], int]:
+def lasting_files(pid: int, ages: dict[tuple, int]) -> int:
+    """Count the files that were open at the last ``LASTING_STEPS`` calls too. This updates ``ages``."""
+    before = ages.copy()
+    ages.clear()
+    for path in Path(f"/proc/{pid}/fd").iterdir():
+        with suppress(FileNotFoundError):
+            file = path.name, path.stat().st_ino
+            ages[file] = before.get(file, -1) + 1
+    return sum(age >= LASTING_STEPS for age in ages.values())
+
+
+def resources(site: YearSite, entries: int, events: int, file_ages: dict[str, dict]) -> dict[tuple[str, str], int]:
     """Amounts by resource and user. A restarted process is a new user."""
     found = Counter({("disk", site.name): -entries * AUDIT_ENTRY_BYTES - events * EVENT_BYTES})
     for path in site.state_dir.rglob("*"):
         with suppress(FileNotFoundError):
-            found["disk", site.name] += path.stat().st_blocks * 512
+            found["disk", site.name] += max(path.stat().st_blocks * 512 - WAL_BYTES.get(path.name, 0), 0)
     names = {row["pid"]: row["name"] for row in site.get("/1/status")["processes"]}
     for process in (psutil.Process(site.process.pid), *site.children()):
-        with suppress(psutil.NoSuchProcess):
+        with suppress(psutil.NoSuchProcess, FileNotFoundError, ProcessLookupError):
             memory, user = process.memory_info(), f"{names.get(process.pid, 'process')} {process.pid} of {site.name}"
-            found["memory", user], found["files", user] = memory.rss - memory.shared, process.num_fds()
+            found["memory", user] = memory.rss - memory.shared
+            found["files", user] = lasting_files(process.pid, file_ages[user])
     return found

@@ -46,7 +46,7 @@ class Year:
         }
         self.audit, self.charges = defaultdict(list), defaultdict(dict)
         self.events_checked = defaultdict(int)
-        self.samples = defaultdict(list)
+        self.samples, self.file_ages = defaultdict(list), defaultdict(dict)
         self.jobs = {}
         self.hastened_at = 0.0
 
@@ -194,7 +194,8 @@ class Year:
                 counted = observed.counted_updates(self.jobs[job], site)
                 self.violations.add(f"the ledger of {site.name}", checks.lost_charges(counted, observed.charges(site)))
             self.check_charges(site)
-        for key, amount in observed.resources(site, len(self.audit[site]), self.events_checked[site]).items():
+        amounts = observed.resources(site, len(self.audit[site]), self.events_checked[site], self.file_ages)
+        for key, amount in amounts.items():
             self.samples[key].append(amount)
 
     def check_log(self, site: YearSite) -> None:
