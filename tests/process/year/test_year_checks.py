@@ -1,14 +1,18 @@
 """Each check of the year can fail, its plans leave nothing out, and its clock and disks do what they claim."""
 
+import os
+import random
+import socket
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 
 import pytest
 import year_actions
 import year_checks as checks
 import year_faults
 from year_machines import DAY_S, Clock, Disk, isolated
+from year_observations import lasting_files
 from year_plan import FAULTS, ROUTINE, SPARED, STEPS_MIN, plan
 from year_violations import Violations
 
@@ -103,3 +107,15 @@ def test_a_power_cut_loses_no_event_that_a_reader_has_got_and_no_id_is_reused(tm
             assert outbox.last_id() >= last_id
     finally:
         disk.unmount()
+
+
+@pytest.mark.parametrize("leaked", [0, 1])
+def test_one_leaked_socket_a_step_is_found_among_many_that_come_and_go(leaked):
+    ages, samples = {}, []
+    with ExitStack() as year:
+        for passing in random.Random(0).choices(range(100), k=29):
+            with ExitStack() as step:
+                for owner in [year] * leaked + [step] * passing:
+                    owner.enter_context(socket.socket())
+                samples.append(lasting_files(os.getpid(), ages))
+    assert len(list(checks.growth("files", samples))) == leaked
