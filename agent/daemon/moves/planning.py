@@ -66,7 +66,7 @@ async def plan(core: Core, known: Sequence[Identity], wanted: Mapping[str, Any])
         result["notes"] += ["an earlier move still waits; --cancel withdraws it"] * len(waiting)
         return result
     if after.name != before.name and (clash := name_clash(move, known, site.catalog.of_kind(SiteMove))):
-        raise UsageError(f"the name {after.name} is taken", why=clash)
+        raise UsageError(f"the name {after.name} is taken", why=clash, mend="choose another name")
     result["notes"] += [
         *(f"this replaces the waiting move to {', '.join(one['after'].values())}" for one in waiting),
         *_model_notes(site, known, target, after, is_forced=wanted.get("force", False)),
