@@ -248,6 +248,16 @@ def enter(space: str) -> None:
         call("mount", bytes(file), f"/etc/{file.name}".encode(), b"none", MS_BIND, None)
 
 
+def grow_interned_strings() -> None:
+    """Make Python enlarge its table of interned strings now.
+
+    It does so once, when enough paths have come and gone. With PyTorch's names in the table that takes 4 MB, which
+    would look like a leak in a site that has run for a while.
+    """
+    for number in range(200_000):
+        sys.intern(str(number))
+
+
 def load(*, has_children: bool) -> None:
     """Import what the verbs import when they run."""
     from agent.drivers.system import memory_tuning  # noqa: PLC0415 - see ``__main__``
@@ -271,6 +281,7 @@ def load(*, has_children: bool) -> None:
         machine_type_profiles.load_profiles([machine_type_profiles.shipped_dir()])
         if has_children:
             forked_children.load()
+            grow_interned_strings()
     # A command runs what it registers itself, not what the libraries would do at the end of this server.
     atexit._clear()
     weakref.finalize._registry.clear()

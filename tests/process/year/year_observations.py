@@ -95,7 +95,9 @@ def lasting_files(pid: int, ages: dict[tuple, int]) -> int:
 def resources(site: YearSite, entries: int, events: int, file_ages: dict[str, dict]) -> dict[tuple[str, str], int]:
     """Amounts by resource and user. A restarted process is a new user."""
     found = Counter({("disk", site.name): -entries * AUDIT_ENTRY_BYTES - events * EVENT_BYTES})
-    for path in site.state_dir.rglob("*"):
+    # A site may hold any number of the versions that the admin keeps, but has to delete the retired ones.
+    kept = {one["digest"] for one in site.get("/1/models")["models"] if not one["is_retired"]}
+    for path in (one for one in site.state_dir.rglob("*") if one.name not in kept):
         with suppress(FileNotFoundError):
             found["disk", site.name] += max(path.stat().st_blocks * 512 - WAL_BYTES.get(path.name, 0), 0)
     names = {row["pid"]: row["name"] for row in site.get("/1/status")["processes"]}
