@@ -55,6 +55,12 @@ CASES = {
     "a traceback": (checks.tracebacks, [], "ready", "Traceback (most recent call last)"),
     "a leak of files": (checks.growth, ["files"], [9, 20, 30] + [40] * 25, [*range(28)]),
     "a leak of memory": (checks.growth, ["memory"], [0] * 20 + [9 << 20] * 8, [at << 19 for at in range(28)]),
+    "a leak beside blobs that wait to be deleted": (
+        checks.growth,
+        ["disk"],
+        [(at % 3 * at) << 18 for at in range(28)],
+        [(at % 3 * 4 + at) << 18 for at in range(28)],
+    ),
     "a leak of blobs": (checks.growth, ["disk"], [0, 9 << 20, 0] * 9, [at << 18 for at in range(28)]),
 }
 

@@ -3,7 +3,6 @@
 import re
 from collections import Counter
 from itertools import pairwise
-from statistics import median
 
 SAMPLES_MIN = 12
 """A shorter run is still filling its caches, and says nothing about growth."""
@@ -83,8 +82,11 @@ def tracebacks(log: str):
 
 
 def growth(resource: str, samples: list[int]):
-    """The first quarter warms up. A leak grows from the second to the third, and again to the fourth."""
+    """The first quarter warms up. A leak grows from the second to the third, and again to the fourth.
+
+    Garbage and retired models come and go, so a quarter counts with its lowest sample. A leak raises that one too.
+    """
     if len(samples) >= SAMPLES_MIN:
-        levels = [median(samples[len(samples) * at // 4 : len(samples) * (at + 1) // 4]) for at in (1, 2, 3)]
+        levels = [min(samples[len(samples) * at // 4 : len(samples) * (at + 1) // 4]) for at in (1, 2, 3)]
         if all(later - earlier > GROWTH_MAX[resource] for earlier, later in pairwise(levels)):
             yield f"{resource} keeps growing: {levels}"
