@@ -325,6 +325,7 @@ class Site:
                 if self.discovery.learn(endpoint, mechanism, site, now, sender=sender, sequence=sequence):
                     self._members.contact_candidates(now)
             case NetworkChanged(endpoint, addresses):
+                self.reachability.network_changed()
                 moved = swim_events.LocalChanged(endpoint=endpoint, addresses=addresses)
                 self._members.step(moved, now)
                 self.inbound.network_changed(now)

@@ -26,6 +26,8 @@ class LastCall:
     detail: str
     boot_epoch: int | None = None
     """The member's when the call began, if it was known."""
+    network_epoch: int = 0
+    """This site's when the call began."""
 
 
 class Reachability:
@@ -34,12 +36,24 @@ class Reachability:
     def __init__(self) -> None:
         """Start without any call."""
         self._last_calls: OrderedDict[SiteId, LastCall] = OrderedDict()
+        self.network_epoch = 0
+
+    def network_changed(self) -> None:
+        """This site has a new address or hears others again, so earlier calls may have failed at its own end."""
+        self.network_epoch += 1
 
     def record_call(
-        self, site: SiteId, now: float, cause: UnreachableReason, detail: str, boot_epoch: int | None = None
+        self,
+        site: SiteId,
+        now: float,
+        cause: UnreachableReason,
+        detail: str,
+        boot_epoch: int | None = None,
+        *,
+        network_epoch: int = 0,
     ) -> None:
         """Store the result of a call."""
-        self._last_calls[site] = LastCall(now, cause, detail, boot_epoch)
+        self._last_calls[site] = LastCall(now, cause, detail, boot_epoch, network_epoch)
         self._last_calls.move_to_end(site)
         if len(self._last_calls) > MEMBERS_MAX:
             self._last_calls.popitem(last=False)
@@ -49,12 +63,13 @@ class Reachability:
         return self._last_calls.get(site)
 
     def current_call(self, member: Member) -> LastCall | None:
-        """The last call to ``member``, unless it failed before the member was alive again, or had restarted."""
+        """The last call to ``member``, unless it failed before the member came back or this site reconnected."""
         called = self._last_calls.get(member.site)
         if called is None or called.cause in REACHED or member.state != "alive":
             return called
         is_same_run = called.boot_epoch in (None, member.record.boot_epoch)
-        return called if is_same_run and called.at >= member.changed_at else None
+        is_same_network = called.network_epoch == self.network_epoch
+        return called if is_same_run and is_same_network and called.at >= member.changed_at else None
 
     def is_reachable(self, site: SiteId) -> bool:
         """Whether the last call to ``site`` was answered."""

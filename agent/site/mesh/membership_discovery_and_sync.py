@@ -343,7 +343,9 @@ class SiteMembership:
         if is_isolated:
             self._was_away = True
             self.discovery.retry_soon(now, is_alone=True)
-        elif self._was_away:
+            return
+        self.reachability.network_changed()
+        if self._was_away:
             self._sync_with_witnesses()
 
     def check_duplicate(self, record: SiteRecord, now: float, *, is_live: bool) -> None:
@@ -473,12 +475,15 @@ class SiteMembership:
             target = who if who is not None else site
             if target is not None:
                 cause = ended.cause if error else UnreachableReason.ANSWERED
-                self.reachability.record_call(target, at, cause, error, boot_epoch if target == site else None)
+                self.reachability.record_call(
+                    target, at, cause, error, boot_epoch if target == site else None, network_epoch=network_epoch
+                )
             if target is not None and target != self.me:
                 self.step(swim_events.SyncEnded(target, not error), at)
 
         record = None if site is None else self.planner.record(site)
         boot_epoch = None if record is None else record.boot_epoch
+        network_epoch = self.reachability.network_epoch
         address = (endpoint.host, endpoint.mesh_port)
         self._syncing.add(address)
         request = self.state_sync.request(site, reason, is_next_page=page > 0)

@@ -97,3 +97,32 @@ def test_a_call_to_a_member_that_has_restarted_meanwhile_says_nothing_about_its_
     world.run(5)
     world.feed(one, CallEnded(ask.call, None, None, "no answer", UnreachableReason.TIMED_OUT))
     assert one.site.reachability.fault(one.site.swim.members()[other.site.me], world.now) is None
+
+
+@pytest.mark.parametrize("ends_later", [False, True])
+@pytest.mark.parametrize("outage", ["isolation", "no address"])
+def test_a_call_during_an_outage_of_this_site_says_nothing_about_the_members_port(world, outage, ends_later):
+    one, other = world.fleet("DE", "FR")
+    world.run(5)
+    site = one.site
+
+    def failing_call():
+        site._members.sync_with(other.site.me)
+        ask = asked(site.step(Woke(), world.now))[-1]
+        return CallEnded(ask.call, None, None, "no answer", UnreachableReason.TIMED_OUT)
+
+    def fault():
+        return site.reachability.fault(site.swim.members()[other.site.me], world.now)
+
+    failed = failing_call()
+    if not ends_later:
+        site.step(failed, world.now)
+    if outage == "isolation":
+        site._members._isolation_changed(world.now, is_isolated=False)
+    else:
+        site.step(NetworkChanged(NEW), world.now)
+    if ends_later:
+        site.step(failed, world.now)
+    assert fault() is None
+    site.step(failing_call(), world.now)
+    assert fault() is UnreachableReason.TLS_BLOCKED
