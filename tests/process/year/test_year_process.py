@@ -38,7 +38,6 @@ def check_run(folder: Path, seed: int, steps: int) -> None:
     assert not violations, "\n".join([f"seed {seed}, {steps} steps; the logs are in {folder}", *violations])
 
 
-@pytest.mark.prove
 @pytest.mark.timeout(1800)
 def test_each_action_and_fault_once(tmp_path):
     check_run(tmp_path, 0, STEPS_MIN)
