@@ -109,13 +109,17 @@ def answer(x: np.ndarray) -> np.ndarray:
         ("import nothing_there", "fails at serve.py:1; ModuleNotFoundError: No module named"),
         ("def answer(:", "fails at serve.py:1; SyntaxError"),
         ("raise SystemExit(3)", "fails at serve.py:1; SystemExit: 3"),
-        ("while True: pass", "does not end within 0.1 s"),
     ],
 )
-def test_code_that_cannot_serve_is_refused(load: Load, monkeypatch: pytest.MonkeyPatch, source: str, text: str) -> None:
-    monkeypatch.setattr(code_model, "LOAD_S_MAX", 0.1)
+def test_code_that_cannot_serve_is_refused(load: Load, source: str, text: str) -> None:
     with pytest.raises(LoadRefused, match=text):
         load(source)
+
+
+def test_code_that_never_ends_loading_is_refused(load: Load, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(code_model, "LOAD_S_MAX", 0.1)
+    with pytest.raises(LoadRefused, match=r"does not end within 0\.1 s"):
+        load("while True: pass")
 
 
 def test_code_that_catches_its_interruption_is_interrupted_again(load: Load) -> None:
