@@ -22,6 +22,8 @@ def read_query(path: Path, query: str) -> Cells:
     """
     try:
         with closing(sqlite3.connect(_address(path), uri=True)) as database:
+            if not _has_readable_schema(database):
+                raise _damaged(path)
             database.execute("pragma temp_store = memory")  # large sorts would need a file
             rows = database.execute(query or _whole_table(path, database))
             if rows.description is None:
@@ -43,7 +45,16 @@ def read_query(path: Path, query: str) -> Cells:
     else:
         cells.pack()
         return cells
-    raise DatasetUnreadable(f"cannot read {path.name}", why="it is damaged", mend="restore the database from a backup")
+    raise _damaged(path)
+
+
+def _has_readable_schema(database: sqlite3.Connection) -> bool:
+    """Read the schema before rows can fill the memory, so that a lack of memory means an impossible size."""
+    try:
+        database.execute("select count(*) from sqlite_master")
+    except MemoryError:
+        return False
+    return True
 
 
 def _is_intact(path: Path) -> bool:
@@ -73,6 +84,10 @@ def _whole_table(path: Path, database: sqlite3.Connection) -> str:
         name = names[0].replace('"', '""')
         return f'select * from "{name}"'  # noqa: S608 - of the operator's database
     raise _bad(path, f"it has {len(names)} tables ({', '.join(names[:TABLES_SHOWN])}) and the data set has no query")
+
+
+def _damaged(path: Path) -> DatasetUnreadable:
+    return DatasetUnreadable(f"cannot read {path.name}", why="it is damaged", mend="restore the database from a backup")
 
 
 def _bad(path: Path, why: str) -> DatasetUnreadable:

@@ -61,3 +61,14 @@ def test_a_row_that_claims_gigabytes_is_called_damaged(tmp_path: Path) -> None:
     (path := tmp_path / "visits.sqlite").write_bytes(content.replace(b"\x0b\x02\x02\x1fabcdef", claim))
     with pytest.raises(ConfigError, match="it is damaged; restore the database"):
         read_local_data(LocalData(str(path)), {})
+
+
+def test_a_schema_that_claims_gigabytes_is_called_damaged(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute(f"create table visits ({'a' * 3000})")
+        content = bytearray(database.serialize())
+    row = int.from_bytes(content[108:110])  # the first page points to its only row
+    content[row : row + 10] = bytes.fromhex("8fffffff7f 01 04 8f7f 00")
+    (path := tmp_path / "visits.sqlite").write_bytes(content)
+    with pytest.raises(ConfigError, match="it is damaged; restore the database"):
+        read_local_data(LocalData(str(path)), {})
