@@ -5,7 +5,6 @@ The key is ``labels`` or ``names``: one class per line, a JSON list, or a dictio
 
 import ast
 from collections.abc import Mapping
-from typing import Any
 
 KEYS = ("labels", "names")
 LABELS_MAX = 1 << 20
@@ -15,12 +14,14 @@ LABELS_MAX = 1 << 20
 def labels_in(metadata: Mapping[str, str]) -> dict[int, str]:
     """Parse the labels in a model's metadata, by class index; empty if there are none."""
     text = next((metadata[key] for key in KEYS if metadata.get(key)), "")
-    found: Any = None
-    if text.lstrip().startswith(("[", "{")):
-        try:
-            found = ast.literal_eval(text.strip())
-        except (TypeError, ValueError, SyntaxError, MemoryError, RecursionError):
-            return {}
+    try:
+        return _parse(text)
+    except (TypeError, ValueError, OverflowError, SyntaxError, MemoryError, RecursionError):
+        return {}
+
+
+def _parse(text: str) -> dict[int, str]:
+    found = ast.literal_eval(text.strip()) if text.lstrip().startswith(("[", "{")) else None
     if isinstance(found, dict):
         pairs = [(str(index), label) for index, label in found.items()]
         return {int(index): str(label) for index, label in pairs if index.isdecimal()}

@@ -7,6 +7,7 @@ Source: https://docs.ultralytics.com/datasets/detect, and ``verify_image_label``
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path, PurePosixPath
 from typing import Any
 
@@ -110,9 +111,9 @@ def _names(folder: Path, files: Sequence[Path], settings: Mapping[str, Any]) -> 
     """Return the classes in the order of their numbers; none if the folder does not name them."""
     match settings.get("names"):
         case list() as names:
-            return [str(name) for name in names]
-        case dict() as names if {*map(str, names)} == {*map(str, range(len(names)))}:
-            return [str(names[key]) for key in sorted(names, key=int)]
+            return _texts(folder, names)
+        case dict() as names if {*_texts(folder, names)} == {*map(str, range(len(names)))}:
+            return _texts(folder, [names[key] for key in sorted(names, key=int)])
         case None:
             # As Darknet, labelImg and Label Studio write them.
             lists = (one for one in files if one.name == "classes.txt" or one.suffix == ".names")
@@ -136,7 +137,7 @@ def _splits(
     splits: dict[Path, str] = {}
     for split in (TRAIN, VAL, TEST):
         given = settings.get(split) or (settings.get("validation") if split == VAL else None) or []
-        for entry in map(str, given if isinstance(given, list) else [given]):
+        for entry in _texts(folder, given if isinstance(given, list) else [given]):
             listed = next((one for one in _places(entry) if one in files), None)
             lines = [entry] if listed is None else _text(folder / listed).split("\n")
             for line in filter(None, map(str.strip, lines)):
@@ -146,6 +147,14 @@ def _splits(
             why = f"the folder has no images at {settings[TRAIN]}"
             raise _bad(folder / described, why, "correct train, as a path from this folder")
     return splits
+
+
+def _texts(folder: Path, values: Collection[object]) -> list[str]:
+    """Return classes or paths of the YAML file as text. With aliases, a short nested list would become gigabytes."""
+    if not any(isinstance(one, list | tuple | dict | set) for one in values):
+        with suppress(ValueError):  # a number of thousands of digits
+            return [str(one) for one in values]
+    raise _bad(folder, "a class or path in its YAML file is not text", "put it in quotes")
 
 
 def _places(written: str) -> Iterator[Path]:

@@ -25,6 +25,11 @@ def test_what_is_no_list_of_labels_is_none(text: str) -> None:
     assert labels_in({"names": text}) == {}
 
 
+@pytest.mark.parametrize("text", ["[0xN]", "{0xN: 'a'}", "{0: 0xN}", "{'N': 'a'}", "[0xN + 1j]"])
+def test_labels_with_a_number_of_thousands_of_digits_are_ignored(text: str) -> None:
+    assert labels_in({"names": text.replace("N", "9" * 5000)}) == {}
+
+
 def test_each_row_of_a_batch_has_its_best_classes_first() -> None:
     scores = np.array([[0.25, 0.5, 0.25], [3, 1, 2]], np.float32)
     found = best_classes(scores, 2, {0: "cat", 1: "dog"}, is_batch=True)

@@ -152,3 +152,11 @@ def test_a_value_that_pyyaml_cannot_build_is_refused(value: str, tmp_path: Path)
     write(tmp_path, LAYOUTS["ultralytics"] | {"data.yaml": f"names: [car]\nmade:\n  {value}"})
     with pytest.raises(ConfigError, match=r"cannot read .*data\.yaml"):
         boxes(tmp_path)
+
+
+@pytest.mark.parametrize("text", ["names: [X]", "names: {0: X}", "names: {? X : a}", "names: [car]\ntrain: [X]"])
+@pytest.mark.parametrize("value", ["0x" + "f" * 4000, "[a]"], ids=["number", "list"])
+def test_a_class_or_path_that_is_no_text_is_refused(text: str, value: str, tmp_path: Path) -> None:
+    write(tmp_path, LAYOUTS["ultralytics"] | {"data.yaml": text.replace("X", value)})
+    with pytest.raises(ConfigError, match=r"put it in quotes|unhashable key"):
+        boxes(tmp_path)
