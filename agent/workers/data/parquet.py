@@ -1,5 +1,6 @@
 """Reads tables from Parquet files."""
 
+import io
 import json
 from collections.abc import Callable
 from datetime import date, time, timedelta
@@ -21,6 +22,15 @@ EXTENSION = "ARROW:extension:name"
 _BINARY = (DataType.is_binary, DataType.is_large_binary, DataType.is_binary_view, DataType.is_fixed_size_binary)
 
 
+class _File(io.FileIO):
+    """Fails at its end, where arro3 would go on skipping the billions of values that a damaged header claims."""
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        if not (data := super().read(size)) and size:
+            raise OSError("a part of it reaches beyond its end")
+        return data
+
+
 def read_parquet(path: Path) -> Cells:
     """Return the cells of a Parquet file.
 
@@ -33,8 +43,8 @@ def read_parquet(path: Path) -> Cells:
         mend="write the Parquet file again, or allow more memory",
     )
     try:
-        with abort_reported_as(aborted):
-            return _cells(path)
+        with abort_reported_as(aborted), _File(path) as file:
+            return _cells(file, path.name)
     except (MemoryError, KeyboardInterrupt):
         raise
     except BaseException as error:  # noqa: BLE001 - a panic in Rust is no Exception
@@ -43,15 +53,15 @@ def read_parquet(path: Path) -> Cells:
         ) from None
 
 
-def _cells(path: Path) -> Cells:
-    schema = open_parquet(path).schema
+def _cells(file: _File, name: str) -> Cells:
+    schema = open_parquet(file).schema
     fields = [schema.field(at) for at in range(len(schema))]
-    cells = Cells(path.name, [field.name for field in fields], "row")
-    cells.opaque = _opaque_columns(path, fields, cells.rows_packed)
+    cells = Cells(name, [field.name for field in fields], "row")
+    cells.opaque = _opaque_columns(file, fields, cells.rows_packed)
     converters = [_converter(one, is_opaque=at in cells.opaque) for at, one in enumerate(fields)]
     rows = chain.from_iterable(
         zip(*(convert(one) for convert, one in zip(converters, batch.columns, strict=True)), strict=True)
-        for batch in open_parquet(path, batch_size=cells.rows_packed)
+        for batch in open_parquet(file, batch_size=cells.rows_packed)
     )
     for number, row in enumerate(rows, start=1):
         cells.add(row, number)
@@ -59,11 +69,11 @@ def _cells(path: Path) -> Cells:
     return cells
 
 
-def _opaque_columns(path: Path, fields: list[Field], rows: int) -> set[int]:
+def _opaque_columns(file: _File, fields: list[Field], rows: int) -> set[int]:
     """Return the binary columns that are not text; older programs store text as binary, too."""
     binary = {at for at, one in enumerate(fields) if _is_binary(_plain_type(one))}
     opaque = {at for at in binary if _is_uuid(fields[at])}
-    for batch in open_parquet(path, batch_size=rows):
+    for batch in open_parquet(file, batch_size=rows):
         if opaque == binary:
             break
         opaque |= {at for at in binary - opaque if not all(map(_is_text, batch[at].to_pylist()))}

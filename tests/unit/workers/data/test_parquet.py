@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from agent.foundation.errors import ConfigError
 from agent.training.trainer_messages import LocalData
 from agent.workers.data.local_data import read_local_data
 
@@ -95,3 +96,11 @@ def test_a_binary_column_is_text_only_if_all_its_cells_are(tmp_path: Path) -> No
 def test_each_compression_and_spark_s_timestamps(codec: str, tmp_path: Path) -> None:
     options = {"compression": codec, "use_deprecated_int96_timestamps": True, "store_schema": False}
     assert read(tmp_path / "a.parquet", pa.array([NOON] * 2), **options) == [DAY + 0.5] * 2
+
+
+def test_a_page_header_that_claims_billions_of_numbers_is_refused_at_the_end_of_the_file(tmp_path: Path) -> None:
+    pq.write_table(pa.table({"age": [34, 35]}), path := tmp_path / "a.parquet")
+    start = b"PAR1" + bytes.fromhex("f9 f7 ffffffff07")  # in Thrift: an unknown field, a list of doubles, its length
+    path.write_bytes(start + path.read_bytes()[len(start) :])
+    with pytest.raises(ConfigError, match="a part of it reaches beyond its end"):
+        read_local_data(LocalData(str(path)), {})
