@@ -22,8 +22,7 @@ def read_query(path: Path, query: str) -> Cells:
     """
     try:
         with closing(sqlite3.connect(_address(path), uri=True)) as database:
-            if not _has_readable_schema(database):
-                raise _damaged(path)
+            _read_schema(path, database)
             database.execute("pragma temp_store = memory")  # large sorts would need a file
             rows = database.execute(query or _whole_table(path, database))
             if rows.description is None:
@@ -48,13 +47,12 @@ def read_query(path: Path, query: str) -> Cells:
     raise _damaged(path)
 
 
-def _has_readable_schema(database: sqlite3.Connection) -> bool:
+def _read_schema(path: Path, database: sqlite3.Connection) -> None:
     """Read the schema before rows can fill the memory, so that a lack of memory means an impossible size."""
     try:
         database.execute("select count(*) from sqlite_master")
     except MemoryError:
-        return False
-    return True
+        raise _damaged(path) from None
 
 
 def _is_intact(path: Path) -> bool:
