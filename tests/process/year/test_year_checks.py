@@ -17,6 +17,8 @@ from year_plan import FAULTS, ROUTINE, SPARED, STEPS_MIN, plan
 from year_violations import Violations
 
 from agent.drivers.system.clock import wall_s
+from agent.site.mesh.inbound_reachability import closed_reason
+from agent.wire.membership_records import Closed, Endpoint
 from agent.workers.streams.sinks.outbox import Outbox
 
 
@@ -69,6 +71,13 @@ CASES = {
 def test_a_check_reports_only_the_wrong_observation(check, given, right, wrong):
     assert not list(check(*given, right))
     assert list(check(*given, wrong))
+
+
+@pytest.mark.parametrize(("old", "count"), [([], 1), (["shop-4"], 1), (["shop-5"], 1), (["shop-4", "shop-5"], 0)])
+def test_wrong_clocks_are_excused_only_if_all_belong_to_old_sites(old, count):
+    reason = closed_reason(Closed.CLOCK | Closed.MESH | Closed.DATA, Endpoint("192.168.1.10", 7411, 7412))
+    doctor = [finding("outbound calls") | {"evidence": f"shop-4: {reason}; shop-5: {reason}"}]
+    assert len(list(checks.complaints(doctor, [checks.reported_wrong_clocks(old)]))) == count
 
 
 def test_a_lasting_violation_is_collected_once_and_again_if_it_returns():

@@ -70,6 +70,12 @@ def complaints(doctor: list[dict], excused=()):
             yield f"doctor says {text}"
 
 
+def reported_wrong_clocks(names: list[str]) -> str:
+    """Return a pattern for a complaint that only repeats what these sites say about their own clocks."""
+    report = "its clock or its certificate is wrong; other sites cannot connect to its TCP port 7411 and 7412"
+    return f"outbound calls: (({'|'.join(names)}): {report}(; )?)+$"
+
+
 def crashed_workers(killed: int, log: str):
     ended = re.findall(r"(\S+ ended \(.*\)); it is started again", log)
     if len(ended) > killed:
