@@ -7,6 +7,10 @@ The simulated WAN needs root and /dev/net/tun: five daemons in network namespace
 (``mesh_coordinates``). paris and lisbon serve magika; frankfurt, madrid and warsaw send requests. The right site is the
 one with the shorter configured round trip. An answer is wrong if it differs from the answer to the same request before
 the kill.
+
+The share of the right site varies from run to run. The links lose packets, after which a hedged request may win at the
+other site. And lisbon is only 6.5 ms nearer to madrid than paris is, so three slow answers in a row move madrid's
+requests for some seconds.
 """
 
 import http.client

@@ -92,11 +92,12 @@ class CoordinateTracker:
 
     def distance_s(self, peer: Peer, now: float) -> float | None:
         """The round trip to ``peer``: measured if recent, else estimated, else None."""
-        trip = peer.round_trip
-        if trip.smoothed_s is not None and now - trip.measured_at <= FRESH_S:
-            return trip.smoothed_s
+        # The smoothed round trip would keep one late ack, such as that of a starting site, for dozens of probes.
+        measured_s = peer.round_trip.filtered_s
+        if now - peer.round_trip.measured_at <= FRESH_S:
+            return measured_s
         estimated_s = self.estimated_s(peer)
-        return estimated_s if estimated_s is not None else trip.smoothed_s
+        return estimated_s if estimated_s is not None else measured_s
 
     def estimated_s(self, peer: Peer) -> float | None:
         """The round trip to ``peer`` by coordinates alone; None if one of them is too inaccurate."""

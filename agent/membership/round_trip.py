@@ -27,7 +27,7 @@ class RoundTrip:
 
     @property
     def filtered_s(self) -> float | None:
-        """25th percentile of the last samples, used for coordinates.
+        """25th percentile of the last samples, used for distances and coordinates.
 
         Ledlie found it better than the median, because queues and schedulers only ever add time.
         """

@@ -170,7 +170,7 @@ class AdminMembers:
         rtt_s, placed_s = swim.distance_s(member.site), swim.estimated_s(member.site)
         return {
             "rtt_ms": None if rtt_s is None else round(rtt_s * 1000, 3),
-            "rtt_is_estimated": rtt_s is not None and rtt_s != member.rtt_s,
+            "rtt_is_estimated": rtt_s is not None and rtt_s == placed_s,
             "estimated_rtt_ms": None if placed_s is None else round(placed_s * 1000, 3),
             "load": member.load,
             "serving": _serving(member.serving, models),

@@ -127,7 +127,7 @@ def test_a_fresh_measurement_comes_before_an_estimate_and_an_old_one_after() -> 
     rig = Rig()
     for _ in range(100):
         rig.measure(0.06)
-    rig.peer.round_trip.smoothed_s = 0.011
+    rig.peer.round_trip.recent = (0.011,)
     assert rig.where.distance_s(rig.peer, rig.now + FRESH_S) == 0.011
     estimated_s = rig.where.distance_s(rig.peer, rig.now + FRESH_S + 1.0)
     assert estimated_s == pytest.approx(0.06, rel=0.1)
@@ -198,3 +198,18 @@ def test_a_record_of_the_former_version_is_read_and_says_nothing_of_the_place() 
     )
     assert STATEMENTS.unpack(old) == record("a")
     assert STATEMENTS.pack(record("a")) == old
+
+
+@pytest.mark.parametrize("samples_s", [(0.2, 0.015), (0.015, 0.2), (0.015, 0.2, 0.015, 0.3, 0.2)])
+def test_late_acks_of_a_busy_member_do_not_make_it_distant(samples_s) -> None:
+    rig = Rig()
+    for sample_s in samples_s:
+        rig.peer.round_trip.add(sample_s, rig.now)
+    assert rig.where.distance_s(rig.peer, rig.now) == 0.015
+
+
+def test_the_distance_follows_a_path_that_stays_slower() -> None:
+    rig = Rig()
+    for sample_s in [0.015] * 20 + [0.2] * 4:
+        rig.peer.round_trip.add(sample_s, rig.now)
+    assert rig.where.distance_s(rig.peer, rig.now) == 0.2
