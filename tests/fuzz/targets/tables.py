@@ -62,10 +62,15 @@ def run(data, folder):
     options, content, path = sum(data[:1]), data[1:], folder / "table"
     path.unlink(missing_ok=True)  # ext4 would write a truncated file to the disk at once
     path.write_bytes(zipped(workbook() | {SHEET: content}) if content.startswith(b"<worksheet") else content)
-    read_local_data(
-        LocalData(str(path), holdout=0.3),
-        {"label": ("a", "b")} if options & 1 else {},
-        "at" if options & 2 else "",
-        group_column="id" if options & 4 else "",
-        is_lenient=bool(options & 8),
-    )
+    try:
+        read_local_data(
+            LocalData(str(path), holdout=0.3),
+            {"label": ("a", "b")} if options & 1 else {},
+            "at" if options & 2 else "",
+            group_column="id" if options & 4 else "",
+            is_lenient=bool(options & 8),
+        )
+    except REFUSALS as error:
+        if content.startswith(b"SQLite") and "it is damaged" in str(error):
+            error.__context__ = None  # SQLite rejects an impossible size with a MemoryError, without using that memory
+        raise
