@@ -167,11 +167,11 @@ class AdminMembers:
         identity = self._site.identities.get(member.site)
         record = member.record
         swim, now = self._site.swim, monotonic_s()
-        rtt_s, placed_s = swim.distance_s(member.site), swim.estimated_s(member.site)
+        rtt_s, estimated_s = swim.distance_s(member.site), swim.estimated_s(member.site)
         return {
             "rtt_ms": None if rtt_s is None else round(rtt_s * 1000, 3),
-            "rtt_is_estimated": rtt_s is not None and rtt_s == placed_s,
-            "estimated_rtt_ms": None if placed_s is None else round(placed_s * 1000, 3),
+            "rtt_is_estimated": rtt_s is not None and rtt_s == estimated_s,
+            "estimated_rtt_ms": None if estimated_s is None else round(estimated_s * 1000, 3),
             "load": member.load,
             "serving": _serving(member.serving, models),
             "incarnation": record.incarnation,

@@ -77,7 +77,7 @@ def test_a_check_reports_only_the_wrong_observation(check, given, right, wrong):
 def test_wrong_clocks_are_excused_only_if_all_belong_to_old_sites(old, count):
     reason = closed_reason(Closed.CLOCK | Closed.MESH | Closed.DATA, Endpoint("192.168.1.10", 7411, 7412))
     doctor = [finding("outbound calls") | {"evidence": f"shop-4: {reason}; shop-5: {reason}"}]
-    assert len(list(checks.complaints(doctor, [checks.reported_wrong_clocks(old)]))) == count
+    assert len(list(checks.complaints(doctor, [checks.wrong_clock_pattern(old)]))) == count
 
 
 def test_a_lasting_violation_is_collected_once_and_again_if_it_returns():

@@ -70,7 +70,7 @@ def complaints(doctor: list[dict], excused=()):
             yield f"doctor says {text}"
 
 
-def reported_wrong_clocks(names: list[str]) -> str:
+def wrong_clock_pattern(names: list[str]) -> str:
     """Return a pattern for a complaint that only repeats what these sites say about their own clocks."""
     report = "its clock or its certificate is wrong; other sites cannot connect to its TCP port 7411 and 7412"
     return f"outbound calls: (({'|'.join(names)}): {report}(; )?)+$"

@@ -125,7 +125,7 @@ class Year:
 
     def complaints(self, excused, site: YearSite):
         excused = [*excused, *[DROPPED_EVENTS] * site.had_full_disk, *[STALE_IN_RELEASE] * bool(site.program)]
-        excused.append(checks.reported_wrong_clocks([one.name for one in self.fleet.running() if one.program]))
+        excused.append(checks.wrong_clock_pattern([one.name for one in self.fleet.running() if one.program]))
         return checks.complaints(site.get("/1/doctor")["checks"], excused)
 
     def unconnected(self, site: YearSite):
