@@ -76,8 +76,18 @@ def wait_until_ready(sites: list[Daemon], model: str, names: set[str]) -> None:
 
 
 def server_of(site: Daemon, model: str) -> psutil.Process:
-    (server,) = psutil.Process(site.pid_of(f"gguf {model}")).children()
-    return server
+    """Wait for a server that has loaded the model.
+
+    A model stays ready while its worker restarts, and a new worker first runs the program to list the devices.
+    """
+
+    def loaded() -> psutil.Process | None:
+        (child,) = psutil.Process(site.pid_of(f"gguf {model}")).children()
+        *_, option, address = child.cmdline()
+        # The socket's folder is deleted once the model is loaded.
+        return child if option == "--host" and not Path(address).parent.exists() else None
+
+    return wait_for(loaded, 60, of=[site])
 
 
 def suspend(server: psutil.Process) -> None:
@@ -210,10 +220,9 @@ def test_a_model_survives_the_end_of_its_servers_and_a_damaged_file(sites: list[
             server.resume()
         status, _, text = asked.result()
     assert (status, "ended its process" in text) == (500, True), text
+    assert expected in ask(chosen, "phi")[2]
     for site, server in servers.items():
-        wait_for(
-            lambda site=site, server=server: (server_of(site, "phi:1") == server) == (site is not chosen), 60, of=sites
-        )
+        assert (server_of(site, "phi:1") == server) == (site is not chosen)
     wait_until_ready(sites, "phi", WITH)
 
     # The server fails to start again, so the site checks the files and fetches the damaged one.
