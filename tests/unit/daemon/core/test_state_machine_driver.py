@@ -184,6 +184,7 @@ async def test_a_fault_that_leaves_the_disk_unknown_ends_the_daemon(rig: Rig) ->
     assert "SendReply" not in rig.world.done
 
 
+@pytest.mark.usefixtures("clock_without_stalls")
 async def test_the_machine_is_woken_when_it_wants_to_be(rig: Rig) -> None:
     rig.machine.due = asyncio.get_running_loop().time() + 0.01
     rig.driver.start()

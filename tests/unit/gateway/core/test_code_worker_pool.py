@@ -125,6 +125,7 @@ async def test_code_that_does_not_end_at_its_deadline_is_reported_once_and_gets_
     assert stuck.stuck == [1000]
 
 
+@pytest.mark.usefixtures("clock_without_stalls")
 async def test_a_process_whose_caller_has_gone_is_reported_too(rig: Rig) -> None:
     stuck = rig.start(grace_s=0.01)
     asked = rig.ask(b"loop", left_s=0.02)
