@@ -249,7 +249,7 @@ def commit(checkout: Path = ROOT) -> str:
         done = subprocess.run(["git", *words], capture_output=True, text=True, check=False, cwd=checkout)
         return done.stdout.strip()
 
-    is_dirty = git("diff", "--name-only", "HEAD", "--", ":!benchmarks/results")
+    is_dirty = git("diff", "--name-only", "HEAD", "--", ":!benchmarks/results", ":!docs/pictures/scaling.svg")
     return (git("rev-parse", "--short", "HEAD") or "unknown") + ("-dirty" if is_dirty else "")
 
 
