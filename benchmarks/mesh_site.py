@@ -19,6 +19,7 @@ import sys
 from agent.drivers.system import memory_tuning
 
 with memory_tuning.importing():
+    memory_tuning.import_aiohttp_without_authorities()
     import agent.daemon.run as daemon
     from agent.cli.main import main as atoll
     from agent.daemon.core.feature_interface import Core
