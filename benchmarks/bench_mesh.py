@@ -6,8 +6,11 @@ apt-get where they are missing.
 
 Both agents run on the same machine in the same run, on loopback in a private network namespace. Atoll runs its real
 control process (keys, TLS, SQLite with fsync) without gateway and model worker; see ``mesh_site``. Partitions use two
-namespaces joined by a veth. Unlike ``atoll run``, these sites load the machine's certificate authorities, which adds
-to their memory and start time. Each time to find a site during an mDNS flood is a single sample.
+namespaces joined by a veth. In the published run, unlike in ``atoll run``, the sites loaded the machine's certificate
+authorities, which adds to their memory and start time.
+
+Each time to find a site during an mDNS flood is a single sample. The flood of 200 senders lasts 10 s. After 0.6 s it
+exceeds a site's limit of packets, and about nine in ten are dropped, real ones too.
 
 The simulated sites run membership and the members' half of the state sync. All pages of a sync arrive at one instant
 and cost no CPU time, so their join is faster than a real one; `bench-fleet` simulates whole sites.
