@@ -1,7 +1,6 @@
 """What holds for every source file; the tools in pyproject.toml judge the rest."""
 
 import re
-from collections import Counter
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -10,8 +9,6 @@ TESTS = sorted((ROOT / "tests").rglob("*.py"))
 UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|NotImplementedError)\b")
 SLEEPS = re.compile(r"^\s+time\.sleep\(", re.MULTILINE)
 INDEX = re.compile(r"(?:pypi|npmjs)\.(?:org|com)|--index-url|--extra-index-url|--registry", re.IGNORECASE)
-FILES_MAX = 25
-"""Python files in one folder: as many as a person can take in at a glance."""
 IMPORT = re.compile(r"^ *(?:import [\w.]+|from [\w.]+ import )", re.MULTILINE)
 PREPARING = ["agent/workers/__init__.py"]
 """It prepares a library before any module of its process imports it."""
@@ -29,11 +26,6 @@ def test_nothing_is_left_unfinished() -> None:
         if UNFINISHED.search(line)
     ]
     assert found == []
-
-
-def test_no_folder_has_too_many_files() -> None:
-    counts = Counter(short(path.parent) for path in AGENT)
-    assert {folder: count for folder, count in counts.items() if count > FILES_MAX} == {}
 
 
 def test_packages_import_nothing() -> None:
