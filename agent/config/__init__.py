@@ -1,5 +1,5 @@
 """Settings of one site: a TOML file, read into a frozen ``SiteSettings``.
 
-Every key is declared in ``settings``, with its type, its bounds and its default, and explained in
-``example.toml``, from which the files of new sites and docs/configuration.md are made.
+Each key is declared once, in ``sections``. Delegation, strictness and reloading follow from that declaration, and
+``example.toml`` and docs/configuration.md are generated from it.
 """

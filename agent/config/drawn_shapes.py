@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
-from agent.config.stream_settings import SourcePart
+from agent.config.sections.streams import SourcePart
 from agent.drivers.system.disk_errors import as_store_fault
 from agent.drivers.system.keystore import keep_beside_keys
 from agent.foundation.errors import UsageError

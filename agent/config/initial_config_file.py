@@ -1,6 +1,7 @@
 """The file that ``atoll init`` and ``atoll join`` write: ``example.toml`` with the given keys set.
 
 ``example.toml`` has every key with its meaning and its default, or an example where it has none.
+``agent.config.example`` generates it.
 """
 
 import json
@@ -35,7 +36,7 @@ def render(values: Mapping[str, object] | None = None) -> str:
             section = heading[1]
         key = _KEY.fullmatch(line)
         if key and (dotted := f"{section}.{key[1]}") in given:
-            lines.append(f"{key[1]} = {_toml_value(given.pop(dotted))}")
+            lines.append(f"{key[1]} = {toml_value(given.pop(dotted))}")
         else:
             lines.append(line)
     if given:
@@ -55,7 +56,7 @@ def with_values(text: str, values: Mapping[str, object]) -> str | None:
     end = "\r\n" if "\r\n" in text else "\n"
     for dotted, value in values.items():
         section, key = dotted.split(".")
-        line = f"{key} = {_toml_value(value)}"
+        line = f"{key} = {toml_value(value)}"
         present = wanted.setdefault(section, {}).get(key)
         wanted[section] |= tomllib.loads(line)
         if present == wanted[section][key]:
@@ -75,10 +76,10 @@ def with_values(text: str, values: Mapping[str, object]) -> str | None:
 
 def as_lines(values: Mapping[str, object]) -> list[str]:
     """``values`` for a person to add: ``[listen] http_port = 8100``."""
-    return [f"[{key.replace('.', '] ')} = {_toml_value(value)}" for key, value in values.items()]
+    return [f"[{key.replace('.', '] ')} = {toml_value(value)}" for key, value in values.items()]
 
 
-def _toml_value(value: object) -> str:
+def toml_value(value: object) -> str:
     """``value`` as TOML writes it."""
     match value:
         case bool():
@@ -89,6 +90,8 @@ def _toml_value(value: object) -> str:
             # A JSON string is a TOML basic string, but for DEL (TOML 1.0, section String).
             return json.dumps(str(value), ensure_ascii=False).replace("\x7f", "\\u007f")
         case list() | tuple():
-            return "[" + ", ".join(_toml_value(one) for one in value) + "]"
+            return "[" + ", ".join(toml_value(one) for one in value) + "]"
+        case dict():
+            return "{" + ", ".join(f"{toml_value(key)} = {toml_value(inner)}" for key, inner in value.items()) + "}"
         case _:
             raise UsageError(f"a setting cannot be {type(value).__name__}")

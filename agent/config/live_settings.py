@@ -5,43 +5,23 @@ A key is dotted, such as ``serving.shares``. A named section, such as ``datasets
 
 from collections.abc import Iterator, Mapping
 from dataclasses import fields, is_dataclass, replace
+from functools import cache
 from typing import Any
 
+from agent.config.declarations import ANY, entries
 from agent.config.settings import SiteSettings
 
-LIVE = (
-    "alerts",
-    "datasets",
-    "fleet",
-    "log",
-    "review",
-    "sinks",
-    "sources",
-    "storage",
-    "upgrades",
-    "upstreams",
-    "serving.blob_bytes_per_s",
-    "serving.code.allowed",
-    "serving.queue_max_s",
-    "serving.server_name",
-    "serving.sessions_bytes",
-    "serving.shares",
-    "serving.text_max_s",
-    "listen.http_tokens",
-    "page.roles",
-    "page.viewers",
-    "tracing.share",
-    "training.code",
-    "training.enabled",
-    "training.memory_bytes",
-)
-"""Keys and whole sections that some ``Feature.reconfigure`` applies. Sockets, shared memory and sandboxes were made for
-most of the others."""
+
+@cache
+def _live_keys() -> tuple[str, ...]:
+    """Keys, and sections of named tables. Sockets, shared memory and sandboxes were made for most of the others."""
+    names = (entry.name.removesuffix(f".{ANY}") for entry in entries() if entry.declared.is_live)
+    return tuple(name for name in names if ANY not in name)
 
 
 def is_live(key: str) -> bool:
     """Whether a change of ``key`` takes effect without a restart."""
-    return any(key == one or key.startswith(f"{one}.") for one in LIVE)
+    return any(key == live or key.startswith(f"{live}.") for live in _live_keys())
 
 
 def changed_keys(old: SiteSettings, new: SiteSettings) -> tuple[str, ...]:
@@ -51,7 +31,7 @@ def changed_keys(old: SiteSettings, new: SiteSettings) -> tuple[str, ...]:
 
 def running_after(running: SiteSettings, wanted: SiteSettings) -> SiteSettings:
     """Return ``running`` with the live keys of ``wanted``."""
-    for key in LIVE:
+    for key in _live_keys():
         running = _with(running, wanted, key)
     return running
 

@@ -20,7 +20,7 @@ def with_origins(layers: Layers, *, is_for_operator: bool) -> Iterator[dict[str,
         origin, *overridden = layers.sources.get(one.unit, (DEFAULT,))
         if given is not None and is_secret(given):
             value = HIDDEN
-        elif given is not None and given.rule == "sources.*.url" and origin == FILE and not given.is_path:
+        elif given is not None and given.declared.is_source and origin == FILE and not given.is_path:
             value = HIDDEN  # a short token in a camera's path looks like any other path
         elif given is not None and (is_for_operator or origin != FILE):
             value = given.value

@@ -5,86 +5,32 @@ back with them. So a site runs with the documents that have passed, and with eac
 however those fare. A looser value waits for its wave.
 """
 
-import operator
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from fnmatch import fnmatchcase
+from functools import cache
 from types import MappingProxyType
 from typing import Any
 
 from agent.catalog.settings_documents import packed_values, values_of
-from agent.config.delegation import ANY
+from agent.config.declarations import ANY, entries
 from agent.config.layers import Layers, OwnFile, layered, refusal_of
-from agent.config.settings import ReviewPart, UpstreamPart
 from agent.foundation.errors import Malformed
+from agent.foundation.setting_declaration import IsStricter
 from agent.foundation.toml_reading import KeyPath
 from agent.upgrades.settings_state import SettingsState, body_of
 from agent.wire.catalog_documents import FleetSettings
 
-IsTighter = Callable[[Any, Any], bool]
-"""Whether the second value forbids something that the first allows."""
+
+@cache
+def strictness_rules() -> Mapping[str, IsStricter]:
+    """Return the declared comparisons, by the name of their key, section or named table."""
+    return {entry.name: entry.declared.stricter for entry in entries() if entry.declared.stricter}
 
 
-def _later_in(*order: str) -> IsTighter:
-    return lambda old, new: order.index(new) > order.index(old)
-
-
-def _allows_fewer(old: Sequence[str], new: Sequence[str]) -> bool:
-    return any(one not in new and not any(fnmatchcase(one, each) for each in new) for one in old)
-
-
-def _fewer_places(old: Sequence[str], new: Sequence[str]) -> bool:
-    return bool(new) and not (old and set(old) <= set(new))
-
-
-def _stricter_review(old: ReviewPart, new: ReviewPart) -> bool:
-    return new.needed > old.needed or not old.reviewers_by_key.keys() <= new.reviewers_by_key.keys()
-
-
-def _no_longer_public(old: UpstreamPart, new: UpstreamPart | None) -> bool:
-    return old.public and not (new and new.public)
-
-
-def _is_withdrawn(_: object, new: object) -> bool:
-    return new is None
-
-
-_CODE = _later_in("signers", "approved", "none")
-RULES: Mapping[str, IsTighter] = {
-    "datasets.*": _is_withdrawn,
-    "datasets.*.query": operator.ne,  # nobody can tell whether it leaves out rows
-    "datasets.*.code": _CODE,
-    "datasets.*.jobs": _allows_fewer,
-    "datasets.*.models": _allows_fewer,
-    "datasets.*.statistics": _allows_fewer,
-    "datasets.*.trees": _allows_fewer,
-    "datasets.*.residency": _fewer_places,
-    "datasets.*.privacy.secure_sum": operator.lt,
-    "datasets.*.privacy.sites_min": operator.lt,
-    "datasets.*.privacy.against_code": operator.lt,
-    "datasets.*.privacy.delta": operator.gt,
-    "datasets.*.privacy.epsilon_total": lambda old, new: bool(new and (not old or new < old)),
-    # 0 forbids sharing the noise, and any other number demands that many.
-    "datasets.*.privacy.colluders": lambda old, new: new > old or new == 0 < old,
-    "sources.*": _is_withdrawn,
-    "sinks.*": _is_withdrawn,
-    "sinks.*.public": operator.gt,
-    "review": _stricter_review,
-    "training.enabled": operator.gt,
-    "training.code.update_mib": operator.gt,
-    "training.code.processes": operator.gt,
-    "serving.code.allowed": _CODE,
-    "serving.batch_models": _allows_fewer,
-    "listen.http_tokens": _later_in("never", "auto", "always"),
-    "page.viewers": _allows_fewer,
-    "network.relay_in": _fewer_places,
-    "upstreams.*": _no_longer_public,
-    "log.level": lambda old, new: old == "debug" != new,
-}
-"""None of these values can keep the agent from starting, as nothing would take it back."""
-_UNITS = tuple(dict.fromkeys(rule.partition(ANY)[0] + ANY * (ANY in rule) for rule in RULES))
-"""What is taken from a document as a whole: a key, a section or a named table."""
+def _units() -> list[str]:
+    """What is taken from a document as a whole: a key, a section or a named table."""
+    return list(dict.fromkeys(rule.partition(ANY)[0] + ANY * (ANY in rule) for rule in strictness_rules()))
 
 
 def protected(own: OwnFile, documents: Sequence[FleetSettings], state: SettingsState) -> Layers:
@@ -106,13 +52,13 @@ def _tightened(own: OwnFile, layers: Layers, newest: Sequence[FleetSettings]) ->
     refused = {unit for _, found in units for unit in found} - {
         path[:length] for path in goal.given for length in (1, 2, 3)
     }
-    for rule, is_tighter in RULES.items():
+    for rule, is_stricter in strictness_rules().items():
         for path in _paths(rule, layers.settings):
             old, new = _at(layers.settings, path), _at(goal.settings, path)
             is_table_gone = ANY in rule[:-1] and _at(goal.settings, path[:2]) is None
             if is_table_gone or any(path[: len(one)] == one for one in refused):
                 continue
-            if is_tighter(old, new) and not _is_for_other_file(path, layers, goal):
+            if is_stricter(old, new) and not _is_for_other_file(path, layers, goal):
                 layers = _taken(layers, goal, path)
     return layers
 
@@ -127,7 +73,7 @@ def _units_in(body: FleetSettings) -> Iterator[tuple[KeyPath, Any]]:
     """Yield the protecting parts of a document, unchecked."""
     with suppress(Malformed):
         values = values_of(body)
-        for unit in _UNITS:
+        for unit in _units():
             for path in _paths(unit, values):
                 if (value := _at(values, path)) is not None:
                     yield path, value

@@ -3,7 +3,7 @@
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from agent.config.settings import NetworkPart
+from agent.config.sections.network import NetworkPart
 from agent.drivers.network.http_proxy import Proxy
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text, first_line

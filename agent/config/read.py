@@ -6,8 +6,10 @@ from pathlib import Path
 from agent.config.delegation import problems_of_fleet
 from agent.config.field_validators import is_loopback, is_nobodys, program_name, split_host_port
 from agent.config.sandbox_paths import problems_of_sandbox
-from agent.config.settings import NO_PATH, AlertsPart, ReceiverPart, SiteSettings
-from agent.config.stream_settings import problems_of_endpoints
+from agent.config.sections.datasets import NO_PATH
+from agent.config.sections.monitoring import AlertsPart, ReceiverPart
+from agent.config.sections.streams import problems_of_endpoints
+from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.toml_reading import Problem, read_toml

@@ -1,17 +1,15 @@
-"""The page docs/configuration.md: every setting with its default and meaning, from ``example.toml``.
+"""The page docs/configuration.md: every setting with its default and meaning, from its declaration.
 
 ``python -m agent.config.reference > docs/configuration.md`` writes it anew; a test compares them.
 """
 
-import re
 import sys
-from collections.abc import Iterator, Mapping
-from dataclasses import is_dataclass
-from typing import Any, get_args, get_origin
+from typing import Any
 
-from agent.config.initial_config_file import render
+from agent.config.declarations import ANY, entries
+from agent.config.example import described
 from agent.config.live_settings import is_live
-from agent.config.settings import NO_PATH, SiteSettings
+from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, declaration_of
 from agent.foundation.toml_reading import Between, keys_of
 
 _HEAD = """\
@@ -29,8 +27,11 @@ of the file are told at once, each with its line and, for a mistyped key, the ne
       line 2: unknown key 'site.nme'; did you mean 'name'?
       line 6: listen.mesh_port is 70000; it must be from 1 to 65535
 
-Keys marked *Reloadable* change with `atoll reload`, the others at the next start ([how](operate/reload.md)). Sizes are
-in bytes, times in seconds. The jurisdiction, region, tier and roles of a site are not here: they are in its
+Keys marked *Reloadable* change with `atoll reload`, the others at the next start ([how](operate/reload.md)). Admins can
+set a key for the fleet, unless it is marked *Own file only*, or *Needs delegation* and the site does not
+[delegate](operate/fleet-settings.md#what-a-site-delegates) it.
+
+Sizes are in bytes, times in seconds. The jurisdiction, region, tier and roles of a site are not here: they are in its
 certificate, which an issuer of the cluster signed.
 """
 
@@ -82,41 +83,35 @@ blocked = ["0065*"]
 """
 
 
-_KEY = re.compile(r"((?:# .*\n)+)#(\w+) = (.*)")
-"""A key of ``example.toml``: its explanation, its name and its default."""
+_MARKS = {ANY_ADMIN: "", DELEGATED: "*Needs delegation.*", FILE_ONLY: "*Own file only.*"}
 
 
 def reference() -> str:
     """The whole page."""
-    blocks = render().split("\n\n")[1:]
-    sections = zip(_sections(SiteSettings), blocks, strict=True)
-    return "\n".join([_HEAD, *(_section(name, part, text) for (name, part), text in sections), _TAIL])
+    sections = (_section(entry.name.replace(ANY, "NAME"), entry.part) for entry in entries() if entry.part)
+    return "\n".join([_HEAD, *sections, _TAIL])
 
 
-def _sections(table: type[Any], above: str = "") -> Iterator[tuple[str, type[Any]]]:
-    for key, declared in keys_of(table).items():
-        if get_origin(declared.kind) is Mapping:
-            yield f"{above}{key}.NAME", get_args(declared.kind)[1]
-            yield from _sections(get_args(declared.kind)[1], f"{above}{key}.NAME.")
-        elif is_dataclass(declared.kind):
-            assert isinstance(declared.kind, type)
-            yield above + key, declared.kind
-            yield from _sections(declared.kind, f"{above}{key}.")
-
-
-def _section(name: str, part: type[Any], text: str) -> str:
-    heading = text.partition("\n")[0].removeprefix("# ")
-    lines = [f"## [{name}]", "", heading, "", "| key | default | meaning |", "|---|---|---|"]
-    keys = keys_of(part)
-    for explanation, key, shown in _KEY.findall(text):
-        declared = keys[key]
-        meaning = " ".join(line.removeprefix("# ") for line in explanation.splitlines())
-        bounds = next((note for note in declared.notes if isinstance(note, Between)), None)
-        limits = f" From {_number(bounds.low)} to {_number(bounds.high)}." if bounds else ""
-        limits += " *Reloadable.*" * is_live(f"{name}.{key}")
-        is_unset = declared.is_required or declared.entry.default in (None, NO_PATH)
-        lines.append(f"| `{key}` | {'' if is_unset else f'`{shown}`'} | {meaning}{limits} |")
+def _section(name: str, part: type[Any]) -> str:
+    text, keys = described(part)
+    lines = [f"## [{name}]", "", text, "", "| key | default | meaning |", "|---|---|---|"]
+    for key in keys:
+        declared = keys_of(part)[key.name]
+        sentences = (
+            key.text,
+            *(_bounds(note) for note in declared.notes if isinstance(note, Between)),
+            "*Reloadable.*" if is_live(f"{name}.{key.name}") else "",
+            _MARKS[declaration_of(declared.entry).set_by],
+        )
+        default = f"`{key.value}`" if key.has_default else ""
+        lines.append(f"| `{key.name}` | {default} | {' '.join(filter(None, sentences))} |")
     return "\n".join(lines) + "\n"
+
+
+def _bounds(bounds: Between) -> str:
+    if isinstance(bounds, AtLeast):
+        return f"At least {_number(bounds.low)}." if bounds.low else ""
+    return f"From {_number(bounds.low)} to {_number(bounds.high)}."
 
 
 def _number(value: float) -> str:

@@ -2,18 +2,15 @@
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import fields, is_dataclass
+from dataclasses import Field, fields, is_dataclass
 from typing import Any
 
-from agent.config.settings import DatasetPart, ReceiverPart, SiteSettings
-from agent.config.stream_settings import SinkPart, SourcePart
+from agent.config.settings import SiteSettings
 from agent.foundation.secret_redaction import HIDDEN, redacted
+from agent.foundation.setting_declaration import declaration_of
 
 _SECRET = re.compile(r"(password|passphrase|secret|token|(^|_)key)$|webhook")
-"""Names of keys whose texts are secrets; files that hold one are named."""
-_PRIVATE = frozenset(
-    {(DatasetPart, "path"), (DatasetPart, "query"), (ReceiverPart, "url"), (SourcePart, "url"), (SinkPart, "url")}
-)
+"""Names of keys whose texts are hidden even without ``is_private``; files that hold a secret are named."""
 
 
 def shown_settings(settings: SiteSettings) -> dict[str, Any]:
@@ -30,13 +27,13 @@ def keys_with_values(settings: Any) -> Iterator[tuple[str, Any, bool]]:
     elif is_dataclass(settings):
         for entry in fields(settings):
             value = getattr(settings, entry.name)
-            yield entry.name, value, _is_hidden(type(settings), entry.name, value)
+            yield entry.name, value, _is_hidden(entry, value)
             yield from keys_with_values(value)
 
 
-def _is_hidden(part: Any, key: str, value: Any) -> bool:
-    is_secret = isinstance(value, str | tuple) and _SECRET.search(key) is not None
-    return bool(value) and (is_secret or (part, key) in _PRIVATE)
+def _is_hidden(entry: Field[Any], value: Any) -> bool:
+    is_secret = isinstance(value, str | tuple) and _SECRET.search(entry.name) is not None
+    return bool(value) and (is_secret or declaration_of(entry).is_private)
 
 
 def _shown(value: Any) -> Any:
@@ -49,9 +46,7 @@ def _shown(value: Any) -> Any:
             return [_shown(one) for one in value]
         case _ if is_dataclass(value):
             return {
-                entry.name: HIDDEN
-                if _is_hidden(type(value), entry.name, one := getattr(value, entry.name))
-                else _shown(one)
+                entry.name: HIDDEN if _is_hidden(entry, one := getattr(value, entry.name)) else _shown(one)
                 for entry in fields(value)
             }
         case _:

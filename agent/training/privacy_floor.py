@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 from typing import Annotated
 
+from agent.foundation.setting_declaration import DELEGATED, setting
 from agent.foundation.toml_reading import Between
 from agent.wire.catalog_documents import SUM_SITES_MAX, Job
 
@@ -15,21 +16,45 @@ def _not_zero(total: float) -> str | None:
     return None if total else "is 0; leave it out to demand no noise, or allow no job with jobs = [] beside the path"
 
 
+def _demands_more(old: int, new: int) -> bool:
+    return new > old
+
+
+def _is_smaller_budget(old: float | None, new: float | None) -> bool:
+    return bool(new and (not old or new < old))
+
+
+def _trusts_fewer(old: int, new: int) -> bool:
+    """Compare ``colluders``: 0 forbids sharing the noise, and any other number demands that many."""
+    return new > old or new == 0 < old
+
+
 @dataclass(frozen=True, slots=True)
 class PrivacyFloor:
-    """``[datasets.<name>.privacy]``; the defaults demand nothing."""
+    """The least protection that a job must have to use the data set. See docs/train/private-training.md."""
 
-    secure_sum: bool = False
-    sites_min: Annotated[int, Between(1, 10_000)] = 1
-    epsilon_total: Annotated[float | None, _not_zero, Between(0.01, 10_000.0)] = None
-    """The budget of all jobs and statistics together; None: there is none, and no noise is demanded."""
-    delta: Annotated[float, Between(1e-12, 0.01)] = 1e-5
-    against_code: bool = False
-    """The gate must add the noise, and not the process that runs the job's code."""
-    colluders: Annotated[int, Between(0, SUM_SITES_MAX - 2)] = 0
-    """The number of colluding sites that a secure sum must withstand. 0: the operator has not agreed to rely on other
-    sites' noise.
-    """
+    secure_sum: bool = setting(False, DELEGATED, stricter=_demands_more)
+    """Only jobs with secure sums: no other site sees this site's update or metrics alone. Statistics then go only into
+    a total of three sites or more."""
+
+    sites_min: Annotated[int, Between(1, 10_000)] = setting(1, DELEGATED, stricter=_demands_more)
+    """Only jobs whose rounds need at least this many sites, and only statistics of so many."""
+
+    epsilon_total: Annotated[float | None, _not_zero, Between(0.01, 10_000.0)] = setting(
+        None, DELEGATED, stricter=_is_smaller_budget, example=10.0
+    )
+    """The budget of differential privacy for all jobs and statistics together. Jobs without `epsilon` are refused, and
+    own code with DP-SGD needs an approval. Without this key there is no budget."""
+
+    delta: Annotated[float, Between(1e-12, 0.01)] = setting(1e-5, DELEGATED, stricter=lambda old, new: new < old)
+    """The delta at which `epsilon_total` holds. Keep it well below one divided by the number of rows."""
+
+    against_code: bool = setting(False, DELEGATED, stricter=_demands_more)
+    """Only jobs whose noise holds against their own code: `epsilon` with `unit = "shard"` or `"site"`."""
+
+    colluders: Annotated[int, Between(0, SUM_SITES_MAX - 2)] = setting(0, DELEGATED, stricter=_trusts_fewer)
+    """Secure sums must withstand at least this many colluding sites. Above 0, it also lets this site add only its share
+    of a job's noise, which `epsilon_total` and `against_code` otherwise forbid."""
 
     @property
     def is_set(self) -> bool:

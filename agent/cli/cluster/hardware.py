@@ -5,7 +5,7 @@ import argparse
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import clean, print_json, print_table
-from agent.config.settings import HardwarePart
+from agent.config.sections.site import HardwarePart
 from agent.drivers.hardware.detect import judge_facts, read_machine
 from agent.foundation.errors import AtollError
 from agent.hardware.facts import source_of

@@ -6,7 +6,7 @@ from itertools import islice
 
 from agent.cli.doctor.findings import Finding, fine, problem
 from agent.cli.shared.output import abridged
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.identity.jurisdiction_parsing import check_labels

@@ -7,7 +7,7 @@ from functools import partial
 
 from agent.cli.doctor.findings import Finding, fine, guarded, problem
 from agent.cli.shared.output import abridged
-from agent.config.settings import UpstreamPart
+from agent.config.sections.serving import UpstreamPart
 from agent.drivers.network.model_server_client import ModelServer
 from agent.foundation.errors import Unreachable
 

@@ -14,7 +14,8 @@ from typing import NamedTuple
 
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.config_lookup import config_path
-from agent.config.settings import STATE_DIR, SiteSettings
+from agent.config.sections.site import STATE_DIR
+from agent.config.settings import SiteSettings
 from agent.drivers.system.short_process import run_process
 
 SERVICE_USER = "atoll"

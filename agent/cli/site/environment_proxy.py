@@ -9,7 +9,8 @@ from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.service_user import service_user
 from agent.config.field_validators import basic_user, proxy_exception, proxy_url
 from agent.config.proxy_settings import HTTP_PORT
-from agent.config.settings import NO_PROXY_MAX, SiteSettings
+from agent.config.sections.network import NO_PROXY_MAX
+from agent.config.settings import SiteSettings
 from agent.drivers.network.http_proxy import Proxy
 from agent.foundation.errors import AtollError, UsageError
 

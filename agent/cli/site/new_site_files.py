@@ -21,7 +21,9 @@ from agent.cli.shared.config_lookup import config_option, config_path
 from agent.cli.site.packaged_service import is_packaged, start_service
 from agent.config.initial_config_file import as_lines, render, with_values
 from agent.config.read import load
-from agent.config.settings import STATE_DIR, ListenPart, SiteSettings
+from agent.config.sections.network import ListenPart
+from agent.config.sections.site import STATE_DIR
+from agent.config.settings import SiteSettings
 from agent.drivers.system.installer_files import ROOT_CERTIFICATE
 from agent.foundation.errors import AtollError, ConfigError, UsageError
 from agent.wire.limits import ADDRESSES_MAX

@@ -13,8 +13,8 @@ from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import abridged, clean, print_json
 from agent.cli.shared.text_files import read_text, unwritable
 from agent.config.drawn_shapes import DrawnShapes
+from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
-from agent.config.stream_settings import SourcePart
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import UsageError

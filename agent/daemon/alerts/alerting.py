@@ -18,7 +18,7 @@ from typing import Annotated, Any, Final, Self
 
 from aiohttp import web
 
-from agent.config.settings import AlertsPart
+from agent.config.sections.monitoring import AlertsPart
 from agent.daemon.alerts.delivery import as_event, as_json, channels, failed, receiver, send
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.findings import Finding, Reader, problem_if

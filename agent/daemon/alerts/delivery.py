@@ -6,7 +6,7 @@ from dataclasses import asdict
 from typing import Final
 from urllib.parse import urlsplit
 
-from agent.config.settings import AlertsPart, ReceiverPart
+from agent.config.sections.monitoring import AlertsPart, ReceiverPart
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async

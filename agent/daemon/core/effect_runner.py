@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
 
 from agent.bundles.error_summary import DISK_FULL, Cause, cause_of, summary_of
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.privacy_ledgers import Pay, PrivacyLedgers
 from agent.daemon.core.secure_sum_effects import SecureSumEffects, Step
 from agent.drivers.blobs.blob_store import BlobStore

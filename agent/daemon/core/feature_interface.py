@@ -79,7 +79,7 @@ class Feature:
     metrics: Sequence[Callable[[], str]] = ()
     """Each returns metrics in the Prometheus text format."""
     reconfigure: Sequence[Reconfigure] = ()
-    """Each gets the settings whenever keys of ``agent.config.live_settings.LIVE`` have changed."""
+    """Each gets the settings whenever keys that are declared with ``is_live`` have changed."""
 
 
 F = TypeVar("F", bound=Feature)

@@ -14,7 +14,7 @@ import socket
 import struct
 from typing import Final
 
-from agent.config.settings import ListenPart
+from agent.config.sections.network import ListenPart
 from agent.drivers.system.systemd import Notifier, kept_descriptors
 
 HTTP, GRPC = "http", "grpc"

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Collection, Sequence
 from contextlib import ExitStack
 
-from agent.config.settings import ListenPart
+from agent.config.sections.network import ListenPart
 from agent.drivers.network.gateway_certificate import ServedCertificate
 from agent.drivers.network.privileged_ports import NEEDED
 from agent.foundation.errors import ConfigError

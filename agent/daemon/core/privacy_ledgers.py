@@ -12,7 +12,7 @@ from dataclasses import replace
 from random import Random
 from typing import Any
 
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.store_queries import read_meta, read_rows
 from agent.drivers.database.store import Store
 from agent.drivers.system.clock import wall_s

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
-from agent.config.settings import HardwarePart
+from agent.config.sections.site import HardwarePart
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding

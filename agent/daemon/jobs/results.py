@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.bundles.code_bundle import parse_bundle
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.jobs.observation import observe
 from agent.daemon.jobs.result_routes import Part

@@ -8,7 +8,8 @@ from dataclasses import dataclass, replace
 from agent.audit.egress_report import STATISTICS_OF
 from agent.audit.hash_chain import Decision
 from agent.audit.refusals import TEXT_CHARS_MAX, RefusedRequests, decision_about
-from agent.config.settings import DatasetPart, SiteSettings
+from agent.config.sections.datasets import DatasetPart
+from agent.config.settings import SiteSettings
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.daemon.core.site_names import name_of
 from agent.daemon.core.state_machine_driver import Driver

@@ -1,6 +1,7 @@
 """Makes the site's trainers with the limits of its settings."""
 
-from agent.config.settings import CodePart, SiteSettings, TrainingPart
+from agent.config.sections.training import CodePart, TrainingPart
+from agent.config.settings import SiteSettings
 from agent.drivers.launcher.attempt import Launcher
 from agent.drivers.system.python_command import without_python_settings
 from agent.drivers.training.code_resource_monitor import CodeLimits

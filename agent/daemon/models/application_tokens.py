@@ -11,7 +11,7 @@ from typing import Any
 
 from aiohttp import web
 
-from agent.config.settings import ListenPart
+from agent.config.sections.network import ListenPart
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.findings import Finding, problem_if

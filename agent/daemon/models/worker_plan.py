@@ -6,7 +6,8 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from agent.bundles.code_bundle import HASH_SEED
-from agent.config.settings import RUN_THREADS_MAX, SiteSettings, UpstreamPart
+from agent.config.sections.serving import RUN_THREADS_MAX, UpstreamPart
+from agent.config.settings import SiteSettings
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
 from agent.drivers.processes.shared_memory import slot_bytes
 from agent.drivers.training.holdout_files import Holdout

@@ -8,7 +8,7 @@ from typing import get_args
 from aiohttp import web
 from yarl import URL
 
-from agent.config.settings import PagePart
+from agent.config.sections.people import PagePart
 from agent.daemon.api.roles import Role
 from agent.foundation.errors import Refused
 

@@ -37,7 +37,7 @@ from aiohttp import web
 from aiohttp.hdrs import METH_GET, ORIGIN
 from aiohttp.typedefs import Handler
 
-from agent.config.settings import PagePart
+from agent.config.sections.people import PagePart
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute, Role, View, may_use

@@ -41,7 +41,7 @@ class TappedRequest:
 
 @dataclass(frozen=True, slots=True)
 class CollectionTerms:
-    """What the operator allows one data set to keep; ``agent/config/example.toml`` explains the fields."""
+    """What the operator allows one data set to keep; ``agent.config.sections.datasets`` explains the fields."""
 
     name: str
     model: str

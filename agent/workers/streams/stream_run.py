@@ -14,8 +14,8 @@ from functools import partial
 from statistics import median
 from typing import Any, Final
 
+from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
-from agent.config.stream_settings import SourcePart
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, NotFound, Refused

@@ -1,6 +1,6 @@
 """Which settings a running site takes."""
 
-from agent.config.live_settings import LIVE, changed_keys, is_live, running_after
+from agent.config.live_settings import changed_keys, is_live, running_after
 from agent.config.read import parse
 
 OLD = parse('[datasets.a]\npath = "/a"\n[datasets.b]\npath = "/b"\n[serving]\nslots = 4')
@@ -21,5 +21,5 @@ def test_live_keys_change_and_the_others_keep_their_values() -> None:
 
 
 def test_a_key_is_not_live_because_it_begins_like_one() -> None:
-    assert "training.code" in LIVE
-    assert not is_live("training.code_of_conduct")
+    assert is_live("serving.shares")
+    assert not is_live("serving.shares_max")

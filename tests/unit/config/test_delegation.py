@@ -1,4 +1,4 @@
-"""Every setting is classified, and closed unless it is."""
+"""Who may set which setting."""
 
 from collections.abc import Mapping
 from dataclasses import is_dataclass
@@ -7,11 +7,10 @@ from typing import get_args, get_origin
 
 import pytest
 
-from agent.config import delegation
-from agent.config.delegation import FILE_ONLY, HARMLESS, OPEN, PROTECTING, SECRET, Setting
 from agent.config.read import parse
 from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError
+from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, declaration_of
 from agent.foundation.toml_reading import keys_of
 
 
@@ -22,26 +21,25 @@ def declared(table=SiteSettings, above=""):
         elif is_dataclass(key.kind):
             yield from declared(key.kind, f"{above}{name}.")
         else:
-            yield above + name, key.kind
+            yield above + name, key.kind, declaration_of(key.entry)
 
 
-def test_every_setting_is_in_exactly_one_table() -> None:
-    classified = sorted([*OPEN, *PROTECTING, *FILE_ONLY, *SECRET])
-    assert classified == sorted(dict(declared())), "see agent/config/delegation.py"
-    assert HARMLESS.keys() <= PROTECTING
+def test_only_settings_that_need_delegation_have_harmless_values() -> None:
+    assert {rules.set_by for _, _, rules in declared() if rules.harmless} == {DELEGATED}
 
 
 def test_no_path_address_or_named_table_is_open() -> None:
-    for key, kind in declared():
+    for key, kind, rules in declared():
         words = set(key.rpartition(".")[2].split("_"))
         is_outward = words & {"url", "host", "port", "file", "dir", "program", "key", "variable"}
         if Path in (kind, *get_args(kind)) or is_outward or "*" in key:
-            assert key not in OPEN
+            assert rules.set_by != ANY_ADMIN, key
 
 
-def test_a_setting_that_is_in_no_table_can_be_set_only_by_the_file() -> None:
-    path = ("serving", "novelty")
-    assert "own file" in delegation.why_never(Setting(path, "serving.novelty", path, False, 1))
+def test_every_address_is_searched_for_secrets() -> None:
+    addresses = {key: rules for key, _, rules in declared() if key.endswith(("url", "urls", "collector", "webhook"))}
+    assert "sinks.*.url" in addresses
+    assert [key for key, rules in addresses.items() if not rules.holds_secret] == []
 
 
 @pytest.mark.parametrize("name", ["*", "datasets", "datasets.sales", "serving.code.allowed"])

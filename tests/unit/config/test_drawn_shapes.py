@@ -3,7 +3,7 @@
 import pytest
 
 from agent.config.drawn_shapes import FILE_NAME, DrawnShapes
-from agent.config.stream_settings import SourcePart
+from agent.config.sections.streams import SourcePart
 from agent.daemon.streams.page import PageStreams
 from agent.foundation.errors import UsageError
 

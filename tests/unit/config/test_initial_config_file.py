@@ -9,7 +9,8 @@ import pytest
 
 from agent.config.initial_config_file import render, with_values
 from agent.config.read import parse
-from agent.config.settings import NO_PATH, SiteSettings
+from agent.config.sections.datasets import NO_PATH
+from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError, UsageError
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from agent.config.layers import layered, parse_own
 from agent.config.origins import with_origins
-from agent.config.protections import RULES, protected
+from agent.config.protections import protected, strictness_rules
 from agent.upgrades.settings_state import SettingsState
 from tests.settings_documents import document, settings
 
@@ -57,7 +57,7 @@ def alone(text):
     return found.settings
 
 
-@pytest.mark.parametrize("rule", sorted(RULES.keys() - {"datasets.*.query"}))
+@pytest.mark.parametrize("rule", sorted(strictness_rules().keys() - {"datasets.*.query"}))
 def test_a_tighter_value_applies_at_once_and_a_looser_one_waits(rule):
     loose, tight = (
         text if " = " in LOOSE_AND_TIGHT[rule][0] else f"{SALES}{rule.replace('*', 'sales')} = {text}"

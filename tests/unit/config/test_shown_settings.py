@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from agent.config.read import parse
 from agent.config.shown_settings import keys_with_values, shown_settings
 from agent.foundation.secret_redaction import HIDDEN
+from agent.foundation.setting_declaration import FILE_ONLY, setting
 
 TEXT = """
 [site]
@@ -21,9 +22,9 @@ key_file = "/etc/atoll/big.key"
 
 @dataclass(frozen=True)
 class AlertPart:
-    webhooks: tuple[str, ...] = ("https://hooks.example.org/ab",)
-    mail_password: str = "hunter2"
-    webhook_timeout_s: float = 5.0
+    webhooks: tuple[str, ...] = setting(("https://hooks.example.org/ab",), FILE_ONLY)
+    mail_password: str = setting("hunter2", FILE_ONLY)
+    webhook_timeout_s: float = setting(5.0, FILE_ONLY)
 
 
 def test_texts_of_keys_with_secrets_are_hidden():

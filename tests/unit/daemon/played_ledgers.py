@@ -5,7 +5,7 @@ from random import Random
 from types import SimpleNamespace
 from typing import Any
 
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import StoreFault

@@ -19,7 +19,7 @@ from urllib.parse import quote, urlsplit
 
 import orjson
 
-from agent.config.stream_settings import SinkPart
+from agent.config.sections.streams import SinkPart
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.network.model_server_client import is_near
 from agent.drivers.network.mqtt_client import TIMEOUT_S, Broker, MqttSession, tls_context, unreachable

@@ -21,7 +21,7 @@ from aiohttp import web
 
 from agent.audit import sink_batches
 from agent.audit.hash_chain import Decision
-from agent.config.stream_settings import SinkPart
+from agent.config.sections.streams import SinkPart
 from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import AtollError, Busy, StoreFault, Unreachable

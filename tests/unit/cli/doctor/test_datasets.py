@@ -4,7 +4,7 @@ import pytest
 
 from agent.cli.doctor.datasets import dataset_finding
 from agent.cli.doctor.findings import Finding, guarded
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 
 pytestmark = pytest.mark.process
 

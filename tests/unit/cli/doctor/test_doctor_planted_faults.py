@@ -22,7 +22,7 @@ import psutil
 import pytest
 
 from agent.cli.doctor import machine, site_offline
-from agent.config.settings import ListenPart
+from agent.config.sections.network import ListenPart
 from agent.daemon.core.reachability import clock_check, obstacles
 from agent.daemon.health import limit_usage
 from agent.daemon.health.doctor import AdminDoctor

@@ -11,7 +11,8 @@ from agent.cli.doctor.findings import Finding
 from agent.cli.doctor.service import Unit, service, service_findings, unit_of
 from agent.cli.shared.last_failure_file import keep_failure
 from agent.config.read import parse
-from agent.config.settings import SitePart, SiteSettings
+from agent.config.sections.site import SitePart
+from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError
 
 SHOWN = {

@@ -13,7 +13,11 @@ import pytest
 from agent.cli.doctor import site_offline
 from agent.cli.doctor.findings import Finding
 from agent.config.read import load
-from agent.config.settings import DatasetPart, ListenPart, ServingPart, SiteSettings, TracingPart
+from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.monitoring import TracingPart
+from agent.config.sections.network import ListenPart
+from agent.config.sections.serving import ServingPart
+from agent.config.settings import SiteSettings
 
 Look = Callable[..., dict[str, Finding]]
 

@@ -4,7 +4,7 @@ from functools import partial
 
 from agent.cli.doctor.findings import fine, guarded
 from agent.cli.doctor.upstreams import upstream_finding
-from agent.config.settings import UpstreamPart
+from agent.config.sections.serving import UpstreamPart
 from tests.unit.drivers.small_model_server import SmallModelServer
 
 

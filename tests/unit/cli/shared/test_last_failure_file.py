@@ -3,7 +3,8 @@
 from pathlib import Path
 
 from agent.cli.shared.last_failure_file import forget_failure, keep_failure, read_failure
-from agent.config.settings import SitePart, SiteSettings
+from agent.config.sections.site import SitePart
+from agent.config.settings import SiteSettings
 from agent.foundation.errors import ConfigError
 
 

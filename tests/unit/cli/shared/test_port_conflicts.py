@@ -4,7 +4,8 @@ import socket
 from dataclasses import replace
 
 from agent.cli.shared import port_conflicts
-from agent.config.settings import ListenPart, NetworkPart, SiteSettings
+from agent.config.sections.network import ListenPart, NetworkPart
+from agent.config.settings import SiteSettings
 
 
 def settings(**more: object) -> SiteSettings:

@@ -9,7 +9,8 @@ import pytest
 from agent.cli.shared import service_user
 from agent.cli.shared.argument_types import DEFAULT_CONFIG
 from agent.cli.shared.service_user import adopt
-from agent.config.settings import SitePart, SiteSettings
+from agent.config.sections.site import SitePart
+from agent.config.settings import SiteSettings
 from agent.drivers.system import keystore
 
 ADMINISTRATOR = os.geteuid() == 0

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from agent.config.settings import AlertsPart, ReceiverPart
+from agent.config.sections.monitoring import AlertsPart, ReceiverPart
 from agent.daemon.alerts import alerting as module
 from agent.daemon.alerts.alerting import Alerting
 from agent.daemon.alerts.delivery import receiver

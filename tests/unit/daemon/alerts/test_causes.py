@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 
-from agent.config.settings import SitePart, SiteSettings
+from agent.config.sections.site import SitePart
+from agent.config.settings import SiteSettings
 from agent.daemon.alerts import causes as module
 from agent.daemon.alerts.causes import REBOOT_S, Causes, cause_of, gone_sites
 from agent.daemon.core.findings import Finding, Reader, for_each

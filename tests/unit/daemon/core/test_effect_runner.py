@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import pytest
 
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.effect_runner import SMALL_BLOB_BYTES_MAX, EffectRunner
 from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.training.processes import TrainingResult

@@ -10,7 +10,7 @@ import pytest
 from aiohttp import ClientSession, web
 
 from agent.config.read import parse
-from agent.config.settings import ListenPart
+from agent.config.sections.network import ListenPart
 from agent.daemon.core import kept_listener
 from agent.daemon.core.kept_listener import HTTP
 from agent.daemon.core.listen_checks import require_free

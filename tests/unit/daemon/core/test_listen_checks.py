@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from agent.config.settings import ListenPart
+from agent.config.sections.network import ListenPart
 from agent.daemon.core.listen_checks import host_port, require_certificate, require_free
 from agent.foundation.errors import ConfigError
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.daemon.core.privacy_ledgers import ACCOUNT_KEY, Pay, PrivacyLedgers
 from agent.daemon.core.startup_state_loading import mark_restored, raise_boot_epoch
 from agent.drivers.database.store import Store

@@ -7,7 +7,7 @@ import orjson
 import pytest
 
 from agent.cli.shared.privacy_tables import print_accounts_of_job, print_ledgers
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.daemon.jobs import privacy_report
 from agent.daemon.jobs.privacy_report import ASKED_MAX, AdminPrivacy
 from agent.foundation.errors import Unreachable

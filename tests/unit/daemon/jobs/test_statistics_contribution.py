@@ -9,7 +9,8 @@ from types import SimpleNamespace
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.config.settings import DatasetPart, TrainingPart
+from agent.config.sections.datasets import DatasetPart
+from agent.config.sections.training import TrainingPart
 from agent.daemon.jobs import statistics_contribution
 from agent.daemon.jobs.statistics_contribution import REQUESTS_AT_ONCE_MAX, StatisticsContribution
 from agent.drivers.system.clock import wall_s

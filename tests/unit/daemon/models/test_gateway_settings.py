@@ -2,7 +2,9 @@
 
 import socket
 
-from agent.config.settings import ListenPart, ServingPart, SiteSettings
+from agent.config.sections.network import ListenPart
+from agent.config.sections.serving import ServingPart
+from agent.config.settings import SiteSettings
 from agent.daemon.models.gateway_settings import gateway_settings
 from agent.wire.gateway_control_messages import TO_GATEWAY
 

@@ -9,7 +9,7 @@ from typing import cast
 import pytest
 
 from agent.catalog.catalog import Catalog
-from agent.config.settings import ListenPart
+from agent.config.sections.network import ListenPart
 from agent.daemon.core.findings import Finding
 from agent.daemon.health.status import reasons_of
 from agent.daemon.models.application_tokens import AdminApplications

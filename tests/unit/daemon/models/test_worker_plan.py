@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from agent.config.settings import LlamaServerPart, ModelCodePart, ServingPart, SiteSettings, UpstreamPart
+from agent.config.sections.serving import LlamaServerPart, ModelCodePart, ServingPart, UpstreamPart
+from agent.config.settings import SiteSettings
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, PIPELINE, UPSTREAM, ModelKind

@@ -12,7 +12,7 @@ import pytest_asyncio
 from aiohttp import web
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from agent.config.settings import PagePart
+from agent.config.sections.people import PagePart
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.page.access import sign_in_text
 from agent.daemon.page.on_demand_server import AdminPage

@@ -7,7 +7,7 @@ import aiohttp
 import pytest
 
 from agent.config.field_validators import IS_GROUP_ROLE, page_url, trusted_network
-from agent.config.settings import PagePart
+from agent.config.sections.people import PagePart
 from agent.daemon.page.access import PageAuthentication
 from agent.daemon.page.server import PageServer
 

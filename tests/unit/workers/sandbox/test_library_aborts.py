@@ -11,7 +11,7 @@ import pytest
 from pyarrow import parquet
 
 from agent.cli.doctor.datasets import dataset_finding
-from agent.config.settings import DatasetPart
+from agent.config.sections.datasets import DatasetPart
 from agent.drivers.training.dataset_sums_process import read_sums
 from agent.drivers.training.processes import Trainers
 from agent.federation.job_spec import parse_job_spec

@@ -5,7 +5,7 @@ import contextlib
 
 import pytest
 
-from agent.config.stream_settings import SourcePart
+from agent.config.sections.streams import SourcePart
 from agent.drivers.processes.gateway_client import Answer
 from agent.serving.python_function_signature import read_signature
 from agent.streams.answers import Result

@@ -12,7 +12,7 @@ from aiohttp import web
 from aiohttp.test_utils import RawTestServer
 
 from agent.audit.sink_batches import permitted
-from agent.config.stream_settings import SinkPart
+from agent.config.sections.streams import SinkPart
 from agent.drivers.network.http_proxy import Proxy
 from agent.foundation.errors import ConfigError, Refused
 from agent.wire.residency_matching import Group

@@ -5,12 +5,15 @@ No message repeats an address, because it may hold a token.
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import urlsplit
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path, is_host
+from agent.config.sections.pasted_secrets import token_in_camera_url, token_in_url
+from agent.config.sections.strictness import is_turned_off
+from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit, Problem
 from agent.streams.sink_addresses import sink_url, topic_of
 from agent.streams.source_spec import SourceSpec
@@ -84,17 +87,39 @@ _ARE_ZONES = _Shapes(3, CORNERS_MAX, f"a zone has 3 to {CORNERS_MAX} different c
 
 @dataclass(frozen=True, slots=True)
 class SourcePart:
-    """``[sources.<name>]``: a camera, a video file, a folder or a sensor's topic that streams may read."""
+    """A camera, video file, folder or sensor that streams may read."""
 
-    url: Annotated[str, LengthLimit(2048), _source_url] = field(default="", repr=False)
-    url_file: Annotated[Path | None, absolute_path] = None
-    user: Annotated[str, LengthLimit(256)] = ""
-    password_file: Annotated[Path | None, absolute_path] = None
-    ca_file: Annotated[Path | None, absolute_path] = None
-    lines: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_LINES] = field(default_factory=dict)
-    zones: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_ZONES] = field(default_factory=dict)
-    residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = ()
-    silent_after_s: Annotated[float, Between(1, 366 * 86_400)] = 600.0
+    url: Annotated[str, LengthLimit(2048), _source_url] = setting(
+        "", DELEGATED, holds_secret=token_in_camera_url, is_private=True, is_source=True
+    )
+    """`rtsp://HOST/PATH`, `http://HOST/PATH` (MJPEG) or `mqtt://HOST/TOPIC`, each also with TLS; or the path of a video
+    file, a folder of pictures or a device such as `/dev/video0`."""
+
+    url_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/door.url")
+    """File with the whole address, instead of `url`, if the address holds a token."""
+
+    user: Annotated[str, LengthLimit(256)] = setting("", DELEGATED)
+    """User name at the camera or broker."""
+
+    password_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/door.password")
+    """File with the password of `user`."""
+
+    ca_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/cameras.pem")
+    """PEM file of the authority that signed the server's certificate, if the system does not know it."""
+
+    lines: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_LINES] = setting({}, DELEGATED)
+    """Lines whose crossings are events, in shares of the picture from its top left corner:
+    `{ entrance = [[0.6, 0.1], [0.6, 1.0]] }`."""
+
+    zones: Annotated[dict[str, Any], LengthLimit(SHAPES_MAX), _ARE_ZONES] = setting({}, DELEGATED)
+    """Zones that things enter and leave, by their corners: `{ till = [[0, 0], [0.5, 0], [0.5, 1]] }`."""
+
+    residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = setting((), FILE_ONLY)
+    """Jurisdictions in which other sites may analyse its frames or readings, such as `["DE"]`. Empty: they never leave
+    this site."""
+
+    silent_after_s: Annotated[float, Between(1, 366 * 86_400)] = setting(600.0, DELEGATED)
+    """Seconds without a reading after which an MQTT topic is reported as silent."""
 
     def spec(self, name: str, **more: Any) -> SourceSpec:
         """Return what opens this source; ``more``: the fields that a stream decides."""
@@ -109,18 +134,40 @@ class SourcePart:
 
 @dataclass(frozen=True, slots=True)
 class SinkPart:
-    """``[sinks.<name>]``: an MQTT topic or a webhook that gets the events of streams."""
+    """An MQTT topic or a webhook that gets the events of streams."""
 
-    url: Annotated[str, LengthLimit(2048), _sink_url] = field(default="", repr=False)
-    url_file: Annotated[Path | None, absolute_path] = None
-    user: Annotated[str, LengthLimit(256)] = ""
-    password_file: Annotated[Path | None, absolute_path] = None
-    secret_file: Annotated[Path | None, absolute_path] = None
-    ca_file: Annotated[Path | None, absolute_path] = None
-    certificate_file: Annotated[Path | None, absolute_path] = None
-    key_file: Annotated[Path | None, absolute_path] = None
-    public: bool = False
-    jurisdiction: Annotated[str | None, IS_JURISDICTION] = None
+    url: Annotated[str, LengthLimit(2048), _sink_url] = setting(
+        "", DELEGATED, holds_secret=token_in_url, is_private=True
+    )
+    """`mqtt://HOST/TOPIC`, `mqtts://HOST/TOPIC`, or a webhook's `https://` or `http://` address. A topic may hold
+    `{site}`, `{stream}` and `{source}`."""
+
+    url_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/shop.url")
+    """File with the whole address, instead of `url`, if the address holds a token."""
+
+    user: Annotated[str, LengthLimit(256)] = setting("", DELEGATED)
+    """User name at the broker or server."""
+
+    password_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/shop.password")
+    """File with the password of `user`."""
+
+    secret_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/shop.secret")
+    """File with the secret that signs the requests to a webhook."""
+
+    ca_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/shop-ca.pem")
+    """PEM file of the authority that signed the server's certificate, if the system does not know it."""
+
+    certificate_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/shop.pem")
+    """PEM file with a client certificate, if the server asks for one."""
+
+    key_file: Annotated[Path | None, absolute_path] = setting(None, DELEGATED, example="/etc/atoll/shop.key")
+    """PEM file with the key of `certificate_file`."""
+
+    public: bool = setting(False, DELEGATED, stricter=is_turned_off)
+    """Allow an address that is neither on this machine nor in a private network."""
+
+    jurisdiction: Annotated[str | None, IS_JURISDICTION] = setting(None, DELEGATED, example="DE")
+    """Where the sink is; a source's `residency` must allow it. A public sink needs it."""
 
 
 _NEEDS = (("key_file", "certificate_file"), ("public", "jurisdiction"))

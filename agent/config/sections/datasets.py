@@ -1,0 +1,124 @@
+"""A site's data sets, and what may use them. ``agent.training.privacy_floor`` declares their ``privacy``."""
+
+import operator
+from dataclasses import dataclass, fields
+from pathlib import Path
+from typing import Annotated, Literal
+
+from agent.config.field_validators import (
+    IS_JURISDICTION,
+    IS_MODEL_OR_EMPTY,
+    IS_MODEL_OR_STAR,
+    IS_NAME_OR_STAR,
+    absolute_path,
+)
+from agent.config.sections.strictness import allows_fewer, allows_less_code, fewer_places
+from agent.foundation.setting_declaration import DELEGATED, FILE_ONLY, section, setting
+from agent.foundation.toml_reading import Between, Each, LengthLimit
+from agent.training.data_statistics.request import Columns
+from agent.training.privacy_floor import PrivacyFloor
+from agent.training.trainer_messages import LocalData
+from agent.wire.internal.learning_messages import CollectionTerms
+
+NO_PATH = Path()
+"""The path of a data set that names none. ``SiteSettings`` replaces it if the data set collects."""
+DATASETS_MAX = 256
+"""Each is a line in every job's eligibility check."""
+
+
+@dataclass(frozen=True, slots=True)
+class DatasetPart:
+    """A local data set that jobs may use; the data never leaves the site."""
+
+    path: Annotated[Path, absolute_path] = setting(NO_PATH, DELEGATED, example="/srv/data/mnist", is_private=True)
+    """File or folder of the data, read-only to the trainer. The recipes for images take a folder of IDX files. `trees`
+    and a job's own code read CSV, TSV, Parquet, JSON Lines, SQLite and workbooks, the latter also folders of images or
+    of text files; see docs/train/datasets.md. Required, unless the data set has `collect`."""
+
+    # Every change counts as stricter, as nobody can tell whether a query leaves out rows.
+    query: Annotated[str, LengthLimit(10_000)] = setting("", DELEGATED, stricter=operator.ne, is_private=True)
+    """SQL query for a SQLite database, such as `select age, bmi from visits`. Jobs see only its result. For a workbook,
+    the name of a sheet. Empty: the only table or sheet."""
+
+    holdout: Annotated[float, Between(0.01, 0.9)] = setting(0.1, DELEGATED)
+    """Share of the rows that models are evaluated on, and not trained on. IDX files of test images, or a subfolder
+    `val` or `test` beside `train`, are used instead if there are some."""
+
+    code: Literal["none", "approved", "signers"] = setting("none", DELEGATED, stricter=allows_less_code)
+    """Which code may run on the data: `none` allows the shipped recipes only, `approved` also code whose digest the
+    operator has approved at this site, `signers` the code of every job that may be submitted."""
+
+    jobs: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_NAME_OR_STAR)] = setting(
+        ("*",), DELEGATED, stricter=allows_fewer
+    )
+    """Names of the jobs that may use the data; `["*"]` allows every job of the admins."""
+
+    residency: Annotated[tuple[str, ...], LengthLimit(64), Each(IS_JURISDICTION)] = setting(
+        (), DELEGATED, stricter=fewer_places
+    )
+    """Where parameters trained on the data, and its statistics, may be: jurisdictions and groups, such as
+    `["DE", "FR"]`. This site does not take part in jobs whose residency is wider or unrestricted. Empty: anywhere."""
+
+    models: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_OR_STAR)] = setting(
+        ("*",), DELEGATED, stricter=allows_fewer
+    )
+    """Models whose new versions may be tested on the held-out part of the data, if their rollout asks for accuracy. Any
+    member can learn the accuracy. With a privacy floor, they learn whether it is high enough and the number of rows,
+    but repeated rollouts can still find it; see docs/compliance/privacy.md. `["*"]` allows every model, `[]` none. A
+    rollout with a `target` needs the model's name here, or `code = "signers"`. A model with code also needs `code`."""
+
+    statistics: Columns = setting((), DELEGATED, stricter=allows_fewer)
+    """Columns whose statistics admins and submitters may ask for, whatever `code` and `jobs` say: counts, means and
+    histograms. `["*"]` allows all columns, `[]` none. The site that asks gets their total over all sites, and must be
+    within `residency`; see docs/train/statistics.md."""
+
+    trees: Columns = setting((), DELEGATED, stricter=allows_fewer)
+    """Columns on which jobs with the recipe `trees` may train; they bring no code to approve. `["*"]` allows all
+    columns, as `code = "signers"` does, and `[]` none. Without secure sums, the aggregator sees this site's histograms;
+    see docs/train/trees.md."""
+
+    # From here on: the operator's consent to keep requests. Files that delegate data sets did not mean to give it.
+    collect: Annotated[str, IS_MODEL_OR_EMPTY] = setting("", FILE_ONLY)
+    """Instead of `path`: the model whose inputs this site may keep as samples, from its own streams and applications.
+    Jobs read those that have a label; see docs/train/learning.md."""
+
+    teacher: Annotated[str, IS_MODEL_OR_EMPTY] = setting("", FILE_ONLY)
+    """A model served at this site that labels the samples. They are shown as model-labelled."""
+
+    teacher_score: Annotated[float, Between(0.1, 1.0)] = setting(0.5, FILE_ONLY)
+    """The least score of a box or class that the teacher gives. A sample whose class is less certain stays without a
+    label."""
+
+    classes: Annotated[tuple[str, ...], LengthLimit(1000), Each(LengthLimit(200))] = setting((), FILE_ONLY)
+    """The classes that labels may have. Empty: those that the model names, or any if it names none."""
+
+    label_column: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
+    """The column in which jobs find the label of a row or a text. Empty: the column that the model was trained to
+    predict, or else `label`."""
+
+    samples_per_day: Annotated[int, Between(0, 1_000_000)] = setting(200, FILE_ONLY)
+    """Samples that are chosen in a day, and four times as many during drift. Requests with feedback and inputs on which
+    two versions disagree are kept besides."""
+
+    samples_max: Annotated[int, Between(1, 200_000)] = setting(20_000, FILE_ONLY)
+    """The most samples that are kept. Old ones give way to new ones."""
+
+    disk_mib: Annotated[int, Between(1, 1 << 20)] = setting(2048, FILE_ONLY)
+    """The most disk space for the samples, MiB."""
+
+    unlabelled_days: Annotated[int, Between(1, 36_500)] = setting(30, FILE_ONLY)
+    """Days after which a sample without a label is deleted."""
+
+    labelled_days: Annotated[int, Between(1, 36_500)] = setting(365, FILE_ONLY)
+    """Days after which a sample with a label is deleted."""
+
+    privacy: PrivacyFloor = section(PrivacyFloor)
+
+    def collection_terms(self, name: str) -> CollectionTerms:
+        """Return what the learning worker may keep for the data set ``name``."""
+        return CollectionTerms(name, self.collect, *(getattr(self, one.name) for one in fields(CollectionTerms)[2:]))
+
+    def local_data(self) -> LocalData:
+        """Return what a trainer reads."""
+        has_floor, needs_approval = self.privacy.is_set, self.code == "approved"
+        return LocalData(str(self.path), self.query, self.holdout, has_floor=has_floor, needs_approval=needs_approval)

@@ -1,0 +1,110 @@
+"""The web UI and who signs in to it, and who reviews code."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from agent.config.field_validators import (
+    IS_GROUP_ROLE,
+    IS_HEADER,
+    host_name,
+    is_loopback,
+    map_place,
+    named_keys,
+    page_url,
+    read_named_keys,
+    read_place,
+    trusted_network,
+)
+from agent.config.sections.pasted_secrets import token_in_url
+from agent.config.sections.strictness import allows_fewer
+from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, setting
+from agent.foundation.toml_reading import Between, Each, LengthLimit
+
+PEOPLE_MAX = 64
+"""In a list of keys; all are compared at each use."""
+PLACES_MAX = 1000
+"""More towns than a map shows apart."""
+
+
+@dataclass(frozen=True, slots=True)
+class PagePart:
+    """The web UI for operators."""
+
+    host: Annotated[str, host_name] = setting("127.0.0.1", DELEGATED)
+    """Address of the web UI. If it is not loopback, the UI uses TLS with `listen.http_certificate`, and admins sign in
+    with their key. `atoll ui` opens it on this machine in any case."""
+
+    port: Annotated[int, Between(1, 65_535)] = setting(8003, DELEGATED)
+    """TCP port of the web UI. `atoll ui` picks another one if it is in use."""
+
+    places: Annotated[tuple[str, ...], LengthLimit(PLACES_MAX), Each(map_place)] = setting((), ANY_ADMIN)
+    """Where regions or sites are on the map, latitude and longitude in degrees:
+    `["north=53.55,9.99", "shop-7=48.14,11.58"]`. Others are shown in their country."""
+
+    viewers: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), named_keys] = setting(
+        (), DELEGATED, is_live=True, stricter=allows_fewer
+    )
+    """People who may sign in to look, and change nothing: `["dana=PUBLIC"]`, with the 64 hex digits that
+    `atoll admin key` prints."""
+
+    url: Annotated[str, page_url] = setting("", DELEGATED, holds_secret=token_in_url)
+    """Address that browsers open if a reverse proxy serves the UI, such as `https://ops.example.org/atoll/`. The UI
+    then listens from the start."""
+
+    proxies: Annotated[tuple[str, ...], LengthLimit(16), Each(trusted_network)] = setting((), DELEGATED)
+    """Addresses or networks of reverse proxies that may say who is signed in."""
+
+    proxy_account: Annotated[str, LengthLimit(256)] = setting("", DELEGATED)
+    """Name or id of the Unix user that such a proxy runs as, if it is on this machine."""
+
+    user_header: Annotated[str, IS_HEADER] = setting("", DELEGATED)
+    """Header in which the proxy names the person, such as `X-Forwarded-User`."""
+
+    groups_header: Annotated[str, IS_HEADER] = setting("", DELEGATED)
+    """Header in which the proxy lists the person's groups, separated by commas. The proxy must replace both headers in
+    every request."""
+
+    roles: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), Each(IS_GROUP_ROLE)] = setting(
+        (), DELEGATED, is_live=True
+    )
+    """Roles of these groups: `["platform=admin", "security=reviewer", "staff=viewer"]`."""
+
+    @property
+    def viewers_by_key(self) -> dict[bytes, str]:
+        """``viewers``: names by raw public key."""
+        return read_named_keys(self.viewers)
+
+    @property
+    def is_local(self) -> bool:
+        """Whether only browsers of this machine can open it."""
+        return is_loopback(self.host)
+
+    @property
+    def places_by_name(self) -> dict[str, tuple[float, float]]:
+        """``places``: latitude and longitude by name."""
+        return dict(filter(None, map(read_place, self.places)))
+
+
+@dataclass(frozen=True, slots=True)
+class ReviewPart:
+    """Whose signatures count as this site's approval of the code of jobs and models.
+
+    See docs/compliance/approvals.md.
+    """
+
+    reviewers: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), named_keys] = setting((), DELEGATED, is_live=True)
+    """The reviewers, such as `["alice=PUBLIC"]`, with the 64 hex digits that `atoll admin key` or `atoll reviewer list`
+    prints. They sign with `atoll code approve DIGEST --fleet`."""
+
+    needed: Annotated[int, Between(1, PEOPLE_MAX)] = setting(1, DELEGATED, is_live=True)
+    """How many of them must sign."""
+
+    @property
+    def reviewers_by_key(self) -> dict[bytes, str]:
+        """``reviewers``: names by raw public key."""
+        return read_named_keys(self.reviewers)
+
+
+def stricter_review(old: ReviewPart, new: ReviewPart) -> bool:
+    """Whether more signatures are needed, or a reviewer is gone."""
+    return new.needed > old.needed or not old.reviewers_by_key.keys() <= new.reviewers_by_key.keys()

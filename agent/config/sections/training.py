@@ -1,0 +1,99 @@
+"""What training jobs may take at a site, and where they run."""
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated, Literal
+
+from agent.bundles.code_bundle import PROCESSES_MAX, RANKS_MAX
+from agent.config.field_validators import absolute_path
+from agent.config.sections.strictness import is_lower, is_turned_off
+from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, section, setting
+from agent.foundation.toml_reading import Between, LengthLimit
+
+
+@dataclass(frozen=True, slots=True)
+class CodePart:
+    """Limits for a job's own code at this site."""
+
+    minutes: Annotated[float, Between(0.1, 10_000)] = setting(60.0, ANY_ADMIN, is_live=True)
+    """Time limit of one request, such as the local training of a round, minutes."""
+
+    memory_mib: Annotated[int, AtLeast(200, high=1 << 24)] = setting(4000, ANY_ADMIN, is_live=True)
+    """Memory, MiB. PyTorch takes 180 of it."""
+
+    disk_mib: Annotated[int, AtLeast(1, high=1 << 24)] = setting(500, ANY_ADMIN, is_live=True)
+    """How much the code may write during a request and leave in its work folder, MiB."""
+
+    update_mib: Annotated[int, Between(1, 8192)] = setting(200, DELEGATED, is_live=True, stricter=is_lower)
+    """Size of one file, such as the parameters that leave the site, MiB."""
+
+    log_mib: Annotated[int, Between(1, 1024)] = setting(10, ANY_ADMIN, is_live=True)
+    """How much the code may print during a request, MiB; see `atoll job logs`."""
+
+    threads: Annotated[int, Between(0, 512)] = setting(0, ANY_ADMIN, is_live=True)
+    """Compute threads. 0: as many as `training.threads`."""
+
+    # Needs delegation because it widens what the sandbox lets code use.
+    processes: Annotated[int, Between(1, PROCESSES_MAX)] = setting(1, DELEGATED, is_live=True, stricter=is_lower)
+    """Processes that may train one model together with `torch.distributed`. They share the limits above. With
+    `training.gpu`, each gets its own GPU, starting at that number. More than 1 needs network namespaces, see
+    docs/compliance/approvals.md."""
+
+
+@dataclass(frozen=True, slots=True)
+class LauncherPart:
+    """Trains jobs with their own code on the hosts of this site, through Slurm, Kubernetes or torchrun.
+
+    See docs/operate/many-machines.md.
+    """
+
+    command: Annotated[tuple[str, ...], LengthLimit(2 * RANKS_MAX)] = setting((), FILE_ONLY)
+    """The command that runs a program once for each rank, such as `["srun", "--ntasks={processes}"]`. The program is
+    appended. Empty: jobs train on this machine."""
+
+    folder: Annotated[Path | None, absolute_path] = setting(None, FILE_ONLY, example="/shared/atoll")
+    """A folder that this machine and all hosts share, at the same path. Required with `command`."""
+
+    processes: Annotated[int, Between(1, RANKS_MAX)] = setting(1, FILE_ONLY)
+    """The most ranks that a job gets."""
+
+    threads: Annotated[int, Between(1, 512)] = setting(1, FILE_ONLY)
+    """Compute threads of each rank."""
+
+    wait_minutes: Annotated[float, Between(0.1, 10_000)] = setting(30.0, FILE_ONLY)
+    """How long a round may wait in the engine's queue before this site skips it, minutes."""
+
+    network: Literal["sealed", "open"] = setting("sealed", FILE_ONLY)
+    """`sealed`: the ranks connect to each other, and lose the network before the job's code runs. `open`: code keeps
+    the network, as NCCL needs, but only on data sets with `code = "approved"`."""
+
+
+@dataclass(frozen=True, slots=True)
+class TrainingPart:
+    """Federated learning at this site."""
+
+    enabled: bool = setting(True, ANY_ADMIN, is_live=True, stricter=is_turned_off)
+    """Take part in training jobs whose data set is configured below. The hardware profile may still forbid it."""
+
+    threads: Annotated[int, Between(0, 512)] = setting(0, ANY_ADMIN)
+    """Threads of one trainer. 0: as the hardware profile says."""
+
+    memory_bytes: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN, is_live=True)
+    """Private memory of one trainer, bytes. PyTorch takes 180 MiB of it and the export of a model 400 MiB; the data and
+    a few times the model's parameters come on top. 0: no limit."""
+
+    # Needs delegation because it widens what the sandbox lets code use.
+    gpu: Annotated[int, Between(-1, 63)] = setting(-1, DELEGATED)
+    """Number of the GPU that training may use, as `nvidia-smi` shows it. Models that this site serves may then have to
+    wait for it. -1: none."""
+
+    kept_warm_s: Annotated[float, Between(0.0, 86_400.0)] = setting(600.0, ANY_ADMIN)
+    """How long PyTorch stays loaded after the last job (some 150 MiB), seconds, so that the next job or export begins
+    at once. 0: not at all."""
+
+    jobs_kept: Annotated[int, Between(0, 10_000)] = setting(500, DELEGATED)
+    """How many finished jobs keep their rounds and updates here. For older ones, only the outcome is kept (64 bytes
+    each), so they can no longer be audited here."""
+
+    code: CodePart = section(CodePart)
+    launcher: LauncherPart = section(LauncherPart)
