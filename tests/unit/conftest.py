@@ -8,6 +8,7 @@ import pytest
 
 from agent.drivers.system import keystore
 from tests.process import forked_children
+from tests.unit.virtual_time import VirtualClock
 
 keystore._SCRYPT_N = 2  # guessing a passphrase is cheap here, so that the tests are quick
 
@@ -19,6 +20,13 @@ def pytest_collection_finish(session: pytest.Session) -> None:
     """Load PyTorch's exporter once for all test processes."""
     if "torch" in sys.modules and session.config.getoption("forks", None):
         forked_children.export_a_model()
+
+
+@pytest.fixture
+def virtual_clock():
+    """Stop ``time.monotonic`` in all threads, until the test calls ``advance``."""
+    with VirtualClock() as clock:
+        yield clock
 
 
 @pytest.fixture

@@ -22,6 +22,7 @@ from agent.site.site_events_and_effects import GatewayViewInUse, LoadMeasured, S
 from agent.wire import gateway_control_messages
 from agent.wire.gateway_settings import GatewaySettings
 from tests.unit.daemon.models.fake_workers import PLAN
+from tests.unit.virtual_time import until
 
 SITE = SiteId(b"\1" * 32)
 TOKEN = gateway_control_messages.ApplicationToken("shop", bytes(32), ("read",), 0.0)
@@ -234,9 +235,7 @@ async def test_changes_that_come_together_make_one_view_and_a_slow_reader_gets_o
     await asyncio.sleep(0)
     assert rig.changes.views == 1, "one under way, however often it changes"
     rig.gate.set()
-    async with asyncio.timeout(5):
-        while len(rig.to_gateway) < 2:  # noqa: ASYNC110 - the code under test has no event
-            await asyncio.sleep(0.005)
+    await until(lambda: len(rig.to_gateway) >= 2)
     await asyncio.sleep(0.05)
     assert rig.changes.views == 2
     await rig.inference.stop()
@@ -280,9 +279,7 @@ async def test_tokens_that_the_catalog_has_changed_are_told_before_the_view(rig:
 async def test_what_moves_without_an_event_is_looked_at_again(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(view_sending, "REFRESH_S", 0.01)
     looking = asyncio.ensure_future(rig.inference.view.refresh())
-    async with asyncio.timeout(5):
-        while len(rig.to_gateway) < 3:  # noqa: ASYNC110 - the code under test has no event
-            await asyncio.sleep(0.005)
+    await until(lambda: len(rig.to_gateway) >= 3)
     looking.cancel()
     await rig.inference.stop()
 

@@ -25,6 +25,7 @@ from agent.site.site_events_and_effects import (
 from agent.wire import gateway_control_messages, worker_messages
 from agent.wire.catalog_documents import ModelVersion
 from tests.unit.daemon.models.fake_workers import Supervised
+from tests.unit.virtual_time import until
 
 READY = worker_messages.WorkerReady("onnxruntime", "landlock")
 KEY = gateway_control_messages.model_key("m", "1")
@@ -190,9 +191,7 @@ async def test_a_model_is_loaded_from_a_descriptor_and_answers_are_passed_on(rig
     assert rig.events[-1] == ModelFailed(other, "no")
     rig.workers.model(UnloadModel(key))
     assert worker_messages.UnloadModel(key) not in rig.to_worker[0], "the gateway may still ask for it"
-    async with asyncio.timeout(5):
-        while worker_messages.UnloadModel(key) not in rig.to_worker[0]:  # noqa: ASYNC110 - no event
-            await asyncio.sleep(0.005)
+    await until(lambda: worker_messages.UnloadModel(key) in rig.to_worker[0])
     assert rig.held() == {0: set()}
     await rig.workers.stop()
 
@@ -327,9 +326,7 @@ async def test_a_model_that_falls_back_to_another_provider_is_an_alarm_until_it_
     assert f"a model runs on CPU: {reason}" in reasons_of(worker_checks(rig.workers, 0.0))
     assert 'atoll_worker_fallbacks{worker="0"} 1' in monitored
     rig.workers.model(UnloadModel(key))
-    async with asyncio.timeout(5):
-        while rig.held()[0]:  # noqa: ASYNC110 - the code under test has no event
-            await asyncio.sleep(0.005)
+    await until(lambda: not rig.held()[0])
     assert not any(reason in text for text in reasons_of(worker_checks(rig.workers, 0.0)))
     await rig.workers.stop()
 

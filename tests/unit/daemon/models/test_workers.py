@@ -11,6 +11,7 @@ from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, ONNX, UPSTREAM, ModelKind
 from tests.unit.daemon.models.fake_workers import Supervised
+from tests.unit.virtual_time import until
 
 KEY = model_key("m", "1")
 UP = worker_messages.WorkerReady("Python 3.11", "landlock 7, seccomp")
@@ -101,8 +102,7 @@ async def test_a_worker_whose_upstream_takes_other_requests_is_replaced_once_it_
     new = rig.children[1]
     assert (new.settings, rig.to_gateway) == (big, []), "the old one serves while the new one starts"
     new.says(UP, LOADED)
-    while not any(getattr(one, "models", None) == () for one in rig.to_gateway):  # noqa: ASYNC110
-        await asyncio.sleep(0.01)
+    await until(lambda: any(getattr(one, "models", None) == () for one in rig.to_gateway))
     await asyncio.sleep(0.01)
     assert not old.is_stopped
     (retiring,) = rig.workers._retiring

@@ -24,6 +24,7 @@ from agent.workers.onnx.session_opening import SessionOpener
 from agent.workers.runtime.model_files import Source, Weights
 from agent.workers.runtime.request_state import GatewayConnection, Work
 from agent.workers.runtime.session import LoadRefused
+from tests.unit.virtual_time import block_until
 from tests.unit.workers.fake_gateway import TURN
 
 
@@ -110,13 +111,6 @@ def work(key: bytes) -> Work:
     return Work(LINK, InferRing(1, 0, 0, 0, None, key, 9.0, 0.0, TURN), 9.0)
 
 
-def until(is_so: Callable[[], bool]) -> None:
-    end = time.monotonic() + 10
-    while not is_so():
-        assert time.monotonic() < end
-        threading.Event().wait(0.002)
-
-
 @pytest.fixture
 def tape() -> Tape:
     return Tape()
@@ -138,7 +132,7 @@ def test_the_session_used_longest_ago_is_let_go_and_comes_back_when_asked_for(
     assert set(tape.models) == {b"a", b"c"}
     waiting = [work(b"b"), work(b"b")]
     assert tape.on_evicted(waiting)
-    until(lambda: len(tape.given) == 2)
+    block_until(lambda: len(tape.given) == 2)
     assert b"b" in tape.models
     assert len(tape.models) == 2, "another one had to go"
 
@@ -158,7 +152,7 @@ def test_a_model_that_kills_the_process_when_it_comes_back_can_be_blamed(
 
     monkeypatch.setattr(session_opening, "open_session", open_session)
     assert tape.on_evicted([work(b"a")])
-    until(lambda: len(tape.given) == 1)
+    block_until(lambda: len(tape.given) == 1)
     assert noted == [{0: b"a"}]
     assert notes.running == {0: None}
 
@@ -185,7 +179,7 @@ def test_a_cold_model_whose_file_was_spoilt_answers_that_it_cannot_be_loaded(
         models.add(name.encode(), source(tmp_path, name))
     (tmp_path / "a").write_bytes(b"spoilt")
     assert tape.on_evicted([work(b"a")])
-    until(lambda: bool(tape.failed))
+    block_until(lambda: bool(tape.failed))
     ((_, error),) = tape.failed
     assert isinstance(error, Busy)
     assert "digest" in str(error)
@@ -228,7 +222,7 @@ def test_weights_in_a_second_file_are_loaded_again_after_an_eviction(
     models.add(b"a", given)
     del tape.models[b"a"]
     assert models.reload([work(b"a")])
-    until(lambda: len(tape.given) == 1)
+    block_until(lambda: len(tape.given) == 1)
     (found,) = tape.models[b"a"].session.run_plain({"x": np.ones(4, np.float32)})
     assert found.tolist() == [1, 2, 3, 4]
     models.remove(b"a")
@@ -269,7 +263,7 @@ def test_idle_sessions_go_when_the_machine_is_short_of_memory(
     models._evict_idle()
     assert set(tape.models) == {b"b"}
     assert tape.on_evicted([work(b"a")])
-    until(lambda: len(tape.given) == 1)
+    block_until(lambda: len(tape.given) == 1)
 
 
 def test_requests_are_joined_only_where_rows_stay_apart(models: ModelLoader, tape: Tape, tmp_path: Path) -> None:

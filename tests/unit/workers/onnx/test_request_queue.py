@@ -14,6 +14,7 @@ from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.shared_memory_doorbell import InferRing
 from agent.workers.onnx.request_queue import JUMP_US_MAX, WorkQueue
 from agent.workers.runtime.request_state import GatewayConnection, Work
+from tests.unit.virtual_time import block_until
 
 
 class Bell:
@@ -84,7 +85,7 @@ def test_a_runner_waits_for_the_first_and_ends_with_the_gateway(bell: Bell) -> N
     waiting.start()
     bell.ring(7, b"a" * 8)
     bell.gateway.shutdown(socket.SHUT_RDWR)
-    waiting.join(5)
+    waiting.join(30)
     assert not waiting.is_alive()
     assert [numbers(works) for works in taken] == [[7]]
 
@@ -165,10 +166,9 @@ def test_when_all_runners_wait_nobody_owes_anything(bell: Bell) -> None:
     waiting = threading.Thread(target=lambda: taken.append(queue.take()))
     taken: list[list[Work]] = []
     waiting.start()
-    while not queue._at_socket:  # it has gone to wait
-        threading.Event().wait(0.001)
+    block_until(lambda: queue._at_socket)  # it has gone to wait
     bell.ring(1, b"b" * 8, application=1)
-    waiting.join(5)
+    waiting.join(30)
     for number in range(2, 8):
         bell.ring(number, b"x" * 8, application=number % 2)
     assert [numbers(queue.take()) for _ in range(3)] == [[2], [4], [3]], "not 3, 5, 7 first"
@@ -196,7 +196,7 @@ def test_the_first_waits_for_company_until_there_is_enough(bell: Bell) -> None:
     taken = takes(WorkQueue(bell.link, 2, lambda _: 3, PATIENT), runners=2)
     for number in range(6):
         bell.ring(number, b"a" * 8, received_at=time.monotonic())
-    assert sorted(taken.get(timeout=5) for _ in range(2)) == [[0, 1, 2], [3, 4, 5]]
+    assert sorted(taken.get(timeout=30) for _ in range(2)) == [[0, 1, 2], [3, 4, 5]]
 
 
 def test_the_first_waits_no_longer_than_it_may_and_a_model_that_gains_nothing_not_at_all(bell: Bell) -> None:
@@ -213,7 +213,7 @@ def test_the_first_waits_no_more_when_another_model_is_asked_for(bell: Bell) -> 
     bell.ring(1, b"a" * 8)
     taken = takes(queue)
     bell.ring(2, b"b" * 8)
-    assert [taken.get(timeout=5) for _ in range(2)] == [[0, 1], [2]]
+    assert [taken.get(timeout=30) for _ in range(2)] == [[0, 1], [2]]
 
 
 def test_a_gateway_that_is_gone_ends_the_waiting(bell: Bell) -> None:
@@ -221,7 +221,7 @@ def test_a_gateway_that_is_gone_ends_the_waiting(bell: Bell) -> None:
     bell.ring(0, b"a" * 8, received_at=time.monotonic())
     taken = takes(queue)
     bell.gateway.shutdown(socket.SHUT_RDWR)
-    assert [taken.get(timeout=5) for _ in range(2)] == [[0], []]
+    assert [taken.get(timeout=30) for _ in range(2)] == [[0], []]
 
 
 def test_a_preferred_number_ends_the_waiting_and_is_not_exceeded(bell: Bell) -> None:

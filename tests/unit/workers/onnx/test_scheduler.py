@@ -16,7 +16,10 @@ from agent.serving.shared_memory_doorbell import InferRing
 from agent.workers.onnx import scheduler
 from agent.workers.onnx.scheduler import EXIT_STUCK, Runner, ScheduledModel
 from agent.workers.runtime.session import ModelSession, Terminated
+from tests.unit.virtual_time import block_until
 from tests.unit.workers.fake_gateway import TURN, FakeGateway
+
+pytestmark = pytest.mark.usefixtures("virtual_clock")
 
 KEY = b"endless!"
 MODEL = """<ir_version: 8, opset_import: ["" : 17]>
@@ -95,19 +98,21 @@ def test_a_refusal_is_answered_too(gateway: Gateway) -> None:
     assert gateway.answer()[0].status == 503
 
 
-def test_a_run_is_stopped_at_its_deadline_and_the_next_one_is_not(gateway: Gateway) -> None:
+def test_a_run_is_stopped_at_its_deadline_and_the_next_one_is_not(gateway: Gateway, virtual_clock) -> None:
     gateway.ring(10**9, left_s=0.2)
     gateway.ring(3, slot=1)
-    begun = time.monotonic()
+    block_until(lambda: gateway.runner._runs)
+    virtual_clock.advance(0.2)
     ring, content = gateway.answer()
     assert ring.status == 504
     assert "deadline" in content["error"]
-    assert time.monotonic() - begun < 1
     assert gateway.answer()[0].status == 200
 
 
-def test_a_requests_own_timeout_counts(gateway: Gateway) -> None:
+def test_a_requests_own_timeout_counts(gateway: Gateway, virtual_clock) -> None:
     gateway.ring(10**9, parameters={"timeout": 100_000})
+    block_until(lambda: gateway.runner._runs)
+    virtual_clock.advance(0.1)
     assert gateway.answer()[0].status == 504
 
 
@@ -119,8 +124,7 @@ def test_what_is_too_late_is_not_begun(gateway: Gateway) -> None:
 
 def test_a_cancelled_run_stops_and_hands_its_slot_back(gateway: Gateway) -> None:
     running = gateway.ring(10**9)
-    while not gateway.slots.running():
-        threading.Event().wait(0.005)
+    block_until(gateway.slots.running)
     assert gateway.slots.running() == [KEY]
     waiting = gateway.ring(10**9, slot=1)
     gateway.slots.cancel(1, waiting)
@@ -132,59 +136,63 @@ def test_a_cancelled_run_stops_and_hands_its_slot_back(gateway: Gateway) -> None
 
 def test_a_gateway_that_goes_away_leaves_nothing_running(gateway: Gateway) -> None:
     gateway.ring(10**9)
-    while not gateway.slots.running():
-        threading.Event().wait(0.005)
+    block_until(gateway.slots.running)
     gateway.doorbell.close()
-    end = time.monotonic() + 2
-    while gateway.slots.running():
-        assert time.monotonic() < end
-        threading.Event().wait(0.005)
+    block_until(lambda: not gateway.slots.running())
 
 
 class Deaf:
     """Native code that does not listen to ``terminate``."""
 
-    def __init__(self, like: ModelSession, *, is_busy: bool = False, seconds: float = 10) -> None:
+    def __init__(self, like: ModelSession, *, is_busy: bool) -> None:
         self.signature, self.name, self.version = like.signature, like.name, like.version
-        self.heard, self.is_busy, self.seconds = threading.Event(), is_busy, seconds
+        self.may_end, self.is_busy, self.options = threading.Event(), is_busy, None
 
     def run(self, _request: Any, _inputs: Any, options: Any) -> list[Any]:
-        while self.is_busy and not self.heard.is_set():
-            if not options.terminate:  # only the CPU time after that counts
-                self.heard.wait(0.005)
-        self.heard.wait(self.seconds)
+        self.options = options
+        block_until(lambda: options.terminate)  # only the CPU time after that counts
+        while self.is_busy and not self.may_end.is_set():
+            pass
+        self.may_end.wait()
         raise Terminated("at last")
 
 
+def run_past_deadline(gateway: Gateway, virtual_clock, *, is_busy: bool) -> tuple[Deaf, list[int]]:
+    """Return a run that has just been told to stop, and the list that receives the process's exit status."""
+    deaf, ended = Deaf(gateway.runner.models[KEY].session, is_busy=is_busy), []
+    gateway.runner.models[KEY] = ScheduledModel(deaf, "berlin")
+
+    def end(status: int) -> None:
+        ended.append(status)
+        deaf.may_end.set()
+
+    gateway.runner._exit = end
+    gateway.ring(1, left_s=1.0)
+    block_until(lambda: deaf.options)
+    with gateway.runner._lock:  # between two checks of the watchdog
+        virtual_clock.advance(1.0)
+    block_until(lambda: deaf.options.terminate)
+    return deaf, ended
+
+
 def test_a_run_that_the_machine_keeps_waiting_after_its_end_does_not_end_the_process(
-    gateway: Gateway, monkeypatch: pytest.MonkeyPatch
+    gateway: Gateway, virtual_clock
 ) -> None:
-    monkeypatch.setattr(scheduler, "STUCK_AFTER_S", 0.05)
-    slow = Deaf(gateway.runner.models[KEY].session, seconds=0.4)
-    gateway.runner.models[KEY] = ScheduledModel(slow, "berlin")  # type: ignore[arg-type]
-    ended: list[int] = []
-    gateway.runner._exit = ended.append
-    gateway.ring(1, left_s=0.1)
+    deaf, ended = run_past_deadline(gateway, virtual_clock, is_busy=False)
+    virtual_clock.advance(scheduler.BLOCKED_AFTER_S - 0.1)
+    block_until(lambda: gateway.runner._next_check > time.monotonic())  # the watchdog has checked again
+    deaf.may_end.set()
     assert gateway.answer()[0].status == 504
     assert ended == []
 
 
 @pytest.mark.parametrize("is_busy", [False, True])
 def test_a_run_that_does_not_stop_ends_the_process(
-    gateway: Gateway, monkeypatch: pytest.MonkeyPatch, *, is_busy: bool
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch, virtual_clock, *, is_busy: bool
 ) -> None:
-    monkeypatch.setattr(scheduler, "STUCK_AFTER_S", 0.1)
-    monkeypatch.setattr(scheduler, "BLOCKED_AFTER_S", 20.0 if is_busy else 0.2)
-    deaf = Deaf(gateway.runner.models[KEY].session, is_busy=is_busy)
-    gateway.runner.models[KEY] = ScheduledModel(deaf, "berlin")  # type: ignore[arg-type]
-    ended: list[int] = []
-
-    def end(status: int) -> None:
-        ended.append(status)
-        deaf.heard.set()
-
-    gateway.runner._exit = end
-    gateway.ring(1, left_s=1.0)  # enough to begin on a busy machine
+    monkeypatch.setattr(scheduler, "STUCK_AFTER_S", 0.02)
+    _, ended = run_past_deadline(gateway, virtual_clock, is_busy=is_busy)
+    virtual_clock.advance(scheduler.STUCK_AFTER_S if is_busy else scheduler.BLOCKED_AFTER_S)
     ring, _ = gateway.answer()
     assert ended[0] == EXIT_STUCK
     assert ring.status == 504
@@ -213,9 +221,9 @@ class Counting:
 
     def run_named(self, names: list[str], feeds: dict[str, Any], options: Any) -> list[Any]:
         self.sizes.append(len(feeds["x"]))
-        while not self.passes.acquire(timeout=0.005):
-            if options.terminate:
-                raise Terminated("stopped")
+        block_until(lambda: options.terminate or self.passes.acquire(blocking=False))
+        if options.terminate:
+            raise Terminated("stopped")
         if self.refused in feeds["x"]:
             raise UsageError("this value is not taken")
         return self._inner.run_named(names, feeds, options)
@@ -238,17 +246,10 @@ def ring_rows(gateway: Gateway, slot: int, values: list[float], left_s: float = 
     return gateway.number
 
 
-def until(is_so: Callable[[], bool]) -> None:
-    end = time.monotonic() + 5
-    while not is_so():
-        assert time.monotonic() < end
-        threading.Event().wait(0.002)
-
-
 def wait_behind_one(gateway: Gateway, counting: Counting, *rings: Callable[[], int]) -> list[int]:
     """While one request is inside the model these come, and wait together."""
     ring_rows(gateway, 3, [0.0])
-    until(lambda: bool(counting.sizes))
+    block_until(lambda: bool(counting.sizes))
     return [ring() for ring in rings]
 
 
@@ -281,14 +282,17 @@ def test_a_request_that_the_model_refuses_costs_its_company_nothing(gateway: Gat
     assert counting.sizes == [1, 2, 1, 1], "together once, then each alone"
 
 
-def test_who_is_over_time_in_company_is_told_at_once_and_the_others_go_on(gateway: Gateway, counting: Counting) -> None:
+def test_who_is_over_time_in_company_is_told_at_once_and_the_others_go_on(
+    gateway: Gateway, counting: Counting, virtual_clock
+) -> None:
     hasty, patient = wait_behind_one(
         gateway, counting, lambda: ring_rows(gateway, 0, [1.0], left_s=0.5), lambda: ring_rows(gateway, 1, [2.0])
     )
     counting.passes.release()
     gateway.answer()
+    block_until(lambda: counting.sizes == [1, 2])
+    virtual_clock.advance(0.5)
     ring, _ = gateway.answer()
-    assert counting.sizes == [1, 2]
     assert (ring.number, ring.status) == (hasty, 504)
     assert gateway.slots.running() == [ROWS]
     gateway.slots.note_running(0, KEY)  # the next request in its slot
@@ -305,20 +309,24 @@ def test_when_nobody_of_a_run_waits_any_more_it_stops(gateway: Gateway, counting
     )
     counting.passes.release()
     gateway.answer()
-    until(lambda: counting.sizes == [1, 2])
+    block_until(lambda: counting.sizes == [1, 2])
     for slot, number in enumerate(numbers):
         gateway.slots.cancel(slot, number)
     assert {gateway.answer()[0].status for _ in numbers} == {499}
-    until(lambda: not gateway.slots.running())
+    block_until(lambda: not gateway.slots.running())
 
 
-def test_an_idle_session_shrinks_once_after_large_inputs(gateway: Gateway, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_session_shrinks_once_after_large_inputs(
+    gateway: Gateway, monkeypatch: pytest.MonkeyPatch, virtual_clock
+) -> None:
     shrunk = threading.Event()
     monkeypatch.setattr(scheduler, "LARGE_BYTES", 0)
-    monkeypatch.setattr(scheduler, "IDLE_S", 0.01)
     monkeypatch.setattr(scheduler, "TRIM_EVERY_S", 0.01)
     monkeypatch.setattr(ModelSession, "shrink", lambda _: shrunk.set())
     gateway.ring(3)
     assert gateway.answer()[0].status == 200
-    assert shrunk.wait(10)
+    block_until(lambda: gateway.runner._trim_at < float("inf"))
+    assert not shrunk.is_set()
+    virtual_clock.advance(scheduler.IDLE_S)
+    block_until(shrunk.is_set)
     assert not gateway.runner._grown

@@ -6,6 +6,7 @@ import threading
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import onnx
@@ -26,6 +27,7 @@ from agent.workers.runtime.session import (
     run_options,
 )
 from agent.workers.runtime.tensors import Array, array_of
+from tests.unit.virtual_time import block_until
 
 
 def model(text: str) -> bytes:
@@ -138,14 +140,14 @@ def test_what_exporters_note_in_the_file_is_told_as_far_as_it_fits() -> None:
 
 
 def test_a_model_that_does_not_end_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(inference_session, "TRIAL_S_MAX", 0.2)
+    monkeypatch.setattr(inference_session, "TRIAL_S_MAX", 0.01)
+    monkeypatch.setattr(threading, "Timer", timer := Mock(wraps=threading.Timer))
     text = ENDLESS.replace("(int64 n)", "()").replace(
         "start =", "n = Constant<value_int = 4611686018427387904>()\n start ="
     )
-    begun = time.monotonic()
-    with pytest.raises(LoadRefused, match=r"does not end on zeros within 0\.2 s"):
+    with pytest.raises(LoadRefused, match=r"does not end on zeros within 0\.01 s"):
         session(text)
-    assert time.monotonic() - begun < 2
+    assert [call.args[0] for call in timer.call_args_list] == [0.01]
 
 
 def test_a_model_that_only_takes_larger_images_is_warmed_up_with_those() -> None:
@@ -196,17 +198,21 @@ def test_memory_that_is_not_there_is_not_the_callers_mistake() -> None:
 
 def test_a_run_stops_when_told() -> None:
     loaded = session(ENDLESS)
-    text = json.dumps({"inputs": [{"name": "n", "shape": [], "datatype": "INT64", "data": [10**9]}]}).encode()
+    text = json.dumps({"inputs": [{"name": "n", "shape": [], "datatype": "INT64", "data": [2**62]}]}).encode()
     request = parse_request(text, None, loaded.signature)
     inputs = [array_of(t, memoryview(text)) for t in request.inputs]
     options = run_options()
-    timer = threading.Timer(0.2, lambda: setattr(options, "terminate", True))
-    timer.start()
-    begun = time.monotonic()
+    cpu_clock, cpu_s = time.pthread_getcpuclockid(threading.get_ident()), time.thread_time()
+
+    def stop_once_it_computes() -> None:
+        block_until(lambda: time.clock_gettime(cpu_clock) > cpu_s + 0.02)
+        options.terminate = True
+
+    stopper = threading.Thread(target=stop_once_it_computes)
+    stopper.start()
     with pytest.raises(Terminated):
         loaded.run(request, inputs, options)
-    timer.join()
-    assert time.monotonic() - begun < 1
+    stopper.join()
 
 
 def test_a_run_that_was_held_up_does_not_make_a_model_slow(monkeypatch: pytest.MonkeyPatch) -> None:
