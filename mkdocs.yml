@@ -25,6 +25,7 @@ markdown_extensions:
       permalink: "#"
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}} # the anchors that GitHub makes
 
+not_in_nav: /benchmarks/results/*.md # their summary lists them
 nav:
   - index.md
 

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any
 
 import harness
-from report import Row, publish, row
+from report import CONTROL_MEMORY_GOAL_MIB, Row, publish, row
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
@@ -70,7 +70,7 @@ def _rows(demos: list[dict[str, Any]], plain: dict[str, float]) -> list[Row]:
         row("job submitted to served at every living site", of("submit_to_served_s"), "s"),
         row("the whole demo", of("total_s"), "s", 180.0),
     ]
-    for name, goal in (("control", 60.0), ("gateway", None), ("model-worker", None)):
+    for name, goal in (("control", CONTROL_MEMORY_GOAL_MIB), ("gateway", None), ("model-worker", None)):
         values = [float(demo["memory_mib"][name]) for demo in demos if name in demo["memory_mib"]]
         rows.append(row(f"memory of {name} at the end (PSS)", values, "MiB", goal))
     for name in sorted({name for demo in demos for name in demo["memory_training_mib"]}):

@@ -25,7 +25,7 @@ import harness
 import orjson
 import psutil
 from daemon_cluster import Daemon, make_cluster, running, scratch, start_together, wait_for
-from report import Row, publish, row
+from report import CONTROL_MEMORY_GOAL_MIB, Row, publish, row
 from serving_models import MAGIKA
 
 from agent.audit.hash_chain import ENTRIES_MAX, AuditChain, Decision, Head
@@ -119,7 +119,12 @@ def _disk_rows(sites: list[Daemon], seconds: int) -> list[Row]:
 def _memory_rows(sites: list[Daemon]) -> list[Row]:
     used = [psutil.Process(site.process.pid).memory_full_info() for site in sites]
     return [
-        row("memory of the control process without a job (PSS)", [one.pss / 2**20 for one in used], "MiB", 55.0),
+        row(
+            "memory of the control process without a job (PSS)",
+            [one.pss / 2**20 for one in used],
+            "MiB",
+            CONTROL_MEMORY_GOAL_MIB,
+        ),
         row("of which anonymous", [(one.rss - one.shared) / 2**20 for one in used], "MiB"),
     ]
 

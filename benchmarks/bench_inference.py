@@ -9,6 +9,9 @@ The models: ``vad`` detects speech (tiny), ``cls`` classifies text orientation, 
 (large). Each inference uses one thread without spinning, and two run concurrently. Batching is off except where its
 gain is measured. Atoll is the complete daemon with identity, gateway, sandboxed worker, admission, audit and metrics;
 see ``inference_servers``. It fuses operators by default; here that is off unless a row says so, to compare equal work.
+
+Rates are in the table *other servers*, from five turns of a second. The table *minimal server* is a separate, longer
+run of 16 turns beside the bare server alone. It gives only ratios, each of two neighbouring turns.
 """
 
 import sys

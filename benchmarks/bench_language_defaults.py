@@ -5,9 +5,8 @@ Installs llama.cpp into .cache, and compiles its kernels for this processor, whi
 
 The model is SmolLM2-135M-Instruct: pushed without options, and in Q8_0, which agrees with the original as often.
 Both servers get the same requests over HTTP and take turns. No prompt is cached, and the tokens that end an answer are
-forbidden. The ratios vary between runs: from 0.88 to 1.06 for one stream, from 1.2 to 1.38 for four, and from 0.93 to
-1.15 for the prompt. The last rows show what a site leaves of the machine: how much CPU time a
-busy loop gets for each core but one while it generates.
+forbidden. The last rows show what a site leaves of the machine: how much CPU time a busy loop gets for each core but
+one while it generates.
 
 ONNX Runtime's kernel for matrices of 8 bits (``MatMulNBits``) takes 83 to 90 % of the model's time in all three cases,
 and attention most of the rest. On a processor with AVX2, products in float32, flash attention, and prompts in pieces of

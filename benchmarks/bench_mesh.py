@@ -6,8 +6,7 @@ apt-get where they are missing.
 
 Both agents run on the same machine in the same run, on loopback in a private network namespace. Atoll runs its real
 control process (keys, TLS, SQLite with fsync) without gateway and model worker; see ``mesh_site``. Partitions use two
-namespaces joined by a veth. In the published run, unlike in ``atoll run``, the sites loaded the machine's certificate
-authorities, which adds to their memory and start time.
+namespaces joined by a veth.
 
 Each time to find a site during an mDNS flood is a single sample. The flood of 200 senders lasts 10 s. After 0.6 s it
 exceeds a site's limit of packets, and about nine in ten are dropped, real ones too.
@@ -37,7 +36,7 @@ import harness
 import mesh_scenarios as scene
 from mesh_agents import Agent, Atoll, Serf, make_identities
 from mesh_cluster import set_up_network
-from report import Row, check_complete, leave_out, publish, row, show
+from report import CONTROL_MEMORY_GOAL_MIB, Row, check_complete, leave_out, publish, row, show
 
 IN_NAMESPACE = "ATOLL_BENCH_MESH_NAMESPACE"
 PACKAGES = {"serf": "serf", "nft": "nftables", "ip": "iproute2"}
@@ -253,7 +252,13 @@ def _rows_at(found: Found, sites: int, serf: str) -> list[Row]:
     add("idle UDP (gossip)", "idle_udp_bytes_s", "B/s", 250.0)
     add("idle TCP (state sync)", "idle_tcp_bytes_s", "B/s")
     add("idle mDNS", "idle_mdns_bytes_s", "B/s")
-    add("memory of the control process (PSS), mean", "pss_mib", "MiB", 45.0 if sites == 40 else None, statistics.fmean)
+    add(
+        "memory of the control process (PSS), mean",
+        "pss_mib",
+        "MiB",
+        CONTROL_MEMORY_GOAL_MIB if sites == 40 else None,
+        statistics.fmean,
+    )
     add("memory of the control process (PSS), largest", "pss_mib", "MiB", None, max)
     add("memory of the control process (RSS), mean", "rss_mib", "MiB", None, statistics.fmean)
     add("wrong deaths, idle and rumors with loss", "false_deaths", "", 0.0, sum)

@@ -8,9 +8,9 @@ The simulated WAN needs root and /dev/net/tun: five daemons in network namespace
 one with the shorter configured round trip. An answer is wrong if it differs from the answer to the same request before
 the kill.
 
-The share of the right site does not meet its goal reliably: five runs gave 81 to 98 %, with a median of 96. The links
-lose packets, after which a hedged request may win at the other site. And lisbon is only 6.5 ms nearer to madrid than
-paris is, so three slow answers in a row move madrid's requests for some seconds.
+The share of the right site varies between runs. The links lose packets, after which a hedged request may win at the
+other site. And lisbon is only 6.5 ms nearer to madrid than paris is, so three slow answers in a row move madrid's
+requests for some seconds.
 """
 
 import http.client

@@ -9,7 +9,6 @@ others run the model in their own process and publish from memory; Atoll has its
 CPU and memory (PSS) are those of all processes, for Atoll the whole site. The model's time is measured alone, at 5 runs
 a second. Each frame shows its number, which a few added operators return as one more box. The lag therefore runs from
 the moment at which the camera sends a frame until a subscriber has its event. The slow model sleeps for 1 s a frame.
-The published run of the memory part shared the machine with other work, which may lengthen its lag.
 """
 
 import contextlib

@@ -21,7 +21,7 @@ import psutil
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
 from daemon_cluster import Daemon, admit, found, running, scratch, submit_job, wait_for
-from report import Row, publish, row
+from report import CONTROL_MEMORY_GOAL_MIB, Row, publish, row
 from training_mnist import BATCH, RATE, ROUNDS, SITES, load, plain, write_sites
 from training_processes import AFTER_KILL_S, Peer
 
@@ -66,7 +66,7 @@ def ours(runs: int) -> list[Row]:
         row("distinct final parameters among the sites", of("digests"), "", 1.0),
         row("from submission to the first commit, first job", of("first_s")[:1], "s", 15.0),
         row("from submission to the first commit, later jobs", of("first_s")[1:] or None, "s", 5.0),
-        row("memory of control while training (PSS), largest of 8", of("control_mib"), "MiB", 60.0),
+        row("memory of control while training (PSS), largest of 8", of("control_mib"), "MiB", CONTROL_MEMORY_GOAL_MIB),
         row("memory of a site while training (PSS), largest of 8", of("site_mib"), "MiB", 550.0),
     ]
 

@@ -46,8 +46,15 @@ HEADLINES = (
     Headline(
         "Requests to a tiny ONNX model, 8 clients",
         "inference",
-        "minimal_server",
+        "other_servers",
         "vad: requests a second at concurrency 8",
+        is_more_better=True,
+    ),
+    Headline(
+        "The same relative to the bare server, in a longer run",
+        "inference",
+        "minimal_server",
+        "vad: requests a second at concurrency 8, relative to *",
         is_more_better=True,
     ),
     Headline(
@@ -83,6 +90,12 @@ HEADLINES = (
     Headline("A round of MNIST at 8 sites", "training", "Atoll", "a round, with TLS*", peer_rows="*: a round"),
     Headline("5 rounds of your own PyTorch code at 4 sites", "own_code", "Atoll", "5 rounds", peer_rows="5 rounds"),
     Headline("All of 20 sites notice a killed one", "mesh", "20 sites", "SIGKILL of a process, all notice, p50"),
+    Headline(
+        "All of 20 sites notice a vanished host",
+        "mesh",
+        "partitions and stalls, 20 sites",
+        "host vanishes (black hole), all notice, p50",
+    ),
     Headline(
         "The next round ends after the aggregator is killed",
         "demo",

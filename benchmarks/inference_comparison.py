@@ -105,18 +105,10 @@ def _paired(servers: dict[str, Server], model: str) -> list[Row]:
             found[name].append(_slice(servers[name], model, 8))
         names.reverse()
     least = found.pop(FLOOR)
-    rows = [
-        row(
-            f"{model}: {name} at concurrency 8",
-            [one[key] for one in found[ATOLL]],
-            unit,
-            others={FLOOR: statistics.median(one[key] for one in least)},
-        )
-        for name, key, unit in (("CPU time of a request", "cpu_ms", "ms"), ("requests a second", "rps", "/s"))
-    ]
+    rows = []
     for name, ours in found.items():
         ratios = [one["rps"] / other["rps"] for one, other in zip(ours, least, strict=True)]
-        what, goal = ("the same", OF_FLOOR[model]) if name == ATOLL else (FUSED, None)
+        what, goal = ("requests a second at concurrency 8", OF_FLOOR[model]) if name == ATOLL else (FUSED, None)
         rows.append(row(f"{model}: {what}, relative to {FLOOR}", ratios, "x", goal, is_least=True))
     return rows
 

@@ -1,7 +1,10 @@
-"""Results of the benchmarks: ``results/NAME.json``, and the page that shows them all.
+"""Results of the benchmarks: ``results/NAME.json``, a page ``NAME.md`` for each, and their summary.
 
 A benchmark builds its figures with ``row`` and passes them to ``publish`` when it is done.
-``python benchmarks/report.py`` regenerates the page and its plots from the files.
+``python benchmarks/report.py`` regenerates the pages and plots from the files.
+
+A benchmark's docstring describes every run. A remark about one run belongs in the results file, as the key ``note`` of
+a table's first row: the page shows it until the next run replaces that table.
 """
 
 import ast
@@ -21,11 +24,12 @@ from headlines import HEADLINES, Headline
 
 ROOT = Path(__file__).resolve().parents[1]
 RESULTS = ROOT / "benchmarks" / "results"
-PAGE = RESULTS / "README.md"
-PLOTS = RESULTS / "peers.svg"
 Row = dict[str, Any]
 
-HEAD = """\
+CONTROL_MEMORY_GOAL_MIB = 55.0
+"""The goal for the PSS of the control process, which several benchmarks measure."""
+
+SUMMARY = """\
 # Benchmark results
 
 {headlines}
@@ -33,13 +37,19 @@ HEAD = """\
 ![Atoll beside other programs on the same work](peers.svg)
 
 All of this ran on the CPU of one small machine. *aiohttp + uvloop + thread* and *plain PyTorch* are baselines that do
-the bare work, without a cluster; the packaged model servers are in the plots, and [compared below](#other-servers).
+the bare work, without a cluster; the packaged model servers are in the plots and [tables](inference.md#other-servers).
 *PyTriton* is Triton in front of a Python function; Triton's own ONNX Runtime backend was not measured. Flower, NVFlare
 and p2pfl ran as separate processes, not in their simulators.
 
-This page is generated from the `.json` files in this folder. Each table below gives the command that produced it, the
-date, the commit and the machine. A table describes that commit, not later ones. *Never* means not before the benchmark
-stopped waiting.
+## All benchmarks
+
+{benchmarks}
+
+## How to read the tables
+
+These pages are generated from the `.json` files in their folder. Each table gives the command that produced it, the
+date, the commit and the machine. A table describes that commit, not later ones. A *goal* is a target of this project,
+not a promise. *Never* means not before the benchmark stopped waiting.
 
 A figure is the median of its runs unless its name says otherwise; their range follows in parentheses. All sites run on
 one machine, over loopback or between network namespaces. Shared machines vary in speed by up to a half from day to day,
@@ -114,7 +124,7 @@ def show(rows: Iterable[Row]) -> None:
 
 
 def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
-    """Print the tables, put them into the results file and regenerate the page.
+    """Print the tables, put them into the results file and regenerate the pages.
 
     Args:
         benchmark: ``mesh`` for ``bench_mesh.py``.
@@ -136,19 +146,29 @@ def publish(benchmark: str, tables: Mapping[str, Sequence[Row]]) -> None:
             leave_out(f"the table {title!r} of {benchmark}")
     lines = (json.dumps(one, ensure_ascii=False) for rows in found.values() for one in rows)
     file.write_text("[\n" + ",\n".join(lines) + "\n]\n")
-    _write_page()
+    _write_pages()
     check_complete()
 
 
-def page() -> str:
-    """The text of ``results/README.md``, from the results files and the benchmarks' docstrings."""
-    lines = ["| figure | Atoll | best of the others | method and date |", "|---|---|---|---|"]
-    lines += [f"| {one.name} | {' | '.join(_headline_cells(one))} |" for one in HEADLINES]
-    sections = (_section(file) for file in sorted(RESULTS.glob("*.json")))
-    return "\n".join([HEAD.format(headlines="\n".join(lines)), *sections])
+def pages() -> dict[str, str]:
+    """The text of each generated file of ``results`` by name, from the results files and the benchmarks' docstrings."""
+    results = {file.stem: json.loads(file.read_text()) for file in sorted(RESULTS.glob("*.json"))}
+    texts = {f"{benchmark}.md": _page(benchmark, rows) for benchmark, rows in results.items()}
+    return texts | {"README.md": _summary(results), "peers.svg": _plots()}
 
 
-def plots() -> str:
+def _summary(results: Mapping[str, Sequence[Row]]) -> str:
+    headlines = ["| figure | Atoll | best of the others | method and date |", "|---|---|---|---|"]
+    headlines += [f"| {headline.name} | {' | '.join(_headline_cells(headline))} |" for headline in HEADLINES]
+    benchmarks = ["| benchmark | measures | goals missed |", "|---|---|---|"]
+    for benchmark, rows in results.items():
+        met = [meets_goal(figure) for figure in rows if "goal" in figure]
+        missed = f"{met.count(False)} of {len(met)}" if met else ""
+        benchmarks.append(f"| {_link(benchmark)} | {_description(benchmark)[0]} | {missed} |")
+    return SUMMARY.format(headlines="\n".join(headlines), benchmarks="\n".join(benchmarks))
+
+
+def _plots() -> str:
     """The text of ``results/peers.svg``: one plot for each headline that has figures of others."""
     found = []
     for headline in HEADLINES:
@@ -160,13 +180,13 @@ def plots() -> str:
     return peer_plots.svg(found)
 
 
-def _write_page() -> None:
-    PAGE.write_text(page())
-    PLOTS.write_text(plots())
+def _write_pages() -> None:
+    for name, text in pages().items():
+        (RESULTS / name).write_text(text)
 
 
 def _headline_cells(headline: Headline) -> tuple[str, str, str]:
-    """Atoll's figure, the best of the others, and a link to the benchmark's section."""
+    """Atoll's figure, the best of the others, and a link to the benchmark's page."""
     ours, others = headline.find(RESULTS)
     if ours is None:  # a run that renames a row must still be able to publish; a test reports it
         return "not measured", "", ""
@@ -174,23 +194,32 @@ def _headline_cells(headline: Headline) -> tuple[str, str, str]:
     if not meets_goal(ours):
         measured += f", **misses** its goal of {_number(ours['goal'])}"
     best = [f"{name}: {_measured(ours | {'value': value})}" for name, value in headline.best_first(others)[:1]]
-    section = headline.benchmark.replace("_", " ")
-    return measured, "".join(best), f"[{section}](#{section.replace(' ', '-')}), {ours['date']}"
+    return measured, "".join(best), f"{_link(headline.benchmark)}, {ours['date']}"
 
 
-def _section(file: Path) -> str:
-    source = (ROOT / "benchmarks" / f"bench_{file.stem}.py").read_text()
-    about = (ast.get_docstring(ast.parse(source)) or "").replace("``", "`").split("\n\n")
-    lines = [f"## {file.stem.replace('_', ' ').capitalize()}", ""]
-    lines += [f"{part}\n" for part in about if not part.startswith("Run: ")]
-    for title, group in groupby(json.loads(file.read_text()), lambda one: one["table"]):
+def _link(benchmark: str) -> str:
+    return f"[{benchmark.replace('_', ' ')}]({benchmark}.md)"
+
+
+def _description(benchmark: str) -> list[str]:
+    """The paragraphs of the benchmark's docstring, without its usage."""
+    source = (ROOT / "benchmarks" / f"bench_{benchmark}.py").read_text()
+    paragraphs = (ast.get_docstring(ast.parse(source)) or "").replace("``", "`").split("\n\n")
+    return [paragraph for paragraph in paragraphs if not paragraph.startswith("Run: ")]
+
+
+def _page(benchmark: str, figures: Sequence[Row]) -> str:
+    lines = [f"# Benchmark: {benchmark.replace('_', ' ')}", ""]
+    lines += [f"{paragraph}\n" for paragraph in _description(benchmark)]
+    lines += ["See also the [summary](README.md), and [how to read the tables](README.md#how-to-read-the-tables).", ""]
+    for title, group in groupby(figures, lambda figure: figure["table"]):
         rows = list(group)
         first = rows[0]
-        made_by = f"`make bench-{file.stem}`, {first['date']}, commit {first['commit']}"
         lines += [
-            *([f"### {title.replace('_', ' ')}", ""] if title else []),
-            *_method(file.stem, title),
-            f"{made_by}, {first['machine']}",
+            *([f"## {title.replace('_', ' ')}", ""] if title else []),
+            *_method(benchmark, title),
+            f"`make bench-{benchmark}`, {first['date']}, commit {first['commit']}, {first['machine']}",
+            *(["", first["note"]] if "note" in first else []),
         ]
         lines += ["", "| figure | measured | goal | compared with |", "|---|---|---|---|"]
         lines += [f"| {one['name']} | {' | '.join(_cells(one))} |" for one in rows]
@@ -260,4 +289,4 @@ def _machine() -> str:
 
 
 if __name__ == "__main__":
-    _write_page()
+    _write_pages()

@@ -18,7 +18,8 @@ from mkdocs.structure.pages import Page
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 DOCS = ROOT / "docs"
-FROM_OUTSIDE = ("CHANGELOG.md", "benchmarks/results/README.md", "benchmarks/results/peers.svg")
+RESULTS = sorted(file for kind in ("md", "svg") for file in ROOT.glob(f"benchmarks/results/*.{kind}"))
+FROM_OUTSIDE = ("CHANGELOG.md", *(str(file.relative_to(ROOT)) for file in RESULTS))
 """Files of the checkout that the site has under the same path."""
 LINK = re.compile(r"\[((?:[^\[\]]|\[[^\[\]]*\])*)\]\((\.\./[^)#\s]*|docs/[^)#\s]*|benchmarks/[^)#\s]*)(#[^)\s]*)?\)")
 """A link that may enter or leave ``docs``: its text, path and anchor."""

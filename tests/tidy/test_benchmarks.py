@@ -1,8 +1,10 @@
-"""Benchmarks run seldom: their page and their imports are checked here."""
+"""Benchmarks run seldom: their pages and their imports are checked here."""
 
 import ast
 import importlib.util
+import json
 import shutil
+import subprocess
 from functools import cache
 from pathlib import Path
 from types import ModuleType
@@ -26,9 +28,34 @@ def report(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     return importlib.import_module("report")
 
 
-def test_the_page_of_results_is_what_the_results_files_say(report: ModuleType) -> None:
-    assert report.PAGE.read_text() == report.page(), "run: python benchmarks/report.py"
-    assert report.PLOTS.read_text() == report.plots(), "run: python benchmarks/report.py"
+@pytest.fixture
+def results(report: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """A copy of the results, into which ``publish`` writes."""
+    shutil.copytree(report.RESULTS, tmp_path, dirs_exist_ok=True)
+    monkeypatch.setattr(report, "RESULTS", tmp_path)
+    return tmp_path
+
+
+def test_the_pages_of_results_are_what_the_results_files_say(report: ModuleType) -> None:
+    written = {file.name: file.read_text() for file in report.RESULTS.iterdir() if file.suffix in (".md", ".svg")}
+    assert written == report.pages(), "run: python benchmarks/report.py"
+
+
+def test_results_name_only_commits_of_the_history(report: ModuleType) -> None:
+    history = subprocess.check_output(["git", "rev-list", "HEAD"], cwd=ROOT, text=True).split()
+    rows = [row for file in report.RESULTS.glob("*.json") for row in json.loads(file.read_text())]
+    named = {row["commit"].removesuffix("-dirty") for row in rows} - {"unknown"}
+    lost = [name for name in named if not any(commit.startswith(name) for commit in history)]
+    assert lost == [], "a rebase has replaced these commits, or this clone is shallow"
+
+
+def test_a_new_run_replaces_the_note_and_the_count_of_missed_goals(report: ModuleType, results: Path) -> None:
+    report.publish("blobs", {"": [report.row("time", 9.0, "s", 8) | {"note": "The disk was busy."}]})
+    assert "The disk was busy." in (results / "blobs.md").read_text()
+    report.publish("blobs", {"": [report.row("time", 7.0, "s", goal) for goal in (6, 7, 8, None)]})
+    assert "The disk was busy." not in (results / "blobs.md").read_text()
+    (listed,) = [line for line in (results / "README.md").read_text().splitlines() if line.startswith("| [blobs]")]
+    assert listed.endswith("| 1 of 3 |")
 
 
 def test_every_headline_finds_its_figures(report: ModuleType) -> None:
@@ -39,37 +66,27 @@ def test_every_headline_finds_its_figures(report: ModuleType) -> None:
             assert others.keys() - ours.get("others", {}).keys(), headline.name
 
 
-def test_headlines_and_plots_follow_a_new_run(
-    report: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    shutil.copytree(report.RESULTS, tmp_path, dirs_exist_ok=True)
-    for name, file in (("RESULTS", ""), ("PAGE", "README.md"), ("PLOTS", "peers.svg")):
-        monkeypatch.setattr(report, name, tmp_path / file)
+def test_headlines_and_plots_follow_a_new_run(report: ModuleType, results: Path) -> None:
 
     def headline() -> str:
-        return next(line for line in report.PAGE.read_text().splitlines() if "(#own-code)" in line)
+        return next(line for line in (results / "README.md").read_text().splitlines() if "(own_code.md)" in line)
 
     ours, peer = report.row("5 rounds", 987.0, "s", 8), report.row("5 rounds", 0.123, "s")
     report.publish("own_code", {"Atoll": [ours], "quick==2.0": [peer]})
     assert "| 987 s, **misses** its goal of 8 | quick 2.0: 0.123 s |" in headline()
-    plots = report.PLOTS.read_text()
+    plots = (results / "peers.svg").read_text()
     assert plots.index(">0.123 s<") < plots.index(">987 s<")
 
     report.publish("own_code", {"Atoll": [report.row("renamed", 1.0)]})
-    assert "| not measured |" in report.PAGE.read_text()
-    assert ">0.123 s<" not in report.PLOTS.read_text()
+    assert "| not measured |" in (results / "README.md").read_text()
+    assert ">0.123 s<" not in (results / "peers.svg").read_text()
 
 
-def test_a_benchmark_that_lacks_a_part_publishes_the_others_and_fails(
-    report: ModuleType, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    shutil.copytree(report.RESULTS, tmp_path, dirs_exist_ok=True)
-    for name, file in (("RESULTS", ""), ("PAGE", "README.md"), ("PLOTS", "peers.svg")):
-        monkeypatch.setattr(report, name, tmp_path / file)
+def test_a_benchmark_that_lacks_a_part_publishes_the_others_and_fails(report: ModuleType, results: Path) -> None:
     measured = {"first": [report.row("a new figure", 1.0)]}
     with pytest.raises(report.NotMeasured, match="the table 'second' of language"):
         report.publish("language", measured | {"second": []})
-    assert "a new figure" in report.PAGE.read_text()
+    assert "a new figure" in (results / "language.md").read_text()
     report.leave_out("a peer does not start")
     with pytest.raises(report.NotMeasured, match=r"^a peer does not start$"):
         report.publish("language", measured)

@@ -81,7 +81,7 @@ def anchors(page: Path) -> set[str]:
 
 def test_links_lead_to_existing_pages_and_headings() -> None:
     broken = []
-    for page in (*PAGES, ROOT / "CHANGELOG.md"):
+    for page in (*PAGES, ROOT / "CHANGELOG.md", *ROOT.glob("benchmarks/results/*.md")):
         for link in re.findall(r"\]\((?!\w+://)([^)\s]+)\)", page.read_text()):
             path, _, anchor = link.partition("#")
             target = page.parent / path if path else page
@@ -110,9 +110,10 @@ def test_the_changelog_and_the_names_of_packages_have_this_version() -> None:
 
 
 def test_the_figures_of_the_readme_are_those_that_were_measured() -> None:
-    figure = r"[\d,.]+ (?:/s|tokens/s|s)\b"
+    figure = r"[\d,.]+ (?:/s|tokens/s|s|x)\b"
     told = re.findall(figure, (ROOT / "README.md").read_text())
     headlines = (ROOT / "benchmarks/results/README.md").read_text().partition("\n## ")[0]
+    headlines += (ROOT / "benchmarks/results/peers.svg").read_text()  # the table has only the best of the others
     assert told
     assert set(told) - set(re.findall(figure, headlines)) == set()
 
