@@ -26,7 +26,7 @@ UNCOUNTED = "futex,?epoll_wait,epoll_pwait,sched_yield,clock_gettime,gettimeofda
 """Waits depend on the load, and only some machines need a system call to read the clock."""
 _AGENT = """
 import os, runpy
-from agent.daemon.models import child_process
+from agent.drivers.processes import child_process
 bare = child_process.bare_environment()
 counting = {name: os.environ[name] for name in ("ATOLL_COUNTS", "LD_PRELOAD", "PYTHONPATH")}
 child_process.bare_environment = lambda: bare | counting

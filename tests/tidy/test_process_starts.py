@@ -10,12 +10,12 @@ STARTS = re.compile(
 )
 SUPERVISED = {
     "cli/demo/cluster.py": 1,  # the demo's sites
-    "daemon/models/child_process.py": 1,  # the gateway and the workers of models
     "daemon/page/commands.py": 1,  # a command, which converses with the web UI
     "daemon/page/deployment.py": 1,  # a push, which converses with the web UI
     "drivers/hardware/gpu_sensors.py": 1,
     "drivers/launcher/attempt.py": 1,  # the guard, which outlives the agent
     "drivers/launcher/guard.py": 1,  # the operator's launcher
+    "drivers/processes/child_process.py": 1,  # the gateway and the workers of models
     "drivers/training/worker_process.py": 1,
     "workers/streams/sources/children.py": 1,  # connectors and decoders
     "workers/upstream/llama_server_process.py": 1,

@@ -8,7 +8,7 @@ import orjson
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.learning.comparisons import follow_comparisons
-from agent.daemon.models.child_process import Callbacks, ChildProcess
+from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.processes.learning_client import LearningClient
 from agent.foundation.ids import JobId
 from agent.wire.internal.learning_messages import STATUS_REQUEST, LearningSettings

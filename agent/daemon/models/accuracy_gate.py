@@ -14,12 +14,12 @@ from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 
-from agent.daemon.models.child_process import bare_environment
 from agent.daemon.models.model_files import closed_afterwards
 from agent.daemon.models.trial import ModelTrial
 from agent.daemon.models.worker_gateway_links import DEDICATED_SLOTS, GatewayLinks, ToGateway
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Supervision
+from agent.drivers.processes.child_process import bare_environment
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async

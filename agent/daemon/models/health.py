@@ -5,8 +5,8 @@ from dataclasses import replace
 
 from agent.catalog.rollout import FAILED_HERE
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
-from agent.daemon.models.child_process import ChildProcess
 from agent.daemon.models.workers import Workers
+from agent.drivers.processes.child_process import ChildProcess
 from agent.site.site import Site
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage

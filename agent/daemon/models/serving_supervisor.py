@@ -10,13 +10,13 @@ from agent.audit.refusals import RefusedRequests, decision_about
 from agent.audit.write_ahead_journal_format import decision_of
 from agent.catalog.rollout_gates import RequestCounts
 from agent.daemon.core.gateway_connections import GatewayConnections
-from agent.daemon.models.child_process import Callbacks, ChildProcess
 from agent.daemon.models.idempotency_key_store import IdempotencyKeys
 from agent.daemon.models.recent_requests import RecentModelRequests
 from agent.daemon.models.view_sending import ViewSender
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.federation.state.events import Label
 from agent.foundation.errors import AtollError, Busy

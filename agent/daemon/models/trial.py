@@ -10,8 +10,8 @@ import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from pathlib import Path
 
-from agent.daemon.models.child_process import Callbacks, ChildProcess
 from agent.daemon.models.worker_plan import Launch
+from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.system.cpu_starvation import patient_timeout
 from agent.drivers.training.trainer_client import check_confined
 from agent.foundation.errors import Busy, UsageError

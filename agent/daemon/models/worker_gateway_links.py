@@ -6,7 +6,7 @@ Both are made anew whenever the worker or the gateway restarts, so that neither 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 
-from agent.daemon.models.child_process import ChildProcess
+from agent.drivers.processes.child_process import ChildProcess
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
 from agent.wire.gateway_control_messages import AttachWorker, DetachWorker, WorkerHolds
 from agent.wire.worker_messages import TO_WORKER, AttachGateway

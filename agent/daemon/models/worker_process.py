@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from agent.daemon.models.child_process import Callbacks, ChildProcess
 from agent.daemon.models.delayed_unloads import DelayedUnloads
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
 from agent.daemon.models.worker_gateway_links import GatewayLinks
 from agent.daemon.models.worker_plan import Launch
 from agent.drivers.processes import oom_kills
+from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.foundation.errors import AtollError, Corruption, NotFound
 from agent.foundation.hang_criteria import LOOK_S, STOPPED
 from agent.site.site_events_and_effects import BlobDamaged, Judged, ModelFailed, SiteEvent

@@ -11,10 +11,10 @@ from agent.audit.sink_batches import permitted
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.settings import SiteSettings
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.models.child_process import Callbacks, ChildProcess
 from agent.daemon.streams.plan import RATE_SHARES, plan_runs
 from agent.daemon.streams.status import StreamStatus
 from agent.drivers.database.audit_log import AuditLog
+from agent.drivers.processes.child_process import Callbacks, ChildProcess
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError
 from agent.serving.error_responses import OK, status_of

@@ -1,4 +1,4 @@
 """What a site's processes share: channels, memory, files and logs.
 
-It also tells whether a process hangs or was killed.
+It also supervises a child process, and tells whether one hangs or was killed.
 """

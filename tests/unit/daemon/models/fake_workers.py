@@ -5,10 +5,10 @@ from dataclasses import replace
 from pathlib import Path
 
 from agent.daemon.models import worker_process
-from agent.daemon.models.child_process import ChildProcess
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.workers import Workers
 from agent.drivers.blobs.blob_store import BlobStore
+from agent.drivers.processes.child_process import ChildProcess
 from agent.wire.worker_messages import FROM_WORKER, TO_WORKER
 from agent.wire.worker_settings import CodeSettings, LanguageSettings, OnnxSettings, UpstreamSettings
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from agent import __version__
-from agent.daemon.models.child_process import bare_environment
+from agent.drivers.processes.child_process import bare_environment
 from agent.drivers.system.python_command import module_command, without_python_settings
 
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from agent.daemon.models import child_process as child_module
-from agent.daemon.models.child_process import Callbacks, ChildProcess, bare_environment
+from agent.drivers.processes import child_process as child_module
+from agent.drivers.processes.child_process import Callbacks, ChildProcess, bare_environment
 from agent.foundation.hang_criteria import STOPPED
 
 pytestmark = pytest.mark.process
@@ -122,7 +122,7 @@ async def test_back_off_grows_while_it_keeps_failing(tmp_path: Path, monkeypatch
         waits.append(seconds)
         await real(0)
 
-    monkeypatch.setattr("agent.daemon.models.child_process.asyncio.sleep", sleep)
+    monkeypatch.setattr("agent.drivers.processes.child_process.asyncio.sleep", sleep)
     kept = Kept(tmp_path, "raise SystemExit(3)", monkeypatch)
     async with asyncio.timeout(30):
         assert [await kept.gone.get() for _ in range(3)] == ["exit code 3"] * 3
@@ -161,7 +161,7 @@ async def test_a_stop_while_it_is_being_started_leaves_no_process(
         await starting[0].child.stop()  # nothing is known of the process yet
         return process
 
-    monkeypatch.setattr("agent.daemon.models.child_process.asyncio.create_subprocess_exec", slowly)
+    monkeypatch.setattr("agent.drivers.processes.child_process.asyncio.create_subprocess_exec", slowly)
     starting = [Kept(tmp_path, ECHO, monkeypatch)]
     async with asyncio.timeout(30):
         await starting[0].task
