@@ -48,11 +48,14 @@ def manual() -> str:
     for group in (group for command in _commands(parser) for group in groups(command)):
         for command in group.choices.values():
             command.description = None  # the same as its help
+            command.epilog = None  # examples have a section of their own
     page = Manpage(parser, format="single-commands-section")
     page.description, parser.description = parser.description, None
     page.date, page.manual = "", "User Commands"
     common = "Every command takes --config FILE (default /etc/atoll/atoll.toml), --socket PATH and --json."
     page.add_section("description", "=", common.replace("-", "\\-"))
+    examples = dict.fromkeys(line for command in _commands(parser) for line in getattr(command, "examples", ()))
+    page.add_section("examples", "=", "\n".join([".nf", *examples, ".fi"]).replace("-", "\\-").replace("'", "\\(aq"))
     page.add_section("files", "=", _list(_FILES))
     page.add_section("exit status", "=", _list({str(k): v for k, v in EXIT_CODES.items()}))
     return str(page).replace("`", "").replace(".SH\nPOSITIONAL ARGUMENTS", ".SH COMMANDS")

@@ -47,6 +47,8 @@ def _sections(parser: argparse.ArgumentParser, prog: str) -> Iterator[str]:
         lines = [f"| {_syntax_cell(one)} | {_cell(help_text(one))} |" for one in arguments(leaf)]
         if lines:
             yield "\n".join(["| argument | meaning |", "|---|---|", *lines]) + "\n"
+        if examples := getattr(leaf, "examples", ()):
+            yield "\n".join(["```sh", *examples, "```\n"])
 
 
 def arguments(parser: argparse.ArgumentParser) -> list[argparse.Action]:

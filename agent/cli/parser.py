@@ -14,14 +14,16 @@ from pathlib import Path
 from typing import Any
 
 from agent import __version__
-from agent.cli.shared import argument_types
+from agent.cli.shared import argument_types, help_text
 
+PROGRAM = "atoll"
 DEMO = "demo"
 _TYPES = {"int": int, **vars(argument_types)}
 
 # Two blanks separate the columns of a table. A line that begins with ``#`` is a comment.
 #
-# A command has its words, its function (``-``: it only groups others) and what it does.
+# A command has its words, its function (``-``: it only groups others) and what it does. An alias has its words,
+# and ``=`` with those of the other command. An example, indented below its command, begins with ``$``.
 # An argument, indented below its command, has its name with what stands for its value in the help (and ``?``, ``*`` or
 # ``+``, as in ``argparse``), its type, and what it means.
 #
@@ -37,12 +39,7 @@ _TYPES = {"int": int, **vars(argument_types)}
 # ``@name`` stands for the arguments below that name, at the top of the same table or in that of ``shared``.
 TABLE = "commands.txt"
 """The name of each folder's table of commands. The tables are text, so that no command imports another's packages."""
-ORDER = """
-init token enrol join run renew drain undrain leave stop status members peers doctor hw logs ui version model infer chat
-route policy stream source dataset label job apply diff get history rollback rollout settings code blobs alert app audit
-backup restore support-bundle site issuer admin submitter reviewer trust upgrade demo
-"""
-"""The order of the commands in the help; those that are not named here come last."""
+_EXAMPLE = "$ "
 
 # For each argument, argparse looks for files with translations of the same few words: half of the time of ``build``.
 vars(argparse)["_"] = cache(gettext)
@@ -67,6 +64,21 @@ class Parser(argparse.ArgumentParser):
     """
 
     _is_in_steps = False
+    examples: Sequence[str] = ()
+
+    def format_help(self) -> str:
+        """As in ``argparse``, but ``atoll`` itself groups its verbs by task."""
+        if self.prog != PROGRAM:
+            return super().format_help()
+        (verbs,) = (action for action in self._actions if isinstance(action, argparse._SubParsersAction))  # noqa: SLF001 - argparse has no public list of verbs
+        options = [action for action in self._actions if action.option_strings]
+        return help_text.overview(self, verbs._get_subactions(), options)  # noqa: SLF001 - as above
+
+    def _check_value(self, action: argparse.Action, value: Any) -> None:
+        if action.nargs == argparse.PARSER and value not in (action.choices or ()):
+            commands = [f"{PROGRAM} {head.partition('  ')[0]}" for head, _ in _commands()]
+            self.error(help_text.unknown_verb(self.prog, value, commands))
+        super()._check_value(action, value)
 
     def parse_known_args(  # type: ignore[override]
         self, args: Sequence[str] | None = None, namespace: argparse.Namespace | None = None
@@ -103,8 +115,8 @@ def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
     Args:
         is_asking: there is a terminal, so options marked ``asked`` may be left out.
     """
-    top: argparse.ArgumentParser = Parser(
-        prog="atoll",
+    top = Parser(
+        prog=PROGRAM,
         allow_abbrev=False,
         parents=[common()],
         description="Join many small sites into one decentralized AI cluster.",
@@ -125,13 +137,15 @@ def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
                 required=parsers[group].get_default("run") is None,
             )
         parents = [] if run == "-" else [common()]
+        examples = [line.removeprefix(_EXAMPLE) for line in lines if line.startswith(_EXAMPLE)]
         parsers[path] = verbs[group].add_parser(
-            word, help=about, description=about, parents=parents, allow_abbrev=False
+            word, help=about, description=about, epilog=help_text.examples_section(examples), formatter_class=help_text.Formatter, parents=parents, allow_abbrev=False
         )
+        parsers[path].examples = examples
         if run != "-":
             parsers[path].set_defaults(run=run)
         alone = None
-        for line in lines:
+        for line in _without_examples(lines):
             spec, kind, *meaning = line.split("  ", 2)
             if "alone" in kind:
                 alone = alone or parsers[path].add_mutually_exclusive_group()
@@ -154,8 +168,19 @@ def _commands() -> list[tuple[str, list[str]]]:
                 shared[head] = lines
             elif head and not head.startswith("#"):
                 commands.append((head, [one for name in lines for one in shared.get(name, [name])]))
-    places = {word: place for place, word in enumerate(ORDER.split())}
-    return sorted(commands, key=lambda one: places.get(one[0].partition(" ")[0], len(places)))
+    by_path = {head.partition("  ")[0]: (head, lines) for head, lines in commands}
+    for head, _ in commands:
+        alias, _, original = head.partition("  =")
+        if original:
+            original_head, lines = by_path[original]
+            run = original_head.split("  ")[1]
+            by_path[alias] = f"{alias}  {run}  The same as `{PROGRAM} {original}`.", _without_examples(lines)
+    order = " ".join(help_text.GROUPS.values()).split()
+    return sorted(by_path.values(), key=lambda command: order.index(command[0].partition(" ")[0]))
+
+
+def _without_examples(lines: Sequence[str]) -> list[str]:
+    return [line for line in lines if not line.startswith(_EXAMPLE)]
 
 
 def _argument(spec: str, kind: str, *, is_asking: bool) -> tuple[list[str], dict[str, Any]]:

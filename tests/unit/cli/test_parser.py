@@ -30,14 +30,20 @@ def parsed(*words: str) -> argparse.Namespace:
 
 
 def test_every_verb_names_a_function_that_exists() -> None:
-    runs = [verb.get_default("run") for verb in _verbs(parser.build())]
+    runs = [verb.get_default("run") for verb in _verbs(parser.build()) if not verb.description.startswith("The same as")]
     assert len(runs) == len(set(runs)) >= 21
     for run in runs:
         assert callable(verb_of(run)), run
 
 
-def test_the_order_of_the_help_names_only_commands() -> None:
-    assert set(parser.ORDER.split()) <= {one.prog.split()[1] for one in _verbs(parser.build())}
+@pytest.mark.parametrize(
+    ("alias", "original"), [("site list --region north", "members --region north"), ("model retry m:1", "model release m:1")]
+)
+def test_an_alias_runs_the_same_function_with_the_same_arguments(alias, original):
+    def meaning(line):
+        return {key: value for key, value in vars(parsed(*line.split())).items() if not key.endswith("verb")}
+
+    assert meaning(alias) == meaning(original)
 
 
 @pytest.mark.process
