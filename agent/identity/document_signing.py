@@ -3,7 +3,7 @@
 A document is valid because an admin's key signed it, whoever delivered it.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from typing import cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
@@ -67,12 +67,7 @@ def check_document(
     is_admin = document.author in admins
     key = admins.get(document.author) or key_of_submitter(document.author, submitters)
     if key is None:
-        raise Refused(
-            f"{short(document.author)} is not an admin of this cluster",
-            why="the trust log does not name that key, or it was removed",
-            mend="sign with an admin key; for training jobs an admin can let this one submit:"
-            " atoll submitter add NAME PUBLIC",
-        )
+        raise _no_admin(document.author)
     unsigned = Unsigned(document.stamp, document.author, document.body)
     if not is_signed_with(key, document.signature, pack(unsigned)):
         raise Refused(f"document is not signed by {short(document.author)}")
@@ -81,12 +76,35 @@ def check_document(
     if (signer := kind_of(body).signer) == "reviewer":
         check_review(document, cast("Review", body))  # an admin cannot sign for a reviewer
     if not is_admin and not (signer == "admin or submitter" and is_own(JobId(key_of(body).name), document.author)):
-        raise Refused(
-            f"{short(document.author)} may sign its own training jobs only",
-            why="an admin has let this key submit jobs, and do nothing else",
-            mend="have an admin sign this",
-        )
+        raise _only_submitter(document.author)
     return body
+
+
+def check_author(author: bytes, kind: str, admins: Container[bytes], submitters: Iterable[Submitter] = ()) -> None:
+    """Raise the ``Refused`` that ``check_document`` would raise for any document of this author and kind."""
+    if author in admins:
+        return
+    if key_of_submitter(author, submitters) is None:
+        raise _no_admin(author)
+    if kind not in KINDS or KINDS[kind].signer != "admin or submitter":
+        raise _only_submitter(author)
+
+
+def _no_admin(author: bytes) -> Refused:
+    return Refused(
+        f"{short(author)} is not an admin of this cluster",
+        why="the trust log does not name that key, or it was removed",
+        mend="sign with an admin key; for training jobs an admin can let this one submit:"
+        " atoll submitter add NAME PUBLIC",
+    )
+
+
+def _only_submitter(author: bytes) -> Refused:
+    return Refused(
+        f"{short(author)} may sign its own training jobs only",
+        why="an admin has let this key submit jobs, and do nothing else",
+        mend="have an admin sign this",
+    )
 
 
 def check_names(body: Body) -> None:

@@ -16,7 +16,7 @@ from agent.cli.jobs.noise_cost import WHOLE_SITES
 from agent.cli.jobs.start_parameters import uploaded_start
 from agent.cli.jobs.statistics_for_code import note_job, with_statistics_of_sites
 from agent.cli.jobs.status import follow
-from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies, unpack_body
+from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies, unpack_body
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import clean, print_json
 from agent.cli.shared.text_files import read_text
@@ -43,13 +43,13 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     raw = parse_toml(text, args.file)
     spec = parse_job_spec(raw, text)  # reports every mistake before the agent is asked
     code = make_bundle(spec, Path(args.file)) if spec.code else None
+    signer, client = load_signer(args), admin_client(args)
+    check_can_publish(client, signer, "job", spec.residency)
     code = with_statistics_of_sites(code, spec, Path(args.file), args)
     code, base = temporary.enter_context(prepared_base(spec, Path(args.file), code))
     has_kind = "publish_as" in raw
     if code and (base or spec.publish) and (kind := check_without_data(spec, code, base, has_kind=has_kind)):
         raw = {**raw, "publish_as": kind}
-    signer = load_signer(args)
-    client = admin_client(args)
     raw |= uploaded_start(spec, Path(args.file), client, code, base)
     if code is not None:
         raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}

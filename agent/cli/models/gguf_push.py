@@ -10,14 +10,13 @@ from pathlib import Path
 
 from agent.cli.models.gguf_files import check_sizes, open_gguf
 from agent.cli.models.model_files import ModelFile
-from agent.cli.models.push_documents import present_deployment, wanted_deployment
+from agent.cli.models.push_documents import draft_documents, present_deployment
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX
 from agent.cli.shared.catalog_document_submission import find_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean
 from agent.foundation.errors import UsageError
-from agent.foundation.ids import ID_BYTES, Digest
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.documents.kinds import BODIES
 from agent.wire.model_kinds import GGUF, LANGUAGE, ModelKind
@@ -126,9 +125,7 @@ def _note_gaps(args: argparse.Namespace, sites: Sites) -> None:
 
 def _sites(client: AdminClient, args: argparse.Namespace) -> Sites:
     placed = client.get("/1/publishing", model=args.name)
-    deployment = wanted_deployment(args, placed, client.get("/1/status")["name"], GGUF, "0")
-    residency = tuple(placed["residency"]) if args.residency is None else args.residency
-    version = ModelVersion(args.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency)
+    version, deployment = draft_documents(client, args, GGUF)
     bodies = [base64.b64encode(BODIES.pack(one)).decode() for one in (version.as_kind(GGUF), deployment)]
     (plan,) = client.post("/1/publishing/plan", {"bodies": bodies})["plans"]
     present = present_deployment(placed)

@@ -4,7 +4,7 @@ import argparse
 import contextlib
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from io import BytesIO
@@ -23,16 +23,19 @@ from agent.cli.models.hugging_face.pipeline_conversion import check_task, conver
 from agent.cli.models.language_conversion import GOLDEN as GENERATES
 from agent.cli.models.language_conversion import converted, is_language_model
 from agent.cli.models.model_files import ModelFile, opened
-from agent.cli.models.push_documents import PushPlan, blobs_in
+from agent.cli.models.push_documents import PushPlan, blobs_in, draft_documents, read_golden
 from agent.cli.models.removal_confirmation import NAMES_SHOWN_MAX, confirm_losses
-from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies
+from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.serving.pipeline_tasks import TASKS
-from agent.wire.catalog_documents import Deployment, ModelVersion
+from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.model_kinds import CODE, LANGUAGE, ONNX, PIPELINE, UPSTREAM, ModelKind
+
+Publish = Callable[[Sequence[Body]], list[dict[str, Any]]]
+"""Signs documents and submits them."""
 
 POLL_S = 0.2
 """Loading takes seconds; a person waits."""
@@ -91,51 +94,70 @@ class Readiness:
 def push(args: argparse.Namespace) -> int:
     """Publish FILE as ``name:version`` and have it served."""
     _check_task(args)
-    if args.upstream is None and is_on_hub(args.file):
-        _check_no_wheels(args)
-        wants_projector = not (args.projector or args.convert or args.golden or args.precision)
-        use = SizeCheck(precision=args.precision, converts_gguf=partial(would_convert, args))
-        with downloaded(str(args.file), use, wants_projector=wants_projector) as found:
-            args.file, args.source = found.path, found.source
-            args.projector = args.projector or found.projector
-            return push(args)
+    publish = _preflight(args)
+    if args.upstream is not None or not is_on_hub(args.file):
+        return _push_local(args, publish)
+    _check_no_wheels(args)
+    wants_projector = not (args.projector or args.convert or args.golden or args.precision)
+    use = SizeCheck(precision=args.precision, converts_gguf=partial(would_convert, args))
+    with downloaded(str(args.file), use, wants_projector=wants_projector) as found:
+        args.file, args.source = found.path, found.source
+        args.projector = args.projector or found.projector
+        _check_task(args)
+        return _push_local(args, publish)
+
+
+def _preflight(args: argparse.Namespace) -> Publish:
+    """Check what does not depend on the model's files, since their download and conversion can take an hour."""
+    if args.golden is not None:
+        args.golden = read_golden(args.golden)
+    signer = None if "publish" in args else load_signer(args)  # see ``push_for_page``
+    client = admin_client(args)
+    check_can_publish(client, signer, "model", (*(args.residency or ()), *args.jurisdictions))
+    drafts = draft_documents(client, args, ONNX if args.upstream is None else UPSTREAM)
+    if confirm_losses(client, args, drafts)[args.name]["losing"]:
+        args.yes = True  # not asked again for the real documents
+    return args.publish if signer is None else partial(submit_bodies, client, signer)
+
+
+def _push_local(args: argparse.Namespace, publish: Publish) -> int:
     if args.upstream is None and is_gguf(args.file):
-        return _push_gguf(args)
+        return _push_gguf(args, publish)
     check_no_gguf_options(args)
     _check_precision(args)
     if args.upstream is not None:
         upstream = f"{args.upstream}/{args.file}"
         content = upstream.encode()
         file = ModelFile(upstream, BytesIO(content), len(content))
-        return _push(args, UPSTREAM, (file,), upstream=upstream)
-    return _push_path(args)
+        return _push(args, publish, UPSTREAM, (file,), upstream=upstream)
+    return _push_path(args, publish)
 
 
-def _push_path(args: argparse.Namespace) -> int:
+def _push_path(args: argparse.Namespace, publish: Publish) -> int:
     task, pipeline = ("", args.task) if args.task else (encoder_task(args.file), pipeline_task(args.file))
     if task or pipeline or is_language_model(args.file):
         _check_no_wheels(args)  # before it is converted
     report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
     if task:
         with converted_encoder(args.file, task, report) as files:
-            return _push(args, LANGUAGE, files, golden=golden_of(task))
+            return _push(args, publish, LANGUAGE, files, golden=golden_of(task))
     if pipeline:
         with converted_pipeline(args.file, pipeline, report, args.precision) as files:
-            return _push(args, PIPELINE, files)
+            return _push(args, publish, PIPELINE, files)
     if is_language_model(args.file):
         with converted(args.file, report, args.precision) as files:
-            return _push(args, LANGUAGE, files, golden=GENERATES)
+            return _push(args, publish, LANGUAGE, files, golden=GENERATES)
     if is_code(args.file):
-        return _push_code(args)
+        return _push_code(args, publish)
     with opened(args.file) as files:
-        return _push(args, ONNX, files)
+        return _push(args, publish, ONNX, files)
 
 
-def _push_gguf(args: argparse.Namespace) -> int:
+def _push_gguf(args: argparse.Namespace, publish: Publish) -> int:
     _check_no_wheels(args)
     report = None if args.no_check else partial(print, file=sys.stderr if args.json else sys.stdout)
     with gguf_model(args, lambda path: converted(path, report, args.precision)) as (kind, files):
-        return _push(args, kind, files, golden=GENERATES)
+        return _push(args, publish, kind, files, golden=GENERATES)
 
 
 def _check_task(args: argparse.Namespace) -> None:
@@ -171,7 +193,7 @@ def _check_no_wheels(args: argparse.Namespace) -> None:
         )
 
 
-def _push_code(args: argparse.Namespace) -> int:
+def _push_code(args: argparse.Namespace, publish: Publish) -> int:
     if "publish" in args:  # a push runs the code here and approves it, which only the operator may
         raise UsageError(
             "the web UI does not deploy Python code",
@@ -183,17 +205,21 @@ def _push_code(args: argparse.Namespace) -> int:
         files = [ModelFile(str(args.file), BytesIO(content), len(content))]
         if wheels.lock:
             files.append(ModelFile(str(wheels.path), packages, wheels.size))
-        return _push(args, CODE, files)
+        return _push(args, publish, CODE, files)
 
 
 def _push(
-    args: argparse.Namespace, kind: ModelKind, files: Sequence[ModelFile], *, golden: str = "", upstream: str = ""
+    args: argparse.Namespace,
+    publish: Publish,
+    kind: ModelKind,
+    files: Sequence[ModelFile],
+    *,
+    golden: str = "",
+    upstream: str = "",
 ) -> int:
     if not kind.needs_approval:
         _check_no_wheels(args)
-    signer = None if "publish" in args else load_signer(args)  # see ``push_for_page``
     client = admin_client(args)
-    publish = args.publish if signer is None else partial(submit_bodies, client, signer)
     length = sum(file.bytes for file in files)
     plan = PushPlan(
         client, args, [file.digest() for file in files], length, kind, default_golden=golden, upstream=upstream
@@ -372,7 +398,7 @@ def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollErr
     )
     if place["state"] == "unloaded":
         mend = f"run at that site: atoll model load {model.partition(':')[0]}"
-    elif "lacks the package" in reason:
+    elif any(words in reason for words in ("lacks the package", "is not installed here", "needs PyTorch")):
         mend = "install it there, into the agent's environment, and restart the agent"
     elif "does not have the task" in reason:
         mend = "until that site is upgraded, it forwards requests to the sites that serve the model"

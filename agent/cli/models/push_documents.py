@@ -16,7 +16,7 @@ from agent.cli.shared.catalog_document_submission import find_body, unpack_body
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.text_files import read_text
 from agent.foundation.errors import UsageError
-from agent.foundation.ids import Digest
+from agent.foundation.ids import ID_BYTES, Digest
 from agent.wire.catalog_documents import Body, Deployment, ModelVersion
 from agent.wire.documents.file_tables import golden_question
 from agent.wire.documents.kinds import key_of
@@ -47,7 +47,7 @@ class PushPlan:
 
         Raises:
             Refused: the version is published with other bytes.
-            UsageError: the golden question is not valid.
+            UsageError: this kind takes no golden question; ``args.golden`` is its text.
         """
         self._client, self._args = client, args
         self._kind, self._upstream = kind, upstream
@@ -121,7 +121,7 @@ class PushPlan:
         if args.golden is not None:
             if not former.kind.takes_golden:
                 raise UsageError("a model of another server takes no golden question")
-            former = replace(former, golden=_golden(args.golden))
+            former = replace(former, golden=args.golden)
         return replace(former, is_retired=False, origin=bytes.fromhex(self._here["site"]))
 
     def _in_waves(self, wanted: Deployment) -> Deployment:
@@ -134,6 +134,14 @@ class PushPlan:
         settled = continue_rollouts(self._client, {key: wanted}, {key: former})[key]
         assert isinstance(settled, Deployment)
         return settled
+
+
+def draft_documents(client: AdminClient, args: argparse.Namespace, kind: ModelKind) -> tuple[ModelVersion, Deployment]:
+    """Return documents that select the same sites as those of the push, before its files are known."""
+    placed = client.get("/1/publishing", model=args.name)
+    deployment = wanted_deployment(args, placed, client.get("/1/status")["name"], kind, "0")
+    residency = tuple(placed["residency"]) if args.residency is None else args.residency
+    return ModelVersion(args.name, "0", Digest(bytes(ID_BYTES)), 0, "onnx", residency), deployment
 
 
 def present_deployment(placed: Mapping[str, Any]) -> Deployment | None:
@@ -183,7 +191,8 @@ def _is_selective(args: argparse.Namespace) -> bool:
     return any(map(bool, (args.everywhere, args.memory_min, args.power_min, *chosen)))
 
 
-def _golden(path: Path) -> str:
+def read_golden(path: Path) -> str:
+    """Return the golden question in a file; raises ``UsageError`` if it has none."""
     text = read_text(path, GOLDEN_CHARS_MAX).strip()
     if why := golden_question(text):
         raise UsageError(f"{path} is not a golden question", why=f"it {why}")

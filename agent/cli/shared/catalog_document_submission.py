@@ -17,6 +17,7 @@ from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import settings
 from agent.drivers.system import keystore
 from agent.foundation.errors import AtollError, ConfigError, Malformed, Refused
+from agent.identity.certificates import key_id
 from agent.identity.document_signing import check_names, sign_packed
 from agent.wire.catalog_documents import Body, Document, Stamp
 from agent.wire.documents.kinds import BODIES
@@ -48,6 +49,20 @@ def load_signer(args: argparse.Namespace) -> Ed25519PrivateKey:
             mend="run the command there, or give a key with --admin-key FILE",
         )
     return keystore.load_admin(path)
+
+
+def check_can_publish(
+    client: AdminClient, signer: Ed25519PrivateKey | None, kind: str, labels: Iterable[str] = ()
+) -> None:
+    """Ask the site, before any long work, whether it would take a document of this signer with these jurisdictions.
+
+    ``signer`` is None if a browser signs later. An older agent checks only its clock.
+
+    Raises:
+        AtollError: it does not answer, or would refuse.
+    """
+    author = "" if signer is None else key_id(signer.public_key()).hex()
+    client.get("/1/stamp", author=author, kind=kind, labels=" ".join(labels))
 
 
 def unpack_body(text: str) -> Body:

@@ -10,7 +10,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, BinaryIO
 
-from agent.cli.shared.catalog_document_submission import load_signer, submit_bodies
+from agent.cli.shared.catalog_document_submission import check_can_publish, load_signer, submit_bodies
 from agent.cli.shared.client import AdminClient
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import ROWS_MAX, abridged, clean, print_json, size, span
@@ -53,6 +53,7 @@ def publish(args: argparse.Namespace) -> int:
     if max(args.observe, args.patience) > WAIT_S_MAX:
         raise UsageError("--observe and --patience may be 7d at most", mend="give a shorter time")
     signer, client = load_signer(args), admin_client(args)
+    check_can_publish(client, signer, RELEASE)
     here = client.get("/1/status")
     sites = () if args.all else args.sites or (here["name"],)
     _require_known(client, args.sites)

@@ -13,11 +13,11 @@ from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.core.feature_interface import Core
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
-from agent.identity.document_signing import labels_of
+from agent.identity.document_signing import check_author, labels_of
 from agent.identity.jurisdiction_parsing import check_labels, zones_of
 from agent.site.long_site_lists import require_readable
 from agent.site.site_events_and_effects import DrainRequested, LeaveRequested, Submitted
-from agent.wire.catalog_documents import Document, FleetSettings, Stamp
+from agent.wire.catalog_documents import Document, FleetSettings, Stamp, Submitter
 from agent.wire.documents.kinds import key_of
 from agent.wire.limits import DOCUMENT_BYTES_MAX, DOCUMENTS_PER_REQUEST_MAX
 from agent.wire.messagepack_codec import unpack
@@ -62,8 +62,7 @@ class AdminCommands:
         """
         decoded = [unpack(Document, data, 2 * DOCUMENT_BYTES_MAX) for data in documents]
         bodies = [self._core.site.state_sync.check(document) for document in decoded]
-        trust = self._core.site.trust
-        zones = {*zones_of(trust.jurisdictions, trust.groups), *self._places()}
+        zones = self._zones()
         site = self._core.site
         # What is only signed again, or withdrawn, must not fail because the cluster has changed since.
         orphans = {one.body for one, _ in site.removed_keys.orphans}
@@ -87,11 +86,19 @@ class AdminCommands:
             for body, error in zip(bodies, errors, strict=True)
         ]
 
-    def _places(self) -> set[str]:
-        """Jurisdictions of the members, because sites admitted by earlier versions may have any."""
+    def check_intent(self, author: bytes, kind: str, labels: Sequence[str]) -> None:
+        """Raise now what ``submit`` would raise for a document's author (empty: not known yet) and labels."""
         site = self._core.site
-        known = (site.identities.get(member) for member in site.swim.members())
-        return {site.identity.claims.jurisdiction} | {one.claims.jurisdiction for one in known if one is not None}
+        if author:
+            check_author(author, kind, site.trust.signers(), site.catalog.of_kind(Submitter))
+        check_labels(labels, self._zones())
+
+    def _zones(self) -> set[str]:
+        """Those of the trust log and of the members, because sites admitted by earlier versions may have any."""
+        site = self._core.site
+        known = (site.identity, *(site.identities.get(member) for member in site.swim.members()))
+        places = {identity.claims.jurisdiction for identity in known if identity is not None}
+        return {*zones_of(site.trust.jurisdictions, site.trust.groups), *places}
 
     async def set_draining(self, draining: bool) -> None:  # noqa: FBT001 - the one thing it sets
         """Stop (or resume) taking forwarded requests and training rounds; local requests go on."""
@@ -110,7 +117,13 @@ class AdminCommands:
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""
 
-        async def stamp(_: web.Request) -> web.Response:
+        async def stamp(request: web.Request) -> web.Response:
+            if kind := request.query.get("kind"):
+                try:
+                    author = bytes.fromhex(request.query.get("author", ""))
+                except ValueError:
+                    raise UsageError("author: expected the id of a key in hex") from None
+                self.check_intent(author, kind, request.query.get("labels", "").split())
             found = self.stamp()
             return answer({"wall_ms": found.wall_ms, "count": found.count, **self.clock()})
 

@@ -33,7 +33,7 @@ from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import AtollError, NotFound
 from agent.foundation.ids import Digest, JobId, SiteId
 from agent.identity.certificates import key_id
-from agent.identity.document_signing import check_document, sign_packed
+from agent.identity.document_signing import check_author, check_document, sign_packed
 from agent.wire.catalog_documents import Body, Deployment, Document, Job, Key, ModelVersion, Stamp, Submitter
 from agent.wire.documents.kinds import BODIES, key_of
 from agent.wire.limits import CHUNK_BYTES
@@ -388,6 +388,9 @@ class CannedSite:
             "golden": version.golden if isinstance(version, ModelVersion) else "",
             "residency": list(version.residency) if isinstance(version, ModelVersion) else [],
         }
+
+    def check_intent(self, author: bytes, kind: str, _labels: Sequence[str]) -> None:
+        check_author(author, kind, self.admin_keys, self._submitters())
 
     def plan(self, bodies: Sequence[Body]) -> list[Json]:
         """Berlin alone is alive; it is in DE."""

@@ -50,6 +50,13 @@ def test_nothing_is_uploaded_while_the_source_has_a_mistake(atoll, canned, found
     assert canned.bodies == []
 
 
+def test_the_key_is_checked_before_the_base_is_downloaded(atoll, canned, founded, job, monkeypatch):
+    monkeypatch.setattr("agent.cli.jobs.base_model_checks.downloaded", lambda *_: pytest.fail("it downloads"))
+    job.write_text('base = "hf:owner/name"\nshare = ["head.*"]\n' + JOB)
+    canned.admin_keys.clear()
+    assert "is not an admin" in atoll("job", "submit", job, "--config", founded).err
+
+
 def test_the_base_is_uploaded_too(atoll, canned, founded, job, monkeypatch):
     monkeypatch.setattr("agent.cli.jobs.submit.check_without_data", lambda *_, **__: "")
     header = b'{"a":{"dtype":"F32","shape":[1],"data_offsets":[0,4]}}'

@@ -145,6 +145,33 @@ def test_a_signature_of_another_admin_is_refused_by_the_site(canned: "CannedSite
     assert canned.bodies == []
 
 
+@pytest.mark.parametrize("model", ["hf:owner/name", "model.gguf", "llama", "serve.py"])
+@pytest.mark.usefixtures("push")
+def test_nothing_is_downloaded_or_converted_for_a_push_that_must_fail(
+    canned, bare, socket_path, founded, tmp_path, monkeypatch, model
+):
+    for work in ("downloaded", "gguf_model", "converted", "locked_wheels"):
+        monkeypatch.setattr(model_push, work, lambda *_, **__: pytest.fail("the long work has begun"))
+    monkeypatch.chdir(tmp_path)
+    Path("model.gguf").write_bytes(b"GGUF")
+    Path("serve.py").write_text("def answer(text: str) -> str:\n    return text\n")
+    Path("llama").mkdir()
+    Path("llama/genai_config.json").write_text("{}")
+
+    def error(*options):
+        found = bare("model", "push", model, "--name", "m", "--config", founded, "--socket", socket_path, *options)
+        assert found.code == 1
+        return found.err
+
+    assert "there is no admin key" in error("--admin-key", "missing.key")
+    assert "no agent answers" in error("--socket", "missing.sock")
+    assert "not a golden question" in error("--golden", "serve.py")
+    canned.losing = ["paris"]
+    assert "paris would lose m" in error("--sites", "berlin")
+    canned.admin_keys.clear()
+    assert "is not an admin" in error()
+
+
 def known(canned: "CannedSite", content: bytes = b"\x08\x09model", **more: object) -> ModelVersion:
     """``magika:1`` as it is published already."""
     digest = digest_of(encode(build([content])))
@@ -282,6 +309,7 @@ def too_large(path: Path) -> None:
         (lambda path: path.symlink_to(path), "it is a symbolic link"),
     ],
 )
+@pytest.mark.usefixtures("push")
 def test_what_is_no_model_is_told_before_anything_is_sent(
     canned: "CannedSite",
     atoll: "Atoll",
@@ -301,6 +329,7 @@ def test_what_is_no_model_is_told_before_anything_is_sent(
     assert canned.blob == b""
 
 
+@pytest.mark.usefixtures("push")
 def test_a_device_is_not_read(canned: "CannedSite", atoll: "Atoll", founded: Path) -> None:
     words = ("--name", "a", "--version", "1", "--config", founded)
     assert "it is a device" in atoll("model", "push", "/dev/zero", *words).err
@@ -342,7 +371,7 @@ def test_a_push_depends_only_on_the_sites_that_it_is_for(
     canned.model_states, rows = [(state, "the operator did it")], canned.models
     paris = {"name": "paris", "state": "ready", "reason": "", "service_us": 10}
     monkeypatch.setattr(canned, "models", lambda _: [{**row, "sites": [*row["sites"], paris]} for row in rows()])
-    plan = {"magika": {"expected": sites or ["berlin", "paris"]}}
+    plan = {"magika": {"expected": sites or ["berlin", "paris"], "losing": []}}
     monkeypatch.setattr(model_push, "confirm_losses", lambda *_: plan)
     found = push(*(["--sites", *sites] if sites else ["--everywhere"]), "--timeout", "1s", "--json")
     assert (found.code, json.loads(found.out)["ready"]) == (0, True)
@@ -373,6 +402,7 @@ def test_settled_means_ready_everywhere_asked_for_or_refused_somewhere() -> None
     assert model_push.Readiness((ready, refused), ("c",)).is_settled
 
 
+@pytest.mark.usefixtures("push")
 def test_wheels_for_a_language_model_are_refused_before_it_is_converted(
     atoll: "Atoll", founded: Path, tmp_path: Path
 ) -> None:
