@@ -64,6 +64,8 @@ def _nearest(parent: str, typed: str, commands: Collection[str]) -> list[str]:
         group, _, verb = command.rpartition(" ")
         if group != parent:  # as in `atoll push`, which lacks a word
             return float(verb == typed and group.startswith(f"{parent} "))
+        if verb == typed:  # but for capitals
+            return 2.0
         if (typed and verb.startswith(typed)) or sorted(verb) == sorted(typed):
             return 1.0
         return SequenceMatcher(None, typed, verb).ratio()
