@@ -1,7 +1,7 @@
 """Clients of a language model that connect, disconnect in the middle of a response, and reconnect.
 
 Run: make bench-language_clients      (or: python benchmarks/bench_language_clients.py [--seconds 60])
-Needs onnx, of atoll-agent[language].
+Needs onnx, of the extra "language".
 
 A real site serves SmolLM2-135M-Instruct to 100 clients. Each requests responses of random length, and closes most
 connections at a random moment: while queued, during prompt processing, or during generation. A rejected client retries

@@ -139,7 +139,13 @@ def build(*, is_asking: bool = False) -> argparse.ArgumentParser:
         parents = [] if run == "-" else [common()]
         examples = [line.removeprefix(_EXAMPLE) for line in lines if line.startswith(_EXAMPLE)]
         parsers[path] = verbs[group].add_parser(
-            word, help=about, description=about, epilog=help_text.examples_section(examples), formatter_class=help_text.Formatter, parents=parents, allow_abbrev=False
+            word,
+            help=about,
+            description=about,
+            epilog=help_text.examples_section(examples),
+            formatter_class=help_text.Formatter,
+            parents=parents,
+            allow_abbrev=False,
         )
         parsers[path].examples = examples
         if run != "-":

@@ -22,6 +22,7 @@ from agent.drivers.processes.blocking_channel import exit_with_parent, inherited
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system import keystore, memory_tuning
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.extras import site_advice
 from agent.drivers.system.garbage_collection import keep_collecting_garbage
 from agent.drivers.telemetry.recent_log import keep_recent
 from agent.foundation.errors import AtollError, Malformed
@@ -246,7 +247,7 @@ def _new_state(settings: GatewaySettings, site: str) -> SiteState:
         try:
             from agent.drivers.telemetry.span_export import SpanExport  # noqa: PLC0415 - an extra that few sites have
         except ImportError:
-            _log.error("no spans are sent: install atoll-agent[tracing]")
+            _log.error("no spans are sent, because OpenTelemetry is not installed: %s", site_advice("tracing"))
             return state
         export = SpanExport(settings.collector, site, agent.__version__)
         state.spans = RequestSpans(export, settings.trace_share, Random())  # noqa: S311 - chooses some requests

@@ -6,6 +6,7 @@ has revoked does not run, whoever has signed it. In every case the site must hav
 code needs.
 """
 
+import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from packaging.tags import Tag
@@ -52,11 +53,13 @@ class CodePermission:
         tags: Sequence[Tag] = (),
         *,
         refused: Iterable[Digest] = (),
+        advice: Callable[[str], str] = lambda _: "",
     ) -> None:
         """``approved``: Unix time of each approval. ``version_of`` returns the version of an installed package.
 
         ``why_never``: why no code can run here; empty: it can. ``of_models``: which models may be code: none, approved
-        or signers. ``tags``: those of the wheels that this site's Python can load, the best first.
+        or signers. ``tags``: those of the wheels that this site's Python can load, the best first. ``advice``: see
+        ``SiteCapabilities.package_advice``.
         """
         self.approved, self._why_never = dict(approved), why_never
         self.refused = set(refused)
@@ -65,7 +68,7 @@ class CodePermission:
         self._reviews_needed = 0
         """0: this site has no reviewers."""
         self.of_models = of_models
-        self._version_of, self._tags = version_of, tags
+        self._version_of, self._tags, self._advice = version_of, tags, advice
         self._faults: dict[Digest, str] = {}
         """Why each bundle that was read cannot run here; empty: it can."""
         self._needing_wheels: set[Digest] = set()
@@ -91,7 +94,13 @@ class CodePermission:
         except Malformed as error:
             return f"the code cannot be read: {error}", False
         wheels, fault = wheels_needed(bundle.needs, bundle.wheels, self._version_of, self._tags)
-        return fault, bool(wheels)
+        return fault and self._with_advice(fault, bundle.needs), bool(wheels)
+
+    def _with_advice(self, fault: str, needs: Iterable[str]) -> str:
+        """Add how to install the first missing package that an extra brings; more might not fit into a reason."""
+        names = (re.split(r"[^\w.-]", need)[0] for need in needs)
+        advice = next(filter(None, (self._advice(name) for name in names if name and not self._version_of(name))), "")
+        return f"{fault}; {advice}" if advice else fault
 
     def needs_wheels(self, digest: Digest) -> bool:
         """Whether this site lacks packages that the code brings."""
@@ -183,7 +192,7 @@ class CodePermission:
         if self.why_no_models:
             return self.why_no_models
         if version.kind.needs_torch and self._version_of("torch") is None:
-            return "its code needs PyTorch, which comes with the packages for training; see docs/operate/install.md"
+            return self._with_advice("its code needs PyTorch", ["torch"])
         if self.model_lacks_approval(version):
             how = self._how_to_approve(version.manifest, "the operator")
             return f"its code is not approved here; {how}"

@@ -123,6 +123,8 @@ class SiteCapabilities:
     """Why this site runs no code of jobs or models, whatever its operator allows; empty: it can."""
     package_version: Callable[[str], str | None] = lambda _: None
     """Returns the version of an installed package."""
+    package_advice: Callable[[str], str] = lambda _: ""
+    """Returns how to install a package here; empty if no extra of Atoll brings it."""
     wheel_tags: Sequence[Tag] = ()
     """Tags of the wheels that this site's Python can load, the best first."""
     unnamed_s: float = UNNAMED_S

@@ -226,6 +226,7 @@ class Site:
             settings.code_of_models,
             settings.wheel_tags,
             refused=stored.refused_code,
+            advice=settings.package_advice,
         )
         self.signer = signer
         self._job_context = SiteJobContext(

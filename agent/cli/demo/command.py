@@ -11,6 +11,7 @@ from pathlib import Path
 
 from agent.cli.demo.cluster import DemoFailed
 from agent.cli.demo.story import Story
+from agent.drivers.system.extras import require
 from agent.foundation.errors import AtollError
 
 INTERRUPTED = 130
@@ -29,6 +30,7 @@ def main(arguments: Sequence[str]) -> int:
     args = parser.parse_args(list(arguments))
     if not 3 <= args.rounds <= 50:  # noqa: PLR2004 - one before the kill, one with it, one after
         parser.error("--rounds: from 3 to 50")
+    require("demo", "the demo cannot run here")
     story = Story(args.folder, args.data, args.rounds, keep=args.keep)
     try:
         story.run()

@@ -14,6 +14,7 @@ from tritonclient.utils import InferenceServerException
 
 from agent.cli.demo.cluster import DemoFailed
 from agent.cli.demo.mnist_partitioning import Images
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import Unreachable
 
 
@@ -38,7 +39,7 @@ class FileTypes:
         folders = list(found.submodule_search_locations or ()) if found is not None else []
         models = sorted(path for folder in folders for path in Path(folder).glob("models/*/model.onnx"))
         if not models:
-            raise DemoFailed("no ONNX model at hand: install one with `pip install --no-deps magika` (make demo does)")
+            raise DemoFailed(f"the demo's model, the package magika, is missing; {install_advice('demo')}")
         path = models[-1]
         config = json.loads((path.parent / "config.min.json").read_text())
         return cls(

@@ -7,6 +7,7 @@ from itertools import islice
 from agent.cli.doctor.findings import Finding, fine, problem
 from agent.cli.shared.output import abridged
 from agent.config.sections.datasets import DatasetPart
+from agent.drivers.system.extras import site_advice
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.identity.jurisdiction_parsing import check_labels
@@ -58,10 +59,7 @@ def _read(bound: DatasetPart, form: Format) -> Finding:
     if done.is_late:
         return fine(f"{bound.path}, {form}; not read to the end within {READ_TIMEOUT_S:.0f} s")
     if done.failure:
-        return problem(
-            f"{bound.path} cannot be read: {done.reason}",
-            "install the packages for training: see docs/operate/install.md",
-        )
+        return problem(f"{bound.path} cannot be read: {done.reason}", site_advice("train"))
     found = json.loads(done.output)
     if error := found.get("error"):
         return problem(f"{error['what']}: {error['why']}", error["mend"])

@@ -16,6 +16,7 @@ from agent.cli.doctor.findings import Finding, fine, fine_if, guarded, problem
 from agent.cli.shared.unexpected_errors import INSTALL_AGAIN
 from agent.drivers.processes.file_confinement import why_no_mount_namespace
 from agent.drivers.processes.landlock_version import landlock_abi
+from agent.drivers.system.extras import site_advice
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.wire.worker_settings import GPU_START_S_MAX
@@ -111,7 +112,7 @@ def _packages() -> Finding:
     evidence = ", ".join(found) + ("; missing: " + ", ".join(missing) if missing else "")
     is_demo = Path(sys.prefix, DEMO_STAMP).exists()
     if is_demo and missing and LANGUAGE_PACKAGES.issuperset(missing):
-        return fine(evidence, "this site cannot serve language models; run `make venv`")
+        return fine(evidence, "this site cannot serve language models; run `make install` in the checkout")
     return fine_if(not missing, evidence, INSTALL_AGAIN)
 
 
@@ -147,17 +148,18 @@ def _gpu() -> Finding:
         return fine("there is a GPU, but ONNX Runtime does not start")
     missing = done.text.strip()
     if missing == "libcuda.so.1":
-        what = "NVIDIA's driver (docs/operate/install.md)"
+        what = "install NVIDIA's driver (docs/operate/install.md)"
     elif platform.machine() == "x86_64":
-        what = "`atoll-gpu` beside the Debian package, or the extra `gpu` (docs/operate/install.md)"
+        what = site_advice("gpu")
     else:
         python = ".".join(platform.python_version_tuple()[:2])
         what = (
-            f"CUDA, cuDNN 9 and an onnxruntime-gpu built for this GPU and Python {python} (docs/operate/platforms.md)"
+            f"install CUDA, cuDNN 9 and an onnxruntime-gpu built for this GPU and Python {python}"
+            " (docs/operate/platforms.md)"
         )
     return fine(
         f"CUDA's {missing} is missing" if missing else "CUDA's libraries are installed",
-        f"models run on the CPU: install {what}" if missing else "",
+        f"models run on the CPU: {what}" if missing else "",
     )
 
 
@@ -173,14 +175,11 @@ def _cuda_in_sandbox() -> Finding:
 def _training_packages(*, has_data: bool) -> Finding:
     found, missing = _versions(TRAINING_PACKAGES)
     if not found and not has_data:
-        return fine("none: this site only serves; `atoll-train` or the extra `train` installs them")
+        return fine(f"none: this site only serves; to train, {site_advice('train')}")
     parts = (", ".join(found), f"missing: {', '.join(missing)}" if missing else "")
     return fine(
         "; ".join(filter(None, parts)),
-        "this site can serve but not train; to take part in jobs, install `atoll-train` beside the Debian package, "
-        "or the extra `train`"
-        if missing
-        else "",
+        f"this site can serve but not train; to take part in jobs, {site_advice('train')}" if missing else "",
     )
 
 

@@ -19,6 +19,7 @@ from agent.cli.shared.output import size
 from agent.config.settings import SiteSettings
 from agent.drivers.network.gateway_certificate import SERVED_DAYS_MIN, ServedCertificate
 from agent.drivers.system.clock import wall
+from agent.drivers.system.extras import site_advice
 from agent.drivers.system.installed_packages import version_of
 from agent.foundation.disk_space import FREE_BYTES_MIN, fills_up
 from agent.foundation.magic_numbers import SQLITE
@@ -222,7 +223,7 @@ def _tracing(settings: SiteSettings) -> Finding:
     return fine_if(
         version is not None,
         f"spans go to {settings.tracing.collector}" if version else "no spans are sent: OpenTelemetry is not installed",
-        "install atoll-agent[tracing], or remove [tracing] collector",
+        f"{site_advice('tracing')}; or remove [tracing] collector",
     )
 
 

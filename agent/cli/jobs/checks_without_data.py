@@ -10,6 +10,7 @@ from pathlib import Path
 
 from agent.bundles.code_bundle import CodeBundle, words
 from agent.bundles.missing_packages import lacking
+from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.training.processes import Trainers
 from agent.drivers.training.trainer_client import JobFiles
@@ -20,6 +21,7 @@ from agent.training.trainer_messages import AttemptFailed
 
 LOGS = "; see `atoll job logs`"
 """The end of a trainer's message that names its log; there is no such log before the job is submitted."""
+_BUILDERS = ("torch", "onnxscript")
 OF_MACHINE = ("ModuleNotFoundError", "ImportError")
 """Errors that may be specific to this machine, because sites may have other packages installed."""
 
@@ -34,7 +36,7 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
     Raises:
         UsageError: the job would fail at every site, or could not publish its result.
     """
-    missing = lacking(("torch", "onnxscript", *spec.needs), version_of)
+    missing = lacking((*_BUILDERS, *spec.needs), version_of)
     why = f"this machine lacks {missing}" if missing else ""
     if not why:
         with tempfile.TemporaryDirectory(prefix="atoll-submit-") as scratch:
@@ -49,11 +51,12 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
             else:
                 return spec.publish_as or kind
     if code.has_base_folder and spec.publish and not has_kind and not code.has_predict:
+        remedy = install_advice("train") if lacking(_BUILDERS, version_of) else "correct that"
         raise UsageError(
             "the model cannot be built here, so it is not known what the job publishes",
             why=why,
             mend=(
-                'correct that, or write publish_as into the job file: "language", "pipeline" for a text classifier, '
+                f'{remedy}, or write publish_as into the job file: "language", "pipeline" for a text classifier, '
                 'or "" for ONNX'
             ),
         )

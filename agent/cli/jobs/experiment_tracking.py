@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from agent.cli.jobs.metrics_formatting import means_in, metrics_of
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
 from agent.wire.catalog_documents import Job
 
@@ -69,11 +70,7 @@ def log_to_mlflow(place: str, answer: Mapping[str, Any], job: Job | None) -> str
             logging.getLogger(name).setLevel(logging.WARNING)
         _log_run(mlflow, uri, answer, job)
     except ImportError as error:
-        raise UsageError(
-            "MLflow is not installed",
-            why=str(error),
-            mend="pip install mlflow where atoll is installed, or install atoll with the extra `mlflow`",
-        ) from None
+        raise UsageError("MLflow is not installed", why=str(error), mend=install_advice("mlflow")) from None
     except Exception as error:  # noqa: BLE001 - each of MLflow's stores has errors of its own
         text = str(error).replace(uri, "the store").partition("\n")[0]  # a URI may have a password
         raise UsageError(

@@ -31,6 +31,7 @@ from agent.cli.jobs.trial_runner import JobTrial, SiteFailed, TriedRound
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
+from agent.drivers.system.extras import require
 from agent.drivers.system.installed_packages import version_of
 from agent.federation.job_spec import parse_job_spec
 from agent.federation.state.job_register_transitions import blob_digest
@@ -91,6 +92,7 @@ def try_job(args: argparse.Namespace) -> int:
     if not args.data.exists():
         raise UsageError(f"there is no {args.data}", mend="name a file or folder with sample data")
     code = make_bundle(spec, file) if spec.code else None
+    require("train", "a job cannot be tried here", ("torch", "safetensors"))
     sample = LocalData(str(args.data.resolve()), args.query, args.holdout)
     if code is not None and spec.statistics:
         code = with_statistics_of_sample(code, spec, file, sample)

@@ -12,6 +12,7 @@ from pathlib import Path
 
 from agent.cli.shared.output import clean
 from agent.drivers.processes.converter_process import run_converter
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
 
 CHECKER = "agent.workers.language.comparison.conversion_check"
@@ -39,7 +40,7 @@ def compare(source: Path, graph: Path, notes: Mapping[str, str], *, mend: str, *
         UsageError: the converted model answers differently.
     """
     if missing := [name for name in PACKAGES if find_spec(name) is None]:
-        return not_compared(f"{missing[0]} is missing, which the extra `language` installs")
+        return not_compared(f"{missing[0]} is missing; {install_advice('language')}")
     if sys.stderr.isatty():
         print("atoll: comparing the model with its original", file=sys.stderr)
     order = {"source": str(source.resolve()), "graph": str(graph.absolute()), "notes": notes, **more}

@@ -21,6 +21,7 @@ from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
 from agent.drivers.processes.converter_process import run_converter
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
 from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.onnx.editable_model import EditableModel
@@ -159,9 +160,7 @@ def _export(path: Path, task: str, file: Path, reason: str) -> None:
         raise UsageError(
             f"{path} has to be converted first, which is not possible here",
             why=f"{reason}, and packages are missing: {', '.join(missing)}",
-            mend=f"download {OWN_GRAPH} too, if the model has one; "
-            "or install atoll-agent with its extra `language` into this"
-            " environment, from the wheel or in a checkout: pip install '.[language]'",
+            mend=f"download {OWN_GRAPH} too, if the model has one; or {install_advice('language')}",
         )
     if sys.stderr.isatty():
         print(f"atoll: converting {path}, which takes up to a minute", file=sys.stderr)

@@ -24,6 +24,7 @@ from agent.cli.models.model_files import GRAPH_BYTES_MAX, ModelFile
 from agent.cli.models.tokenizer_files import read_tokenizer
 from agent.cli.shared.output import clean
 from agent.drivers.processes.converter_process import run_converter
+from agent.drivers.system.extras import install_advice
 from agent.drivers.system.short_process import Outcome
 from agent.foundation.errors import UsageError
 from agent.serving.language.decoder_notes import decoder_notes
@@ -146,7 +147,7 @@ def _convert(path: Path, folder: Path, precision: str) -> bool:
     """
     if path.is_dir():
         checked_weights(path)
-    _require(path, ("onnx", "gguf") if path.is_file() else ("onnx",))
+    require_converter(path, ("onnx", "gguf") if path.is_file() else ("onnx",))
     done = _run(EXPORTER, path, folder, precision)
     if not done.failure:
         return True
@@ -157,7 +158,7 @@ def _convert(path: Path, folder: Path, precision: str) -> bool:
             else "check that its files belong together"
         )
         raise UsageError(f"{path} cannot be converted", why=clean(done.reason), mend=f"{first}; or {_ELSEWHERE}")
-    _require(path, PACKAGES, clean(done.reason))
+    require_converter(path, PACKAGES, clean(done.reason))
     shutil.rmtree(folder / "model", ignore_errors=True)
     done = _run(BUILDER, path, folder, precision)
     if done.failure:
@@ -170,14 +171,14 @@ def _convert(path: Path, folder: Path, precision: str) -> bool:
     return False
 
 
-def _require(path: Path, packages: Sequence[str], reason: str = "") -> None:
+def require_converter(path: Path, packages: Sequence[str], reason: str = "") -> None:
+    """Raise ``UsageError`` if packages for a conversion are missing; ``reason``: why the model is not like Llama."""
     if missing := [name for name in packages if find_spec(name) is None]:
         missed = f"packages are missing: {', '.join(missing)}"
         raise UsageError(
             f"{path} has to be converted first, which is not possible here",
             why=f"it is not like Llama ({reason}), and {missed}" if reason else missed,
-            mend="install atoll-agent with its extra `language` into this environment, from the wheel or in a"
-            " checkout: pip install '.[language]'; sites that only serve the model do not need it",
+            mend=f"{install_advice('language')}; sites that only serve the model do not need it",
         )
 
 

@@ -10,6 +10,7 @@ from typing import Any
 from agent.cli.models.folder_files import read_json
 from agent.cli.shared.output import clean
 from agent.drivers.processes.converter_process import run_converter
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
 from agent.serving.language.decoder_notes import TokenizerFiles
 
@@ -47,7 +48,7 @@ def read_tokenizer(folder: Path) -> TokenizerFiles:
 def _export(folder: Path, target: Path) -> str:
     """Return why it has failed; empty if it has not."""
     if find_spec("transformers") is None:
-        return "transformers is not installed"
+        return f"transformers is not installed; {install_advice('language')}"
     done = run_converter(EXPORTER, folder, target, folder=target)
     return clean(done.reason) if done.failure else ""
 

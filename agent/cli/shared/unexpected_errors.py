@@ -10,6 +10,7 @@ import sys
 import traceback
 from pathlib import Path
 
+from agent.drivers.system.extras import extra_with, install_advice
 from agent.foundation.errors import AtollError
 
 TRACEBACK = "ATOLL_TRACEBACK"
@@ -68,7 +69,8 @@ def _missing(error: ImportError) -> AtollError:
         what = f"the Python package {package} is missing"
     else:
         what = f"the Python package {package or 'of this command'} cannot be loaded"
-    return AtollError(what, why=f"{error} ({sys.executable})", mend=INSTALL_AGAIN)
+    extra = extra_with(package)
+    return AtollError(what, why=f"{error} ({sys.executable})", mend=install_advice(extra) if extra else INSTALL_AGAIN)
 
 
 def _refused_by_system(error: OSError) -> AtollError:

@@ -15,6 +15,7 @@ from agent.cli.shared.text_files import read_text, unwritable
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
+from agent.drivers.system.extras import require
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process
 from agent.foundation.errors import UsageError
@@ -37,6 +38,7 @@ def try_stream(args: argparse.Namespace) -> int:
     if video.exists() and video.samefile(args.video):
         raise UsageError(f"{video} would be overwritten", mend="name another folder with --out")
     admin_client(args).get("/1/status")  # its error says why the agent cannot be reached
+    require("video", f"stream {stream.name} cannot be tried here")
     try:
         args.out.mkdir(parents=True, exist_ok=True)
     except OSError as error:

@@ -29,7 +29,7 @@ SMTPS_PORT = 465
 
 @dataclass(frozen=True, slots=True)
 class TracingPart:
-    """OpenTelemetry traces of requests; needs `atoll-agent[tracing]`."""
+    """OpenTelemetry traces of requests; needs the extra `tracing`."""
 
     collector: Annotated[str | None, server_url] = setting(
         None, DELEGATED, example="http://127.0.0.1:4318", holds_secret=token_in_url

@@ -8,11 +8,14 @@ from agent.catalog.deployment_site_matching import Abilities
 from agent.config.settings import SiteSettings
 from agent.drivers.processes.file_confinement import can_confine_files
 from agent.drivers.system.clock import second_of_day
+from agent.drivers.system.extras import package_advice, site_advice
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.hardware.runtime_settings import Hardware
 from agent.site.restored_state import Program, SiteCapabilities
 
+REASON_CHARS_MAX = 200
+"""Of a site's reason not to train; the record of a round cuts longer ones."""
 NO_CODE = "the kernel here cannot confine own code completely; it needs Landlock or namespaces: see atoll doctor"
 
 
@@ -26,7 +29,9 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
     elif too_small := TrainerMemoryLimits(settings.training.memory_bytes or None).too_small:
         why_not = too_small
     elif importlib.util.find_spec("torch") is None:
-        why_not = "PyTorch is not installed here (docs/operate/install.md)"
+        why_not = f"PyTorch is not installed here; {site_advice('train')}"
+        if len(why_not) > REASON_CHARS_MAX:  # other sites would show half a command
+            why_not = "PyTorch is not installed here; `atoll doctor` at this site prints the command that installs it"
     return SiteCapabilities(
         datasets={name: part.jobs for name, part in settings.datasets.items()},
         dataset_code={name: part.code for name, part in settings.datasets.items()},
@@ -35,6 +40,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         reviews_needed=settings.review.needed,
         why_no_code="" if can_confine_files() else NO_CODE,
         package_version=version_of,
+        package_advice=package_advice,
         wheel_tags=wheel_tags(),
         jobs_kept=settings.training.jobs_kept,
         transfer_hours=settings.membership.transfers if settings.membership.link == "metered" else "",

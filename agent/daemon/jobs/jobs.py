@@ -398,6 +398,8 @@ class AdminJobs:
     async def job_warning(self, job: Job) -> str:
         """What the author of a new job should know; empty if nothing."""
         found = [without_data(job.dataset, self._site.settings.datasets)]
+        if job.dataset in self._site.settings.datasets and not self._site.settings.can_train:
+            found.append(f"this site takes no part: {self._site.settings.why_not}")
         found.append(await self._privacy.warning(job))
         bound = self._site.settings.dataset_floors.get(job.dataset)
         if bound is not None and (why := floor_refusal(job, bound)):

@@ -21,6 +21,7 @@ from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Supervision
 from agent.drivers.processes.child_process import bare_environment
 from agent.drivers.processes.shared_memory import SharedSlots, doorbell_pair
+from agent.drivers.system.extras import site_advice
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
 from agent.drivers.training.holdout_files import Holdout
@@ -181,7 +182,7 @@ class AccuracyGate:
     async def _measure(self, wanted: LoadModel, judged: Judged) -> AccuracyReply:
         version = wanted.version
         if find_spec("torch") is None:
-            raise UsageError("the data are read with the packages for training; see docs/operate/install.md")
+            raise UsageError(f"the data are read with PyTorch, which is not installed here; {site_advice('train')}")
         async with AsyncExitStack() as stack:
             workers = [await self._start(version, stack)]
             metadata = workers[0].loaded.metadata

@@ -12,6 +12,7 @@ import torch
 
 from agent.bundles.cell_values import MISSING, plain
 from agent.bundles.column_kinds import column_name
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import ConfigError
 from agent.training.data_format_detection import WITH_BOXES, Format, files_in, format_of, format_of_files, images_among
 from agent.training.folder_layouts import TEST, TRAIN, VAL
@@ -145,11 +146,7 @@ def read_local_data(
         ) from None
     except ImportError as error:
         # A site that was installed before Parquet, workbooks or images could be read lacks their packages.
-        raise DatasetUnreadable(
-            f"cannot read {data.path}",
-            why=str(error),
-            mend="install the packages for training again: see docs/operate/install.md",
-        ) from None
+        raise DatasetUnreadable(f"cannot read {data.path}", why=str(error), mend=install_advice("train")) from None
     except (MemoryError, RuntimeError) as error:
         if not is_out_of_memory(error):
             raise

@@ -14,6 +14,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import UsageError
 from agent.workers.upstream.picture_conversion import converted
 
@@ -34,7 +35,7 @@ class Picture:
     def pixels(self) -> NDArray[np.uint8]:
         """Return the pixels in RGB; raises ``UsageError`` if the file cannot be decoded."""
         if find_spec("PIL") is None:
-            raise UsageError("pictures cannot be kept without Pillow", mend="install the packages for training")
+            raise UsageError("pictures cannot be kept without Pillow", mend=site_advice("images"))
         content = self.content
         if isinstance(content, np.ndarray):
             return np.broadcast_to(content, (*content.shape[:2], 3))

@@ -6,11 +6,13 @@ wrong numbers instead of an error. Each skipped provider is reported with the re
 notices when a GPU site runs on its CPU.
 """
 
+import platform
 from collections.abc import Callable, Sequence
 
 import numpy as np
 import onnxruntime as ort
 
+from agent.drivers.system.extras import site_advice
 from agent.wire.worker_settings import GPU_REQUIRED, DeviceSettings
 from agent.workers.onnx.batch_safety import random_inputs
 from agent.workers.runtime.exceptions import LoadRefused
@@ -95,6 +97,8 @@ def missing_library(provider: str) -> str:
     library = cuda_libraries.missing(name) if name else ""
     if not library:
         return ""
+    if name == "cuda" and platform.machine() == "x86_64" and not library.startswith("libcuda.so"):  # not the driver
+        return f"{library} is missing; {site_advice('gpu')}"
     return f"{library} is missing; docs/operate/install.md says how to install NVIDIA's libraries"
 
 

@@ -29,6 +29,7 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from agent.drivers.processes.shared_memory import SharedSlots
+from agent.drivers.system.extras import site_advice
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, UsageError
 from agent.serving.batch_selection import BatchSettings, BatchSizes, form_of, groups, rows_of
@@ -468,7 +469,7 @@ def _picture_answers(session: ModelSession) -> _PictureAnswers:
     try:
         from agent.workers.onnx.ultralytics_pictures import UltralyticsPictures  # noqa: PLC0415 - it needs Pillow
     except ModuleNotFoundError:
-        raise RunFailed("this site lacks the package pillow", why="it comes with the extra `images`") from None
+        raise RunFailed("this site lacks the package pillow", mend=site_advice("images")) from None
     notes = session.runtime_session.get_modelmeta().custom_metadata_map  # the signature may lack long ``names``
     return UltralyticsPictures(notes, session.signature.inputs[0]).answer
 

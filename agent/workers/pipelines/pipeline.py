@@ -9,6 +9,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from agent.drivers.system.extras import package_advice
 from agent.foundation.errors import UsageError
 from agent.serving.pipeline_tasks import TASKS
 from agent.serving.python_function_signature import at_index
@@ -22,11 +23,6 @@ DECODER: Final = "atoll.pipeline.decoder"
 """Notes in the model's file. The last is a second graph in base64, whose weights are in the same data file as the
 first's.
 """
-
-_PACKAGES: Final = {
-    "PIL": ("pillow", "the extra `images`"),
-    "av": ("av", "`atoll-audio` beside the Debian package, or the extra `audio`"),
-}
 
 
 class Request(threading.local):
@@ -91,8 +87,8 @@ def open_pipeline(model: bytes, notes: Mapping[str, str], open_graph: Callable[[
         graphs = [model, b64decode(notes[DECODER])] if DECODER in notes else [model]
         return kind(notes, [open_graph(one) for one in graphs])
     except ModuleNotFoundError as error:
-        package, source = _PACKAGES[str(error.name)]
-        raise LoadRefused(f"this site lacks the package {package}", why=f"it comes with {source}") from None
+        package = "pillow" if error.name == "PIL" else error.name
+        raise LoadRefused(f"this site lacks the package {package}", mend=package_advice(error.name)) from None
     except (LookupError, TypeError, ValueError) as error:
         why = f"{type(error).__name__}: {error}"
         raise LoadRefused("the file is not that of a pipeline", why=why) from None

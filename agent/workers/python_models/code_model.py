@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from agent.drivers.system.extras import package_advice
 from agent.foundation.errors import UsageError
 from agent.serving.error_responses import DeadlineExceeded, error_of
 from agent.serving.python_function_signature import FUNCTION, MODELS, read_signature
@@ -56,7 +57,7 @@ class CodeModel(FunctionModel):
             why = f"{type(error).__name__}: {error}"
             if isinstance(error, RequestOver):
                 why = f"it does not end within {LOAD_S_MAX:g} s"
-            mend = INSTALL if isinstance(error, ModuleNotFoundError) else ""
+            mend = (package_advice(error.name) or INSTALL) if isinstance(error, ModuleNotFoundError) else ""
             raise LoadRefused(f"the model's code fails{where}", why=why[:WHY_CHARS_MAX], mend=mend) from None
         answer = self._function()
         try:

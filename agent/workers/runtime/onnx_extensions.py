@@ -9,6 +9,7 @@ import importlib.util
 from pathlib import Path
 from typing import Final
 
+from agent.drivers.system.extras import site_advice
 from agent.serving.onnx.protobuf_wire_format import DecodeError, Kind, fields
 from agent.workers.runtime.exceptions import LoadRefused
 
@@ -48,5 +49,5 @@ def extensions_library() -> str:
             return str(path)
     raise LoadRefused(
         "the model uses operators of onnxruntime-extensions, which is not installed here",
-        mend="install the `extensions` extra (docs/operate/install.md)",
+        mend=site_advice("extensions"),
     )

@@ -18,6 +18,7 @@ from agent.config.sections.streams import SourcePart
 from agent.config.settings import SiteSettings
 from agent.drivers.processes.gateway_client import GatewayClient
 from agent.drivers.system.clock import monotonic_s, wall_s
+from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import AtollError, NotFound, Refused
 from agent.serving.fair_queue import APPLICATION_CHARS_MAX
 from agent.serving.model_signature import Signature
@@ -212,7 +213,7 @@ class StreamRun:
     def _model_problem(self, error: Exception) -> StreamProblem:
         why, remedy = str(error), ""
         if isinstance(error, ImportError):
-            why, remedy = f"the Python package {error.name} is missing", "install atoll-agent[video]"
+            why, remedy = f"the Python package {error.name} is missing", site_advice("video")
         elif isinstance(error, NotFound | Refused):
             remedy = "deploy the model at this site"
             remedy += "" if self._part.residency else "; other sites get only inputs whose source has a residency label"

@@ -69,8 +69,6 @@ async def main() -> str | None:
     try:
         with ExitStack() as stack:
             json.dump(await _try(json.load(sys.stdin), stack), sys.stdout)
-    except ModuleNotFoundError as error:
-        return f"\nthe Python package {error.name} is missing; install atoll-audio, or atoll-agent[video]"
     except (AtollError, OSError) as error:
         return f"\n{error}"
     return None

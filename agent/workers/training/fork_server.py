@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import NoReturn, cast
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
 from agent.training.trainer_messages import (
     FROM_FORK_SERVER,
@@ -131,9 +132,7 @@ def _imported(kind: str) -> Run:
     try:
         module = importlib.import_module(_MODULES[kind])
     except ImportError as error:
-        raise UsageError(
-            f"a {kind} cannot start", why=str(error), mend="install PyTorch for this site: see docs/operate/install.md"
-        ) from None
+        raise UsageError(f"a {kind} cannot start", why=str(error), mend=install_advice("train")) from None
     gc.freeze()  # the garbage collector would touch, and so copy, shared pages
     return cast("Run", module.run)
 

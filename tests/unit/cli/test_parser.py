@@ -30,14 +30,17 @@ def parsed(*words: str) -> argparse.Namespace:
 
 
 def test_every_verb_names_a_function_that_exists() -> None:
-    runs = [verb.get_default("run") for verb in _verbs(parser.build()) if not verb.description.startswith("The same as")]
+    runs = [
+        verb.get_default("run") for verb in _verbs(parser.build()) if not verb.description.startswith("The same as")
+    ]
     assert len(runs) == len(set(runs)) >= 21
     for run in runs:
         assert callable(verb_of(run)), run
 
 
 @pytest.mark.parametrize(
-    ("alias", "original"), [("site list --region north", "members --region north"), ("model retry m:1", "model release m:1")]
+    ("alias", "original"),
+    [("site list --region north", "members --region north"), ("model retry m:1", "model release m:1")],
 )
 def test_an_alias_runs_the_same_function_with_the_same_arguments(alias, original):
     def meaning(line):

@@ -47,6 +47,12 @@ def test_an_approval_is_stored_and_can_be_revoked():
     assert "has revoked it" in code.refusal(JOB, "signers")
 
 
+def test_a_missing_package_of_an_extra_comes_with_its_command():
+    code = CodePermission({}, {"av": "18"}.get, advice={"av": "get av", "pillow": "get pillow", "tool": ""}.get)
+    assert code.fault_of(bundle("av", "tool", "pillow>=11")).endswith("tool, pillow>=11; get pillow")
+    assert code.fault_of(bundle("av")) == ""
+
+
 def test_the_site_needs_the_code_and_its_packages():
     code = CodePermission({CODE: 1.0}, {"numpy": "1.26"}.get)
     assert code.refusal(JOB, "approved") == "the job's code has not arrived here yet"

@@ -33,6 +33,7 @@ from agent.cli.shared.text_files import create_private, unwritable
 from agent.config.settings import SiteSettings
 from agent.drivers.hardware.detect import read_machine
 from agent.drivers.system.clock import wall
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import AtollError
 from agent.foundation.secret_redaction import redacted
 
@@ -125,7 +126,7 @@ def _gpu_settings(own: SiteSettings, program: str, data: Path) -> Sections:
 def _why_no_training(own: SiteSettings) -> str:
     if not own.training.enabled:
         return "training is switched off"
-    return "" if find_spec("torch") else "PyTorch is not installed"
+    return "" if find_spec("torch") else f"PyTorch is not installed; {install_advice('train')}"
 
 
 def _running_site(args: argparse.Namespace) -> Iterator[Finding]:

@@ -58,7 +58,7 @@ def downloaded(reference: str, use: SizeCheck = _PUSH, *, wants_projector: bool 
     repository, revision, wanted = parts[1], parts[2], parts[3] or ""
     os.environ.setdefault("HF_HUB_DISABLE_TELEMETRY", "1")
     if find_spec("huggingface_hub") is None:  # as in the demo's environment
-        raise UsageError("hf: needs the package huggingface-hub", mend="run `make venv`")
+        raise UsageError("hf: needs the package huggingface-hub", mend="run `make install` in the checkout")
     import huggingface_hub as hub  # noqa: PLC0415 - it takes half a second
 
     with contextlib.ExitStack() as stack:

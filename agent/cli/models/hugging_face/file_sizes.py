@@ -12,7 +12,8 @@ from typing import Final
 from agent.cli.models.encoder_conversion import OWN_GRAPH, encoder_task
 from agent.cli.models.folder_files import config_if_any
 from agent.cli.models.gguf_files import SPLIT
-from agent.cli.models.hugging_face.pipeline_conversion import pipeline_task
+from agent.cli.models.hugging_face.pipeline_conversion import PACKAGES, pipeline_task
+from agent.cli.models.language_conversion import require_converter
 from agent.cli.models.model_files import GRAPH_BYTES_MAX
 from agent.cli.shared.output import size
 from agent.foundation.errors import UsageError
@@ -40,11 +41,11 @@ class SizeCheck:
         """Check files that are fetched together; ``root``: the model's folder, which has its settings.
 
         Raises:
-            UsageError: they are too large, or too many.
+            UsageError: they are too large, or too many, or the packages that convert them are missing.
         """
-        weights = sum(length for path, length in sizes.items() if path.suffix == ".safetensors")
-        if weights:
-            self._check_weights(weights, root, has_graph=any(one.name == OWN_GRAPH.name for one in sizes))
+        weights = [length for path, length in sizes.items() if path.suffix == ".safetensors"]
+        if weights:  # even if a mirror lists no sizes
+            self._check_weights(sum(weights), root, has_graph=any(one.name == OWN_GRAPH.name for one in sizes))
         parts = [path for path in sizes if path.suffix == ".gguf"]
         if len(parts) >= MODEL_FILES_MAX:
             why = f"it has {len(parts)}, and a model may have {MODEL_FILES_MAX - 1}"
@@ -83,6 +84,7 @@ class SizeCheck:
                 ),
                 mend="choose a lower --precision, or push a GGUF file in parts" if is_rounded else _SMALLER,
             )
+        require_converter(root, ("onnx",) if is_rounded else PACKAGES)
 
     @property
     def _bits(self) -> int:

@@ -7,13 +7,13 @@ import contextlib
 import sys
 import tempfile
 from collections.abc import Callable, Iterator
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
 from agent.cli.models.code_bundling import is_code
 from agent.cli.models.encoder_conversion import encoder_task
 from agent.cli.models.folder_files import architecture_of, checked_weights, config_if_any
+from agent.cli.models.language_conversion import require_converter
 from agent.cli.models.model_files import ModelFile, opened
 from agent.cli.shared.output import abridged, clean
 from agent.drivers.processes.converter_process import run_converter
@@ -88,14 +88,7 @@ def converted_pipeline(
                 "load it with transformers and save it again"
             ),
         )
-    needed = (*PACKAGES, *TASKS[task].packages)
-    if missing := [name for name in needed if find_spec(name) is None]:
-        raise UsageError(
-            f"{path} has to be converted first, which is not possible here",
-            why=f"packages are missing: {', '.join(missing)}",
-            mend="install atoll-agent with its extra `language` into this environment, from the wheel or in a"
-            " checkout: pip install '.[language]'; sites that only serve the model do not need it",
-        )
+    require_converter(path, (*PACKAGES, *TASKS[task].packages))
     if task == pipeline_task(path):  # the user may not know that there is a choice
         for other in fitting_tasks(path)[1:]:
             print(f"atoll: the model is served for {task}; it also fits --task {other}", file=sys.stderr)

@@ -62,7 +62,7 @@ class Child:
 async def started(name: str) -> AsyncIterator[Child]:
     """Run a module of this package until the block ends."""
     if not all(map(importlib.util.find_spec, ("av", "PIL"))):
-        raise SourceError(faults.NOT_INSTALLED)
+        raise SourceError(faults.not_installed())
     ours, theirs = pair()
     with theirs, contextlib.closing(Channel(ours)) as channel:
         process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's blocks as long, and may be cancelled halfway

@@ -3,6 +3,7 @@
 import os
 from typing import Final
 
+from agent.drivers.system.extras import install_advice
 from agent.streams.source_spec import Fault
 
 SILENT: Final = Fault(
@@ -33,11 +34,11 @@ BAD_FILE: Final = Fault(
     "the file is incomplete, damaged, or in an unknown format",
     "give a picture, or a video (MP4, MKV, AVI, MPEG-TS) of at most 4096 x 2304 pixels",
 )
-NOT_INSTALLED: Final = Fault(
-    "not-installed",
-    "the libraries that decode video are not installed",
-    'install the package atoll-audio, which has FFmpeg, or in a checkout: pip install ".[video]"',
-)
+
+
+def not_installed() -> Fault:
+    """Return the fault of a site without the extra ``video``."""
+    return Fault("not-installed", "the libraries that decode video are not installed", install_advice("video"))
 
 
 def cannot_open(what: str, error: OSError) -> Fault:

@@ -34,6 +34,7 @@ from agent.daemon.trust import removed_key_checks
 from agent.daemon.trust.log_commands import AdminTrust
 from agent.drivers.mesh.home_connections import HomeConnections
 from agent.drivers.mesh.relay_server import RelayPlaces
+from agent.drivers.system.extras import install_advice
 from agent.identity.trust_log_signing import sign_revocation
 from agent.membership.events import SendGossip
 from agent.serving.token_store import TokenStore
@@ -327,7 +328,7 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
         "move it away",
     ),
     "missing package": (missing_package, "missing: orjson", "install"),
-    "wrong CUDA library": (wrong_cuda, "libcublasLt.so.13 is missing", "`atoll-gpu`"),
+    "wrong CUDA library": (wrong_cuda, "libcublasLt.so.13 is missing", install_advice("gpu")),
     "mistyped setting": (
         partial(settings, text="[serving]\nslot = 4\n"),
         "unknown key 'serving.slot'",

@@ -12,6 +12,7 @@ import pytest
 
 from agent.cli.doctor import machine
 from agent.cli.doctor.findings import Finding
+from agent.drivers.system.extras import install_advice
 from agent.drivers.system.short_process import Outcome
 
 
@@ -66,7 +67,7 @@ def test_only_the_demo_may_lack_the_packages_for_language_models(monkeypatch, tm
 def test_a_site_without_data_needs_no_packages_for_training(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "TRAINING_PACKAGES", ("not-installed",))
     assert not findings()["training packages"].mend
-    assert "`atoll-train`" in findings(has_data=True)["training packages"].mend
+    assert install_advice("train") in findings(has_data=True)["training packages"].mend
 
 
 def test_a_missing_library_of_cuda_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -75,7 +76,7 @@ def test_a_missing_library_of_cuda_is_named(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(machine, "run_process", lambda *_: Outcome("", 0, output=b"libcublas.so.13"))
     found = findings()["gpu"]
     assert found.evidence == "CUDA's libcublas.so.13 is missing"
-    assert "`atoll-gpu`" in found.mend
+    assert install_advice("gpu") in found.mend
     monkeypatch.setattr(machine.platform, "machine", lambda: "aarch64")  # which has no such package
     assert f"built for this GPU and Python 3.{sys.version_info.minor} " in findings()["gpu"].mend
 
@@ -84,6 +85,7 @@ def test_a_driver_that_hangs_does_not_end_the_doctor(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(machine, "_has_gpu", lambda: True)
     monkeypatch.setattr(machine, "module_command", lambda *_: ["sleep", "1000"])
     monkeypatch.setattr(machine, "GPU_S_MAX", 0.01)
+    monkeypatch.setattr(machine, "GPU_START_S_MAX", 0.01)
     assert "nvidia-smi" in findings()["gpu"].mend
 
 

@@ -18,6 +18,7 @@ from agent.config.sections.monitoring import TracingPart
 from agent.config.sections.network import ListenPart
 from agent.config.sections.serving import ServingPart
 from agent.config.settings import SiteSettings
+from agent.drivers.system.extras import install_advice
 
 Look = Callable[..., dict[str, Finding]]
 
@@ -198,7 +199,7 @@ def test_spans_without_their_packages_are_a_problem(
     settings = replace(settings, tracing=TracingPart("http://127.0.0.1:4318"))
     assert look(settings)["tracing"].evidence == "spans go to http://127.0.0.1:4318"
     monkeypatch.setattr(site_offline, "version_of", lambda _: None)
-    assert "atoll-agent[tracing]" in look(settings)["tracing"].mend
+    assert install_advice("tracing") in look(settings)["tracing"].mend
 
 
 def test_a_private_mesh_host_that_the_machine_lacks_may_be_a_mistake(settings, look):

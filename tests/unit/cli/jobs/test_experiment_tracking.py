@@ -1,5 +1,6 @@
 """TensorBoard and MLflow read what ``atoll job result`` gives them."""
 
+import re
 import sys
 from pathlib import Path
 
@@ -7,6 +8,7 @@ import pytest
 
 from agent.cli.jobs.experiment_tracking import log_to_mlflow, steps_of
 from agent.cli.jobs.tensorboard_events import event_file
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import UsageError
 from tests.unit.workers.recipes_bench import JOB
 
@@ -54,5 +56,5 @@ def test_mlflow_reads_each_round_and_gets_a_job_once(tmp_path: Path):
 
 def test_without_mlflow_the_package_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setitem(sys.modules, "mlflow", None)
-    with pytest.raises(UsageError, match="pip install mlflow"):
+    with pytest.raises(UsageError, match=re.escape(install_advice("mlflow"))):
         log_to_mlflow(str(tmp_path / "mlflow.db"), ANSWER, JOB)

@@ -15,6 +15,7 @@ from arro3.core import Array, DataType, Table
 from arro3.io import write_parquet
 
 from agent.bundles.error_summary import summary_of
+from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import ConfigError
 from agent.training.code_report_filter import SUMMARIES
 from agent.training.trainer_messages import LocalData
@@ -216,7 +217,7 @@ def test_a_missing_package_is_named(tmp_path, monkeypatch) -> None:
     parquet(tmp_path / "visits")
     monkeypatch.delitem(sys.modules, "agent.workers.data.parquet", raising=False)
     monkeypatch.setitem(sys.modules, "arro3.io", None)
-    with pytest.raises(ConfigError, match=r"arro3.*install the packages for training"):
+    with pytest.raises(ConfigError, match="arro3.*" + re.escape(install_advice("train"))):
         read_local_data(LocalData(str(tmp_path / "visits")), CLASSES)
 
 

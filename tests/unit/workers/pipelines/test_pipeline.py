@@ -12,8 +12,8 @@ from agent.workers.runtime.exceptions import LoadRefused
 @pytest.mark.parametrize(
     ("task", "told"),
     [
-        ("automatic-speech-recognition", "this site lacks the package av; it comes with `atoll-audio`"),
-        ("object-detection", "this site lacks the package pillow"),
+        ("automatic-speech-recognition", "this site lacks the package av; run `.*audio"),
+        ("object-detection", "this site lacks the package pillow; run `.*images"),
         ("mind-reading", "does not have the task 'mind-reading'; upgrade it"),
         ("text-classification", "not that of a pipeline"),
     ],

@@ -1,10 +1,12 @@
 """Models with the operators of onnxruntime-extensions are recognised, and loaded by a worker of their own only."""
 
 import importlib.util
+import re
 
 import pytest
 from onnx import helper, parser
 
+from agent.drivers.system.extras import install_advice
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.onnx_extensions import extensions_library, uses_extensions
 from agent.workers.runtime.session import ModelSession
@@ -30,5 +32,5 @@ def test_the_operators_run() -> None:
 
 def test_a_site_without_the_package_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importlib.util, "find_spec", lambda _: None)
-    with pytest.raises(LoadRefused, match="`extensions` extra"):
+    with pytest.raises(LoadRefused, match=re.escape(install_advice("extensions"))):
         extensions_library()

@@ -1,6 +1,7 @@
 """What cannot be published is refused by its listed size, and what a conversion makes small enough is not."""
 
 import json
+import sys
 from contextlib import nullcontext
 
 import pytest
@@ -11,6 +12,16 @@ from agent.foundation.errors import UsageError
 AS_IS, CONVERTED = SizeCheck(), SizeCheck(converts_gguf=lambda: True)
 LLAMA = {"architectures": ["LlamaForCausalLM"], "torch_dtype": "bfloat16"}
 CLASSIFIER = {"architectures": ["ViTForImageClassification"], "dtype": "float16"}
+
+
+@pytest.mark.parametrize(("config", "module"), [(LLAMA, "onnx"), (CLASSIFIER, "transformers")])
+def test_no_weights_are_fetched_that_cannot_be_converted_here(tmp_path, monkeypatch, config, module):
+    monkeypatch.setitem(sys.modules, module, None)
+    (tmp_path / "config.json").write_text(json.dumps(config))
+    weights = {tmp_path / "model.safetensors": 0}
+    with pytest.raises(UsageError, match=f"packages are missing: {module}"):
+        AS_IS.check(weights, tmp_path)
+    AS_IS.check(weights | {tmp_path / "onnx/model.onnx": 0}, tmp_path)
 
 
 @pytest.mark.parametrize(

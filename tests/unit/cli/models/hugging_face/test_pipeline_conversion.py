@@ -1,6 +1,7 @@
 """Folders for pipelines are recognized, and others keep their meaning."""
 
 import json
+import re
 from pathlib import Path
 
 import numpy as np
@@ -10,6 +11,7 @@ from safetensors.numpy import save_file
 from agent.cli.models.encoder_conversion import encoder_task
 from agent.cli.models.hugging_face import pipeline_conversion
 from agent.cli.models.hugging_face.pipeline_conversion import check_task, converted_pipeline, pipeline_task
+from agent.drivers.system.extras import install_advice
 from agent.drivers.system.short_process import Outcome
 from agent.foundation.errors import UsageError
 
@@ -45,8 +47,8 @@ def test_missing_weights_and_packages_are_named(tmp_path: Path, monkeypatch: pyt
     with pytest.raises(UsageError, match=r"no model\.safetensors"):
         converted_pipeline(path, "image-classification").__enter__()
     save_file({"weight": np.zeros(1)}, path / "model.safetensors")
-    monkeypatch.setattr(pipeline_conversion, "find_spec", lambda name: name != "PIL" or None)
-    with pytest.raises(UsageError, match=r"packages are missing: PIL.*\[language\]"):
+    monkeypatch.setattr("agent.cli.models.language_conversion.find_spec", lambda name: name != "PIL" or None)
+    with pytest.raises(UsageError, match=re.escape(f"packages are missing: PIL; {install_advice('language')}")):
         converted_pipeline(path, "image-classification").__enter__()
 
 

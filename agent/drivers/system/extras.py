@@ -1,0 +1,130 @@
+"""Tells how to install an extra of ``pyproject.toml``, for the way that this copy of Atoll was installed.
+
+Atoll is on no package index, so no advice may make pip look for its name: a stranger could publish under it.
+"""
+
+import os
+import shlex
+import sys
+from collections.abc import Iterable
+from dataclasses import dataclass
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Final, Literal
+
+from agent import __version__
+from agent.drivers.system.python_command import SOURCE_ROOT
+from agent.foundation.errors import UsageError
+
+Extra = Literal["audio", "demo", "extensions", "gpu", "images", "language", "mlflow", "tracing", "train", "video"]
+
+MODULES: Final[dict[Extra, tuple[str, ...]]] = {
+    "images": ("PIL",),
+    "audio": ("av",),
+    "video": ("av", "PIL"),
+    "extensions": ("onnxruntime_extensions",),
+    "tracing": ("opentelemetry",),
+    "mlflow": ("mlflow", "alembic", "sqlalchemy"),
+    "train": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "arro3", "python_calamine", "yaml"),
+    "language": ("torch", "transformers", "sentence_transformers", "gguf", "onnx_ir", "onnxruntime_genai"),
+    "demo": ("torch", "safetensors", "onnx", "onnxscript", "PIL", "av", "tritonclient"),
+}
+"""Modules that each extra brings. Small extras come first, because the first that has a module is advised."""
+PACKAGED: Final = Path("/opt/atoll/versions")
+"""Where the Debian package and the container image have their environments."""
+_DEBIAN_PACKAGES: Final = {"audio": "atoll-audio", "video": "atoll-audio", "train": "atoll-train", "gpu": "atoll-gpu"}
+_IMAGE_VARIANTS: Final = ("train", "gpu")
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """How a copy of Atoll was installed."""
+
+    kind: Literal["make", "checkout", "wheel", "debian", "image"]
+    """``make``: in the ``.venv`` of a checkout; ``checkout``: its code runs in another environment."""
+    source: Path
+    python: str
+
+    @classmethod
+    def detect(cls, prefix: Path, source: Path, python: str) -> "Installation":
+        """``prefix``: the Python environment; ``source``: the folder that has the package ``agent``."""
+        if prefix.parent == PACKAGED:  # only the Debian package has an installer, which runs from this link
+            return cls("debian" if os.path.lexists(PACKAGED.with_name("proven")) else "image", source, python)
+        if os.path.realpath(prefix) == os.path.realpath(source / ".venv"):
+            return cls("make", source, python)
+        return cls("wheel" if source.name in ("site-packages", "dist-packages") else "checkout", source, python)
+
+    def advice(self, extra: Extra) -> str:
+        """Return what to do to get the extra."""
+        if command := self._command(extra):
+            return f"run `{shlex.join(command)}`"
+        if self.kind == "debian" and extra in _DEBIAN_PACKAGES:
+            architecture = "arm64" if os.uname().machine == "aarch64" else "amd64"
+            file = f"{_DEBIAN_PACKAGES[extra]}_{__version__}_{architecture}.deb"
+            return f"run `sudo apt install ./{file}` in the folder with Atoll's packages"
+        if self.kind == "image" and extra in _IMAGE_VARIANTS:
+            return f"use the image `atoll:{__version__}-{extra}`"
+        if extra == "demo":
+            return "run `make demo` in a checkout of Atoll"
+        lack = {"debian": "no Debian package has this; ", "image": "no container image has this; "}.get(self.kind, "")
+        return f"{lack}run `make install EXTRAS={extra}` in a checkout of Atoll, and use its .venv/bin/atoll"
+
+    def _command(self, extra: Extra) -> tuple[str, ...]:
+        make, pip = ("make", "-C", str(self.source)), (self.python, "-m", "pip", "install")
+        if extra == "demo":  # it also needs a model and data, which pip does not bring
+            return (*make, "demo") if self.kind in ("make", "checkout") else ()
+        if self.kind == "make":
+            return (*make, "install", f"EXTRAS={extra}")
+        if self.kind == "checkout":
+            return (*pip, "-c", str(self.source / "constraints.txt"), "-e", f"{self.source}[{extra}]")
+        if self.kind == "wheel" and (requirements := self._requirements(extra)):  # the wheel's file may be gone
+            return (*pip, *requirements)
+        return ()
+
+    def _requirements(self, extra: Extra) -> list[str]:
+        from importlib.metadata import distributions  # noqa: PLC0415 - workers start sooner without it
+
+        from packaging.requirements import Requirement  # noqa: PLC0415 - the same
+
+        wheels = distributions(name="atoll-agent", path=[str(self.source)])
+        lines = [line for wheel in wheels for line in wheel.requires or ()]
+        return [
+            line.partition(";")[0].strip()
+            for line in lines
+            if (marker := Requirement(line).marker)
+            and marker.evaluate({"extra": extra})
+            and not marker.evaluate({"extra": ""})
+        ]
+
+
+INSTALLATION = Installation.detect(Path(sys.prefix), SOURCE_ROOT, sys.executable)
+"""Detected at import, before a worker's sandbox hides files."""
+
+
+def install_advice(extra: Extra) -> str:
+    """Return the command that installs the extra here, as the remedy of an error."""
+    return INSTALLATION.advice(extra)
+
+
+def site_advice(extra: Extra) -> str:
+    """As ``install_advice``, for what a running agent lacks."""
+    needs_restart = INSTALLATION.kind not in ("debian", "image")  # a Debian package restarts it
+    return install_advice(extra) + (", then `atoll restart`" if needs_restart else "")
+
+
+def extra_with(name: str | None) -> Extra | None:
+    """Return the smallest extra that brings a module or package; None if there is none."""
+    module = (name or "").partition(".")[0].replace("-", "_").lower()
+    module = {"pil": "PIL", "pillow": "PIL", "pyyaml": "yaml"}.get(module, module)
+    return next((extra for extra, modules in MODULES.items() if module in modules), None)
+
+
+def package_advice(name: str | None) -> str:
+    """Return ``site_advice`` for a module or package; empty if no extra brings it."""
+    return site_advice(extra) if (extra := extra_with(name)) else ""
+
+
+def require(extra: Extra, what: str, modules: Iterable[str] = ()) -> None:
+    """Raise ``UsageError`` with ``what`` unless ``modules`` are installed, by default all those of the extra."""
+    if missing := [name for name in modules or MODULES[extra] if find_spec(name) is None]:
+        raise UsageError(what, why=f"packages are missing: {', '.join(missing)}", mend=install_advice(extra))
