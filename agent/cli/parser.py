@@ -46,9 +46,9 @@ vars(argparse)["_"] = cache(gettext)
 
 
 @cache
-def common() -> argparse.ArgumentParser:
+def common() -> "Parser":
     """Options of every command. With SUPPRESS, a command does not reset an option that was given before its name."""
-    common = argparse.ArgumentParser(add_help=False, argument_default=argparse.SUPPRESS)
+    common = Parser(add_help=False, argument_default=argparse.SUPPRESS)
     config = f"the site's settings (default {argument_types.DEFAULT_CONFIG})"
     common.add_argument("--config", type=Path, metavar="FILE", help=config)
     where = "the agent's admin socket (default: as configured)"
