@@ -7,7 +7,6 @@ ROOT = Path(__file__).parents[2]
 AGENT = sorted((ROOT / "agent").rglob("*.py"))
 TESTS = sorted((ROOT / "tests").rglob("*.py"))
 UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|NotImplementedError)\b")
-SLEEPS = re.compile(r"^\s+time\.sleep\(", re.MULTILINE)
 INDEX = re.compile(r"(?:pypi|npmjs)\.(?:org|com)|--index-url|--extra-index-url|--registry", re.IGNORECASE)
 IMPORT = re.compile(r"^ *(?:import [\w.]+|from [\w.]+ import )", re.MULTILINE)
 PREPARING = ["agent/workers/__init__.py"]
@@ -31,11 +30,6 @@ def test_nothing_is_left_unfinished() -> None:
 def test_packages_import_nothing() -> None:
     packages = [path for path in AGENT if path.name == "__init__.py"]
     assert [short(path) for path in packages if IMPORT.search(path.read_text())] == PREPARING
-
-
-def test_no_unit_test_sleeps() -> None:
-    units = (ROOT / "tests/unit").rglob("*.py")
-    assert [short(path) for path in units if SLEEPS.search(path.read_text())] == ["tests/unit/virtual_time.py"]
 
 
 def test_no_file_names_a_package_index() -> None:

@@ -1,19 +1,16 @@
 """Settings of all unit tests."""
 
 import asyncio
+import inspect
 import sys
-import time
 
 import pytest
 
-from agent.drivers.system import keystore
+from agent.drivers.system import cpu_starvation, keystore
 from tests.process import forked_children
 from tests.unit.virtual_time import VirtualClock
 
 keystore._SCRYPT_N = 2  # guessing a passphrase is cheap here, so that the tests are quick
-
-CLOCK_STEP_MAX_S = 0.002
-"""Above the event loop's resolution of 1 ms, and well below the timeouts that tests set."""
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
@@ -30,22 +27,14 @@ def virtual_clock():
 
 
 @pytest.fixture
-async def clock_without_stalls(monkeypatch):
-    """Stop the monotonic clock while a busy machine stalls this process, so that short timers keep their order."""
-    real, loop = time.monotonic, asyncio.get_running_loop()
-    now = read_at = real()
+async def virtual_loop(virtual_clock, monkeypatch):
+    """Let the event loop advance the virtual clock whenever everything waits."""
+    monkeypatch.setattr(cpu_starvation, "cpu_wait_s", lambda _: 0.0)  # such waits take no virtual time
+    with virtual_clock.driving(asyncio.get_running_loop()):
+        yield
 
-    def monotonic():
-        nonlocal now, read_at
-        before, read_at = read_at, real()
-        now += min(read_at - before, CLOCK_STEP_MAX_S)
-        return now
 
-    def tick():
-        nonlocal timer
-        timer = loop.call_later(CLOCK_STEP_MAX_S / 2, tick)  # a longer sleep of the loop would count as a stall
-
-    monkeypatch.setattr(time, "monotonic", monotonic)
-    timer = loop.call_soon(tick)
-    yield
-    timer.cancel()
+@pytest.fixture(autouse=True)
+def _virtual_time_in_async_tests(request):
+    if inspect.iscoroutinefunction(request.function):
+        request.getfixturevalue("virtual_loop")

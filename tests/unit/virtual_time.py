@@ -5,14 +5,22 @@ import math
 import os
 import threading
 import time
+from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 READING_S = 1e-6
 """Each reading advances the clock by this much, because code divides by durations and orders by times."""
 STEP_S = 0.005
 """The interval at which conditions, threads and child processes are polled."""
+BUSY = {"R", "D"}
+"""The states of a thread that computes, or waits for a processor or a disk."""
+BUSY_POLL_S_MAX = 0.1
+"""Polls of busy threads become rarer, to leave them the CPU."""
 WAIT_S_MAX = 60.0
 """Only a failing test waits this long for a condition."""
+LISTS_CHILDREN = Path("/proc/thread-self/children").exists()
+"""On a kernel without CONFIG_PROC_CHILDREN, the clock does not wait for child processes."""
 
 real_monotonic = time.monotonic
 
@@ -21,7 +29,7 @@ class VirtualClock:
     """Replaces ``time.monotonic``, and stands still unless the test or an idle event loop advances it."""
 
     def __init__(self):
-        self._now, self._pid = real_monotonic(), None
+        self._now, self._pid, self._busy_polls = real_monotonic(), None, 0
         self._earlier_threads = set(_threads(os.getpid()))
 
     def __enter__(self):
@@ -40,47 +48,53 @@ class VirtualClock:
     def advance(self, seconds: float) -> None:
         self._now += seconds
 
-    def select(self, selector, timeout: float | None) -> list:
+    def driving(self, loop):
+        """Return a context in which ``loop`` advances this clock."""
+        return patch.object(loop._selector, "select", partial(self._select, loop._selector))
+
+    def _select(self, selector, timeout: float | None) -> list:
         """Wait for I/O in place of an event loop's selector, and advance the clock if nothing else can happen."""
         select = type(selector).select
         if (ready := select(selector, 0)) or timeout == 0:
             return ready
-        before = self._new_threads()
-        if timeout is not None and not before and len(selector.get_map()) == 1:  # only the loop's wake-up socket
-            step_s, ready = timeout, []
+        states = self._states()
+        if states & BUSY:
+            self._busy_polls += 1
+            return select(selector, min(self._busy_polls * STEP_S, BUSY_POLL_S_MAX))
+        self._busy_polls = 0
+        if timeout is not None and not states and len(selector.get_map()) == 1:  # only the loop's wake-up socket
+            step_s = timeout
         else:  # TCP, threads and processes have real timers, which the clock must not overtake
             step_s = min(timeout or math.inf, STEP_S)
-            ready = select(selector, step_s)
-        if ready or any(state in "RD" for state, _ in before.values()) or before != self._new_threads():
-            return ready
-        if not (ready := select(selector, 0)):
+            if (ready := select(selector, step_s)) or self._states() & BUSY:
+                return ready
+        if not (ready := select(selector, 0)):  # a thread may have finished since the last call
             self.advance(step_s)
         return ready
 
-    def _new_threads(self) -> dict:
-        return _threads(os.getpid(), self._earlier_threads)
+    def _states(self) -> set[str]:
+        """Return the states of the threads and processes that the test has started."""
+        return set(_threads(os.getpid(), self._earlier_threads).values())
 
 
-def _threads(pid, left_out=frozenset()) -> dict:
-    """Return the state and the scheduler's counters of each thread of a process and its descendants; see proc(5)."""
-    found = {}
+def _threads(pid, left_out=frozenset()) -> dict[str, str]:
+    """Return the state of each thread of a process and of its descendants, by thread ID; see proc(5)."""
+    states, this_thread = {}, str(threading.get_native_id())
     try:
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            is_new = thread.name not in left_out
-            if is_new:
-                state = (thread / "stat").read_text().rpartition(") ")[2][0]
-                found[thread.name] = state, (thread / "schedstat").read_text()
-            if is_new or int(thread.name) == threading.get_native_id():
-                for child in set((thread / "children").read_text().split()) - left_out:
-                    found |= _threads(child, left_out)
+        for thread in os.listdir(f"/proc/{pid}/task"):  # noqa: PTH208 - earlier tests leave hundreds of threads
+            if thread not in left_out:
+                states[thread] = Path(f"/proc/{pid}/task/{thread}/stat").read_text().rpartition(") ")[2][0]
+            if LISTS_CHILDREN and (thread in states or thread == this_thread):
+                for child in set(Path(f"/proc/{pid}/task/{thread}/children").read_text().split()) - left_out:
+                    states |= _threads(child, left_out)
     except (FileNotFoundError, ProcessLookupError):
-        found["ended"] = "R", ""  # just now, so look again
-    return found
+        states["ended"] = "R"  # just now, so look again
+    return states
 
 
-async def until(condition) -> None:
-    """Let the event loop run until ``condition()`` is true."""
-    async with asyncio.timeout(WAIT_S_MAX):
+async def until(condition, limit_s: float = 5.0) -> None:
+    """Let the event loop run until ``condition()`` is true, for at most ``limit_s`` on the loop's clock."""
+    async with asyncio.timeout(limit_s):
         while not condition():  # noqa: ASYNC110 - for code that has no event to wait for
             await asyncio.sleep(STEP_S)
 

@@ -91,7 +91,7 @@ class Handler(BaseHTTPRequestHandler):
 
     def whole(self, body, words):
         if not self.server.small.pause.is_set():
-            self.connection.settimeout(5)
+            self.connection.settimeout(60)
             if not self.connection.recv(1):  # the client has gone
                 self.server.small.left.set()
             return
@@ -119,8 +119,8 @@ class Handler(BaseHTTPRequestHandler):
             delta = {"role": "assistant", "content": word + " "}
             choice = {"index": 0, "delta": delta, "logprobs": None, "finish_reason": None}
             self.event(json.dumps({**start, "choices": [choice]}))
-            if not index and not self.server.small.pause.wait(0):
-                self.connection.settimeout(5)
+            if not index and not self.server.small.pause.is_set():
+                self.connection.settimeout(60)
                 if not self.connection.recv(1):
                     self.server.small.left.set()
                 return

@@ -47,7 +47,7 @@ def test_a_ring_arrives_as_it_was_sent(ring: Ring) -> None:
     assert unpack_ring(packet) == ring
 
 
-def test_no_packet_is_malformed() -> None:
+def test_an_empty_packet_and_an_unknown_priority_are_malformed() -> None:
     with pytest.raises(Malformed):
         unpack_ring(b"")
     no_priority = bytearray(InferRing(1, 0, 0, 0, 0, b"12345678", 0.0, 0.0, TURN).pack())

@@ -12,6 +12,8 @@ import pytest
 
 from agent.cli.doctor import site_offline
 from agent.cli.doctor.findings import Finding
+from agent.config.address_detection import Announced
+from agent.config.announced_addresses import AddressPlan
 from agent.config.read import load
 from agent.config.sections.datasets import DatasetPart
 from agent.config.sections.monitoring import TracingPart
@@ -202,7 +204,8 @@ def test_spans_without_their_packages_are_a_problem(
     assert install_advice("tracing") in look(settings)["tracing"].mend
 
 
-def test_a_private_mesh_host_that_the_machine_lacks_may_be_a_mistake(settings, look):
+def test_a_private_mesh_host_that_the_machine_lacks_may_be_a_mistake(settings, look, monkeypatch):
+    monkeypatch.setattr(AddressPlan, "own", lambda _: Announced("192.168.1.20", "the default route", ("0.0.0.0", "::")))
     moved = replace(settings, listen=replace(settings.listen, mesh_host="172.31.254.253"))
     assert "172.31.254.253:" in look(moved)["announced address"].evidence
     assert "correct [listen] mesh_host" in look(moved)["announced address"].mend

@@ -16,6 +16,7 @@ from agent.foundation.ids import SiteId, short
 from agent.site.alerts.alerts import Alert, Cause, gone
 from agent.site.alerts.messages import compose
 from agent.wire.messagepack_codec import pack
+from tests.unit.virtual_time import until
 
 SETTINGS = AlertsPart(
     webhook="https://chat.example.com/hooks/secret",
@@ -155,8 +156,7 @@ async def test_messages_are_sent_until_the_server_takes_them(store, monkeypatch)
         "sent to the webhook at chat.example.com, ops@example.com",
     )
     running = module.asyncio.create_task(site.run())
-    while len(sent) < 2 or site.check().severity == "ok":
-        await module.asyncio.sleep(0.01)
+    await until(lambda: not (len(sent) < 2 or site.check().severity == "ok"))
     running.cancel()
     await module.asyncio.gather(running, return_exceptions=True)
     told = [{"text": "the disk fills up", "fix": "free some"}]
@@ -191,8 +191,7 @@ async def test_a_site_without_settings_tells_through_one_that_has_them(tmp_path,
         await paris.questions()[module.TELL]({}, "berlin")
     mesh.sends = ("berlin",)
     running = module.asyncio.create_task(paris.run())
-    while not waiting(berlin) or waiting(paris):
-        await module.asyncio.sleep(0.01)
+    await until(lambda: not (not waiting(berlin) or waiting(paris)))
     running.cancel()
     await module.asyncio.gather(running, return_exceptions=True)
     assert waiting(berlin) == ["paris: the disk fills up"]
@@ -237,17 +236,11 @@ async def test_a_defect_does_not_stop_the_site(store, monkeypatch):
     mesh = Mesh("berlin")
     site = await Alerting.open(SETTINGS, mesh.site("berlin"), store, mesh.questions("berlin"), causes)
     running = module.asyncio.create_task(site.run())
-    while site.check().severity == "ok":
-        await module.asyncio.sleep(0.01)
+    await until(lambda: site.check().severity != "ok")
     assert not running.done()
     running.cancel()
     await module.asyncio.gather(running, return_exceptions=True)
     assert "a defect in the agent" in site.check().evidence
-
-
-async def until(is_done) -> None:
-    while not is_done():
-        await module.asyncio.sleep(0.01)
 
 
 async def test_a_message_that_waits_goes_to_the_receiver_of_new_settings(store, monkeypatch):

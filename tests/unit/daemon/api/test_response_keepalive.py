@@ -10,8 +10,6 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.response_keepalive import answer_slowly
 from agent.foundation.errors import Busy
 
-pytestmark = pytest.mark.usefixtures("clock_without_stalls")
-
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -29,6 +29,12 @@ async def test_a_failed_start_closes_in_reverse_order_although_one_closer_fails(
     assert closed == ["gateway", "server", "store"]
 
 
+async def test_a_part_that_never_closes_delays_the_stop_by_less_than_five_seconds(caplog) -> None:
+    async with asyncio.timeout(5), Lifecycle() as lifecycle:
+        lifecycle.close_later(asyncio.Event().wait)
+    assert "not everything stopped" in caplog.text
+
+
 async def test_a_second_stop_does_not_wait_for_requests() -> None:
     async with Lifecycle() as lifecycle:
         lifecycle.stop()

@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Any, cast
 
 import pytest
@@ -31,6 +31,7 @@ from agent.site.site_events_and_effects import (
 )
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Done, Have, SyncRequest
+from tests.unit.virtual_time import until
 
 DIGEST = Digest(b"\1" * 32)
 GO = WallClock(0.0)
@@ -40,13 +41,6 @@ ROW = Persist((Put("meta", {"key": "a", "value": 1}),), token=5)
 def asking(message: object = None) -> Ask:
     where = Endpoint("127.0.0.1", 1, 2)
     return Ask(9, SiteId(b"\1" * 32), where, message or Have(()), 1.0)  # type: ignore[arg-type]
-
-
-async def until(is_so: Callable[[], object]) -> None:
-    """Let the loop run until it is so."""
-    async with asyncio.timeout(5):
-        while not is_so():  # noqa: ASYNC110 - the code under test has no event for tests
-            await asyncio.sleep(0.002)
 
 
 class Machine:
@@ -184,7 +178,6 @@ async def test_a_fault_that_leaves_the_disk_unknown_ends_the_daemon(rig: Rig) ->
     assert "SendReply" not in rig.world.done
 
 
-@pytest.mark.usefixtures("clock_without_stalls")
 async def test_the_machine_is_woken_when_it_wants_to_be(rig: Rig) -> None:
     rig.machine.due = asyncio.get_running_loop().time() + 0.01
     rig.driver.start()

@@ -6,6 +6,7 @@ from agent.daemon.hardware import machine_sensors
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.hardware.machine_type_profiles import ThermalPart
 from agent.site.site_events_and_effects import Throttled
+from tests.unit.virtual_time import until
 
 HOT = ThermalPart(zones=("cpu-thermal",), warn_c=75, throttle_c=80, stop_c=85, hysteresis_c=5)
 
@@ -23,8 +24,7 @@ async def test_the_site_gives_up_work_within_two_seconds(tmp_path, monkeypatch):
     sensors = MachineSensors(HOT, 0.0, told.put_nowait, root=tmp_path)
     following = asyncio.create_task(sensors.run())
     async with asyncio.timeout(20):
-        while sensors.temperature_c != 60.0:  # noqa: ASYNC110 - nothing tells of a reading without a step
-            await asyncio.sleep(0.01)
+        await until(lambda: sensors.temperature_c == 60.0)
         assert sensors.summary() == {"temperature_c": 60.0, "power_w": None, "throttling": None}
         (zone / "temp").write_text("86000\n")
         reason = "the machine is too hot: 86 °C (the limit is 85 °C)"

@@ -22,8 +22,7 @@ class Driver:
         return lambda: None
 
 
-def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(jobs, "SETTLE_S", 0.2)
+async def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(jobs, "underway", lambda *_: {"trained": None})
     monkeypatch.setattr(jobs, "observe", AsyncMock())
     driver, now = Driver(), {"round": 0, "reason": "", "activity": ""}
@@ -45,5 +44,5 @@ def test_a_watcher_is_told_of_each_round_and_of_a_wait_that_lasts(monkeypatch: p
         driver.changed()
         return [*told, *[one async for one in changes]]
 
-    told = asyncio.run(run())
+    told = await run()
     assert [(one["round"], one["reason"]) for one in told] == [(0, ""), (1, "1 more"), (2, "1 more")]

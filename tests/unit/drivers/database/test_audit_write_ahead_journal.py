@@ -9,6 +9,7 @@ from agent.audit.write_ahead_journal_format import JOURNAL_BYTES, JournalEntry, 
 from agent.drivers.database import audit_write_ahead_journal
 from agent.drivers.database.audit_write_ahead_journal import AuditJournal, read_journal
 from agent.foundation.ids import SiteId
+from tests.unit.virtual_time import until
 
 
 def entry(n: int) -> JournalEntry:
@@ -76,8 +77,7 @@ async def test_an_entry_that_nobody_waits_for_is_written_though_no_other_follows
         assert journal.append_later(entry(0)) == 0, "the file still holds the last run"
         await written(journal, entry(1))
         journal.append_later(entry(2))
-        while len(read_journal(path)) < 2:  # noqa: ASYNC110 - nobody is told
-            await asyncio.sleep(0.01)
+        await until(lambda: len(read_journal(path)) >= 2)
     journal.close()
 
 

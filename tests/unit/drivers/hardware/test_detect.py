@@ -1,5 +1,4 @@
 import os
-import time
 from pathlib import Path
 
 import psutil
@@ -10,10 +9,10 @@ from agent.drivers.hardware.detect import detect_hardware, read_psutil
 RECORDED = Path(__file__).parents[3] / "recorded"
 
 
-def test_this_machine_is_detected_in_less_than_a_second() -> None:
-    started_at = time.perf_counter()
+def test_this_machine_is_detected_without_the_slow_query_of_nvml_if_it_has_no_gpu(monkeypatch) -> None:
+    monkeypatch.setattr("agent.drivers.hardware.detect.has_nvidia", lambda *_: None)
+    monkeypatch.setattr("subprocess.Popen", lambda *_, **__: pytest.fail("it starts a process"))
     found = detect_hardware()
-    assert time.perf_counter() - started_at < 1.0 or found.gpus
     assert found.providers[-1] == "CPUExecutionProvider"
     assert found.capacity >= 1.0
     assert found.cores >= 1

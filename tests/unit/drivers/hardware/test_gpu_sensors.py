@@ -8,6 +8,7 @@ import pytest
 
 from agent.drivers.hardware.gpu_sensors import GpuSensors, decode
 from agent.hardware.temperatures import Temperature, hottest_c
+from tests.unit.virtual_time import until
 
 STUB = r"""
 int nvmlInitWithFlags(unsigned f) { return 0; }
@@ -36,9 +37,7 @@ async def test_each_gpu_tells_what_it_can(library, monkeypatch):
     monkeypatch.setenv("LD_LIBRARY_PATH", str(library.parent))
     sensors = GpuSensors()
     following = asyncio.create_task(sensors.run())
-    async with asyncio.timeout(60):
-        while not sensors.temperatures():  # noqa: ASYNC110 - the driver tells nobody
-            await asyncio.sleep(0.02)
+    await until(sensors.temperatures)
     readings = sensors.temperatures()
     assert readings == [Temperature("nvidia", 70.0, 85.0), Temperature("nvidia", 84.0, 88.0)]
     assert hottest_c(readings, ("nvidia",), is_relative=True) == -4.0

@@ -1,7 +1,6 @@
 """Sites on loopback with real dialers, relays and TLS; a hidden one has no port."""
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -21,6 +20,7 @@ from agent.wire.gateway_control_messages import RelayStarted
 from agent.wire.membership_records import Closed, Endpoint, Feature, Signed, SiteRecord
 from agent.wire.mesh_calls import Done, Have
 from tests.unit.drivers.cluster_of_site_keys import founded, joined
+from tests.unit.virtual_time import until
 
 NOWHERE = Endpoint("127.0.0.1", 1, 1)
 ASKED = Have(())
@@ -135,9 +135,3 @@ class Cluster:
     async def stop(self):
         await asyncio.gather(*(site.stop() for site in self.sites))
         await asyncio.sleep(0.01)  # sockets of aborted transports close in the next turns
-
-
-async def until(ask: Callable[[], bool]) -> None:
-    """Give the loop its turns until ``ask`` is true; the test's own time limit ends it."""
-    while not ask():  # noqa: ASYNC110 - the tests look into other objects
-        await asyncio.sleep(0.001)

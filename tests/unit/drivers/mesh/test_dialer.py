@@ -14,7 +14,8 @@ from agent.site.mesh import connection_planning
 from agent.site.mesh.connection_planning import DIRECT, Way
 from agent.wire.membership_records import Address, Endpoint
 from agent.wire.mesh_calls import Done
-from tests.unit.drivers.mesh.sites_apart import HIDDEN, NOWHERE, Cluster, until
+from tests.unit.drivers.mesh.sites_apart import HIDDEN, NOWHERE, Cluster
+from tests.unit.virtual_time import until
 
 
 @pytest.fixture

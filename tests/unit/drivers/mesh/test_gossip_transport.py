@@ -16,6 +16,7 @@ from agent.foundation.token_bucket import SenderBuckets
 from agent.membership.gossip_paths import GossipPaths
 from agent.wire.gossip import Ack, GossipMessage, Ping
 from agent.wire.membership_records import Endpoint
+from tests.unit.virtual_time import until
 
 ONE, OTHER = SiteId(b"\1" * 32), SiteId(b"\2" * 32)
 MARK = b"sealed"
@@ -170,9 +171,7 @@ async def test_a_member_that_floods_is_heard_no_more_than_its_share(ends: tuple[
     third = End(SiteId(b"\3" * 32), one.host)
     await third.socket.open(third.host, third.port)
     third.socket.send(ONE, one.where, Ping(7, ()))
-    async with asyncio.timeout(5):
-        while one.socket.received < 31:  # noqa: ASYNC110 - the socket has no event for tests
-            await asyncio.sleep(0.01)
+    await until(lambda: one.socket.received >= 31)
     heard = [one.heard.get_nowait() for _ in range(one.heard.qsize())]
     assert [sender for sender, _ in heard].count(OTHER) == 10
     assert heard[-1] == (SiteId(b"\3" * 32), Ping(7, ())), "nobody else pays for it"

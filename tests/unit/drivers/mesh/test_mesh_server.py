@@ -23,6 +23,7 @@ from agent.foundation.ids import Digest, SiteId
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Declined, Done, Have, HaveReply, Reply, Watch
 from tests.unit.drivers.cluster_of_site_keys import founded, joined
+from tests.unit.virtual_time import until
 
 BLOB = Digest(b"\3" * 32)
 
@@ -153,10 +154,8 @@ async def test_more_watches_than_a_job_needs_do_not_keep_other_calls_waiting(two
         for n in range(40):
             call = two.client.call(two.hub.site, two.where, Watch(f"j-{n}", 1, 1), 60)
             watches.append(asyncio.create_task(call))
-            while len(two.heard) <= n - 4:  # noqa: ASYNC110 - few handshakes at once
-                await asyncio.sleep(0.01)
-        while len(two.heard) < len(watches):  # noqa: ASYNC110 - the server has no event for tests
-            await asyncio.sleep(0.01)
+            await until(lambda n=n: len(two.heard) > n - 4)
+        await until(lambda: len(two.heard) >= len(watches))
     two.gate.set()
     assert all(reply == Done() for _, reply in await asyncio.gather(*watches))
 

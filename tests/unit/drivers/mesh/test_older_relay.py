@@ -9,7 +9,8 @@ from agent.drivers.mesh.older_relay import COME_PATH, TO_PATH, WAIT_PATH
 from agent.drivers.network.splice import SocketLink
 from agent.foundation.errors import Unreachable
 from agent.wire.mesh_calls import Done
-from tests.unit.drivers.mesh.sites_apart import NOWHERE, Cluster, until
+from tests.unit.drivers.mesh.sites_apart import NOWHERE, Cluster
+from tests.unit.virtual_time import until
 
 
 @pytest.fixture

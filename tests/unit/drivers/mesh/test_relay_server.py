@@ -9,7 +9,8 @@ from agent.drivers.mesh.home_connections import HOME_PATH
 from agent.drivers.network.tls_detach import Declined
 from agent.foundation.errors import Unreachable
 from agent.wire.membership_records import Feature
-from tests.unit.drivers.mesh.sites_apart import Cluster, until
+from tests.unit.drivers.mesh.sites_apart import Cluster
+from tests.unit.virtual_time import until
 
 
 @pytest.fixture

@@ -3,10 +3,10 @@
 import asyncio
 import socket
 import threading
-import time
 
 from agent.drivers.mesh import traffic as mesh_traffic
 from agent.drivers.mesh.traffic import NOTHING, MeshTraffic, TrafficBytes
+from tests.unit.virtual_time import block_until
 
 BODY = b"x" * 200_000
 
@@ -51,9 +51,7 @@ def test_connections_that_nobody_asked_about_while_they_were_open_count_when_the
             assert accepted.recv(2000)
             accepted.close()
             client.close()
-    deadline = time.monotonic() + 10
-    while traffic.read().received < 3000 and time.monotonic() < deadline:
-        pass  # the kernel tells it at once, but from another thread
+    block_until(lambda: traffic.read().received >= 3000)  # the kernel tells it at once, but from another thread
     assert 3000 <= traffic.read().received < 6000
     asyncio.run(traffic.close())
 
@@ -78,8 +76,5 @@ def test_more_connections_than_the_buffer_holds_are_no_error(monkeypatch):
             accepted, _ = server.accept()
             client.close()
             accepted.close()
-    deadline = time.monotonic() + 10
-    while traffic.read() == NOTHING and time.monotonic() < deadline:
-        pass
-    assert traffic.read() != NOTHING
+    block_until(lambda: traffic.read() != NOTHING)
     asyncio.run(traffic.close())

@@ -167,7 +167,8 @@ def test_a_peer_that_is_gone_at_once_leaves_no_descriptor_to_be_closed_twice(tmp
                 far.close()
                 with pytest.raises((OSError, RuntimeError)):
                     await pool._handshake(Dialed(near), context, Target(None))
-                await asyncio.sleep(0.001)
+                for _ in range(10):  # uvloop closes the transport in the next turns
+                    await asyncio.sleep(0)
                 assert near.detach() == -1
         await pool.close()
 

@@ -18,6 +18,7 @@ from cryptography.x509.oid import NameOID
 from agent.drivers.network import tls_handshake_limits
 from agent.drivers.network.tls_handshake_limits import HandshakeGate
 from agent.foundation.token_bucket import TokenBucket
+from tests.unit.virtual_time import until
 
 MEMBER, STRANGER, THIRD = "127.0.0.11", "127.0.0.12", "127.0.0.13"
 
@@ -104,12 +105,6 @@ async def is_greeted(to: HandshakeGate, address: str, reader_writer: list[Writer
     else:
         reader_writer.append(writer)
     return greeting == b"hello\n"
-
-
-async def until(true: Callable[[], bool]) -> None:
-    async with asyncio.timeout(5):
-        while not true():  # noqa: ASYNC110 - the door has no event for tests
-            await asyncio.sleep(0.01)
 
 
 async def test_who_shakes_hands_is_let_in(opened: HandshakeGate) -> None:

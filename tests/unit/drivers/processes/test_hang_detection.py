@@ -5,7 +5,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -13,6 +12,7 @@ import pytest
 from agent.drivers.processes import hang_detection as module
 from agent.drivers.processes.hang_detection import Progress, hang_of
 from agent.foundation.hang_criteria import STOPPED, Condition, Liveness
+from tests.unit.virtual_time import block_until
 
 SLEEPS, COMPUTES = "import time; time.sleep(60)", "while True: pass"
 
@@ -32,9 +32,7 @@ def started() -> Iterator[Callable[[str], int]]:
 
 
 def until(progress: Progress, wanted: Condition) -> None:
-    deadline = time.monotonic() + 20
-    while progress.look() != wanted:
-        assert time.monotonic() < deadline
+    block_until(lambda: progress.look() == wanted)
 
 
 def test_a_process_that_computes_sleeps_or_is_stopped_is_told_apart(started: Callable[[str], int]) -> None:
@@ -80,7 +78,7 @@ async def test_the_threads_of_a_process_that_answers_are_not_read(
 async def test_a_process_that_is_short_of_cpu_gets_more_time_and_is_ended_if_it_spins(
     started: Callable[[str], int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(module, "LOOK_S", 0.001)
+    monkeypatch.setattr(module, "LOOK_S", 0)  # virtual time stands still while the process spins
     monkeypatch.setattr(module.CpuWait, "take_s", lambda _: 0.75)
     liveness = Liveness(idle_looks=1000, working_looks=5)
     assert "has not answered" in await hang_of(started(COMPUTES), liveness)

@@ -10,6 +10,7 @@ import pytest
 
 from agent.drivers.system import cpu_starvation as module
 from agent.drivers.system.cpu_starvation import CpuWait, cpu_wait_s, patient_timeout
+from tests.unit.virtual_time import block_until
 
 
 def starve(monkeypatch: pytest.MonkeyPatch, share: float) -> None:
@@ -18,13 +19,14 @@ def starve(monkeypatch: pytest.MonkeyPatch, share: float) -> None:
 
 
 @pytest.mark.process
-async def test_the_kernel_tells_how_long_two_processes_wait_for_one_core() -> None:
-    spinning = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(2)]  # noqa: ASYNC220
+def test_the_kernel_tells_how_long_two_processes_wait_for_one_core() -> None:
+    spinning = [subprocess.Popen([sys.executable, "-c", "while True: pass"]) for _ in range(2)]
     try:
         for one in spinning:
             os.sched_setaffinity(one.pid, {min(os.sched_getaffinity(0))})
         wait = CpuWait(spinning[0].pid)
-        await asyncio.sleep(0.5)
+        before_s = cpu_wait_s(spinning[0].pid)
+        block_until(lambda: cpu_wait_s(spinning[0].pid) > before_s + 0.1)
         assert wait.take_s() > 0.1
     finally:
         for one in spinning:

@@ -1,5 +1,8 @@
 """Worker processes that answer wrongly."""
 
+import asyncio
+import os
+import signal
 import sys
 import time
 from pathlib import Path
@@ -107,14 +110,30 @@ async def test_the_environment_and_descriptors_of_this_process_do_not_reach_the_
             await ask(worker)
 
 
-async def test_a_child_that_says_how_far_it_is_may_take_longer_than_it_may_be_silent(tmp_path: Path) -> None:
+async def test_a_child_that_says_how_far_it_is_may_take_longer_than_it_may_be_silent(
+    tmp_path: Path, virtual_clock
+) -> None:
     said = [TrainProgress(part / 8, 600) for part in range(8)]
-    advance = "; ".join(f"time.sleep(0.5); channel.send({FROM_TRAINER.pack(one)!r})" for one in said)
+    advance = "; ".join(
+        f"channel.send({FROM_TRAINER.pack(progress)!r}); signal.sigwait([signal.SIGUSR1])" for progress in said
+    )
     worker = await started(
-        tmp_path, f"import time; {advance}; channel.send({WRITTEN!r})", "import time; time.sleep(60)"
+        tmp_path,
+        f"import signal; signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]); {advance};"
+        f" channel.send({WRITTEN!r})",
+        "import time; time.sleep(60)",
     )
     heard: list[TrainProgress] = []
-    reply = await worker.ask(InitialiseRequest("file"), expect=Written, timeout_s=3.0, advanced=heard.append)
+
+    def go_on_later() -> None:
+        virtual_clock.advance(2.0)
+        os.kill(worker.pid, signal.SIGUSR1)
+
+    def hear(progress: TrainProgress) -> None:
+        heard.append(progress)
+        asyncio.get_running_loop().call_later(0.001, go_on_later)
+
+    reply = await worker.ask(InitialiseRequest("file"), expect=Written, timeout_s=3.0, advanced=hear)
     assert reply == Written(0.5)
     assert heard == said
     with pytest.raises(AttemptFailed, match="no answer within 1 s"):

@@ -20,6 +20,7 @@ from agent.serving.fair_queue import Priority, QueueTurn
 from agent.serving.language.model_interface import UPSTREAM, language_signature
 from agent.wire.gateway_control_messages import KnownModel, LocalModel
 from tests.unit.gateway.code_process_script import CodeProcessScript
+from tests.unit.virtual_time import until
 
 KEY = b"12345678"
 MODEL = RoutingRequest(KnownModel(KEY, "reader", "1", True, ()))
@@ -125,15 +126,12 @@ async def test_code_that_does_not_end_at_its_deadline_is_reported_once_and_gets_
     assert stuck.stuck == [1000]
 
 
-@pytest.mark.usefixtures("clock_without_stalls")
 async def test_a_process_whose_caller_has_gone_is_reported_too(rig: Rig) -> None:
     stuck = rig.start(grace_s=0.01)
     asked = rig.ask(b"loop", left_s=0.02)
     ring = await stuck.heard()
     asked.cancel()
-    async with asyncio.timeout(5):
-        while not stuck.stuck:  # noqa: ASYNC110 - as the control process would see it
-            await asyncio.sleep(0.005)
+    await until(lambda: stuck.stuck)
     assert stuck.is_cancelled(ring)
 
 

@@ -6,6 +6,7 @@ import os
 from agent.drivers.processes.shared_memory import KEPT_BYTES, SharedSlots
 from agent.gateway.core import idle_slot_memory
 from agent.gateway.core.idle_slot_memory import IdleSlotMemory
+from tests.unit.virtual_time import until
 
 LARGE = KEPT_BYTES + 1
 
@@ -25,12 +26,10 @@ async def test_memory_is_kept_for_the_next_request_and_returned_when_none_comes(
         memory.left(slot, size)
     assert held() == 6
     async with asyncio.timeout(5):
-        while held() == 6:  # noqa: ASYNC110 - the kernel reports nothing
-            await asyncio.sleep(0.01)
+        await until(lambda: held() != 6)
         await asyncio.sleep(0.15)
         assert held() == 4, "one is in use, one is small"
         used.clear()
-        while held() == 4:  # noqa: ASYNC110
-            await asyncio.sleep(0.01)
+        await until(lambda: held() != 4)
     memory.close()
     slots.close()

@@ -164,7 +164,6 @@ async def test_before_its_certificate_begins_this_site_says_that_its_clock_is_wr
 
 
 @pytest.mark.parametrize("is_cut", [False, True])
-@pytest.mark.usefixtures("clock_without_stalls")
 async def test_several_answers_arrive_one_by_one_and_are_never_asked_for_twice(keys, peers, is_cut) -> None:
     may_go_on, asked, got, connections = asyncio.Event(), [], [], set()
 

@@ -28,6 +28,7 @@ from agent.gateway.grpc.message_classes import SERVICE
 from agent.gateway.grpc.server import GrpcServer
 from agent.gateway.requests.authorization import Authorizer
 from agent.wire.gateway_settings import GatewayLimits
+from tests.unit.virtual_time import until
 
 sys.path.append(str(Path(__file__).parents[3] / "process"))
 from certificates import certificate
@@ -99,7 +100,7 @@ def test_no_call_is_lost_in_restarts_under_load(tmp_path: Path, host: str, *, ha
     outcomes: list[object] = []
 
     def load(call: Any) -> None:
-        while not is_over.wait(0.001):
+        while not is_over.is_set():
             try:
                 outcomes.append(call(b"", timeout=120.0))
             except grpc.RpcError as error:
@@ -108,8 +109,7 @@ def test_no_call_is_lost_in_restarts_under_load(tmp_path: Path, host: str, *, ha
     async def restart(clients: list[threading.Thread]) -> None:
         for is_last in (False, False, False, True):
             gateway, before = await Gateway().start(kept, host, files), len(outcomes)
-            while len(outcomes) < before + 50:  # noqa: ASYNC110 - counted by threads
-                await asyncio.sleep(0.01)
+            await until(lambda before=before: len(outcomes) >= before + 50, 120)
             if is_last:
                 is_over.set()
                 await asyncio.gather(*(asyncio.to_thread(one.join) for one in clients))
@@ -134,7 +134,7 @@ def test_large_calls_wait_for_the_next_gateway(tmp_path: Path, host: str, *, has
         await (await Gateway().start(kept, host, files)).stop()
         calls = [method(stack.enter_context(channel(kept, files))) for _ in range(4)]
         waiting = [call.future(LARGE, timeout=120.0) for call in calls]
-        await asyncio.sleep(0.1)
+        await until(lambda: select.select([kept], [], [], 0)[0], 120)  # a client has connected
         assert not any(one.done() for one in waiting)
         gateway = await Gateway().start(kept, host, files)
         assert [await asyncio.to_thread(one.result) for one in waiting] == [LIVE] * 4
@@ -155,8 +155,7 @@ async def test_all_clients_that_are_accepted_before_a_restart_get_their_handshak
     with kept_socket(tmp_path, "127.0.0.1") as kept:
         gateway = await Gateway().start(kept, "127.0.0.1", files)
         clients = [await asyncio.open_connection("127.0.0.1", kept.getsockname()[1]) for _ in range(3)]
-        while select.select([kept], [], [], 0)[0]:  # noqa: ASYNC110 - until they are accepted
-            await asyncio.sleep(0.01)
+        await until(lambda: not select.select([kept], [], [], 0)[0])
         gateway.server.leave_connections()
         for _, writer in clients:
             await writer.start_tls(context, server_hostname="localhost")

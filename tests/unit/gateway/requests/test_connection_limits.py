@@ -11,6 +11,7 @@ from aiohttp import web
 
 from agent.gateway.requests import connection_limits
 from agent.gateway.rest.http_listeners import Listener, open_listener
+from tests.unit.virtual_time import until
 
 ANSWER_BYTES = 32 << 20
 """More than both sockets' buffers hold."""
@@ -76,9 +77,7 @@ async def settle(listener: Listener, connections: int) -> None:
     """Wait until there are so many connections."""
     server = listener._runner.server
     assert server is not None
-    async with asyncio.timeout(5):
-        while len(server.connections) != connections:  # noqa: ASYNC110 - the door tells nobody
-            await asyncio.sleep(0.005)
+    await until(lambda: len(server.connections) == connections)
 
 
 @pytest.mark.parametrize("held", [SILENT, b"GET /small HTTP/1.1\r\nHost:", DRIPPING])

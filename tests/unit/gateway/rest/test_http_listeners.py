@@ -17,8 +17,6 @@ from agent.gateway.requests import connection_limits
 from agent.gateway.requests.bodies import BodyReader
 from agent.gateway.rest.http_listeners import Listener, open_listener
 
-pytestmark = pytest.mark.usefixtures("clock_without_stalls")
-
 LIMIT = 1000
 
 

@@ -122,14 +122,15 @@ def test_code_that_never_ends_loading_is_refused(load: Load, monkeypatch: pytest
         load("while True: pass")
 
 
-def test_code_that_catches_its_interruption_is_interrupted_again(load: Load) -> None:
+def test_code_that_catches_its_interruption_is_interrupted_again(load: Load, virtual_clock, monkeypatch) -> None:
+    monkeypatch.setattr("builtins.pass_time", virtual_clock.advance, raising=False)
     model = load("""
 import threading
 caught = []
 def answer(text: str) -> str:
     while len(caught) < 2:
         try:
-            threading.Event().wait(10)
+            pass_time(1); threading.Event().wait(10)
         except BaseException as error:
             caught.append(error)
     while True: pass

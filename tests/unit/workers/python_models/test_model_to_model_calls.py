@@ -21,6 +21,7 @@ from agent.serving.shared_memory_doorbell import RING_BYTES_MAX, AnswerRing, Cal
 from agent.workers.python_models.cancellation import RequestOver
 from agent.workers.python_models.model_to_model_calls import ModelCallClient, ModelCallFailed, Models
 from agent.workers.runtime.tensors import Array, array_of, write_answer
+from tests.unit.virtual_time import block_until
 
 FREE = (-1,)
 
@@ -156,7 +157,12 @@ def test_a_call_that_is_given_up_keeps_its_slot_until_it_is_answered() -> None:
     try:
         gateway.calls.call("same", {"x": [1]})
         gateway.open.clear()
-        threading.Timer(0.05, setattr, (gateway, "is_over", True)).start()
+
+        def give_up() -> None:
+            block_until(lambda: gateway.calls._link._waiting)
+            gateway.is_over = True
+
+        threading.Thread(target=give_up).start()
         with pytest.raises(RequestOver):
             gateway.calls.call("same", {"x": [1]})
         assert gateway.slots.is_cancelled(0, 3)
@@ -180,8 +186,7 @@ def test_calls_fail_when_the_gateway_ends(gateway: Gateway) -> None:
     callers = [threading.Thread(target=call) for _ in range(3)]
     for one in callers:
         one.start()
-    while len(gateway.calls._link._waiting) < 3:
-        threading.Event().wait(0.005)
+    block_until(lambda: len(gateway.calls._link._waiting) == 3)
     gateway.calls._link.end()
     for one in callers:
         one.join(10)

@@ -122,7 +122,9 @@ async def test_a_stream_comes_piece_by_piece(small) -> None:
 
 
 @pytest.mark.parametrize("is_stream", [True, False])
-async def test_the_last_answer_has_the_numbers_of_tokens(small, is_stream) -> None:
+async def test_the_last_answer_has_the_numbers_of_tokens(small, is_stream, monkeypatch, virtual_clock) -> None:
+    answer = Handler.do_POST
+    monkeypatch.setattr(Handler, "do_POST", lambda handler: (virtual_clock.advance(1.0), answer(handler)))
     async with answering(small) as (worker, _), aclosing(worker.ask(**QUESTION, stream=is_stream)) as replies:
         found = [one async for one in replies]
         ran = found[-1].ran
@@ -134,7 +136,7 @@ async def test_the_last_answer_has_the_numbers_of_tokens(small, is_stream) -> No
             assert text.endswith("\n\ndata: [DONE]\n\n")
 
 
-async def test_a_long_silence_does_not_end_a_request(small, monkeypatch) -> None:
+async def test_a_long_silence_does_not_end_a_request(small, monkeypatch, virtual_clock) -> None:
     monkeypatch.setattr(request_state, "SILENCE_S", 0.2)
     small.pause.clear()
     async with answering(small) as (worker, _):
@@ -142,6 +144,7 @@ async def test_a_long_silence_does_not_end_a_request(small, monkeypatch) -> None
         async with aclosing(replies), asyncio.timeout(5):
             assert '"three "' in content(await anext(replies))["written"]
             for _ in range(8):
+                virtual_clock.advance(0.2)
                 assert content(await anext(replies))["written"].startswith(": ")
             assert not small.left.is_set()
             # The client leaves, and the connection ends a little later.

@@ -42,6 +42,18 @@ def addresses(monkeypatch):
     return found
 
 
+def let_failed_checks_take(pool, virtual_clock, *seconds):
+    """Advance the clock during the first checks that fail."""
+    check, durations = pool._check, iter(seconds)
+
+    def slow_check(*arguments):
+        if fault := check(*arguments):
+            virtual_clock.advance(next(durations, 0))
+        return fault
+
+    pool._check = slow_check
+
+
 async def told(worker, is_awaited):
     while not is_awaited(found := await worker.told()):
         pass
@@ -93,7 +105,7 @@ async def test_a_stream_moves_on_only_before_its_first_event(two) -> None:
 
 
 @pytest.mark.slow
-async def test_the_request_of_a_server_that_hangs_goes_to_another(two, monkeypatch) -> None:
+async def test_the_request_of_a_server_that_hangs_goes_to_another(two, monkeypatch, virtual_clock) -> None:
     over, listing = threading.Event(), Handler.do_GET
 
     def list_or_hang(handler):
@@ -101,9 +113,10 @@ async def test_the_request_of_a_server_that_hangs_goes_to_another(two, monkeypat
 
     monkeypatch.setattr(Handler, "do_GET", list_or_hang)
     two[0].routes["/v1/chat/completions"] = lambda _: over.wait()
-    monkeypatch.setattr(server_pool, "SILENT_S", 4.0)
+    monkeypatch.setattr(server_pool, "SILENT_S", 4.0)  # also a socket's timeout, in real time
     try:
         async with with_both(two[0].url, two[1].url) as worker:
+            let_failed_checks_take(worker.pool, virtual_clock, server_pool.SILENT_S)
             assert await statuses(worker) == {200}
             assert two[0].asked
     finally:
@@ -111,12 +124,12 @@ async def test_the_request_of_a_server_that_hangs_goes_to_another(two, monkeypat
 
 
 @pytest.mark.slow
-async def test_a_server_that_stops_listening_does_not_keep_its_request(two, monkeypatch) -> None:
+async def test_a_server_that_stops_listening_does_not_keep_its_request(two, virtual_clock) -> None:
     over = threading.Event()
     two[0].routes["/v1/chat/completions"] = lambda _: (two[0].stop(), over.wait())
-    monkeypatch.setattr(server_pool, "SILENT_S", 4.0)
     try:
         async with with_both(two[0].url, two[1].url) as worker:
+            let_failed_checks_take(worker.pool, virtual_clock, server_pool.SILENT_S / 2, server_pool.SILENT_S / 2)
             assert await statuses(worker) == {200}
             assert two[0].asked
     finally:

@@ -19,6 +19,7 @@ from agent.wire.residency_matching import Group
 from agent.workers.streams.sinks.connections import allowed_addresses, connect
 from agent.workers.streams.sinks.delivery import Delivery
 from tests.mosquitto import Mosquitto
+from tests.unit.virtual_time import until
 
 pytestmark = pytest.mark.process
 
@@ -34,12 +35,6 @@ async def running(folder, sinks, audit=None, proxy=None):
         task.cancel()
         with suppress(asyncio.CancelledError):
             await task
-
-
-async def until(is_done):
-    async with asyncio.timeout(120):
-        while not is_done():  # noqa: ASYNC110 - nothing signals it
-            await asyncio.sleep(0.02)
 
 
 def problems(delivery):
