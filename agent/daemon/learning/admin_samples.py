@@ -19,8 +19,8 @@ LABEL_VIEW = View("label", "Label", "label.js", position=45, group="Train")
 class AdminSamples:
     """``agent.workers.learning.sample_routes`` describes the routes."""
 
-    def __init__(self, core: Core, worker: LearningSupervisor) -> None:
-        self._core, self._worker = core, worker
+    def __init__(self, core: Core, supervisor: LearningSupervisor) -> None:
+        self._core, self._supervisor = core, supervisor
 
     def routes(self) -> list[web.RouteDef]:
         """Return them, and ``GET /1/samples`` with the counts of each data set."""
@@ -33,26 +33,26 @@ class AdminSamples:
         ]
 
     async def _counts(self, _: web.Request) -> web.Response:
-        return answer({"datasets": self._worker.status["datasets"]})
+        return answer({"datasets": self._supervisor.status["datasets"]})
 
     async def _pass_on(self, request: web.Request) -> web.Response:
         self._require_collecting(request.match_info["name"])
-        body, kind = await self._worker.exchange(request.method, request.raw_path, await request.read())
+        body, kind = await self._supervisor.exchange(request.method, request.raw_path, await request.read())
         return web.Response(body=body, content_type=kind)
 
     async def _forget(self, request: web.Request) -> web.Response:
         name, body = request.match_info["name"], await read_object(request)
-        if name in self._worker.abandoned:
+        if name in self._supervisor.abandoned:
             if body != {"all": True}:
                 mend = "give only --all, or set `collect` again with samples_per_day = 0"
                 raise UsageError(f"data set {name} no longer collects, so its samples cannot be searched", mend=mend)
             with as_store_fault(f"the samples of {name} cannot be deleted"):
                 await asyncio.to_thread(shutil.rmtree, self._core.settings.samples_dir / name)
-            self._worker.follow()
+            self._supervisor.worker.follow()
             return answer({"forgotten": None, "labelled": None, "left": 0})
         self._require_collecting(name)
         try:
-            done: Json = await self._worker.call("POST", request.raw_path, body)
+            done: Json = await self._supervisor.call("POST", request.raw_path, body)
         except AtollError as error:
             # The rows may be gone already, and then a second try would find nothing that affects jobs.
             if isinstance(error, Busy) or not isinstance(error, UsageError):
@@ -64,7 +64,7 @@ class AdminSamples:
 
     async def _restart_trainers(self, name: str) -> None:
         """Trainers have the rows in memory. Started again, they go on without the forgotten ones."""
-        for job, dataset in self._worker.training().items():
+        for job, dataset in self._supervisor.training().items():
             if dataset == name:
                 await self._core.trainers.release(job, is_paused=True)
         self._core.driver.feed(Reconfigured(self._core.site.settings, frozenset({name})))

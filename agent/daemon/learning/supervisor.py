@@ -1,14 +1,12 @@
 """Runs the learning worker while a data set of this site collects."""
 
-import asyncio
-from contextlib import suppress
-
 import orjson
 
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
 from agent.daemon.learning.comparisons import follow_comparisons
-from agent.drivers.processes.child_process import Callbacks, ChildProcess
+from agent.drivers.processes.child_process import Callbacks
 from agent.drivers.processes.learning_client import LearningClient
 from agent.foundation.ids import JobId
 from agent.wire.internal.learning_messages import STATUS_REQUEST, LearningSettings
@@ -27,49 +25,30 @@ class LearningSupervisor(LearningClient):
     def __init__(self, core: Core) -> None:
         super().__init__(core.settings.learning_socket)
         self._core = core
-        self.process: ChildProcess | None = None
         self.status: Json = {"datasets": {}, "problems": []}
         """The worker's last report."""
         self.abandoned: list[str] = []
         """Data sets that have samples and no longer collect."""
-        self._changed = asyncio.Event()
-        self._is_closed = False
-
-    def follow(self, _: object = None) -> None:
-        """Take note that the settings or the folders have changed."""
-        self._changed.set()
+        callbacks = Callbacks(self._received, lambda _: None, ping=STATUS_REQUEST)
+        self.worker = OnDemandWorker(
+            "learning worker", WORKER, callbacks, self._demand, self._clean_up, core.driver.spawn
+        )
 
     def training(self) -> dict[str, str]:
         """Return the data set of each job that has a trainer here."""
         machines, jobs = self._core.site.site_jobs.machines, {JobId(one.job) for one in self._core.trainers.processes()}
         return {job: machines[job].job.dataset for job in jobs if job in machines}
 
-    async def run(self) -> None:
-        """Start, configure and stop the worker, until ``close``."""
-        while not self._is_closed:
-            self._changed.clear()
-            settings = self._settings()
-            folders = {one.name for one in self._core.settings.samples_dir.glob("*/")}
-            self.abandoned = sorted(folders - {one.name for one in settings.datasets})
-            if not settings.datasets:
-                await self._stop()
-            elif self.process is None:
-                callbacks = Callbacks(self._received, lambda _: None, ping=STATUS_REQUEST)
-                self.process = ChildProcess(
-                    "learning worker", WORKER, pack(settings), callbacks, {"OPENBLAS_NUM_THREADS": "1"}
-                )
-                self._core.driver.spawn(self.process.run())
-            else:
-                self.process.configure(pack(settings))
-            with suppress(TimeoutError):
-                async with asyncio.timeout(FOLLOW_EVERY_S if self.process else None):
-                    await self._changed.wait()
-
     async def close(self) -> None:
         """Stop the worker for good."""
-        self._is_closed = True
-        await self._stop()
+        await self.worker.close()
         await super().close()
+
+    def _demand(self) -> Demand:
+        settings = self._settings()
+        folders = {folder.name for folder in self._core.settings.samples_dir.glob("*/")}
+        self.abandoned = sorted(folders - {dataset.name for dataset in settings.datasets})
+        return Demand(pack(settings), FOLLOW_EVERY_S) if settings.datasets else Demand(None, None)
 
     def _settings(self) -> LearningSettings:
         settings = self._core.settings
@@ -84,10 +63,8 @@ class LearningSupervisor(LearningClient):
             watched=follow_comparisons(self._core, self.status),
         )
 
-    async def _stop(self) -> None:
-        if self.process is not None:
-            await self.process.stop()
-            self.process, self.status = None, {"datasets": {}, "problems": []}
+    def _clean_up(self) -> None:
+        self.status = {"datasets": {}, "problems": []}
 
     def _received(self, data: bytes) -> None:
         self.status = orjson.loads(data)

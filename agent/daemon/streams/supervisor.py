@@ -1,6 +1,5 @@
 """Runs the stream worker while a stream matches a source of this site, or events wait for a sink."""
 
-import asyncio
 import json
 from contextlib import suppress
 from dataclasses import asdict
@@ -11,6 +10,7 @@ from agent.audit.sink_batches import permitted
 from agent.config.drawn_shapes import DrawnShapes
 from agent.config.settings import SiteSettings
 from agent.daemon.core.feature_interface import Core
+from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
 from agent.daemon.streams.plan import RATE_SHARES, plan_runs
 from agent.daemon.streams.status import StreamStatus
 from agent.drivers.database.audit_log import AuditLog
@@ -41,61 +41,35 @@ class StreamSupervisor:
     def __init__(self, core: Core, audit: AuditLog, status: StreamStatus, shapes: DrawnShapes) -> None:
         self._shapes = shapes
         self._core, self._audit, self._status = core, audit, status
-        self.worker: ChildProcess | None = None
-        self._changed = asyncio.Event()
         self._may_have_events = core.settings.streams_dir.exists()
-        self._is_closed = False
+        callbacks = Callbacks(self._received, status.forget, ping=TO_STREAM_WORKER.pack(ReportRequest()))
+        self.worker = OnDemandWorker(
+            "stream worker", WORKER, callbacks, self._demand, self._clean_up, core.driver.spawn
+        )
 
-    def follow(self, _: object = None) -> None:
-        """Take note that streams or settings have changed."""
-        self._changed.set()
-
-    async def run(self) -> None:
-        """Start, configure and stop the worker, until ``close``."""
+    def _demand(self) -> Demand:
         core = self._core
-        while not self._is_closed:
-            self._changed.clear()
-            plan = plan_runs(core.site.catalog.of_kind(Stream), core.settings, core.site.identities.groups)
-            self._status.follow(plan)
-            runs = tuple((one.stream, one.source) for one in plan if one.may_run)
-            self._may_have_events |= bool(runs)
-            if runs or (core.settings.sinks and self._may_have_events):
-                name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
-                self._configure(StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share))
-            else:
-                await self._stop_worker()
-                with suppress(OSError):  # a socket that is left would tell the gateway that the worker is restarting
-                    core.settings.streams_socket.unlink()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(FOLLOW_EVERY_S if plan or self.worker else None):
-                    await self._changed.wait()
+        plan = plan_runs(core.site.catalog.of_kind(Stream), core.settings, core.site.identities.groups)
+        self._status.follow(plan)
+        runs = tuple((run.stream, run.source) for run in plan if run.may_run)
+        self._may_have_events |= bool(runs)
+        if not (runs or (core.settings.sinks and self._may_have_events)):
+            return Demand(None, FOLLOW_EVERY_S if plan else None)
+        name, share = core.site.identity.claims.name, RATE_SHARES[core.site.throttled.step]
+        settings = StreamWorkerSettings(name, _sections(core.settings, self._shapes), runs, share)
+        return Demand(TO_STREAM_WORKER.pack(settings), FOLLOW_EVERY_S)
 
-    async def close(self) -> None:
-        """Stop the worker for good."""
-        self._is_closed = True
-        await self._stop_worker()
-
-    def _configure(self, settings: StreamWorkerSettings) -> None:
-        packed = TO_STREAM_WORKER.pack(settings)
-        if self.worker is None:
-            callbacks = Callbacks(self._received, self._status.forget, ping=TO_STREAM_WORKER.pack(ReportRequest()))
-            # numpy would start a thread for each core, which streams never use.
-            self.worker = ChildProcess("stream worker", WORKER, packed, callbacks, {"OPENBLAS_NUM_THREADS": "1"})
-            self._core.driver.spawn(self.worker.run())
-        self.worker.configure(packed)
-
-    async def _stop_worker(self) -> None:
-        if self.worker is not None:
-            await self.worker.stop()
-            self.worker = None
-            self._status.forget()
+    def _clean_up(self) -> None:
+        self._status.forget()
+        with suppress(OSError):  # a socket that is left would tell the gateway that the worker is restarting
+            self._core.settings.streams_socket.unlink()
 
     def _received(self, data: bytes) -> None:
-        if self.worker is None:
+        if (process := self.worker.process) is None:
             return
         message = FROM_STREAM_WORKER.unpack(data, MESSAGE_BYTES_MAX)
         if isinstance(message, AuditRequest):
-            self._core.driver.spawn(self._write_entry(self.worker, message))
+            self._core.driver.spawn(self._write_entry(process, message))
         else:
             self._status.take(message, wall_s())
             self._may_have_events = bool(message.runs) or self._status.has_waiting_events
