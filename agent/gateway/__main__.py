@@ -32,8 +32,8 @@ from agent.gateway.core.peer_calls import Callers, PeerClient
 from agent.gateway.core.relay_copying import RelayCopying
 from agent.gateway.core.request_spans import RequestSpans
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.features import add_routes
 from agent.gateway.forwarding.peer_health_checks import HealthChecker
-from agent.gateway.openai.api import OpenAiApi
 from agent.gateway.requests.authorization import Authorizer
 from agent.gateway.requests.bodies import BodyReader
 from agent.gateway.requests.body_heap import KEPT_FREE_BYTES
@@ -43,10 +43,10 @@ from agent.gateway.requests.metadata import ServerMetadata
 from agent.gateway.requests.model_repository import Repository
 from agent.gateway.requests.model_to_model_calls import ModelCallServer
 from agent.gateway.requests.tap import Tap
-from agent.gateway.rest.blob_serving import BlobEndpoints
+from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.http_listeners import Listener, open_listener, open_members_listener
 from agent.gateway.rest.open_inference_http import Endpoints
-from agent.gateway.rest.openapi import METRICS
+from agent.gateway.rest.routes import Ports, served_at
 from agent.wire.gateway_control_messages import TO_GATEWAY, ViewChange
 from agent.wire.gateway_settings import GatewaySettings
 from agent.wire.live_settings import updated
@@ -109,11 +109,10 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
     server_metadata = ServerMetadata(state, inference.forwarding)
     repository = Repository(state, control)
     bodies = BodyReader(bytes_max)
-    endpoints = Endpoints(
-        state, inference, bodies, server_metadata, repository, control.control_metrics, settings.streams_socket
-    )
-    openai = OpenAiApi(state, inference, bodies, server_metadata, endpoints, authorizer)
-    blobs = BlobEndpoints(state, callers, Path(settings.blob_dir), control, settings.blob_bytes_per_s)
+    endpoints = Endpoints(state, inference, bodies, server_metadata, repository, control.control_metrics)
+    gateway = Gateway(settings, state, control, authorizer, callers, bodies, inference, server_metadata, endpoints)
+    add_routes(gateway)
+    routes = {port: served_at(port, gateway.routes, authorizer) for port in Ports}
     context = tls.server_context(keys)
 
     def follow(change: ViewChange) -> None:
@@ -135,7 +134,8 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         now, _ = updated(settings, wanted)
         state.set_limits(now.limits)
         inference.tap.models = now.collected
-        blobs.limit_rate(now.blob_bytes_per_s)
+        for reconfigure in gateway.reconfigure:
+            reconfigure(now)
         if state.spans is not None:
             state.spans.share = now.trace_share
 
@@ -153,16 +153,15 @@ async def serve(channel: Channel, settings: GatewaySettings) -> None:  # noqa: C
         context=None if certificate is None else certificate.context,
         shutdown=state.shutdown,
     )
-    routes = [*endpoints.routes(authorizer), *openai.routes()]
-    http = await listen(settings.http_port, routes, listening=_inherited(settings.http_fd))
+    http = await listen(settings.http_port, routes[Ports.APPLICATIONS], listening=_inherited(settings.http_fd))
     state.shutdown.leave_connections.append(http.leave_connections)
     metrics = grpc = None
     if settings.metrics_port is not None:
-        metrics = await listen(settings.metrics_port, endpoints.routes(authorizer, METRICS))
+        metrics = await listen(settings.metrics_port, routes[Ports.METRICS])
     data = await open_members_listener(
         settings.data_host,
         settings.data_port,
-        [*endpoints.routes(None), *blobs.routes()],
+        routes[Ports.SITES],
         context,
         callers,
         state.members_hosts,

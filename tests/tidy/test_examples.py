@@ -22,13 +22,14 @@ from agent.gateway.rest.openapi import document
 from agent.hardware.machine_type_profiles import parse_profile
 from agent.routing.policy_test_cases import read as read_cases
 from agent.wire.documents.file_tables import golden_question
+from tests.gateway_routes import ROUTES
 from tests.tidy.examples import ROOT, SHOWN, Example, commands, examples
 
 EXAMPLES = examples()
 JOB = {"name": "digits", "recipe": "mnist-2nn", "dataset": "digits"}
 """The keys that every job file needs; examples leave them out."""
 SETTINGS = {section.name for section in fields(SiteSettings)}
-ROUTES = {**document(is_token_required=False)["paths"], **openai_document()["paths"]}
+PATHS = {**document(ROUTES, is_token_required=False)["paths"], **openai_document(ROUTES)["paths"]}
 BETWEEN_SITES = "docs/design/protocol.md"
 """The page of the calls that sites make to each other, which have no OpenAPI document."""
 PARSER = build(is_asking=True)
@@ -101,7 +102,7 @@ def test_requests_have_a_route(example: Example) -> None:
     method, path = example.text.split()[:2]
     if example.page == BETWEEN_SITES:
         return
-    patterns = [re.sub(r"\{\w+\}", "[^/]+", one) for one, known in ROUTES.items() if method.lower() in known]
+    patterns = [re.sub(r"\{\w+\}", "[^/]+", one) for one, known in PATHS.items() if method.lower() in known]
     assert any(re.fullmatch(one, path.partition("?")[0]) for one in patterns), example.text
 
 

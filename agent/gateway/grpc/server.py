@@ -34,7 +34,16 @@ from agent.gateway.grpc.client_proxy import CONNECTIONS_MAX, SCHEME, ClientProxy
 from agent.gateway.grpc.message_classes import METHODS, SERVICE, message
 from agent.gateway.grpc.rest_conversion import FIELDS_MAX, body_of, has_too_many_fields, response_of
 from agent.gateway.grpc.stream_pipelining import received
-from agent.gateway.requests.authorization import Authorizer, describe_caller, needs
+from agent.gateway.requests.authorization import (
+    ANYONE,
+    LOAD_MODELS,
+    READ_MODEL,
+    READ_SITE,
+    RUN_MODEL,
+    Authorizer,
+    Scope,
+    describe_caller,
+)
 from agent.gateway.requests.headers import (
     IDEMPOTENCY_HEADER,
     application_of,
@@ -94,20 +103,20 @@ _CODES = {
 _TYPES = message("ModelInput").DESCRIPTOR.fields_by_name["data_type"].enum_type.values_by_name
 _FORMATS = message("ModelInput").DESCRIPTOR.fields_by_name["format"].enum_type.values_by_name
 _SCOPES: Final = {
-    "ServerLive": "",
-    "ServerReady": "",
-    "ServerMetadata": "read",
-    "ModelReady": "model",
-    "ModelMetadata": "model",
-    "ModelConfig": "model",
-    "ModelStatistics": "read",
-    "ModelInfer": "infer",
-    "ModelStreamInfer": "infer",
-    "RepositoryIndex": "read",
-    "RepositoryModelLoad": "repository",
-    "RepositoryModelUnload": "repository",
+    "ServerLive": ANYONE,
+    "ServerReady": ANYONE,
+    "ServerMetadata": READ_SITE,
+    "ModelReady": READ_MODEL,
+    "ModelMetadata": READ_MODEL,
+    "ModelConfig": READ_MODEL,
+    "ModelStatistics": READ_SITE,
+    "ModelInfer": RUN_MODEL,
+    "ModelStreamInfer": RUN_MODEL,
+    "RepositoryIndex": READ_SITE,
+    "RepositoryModelLoad": LOAD_MODELS,
+    "RepositoryModelUnload": LOAD_MODELS,
 }
-"""Token scope by method, as in ``openapi.Operation``; inference checks the scope for each request."""
+"""Token scope by method, as over HTTP; inference checks the scope for each request."""
 
 Context = Any
 """``grpc.aio.ServicerContext``, which the library declares as a generic type."""
@@ -396,7 +405,8 @@ class GrpcServer:
         self, request: Any, context: Context, headers: CIMultiDict[str], request_id: str
     ) -> Iterator[tuple[InferenceRequest, RequestOutcome]]:
         """Convert a request, and record the outcome of the block that answers it."""
-        application = self._authorizer.admit(_tokens(context), needs("infer", request.model_name), self._host(context))
+        needs = RUN_MODEL.needs({"model": request.model_name})
+        application = self._authorizer.admit(_tokens(context), needs, self._host(context))
         begun = monotonic_s()
         with self._inference.recorder.request(request_id, application) as outcome:
             routing = self._routing(request.model_name, request.model_version, headers, application)
@@ -427,9 +437,9 @@ class GrpcServer:
         try:
             scope = _SCOPES[name]
             _check_size(request)
-            if scope and scope != "infer":
+            if scope not in (ANYONE, RUN_MODEL):
                 model = getattr(request, "name", "") or getattr(request, "model_name", "")
-                self._authorizer.admit(_tokens(context), needs(scope, model), self._host(context))
+                self._authorizer.admit(_tokens(context), scope.needs({"model": model}), self._host(context))
             with self._connections.asking(context.peer()), self._delaying_shutdown(scope):
                 return await method(request, context)
         except AtollError as error:
@@ -441,9 +451,9 @@ class GrpcServer:
             _log.exception("request failed: %s", name)
             await context.abort(grpc.StatusCode.INTERNAL, INTERNAL_ERROR)
 
-    def _delaying_shutdown(self, scope: str) -> AbstractContextManager[None]:
+    def _delaying_shutdown(self, scope: Scope) -> AbstractContextManager[None]:
         """Make a shutdown wait for the block, unless it answers a health check."""
-        return self._state.shutdown.request() if scope else nullcontext()
+        return nullcontext() if scope is ANYONE else self._state.shutdown.request()
 
     def _deadline(self, context: Context, headers: CIMultiDict[str]) -> float:
         allowed = read_deadline(self._state, headers)
@@ -459,7 +469,7 @@ class _EarlyRefusal(grpc.aio.ServerInterceptor):
 
     async def intercept_service(self, continuation: Any, call: Any) -> Any:
         """Return the call's handler, or one that refuses the call without reading its message."""
-        if not _SCOPES.get(call.method.rpartition("/")[2], ""):
+        if _SCOPES.get(call.method.rpartition("/")[2], ANYONE) is ANYONE:
             return await continuation(call)
         given = [value for key, value in call.invocation_metadata if key == "authorization"]
         try:

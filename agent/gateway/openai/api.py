@@ -9,33 +9,32 @@ reference, "Rerank".
 
 import asyncio
 import hashlib
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 from aiohttp import web
 from aiohttp.hdrs import AUTHORIZATION, CONTENT_TYPE
-from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, NotFound, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.long_responses import in_turns, json_list
 from agent.gateway.core.request_outcomes import RequestOutcome
-from agent.gateway.core.shared_state import SiteState
-from agent.gateway.openai.document import OPERATIONS, openai_document
+from agent.gateway.openai import document
 from agent.gateway.openai.several_prompts import answer_each, has_several_prompts
 from agent.gateway.openai.text_exchange import content_of, headers_of, response_of, text_of, upstream_body, with_content
 from agent.gateway.openai.translated_routes import CALLER_TOKEN, ItemMemory, answer_translated
-from agent.gateway.requests.authorization import APPLICATION, Authorizer
-from agent.gateway.requests.bodies import BodyReader
+from agent.gateway.requests.authorization import APPLICATION, READ_MODEL, READ_SITE, RUN_MODEL, Scope
 from agent.gateway.requests.headers import priority_of, read_request_id, text_until
-from agent.gateway.requests.inference import InferenceHandler, last_answer, takes_no_key
-from agent.gateway.requests.metadata import ServerMetadata
+from agent.gateway.requests.inference import last_answer, takes_no_key
 from agent.gateway.rest.answer_streams import EVENTS, Encoding, send_answers
-from agent.gateway.rest.open_inference_http import Endpoints, errors_as_json, json_response
+from agent.gateway.rest.gateway_parts import Gateway
+from agent.gateway.rest.open_inference_http import errors_as_json, json_response
+from agent.gateway.rest.openapi import Schema, documented
+from agent.gateway.rest.routes import Route, Undocumented
 from agent.routing.site_eligibility import RoutingRequest, resolve
 from agent.serving.error_responses import OK, ScopeLacking, error_body
 from agent.serving.json_size_limits import check_json_nesting, check_json_size
@@ -46,10 +45,10 @@ from agent.serving.language.tasks import EMBED, RERANK
 from agent.serving.language.text_request import drop_unused
 from agent.serving.language.transcription_request import is_transcriber, read_transcription
 from agent.serving.language.translation.messages_answer import anthropic_error
-from agent.serving.language.translation.routes import ROUTES, Route
+from agent.serving.language.translation.routes import ROUTES
 from agent.serving.plain_input_conversion import form_request
 from agent.serving.plain_output_conversion import JSON, plain_response
-from agent.serving.token_authentication import READ, Application, infer
+from agent.serving.token_authentication import Application
 from agent.wire.gateway_control_messages import KnownModel
 
 TOKEN_START = "Bearer atoll_"  # noqa: S105 - how every token begins
@@ -57,44 +56,68 @@ KEY_HEADER, VERSION_HEADER = "x-api-key", "anthropic-version"
 """Anthropic's clients send their key in ``KEY_HEADER``, and can be recognized by ``VERSION_HEADER``."""
 LIST_S = 1.0
 """A list of models waits this long for the signature of each model with code."""
-_Handler = Callable[[web.Request, Application], Awaitable[web.StreamResponse]]
+_ANY_TOKEN = Scope()
+
+
+@dataclass(frozen=True, slots=True)
+class Client:
+    """An authenticated application, and the scope of the route that it calls."""
+
+    application: Application
+    scope: Scope
+
+    def require(self, model: str = "") -> None:
+        """Raise ``ScopeLacking`` unless it may call the route for this model."""
+        self.application.require(self.scope.needs({"model": model}))
+
+
+_Handler = Callable[[web.Request, Client], Awaitable[web.StreamResponse]]
+
+
+def openai_routes(gateway: Gateway) -> list[Route]:
+    """Return the routes below ``/v1``."""
+    api = OpenAiApi(gateway)
+    get, post = partial(api.route, "GET"), partial(api.route, "POST")
+
+    def translated(path: str, entry: Schema) -> Route:
+        return post(f"/v1{path}", partial(api.translate, path), RUN_MODEL, entry)
+
+    return [
+        get("/v1/openapi.json", api.openapi, READ_SITE, document.DOCUMENT),
+        get("/v1/models", api.models, READ_MODEL, document.MODELS),
+        get("/v1/models/{model:.+}", api.model, READ_MODEL, document.MODEL),
+        post("/v1/chat/completions", api.complete, RUN_MODEL, document.CHAT),
+        post("/v1/completions", api.complete, RUN_MODEL, document.COMPLETIONS),
+        translated("/responses", document.RESPONSES),
+        translated("/responses/input_tokens", document.INPUT_TOKENS),
+        translated("/messages", document.MESSAGES),
+        translated("/messages/count_tokens", document.COUNT_TOKENS),
+        post("/v1/embeddings", api.embed, RUN_MODEL, document.EMBEDDINGS),
+        post("/v1/rerank", api.rerank, RUN_MODEL, document.RERANK),
+        post("/v1/audio/transcriptions", api.transcribe, RUN_MODEL, document.TRANSCRIPTIONS),
+        post("/v1/audio/translations", api.transcribe, RUN_MODEL, document.TRANSLATIONS),
+        api.route("*", "/v1/{path:.*}", api.unknown, _ANY_TOKEN, Undocumented("it only explains a wrong path")),
+    ]
 
 
 class OpenAiApi:
-    """The routes below ``/v1``."""
+    """The handlers of the routes. Each calls ``Client.require`` as soon as it knows the model."""
 
-    def __init__(
-        self,
-        state: SiteState,
-        inference: InferenceHandler,
-        bodies: BodyReader,
-        server_metadata: ServerMetadata,
-        endpoints: Endpoints,
-        authorizer: Authorizer,
-    ) -> None:
-        self._state, self._inference, self._bodies = state, inference, bodies
-        self._server_metadata = server_metadata
-        self._endpoints, self._authorizer = endpoints, authorizer
+    def __init__(self, gateway: Gateway) -> None:
+        self._state, self._inference, self._bodies = gateway.state, gateway.inference, gateway.bodies
+        self._server_metadata, self._routes = gateway.server_metadata, gateway.routes
+        self._endpoints, self._authorizer = gateway.endpoints, gateway.authorizer
         self._memory = ItemMemory()
 
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes for applications."""
-        return [
-            web.get("/v1/openapi.json", self._route(self.document)),
-            web.get("/v1/models", self._route(self.models)),
-            web.get("/v1/models/{model:.+}", self._route(self.model)),
-            web.post("/v1/chat/completions", self._route(self.complete)),
-            web.post("/v1/completions", self._route(self.complete)),
-            *(web.post(f"/v1{path}", self._route(partial(self.translate, route))) for path, route in ROUTES.items()),
-            web.post("/v1/embeddings", self._route(self.embed)),
-            web.post("/v1/rerank", self._route(self.rerank)),
-            web.post("/v1/audio/transcriptions", self._route(self.transcribe)),
-            web.post("/v1/audio/translations", self._route(self.transcribe)),
-            web.route("*", "/v1/{path:.*}", self._route(self.unknown)),
-        ]
-
-    def _route(self, handler: _Handler) -> Handler:
-        """Return ``handler`` with authentication, and with errors in the form that the client reads."""
+    def route(
+        self,
+        method: Literal["GET", "POST", "*"],
+        path: str,
+        handler: _Handler,
+        scope: Scope,
+        entry: Schema | Undocumented,
+    ) -> Route:
+        """Return a route that reads tokens and writes errors as the clients of these APIs expect."""
 
         async def authenticated(request: web.Request) -> web.StreamResponse:
             keys = [f"Bearer {one}" for one in request.headers.getall(KEY_HEADER, ())]
@@ -108,7 +131,7 @@ class OpenAiApi:
             request[APPLICATION] = application.name
             token = "" if application.scopes is None else given[0].split()[-1]
             request[CALLER_TOKEN] = hashlib.sha256(token.encode()).digest()
-            return await handler(request, application)
+            return await handler(request, Client(application, scope))
 
         async def answered(request: web.Request) -> web.StreamResponse:
             response = await errors_as_json(request, authenticated)
@@ -119,19 +142,19 @@ class OpenAiApi:
                 response.body = form(response.status, body)
             return response
 
-        return answered
+        return Route(method, path, answered, scope, entry, checks_own_scope=True)
 
-    async def document(self, _: web.Request, application: Application) -> web.Response:
+    async def openapi(self, _: web.Request, client: Client) -> web.Response:
         """``GET /v1/openapi.json``: the description of these routes."""
-        application.require((READ,))
-        return json_response(openai_document())
+        client.require()
+        return json_response(document.openai_document(self._routes))
 
-    async def unknown(self, request: web.Request, _: Application) -> web.Response:
+    async def unknown(self, request: web.Request, _: Client) -> web.Response:
         """Answer requests for what this site does not have, in the form that clients show to people."""
-        text = f"there is no {request.method} {request.path[:200]}; {_suggestion(request.path)}"
+        text = f"there is no {request.method} {request.path[:200]}; {_suggestion(request.path, self._routes)}"
         return web.Response(status=404, body=error_body(text, "unknown_url"), content_type=JSON)
 
-    async def models(self, request: web.Request, application: Application) -> web.Response:
+    async def models(self, request: web.Request, client: Client) -> web.Response:
         """``GET /v1/models``: the models that the application may use through these routes."""
         request_id = read_request_id(request.headers)
         allowed: list[tuple[KnownModel, asyncio.Task[bool] | None]] = []
@@ -140,7 +163,7 @@ class OpenAiApi:
                 for one in some:
                     if one.is_default and (one.kind.takes_text or one.kind.may_transcribe):
                         with suppress(ScopeLacking):
-                            application.require((READ, infer(one.name)))
+                            client.require(one.name)
                             asked = (
                                 None if one.kind.takes_text else asking.create_task(self._is_listed(one, request_id))
                             )
@@ -160,32 +183,32 @@ class OpenAiApi:
         except (AtollError, TimeoutError):  # no site can run it now
             return False
 
-    async def model(self, request: web.Request, application: Application) -> web.Response:
+    async def model(self, request: web.Request, client: Client) -> web.Response:
         """``GET /v1/models/M``."""
         name, version = self._reference(request.match_info["model"])
-        application.require((READ, infer(name)))
+        client.require(name)
         if self._state.view.versions(name):
             found = resolve(self._state.view, name, version or None)
             if await self._is_listed(found, read_request_id(request.headers)):
                 return json_response(_described(request, found))
         raise _no_model(name)
 
-    async def embed(self, request: web.Request, application: Application) -> web.StreamResponse:
+    async def embed(self, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/embeddings``."""
-        return await self._encode(request, application, EMBED)
+        return await self._encode(request, client, EMBED)
 
-    async def rerank(self, request: web.Request, application: Application) -> web.StreamResponse:
+    async def rerank(self, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/rerank``."""
-        return await self._encode(request, application, RERANK)
+        return await self._encode(request, client, RERANK)
 
-    async def _encode(self, request: web.Request, application: Application, task: str) -> web.StreamResponse:
+    async def _encode(self, request: web.Request, client: Client, task: str) -> web.StreamResponse:
         """Answer with the model's own JSON, which has the right form but for two fields."""
-        async with self._bodies.body(request, application.name) as body:
+        async with self._bodies.body(request, client.application.name) as body:
             content = _read(body)
             if "task" in content:  # of another API; here it tells the model what the path is for
                 raise UsageError("'task' is not supported", mend="leave it out")
             model = content["model"]
-            self._choose_language(request, application, model)
+            self._choose_language(request, client, model)
 
             async def answer(
                 request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
@@ -195,13 +218,13 @@ class OpenAiApi:
 
             return await self._endpoints.recorded(request, answer)
 
-    async def transcribe(self, request: web.Request, application: Application) -> web.StreamResponse:
+    async def transcribe(self, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/audio/transcriptions`` and ``translations``: the code of a model gets the file."""
-        async with self._bodies.body(request, application.name) as body:
+        async with self._bodies.body(request, client.application.name) as body:
             wanted = read_transcription(
                 body, request.headers.get(CONTENT_TYPE, ""), is_translation=request.path.endswith("/translations")
             )
-            self._choose(request, application, wanted.model)
+            self._choose(request, client, wanted.model)
 
             async def answer(
                 request: web.Request, asked: InferenceRequest, outcome: RequestOutcome
@@ -221,17 +244,17 @@ class OpenAiApi:
 
             return await self._endpoints.recorded(request, answer)
 
-    async def translate(self, route: Route, request: web.Request, application: Application) -> web.StreamResponse:
+    async def translate(self, path: str, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/responses``, ``POST /v1/messages``, and the paths below them that count tokens."""
-        async with self._bodies.body(request, application.name) as body:
+        async with self._bodies.body(request, client.application.name) as body:
             content = _read(body)
-            self._choose_language(request, application, content["model"])
-            answer = partial(answer_translated, self._state, self._inference, self._memory, route, content)
+            self._choose_language(request, client, content["model"])
+            answer = partial(answer_translated, self._state, self._inference, self._memory, ROUTES[path], content)
             return await self._endpoints.recorded(request, answer)
 
-    async def complete(self, request: web.Request, application: Application) -> web.StreamResponse:
+    async def complete(self, request: web.Request, client: Client) -> web.StreamResponse:
         """``POST /v1/chat/completions`` and ``POST /v1/completions``."""
-        async with self._bodies.body(request, application.name) as body:
+        async with self._bodies.body(request, client.application.name) as body:
             content = _read(body)
             is_chat = request.path.endswith("/chat/completions")
             if ("messages" in content) != is_chat:
@@ -239,7 +262,7 @@ class OpenAiApi:
                     f"{request.path} takes {'messages' if is_chat else 'prompt'}",
                     mend="send messages to /v1/chat/completions, and a prompt to /v1/completions",
                 )
-            self._choose_language(request, application, content["model"])
+            self._choose_language(request, client, content["model"])
             answer = partial(self._answer, content=content, is_chat=is_chat)
             return await self._endpoints.recorded(request, answer)
 
@@ -306,39 +329,39 @@ class OpenAiApi:
                     return one.name, ""
         return name, version
 
-    def _choose(self, request: web.Request, application: Application, model: str) -> None:
+    def _choose(self, request: web.Request, client: Client, model: str) -> None:
         """Make it a request to the model's own path, if the application may use the model.
 
         Raises:
             NotFound: there is none of this name.
         """
         name, version = self._reference(model)
-        application.require((infer(name),))
+        client.require(name)
         if not self._state.view.versions(name):
             raise _no_model(name)
         request.match_info["model"] = name
         if version:
             request.match_info["version"] = version
 
-    def _choose_language(self, request: web.Request, application: Application, model: str) -> None:
+    def _choose_language(self, request: web.Request, client: Client, model: str) -> None:
         """As ``_choose``, but only for a language model.
 
         Raises:
             NotFound: there is none of this name.
         """
-        self._choose(request, application, model)
+        self._choose(request, client, model)
         name = request.match_info["model"]
         if not any(one.is_default and one.kind.takes_text for one in self._state.view.versions(name)):
             raise _no_model(name)
 
 
-def _suggestion(path: str) -> str:
+def _suggestion(path: str, routes: Iterable[Route]) -> str:
     """Return what to use instead of an unknown path, or of a known one with the wrong method."""
     if path.startswith("/v1/v1/messages"):
         return "Anthropic's clients need a base URL without /v1"
-    for method, known, *_ in OPERATIONS:
-        if path.rstrip("/").endswith(known):
-            return f"use {method.upper()} {known}"
+    for route, _ in documented(routes, is_openai=True):
+        if path.rstrip("/").endswith(route.template):
+            return f"use {route.method} {route.template}"
     if path.startswith(("/v1/responses/", "/v1/conversations")):
         return "sites store no responses, so send the whole conversation to POST /v1/responses"
     return "GET /v1/openapi.json lists all paths"

@@ -10,7 +10,8 @@ logged once a minute at most, never with the token.
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from typing import Final
 
 from aiohttp import web
 from aiohttp.hdrs import AUTHORIZATION
@@ -19,7 +20,7 @@ from aiohttp.typedefs import Handler
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.gateway.core.shared_state import SiteState
 from agent.serving.error_responses import ScopeLacking, Unauthenticated, site_starting
-from agent.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, events, infer
+from agent.serving.token_authentication import LOCAL, READ, REPOSITORY, Application, infer
 
 APPLICATION: web.RequestKey[str] = web.RequestKey("application", str)
 """Name of the calling application; set for every request except health checks."""
@@ -28,25 +29,26 @@ LOG_EVERY_S = 60.0
 _log = logging.getLogger("gateway.applications")
 
 
-def needs(scope: str, model: str) -> tuple[str, ...]:
-    """Return the scopes that permit an operation; a token needs one of them.
+class Scope:
+    """A token needs one of these scopes. A name in braces stands for that part of the request's path."""
 
-    Args:
-        scope: the ``scope`` of the ``openapi.Operation``.
-        model: the operation's model or stream; empty if it has none.
-    """
-    match scope:
-        case "infer":
-            return (infer(model),)
-        case "model":  # whoever may run a model may read its inputs and outputs
-            return (READ, infer(model))
-        case "events":
-            return events(model)
-        case "repository":
-            return (REPOSITORY,)
-        case _:
-            assert scope == READ, f"there is no scope {scope}"
-            return (READ,)
+    def __init__(self, *any_of: str) -> None:
+        self.any_of = any_of
+
+    def needs(self, names: Mapping[str, str]) -> list[str]:
+        """Return the scopes with one request's names filled in."""
+        return [scope.format_map(names) for scope in self.any_of]
+
+
+ANYONE: Final = Scope()
+"""No token is needed."""
+MEMBERS: Final = Scope()
+"""No token is enough: the route is for other sites only."""
+READ_SITE: Final = Scope(READ)
+RUN_MODEL: Final = Scope(infer("{model}"))
+READ_MODEL: Final = Scope(READ, infer("{model}"))
+"""Whoever may run a model may read its inputs and outputs."""
+LOAD_MODELS: Final = Scope(REPOSITORY)
 
 
 def describe_caller(application: str, host: str) -> str:
@@ -103,13 +105,13 @@ class Authorizer:
             raise
         return application.name
 
-    def guard(self, scope: str, handler: Handler) -> Handler:
-        """Return a handler for admitted requests only; ``scope`` is as for ``needs``, or empty if anyone may call."""
-        if not scope:
+    def guard(self, scope: Scope, handler: Handler) -> Handler:
+        """Return a handler for admitted requests only."""
+        if scope is ANYONE:
             return handler
 
         async def admitted(request: web.Request) -> web.StreamResponse:
-            wanted = needs(scope, request.match_info.get("stream" if scope == "events" else "model", ""))
+            wanted = scope.needs(request.match_info)
             given = request.headers.getall(AUTHORIZATION, ())
             request[APPLICATION] = self.admit(given, wanted, request.remote)
             return await handler(request)

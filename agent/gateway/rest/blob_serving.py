@@ -23,7 +23,10 @@ from agent.gateway.core.control_channel import ControlChannel
 from agent.gateway.core.peer_calls import Callers
 from agent.gateway.core.shared_state import SiteState
 from agent.gateway.core.upload_queue import UploadQueue
+from agent.gateway.requests.authorization import MEMBERS
+from agent.gateway.rest.gateway_parts import Gateway
 from agent.gateway.rest.open_inference_http import CALLER, RELAY
+from agent.gateway.rest.routes import Ports, Route, Undocumented
 from agent.wire.residency_matching import is_within
 
 READER_S = 10.0
@@ -37,6 +40,19 @@ _BYTES = "application/octet-stream"
 
 _Reading = tuple[Digest, SiteId, SiteId | None]
 """A blob, who reads it, and the relay."""
+
+
+def blob_routes(gateway: Gateway) -> list[Route]:
+    """Return the routes from which other sites fetch blobs."""
+    folder, bytes_per_s = Path(gateway.settings.blob_dir), gateway.settings.blob_bytes_per_s
+    blobs = BlobEndpoints(gateway.state, gateway.callers, folder, gateway.control, bytes_per_s)
+    gateway.reconfigure.append(lambda settings: blobs.limit_rate(settings.blob_bytes_per_s))
+    entry = Undocumented("part of the protocol between sites")
+    return [
+        Route("GET", "/blobs/{digest}/manifest", blobs.manifest, MEMBERS, entry, ports=Ports.SITES),
+        Route("GET", "/blobs/{digest}/held", blobs.held, MEMBERS, entry, ports=Ports.SITES),
+        Route("GET", "/blobs/{digest}/chunks/{index}", blobs.chunk, MEMBERS, entry, ports=Ports.SITES),
+    ]
 
 
 class Readers:
@@ -94,14 +110,6 @@ class BlobEndpoints:
         if bytes_per_s != self._bytes_per_s:
             self._bytes_per_s = bytes_per_s
             self._uploads = UploadQueue(bytes_per_s) if bytes_per_s else None
-
-    def routes(self) -> list[web.RouteDef]:
-        """Return the routes, which belong on the data port only."""
-        return [
-            web.get("/blobs/{digest}/manifest", self.manifest),
-            web.get("/blobs/{digest}/held", self.held),
-            web.get("/blobs/{digest}/chunks/{index}", self.chunk),
-        ]
 
     async def manifest(self, request: web.Request) -> web.Response:
         """Send the encoded manifest."""

@@ -5,7 +5,9 @@ Tools that read it show a form for the model, with buttons for its files.
 
 from typing import Any
 
-from agent.gateway.rest.openapi import ASK, Schema, describe, envelope
+from agent.gateway.requests.authorization import RUN_MODEL, Scope
+from agent.gateway.rest.open_inference_schemas import ASK
+from agent.gateway.rest.openapi import Schema, describe, envelope
 from agent.serving.form_data import MULTIPART
 from agent.serving.model_signature import FREE, Signature, TensorSpec
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
@@ -22,8 +24,8 @@ def model_document(signature: Signature, *, is_token_required: bool) -> Schema:
     """Return the document as Python objects."""
     signature = picture_signature(signature) or signature
     kinds, name = kinds_of(signature), signature.name
-    described = describe(ASK, is_token_required=is_token_required, model=name)
-    described["parameters"] = [one for one in described["parameters"] if one["in"] != "path"]
+    scope = Scope(*RUN_MODEL.needs({"model": name}))
+    described = describe("POST", "/v2/models/{model}/ask", scope, ASK, is_token_required=is_token_required)
     inputs = {spec.name: (spec, kinds.inputs[spec.name]) for spec in signature.inputs}
     required = [one for one in inputs if one not in kinds.optional]
     content = {
@@ -38,10 +40,11 @@ def model_document(signature: Signature, *, is_token_required: bool) -> Schema:
         content[file] = {}
     described["requestBody"] = {"required": bool(required), "content": content}
     outputs = {spec.name: (spec, kinds.outputs[spec.name]) for spec in signature.outputs}
-    described["responses"]["200"]["content"] = _answer(outputs, is_stream=kinds.is_stream)
+    answer = _answer(outputs, is_stream=kinds.is_stream)
+    described["responses"]["200"] = {**ASK["responses"]["200"], "content": answer}
     if (names := names_of(signature)) is not None and names.columns:
-        _add_names(names, content, described["responses"]["200"]["content"])
-    return envelope(f"Atoll: the model {name}", {f"/v2/models/{name}/ask": {"post": described}}, {"Error"})
+        _add_names(names, content, answer)
+    return envelope(f"Atoll: the model {name}", {f"/v2/models/{name}/ask": {"post": described}})
 
 
 def _add_names(names: ModelNames, request: Schema, response: Schema) -> None:

@@ -8,7 +8,7 @@ Source: kserve/open-inference-protocol ``inference_rest.md``; triton-inference-s
 """
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from itertools import chain
 from math import ceil
@@ -20,7 +20,7 @@ from aiohttp.hdrs import ACCEPT, ACCEPT_ENCODING, CONTENT_TYPE, RETRY_AFTER, WWW
 from aiohttp.typedefs import Handler
 
 from agent.drivers.system.clock import monotonic_s
-from agent.foundation.errors import AtollError, Busy, Refused, Unreachable, UsageError
+from agent.foundation.errors import AtollError, Busy, Unreachable, UsageError
 from agent.foundation.ids import SiteId
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.long_responses import in_turns, json_list, long_response
@@ -28,7 +28,7 @@ from agent.gateway.core.peer_calls import ID_HEADER, IMPATIENT_HEADER, LOST_HEAD
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.core.request_spans import trace_of
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.requests.authorization import APPLICATION, Authorizer, describe_caller
+from agent.gateway.requests.authorization import APPLICATION, describe_caller
 from agent.gateway.requests.bodies import ENCODINGS, BodyReader
 from agent.gateway.requests.headers import (
     REPLAYED_HEADER,
@@ -49,8 +49,6 @@ from agent.gateway.requests.model_repository import PUSH, Repository, read_param
 from agent.gateway.requests.named_questions import NamedQuestions
 from agent.gateway.rest.answer_streams import FRAMES, Encoding, events, send_answers
 from agent.gateway.rest.model_openapi import model_document
-from agent.gateway.rest.openapi import OPERATIONS, Operation, document
-from agent.gateway.rest.stream_events import StreamEvents
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.error_responses import (
     CLIENT_ERROR,
@@ -78,8 +76,6 @@ CALLER: web.RequestKey[SiteId] = web.RequestKey("caller", SiteId)
 RELAY: web.RequestKey[SiteId | None] = web.RequestKey("relay")
 """The site through which that site's connection passes, if any."""
 REPOSITORY_BODY_BYTES_MAX = 1 << 16
-FEEDBACK_BODY_BYTES_MAX = 1 << 19
-"""Enough for a label for each of the most rows that a request may have."""
 
 PATHS_HINT = "GET /v2/openapi.json lists all paths, and clients of OpenAI's API need an address that ends with /v1"
 
@@ -132,7 +128,7 @@ def json_response(content: Any, status: int = OK) -> web.Response:
 
 
 class Endpoints:
-    """The routes and their handlers."""
+    """The handlers of ``open_inference_routes``."""
 
     def __init__(
         self,
@@ -142,7 +138,6 @@ class Endpoints:
         server_metadata: ServerMetadata,
         repository: Repository,
         control_metrics: Callable[[], Awaitable[str]],
-        streams_socket: str = "",
     ) -> None:
         self._state = state
         self._inference = inference
@@ -151,34 +146,11 @@ class Endpoints:
         self._named = NamedQuestions(state, inference, server_metadata)
         self._repository = repository
         self._control_metrics = control_metrics
-        self._events = StreamEvents(state, streams_socket)
-
-    def routes(self, authorizer: Authorizer | None, operations: Sequence[Operation] = OPERATIONS) -> list[web.RouteDef]:
-        """Return the routes of a port.
-
-        Inference comes first, as aiohttp tries routes with a common prefix in order.
-
-        Args:
-            authorizer: checks tokens; None on the port for other sites, which have certificates.
-            operations: the operations that the port offers.
-        """
-        route_of = {"GET": web.get, "POST": web.post}  # ``get`` also handles HEAD
-        routes = []
-        for one in sorted(operations, key=lambda one: one.handler != "infer"):
-            handler: Handler = getattr(self, one.handler)
-            if authorizer is not None:
-                handler = authorizer.guard(one.scope, handler)
-            routes.append(route_of[one.method](one.path, handler))
-        return routes
 
     # --- the server ------------------------------------------------------------------------------
     async def server_metadata(self, _: web.Request) -> web.Response:
         """``GET /v2``."""
         return json_response(self._server_metadata.server())
-
-    async def openapi(self, _: web.Request) -> web.Response:
-        """``GET /v2/openapi.json``: the description of this port."""
-        return json_response(document(is_token_required=self._state.limits.is_token_required))
 
     async def live(self, _: web.Request) -> web.Response:
         """``GET /v2/health/live``: succeeds while this process runs."""
@@ -213,12 +185,6 @@ class Endpoints:
             yield (await self._control_metrics()).encode()
 
         return await long_response(pieces(), "text/plain; charset=utf-8")
-
-    async def stream_events(self, request: web.Request) -> web.StreamResponse:
-        """``GET /v2/streams/S/events``."""
-        if CALLER in request:
-            raise Refused("only the applications of a site may read its events")
-        return await self._events.respond(request)
 
     async def repository_index(self, request: web.Request) -> web.Response:
         """``POST /v2/repository/index``: the models of the catalog and their state here."""
@@ -300,15 +266,6 @@ class Endpoints:
     async def ask(self, request: web.Request) -> web.StreamResponse:
         """``POST /v2/models/M[/versions/V]/ask``: inference for clients that have files and texts, not tensors."""
         return await self.recorded(request, self._ask)
-
-    async def feedback(self, request: web.Request) -> web.Response:
-        """``POST /v2/models/M/feedback``: the right answer to an earlier request of the same application."""
-        if CALLER in request:
-            raise Refused("a site takes feedback only from its own applications")
-        application = application_of(request[APPLICATION], request.headers)
-        async with self._bodies.body(request, application, FEEDBACK_BODY_BYTES_MAX) as body:
-            taken = await self._inference.tap.feedback(request.match_info["model"], application, bytes(body))
-        return web.Response(body=taken, content_type=JSON)
 
     async def recorded(self, request: web.Request, answer: Responder) -> web.StreamResponse:
         """Return what ``answer`` makes of a request to a model, or its error, and count both."""

@@ -1,176 +1,27 @@
-"""The OpenAPI document of the port for applications.
+"""Makes the OpenAPI entries of routes, and the document of the port for applications.
 
-``open_inference_http`` takes its routes from the table ``OPERATIONS``, so the document always describes what is served.
 Schemas of responses are complete. Schemas of requests say what a client should send, but not every reason for a
 refusal.
 
-Source: OpenAPI Specification 3.1.1; kserve/open-inference-protocol ``open_inference_rest.yaml``.
+Source: OpenAPI Specification 3.1.1.
 """
 
-from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 import agent
-from agent.gateway.core.peer_calls import PRIORITY_HEADER
-from agent.gateway.requests.authorization import needs
-from agent.gateway.requests.headers import APPLICATION_HEADER, IDEMPOTENCY_CHARS_MAX, IDEMPOTENCY_HEADER
-from agent.serving.datatypes import DATATYPES
-from agent.serving.error_responses import CLIENT_ERROR, OK
-from agent.serving.fair_queue import APPLICATION_PATTERN, Priority
-from agent.serving.form_data import MULTIPART
-from agent.serving.plain_output_conversion import JSON, TYPES
-from agent.serving.request import HEADER_NAME
+from agent.gateway.requests.authorization import ANYONE, Scope
+from agent.gateway.rest.routes import Ports, Route, Undocumented
+from agent.serving.plain_output_conversion import JSON
 
 Schema = dict[str, Any]
 
-MODEL_PATH: Final = "/v2/models/{model}"
-VERSION_PATH: Final = MODEL_PATH + "/versions/{version}"
-EVENT_ID_PATTERN: Final = "^[0-9]{1,18}$"
-
-
-@dataclass(frozen=True, slots=True)
-class Operation:
-    """One method of one path."""
-
-    method: str
-    path: str
-    handler: str
-    """The method of ``Endpoints``."""
-    summary: str
-    content: str
-    """Name of the schema of a successful response; empty for text."""
-    scope: str
-    """Scope that a token needs (``agent.gateway.requests.authorization.needs``); empty if no token is needed."""
-    statuses: tuple[int, ...] = ()
-    """Statuses of its errors, in addition to ``_ALWAYS``."""
-    body: str = ""
-    """Name of the schema of the request's body."""
-
-
-_MODEL = (400, 403, 404)
-_INFERENCE = (*_MODEL, 408, 409, 413, 415, 422, 499, 500, 504)
-_OPERATIONS_OF_A_MODEL = (
-    ("GET", "", "model_metadata", "Inputs and outputs of a model", "ModelMetadata", "model", (*_MODEL, 504)),
-    (
-        "GET",
-        "/ready",
-        "model_ready",
-        "Whether a site can answer requests for the model now",
-        "ModelReady",
-        "model",
-        _MODEL,
-    ),
-    (
-        "GET",
-        "/config",
-        "model_config",
-        "The configuration of a model, in Triton's form",
-        "ModelConfig",
-        "model",
-        (*_MODEL, 504),
-    ),
-    (
-        "GET",
-        "/openapi.json",
-        "model_openapi",
-        "What `ask` takes and gives for a model, as OpenAPI",
-        "Document",
-        "model",
-        (*_MODEL, 504),
-    ),
-    ("GET", "/stats", "statistics", "Counters of a model", "Statistics", "read", _MODEL),
-    ("POST", "/infer", "infer", "Run a model", "InferResponse", "infer", _INFERENCE),
-    (
-        "POST",
-        "/ask",
-        "ask",
-        "Run a model with files, texts and JSON values in place of tensors",
-        "PlainAnswer",
-        "infer",
-        _INFERENCE,
-    ),
-)
-OPERATIONS: Final = (
-    Operation("GET", "/v2", "server_metadata", "Name, version and extensions of this server", "ServerMetadata", "read"),
-    Operation("GET", "/v2/", "server_metadata", "The same", "ServerMetadata", "read"),
-    Operation("GET", "/v2/openapi.json", "openapi", "This document", "Document", "read"),
-    Operation("GET", "/v2/health/live", "live", "Whether this process answers", "Live", ""),
-    Operation("GET", "/v2/health/ready", "ready", "Whether the site takes requests", "Ready", "", (400,)),
-    Operation("GET", "/v2/models/stats", "statistics", "Counters of all models", "Statistics", "read"),
-    Operation(
-        "POST",
-        "/v2/repository/index",
-        "repository_index",
-        "The models of the cluster",
-        "RepositoryIndex",
-        "read",
-        (400, 408, 413, 415),
-        "IndexRequest",
-    ),
-    Operation(
-        "POST",
-        "/v2/repository/models/{model}/load",
-        "repository_load",
-        "Load a model of the catalog at this site; answers when the model is ready",
-        "Done",
-        "repository",
-        (*_MODEL, 408, 413, 415),
-        "LoadRequest",
-    ),
-    Operation(
-        "POST",
-        "/v2/repository/models/{model}/unload",
-        "repository_unload",
-        "Unload a model at this site, until it is loaded again",
-        "Done",
-        "repository",
-        (*_MODEL, 408, 413, 415),
-        "UnloadRequest",
-    ),
-    Operation(
-        "GET",
-        "/v2/streams/{stream}/events",
-        "stream_events",
-        "The events of a stream at this site, from now on or after an id",
-        "",
-        "events",
-        (400, 404),
-    ),
-    Operation(
-        "POST",
-        MODEL_PATH + "/feedback",
-        "feedback",
-        "Label an earlier request of this application, if a data set of this site collects the model's requests",
-        "FeedbackResponse",
-        "infer",
-        (*_MODEL, 408, 413, 415, 500),
-        "FeedbackRequest",
-    ),
-    Operation("GET", "/metrics", "metrics", "Counters for Prometheus", "", "read"),
-    *(
-        Operation(
-            method,
-            base + path,
-            by,
-            summary,
-            content,
-            scope,
-            statuses,
-            {"infer": "InferRequest", "ask": "PlainRequest"}.get(by, ""),
-        )
-        for base in (MODEL_PATH, VERSION_PATH)
-        for method, path, by, summary, content, scope, statuses in _OPERATIONS_OF_A_MODEL
-    ),
-)
-"""Every route for applications."""
-ASK: Final = next(one for one in OPERATIONS if one.handler == "ask")
-METRICS: Final = tuple(one for one in OPERATIONS if one.handler == "metrics")
-"""The routes of a separate port for metrics."""
-
+OPENAI_PREFIX: Final = "/v1/"
+"""The routes below it have a document of their own."""
+BODY_ERRORS: Final = (400, 408, 413, 415)
+"""Statuses of a route that reads a body."""
 _ALWAYS = (403, 503)
 """Statuses that every operation may return: for a foreign web page, and for a site that is starting, busy or full."""
-_HEADERS = ("Atoll-Residency", "Atoll-Request-Id", "Atoll-Deadline-Ms")
 _STATUS_TEXTS: Mapping[int, str] = {
     400: "The request is wrong, or the server or model is not ready",
     401: "The request needs a token, or the token is not valid (RFC 6750)",
@@ -186,9 +37,25 @@ _STATUS_TEXTS: Mapping[int, str] = {
     503: "The site cannot take the request now; Retry-After says when it may",
     504: "The deadline passed before the answer was ready",
 }
+_TOKEN: Final = {
+    "type": "http",
+    "scheme": "bearer",
+    "description": "Made by the site's operator with `atoll app token create`. The token needs one of"
+    " the scopes that an operation names, if any",
+}
+_PLAIN = str.maketrans("/.", "__", "{}")
 
 
-def _object(required: Mapping[str, Schema], **optional: Schema) -> Schema:
+class Component(Schema):
+    """A reference to a named schema. A document that has the reference gets the schema too."""
+
+    def __init__(self, name: str, schema: Schema) -> None:
+        super().__init__({"$ref": f"#/components/schemas/{name}"})
+        self.name, self.schema = name, schema
+
+
+def object_of(required: Mapping[str, Schema], **optional: Schema) -> Schema:
+    """Return the schema of an object with no other fields than these."""
     return {
         "type": "object",
         "properties": {**required, **optional},
@@ -197,194 +64,102 @@ def _object(required: Mapping[str, Schema], **optional: Schema) -> Schema:
     }
 
 
-def _list(items: Schema) -> Schema:
-    return {"type": "array", "items": items}
+def list_of(items: Schema, **keywords: Any) -> Schema:
+    """Return the schema of an array."""
+    return {"type": "array", "items": items, **keywords}
 
 
-def _ref(name: str) -> Schema:
-    return {"$ref": f"#/components/schemas/{name}"}
+def as_json(schema: Schema) -> Schema:
+    """Return the content of a request or response that is JSON."""
+    return {JSON: {"schema": schema}}
 
 
-_TOKEN: Final = {
-    "type": "http",
-    "scheme": "bearer",
-    "description": "Made by the site's operator with `atoll app token create`. The token needs one of"
-    " the scopes that an operation names, if any",
-}
-_TEXT: Schema = {"type": "string"}
-_IDEMPOTENCY_KEY: Schema = {
-    "type": "string",
-    "pattern": f"^[A-Za-z0-9._:-]{{1,{IDEMPOTENCY_CHARS_MAX}}}$",
-    "description": "The model runs at most once for a key. The same request with the same key gets the same answer",
-}
-_NAME: Schema = {"type": "string", "minLength": 1}
-_COUNT: Schema = {"type": "integer", "minimum": 0}
-_FLAG: Schema = {"type": "boolean"}
-_SIZE: Schema = {"type": "integer", "minimum": 0, "maximum": (1 << 31) - 1}
-_FREE_SIZE: Schema = {"type": "integer", "minimum": -1}
-_PRIORITY: Schema = {"enum": ["high", "normal", "low", "0", *(str(int(one)) for one in Priority)]}
-_APPLICATION: Schema = {"type": "string", "pattern": f"^{APPLICATION_PATTERN}$"}
-_DATATYPE: Schema = {"enum": list(DATATYPES)}
-_DATA: Schema = {"type": "array", "description": "Flat in row-major order, or nested as the shape"}
-_PARAMETERS: Schema = {"type": "object"}
-_COMPUTE = ("compute_input", "compute_infer", "compute_output")
-_TIMES = _object({"count": _COUNT, "ns": _COUNT})
-_PHASES = ("success", "fail", "queue", *_COMPUTE, "cache_hit", "cache_miss")
-_MODEL_STATISTICS = _object(
-    {
-        "name": _NAME,
-        "version": _NAME,
-        "last_inference": _COUNT,
-        "inference_count": _COUNT,
-        "execution_count": _COUNT,
-        "inference_stats": _object(dict.fromkeys(_PHASES, _TIMES)),
-        "batch_stats": _list(_object({"batch_size": _COUNT, **dict.fromkeys(_COMPUTE, _TIMES)})),
-        "memory_usage": _list(_object({})),
-        "response_stats": _object({}),
+TEXT: Final[Schema] = {"type": "string"}
+NAME: Final[Schema] = {"type": "string", "minLength": 1}
+COUNT: Final[Schema] = {"type": "integer", "minimum": 0}
+FLAG: Final[Schema] = {"type": "boolean"}
+ERROR: Final = Component("Error", object_of({"error": NAME}))
+
+
+def operation(
+    summary: str,
+    answer: Schema,
+    errors: Iterable[int] = (),
+    *,
+    body: Schema | None = None,
+    needs_body: bool = True,
+    headers: Mapping[str, Schema] | None = None,
+    query: Mapping[str, Schema] | None = None,
+    success: str = "The request succeeded",
+) -> Schema:
+    """Return the OpenAPI entry of a route.
+
+    Args:
+        summary: what the route does.
+        answer: the content of a successful response, by media type.
+        errors: the statuses of its errors, besides those that every route has.
+        body: the content of the request, by media type.
+        needs_body: False if the body may be left out.
+        headers: optional headers of the request.
+        query: optional parameters in the query.
+        success: describes the successful response.
+    """
+    entry: Schema = {
+        "summary": summary,
+        "parameters": [
+            {"name": name, "in": place, "schema": schema}
+            for place, schemas in (("header", headers), ("query", query))
+            for name, schema in (schemas or {}).items()
+        ],
+        "responses": {"200": {"description": success, "content": answer}, **_failures(*errors, *_ALWAYS)},
     }
-)
-_BINARY = {"binary_data_size": {**_SIZE, "description": "Its bytes follow the JSON, in order"}}
-_RESHAPE = _object({"shape": _list(_FREE_SIZE)})
-_CONFIG_TENSOR = _object({"name": _NAME, "data_type": _NAME, "dims": _list(_FREE_SIZE)}, reshape=_RESHAPE)
-_FORMAT = {"enum": ["FORMAT_NONE", "FORMAT_NHWC", "FORMAT_NCHW"]}
-_CONFIG_INPUT = _object(
-    {"name": _NAME, "data_type": _NAME, "dims": _list(_FREE_SIZE), "format": _FORMAT}, reshape=_RESHAPE
-)
-_BINARY_BODIES = {
-    "infer": f"{HEADER_NAME} bytes of JSON, then the binary tensors in order",
-    "ask": "The only input that the model needs: a file, a text or JSON, of any Content-Type",
-}
-"""Operations that run a model, and what else their body may be."""
-_SCHEMAS: Mapping[str, Schema] = {
-    "Error": _object({"error": _NAME}),
-    "Document": {"type": "object", "required": ["openapi", "info", "paths"]},
-    "ServerMetadata": _object({"name": _NAME, "version": _NAME, "extensions": _list(_NAME)}),
-    "Live": _object({"live": {"const": True}}),
-    "Ready": _object({"ready": _FLAG}, error=_NAME),
-    "ModelReady": _object({"name": _NAME, "ready": _FLAG}),
-    "TensorMetadata": _object({"name": _NAME, "datatype": _DATATYPE, "shape": _list(_FREE_SIZE)}),
-    "ModelMetadata": _object(
-        {
-            "name": _NAME,
-            "versions": _list(_NAME),
-            "platform": _NAME,
-            "inputs": _list(_ref("TensorMetadata")),
-            "outputs": _list(_ref("TensorMetadata")),
-        },
-        parameters={"type": "object", "additionalProperties": {"type": "string"}},
-    ),
-    "ModelConfig": _object(
-        {
-            "name": _NAME,
-            "platform": _NAME,
-            "backend": _NAME,
-            "version_policy": _object({"specific": _object({"versions": _list(_NAME)})}),
-            "max_batch_size": _COUNT,
-            "input": _list(_CONFIG_INPUT),
-            "output": _list(_CONFIG_TENSOR),
-        },
-        model_transaction_policy=_object({"decoupled": _FLAG}),
-    ),
-    "Statistics": _object({"model_stats": _list(_MODEL_STATISTICS)}),
-    "IndexRequest": {"type": "object", "properties": {"ready": _FLAG}},
-    "Done": _object({}),
-    "LoadRequest": {"type": "object", "properties": {"parameters": {"type": "object", "maxProperties": 0}}},
-    "UnloadRequest": {"type": "object", "properties": {"parameters": _object({}, unload_dependents=_FLAG)}},
-    "FeedbackRequest": {
-        "description": "`id` is the answer's Atoll-Request-Id. `labels` has one for each row, or null",
-        "oneOf": [
-            _object({"id": _NAME, "label": _ref("Label")}),
-            _object({"id": _NAME, "labels": _list({"anyOf": [_ref("Label"), {"type": "null"}]})}),
-        ],
-    },
-    "Label": {
-        "description": "A class, a number, or boxes with their left, top, right and bottom in pixels",
-        "anyOf": [
-            {"type": ["string", "number", "boolean"]},
-            _list(_object({"label": _NAME, "box": {**_list({"type": "number"}), "minItems": 4, "maxItems": 4}})),
-        ],
-    },
-    "FeedbackResponse": _object({"labelled": _COUNT}),
-    "RepositoryIndex": _list(
-        _object({"name": _NAME, "version": _NAME, "state": {"enum": ["READY", "UNAVAILABLE"]}, "reason": _TEXT})
-    ),
-    "InferRequest": {
-        "type": "object",
-        "required": ["inputs"],
-        "properties": {
-            "id": {"type": "string", "maxLength": 1024},
-            "parameters": {
-                "type": "object",
-                "properties": {
-                    "binary_data_output": _FLAG,
-                    "timeout": {**_COUNT, "description": "Microseconds; 0: no limit of its own"},
-                    "priority": {
-                        "enum": [0, *map(int, Priority)],
-                        "description": "1 high, 2 or 0 normal, 3 low; the header Atoll-Priority overrides it",
-                    },
-                },
-            },
-            "inputs": _list(
-                {
-                    "type": "object",
-                    "required": ["name", "datatype", "shape"],
-                    "properties": {
-                        "name": _NAME,
-                        "datatype": _DATATYPE,
-                        "shape": _list(_SIZE),
-                        "data": _DATA,
-                        "parameters": {"type": "object", "properties": _BINARY},
-                    },
-                }
-            ),
-            "outputs": _list(
-                {
-                    "type": "object",
-                    "required": ["name"],
-                    "properties": {
-                        "name": _NAME,
-                        "parameters": {"type": "object", "properties": {"binary_data": _FLAG}},
-                    },
-                }
-            ),
-        },
-    },
-    "PlainRequest": {
-        "type": "object",
-        "description": "The model's inputs by name: files and texts as form fields, or JSON values, with files in"
-        " base64. Tensors are nested lists. If the model needs one input, it may be the whole body",
-    },
-    "PlainAnswer": {"description": "The model's output, or an object of its outputs by name. Tensors are nested lists"},
-    "InferResponse": _object(
-        {
-            "model_name": _NAME,
-            "model_version": _NAME,
-            "outputs": _list(
-                _object(
-                    {"name": _NAME, "datatype": _DATATYPE, "shape": _list(_SIZE)},
-                    data=_DATA,
-                    parameters=_object(_BINARY),
-                )
-            ),
-        },
-        id=_TEXT,
-        parameters=_PARAMETERS,
-    ),
-}
+    if body is not None:
+        entry["requestBody"] = {"required": needs_body, "content": body}
+    return entry
 
 
-def document(*, is_token_required: bool) -> Schema:
-    """The whole document, as Python objects."""
+def _failures(*statuses: int) -> Schema:
+    return {str(status): {"description": _STATUS_TEXTS[status], "content": as_json(ERROR)} for status in statuses}
+
+
+def documented(routes: Iterable[Route], *, is_openai: bool) -> Iterator[tuple[Route, Schema]]:
+    """Yield the routes of one of the two documents, with their entries."""
+    for route in routes:
+        belongs = Ports.APPLICATIONS in route.ports and route.path.startswith(OPENAI_PREFIX) == is_openai
+        if belongs and not isinstance(route.openapi, Undocumented):
+            yield route, route.openapi
+
+
+def document(routes: Iterable[Route], *, is_token_required: bool) -> Schema:
+    """Return the whole document, as Python objects."""
     paths: dict[str, Schema] = {}
-    for operation in OPERATIONS:
-        paths.setdefault(operation.path, {})[operation.method.lower()] = describe(
-            operation, is_token_required=is_token_required
-        )
-    return envelope("Atoll: the Open Inference Protocol v2 at one site", paths, _SCHEMAS.keys())
+    for route, entry in documented(routes, is_openai=False):
+        described = describe(route.method, route.template, route.scope, entry, is_token_required=is_token_required)
+        paths.setdefault(route.template, {})[route.method.lower()] = with_path_parameters(described, route, NAME)
+    return envelope("Atoll: the Open Inference Protocol v2 at one site", paths)
 
 
-def envelope(title: str, paths: Schema, schemas: Collection[str]) -> Schema:
-    """Return a document with these paths; ``schemas``: names of the schemas that they refer to."""
+def describe(method: str, path: str, scope: Scope, entry: Schema, *, is_token_required: bool) -> Schema:
+    """Return a shallow copy of an entry, with its id and what its scope implies."""
+    described: Schema = {"operationId": (method + path).translate(_PLAIN), **entry}
+    responses = entry["responses"]
+    if scope is not ANYONE:
+        either: list[Schema] = [{"token": [name]} for name in scope.any_of]
+        described["security"] = either if is_token_required else [{}, *either]
+        responses = responses | _failures(401)
+    return described | {"responses": dict(sorted(responses.items()))}
+
+
+def with_path_parameters(entry: Schema, route: Route, schema: Schema) -> Schema:
+    """Return the entry with a parameter of this schema for each variable part of the route's path."""
+    in_path = [{"name": name, "in": "path", "required": True, "schema": schema} for name in route.parameters]
+    return entry | {"parameters": [*in_path, *entry.get("parameters", ())]} if in_path else entry
+
+
+def envelope(title: str, paths: Schema) -> Schema:
+    """Return a document with these paths, and with the schemas that they refer to."""
+    schemas: dict[str, Schema] = {}
+    _collect_components(paths, schemas)
     return {
         "openapi": "3.1.1",
         "info": {
@@ -393,83 +168,16 @@ def envelope(title: str, paths: Schema, schemas: Collection[str]) -> Schema:
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "paths": paths,
-        "components": {
-            "schemas": {name: schema for name, schema in _SCHEMAS.items() if name in schemas},
-            "securitySchemes": {"token": _TOKEN},
-        },
+        "components": {"schemas": schemas, "securitySchemes": {"token": _TOKEN}},
     }
 
 
-def describe(operation: Operation, *, is_token_required: bool, model: str = "{model}") -> Schema:
-    """Describe one operation; ``model``: the only model that it is for."""
-    described: Schema = {
-        "operationId": (operation.method + operation.path).translate(_PLAIN),
-        "summary": operation.summary,
-        "parameters": [
-            {"name": name, "in": "path", "required": True, "schema": _NAME}
-            for name in ("model", "version", "stream")
-            if f"{{{name}}}" in operation.path
-        ],
-        "responses": {str(status): _response(operation, status) for status in _statuses(operation)},
-    }
-    if is_of_stream := operation.handler == "stream_events":
-        described["parameters"] += [
-            {"name": name, "in": place, "schema": {**_TEXT, "pattern": EVENT_ID_PATTERN}}
-            for name, place in (("Last-Event-ID", "header"), ("after", "query"))
-        ]
-    if operation.scope:
-        either: list[Schema] = [
-            {"token": [one]} for one in needs(operation.scope, "{stream}" if is_of_stream else model)
-        ]
-        described["security"] = either if is_token_required else [{}, *either]
-    if operation.path.startswith(MODEL_PATH):
-        described["parameters"] += [{"name": name, "in": "header", "schema": _TEXT} for name in _HEADERS]
-    if operation.body:
-        described["requestBody"] = {
-            "required": operation.scope == "infer",
-            "content": {"application/json": {"schema": _ref(operation.body)}},
-        }
-    if operation.handler in _BINARY_BODIES:
-        content = described["requestBody"]["content"]
-        content["application/octet-stream"] = {
-            "schema": {"type": "string", "description": _BINARY_BODIES[operation.handler]}
-        }
-        more = {PRIORITY_HEADER: _PRIORITY, APPLICATION_HEADER: _APPLICATION, IDEMPOTENCY_HEADER: _IDEMPOTENCY_KEY}
-        if operation.handler == "infer":
-            more[HEADER_NAME] = _TEXT
-        else:
-            content[MULTIPART] = {"schema": _ref(operation.body)}
-        described["parameters"] += [{"name": name, "in": "header", "schema": schema} for name, schema in more.items()]
-    return described
-
-
-def _statuses(operation: Operation) -> tuple[int, ...]:
-    tokens = (401,) if operation.scope else ()
-    return tuple(dict.fromkeys((200, *sorted({*operation.statuses, *tokens, *_ALWAYS}))))
-
-
-def _response(operation: Operation, status: int) -> Schema:
-    if status == OK:
-        words, content = "The request succeeded", _content(operation.content)
-        if operation.handler == "infer":
-            content["application/octet-stream"] = {}
-        elif operation.handler == "stream_events":
-            words = "Server-sent events without end; each has an id, and a JSON object as its data"
-            content = {"text/event-stream": {}}
-        elif operation.handler == "ask":
-            content |= {kind.partition(";")[0]: {} for kind in TYPES.values() if kind != JSON}
-    else:
-        words, content = _STATUS_TEXTS[status], _content("Error")
-        if status == CLIENT_ERROR and operation.handler in ("ready", "model_ready"):
-            either = [_ref(operation.content), _ref("Error")]
-            content = {"application/json": {"schema": {"anyOf": either}}}
-    return {"description": words, "content": content}
-
-
-def _content(name: str) -> Schema:
-    if not name:
-        return {"text/plain": {"schema": _TEXT}}
-    return {"application/json": {"schema": _ref(name)}}
-
-
-_PLAIN = str.maketrans("/.", "__", "{}")
+def _collect_components(part: object, schemas: dict[str, Schema]) -> None:
+    if isinstance(part, Component):
+        if part.name not in schemas:
+            schemas[part.name] = part.schema
+            _collect_components(part.schema, schemas)
+        assert schemas[part.name] == part.schema, f"two schemas are named {part.name}"
+    elif isinstance(part, dict | list):
+        for child in part.values() if isinstance(part, dict) else part:
+            _collect_components(child, schemas)

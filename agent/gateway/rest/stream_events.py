@@ -13,15 +13,35 @@ from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Busy, NotFound, UsageError
 from agent.foundation.valid_name_patterns import NAME
 from agent.gateway.core.shared_state import SiteState
+from agent.gateway.requests.authorization import Scope
 from agent.gateway.rest.answer_streams import EVENTS
-from agent.gateway.rest.openapi import EVENT_ID_PATTERN
+from agent.gateway.rest.gateway_parts import Gateway
+from agent.gateway.rest.openapi import TEXT, operation
+from agent.gateway.rest.routes import Route
 from agent.serving.token_authentication import events
 
+EVENT_ID_PATTERN: Final = "^[0-9]{1,18}$"
 READERS_MAX: Final = 64
 """Each reader holds a connection for good, and costs the stream worker a query for each event."""
 STALLED_S: Final = 30.0
 """Ends a response if the application reads nothing, or the worker sends not even its comments."""
 _HEADERS: Final = {CONTENT_TYPE: EVENTS, CACHE_CONTROL: "no-store", "X-Accel-Buffering": "no"}
+
+
+def stream_routes(gateway: Gateway) -> list[Route]:
+    """Return the route for the events of a stream."""
+    respond = StreamEvents(gateway.state, gateway.settings.streams_socket).respond
+    event_id = TEXT | {"pattern": EVENT_ID_PATTERN}
+    entry = operation(
+        "The events of a stream at this site, from now on or after an id",
+        {EVENTS: {}},
+        (400, 404),
+        headers={"Last-Event-ID": event_id},
+        query={"after": event_id},
+        success="Server-sent events without end; each has an id, and a JSON object as its data",
+    )
+    scope, refusal = Scope(*events("{stream}")), "only the applications of a site may read its events"
+    return [Route("GET", "/v2/streams/{stream}/events", respond, scope, entry, refusal_to_sites=refusal)]
 
 
 class StreamEvents:

@@ -13,14 +13,16 @@ from agent.foundation.errors import NotFound, UsageError
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.gateway.core.request_outcomes import RequestOutcome
 from agent.gateway.openai import api
-from agent.gateway.openai.api import OpenAiApi
+from agent.gateway.openai.api import Client, OpenAiApi
+from agent.gateway.requests.authorization import RUN_MODEL
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.view import View
 from agent.serving.language.openai_response_bodies import openai_error
-from agent.serving.language.translation.routes import ROUTES
 from agent.serving.token_authentication import Application
 from agent.wire.gateway_control_messages import KnownModel, ViewChange, model_key
+from tests.gateway_routes import ROUTES
 
+CLIENT = Client(Application("me"), RUN_MODEL)
 MODEL = KnownModel(model_key("smol", "1"), "smol", "1", True, (), kind_name="language")
 CODE = KnownModel(model_key("ears", "1"), "ears", "1", True, (), kind_name="code")
 SIGN_OF_LIFE = {"text": ""}
@@ -34,7 +36,9 @@ class Site:
         self.asked: list[InferenceRequest] = []
         self.key: str | None = None
         state = SimpleNamespace(view=View(ViewChange(bytes(32), "a", "DE", False, known=(MODEL, CODE))))
-        self.api = OpenAiApi(state, self, self, AsyncMock(), self, Mock())
+        self.api = OpenAiApi(
+            Mock(state=state, inference=self, bodies=self, server_metadata=AsyncMock(), endpoints=self, routes=ROUTES)
+        )
 
     @asynccontextmanager
     async def body(self, request: Any, _: str) -> AsyncIterator[bytes]:
@@ -55,7 +59,7 @@ class Site:
         text = json.dumps({"model": "smol", **content}).encode()
         request = SimpleNamespace(path=path, headers={}, match_info={}, content=text)
         handler = self.api.embed if path == "/v1/embeddings" else self.api.complete
-        return await handler(request, Application("me"))
+        return await handler(request, CLIENT)
 
 
 QUESTIONS: dict[str, dict[str, Any]] = {"/v1/embeddings": {"input": "a"}, "/v1/completions": {"prompt": "a"}}
@@ -94,19 +98,19 @@ async def test_a_text_is_an_object_of_the_api() -> None:
 
 async def test_what_the_site_does_not_have_is_named_in_the_clients_form() -> None:
     request: Any = SimpleNamespace(method="GET", path="/v1/responses/resp_1")
-    response = await Site().api.unknown(request, Application("me"))
+    response = await Site().api.unknown(request, CLIENT)
     found = json.loads(openai_error(response.status, response.body))["error"]
     assert (response.status, found["code"]) == (404, "unknown_url")
     assert "there is no GET /v1/responses/resp_1; sites store no responses" in found["message"]
     request.method, request.path = "GET", "/v1/v1/embeddings/"
-    response = await Site().api.unknown(request, Application("me"))
+    response = await Site().api.unknown(request, CLIENT)
     assert "use POST /v1/embeddings" in json.loads(response.body)["error"]
 
 
 async def test_a_model_is_described_if_it_is_listed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def described(model: str) -> str:
         request: Any = SimpleNamespace(headers={}, match_info={"model": model})
-        return json.loads((await Site().api.model(request, Application("me"))).body)["id"]
+        return json.loads((await Site().api.model(request, CLIENT)).body)["id"]
 
     monkeypatch.setattr(api, "is_transcriber", lambda _: True)
     assert [await described(one) for one in ("smol", "smol:1", "ears")] == ["smol", "smol", "ears"]
@@ -126,7 +130,7 @@ async def test_an_idempotency_key_is_refused_by_name_wherever_the_model_is() -> 
 async def test_language_models_and_code_that_transcribes_are_listed() -> None:
     with patch("agent.gateway.openai.api.is_transcriber", side_effect=[True, False]):
         for expected in (["ears", "smol"], ["smol"]):
-            response = await Site().api.models(Mock(headers={}), Application("me"))
+            response = await Site().api.models(Mock(headers={}), CLIENT)
             listed = json.loads(response.body)
             assert (listed["object"], [one["id"] for one in listed["data"]]) == ("list", expected)
 
@@ -134,5 +138,5 @@ async def test_language_models_and_code_that_transcribes_are_listed() -> None:
 async def test_an_answer_in_the_client_s_own_api_is_not_translated() -> None:
     site = Site({"written": '{"id": 7}', "is_native": True})
     request = SimpleNamespace(headers={}, match_info={}, content=b'{"model": "smol", "input": "a"}')
-    response = await site.api.translate(ROUTES["/responses"], request, Application("me"))
+    response = await site.api.translate("/responses", request, CLIENT)
     assert response.body == b'{"id": 7}'

@@ -5,16 +5,15 @@ from typing import Any
 import jsonschema_rs
 import pytest
 
-from agent.gateway.openai.api import OpenAiApi
 from agent.gateway.openai.document import openai_document
 from agent.serving.language.encoder_request import read_embedding_request, read_rerank_request
+from tests.gateway_routes import ROUTES
 
-PATHS = openai_document()["paths"]
+PATHS = openai_document(ROUTES)["paths"]
 
 
 def test_every_route_is_described() -> None:
-    nobody: Any = None
-    routes = OpenAiApi(nobody, nobody, nobody, nobody, nobody, nobody).routes()
+    routes = [route for route in ROUTES if route.path.startswith("/v1/")]
     served = {(one.method.lower(), one.path.replace(":.+", "")) for one in routes if one.method != "*"}
     described = {(method, path) for path, item in PATHS.items() for method in item}
     assert served == described

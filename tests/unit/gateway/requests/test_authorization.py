@@ -10,12 +10,12 @@ from agent.gateway.core.shared_state import SiteState
 from agent.gateway.grpc import server
 from agent.gateway.grpc.message_classes import METHODS
 from agent.gateway.requests import authorization
-from agent.gateway.requests.authorization import Authorizer, needs
-from agent.gateway.rest.openapi import OPERATIONS
+from agent.gateway.requests.authorization import ANYONE, READ_MODEL, RUN_MODEL, Authorizer
 from agent.serving.error_responses import ScopeLacking, Unauthenticated
 from agent.serving.token_authentication import TokenAuthenticator, mint
 from agent.wire.gateway_control_messages import ApplicationToken
 from agent.wire.gateway_settings import GatewayLimits
+from tests.gateway_routes import ROUTES
 
 TOKEN, HASH = mint(b"s" * 32)
 GIVEN = [f"Bearer {TOKEN}"]
@@ -50,12 +50,12 @@ def test_who_is_turned_away_is_counted_by_reason_and_logged_once_a_minute(
     with caplog.at_level(logging.WARNING):
         for given in ([], ["Bearer x"], [f"Bearer {mint(bytes(32))[0]}"]):
             with pytest.raises(Unauthenticated):
-                authorizer.admit(given, needs("infer", "m"), "192.0.2.7")
+                authorizer.admit(given, RUN_MODEL.needs({"model": "m"}), "192.0.2.7")
         with pytest.raises(ScopeLacking):
-            authorizer.admit(GIVEN, needs("read", ""), "192.0.2.7")
+            authorizer.admit(GIVEN, ["read"], "192.0.2.7")
         now = 161.0
         with pytest.raises(Unauthenticated):
-            authorizer.admit([], needs("read", ""))
+            authorizer.admit([], ["read"])
     assert dict(site.metrics.turned_away) == {"missing": 2, "malformed": 1, "unknown": 1, "scope": 1}
     first, second = (record.getMessage() for record in caplog.records)
     assert first.startswith("turned away 1, the last from 192.0.2.7: this site requires")
@@ -64,13 +64,13 @@ def test_who_is_turned_away_is_counted_by_reason_and_logged_once_a_minute(
 
 def test_the_name_of_the_application_is_that_of_its_token() -> None:
     authorizer = Authorizer(state(is_required=True))
-    assert authorizer.admit(GIVEN, needs("infer", "m")) == "shop"
-    assert authorizer.admit(GIVEN, needs("model", "m")) == "shop"
-    assert Authorizer(state(is_required=False)).admit([], needs("infer", "n")) == "local"
+    assert authorizer.admit(GIVEN, RUN_MODEL.needs({"model": "m"})) == "shop"
+    assert authorizer.admit(GIVEN, READ_MODEL.needs({"model": "m"})) == "shop"
+    assert Authorizer(state(is_required=False)).admit([], RUN_MODEL.needs({"model": "n"})) == "local"
 
 
 def test_every_operation_says_what_a_token_must_be_for_alike_over_http_and_grpc() -> None:
-    over_http = {one.handler: one.scope for one in OPERATIONS}
+    over_http = {route.handler.__name__: route.scope for route in ROUTES}
     assert set(METHODS) == set(server._SCOPES)
     alike = {
         "ServerLive": "live",
@@ -86,9 +86,6 @@ def test_every_operation_says_what_a_token_must_be_for_alike_over_http_and_grpc(
     }
     for method, handler in alike.items():
         assert server._SCOPES[method] == over_http[handler], method
-    for one in OPERATIONS:
-        if one.scope:
-            assert needs(one.scope, "m")
 
 
 def test_who_loads_a_model_is_told_by_the_tokens_name() -> None:
@@ -101,4 +98,4 @@ async def test_an_open_operation_asks_nobody() -> None:
     async def live(_: Any) -> Any:
         raise AssertionError("nobody is asked")
 
-    assert Authorizer(SiteState(GatewayLimits())).guard("", live) is live
+    assert Authorizer(SiteState(GatewayLimits())).guard(ANYONE, live) is live

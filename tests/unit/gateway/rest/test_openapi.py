@@ -1,18 +1,11 @@
 """The OpenAPI document describes the routes that are served, and is consistent."""
 
 import json
-from typing import Any
-
-from aiohttp import web
 
 from agent.gateway.rest import openapi
-from agent.gateway.rest.open_inference_http import Endpoints
-from agent.gateway.rest.openapi import OPERATIONS, document
-
-
-def routes() -> list[web.RouteDef]:
-    nobody: Any = None
-    return Endpoints(*[nobody] * 6).routes(None)
+from agent.gateway.rest.openapi import document
+from agent.gateway.rest.routes import Ports, served_at
+from tests.gateway_routes import ROUTES, gateway_without_site
 
 
 def references(content: object) -> set[str]:
@@ -23,18 +16,19 @@ def references(content: object) -> set[str]:
 
 
 def test_routes_and_document_agree() -> None:
-    served = {(route.method, route.path) for route in routes()}
+    gateway = gateway_without_site()
+    routes = served_at(Ports.APPLICATIONS, gateway.routes, gateway.authorizer)
+    served = [(route.method, route.path) for route in routes if not route.path.startswith("/v1/")]
     described = {
-        (method.upper(), path) for path, item in document(is_token_required=True)["paths"].items() for method in item
+        (method.upper(), path)
+        for path, item in document(ROUTES, is_token_required=True)["paths"].items()
+        for method in item
     }
-    assert served == described
-    assert len(served) == len(OPERATIONS), "no route twice"
-    handlers = {(route.method, route.path): route.handler.__name__ for route in routes()}
-    assert handlers == {(one.method, one.path): one.handler for one in OPERATIONS}
+    assert sorted(served) == sorted(described)
 
 
 def test_every_reference_leads_somewhere_and_every_schema_is_used() -> None:
-    made = document(is_token_required=True)
+    made = document(ROUTES, is_token_required=True)
     there = {f"#/components/schemas/{name}" for name in made["components"]["schemas"]}
     assert references(made) == there
     names = [one["operationId"] for item in made["paths"].values() for one in item.values()]
@@ -43,16 +37,16 @@ def test_every_reference_leads_somewhere_and_every_schema_is_used() -> None:
 
 
 def test_every_failure_is_the_protocols_error() -> None:
-    for item in document(is_token_required=True)["paths"].values():
+    for item in document(ROUTES, is_token_required=True)["paths"].values():
         for operation in item.values():
             for status, response in operation["responses"].items():
                 if status != "200":
                     schema = response["content"]["application/json"]["schema"]
-                    assert openapi._ref("Error") in (schema, *schema.get("anyOf", ()))
+                    assert openapi.ERROR in (schema, *schema.get("anyOf", ()))
 
 
 def test_all_but_health_needs_a_token_with_a_scope_and_the_document_names_it() -> None:
-    made = document(is_token_required=True)
+    made = document(ROUTES, is_token_required=True)
     assert made["components"]["securitySchemes"]["token"]["scheme"] == "bearer"
     open_to_all = {path for path, item in made["paths"].items() for one in item.values() if "security" not in one}
     assert open_to_all == {"/v2/health/live", "/v2/health/ready"}
@@ -64,5 +58,5 @@ def test_all_but_health_needs_a_token_with_a_scope_and_the_document_names_it() -
 
 
 def test_where_no_token_is_needed_the_document_says_so() -> None:
-    made = document(is_token_required=False)
+    made = document(ROUTES, is_token_required=False)
     assert made["paths"]["/v2"]["get"]["security"] == [{}, {"token": ["read"]}]

@@ -3,22 +3,13 @@
 import asyncio
 from types import SimpleNamespace
 
-import pytest
 from aiohttp import web
-from aiohttp.test_utils import TestClient, TestServer, make_mocked_request
+from aiohttp.test_utils import TestClient, TestServer
 
-from agent.foundation.errors import Refused
 from agent.gateway.core.shutdown import Shutdown
-from agent.gateway.rest.open_inference_http import CALLER, Endpoints, errors_as_json
+from agent.gateway.rest.open_inference_http import errors_as_json
 from agent.gateway.rest.stream_events import READERS_MAX, StreamEvents
 from agent.workers.streams.sinks.delivery import Delivery
-
-
-async def test_other_sites_cannot_read_events():
-    request = make_mocked_request("GET", "/v2/streams/flow/events")
-    request[CALLER] = bytes(32)
-    with pytest.raises(Refused):
-        await Endpoints(*[None] * 6).stream_events(request)
 
 
 async def test_readers_are_limited_and_do_not_keep_a_site_from_stopping(tmp_path):

@@ -1,0 +1,24 @@
+"""The features that have HTTP routes."""
+
+from typing import Final
+
+from agent.gateway.openai.api import openai_routes
+from agent.gateway.rest.blob_serving import blob_routes
+from agent.gateway.rest.feedback import feedback_routes
+from agent.gateway.rest.gateway_parts import Gateway
+from agent.gateway.rest.open_inference_routes import open_inference_routes
+from agent.gateway.rest.stream_events import stream_routes
+
+FEATURES: Final = (
+    open_inference_routes,  # first, because aiohttp tries routes with a common prefix in order
+    openai_routes,
+    blob_routes,
+    stream_routes,
+    feedback_routes,
+)
+
+
+def add_routes(gateway: Gateway) -> None:
+    """Fill ``gateway.routes``."""
+    for routes_of in FEATURES:
+        gateway.routes.extend(routes_of(gateway))
