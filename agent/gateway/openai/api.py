@@ -158,8 +158,9 @@ class OpenAiApi:
         """``GET /v1/models``: the models that the application may use through these routes."""
         request_id = read_request_id(request.headers)
         allowed: list[tuple[KnownModel, asyncio.Task[bool] | None]] = []
+        view = self._state.view  # raises Busy while the site starts, which the group would wrap
         async with asyncio.TaskGroup() as asking:
-            async for some in in_turns(self._state.view.all_versions()):
+            async for some in in_turns(view.all_versions()):
                 for one in some:
                     if one.is_default and (one.kind.takes_text or one.kind.may_transcribe):
                         with suppress(ScopeLacking):

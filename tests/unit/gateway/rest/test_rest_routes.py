@@ -54,6 +54,11 @@ async def test_every_route_refuses_a_missing_token_and_one_without_its_scope():
     assert admitted == ["/v1/models", "/v1/{path}"], "the first lists only what the token permits"
 
 
+async def test_a_site_that_is_starting_asks_clients_to_list_its_models_later():
+    async with client_of(gateway_without_site(), Ports.APPLICATIONS, "read") as client:
+        assert (await client.get("/v1/models", headers=BEARER)).status == 503
+
+
 async def test_other_sites_can_neither_read_events_nor_give_feedback():
     async with client_of(gateway_without_site(), Ports.SITES) as client:
         assert (await client.get("/v2/streams/flow/events")).status == 403
