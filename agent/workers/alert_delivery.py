@@ -2,7 +2,7 @@
 
 So neither a slow server nor a name that does not resolve can hold up the site, which ends the process when it takes too
 long. It reads an ``Order`` as JSON from standard input and prints a ``DeliveryResult``. It connects only to the server
-that the operator has named, follows no redirect and uses no proxy.
+that the operator has named, directly or through the order's proxy, and follows no redirect.
 
 Sources: RFC 5321 and RFC 3207 (SMTP, STARTTLS), RFC 3834, section 5 (``Auto-Submitted``), RFC 2104 (HMAC).
 """
@@ -22,12 +22,14 @@ from contextlib import closing
 from dataclasses import asdict, dataclass
 from email.message import EmailMessage
 from email.utils import formatdate
+from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import SplitResult, urlsplit
 
 from agent.config.field_validators import is_loopback, split_host_port, webhook_url
+from agent.drivers.network.http_proxy import Proxy, ProxyRefused
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import UsageError
 from agent.foundation.secret_redaction import redacted
@@ -44,6 +46,7 @@ TITLE_CHARS_MAX: Final = 150
 SIGNED_IN: Final = 235
 """SMTP's answer to the right password."""
 READ_AGAIN: Final = "a changed file is read with the next message"
+_BEHIND_PROXY: Final = "behind a proxy, set use_proxy in [alerts]"
 _MENDS: Final = {
     400: "check the receiver's format and key",
     **dict.fromkeys((401, 403, 404, 410), "correct its address or key, or make a new webhook there"),
@@ -62,6 +65,8 @@ class Order:
     message: alert_forms.Message
     events: Sequence[Mapping[str, Any]] = ()
     """The fields of each ``alert_forms.Event``."""
+    proxy: Mapping[str, Any] | None = None
+    """The fields of a ``Proxy``; None for a direct connection."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +90,14 @@ def deliver(order: Order) -> DeliveryResult:
         return DeliveryResult(False, *_explained(error, _name(order)))
 
 
+def _connect(order: Order, host: str, port: int) -> socket.socket:
+    if order.proxy is None or not (proxy := Proxy(**order.proxy)).is_for(host):
+        return socket.create_connection((host, port), TIMEOUT_S)
+    connection = proxy.connect(host, port, TIMEOUT_S)
+    connection.settimeout(TIMEOUT_S)
+    return connection
+
+
 def _name(order: Order) -> str:
     return "mail server" if order.channel == "mail" else order.channel
 
@@ -94,6 +107,11 @@ def _explained(error: Exception, name: str) -> tuple[str, str]:
     match error:
         case _Unreadable():
             why, mend = str(error), error.mend
+        case ProxyRefused():
+            # For these statuses, the error's own text gives advice about other sites.
+            is_about_host = error.status == HTTPStatus.FORBIDDEN or error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+            why = f"the proxy answers {error.status} for the {name}" if is_about_host else str(error)
+            mend = "the proxy must allow CONNECT to its host and port; list a local host in [network] no_proxy"
         case ssl.SSLCertVerificationError():
             why = f"the certificate of the {name} is not trusted: {error.verify_message}"
             mend = (
@@ -105,10 +123,12 @@ def _explained(error: Exception, name: str) -> tuple[str, str]:
             mend = "does it use TLS at this port? See https:// in the webhook, and mail_tls"
         case socket.gaierror():
             why = f"the name of the {name} does not resolve: {error.strerror}"
-            mend = "check the name in [alerts], and this machine's name servers (resolvectl query NAME)"
+            mend = (
+                f"check the name in [alerts], and this machine's name servers (resolvectl query NAME); {_BEHIND_PROXY}"
+            )
         case TimeoutError():
             why = f"the {name} does not answer within {TIMEOUT_S:.0f} s"
-            mend = "check its address and port in [alerts], and whether a firewall blocks them"
+            mend = f"check its address and port in [alerts], and whether a firewall blocks them; {_BEHIND_PROXY}"
         case ConnectionRefusedError():
             why, mend = f"the {name} accepts no connection", "does it run, and at this port?"
         case _:
@@ -159,6 +179,8 @@ def _post(order: Order) -> DeliveryResult:
         if url.scheme == "https"
         else HTTPConnection(host, url.port, timeout=TIMEOUT_S)
     )
+    # ``set_tunnel`` would not explain why a proxy refuses.
+    connection._create_connection = lambda address, *_: _connect(order, *address)  # type: ignore[attr-defined]  # noqa: SLF001
     events = [alert_forms.Event(**one) for one in order.events]
     with closing(connection):
         for content in alert_forms.bodies(form, order.message, events, key, wall_s()):
@@ -238,12 +260,13 @@ def _mail(order: Order) -> DeliveryResult:
     user = settings["mail_user"]
     password = _secret(settings["mail_password_file"]) if user else ""
     security = settings["mail_security"]
-    server = (
-        smtplib.SMTP_SSL(host, port, timeout=TIMEOUT_S, context=context)
-        if security == "tls"
-        else smtplib.SMTP(host, port, timeout=TIMEOUT_S)
-    )
-    with server:
+
+    class Client(smtplib.SMTP):
+        def _get_socket(self, *_: object) -> socket.socket:
+            connection = _connect(order, host, port)
+            return context.wrap_socket(connection, server_hostname=host) if security == "tls" else connection
+
+    with Client(host, port) as server:
         if security == "starttls":
             server.starttls(context=context)
         if user:

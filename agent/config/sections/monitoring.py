@@ -112,6 +112,10 @@ class AlertsPart:
     )
     """File with the password of `mail_user`."""
 
+    use_proxy: bool = setting(False, DELEGATED, is_live=True)
+    """Whether webhooks, receivers and mail go through `network.proxy`, if that is set. Hosts in `network.no_proxy`
+    never do."""
+
     after_s: Annotated[float, Between(0.0, 86_400.0)] = setting(60.0, DELEGATED, is_live=True)
     """How long a problem must last before an alert is sent, and be gone before it counts as resolved, seconds."""
 

@@ -26,6 +26,7 @@ from agent.daemon.core.site_names import name_of
 from agent.daemon.core.site_questions import QuestionHandler, SiteQuestions
 from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.store import Store
+from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.database_write_requests import Put
 from agent.foundation.errors import AtollError, Busy, Malformed, Refused
@@ -80,10 +81,11 @@ class Alerting:
         questions: SiteQuestions,
         causes: Callable[[], Awaitable[Sequence[Cause]]],
         stored: bytes,
+        proxy: Proxy | None,
     ) -> None:
         """Use ``open``."""
         self._settings, self._site, self._store = settings, site, store
-        self._questions, self._causes = questions, causes
+        self._questions, self._causes, self._proxy = questions, causes, proxy
         try:
             kept = unpack(_Stored, stored, STORED_BYTES_MAX) if stored else _Stored()
         except Malformed as error:
@@ -128,10 +130,11 @@ class Alerting:
         store: Store,
         questions: SiteQuestions,
         causes: Callable[[], Awaitable[Sequence[Cause]]],
+        proxy: Proxy | None = None,
     ) -> Self:
         """Go on where the last run has ended; ``causes`` returns all that is wrong now."""
         stored = await read_meta(store, KEY) or b""
-        return cls(settings, site, store, questions, causes, stored)
+        return cls(settings, site, store, questions, causes, stored, proxy)
 
     def questions(self) -> dict[str, QuestionHandler]:
         """What members may ask this site; it declines unless it sends alerts."""
@@ -279,7 +282,7 @@ class Alerting:
         if channel == ANOTHER:
             return await self._hand_over(message)
         events = [as_event(self._cluster, message.site, one) for one in message.alerts]
-        return await send(self._settings, channel, as_json(message), events)
+        return await send(self._settings, channel, as_json(message), events, self._proxy)
 
     @property
     def _cluster(self) -> str:
@@ -305,7 +308,7 @@ class Alerting:
         events = [as_event(self._cluster, *one) for one in (*own, *self._lasting.current(now))]
         if events:
             self._repeat_at[channel] = now + REPEAT_S
-            outcome = await send(self._settings, channel, {}, events)
+            outcome = await send(self._settings, channel, {}, events, self._proxy)
             if not outcome["is_delivered"] and channel in self._channels:
                 self._repeat_problems[channel] = outcome["problem"]
                 return
@@ -404,7 +407,7 @@ class Alerting:
         cause = Cause(f"test-{at_s:.3f}", "a test; alerts get through", "")
         event = as_event(self._cluster, name, Alert(cause, is_open=True, at_s=at_s)) | {"state": "test"}
         settings, names = self._settings, self._channels
-        outcomes = await asyncio.gather(*(send(settings, one, message, [event]) for one in names))
+        outcomes = await asyncio.gather(*(send(settings, one, message, [event], self._proxy) for one in names))
         return [
             {"channel": channel, "to": receiver(settings, channel), **outcome}
             for channel, outcome in zip(names, outcomes, strict=True)

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 
 from agent.config.sections.monitoring import AlertsPart, ReceiverPart
 from agent.daemon.api.json_bodies import Json
+from agent.drivers.network.http_proxy import Proxy
 from agent.drivers.system.python_command import module_command
 from agent.drivers.system.short_process import run_process_async
 from agent.site.alerts.alerts import SHARED, Alert
@@ -63,9 +64,11 @@ def as_event(cluster: str, site: str, alert: Alert) -> Json:
     }
 
 
-async def send(settings: AlertsPart, channel: str, message: Json, events: Sequence[Json]) -> Json:
+async def send(settings: AlertsPart, channel: str, message: Json, events: Sequence[Json], proxy: Proxy | None) -> Json:
     """Send a message in a process of its own; the keys of ``agent.workers.alert_delivery.DeliveryResult``."""
     order = {"channel": channel, "settings": _settings_of(settings, channel), "message": message, "events": events}
+    if settings.use_proxy and proxy is not None:
+        order["proxy"] = asdict(proxy)
     command = module_command("agent.workers.alert_delivery")
     done = await run_process_async(command, DELIVERY_S_MAX, stdin=json.dumps(order, default=str).encode())
     if done.is_late:

@@ -1,5 +1,6 @@
 """Wires the alerts."""
 
+from agent.config.proxy_settings import proxy_of
 from agent.daemon.alerts.alerting import Alerting
 from agent.daemon.alerts.causes import Causes
 from agent.daemon.core.feature_interface import Core, Feature
@@ -9,7 +10,8 @@ from agent.daemon.hardware.machine_sensors import MachineSensors
 async def wire_alerts(core: Core, sensors: MachineSensors) -> Feature:
     """The findings of all features are causes of alerts."""
     causes = Causes(core, sensors)
-    alerting = await Alerting.open(core.settings.alerts, core.site, core.store, core.questions, causes.find)
+    proxy = proxy_of(core.settings.network)
+    alerting = await Alerting.open(core.settings.alerts, core.site, core.store, core.questions, causes.find, proxy)
     return Feature(
         routes=alerting.routes(),
         member_questions=alerting.questions(),

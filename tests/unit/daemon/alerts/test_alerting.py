@@ -140,7 +140,7 @@ async def test_a_site_that_is_cut_off_says_so_and_not_that_all_others_are_gone(s
 async def test_messages_are_sent_until_the_server_takes_them(store, monkeypatch):
     sent = []
 
-    async def send(_settings, channel, message, _events):
+    async def send(_settings, channel, message, _events, _proxy):
         sent.append((channel, message["state"], message["causes"]))
         return {"is_delivered": channel == "webhook", "problem": "it is full", "mend": ""}
 
@@ -246,7 +246,7 @@ async def test_a_defect_does_not_stop_the_site(store, monkeypatch):
 async def test_a_message_that_waits_goes_to_the_receiver_of_new_settings(store, monkeypatch):
     sent = []
 
-    async def send(_settings, channel, message, _events):
+    async def send(_settings, channel, message, _events, _proxy):
         sent.append((channel, message["title"]))
         return {"is_delivered": channel != "webhook", "problem": "it is gone", "mend": ""}
 
@@ -270,7 +270,7 @@ async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took
     mesh, sites, stores, repeats = Mesh("berlin", "oslo"), {}, [], []
     to_alertmanager = AlertsPart(after_s=0.0, receivers={"am": ReceiverPart("alertmanager")})
 
-    async def send(_settings, _channel, _message, events):
+    async def send(_settings, _channel, _message, events, _proxy):
         repeats.append([(one["site"], one["key"], one["state"]) for one in events])
         return {"is_delivered": len(repeats) == 1, "problem": "it is down", "mend": ""}
 
@@ -306,7 +306,7 @@ async def test_alertmanager_hears_again_of_what_lasts_also_from_a_site_that_took
 async def test_a_site_cannot_resolve_an_alert_about_another(store, monkeypatch):
     sent = []
 
-    async def send(_settings, _channel, _message, events):
+    async def send(_settings, _channel, _message, events, _proxy):
         sent.extend(one["site"] for one in events)
 
     monkeypatch.setattr(module, "send", send)
