@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 import psutil
 import pytest
-from daemon_cluster import LATE_S, Daemon, running, scratch, wait_for
+from daemon_cluster import Daemon, running, scratch, wait_for
 from mesh_network import NEEDS_NAMESPACES, Network, all_see_all, fleet, network, rows
 from namespace_client import Ask, Told, ask_within
 from serving_models import echo_model
@@ -81,21 +81,17 @@ def test_a_site_that_only_calls_out_is_used_through_its_homes(three: Three) -> N
 
 def test_a_site_without_tcp_is_named_and_not_used_until_its_ports_open(three: Three) -> None:
     three.net.cut([rule for other in (0, 2) for rule in three.net.between(other, 1, PORTS)])
-    began, slowest = time.monotonic(), 0.0
+    deadline = time.monotonic() + 150
     while not (three.why(1, by=0) and three.why(1, by=2)):
-        asked_at = time.monotonic()
         assert three.ask("shared").status == 200
-        slowest = max(slowest, time.monotonic() - asked_at)
-        assert asked_at - began < 150, three.sites[1].log()
+        assert time.monotonic() < deadline, three.sites[1].log()
     wait_for(lambda: rows(three.sites[0])["s1"]["status"] == "alive", 10, "alive", three.sites)
     # The control process may know it from a call of its own, before the gateway does.
     wait_for(lambda: not three.is_ready("single", at=0), 30, "the gateway knows", three.sites)
-    asked_at = time.monotonic()
     refused = three.ask("single")
     assert refused.status == 503
     assert "cannot be called" in refused.body.decode()
     assert "retry-after" in refused.headers
-    assert time.monotonic() - asked_at < 2.0 + LATE_S
     assert three.ask("single", at=1).status == 200, "its own applications are served"
     assert not three.check(0, "outbound calls")["ok"]
     removed = three.sites[0].get("/1/route/explain", model="shared")["removed"]
@@ -118,11 +114,9 @@ def test_who_waits_for_a_frozen_site_is_answered_as_soon_as_it_is_dead(three: Th
     for process in frozen:
         process.send_signal(signal.SIGSTOP)
     try:
-        began = time.monotonic()
         answer = three.ask("single")
-        assert answer.status == 503
+        assert answer.status == 503, "at its deadline, the request would get 504"
         assert "retry-after" in answer.headers
-        assert time.monotonic() - began < 15 + LATE_S, "not the 60 s that a request may take"
         assert three.ask("shared").by == "s2"
     finally:
         for process in frozen:

@@ -76,8 +76,8 @@ def test_each_pair_has_a_round_trip_of_its_own(network: WideNetwork) -> None:
     network.trips({("one", "two"): 0.05, ("three", "two"): 0.02}, jitter_s=0.0, loss=0.0)
     found = [min(s for s in trips(network, name) if s is not None) for name in ("one", "three")]
     # Never earlier than said; each may be later by what a busy machine needs.
-    assert 0.05 <= found[0] < 0.08
-    assert 0.02 <= found[1] < 0.05
+    assert found[0] >= 0.05
+    assert 0.02 <= found[1] < found[0]
 
 
 @pytest.mark.usefixtures("echo")

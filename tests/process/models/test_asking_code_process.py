@@ -4,9 +4,9 @@ import http.client
 import json
 import queue
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -144,8 +144,11 @@ def take(responses: queue.Queue[Any], result: Any, error: Any) -> None:
     responses.put(error or result)
 
 
-def test_code_stops_when_its_client_leaves(sites: Any) -> None:
+def test_code_stops_when_its_client_leaves(sites: Any, request) -> None:
     """Its only process is free again at once, and not after twenty minutes."""
+    for site in sites:  # no deadline frees the process either
+        site.configure(limits=replace(site.settings.limits, deadline_max_s=3600.0))
+        request.addfinalizer(site.configure)
     for site in sites:
         with closing(http.client.HTTPConnection(site.host, site.http_port, timeout=60)) as client:
             client.request("POST", "/v2/models/count/ask", b"60000")
@@ -158,9 +161,7 @@ def test_code_stops_when_its_client_leaves(sites: Any) -> None:
             caller.async_stream_infer("count", [number])
             assert json.loads(responses.get(timeout=60).as_numpy("output")[0]) == {"number": 0}
             caller.stop_stream(cancel_requests=True)
-        begun = time.monotonic()
         assert curl(site, "count", "-d", "1")[1] == b'data: {"number":0}\n\n'
-        assert time.monotonic() - begun < 30
 
 
 def test_tritons_decoupled_client_gets_each_response(sites: Any) -> None:

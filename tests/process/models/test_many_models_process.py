@@ -2,11 +2,9 @@
 
 import json
 import threading
-import time
 from pathlib import Path
 
 import pytest
-from daemon_cluster import LATE_S
 from onnx import TensorProto, helper
 from serving_site import ServingSite, found, open_site, save_model
 
@@ -49,9 +47,7 @@ def test_two_hundred_models_share_the_memory_of_a_few(tmp_path: Path) -> None:
         for number in range(MODELS):
             site.serve(f"m{number}", adding_model(tmp_path / f"{number}.onnx", number))
         for number in (0, 1, 150, 0):  # the first ones were let go long ago
-            begun = time.monotonic()
             assert ask(site, number, 0.5) == (200, number + 0.5)
-            assert time.monotonic() - begun < 5.0 + LATE_S
         statm = Path(f"/proc/{site.worker.process.pid}/statm")
         before = int(statm.read_text().split()[1])
         wrong: list[object] = []

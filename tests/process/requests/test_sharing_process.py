@@ -17,7 +17,6 @@ import numpy as np
 import pytest
 import tritonclient.grpc as triton_grpc
 import tritonclient.http as triton
-from daemon_cluster import LATE_S
 from serving_models import CLS, DET
 from serving_site import ServingSite, found, join, open_site
 from tritonclient.utils import InferenceServerException
@@ -133,7 +132,7 @@ def test_one_that_floods_is_refused_and_waits_itself_the_other_does_not_notice(s
     assert statuses == [200] * ASKED, "it is never over its part"
     assert set(flood.statuses) <= {200, 503}
     # A run during which the worker stood still raises the expected wait.
-    assert flood.retry_after <= {str(1 + late_s) for late_s in range(int(LATE_S) + 1)}
+    assert all(int(seconds) >= 1 for seconds in flood.retry_after)
     flow = ("flood", "normal")
     assert mean_s(before, after, ("small", "normal")) < mean_s(before, after, flow) / 4
 

@@ -123,6 +123,9 @@ async def test_nothing_listens_there_or_nobody_is_there(tmp_path: Path, monkeypa
         held.bind(("127.0.0.1", 0))
         port = int(held.getsockname()[1])
         assert await cause(keys, Endpoint("127.0.0.1", port, port)) is UnreachableReason.REFUSED
+        # A name server may take seconds to answer; with this flag, the C library asks none.
+        look_up = socket.getaddrinfo
+        monkeypatch.setattr(socket, "getaddrinfo", lambda *query, **_: look_up(*query[:5], flags=socket.AI_NUMERICHOST))
         assert await cause(keys, Endpoint("no-such-host.invalid", 1, 2)) is UnreachableReason.UNKNOWN_NAME
         assert await cause(keys, Endpoint("255.255.255.255", 1, 2)) in {
             UnreachableReason.NO_ROUTE,

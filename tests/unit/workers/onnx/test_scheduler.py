@@ -112,7 +112,10 @@ def test_a_run_is_stopped_at_its_deadline_and_the_next_one_is_not(gateway: Gatew
 def test_a_requests_own_timeout_counts(gateway: Gateway, virtual_clock) -> None:
     gateway.ring(10**9, parameters={"timeout": 100_000})
     block_until(lambda: gateway.runner._runs)
-    virtual_clock.advance(0.1)
+    virtual_clock.advance(0.05)
+    block_until(lambda: gateway.runner._next_check > time.monotonic())  # the watchdog has checked again
+    assert [run.stopped_at for run in gateway.runner._runs] == [float("inf")]
+    virtual_clock.advance(0.05)
     assert gateway.answer()[0].status == 504
 
 
