@@ -263,7 +263,7 @@ def test_the_result_tells_no_more_than_the_ledger_says(sites: list[Daemon], name
     assert found <= charged
 
 
-@pytest.mark.parametrize("name", only_first(1, FAULTY))
+@pytest.mark.parametrize("name", only_first(2, FAULTY))
 def test_the_audit_catches_a_mutant(sites: list[Daemon], name: str) -> None:
     mutant, audit = FAULTY[name]
     found, charged = found_and_charged(sites, audit, mutant)
