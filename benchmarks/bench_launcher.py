@@ -12,7 +12,7 @@ from collections.abc import Callable
 from itertools import pairwise
 
 import harness
-from daemon_cluster import Daemon, found, running, scratch, wait_for
+from daemon_cluster import Daemon, found, has_finished, running, scratch, wait_for
 from rack import Rack, pretended_rack
 from report import publish, row
 
@@ -40,7 +40,7 @@ def submit(site: Daemon, code: str) -> str:
 def rounds_s(site: Daemon) -> list[float]:
     """Run a job, and return the time between its commits."""
     job = submit(site, CODE)
-    wait_for(lambda: site.get(f"/1/jobs/{job}")["state"] == "finished", 600, of=[site])
+    wait_for(lambda: has_finished(site.get(f"/1/jobs/{job}")), 600, of=[site])
     return [b - a for a, b in pairwise(one["committed_at"] for one in site.get(f"/1/jobs/{job}")["rounds_done"])]
 
 

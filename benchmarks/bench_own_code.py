@@ -18,7 +18,7 @@ import harness
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
-from daemon_cluster import Daemon, that_met, wait_for
+from daemon_cluster import Daemon, has_finished, that_met, wait_for
 from own_code_peers import PEERS
 from own_code_task import EXAMPLE, ROUNDS, ROWS, auc, lines, pooled, write_sites
 from report import Row, publish, row
@@ -88,9 +88,7 @@ def atoll(data: Path, runs: int) -> dict[str, Any]:
 
 
 def _is_over(site: Daemon, job: str) -> bool:
-    view = site.get(f"/1/jobs/{job}")
-    assert view["state"] != "failed", view["reason"]
-    return bool(view["state"] == "finished")
+    return has_finished(site.get(f"/1/jobs/{job}"))
 
 
 if __name__ == "__main__":

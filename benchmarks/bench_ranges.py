@@ -16,7 +16,7 @@ from typing import Any
 
 import harness  # noqa: F401 - sets the import path
 import numpy as np
-from daemon_cluster import Daemon, make_founder, running, scratch, submit_job, token_for, wait_for
+from daemon_cluster import Daemon, check_not_failed, make_founder, running, scratch, submit_job, token_for, wait_for
 from mesh_network import Network, network, run, tool
 from report import Row, publish, row
 from training_mnist import load, write_idx
@@ -60,7 +60,7 @@ def measured(net: Network, sites: list[Daemon], ranges: int) -> dict[str, Any]:
 
     def view() -> dict[str, Any]:
         found: dict[str, Any] = sites[0].get(f"/1/jobs/{job}")
-        assert found["state"] != "failed", found["reason"]
+        check_not_failed(found)
         return found
 
     wait_for(lambda: view()["round"] >= 2, 120, "two rounds", sites)

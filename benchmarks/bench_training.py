@@ -20,7 +20,7 @@ import psutil
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
-from daemon_cluster import Daemon, admit, found, running, scratch, submit_job, wait_for
+from daemon_cluster import Daemon, admit, check_not_failed, found, running, scratch, submit_job, wait_for
 from report import CONTROL_MEMORY_GOAL_MIB, Row, publish, row
 from training_mnist import BATCH, RATE, ROUNDS, SITES, load, plain, write_sites
 from training_processes import AFTER_KILL_S, Peer
@@ -126,7 +126,7 @@ def measured(sites: Sequence[Daemon], number: int) -> dict[str, Any]:
         view = sites[0].get(f"/1/jobs/{job}")
         if view["phase"] != "running" and view["round"] >= ROUNDS:
             break
-        assert view["state"] != "failed", view["reason"]
+        check_not_failed(view)
         if view["round"] in (3, 7):
             used = [_memory_mib(site) for site in sites]
             control = max(control, *(one[0] for one in used))

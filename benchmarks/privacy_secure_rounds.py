@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from bench_training import eight_sites
-from daemon_cluster import Daemon, wait_for
+from daemon_cluster import Daemon, check_not_failed, wait_for
 from report import Row, row
 from secure_sum_kills import STEPS, five_sites, run
 from training_mnist import BATCH, RATE
@@ -48,7 +48,7 @@ def _rounds_s(sites: Sequence[Daemon], rounds: int, privacy: str) -> list[float]
 
     def done() -> list[dict]:
         found = sites[0].get(f"/1/jobs/{job}")
-        assert found["state"] != "failed", found["reason"]
+        check_not_failed(found)
         is_whole = found["state"] == "finished" and len(found["rounds_done"]) == rounds
         return found["rounds_done"] if is_whole else []
 

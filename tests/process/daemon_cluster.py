@@ -62,8 +62,26 @@ def patient(timeout_s: float) -> float:
     return max(timeout_s * PATIENCE, WAIT_S_MIN)
 
 
+class FinalFailure(AssertionError):
+    """What a test waits for can no longer happen."""
+
+
+def check_not_failed(job: Mapping[str, Any]) -> None:
+    """End the wait for a job that has failed."""
+    if job["state"] == "failed":
+        raise FinalFailure(f"the job has failed: {job['reason']}")
+
+
+def has_finished(job: Mapping[str, Any]) -> bool:
+    check_not_failed(job)
+    return job["state"] == "finished"
+
+
 def wait_for(ask: Callable[[], T], timeout_s: float = 30.0, what: str = "", of: "Sequence[Daemon]" = ()) -> T:
-    """Poll until ``ask`` gives something true; fails with the last error and the daemons' logs."""
+    """Poll until ``ask`` gives something true; fails with the last error and the daemons' logs.
+
+    A ``FinalFailure`` ends the wait at once. Any other error means "not yet".
+    """
     deadline, pause_s = time.monotonic() + patient(timeout_s), POLL_S
     problem = ""
     while time.monotonic() < deadline:
@@ -71,12 +89,17 @@ def wait_for(ask: Callable[[], T], timeout_s: float = 30.0, what: str = "", of: 
             if found := ask():
                 return found
             problem = f"{found!r}"
+        except FinalFailure as failure:
+            raise FinalFailure(f"cannot happen any more: {what}; {failure}\n{_logs(of)}") from failure
         except Exception as error:  # noqa: BLE001 - a client's own, too
             problem = repr(error)
         time.sleep(pause_s)
         pause_s = min(1.2 * pause_s, POLL_S_MAX)
-    logs = "\n".join(f"--- {one.name}\n{one.log()[-6000:]}" for one in of)
-    raise AssertionError(f"not within {patient(timeout_s):g} s: {what}; last: {problem}\n{logs}")
+    raise AssertionError(f"not within {patient(timeout_s):g} s: {what}; last: {problem}\n{_logs(of)}")
+
+
+def _logs(sites: "Sequence[Daemon]") -> str:
+    return "\n".join(f"--- {site.name}\n{site.log()[-6000:]}" for site in sites)
 
 
 class Daemon:
@@ -195,7 +218,8 @@ class Daemon:
 
     def is_ready(self) -> bool:
         assert self.process is not None
-        assert self.process.poll() is None, f"{self.name} has ended:\n{self.log()}"
+        if self.process.poll() is not None:
+            raise FinalFailure(f"{self.name} has ended:\n{self.log()}")
         return bool(self.get("/1/status")["state"] != "starting")
 
     def wait_ready(self, timeout_s: float = 30.0) -> Self:

@@ -6,7 +6,7 @@ import time
 from contextlib import closing
 from itertools import count
 
-from daemon_cluster import ROOT, patient, submit_job, wait_for, write_digits
+from daemon_cluster import ROOT, has_finished, patient, submit_job, wait_for, write_digits
 from rounds_faults import view
 
 from tests.unit.workers.small_decoder import language_folder
@@ -90,7 +90,7 @@ def streams(caller, site):
 def all_train(sites):
     job = submit_job(sites[0], rounds=2, epochs=1, sites_min=len(sites))
     for site in sites:
-        wait_for(lambda site=site: view(site, job)["state"] == "finished", 120, "all are counted", sites)
+        wait_for(lambda site=site: has_finished(view(site, job)), 120, "all are counted", sites)
     return view(sites[0], job)
 
 

@@ -10,7 +10,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from daemon_cluster import Daemon, digits, submit_job, that_met, wait_for
+from daemon_cluster import Daemon, digits, has_finished, submit_job, that_met, wait_for
 from rounds_check import evidence, problems
 
 STOPPED_S_MAX = 20.0
@@ -82,7 +82,7 @@ def _has_begun(sites: Sequence[Daemon], job: str) -> bool:
 
 def _is_known(sites: Sequence[Daemon], job: str) -> bool:
     views = [view(site, job) for site in sites]
-    if any(one["state"] != "finished" or len(one["rounds_done"]) < ROUNDS for one in views):
+    if any(not has_finished(one) or len(one["rounds_done"]) < ROUNDS for one in views):
         return False
     rows = [row for site in sites for row in site.get(f"/1/jobs/{job}/audit")["rows"]]
     return all(row["standing"] != "open" for row in rows)

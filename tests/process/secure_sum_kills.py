@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import numpy as np
-from daemon_cluster import Daemon, found, make_member, running, scratch, start_together, wait_for
+from daemon_cluster import Daemon, check_not_failed, found, make_member, running, scratch, start_together, wait_for
 
 BEFORE_SURVIVORS = {
     "Train+Keep": "the committee stores the cohort",
@@ -121,7 +121,7 @@ def run(
 
     def view() -> dict:
         newest = max((one.get(f"/1/jobs/{job}") for one in living()), key=lambda one: one["round"])
-        assert newest["state"] != "failed", newest["reason"]
+        check_not_failed(newest)
         return newest
 
     for number, step in enumerate(steps, 1):

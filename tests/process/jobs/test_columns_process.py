@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from daemon_cluster import Daemon, that_met, wait_for
+from daemon_cluster import Daemon, has_finished, that_met, wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -44,7 +44,7 @@ def test_a_site_with_another_column_is_left_out_and_named_everywhere() -> None:
         def is_over() -> bool:
             listed = [site.get("/1/jobs")["jobs"] for site in sites]
             shown = [site.get(f"/1/jobs/{job}") for site in sites] if all(listed) else []
-            return bool(shown) and all(one["state"] == "finished" and len(one["rounds_done"]) == 2 for one in shown)
+            return bool(shown) and all(has_finished(one) and len(one["rounds_done"]) == 2 for one in shown)
 
         wait_for(is_over, 200.0, "it ends", sites)
         shown = berlin.get(f"/1/jobs/{job}")

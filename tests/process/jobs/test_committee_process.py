@@ -5,7 +5,7 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from daemon_cluster import Daemon, digits, submit_job, that_met, wait_for
+from daemon_cluster import Daemon, digits, has_finished, submit_job, that_met, wait_for
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(180)]
 
@@ -30,9 +30,7 @@ def view(site: Daemon, job: str) -> dict[str, object]:
 
 
 def is_finished(site: Daemon, job: str) -> bool:
-    state = view(site, job)
-    assert state["state"] != "failed", state["reason"]
-    return state["state"] == "finished"
+    return has_finished(view(site, job))
 
 
 def test_committees_outlive_their_members(sites: list[Daemon]) -> None:

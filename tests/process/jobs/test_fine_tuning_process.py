@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 import torch
 import transformers
-from daemon_cluster import ROOT, Daemon, scratch, that_met, wait_for
+from daemon_cluster import ROOT, Daemon, FinalFailure, scratch, that_met, wait_for
 from preloaded import preloaded
 from released_sites import released_program
 from safetensors.torch import load_file
@@ -91,7 +91,8 @@ class Sites:
 
         def ended() -> dict | None:
             job = second.get(f"/1/jobs/{submitted['id']}")
-            assert job["state"] != "failed", job["reason"] + first.cli("job", "logs", job["id"]).stdout
+            if job["state"] == "failed":
+                raise FinalFailure(job["reason"] + first.cli("job", "logs", job["id"]).stdout)
             return job if job["state"] == "finished" else None
 
         job = wait_for(ended, 2000, "the job ends")

@@ -5,7 +5,7 @@ from urllib.error import HTTPError
 
 import numpy as np
 import pytest
-from daemon_cluster import Daemon, that_met, wait_for
+from daemon_cluster import Daemon, check_not_failed, has_finished, that_met, wait_for
 from page_client import page_data, viewer
 from safetensors.numpy import load_file, save_file
 from wheel_files import OWN_TAG, compiled_module, make_wheel
@@ -105,14 +105,14 @@ def test_code_runs_where_it_is_approved() -> None:
 
         def ended() -> dict[str, Any]:
             shown = berlin.get(f"/1/jobs/{job}")
-            assert shown["state"] != "failed", shown["reason"]
+            check_not_failed(shown)
             return shown if shown["state"] == "finished" else {}
 
         shown = wait_for(ended, 120.0, "it ends", [berlin, rome])
         counted = {one["name"] for one in shown["rounds_done"][-1]["counted"]}
         assert counted == {"berlin", "rome"}
         assert shown["final"]["accuracy"] > 0.6
-        wait_for(lambda: rome.get(f"/1/jobs/{job}")["state"] == "finished", 20.0, "rome knows")
+        wait_for(lambda: has_finished(rome.get(f"/1/jobs/{job}")), 20.0, "rome knows")
         rome.cli("job", "result", job, "--out", str(rome.folder / "out"))
         assert sorted(load_file(rome.folder / "out/final.safetensors")) == ["1.bias", "1.weight"]
         assert (rome.folder / "out/model.onnx").exists(), "with the base"

@@ -17,6 +17,7 @@ import torch
 from daemon_cluster import (
     Daemon,
     digits,
+    has_finished,
     make_founder,
     make_member,
     running,
@@ -133,7 +134,7 @@ def test_a_job_stops_early_and_publishes_its_best_round(sites: list[Daemon], sto
     # The site of 0.1 has voted and has not trained.
     assert "old" in stopped["committee"]
     assert {one["name"] for row in stopped["rounds_done"] for one in row["counted"]} == {"hub", "north"}
-    wait_for(lambda: old.get(f"/1/jobs/{job}")["state"] == "finished", 60, "0.1 knows", sites)
+    wait_for(lambda: has_finished(old.get(f"/1/jobs/{job}")), 60, "0.1 knows", sites)
 
 
 def test_a_job_goes_on_from_the_result_of_another(sites: list[Daemon], stopped: dict) -> None:

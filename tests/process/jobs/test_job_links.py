@@ -5,7 +5,17 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 
 import pytest
-from daemon_cluster import Daemon, make_cluster, running, scratch, start_together, submit_job, wait_for, write_digits
+from daemon_cluster import (
+    Daemon,
+    has_finished,
+    make_cluster,
+    running,
+    scratch,
+    start_together,
+    submit_job,
+    wait_for,
+    write_digits,
+)
 from mesh_network import NEEDS_NAMESPACES, Network, all_see_all, fleet, network
 from namespaces import Machine, Site, lan
 from rounds_faults import furthest, view
@@ -15,7 +25,7 @@ NAMES = ("a", "b", "c")
 
 
 def is_finished(site: Daemon, job: str) -> bool:
-    return bool(view(site, job)["state"] == "finished")
+    return has_finished(view(site, job))
 
 
 def has_more(sites: Sequence[Daemon], job: str, before: int) -> bool:

@@ -4,7 +4,17 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from daemon_cluster import Daemon, digits, make_cluster, running, scratch, start_together, submit_job, wait_for
+from daemon_cluster import (
+    Daemon,
+    check_not_failed,
+    digits,
+    make_cluster,
+    running,
+    scratch,
+    start_together,
+    submit_job,
+    wait_for,
+)
 from released_sites import released_program
 
 from agent.federation.rounds.sampling import sampling_order
@@ -46,7 +56,7 @@ def shown(site: Daemon, job: str, *, rounds: int, state: str = "") -> dict[str, 
 
     def look() -> dict[str, Any] | None:
         found = site.get(f"/1/jobs/{job}")
-        assert found["state"] != "failed", found["reason"]
+        check_not_failed(found)
         is_there = len(found["rounds_done"]) >= rounds and state in ("", found["state"])
         return found if is_there else None
 

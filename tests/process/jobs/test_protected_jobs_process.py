@@ -6,7 +6,17 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
-from daemon_cluster import Daemon, make_cluster, running, scratch, start_together, submit_job, wait_for, write_digits
+from daemon_cluster import (
+    Daemon,
+    check_not_failed,
+    make_cluster,
+    running,
+    scratch,
+    start_together,
+    submit_job,
+    wait_for,
+    write_digits,
+)
 from released_sites import FIRST_RELEASED, RELEASED, released_program
 
 from agent.drivers.network import tls
@@ -43,7 +53,7 @@ def sites() -> Iterator[Sites]:
 def finished(site: Daemon, job: str) -> dict[str, Any]:
     def look() -> dict[str, Any] | None:
         found = site.get(f"/1/jobs/{job}")
-        assert found["state"] != "failed", found["reason"]
+        check_not_failed(found)
         is_whole = len(found["rounds_done"]) == found["rounds"]
         return found if found["state"] == "finished" and is_whole else None
 

@@ -4,7 +4,7 @@ import time
 from collections.abc import Iterator
 
 import pytest
-from daemon_cluster import Daemon, digits, patient, submit_job, that_met, wait_for
+from daemon_cluster import Daemon, check_not_failed, digits, patient, submit_job, that_met, wait_for
 from rounds_faults import view
 
 from tests.effort import PROVES, only_first
@@ -31,7 +31,7 @@ def parameters(sites: list[Daemon], job: str) -> list[str]:
 
     def is_over(site: Daemon) -> bool:
         seen = view(site, job)
-        assert seen["state"] != "failed", seen["reason"]
+        check_not_failed(seen)
         return seen["state"] == "finished" and len(seen["rounds_done"]) == ROUNDS
 
     wait_for(lambda: all(map(is_over, sites)), 150, "finished everywhere", sites)

@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from itertools import pairwise
 
 import pytest
-from daemon_cluster import Daemon, wait_for
+from daemon_cluster import Daemon, has_finished, wait_for
 from regions_cluster import aggregators, six_sites, submit
 from rounds_faults import view
 
@@ -23,9 +23,7 @@ def sites() -> Iterator[dict[str, Daemon]]:
 
 
 def is_finished(site: Daemon, job: str) -> bool:
-    value = view(site, job)
-    assert value["state"] != "failed", value["reason"]
-    return bool(value["state"] == "finished")
+    return has_finished(view(site, job))
 
 
 def regions_counted(site: Daemon, job: str) -> list[tuple[str, int]]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import numpy as np
 import pytest
-from daemon_cluster import Daemon, that_met, wait_for
+from daemon_cluster import Daemon, check_not_failed, that_met, wait_for
 
 from tests.effort import only_first
 
@@ -65,7 +65,7 @@ def trained(sites: list[Daemon], rule: str) -> tuple[dict, str]:
 
     def ended() -> dict | None:
         found = site.get(f"/1/jobs/{job}")
-        assert found["state"] != "failed", found["reason"]
+        check_not_failed(found)
         return found if found["final"] and len(found["rounds_done"]) == 4 else None
 
     return wait_for(ended, 180, "the job ends", sites), site.cli("job", "show", job).stdout

@@ -4,7 +4,7 @@ import json
 from random import Random
 
 import pytest
-from daemon_cluster import that_met, wait_for
+from daemon_cluster import check_not_failed, that_met, wait_for
 from released_sites import released_program
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1800)]
@@ -59,6 +59,7 @@ def submit(sites, keys):
 def wait_until_shown(sites, job, text):
     def shown():
         found = sites[0].get(f"/1/jobs/{job}")
+        check_not_failed(found)
         assert text in json.dumps(found), (found["state"], found["reason"], found["waiting_for"])
         return found
 

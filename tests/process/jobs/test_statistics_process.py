@@ -16,7 +16,7 @@ import numpy as np
 import onnxruntime
 import pytest
 from chromium import FRAMES, Chromium
-from daemon_cluster import ROOT, Daemon, that_met, wait_for
+from daemon_cluster import ROOT, Daemon, has_finished, that_met, wait_for
 from released_sites import released_program
 from safetensors.numpy import load_file
 
@@ -232,7 +232,7 @@ def test_all_sites_and_the_exported_model_standardize_alike(sites: list[Daemon])
     done = hub.cli("job", "submit", str(job_file), "--json")
     assert "paris: its statistics may be in FR only" in done.stderr
     job = json.loads(done.stdout)
-    wait_for(lambda: hub.get(f"/1/jobs/{job['id']}")["state"] == "finished", 400, "it ends", sites)
+    wait_for(lambda: has_finished(hub.get(f"/1/jobs/{job['id']}")), 400, "it ends", sites)
     hub.cli("job", "result", job["id"], "--out", str(out := hub.folder / "out"), timeout_s=300)
 
     true, weights = pooled("hub", "berlin"), load_file(out / "final.safetensors")

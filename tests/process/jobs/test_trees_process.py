@@ -9,7 +9,7 @@ from pathlib import Path
 from unittest.mock import patch
 
 import pytest
-from daemon_cluster import ROOT, Daemon, that_met, wait_for
+from daemon_cluster import ROOT, Daemon, has_finished, that_met, wait_for
 from released_sites import released_program
 from test_trained_models_process import curl, trained, visits
 
@@ -125,4 +125,4 @@ def test_a_site_with_coarse_bins_still_grows_trees_with_newer_ones(work: Path, t
         done = new.cli("job", "submit", str(job_file(work, keys, text=text)), "--json")
         assert "only the first four digits" in done.stderr
         path = f"/1/jobs/{json.loads(done.stdout)['id']}"
-        wait_for(lambda: new.get(path)["state"] == "finished", 300, "it ends", [new, old])
+        wait_for(lambda: has_finished(new.get(path)), 300, "it ends", [new, old])

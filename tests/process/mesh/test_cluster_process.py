@@ -14,7 +14,7 @@ import onnxruntime
 import psutil
 import pytest
 import tritonclient.http as triton
-from daemon_cluster import LATE_S, Daemon, digits, join, patient, running, scratch, submit_job, wait_for
+from daemon_cluster import LATE_S, Daemon, digits, has_finished, join, patient, running, scratch, submit_job, wait_for
 from safetensors.numpy import load_file
 from serving_site import MAGIKA
 from tritonclient.utils import InferenceServerException
@@ -199,9 +199,7 @@ def check_history(site: Daemon, job: str, rounds: int) -> None:
 
 
 def finished(site: Daemon, job: str) -> bool:
-    value = site.get(f"/1/jobs/{job}")
-    assert value["state"] != "failed", value["reason"]
-    return bool(value["state"] == "finished")
+    return has_finished(site.get(f"/1/jobs/{job}"))
 
 
 def published(sites: list[Daemon], model: str, job: str) -> set[str]:

@@ -11,7 +11,7 @@ import threading
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
-from daemon_cluster import submit_job, wait_for
+from daemon_cluster import has_finished, submit_job, wait_for
 from installed_machine import InstalledMachine
 from nat_networks import NEEDS_ROUTERS, SHUT, Firewall, internet
 from network_scenarios import all_meet, answers, is_declared_dead, member, post, push_doubling, with_data
@@ -161,7 +161,7 @@ def test_a_version_that_a_shop_publishes_is_rolled_out_to_replicas_in_waves(site
 def test_a_job_that_one_shop_submits_has_its_result_at_another(sites):
     every, reader = list(sites.values()), sites["proxied"]
     job = submit_job(sites["strict"], epochs=1, sites_min=len(every), publish="digits")
-    wait_for(lambda: view(reader, job)["state"] == "finished", 120, "all are counted", every)
+    wait_for(lambda: has_finished(view(reader, job)), 120, "all are counted", every)
     reader.cli("job", "result", job, "--out", str(reader.folder / "result"))
     assert {"metrics.csv", "model.onnx"} <= {one.name for one in (reader.folder / "result").iterdir()}
     reader.cli("job", "audit", job)

@@ -14,7 +14,17 @@ from typing import Any
 
 import numpy as np
 import pytest
-from daemon_cluster import ROOT, Daemon, make_cluster, running, scratch, start_together, token_for, wait_for
+from daemon_cluster import (
+    ROOT,
+    Daemon,
+    has_finished,
+    make_cluster,
+    running,
+    scratch,
+    start_together,
+    token_for,
+    wait_for,
+)
 from emulated_machine import HOST, EmulatedMachine, install_tools, unpack_debian
 from namespace_client import Ask, ask_within
 from namespaces import MUST_RUN, Machine, lan, why_not
@@ -234,7 +244,7 @@ def test_a_secure_sum_gives_the_same_bytes_on_both_architectures(board, sites):
     final = hub.folder / "result/final.safetensors"
     # Masks cancel only if both architectures derive the same ones. Each round adds the mean of 1, 2 and 6.
     np.testing.assert_allclose(load_file(final)["ramp"], 6 * np.linspace(-1, 1, 10_000), atol=1e-4)
-    wait_for(lambda: admin(board, f"/1/jobs/{job['id']}")["state"] == "finished", SLOW_S, "the board knows the end")
+    wait_for(lambda: has_finished(admin(board, f"/1/jobs/{job['id']}")), SLOW_S, "the board knows the end")
     board.run("atoll", "job", "result", job["id"], "--out", "result")
     digest = board.run("sha256sum", "result/final.safetensors").split()[0]
     assert digest == hashlib.sha256(final.read_bytes()).hexdigest()

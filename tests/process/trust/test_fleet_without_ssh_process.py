@@ -19,7 +19,7 @@ from typing import Any
 
 import pytest
 from booted_system import TOOLS, System, booted, fresh_debian
-from daemon_cluster import PASSPHRASE, ROOT, wait_for
+from daemon_cluster import PASSPHRASE, ROOT, has_finished, wait_for
 from namespaces import MUST_RUN, why_not
 from nat_networks import NEEDS_ROUTERS, internet
 
@@ -196,7 +196,7 @@ def test_one_approval_lets_all_shops_train(fleet):
     assert not shown()["round"]
     (code,) = fleet.atoll("code", "list")["code"]
     fleet.atoll("code", "approve", code["digest"], "--fleet", "--key", "alice.key")
-    wait_for(lambda: shown()["state"] == "finished", 300, "it trains")
+    wait_for(lambda: has_finished(shown()), 300, "it trains")
     assert [len(one["counted"]) for one in shown()["rounds_done"]] == [len(SHOPS)] * 2
 
 

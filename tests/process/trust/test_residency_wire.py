@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from daemon_cluster import Daemon, scratch, submit_job, wait_for
+from daemon_cluster import Daemon, has_finished, scratch, submit_job, wait_for
 from mesh_network import NEEDS_NAMESPACES, run
 from namespace_client import Ask, Told
 from onnx import TensorProto, helper
@@ -271,9 +271,7 @@ def train_with_label(story: Story) -> None:
 
 
 def finished(site: Daemon, job: str) -> bool:
-    value = site.get(f"/1/jobs/{job}")
-    assert value["state"] != "failed", value["reason"]
-    return bool(value["state"] == "finished")
+    return has_finished(site.get(f"/1/jobs/{job}"))
 
 
 def ask_without_label(story: Story) -> None:

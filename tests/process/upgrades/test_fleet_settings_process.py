@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from threading import Event
 
 import pytest
-from daemon_cluster import PATIENCE, submit_job, wait_for, write_digits
+from daemon_cluster import PATIENCE, has_finished, submit_job, wait_for, write_digits
 from nat_networks import NEEDS_ROUTERS, internet
 from network_scenarios import all_meet, answers, doubles, push_doubling
 from released_sites import ReleasedSite, released_program
@@ -92,7 +92,7 @@ def test_shops_get_a_data_set_and_a_site_that_delegates_nothing_says_that_it_ref
     wait_for(lambda: "# settings shops" in sites["old"].cli("get").stdout, 30, "the released site has it")
     if PROVES:
         job = submit_job(hub, rounds=1)
-        wait_for(lambda: view(hub, job)["state"] == "finished", 120, "the shops train", list(sites.values()))
+        wait_for(lambda: has_finished(view(hub, job)), 120, "the shops train", list(sites.values()))
 
 
 def test_a_mistyped_site_or_label_is_named_when_it_is_applied_and_listed(sites):
