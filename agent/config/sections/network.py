@@ -17,7 +17,7 @@ from agent.config.field_validators import (
     proxy_exception,
     proxy_url,
 )
-from agent.config.sections.strictness import fewer_places, later_in
+from agent.config.sections.strictness import allows_fewer, later_in
 from agent.drivers.network.virtual_interfaces import BRIDGES
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, AtLeast, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
@@ -120,7 +120,7 @@ class NetworkPart:
 
     relay_in: Annotated[
         tuple[str, ...], LengthLimit(RELAY_PLACES_MAX), Each(IS_JURISDICTION), Each(LengthLimit(RELAY_PLACE_CHARS_MAX))
-    ] = setting((), DELEGATED, stricter=fewer_places)
+    ] = setting((), DELEGATED, stricter=allows_fewer)
     """Jurisdictions or groups, besides this site's own, whose relays may carry its encrypted traffic. Both sites of a
     connection must allow it, unless the relay is in the jurisdiction of one of them."""
 

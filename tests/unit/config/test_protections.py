@@ -96,3 +96,9 @@ def test_a_removed_admins_document_keeps_its_restrictions_and_allows_nothing():
     valid = f'{SALES}datasets.sales.jobs = ["a"]'
     orphan = f'{SALES}datasets.sales.jobs = ["b"]\nlisten.http_tokens = "always"\ndatasets.more.path = "/srv/more.csv"'
     assert running(valid, valid, orphan).settings == alone(f'{valid}\nlisten.http_tokens = "always"')
+
+
+def test_allowing_no_foreign_relay_is_stricter_than_allowing_one():
+    loose, tight = 'network.relay_in = ["US"]', "network.relay_in = []"
+    assert running(tight, loose).settings.network.relay_in == ()
+    assert running(loose, tight).settings.network.relay_in == ()
