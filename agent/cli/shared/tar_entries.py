@@ -18,7 +18,8 @@ class CheckedEntry(tarfile.TarInfo):
             raise tarfile.ReadError(f"{self.name!r:.80} has an impossible size")
         try:
             entry: tarfile.TarInfo = super()._proc_member(archive)  # type: ignore[misc]
-        except (IndexError, OverflowError, RecursionError, ValueError):
+        except (IndexError, OverflowError, RecursionError, ValueError, tarfile.HeaderError):
+            # ``tarfile`` would take a HeaderError for the end of the archive.
             raise tarfile.ReadError(f"the header of {self.name!r:.80} is damaged") from None
         if entry.size < 0 or entry.issparse() or "\0" in entry.name or not 0 <= entry.mtime <= MTIME_S_MAX:
             raise tarfile.ReadError(f"{entry.name!r:.80} is a sparse file, or has an impossible name, size or time")
