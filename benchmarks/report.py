@@ -26,7 +26,7 @@ ROOT = Path(__file__).resolve().parents[1]
 RESULTS = ROOT / "benchmarks" / "results"
 Row = dict[str, Any]
 
-CONTROL_MEMORY_GOAL_MIB = 55.0
+CONTROL_MEMORY_GOAL_MIB = 45.0
 """The goal for the PSS of the control process, which several benchmarks measure."""
 
 SUMMARY = """\
