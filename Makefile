@@ -4,14 +4,16 @@ BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 MNIST := .cache/mnist/SOURCE
 SOURCES := agent packaging
-# Three for each core: tests wait for more than half of their time.
-WORKERS := $(shell expr $$(nproc) \* 3)
+# One more than cores, because some tests wait.
+WORKERS := $(shell expr $$(nproc) + 1)
+RUN_TIER := $(BIN)/python -m tests.cpu_time $(BIN)/python -m tests.run_tier
 # Hundreds of processes start, and each would compile the program again without its cache.
 export PYTHONDONTWRITEBYTECODE :=
 
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-.PHONY: help venv mnist demo docs package check quick-tests lint test all-tests prove fuzz bench gpu format clean
+.PHONY: help install venv mnist demo docs package check fast-tests lint test-setup test quick-tier system-packages
+.PHONY: as-root system-setup test-system prove fuzz bench gpu format clean
 
 help: ## this list
 	@sed -n 's/^\([a-z%-]*\):.*## \(.*\)/  make \1\t\2/p' $(MAKEFILE_LIST)
@@ -24,7 +26,10 @@ $(MNIST): packaging/fetch_mnist.py $(READY)
 	$(BIN)/python packaging/fetch_mnist.py
 	@touch $@
 
-venv: $(READY) ## install everything into .venv (as root also Debian packages that are missing)
+install: ## the agent alone, into .venv; EXTRAS=train,video adds extras
+	@packaging/setup.sh --extras="$(EXTRAS)"
+
+venv: $(READY) ## the agent and all Python packages for development and tests, into .venv
 
 mnist: $(MNIST) ## the MNIST data for demo and tests, into .cache/mnist
 
@@ -37,7 +42,10 @@ docs: $(READY) ## the manual as a site, which the web UI then serves, too
 	$(BIN)/python -m mkdocs build
 	@echo "open $(CURDIR)/$(VENV)/share/atoll/docs/index.html"
 
-package: $(READY) ## the Debian packages and the container images, into dist
+system-packages:
+	@packaging/setup.sh --system
+
+package: system-packages $(READY) ## the Debian packages and the container images, into dist
 	$(BIN)/python packaging/debian_package.py
 	$(BIN)/python packaging/container_image.py
 	$(BIN)/python packaging/container_image.py train
@@ -52,35 +60,50 @@ lint: $(READY) ## format, style, types and import rules
 	$(BIN)/mypy $(SOURCES)
 	$(BIN)/lint-imports
 
-# The type checker uses one core: tests run beside it.
-check: $(READY) ## the same and fast tests
-	@$(MAKE) --jobs=2 lint quick-tests
+test-setup: $(READY) ## download all that `make test` needs, which then runs without a network
+	$(BIN)/python -m tests.downloads quick
+	@$(BIN)/python -m compileall -q agent
 
-quick-tests: $(READY)
-	$(BIN)/python -m pytest -p tests.forked_workers --forks $(WORKERS) tests/unit tests/properties tests/tidy -m "not process and not root and not slow"
+# The type checker uses one core: tests run beside it.
+check: test-setup ## lint, and the tests that take less than half a second each
+	@$(MAKE) --no-print-directory --jobs=2 lint fast-tests
+
+fast-tests:
+	$(BIN)/python -m pytest -p tests.forked_workers --forks=$(WORKERS) --tier=quick tests/unit tests/properties tests/tidy -m "not process and not slow"
 
 # Nothing is skipped: what a test needs and this machine lacks is a failure.
-test: export ATOLL_REQUIRE_ALL = 1
-test: $(MNIST) ## all checks and all tests, real processes included
-	@$(MAKE) --jobs=2 lint all-tests
+test test-system prove: export ATOLL_REQUIRE_ALL = 1
 
-all-tests: $(MNIST)
-	$(BIN)/python -m tests.cpu_time $(BIN)/python tests/run_all.py
+test: test-setup ## lint, unit tests, light simulations and a real run of each main feature; needs no root
+	@$(MAKE) --no-print-directory --jobs=2 lint quick-tier
+
+quick-tier:
+	$(RUN_TIER) quick
+
+system-setup: system-packages test-setup
+	$(BIN)/python -m tests.downloads system
+
+as-root:
+	@test "$$(id -u)" = 0 || { echo 'These tests make networks and boot containers: run them as root. `make test` needs no root.'; exit 1; }
+
+test-system: as-root system-setup ## all other tests, as root; AREA=mesh runs all tests of one area
+	$(RUN_TIER) $(if $(AREA),all --area=$(AREA),system)
 
 prove: export ATOLL_PROVE = 1
-prove: all-tests ## all tests, the random ones with all their cases, seeds and faults
+prove: as-root system-setup ## both tiers with all further variants, cases, seeds and faults, as root
+	$(RUN_TIER) all
 
 # atheris is installed only here: it has no wheel for every machine that runs the tests.
 fuzz: $(READY) ## fuzz each parser for 20 CPU minutes, resuming from .cache/fuzz; FUZZ="--help" lists options
 	$(BIN)/python -m pip install --quiet --constraint constraints.txt atheris
 	$(BIN)/python -m tests.fuzz $(FUZZ)
 
-bench: $(READY) $(MNIST) ## every benchmark; results go to benchmarks/results
+bench: system-setup ## every benchmark; results go to benchmarks/results
 	@set -e; for file in $(wildcard benchmarks/bench_*.py); do \
 		echo "== $$file"; $(BIN)/python $$file; done
 	@test -n "$(wildcard benchmarks/bench_*.py)" || { echo "there are no benchmarks"; exit 1; }
 
-bench-%: $(READY) $(MNIST) ## one benchmark: bench-mesh runs benchmarks/bench_mesh.py
+bench-%: system-setup ## one benchmark: bench-mesh runs benchmarks/bench_mesh.py
 	$(BIN)/python benchmarks/bench_$*.py
 
 gpu: $(READY) ## serving and training on this machine's NVIDIA GPU

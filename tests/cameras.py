@@ -18,6 +18,7 @@ from pathlib import Path
 import av
 import psutil
 
+from tests.debian_programs import unpack
 from tests.llama_cpp_programs import CACHE, install
 
 MEDIAMTX = "1.17.1"
@@ -39,15 +40,10 @@ def cached(name: str, make: Callable[[Path], None]) -> Path:
 def vtest() -> Path:
     """Return OpenCV's video of pedestrians: 795 frames of 768 x 576, 10 a second."""
 
-    def unpack(path: Path) -> None:
-        download = ["apt-get", "-qq", "download", "opencv-doc"]
-        if subprocess.run(download, cwd=path.parent, check=False).returncode:
-            subprocess.run(["apt-get", "-qq", "update"], check=False)
-            subprocess.run(download, cwd=path.parent, check=True)
-        subprocess.run(["dpkg-deb", "--extract", *path.parent.glob("*.deb"), path.parent], check=True)
-        (path.parent / "usr/share/doc/opencv-doc/examples/data/vtest.avi").rename(path)
+    def fetch(path: Path) -> None:
+        (unpack(path.parent / "files", "opencv-doc") / "usr/share/doc/opencv-doc/examples/data/vtest.avi").rename(path)
 
-    return cached("vtest.avi", unpack)
+    return cached("vtest.avi", fetch)
 
 
 def clip(codec: str = "h264", frames: int = 100, *, is_still: bool = False, slices: int = 1) -> Path:

@@ -9,12 +9,15 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from tests import cpu_time
+from tests.debian_programs import LAUNCHERS
 from tests.effort import PROVES, portion
 from tests.process import forked_children
+from tests.tiers import tier_of
 
 # Before PyTorch and numpy are loaded. Their threads wait for each other by spinning, which on cores that other tests
 # use as well takes many times the CPU time of the work. Forked trainers, which choose their own number, sleep instead.
 os.environ |= {"OMP_NUM_THREADS": "1", "OPENBLAS_NUM_THREADS": "1", "OMP_WAIT_POLICY": "PASSIVE"}
+os.environ["PATH"] = f"{os.environ.get('PATH', os.defpath)}:{LAUNCHERS}"
 
 settings.register_profile(
     "atoll",
@@ -37,11 +40,19 @@ def pytest_collection() -> Iterator[None]:
         gc.enable()
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=("quick", "system", "all"), default="all", help="see tests/tiers.py")
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the tests that are marked ``prove``, unless ``make prove`` runs or the option ``-m`` names the mark."""
-    if not PROVES and "prove" not in config.getoption("markexpr"):
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("prove")])
-        items[:] = [item for item in items if not item.get_closest_marker("prove")]
+    """Leave out the other tier, and tests marked ``prove`` unless ``make prove`` runs or ``-m`` names the mark."""
+    tier, proves = config.getoption("tier"), PROVES or "prove" in config.getoption("markexpr")
+    chosen, others = [], []
+    for item in items:
+        is_in_tier = tier == "all" or tier_of(item) == tier
+        (chosen if is_in_tier and (proves or not item.get_closest_marker("prove")) else others).append(item)
+    config.hook.pytest_deselected(items=others)
+    items[:] = chosen
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -1,24 +1,52 @@
-"""Programs of Debian's packages, unpacked instead of installed, so that no service starts."""
+"""Programs of Debian's packages, unpacked instead of installed, so that nobody needs root and no service starts."""
 
-import fcntl
+import shlex
 import shutil
 import subprocess
+import sysconfig
 from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+CACHE = ROOT / ".cache"
+LAUNCHERS = CACHE / "bin"
+"""Scripts that start unpacked programs. Tests have this folder at the end of their ``PATH``."""
+MULTIARCH = sysconfig.get_config_var("MULTIARCH")
+
+
+def unpack(folder: Path, *packages: str, with_dependencies: bool = False) -> Path:
+    """Return the folder, into which the packages are unpacked unless it exists."""
+    if not folder.exists():
+        options = ["--with-dependencies"] if with_dependencies else []
+        subprocess.run([ROOT / "packaging/unpack_debian.sh", *options, folder, *packages], check=True)
+    return folder
 
 
 def unpacked_program(name: str, folder: Path, packages: tuple[str, ...]) -> Path:
-    folder.parent.mkdir(exist_ok=True)
-    with folder.with_suffix(".lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        if not folder.exists():
-            part = folder.with_suffix(".part")
-            shutil.rmtree(part, ignore_errors=True)
-            part.mkdir()
-            download = ["apt-get", "-qq", "download", *packages]
-            if subprocess.run(download, cwd=part, check=False).returncode:
-                subprocess.run(["apt-get", "-qq", "update"], check=False)
-                subprocess.run(download, cwd=part, check=True)
-            for package in part.glob("*.deb"):
-                subprocess.run(["dpkg-deb", "--extract", package, part], check=True)
-            part.rename(folder)
-    return next(folder.glob(f"usr/*bin/{name}"))
+    return next(unpack(folder, *packages, with_dependencies=True).glob(f"usr/*bin/{name}"))
+
+
+def library_path(folder: Path) -> str:
+    return f"{folder}/usr/lib/{MULTIARCH}"
+
+
+def provide(name: str, package: str) -> None:
+    """Make a program available to the tests, unless it is installed."""
+    if not shutil.which(name):
+        _write_launcher(unpack(CACHE / package, package, with_dependencies=True), name)
+
+
+def provide_compiler() -> None:
+    """The same for gcc, with its own copy of the C library to link against."""
+    for name in ("as", "ld", "nm"):
+        provide(name, "binutils")
+    if not shutil.which("gcc"):
+        packages = ("gcc", "libc6", "libc6-dev", "libgcc-s1", "linux-libc-dev")
+        folder = unpack(CACHE / "gcc", *packages, with_dependencies=True)
+        _write_launcher(folder, "gcc", f"--sysroot={folder}")
+
+
+def _write_launcher(folder: Path, name: str, *options: str) -> None:
+    words = ["env", f"LD_LIBRARY_PATH={library_path(folder)}", f"{folder}/usr/bin/{name}", *options]
+    LAUNCHERS.mkdir(exist_ok=True)
+    (LAUNCHERS / name).write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
+    (LAUNCHERS / name).chmod(0o755)

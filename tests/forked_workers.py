@@ -7,7 +7,6 @@ process. A process takes one file after the other, in the order given. A test th
 another process goes on with the rest of the file.
 """
 
-import contextlib
 import importlib
 import itertools
 import os
@@ -15,7 +14,6 @@ import selectors
 import sys
 import traceback
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 
 import msgpack
 import pytest
@@ -23,15 +21,11 @@ import pytest
 from tests.huge_pages import use_huge_pages
 
 INDEX_BYTES = 4
-LOWEST = 19
-STARVED_S = 3000
-"""Added to the time limit of a test that gives way: it may get almost no CPU time until all others have ended."""
 File = Sequence[pytest.Item]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--forks", type=int, default=0, help="run the tests in so many processes")
-    parser.addoption("--give-way", action="store_true", help="run the tests, once loaded, in time that others leave")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -48,23 +42,11 @@ def pytest_runtestloop(session: pytest.Session) -> bool | None:
         importlib.import_module("torch._dynamo")
     session.config._tmp_path_factory.getbasetemp()  # one for all
     use_huge_pages()
-    if option.give_way:
-        _give_way(session)
     files = [[*items] for _, items in itertools.groupby(session.items, lambda item: item.path)]
     _run_files(session, files, option.forks)
     if session.shouldfail:
         raise session.Failed(session.shouldfail)
     return True
-
-
-def _give_way(session: pytest.Session) -> None:
-    os.nice(LOWEST)
-    with contextlib.suppress(OSError):  # the kernel does not schedule by session
-        Path("/proc/self/autogroup").write_text(str(LOWEST))
-    for item in session.items:
-        mark = item.get_closest_marker("timeout")
-        limit_s = float(mark.args[0] if mark else session.config.getini("timeout"))
-        item.add_marker(pytest.mark.timeout(limit_s + STARVED_S), append=False)
 
 
 def _run_files(session: pytest.Session, files: Sequence[File], count: int) -> None:

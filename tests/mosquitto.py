@@ -4,17 +4,16 @@ import getpass
 import json
 import socket
 import subprocess
-import sysconfig
 import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.debian_programs import unpacked_program
+from tests.debian_programs import library_path, unpacked_program
 from tests.process.certificates import certificate
 
 FOLDER = Path(__file__).parents[1] / ".cache/mosquitto"
 PACKAGES = ("mosquitto", "mosquitto-clients", "libmosquitto1", "libcjson1", "libdlt2", "libwrap0", "libnsl2")
-ENVIRONMENT = {"LD_LIBRARY_PATH": f"{FOLDER}/usr/lib/{sysconfig.get_config_var('MULTIARCH')}"}
+ENVIRONMENT = {"LD_LIBRARY_PATH": library_path(FOLDER)}
 
 
 def program(name: str) -> Path:

@@ -15,8 +15,8 @@ PACKAGES = (
 CACHE = Path(__file__).parents[1] / ".cache"
 
 
-def run_module(source: str) -> str:
-    """Run JavaScript that may import the packages; return what it prints."""
+def installed() -> Path:
+    """Return the folder with the packages."""
     CACHE.mkdir(exist_ok=True)
     folder = CACHE.resolve() / f"npm-{hashlib.sha256(str(PACKAGES).encode()).hexdigest()[:8]}"
     with (CACHE / "npm.lock").open("w") as lock:
@@ -25,7 +25,12 @@ def run_module(source: str) -> str:
             options = "--silent", "--no-audit", "--ignore-scripts", "--prefix", folder
             subprocess.run(["npm", "install", *options, *PACKAGES], check=True)
             (folder / "complete").touch()
+    return folder
+
+
+def run_module(source: str) -> str:
+    """Run JavaScript that may import the packages; return what it prints."""
     command = ["node", "--input-type=module"]
-    done = subprocess.run(command, input=source, cwd=folder, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, input=source, cwd=installed(), capture_output=True, text=True, check=False)
     assert not done.returncode, done.stderr
     return done.stdout

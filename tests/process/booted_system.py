@@ -1,6 +1,6 @@
 """Debian systems that run systemd, for tests of what operators install.
 
-Needs root, mmdebstrap and systemd-container; ``packaging/setup.sh`` installs them. A system is a container on a machine
+Needs root, mmdebstrap and systemd-container; ``make test-system`` installs them. A system is a container on a machine
 of ``namespaces.lan``. Its files lie in memory, above those of a fresh Debian 12, which all systems share::
 
     with lan("a", "b") as machines, fresh_debian() as debian:

@@ -84,7 +84,7 @@ class Chromium:
     async def start(cls, http: aiohttp.ClientSession, folder: Path, *more: str) -> Self:
         """``folder``: for the browser's profile."""
         program = shutil.which("chromium")
-        assert program, "chromium is missing; packaging/setup.sh installs it"
+        assert program, "chromium is missing; make test-system installs it"
         as_root = ("--no-sandbox",) if os.geteuid() == 0 else ()
         process = await asyncio.create_subprocess_exec(
             program,

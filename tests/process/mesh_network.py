@@ -1,6 +1,6 @@
 """Sites in network namespaces on one bridge, whose links can be cut, in one direction or by protocol.
 
-Needs root, iproute2 and nftables; ``packaging/setup.sh`` installs them. Cuts are on *input* of the
+Needs root, iproute2 and nftables; ``make test-system`` installs them. Cuts are on *input* of the
 receiving namespace, so that the sender learns of them by silence only.
 """
 
@@ -25,7 +25,7 @@ NEEDS_NAMESPACES = [pytest.mark.root, pytest.mark.skipif(bool(WHY_NOT) and not M
 
 def tool(name: str) -> str:
     path = shutil.which(name, path=PATHS)
-    assert path is not None, f"{name} is missing; packaging/setup.sh installs it"
+    assert path is not None, f"{name} is missing; make test-system installs it"
     return path
 
 

@@ -28,7 +28,7 @@ def why_not(*tools: str) -> str:
 
 def tool(name: str) -> str:
     path = shutil.which(name, path=PATHS)
-    assert path is not None, f"{name} is missing; packaging/setup.sh installs it"
+    assert path is not None, f"{name} is missing; make test-system installs it"
     return path
 
 

@@ -13,6 +13,8 @@ import psutil
 from daemon_cluster import ROOT, wait_for
 from namespaces import PATHS, Machine, lan, tool
 
+from tests.debian_programs import unpack
+
 SLURM = (ROOT / ".cache/slurm").resolve()
 LIBRARIES = SLURM / f"usr/lib/{platform.machine()}-linux-gnu"
 ADDRESSES = {"login": "10.43.0.10", "n1": "10.43.0.11", "n2": "10.43.0.12"}
@@ -76,7 +78,7 @@ class Rack:
 
     def start_slurm(self) -> None:
         folder, programs = self.folder, SLURM / "usr/sbin"
-        assert programs.is_dir(), "Slurm is missing; packaging/setup.sh fetches it"
+        assert programs.is_dir(), "Slurm is missing; make test-system fetches it"
         (folder / "slurm.conf").write_text(SETTINGS.format(folder=folder, libraries=LIBRARIES, **ADDRESSES))
         (folder / "cgroup.conf").write_text("CgroupPlugin=cgroup/v1\n")  # else it looks for those of this machine
         (folder / "key").write_bytes(os.urandom(128))
@@ -93,11 +95,8 @@ class Rack:
 
     def start_ssh(self) -> list[str]:
         """Start Debian's OpenSSH on the nodes; return what runs a command on the login host, with a key for them."""
-        (home := self.folder / "ssh").mkdir()
         packages = ("openssh-server", "openssh-client", "libwrap0", "libfido2-1", "libcbor0.8")
-        subprocess.run(["apt-get", "download", *packages], cwd=home, check=True)
-        for package in home.glob("*.deb"):
-            subprocess.run(["dpkg-deb", "--extract", package, home], check=True)
+        home = unpack(self.folder / "ssh", *packages)
         (keys := home / ".ssh").mkdir()
         for name in ("id_ed25519", "host"):
             subprocess.run([home / "usr/bin/ssh-keygen", "-qt", "ed25519", "-N", "", "-f", keys / name], check=True)

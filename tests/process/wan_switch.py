@@ -290,7 +290,7 @@ class WideNetwork:
 
 def _tool(name: str) -> str:
     found = shutil.which(name, path=PATHS)
-    assert found is not None, f"{name} is missing; packaging/setup.sh installs it"
+    assert found is not None, f"{name} is missing; make test-system installs it"
     return found
 
 

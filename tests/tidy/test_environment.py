@@ -1,4 +1,4 @@
-"""What ``make test`` needs is there: with ATOLL_REQUIRE_ALL set, what is missing is a failure."""
+"""What the tests need is there: with ATOLL_REQUIRE_ALL set, what is missing is a failure."""
 
 import importlib.util
 import os
@@ -67,8 +67,9 @@ def required() -> bool:
 
 
 @pytest.mark.parametrize("command", COMMANDS)
+@pytest.mark.system
 def test_the_command_is_there(command: str) -> None:
-    assert is_there(command) or not required(), f"{command} is missing; run packaging/setup.sh as root"
+    assert is_there(command) or not required(), f"{command} is missing; run `make test-system` as root"
 
 
 @pytest.mark.parametrize("module", MODULES)
@@ -80,9 +81,10 @@ def test_the_tests_data_is_there() -> None:
     assert (ROOT / ".cache/mnist/SOURCE").is_file() or not required(), "run make mnist"
 
 
+@pytest.mark.system
 def test_the_set_up_finds_the_system_packages_that_it_has_installed():
     script = ROOT / "packaging/setup.sh"
     functions = script.read_text().removesuffix('main "$@"\n')
-    only_look = f"{functions}\nneed_for_demo\nneed_for_tests"
+    only_look = f"{functions}\nneed_for_system_tests"
     done = subprocess.run(["bash", "-c", only_look, script], capture_output=True, text=True, check=True)
     assert "missing" not in done.stdout or not required(), done.stdout

@@ -71,11 +71,3 @@ def test_a_run_may_end_at_the_first_failure(tmp_path: Path) -> None:
     assert code == 1
     assert "!! stopping after" in output
     assert "passed" not in output
-
-
-def test_a_test_that_gives_way_has_more_time(tmp_path: Path) -> None:
-    (tmp_path / "test_a.py").write_text(
-        "import pytest, time\n@pytest.mark.timeout(0.01)\ndef test_a(): time.sleep(0.2)\n"
-    )
-    assert run(tmp_path, "-p", "pytest_timeout")[0] == 1
-    assert run(tmp_path, "-p", "pytest_timeout", "--give-way")[0] == 0

@@ -71,7 +71,7 @@ def test_the_control_process_needs_no_torch() -> None:
     assert "torch" not in {name_of(one) for one in dependencies}
 
 
-@pytest.mark.parametrize("script", ["packaging/setup.sh", ".ci/run"])
+@pytest.mark.parametrize("script", ["packaging/setup.sh", "packaging/unpack_debian.sh", ".ci/run"])
 def test_scripts_are_strict_and_parse(script: str) -> None:
     path = ROOT / script
     assert path.stat().st_mode & 0o111
@@ -80,7 +80,7 @@ def test_scripts_are_strict_and_parse(script: str) -> None:
 
 
 def test_ci_runs_what_a_person_runs() -> None:
-    assert (ROOT / ".ci/run").read_text().rstrip().endswith("exec make test")
+    assert (ROOT / ".ci/run").read_text().endswith("\nmake test\nmake test-system\n")
 
 
 def test_the_unit_turns_telemetry_off_and_keeps_what_models_need() -> None:
@@ -96,6 +96,7 @@ def test_the_unit_turns_telemetry_off_and_keeps_what_models_need() -> None:
         assert needed in calls
 
 
+@pytest.mark.system
 def test_files_that_root_made_are_the_agent_s_again_when_the_unit_starts(tmp_path: Path) -> None:
     other = (1, 1) if os.geteuid() == 0 else (os.getuid(), os.getgid())  # only root gives files away
     state, counter = tmp_path / "state", tmp_path / "rapl/intel-rapl:0/energy_uj"
@@ -118,9 +119,10 @@ def test_files_that_root_made_are_the_agent_s_again_when_the_unit_starts(tmp_pat
 
 
 @pytest.mark.parametrize("drop_in", [None, "gpu.conf", "jetson.conf"])
+@pytest.mark.system
 def test_the_unit_is_valid_and_little_exposed(tmp_path: Path, drop_in: str | None) -> None:
     analyze = shutil.which("systemd-analyze")
-    assert analyze, "systemd-analyze is missing; packaging/setup.sh installs it"
+    assert analyze, "systemd-analyze is missing; make test-system installs it"
     units = tmp_path / "etc/systemd/system"
     units.mkdir(parents=True)
     shutil.copy(UNIT, units)

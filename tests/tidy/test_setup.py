@@ -2,18 +2,20 @@
 
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).parents[2]
-TOOLS = ("bash", "cat", "cp", "cut", "dirname", "mkdir", "mktemp", "rm", "sha256sum", "touch")
+TOOLS = ("bash", "cat", "cp", "cut", "dirname", "grep", "mkdir", "mktemp", "rm", "sha256sum", "touch")
 NOTING = """#!/bin/sh
 echo "${0##*/} $*" >> asked
 case "$*" in
   "-m venv"*) mkdir -p .venv/bin; cp "$0" .venv/bin/python; cp "$0" .venv/bin/uv ;;
   *fetch_mnist*) mkdir -p .cache/mnist; touch .cache/mnist/SOURCE ;;
-  *torch-backend*) exit 1 ;;
+  *torch-backend* | *+cpu) exit 1 ;;
+  *tomllib*) exec "$REAL_PYTHON" "$@" ;;
   -u) echo 0 ;;
 esac
 """
@@ -28,7 +30,7 @@ def checkout(tmp_path: Path) -> Path:
         shutil.copy(ROOT / name, tmp_path / name)
     for name in TOOLS:
         (tmp_path / "bin" / name).symlink_to(shutil.which(name) or name)
-    for name in ("apt-get", "id", "python", "promtool", "prometheus-alertmanager"):
+    for name in ("apt-get", "id", "python"):
         (tmp_path / "bin" / name).write_text(NOTING)
         (tmp_path / "bin" / name).chmod(0o755)
     return tmp_path
@@ -36,7 +38,7 @@ def checkout(tmp_path: Path) -> Path:
 
 def installs(checkout: Path, *words: str) -> str:
     (checkout / "asked").write_text("")
-    variables = {"PATH": str(checkout / "bin"), "PYTHON": "python"}
+    variables = {"PATH": str(checkout / "bin"), "PYTHON": "python", "REAL_PYTHON": sys.executable}
     subprocess.run([checkout / "packaging/setup.sh", *words], env=variables, check=True)
     lines = (checkout / "asked").read_text().splitlines()
     return "\n".join(line for line in lines if " install " in line)
@@ -50,5 +52,24 @@ def test_the_demo_gets_little_and_the_tests_get_the_rest_afterwards(checkout: Pa
     assert "dev]" not in for_demo
     assert installs(checkout, "--demo") == ""
     for_tests = installs(checkout)
-    assert all(name in for_tests for name in ("chromium", "npm", "dev]", "silero-vad"))
+    assert all(name in for_tests for name in ("dev]", "silero-vad"))
+    assert "apt-get" not in for_tests
     assert installs(checkout) == installs(checkout, "--demo") == ""
+    assert all(name in installs(checkout, "--system") for name in ("chromium", "npm"))
+
+
+@pytest.mark.parametrize(("extras", "wanted"), [("", "."), ("video", ".[video]"), ("audio, images", ".[audio,images]")])
+def test_an_installation_for_serving_gets_only_its_extras(checkout, extras, wanted):
+    assert installs(checkout, f"--extras={extras}") == f"python -m pip install --quiet --editable {wanted}"
+
+
+@pytest.mark.parametrize("words", [[], ["--demo"], ["--extras=video,train"], ["--extras=language"]])
+def test_without_a_gpu_pytorch_for_the_cpu_is_asked_for_first(checkout, words):
+    has_gpu = Path("/dev/nvidiactl").exists() or Path("/dev/nvmap").exists()
+    assert ("--torch-backend=cpu" in installs(checkout, *words).partition("--editable")[0]) != has_gpu
+
+
+def test_a_misspelt_extra_is_refused(checkout, capfd):
+    with pytest.raises(subprocess.CalledProcessError):
+        installs(checkout, "--extras=trian")
+    assert "there is no extra trian; choose from audio" in capfd.readouterr().err

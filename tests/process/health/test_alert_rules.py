@@ -1,7 +1,6 @@
 """Prometheus understands the alert rules and the dashboard, and each alert tells its fault from a healthy site."""
 
 import json
-import os
 import shutil
 import subprocess
 from pathlib import Path
@@ -12,11 +11,11 @@ pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[3]
 MONITORING = ROOT / "packaging/monitoring"
-PROMTOOL = shutil.which("promtool", path=f"{os.environ['PATH']}:{ROOT}/.cache")
+PROMTOOL = shutil.which("promtool")
 
 
 def promtool(*arguments: str | Path) -> str:
-    assert PROMTOOL, "packaging/setup.sh fetches promtool from Debian's package prometheus"
+    assert PROMTOOL, "make test-system fetches promtool from Debian's package prometheus"
     done = subprocess.run([PROMTOOL, *arguments], capture_output=True, text=True, timeout=300, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout

@@ -22,7 +22,7 @@ from tests.unit.daemon.alerts.test_alerting import DISK, IDS, Mesh
 
 pytestmark = pytest.mark.process
 PROGRAM = "prometheus-alertmanager"
-UNPACKED = ROOT / ".cache" / PROGRAM
+UNPACKED = ROOT / ".cache/alertmanager/usr"
 IN_PLACE = 'mount --bind "$1/share" /usr/share; shift; exec "$@"'
 """Debian's build needs its templates where the package would install them."""
 HASH = "$2b$04$BSnpvgvDbZZBI8f/6kzPxeldVUg.8jjffnEJ4vwt9df3VqDZTRyx."
@@ -33,7 +33,7 @@ HASH = "$2b$04$BSnpvgvDbZZBI8f/6kzPxeldVUg.8jjffnEJ4vwt9df3VqDZTRyx."
 def alertmanager(folder: Path, address: str) -> Iterator[None]:
     program: list[str | Path] = [PROGRAM]
     if not shutil.which(PROGRAM):
-        assert UNPACKED.exists(), "packaging/setup.sh fetches it from Debian's package"
+        assert UNPACKED.exists(), "make test-system fetches it from Debian's package"
         private = ["unshare", "--map-root-user", "--mount", "sh", "-euc", IN_PLACE, "sh"]
         program = [*private, UNPACKED, UNPACKED / "bin" / PROGRAM]
     (folder / "am.yaml").write_text("route: {receiver: nobody}\nreceivers: [{name: nobody}]\n")

@@ -1,7 +1,7 @@
 """examples/classifier and examples/chats at two sites: from raw files to an application's curl.
 
-``make test`` gives them tiny random models. ``make prove`` uses the real ones, and compares the results with plain
-transformers and peft on the pooled data, for rows that no site has; it adds a site of the last release.
+``make test-system`` gives them tiny random models. ``make prove`` uses the real ones, and compares the results with
+plain transformers and peft on the pooled data, for rows that no site has; it adds a site of the last release.
 """
 
 import contextlib

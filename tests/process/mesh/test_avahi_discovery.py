@@ -2,7 +2,7 @@
 
 What Atoll announces must be seen by another implementation of multicast DNS, and two sites that know
 nothing of each other must meet by it. Needs root, iproute2, avahi-daemon, avahi-utils and dbus;
-``packaging/setup.sh`` installs them.
+``make test-system`` installs them.
 """
 
 import contextlib
@@ -33,7 +33,7 @@ SITES = {"alpha": 1, "beta": 2, "witness": 3}
 
 def tool(name: str) -> str:
     path = shutil.which(name, path=PATHS)
-    assert path is not None, f"{name} is missing; packaging/setup.sh installs it"
+    assert path is not None, f"{name} is missing; make test-system installs it"
     return path
 
 

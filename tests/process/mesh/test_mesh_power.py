@@ -251,7 +251,7 @@ def set_clock(file: Path, offset_s: int) -> None:
 def test_a_wall_clock_that_jumps_a_year_moves_no_member(
     pair: tuple[Daemon, Daemon], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert FAKETIME is not None, "packaging/setup.sh installs libfaketime"
+    assert FAKETIME is not None, "make test-system installs libfaketime"
     anna, berta = pair
     clock = anna.folder / "clock"
     set_clock(clock, 0)

@@ -159,7 +159,7 @@ def test_a_site_that_is_stopped_four_of_five_seconds_accuses_nobody_and_does_not
 @pytest.mark.skipif((STRACE is None or os.geteuid() != 0) and not MUST_RUN, reason="needs root and strace")
 def test_a_call_that_blocks_the_loop_accuses_nobody(sites: list[Daemon]) -> None:
     """A system call of the loop's own thread takes four seconds: strace delays it."""
-    assert STRACE is not None, "packaging/setup.sh installs it"
+    assert STRACE is not None, "make test-system installs it"
     before, blocked = lengths(sites), sites[1]
     assert blocked.process is not None
     tracer = subprocess.Popen(

@@ -1,6 +1,6 @@
 """``accuracy_min`` with a ``target``: each kind of model gets the held-out accuracy that its own library finds.
 
-``make test`` judges ONNX models, a job's among them, and Python models; ``make prove`` all kinds.
+``make test-system`` judges ONNX models, a job's among them, and Python models; ``make prove`` all kinds.
 """
 
 import csv

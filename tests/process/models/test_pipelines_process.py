@@ -1,6 +1,6 @@
 """Real models are pushed from Hugging Face by their names, and answer as transformers' pipelines do.
 
-``make test`` pushes Whisper, and ``make prove`` all. The speech is that with which ALSA tests loudspeakers.
+``make test-system`` pushes Whisper, and ``make prove`` all. The speech is that with which ALSA tests loudspeakers.
 """
 
 import io

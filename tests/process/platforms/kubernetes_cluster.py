@@ -20,6 +20,7 @@ import psutil
 from daemon_cluster import wait_for
 from namespaces import PATHS, Machine, lan, tool
 
+from tests.debian_programs import unpack
 from tests.llama_cpp_programs import CACHE, install
 
 VERSION = "1.34.3"
@@ -105,10 +106,7 @@ def install_programs() -> None:
         return
     shutil.rmtree(PROGRAMS, ignore_errors=True)
     install(PROGRAMS, *PACKAGES)
-    run("apt-get", "download", "containerd", "busybox-static", cwd=PROGRAMS)
-    for package in PROGRAMS.glob("*.deb"):
-        run("dpkg-deb", "--extract", package, PROGRAMS / "debian")
-        package.unlink()
+    unpack(PROGRAMS / "debian", "containerd", "busybox-static")
     (PROGRAMS / "complete").touch()
 
 

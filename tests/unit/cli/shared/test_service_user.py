@@ -23,6 +23,7 @@ def settings(folder: Path) -> SiteSettings:
     return SiteSettings(site=SitePart(state_dir=folder))
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not ADMINISTRATOR, reason="needs root to give files away")
 def test_root_gives_all_to_the_owner_of_the_state_folder_and_nothing_else(tmp_path: Path) -> None:
     folder = tmp_path / "state"
@@ -38,6 +39,7 @@ def test_root_gives_all_to_the_owner_of_the_state_folder_and_nothing_else(tmp_pa
     assert len(owners) == 4
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not ADMINISTRATOR, reason="needs root to give files away")
 def test_a_link_in_the_folder_gives_nothing_away_elsewhere(tmp_path: Path) -> None:
     made = settings(tmp_path / "state")
@@ -55,6 +57,7 @@ def test_the_users_own_files_stay_as_they_are(tmp_path: Path) -> None:
     assert (tmp_path / "state" / "atoll.db").stat().st_uid == os.geteuid()
 
 
+@pytest.mark.root
 @pytest.mark.skipif(not ADMINISTRATOR, reason="needs root to give files away")
 def test_a_key_that_root_writes_beside_the_agents_is_the_agents(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)

@@ -481,6 +481,7 @@ print(s.makefile("rb").readline().decode())
 """
 
 
+@pytest.mark.root
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")
 async def test_another_user_is_kept_out_by_the_file_and_again_by_the_kernels_word(site: Site) -> None:
     with tempfile.TemporaryDirectory(prefix="atoll-") as folder:

@@ -27,7 +27,7 @@ int nvmlDeviceGetPowerUsage(void *h, unsigned *mw) { if (h == (void *)1) return 
 def library(tmp_path):
     (tmp_path / "stub.c").write_text(STUB)
     compiler = shutil.which("cc") or shutil.which("gcc")
-    assert compiler, "a C compiler is needed: packaging/setup.sh installs gcc"
+    assert compiler, "a C compiler is needed: make test-setup fetches gcc"
     library = tmp_path / "libnvidia-ml.so.1"
     subprocess.run([compiler, "-shared", "-fPIC", "-o", library, tmp_path / "stub.c"], check=True)
     return library

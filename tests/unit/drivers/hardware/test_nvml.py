@@ -37,7 +37,7 @@ int nvmlDeviceGetName(void *h, char *s, unsigned n) { snprintf(s, n, "NVIDIA L4"
 @pytest.fixture(scope="module")
 def stub(tmp_path_factory: pytest.TempPathFactory) -> Path:
     compiler = shutil.which("cc") or shutil.which("gcc")
-    assert compiler, "a C compiler is needed: packaging/setup.sh installs gcc"
+    assert compiler, "a C compiler is needed: make test-setup fetches gcc"
     folder = tmp_path_factory.mktemp("nvml")
     (folder / "stub.c").write_text(STUB)
     library = folder / "libnvidia-ml.so.1"

@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 MODEL, FILE = "hf:Xenova/all-MiniLM-L6-v2", "onnx/model_quantized.onnx"
 
 
+@pytest.mark.system
 def test_the_source_of_a_download_names_the_same_file_again() -> None:
     with downloaded(f"{MODEL}/{FILE}") as first, downloaded(first.source) as second:
         assert first.source == second.source != f"{MODEL}/{FILE}"
