@@ -14,7 +14,7 @@ from agent.workers.language.encoders.encoder import Encoder, Tokens
 from agent.workers.language.generation.decoder import Decoder
 from agent.workers.language.generation.schedule import Move
 from agent.workers.language.gpu_memory import GpuMemory
-from agent.workers.onnx.providers import DIFFERENCE_MAX as ENCODER_DIFFERENCE_MAX
+from agent.workers.onnx.answer_comparison import DIFFERENCE_MAX as ENCODER_DIFFERENCE_MAX
 from agent.workers.onnx.providers import missing_library, unusable
 
 DIFFERENCE_MAX = 0.2

@@ -14,6 +14,7 @@ import onnxruntime as ort
 
 from agent.drivers.system.extras import site_advice
 from agent.wire.worker_settings import GPU_REQUIRED, DeviceSettings
+from agent.workers.onnx.answer_comparison import difference, has_ranking
 from agent.workers.onnx.batch_safety import random_inputs
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.plugin_providers import is_plugin
@@ -21,9 +22,9 @@ from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER, TENSORRT_
 from agent.workers.runtime.tensors import Array
 from agent.workers.sandbox import cuda_libraries
 
-DIFFERENCE_MAX = 0.02
-"""Largest allowed difference from the CPU's output, relative to its largest value: TF32 and FP16 kernels stay
-well below."""
+TRIALS_MAX = 5
+"""Inputs that are tried, until most of them have agreed: a tie spoils the answer to one, a wrong kernel all."""
+PICTURE_DIMENSIONS = 3
 
 UNUSABLE: dict[str, str] = {}
 """Why providers do not work in this process, as ``device_start`` has found."""
@@ -66,7 +67,7 @@ def open_session(
                 on_cpu = session
             continue
         on_cpu = on_cpu or build(model, name, version, (CPU_PROVIDER,))
-        if why := _differ(session, on_cpu):
+        if why := _differ(session, on_cpu, is_ordered=not has_ranking(model)):
             skipped.append(f"{provider}: {why}")
             continue
         return session, tuple(skipped)
@@ -102,18 +103,26 @@ def missing_library(provider: str) -> str:
     return f"{library} is missing; docs/operate/install.md says how to install NVIDIA's libraries"
 
 
-def _differ(session: ModelSession, reference: ModelSession) -> str:
+def _differ(session: ModelSession, reference: ModelSession, *, is_ordered: bool = False) -> str:
     """Compare outputs for random inputs; empty if they agree or the model takes no trial size."""
+    names = [spec.name for spec in reference.signature.outputs]
     for zeros in zero_inputs(reference.signature.inputs):
-        feeds = random_inputs(reference, zeros, np.random.default_rng(21))
-        expected = _answers(reference, feeds)
-        if isinstance(expected, str):
-            continue  # the model does not accept this size
-        found = _answers(session, feeds)
-        if isinstance(found, str):
-            return f"it fails on an input that the CPU takes: {found}"
-        outputs = zip(reference.signature.outputs, found, expected, strict=True)
-        return next((why for spec, a, b in outputs if (why := _compare(spec.name, a, b))), "")
+        random, reasons = np.random.default_rng(21), list[str]()
+        for trials in range(1, TRIALS_MAX + 1):
+            feeds = random_inputs(reference, zeros, random)
+            for name, array in feeds.items():
+                if array.dtype == np.uint8 and array.ndim >= PICTURE_DIMENSIONS:  # in a black one, all boxes tie
+                    feeds[name] = random.integers(0, 256, array.shape, np.uint8)
+            if isinstance(expected := _answers(reference, feeds), str):
+                break  # the model does not accept this size
+            if isinstance(found := _answers(session, feeds), str):
+                return f"it fails on an input that the CPU takes: {found}"
+            if why := difference(names, found, expected, is_ordered=is_ordered):
+                reasons.append(why)
+            if 2 * len(reasons) < trials:
+                return ""
+        if reasons:
+            return reasons[0]
     return ""
 
 
@@ -123,19 +132,3 @@ def _answers(session: ModelSession, feeds: dict[str, Array]) -> list[Array] | st
         return session.run_plain(feeds)
     except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
         return str(error)[:200]
-
-
-def _compare(output: str, found: Array, expected: Array) -> str:
-    if found.shape != expected.shape or found.dtype != expected.dtype:
-        return f"output {output!r} has another shape than on the CPU"
-    if expected.dtype.kind != "f":
-        return ""  # counts and indices may change with the last bit of their inputs
-    one, other = found.astype(np.float64), expected.astype(np.float64)
-    if not np.array_equal(np.isfinite(one), np.isfinite(other)):
-        return f"output {output!r} is not finite where the CPU's is"
-    finite = np.isfinite(other)
-    largest = float(np.abs(other[finite]).max(initial=1e-6))
-    difference = float(np.abs(one[finite] - other[finite]).max(initial=0.0)) / largest
-    if difference <= DIFFERENCE_MAX:
-        return ""
-    return f"output {output!r} differs from the CPU's by {100 * difference:.0f} %"
