@@ -56,6 +56,9 @@ the profile with the weightiest conditions wins (a board's own name counts more 
 vendor more than an amount of memory). Of two that match equally well, the one with more `capacity` wins; if that is
 equal too, set `hardware.profile`. A machine that no profile describes is `generic`: it serves on the CPU.
 
+`capacity` is the weight with which a site attracts replicas, in cores of a server; by default, the cores that the agent
+may use. In a profile for NVIDIA's GPUs it counts for each usable GPU, and each core beyond 20 adds 1.
+
 `atoll hw` lists what is known of a machine, by the names that `fact` takes. A profile of your own, in
 `hardware.profiles_dir`:
 

@@ -9,6 +9,9 @@ from dataclasses import dataclass
 
 from agent.wire.live_settings import live
 
+FIRST_CONNECTIONS_MAX = 64
+"""Requests at once for a model of another server, unless the limit of open files is known to allow more. Each takes
+four in the gateway, which may have 1,024 outside systemd."""
 REQUESTS_MAX = 8
 """Requests that a language model answers at once, if their texts are short enough for the memory.
 
@@ -29,8 +32,12 @@ class DeviceSettings:
     """Further files to read and devices to use, as ``hardware.sandbox_paths`` and ``hardware.sandbox_devices``."""
     is_required: bool = False
     """Whether it refuses work instead of falling back to the CPU."""
+    provider_options: str = "{}"
+    """``hardware.provider_options``, as JSON."""
 
 
+EVERY_MODEL = "*"
+TENSORRT_SHAPES = ("trt_profile_min_shapes", "trt_profile_opt_shapes", "trt_profile_max_shapes")
 NO_DEVICE = DeviceSettings()
 GPU_REQUIRED = "it cannot use the GPU, which hardware.require_gpu demands"
 
@@ -80,6 +87,8 @@ class CodeSettings:
     """Folder of the packages that code brings; empty: none."""
     folder: str = ""
     """For the code's files; empty: the temporary folder."""
+    threads: int = 1
+    """Of each pool that a library starts."""
 
 
 @dataclass(frozen=True, slots=True)

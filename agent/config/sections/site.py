@@ -1,11 +1,13 @@
 """The site itself: its name, its machine and disk, and what admins may change."""
 
+import json
 import re
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 from agent.config.field_validators import IS_JURISDICTION, IS_NAME, absolute_path
+from agent.config.provider_options import are_provider_options
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, setting
 from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.wire.worker_settings import DeviceSettings
@@ -119,6 +121,11 @@ class HardwarePart:
     require_gpu: bool = setting(False, FILE_ONLY)
     """Refuse a model or a job that cannot use the GPU, instead of running it on the CPU."""
 
+    # Needs delegation because the options reach the GPU's libraries.
+    provider_options: Annotated[dict[str, Any], LengthLimit(64), are_provider_options] = setting({}, DELEGATED)
+    """Options of ONNX Runtime's execution providers, by a model's name or `*` for all:
+    `{ "*" = { trt_fp16_enable = true } }`. See docs/operate/gpus.md."""
+
     sandbox_paths: Annotated[tuple[Path, ...], LengthLimit(SANDBOX_PATHS_MAX), Each(absolute_path)] = setting(
         (), FILE_ONLY
     )
@@ -133,4 +140,4 @@ class HardwarePart:
     def device_settings(self, providers: tuple[str, ...] = ()) -> DeviceSettings:
         """Return how a worker opens its GPU."""
         paths, devices = (tuple(map(str, some)) for some in (self.sandbox_paths, self.sandbox_devices))
-        return DeviceSettings(providers, paths, devices, self.require_gpu)
+        return DeviceSettings(providers, paths, devices, self.require_gpu, json.dumps(self.provider_options))

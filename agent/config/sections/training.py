@@ -84,8 +84,9 @@ class TrainingPart:
 
     # Needs delegation because it widens what the sandbox lets code use.
     gpu: Annotated[int, Between(-1, 63)] = setting(-1, DELEGATED)
-    """Number of the GPU that training may use, as `nvidia-smi` shows it. Models that this site serves may then have to
-    wait for it. -1: none."""
+    """Number of the GPU that training may use, as `nvidia-smi` shows it. If `CUDA_VISIBLE_DEVICES` is set and lacks
+    this number, it is a position in that list, from 0, which can name a MIG slice. Models that this site serves may
+    have to wait for this GPU. -1: none."""
 
     kept_warm_s: Annotated[float, Between(0.0, 86_400.0)] = setting(600.0, ANY_ADMIN)
     """How long PyTorch stays loaded after the last job (some 150 MiB), seconds, so that the next job or export begins

@@ -19,6 +19,7 @@ from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import live
 from agent.wire.model_kinds import LOAD, ONNX
 from agent.wire.worker_settings import (
+    FIRST_CONNECTIONS_MAX,
     GPU_START_S_MAX,
     CodeSettings,
     LanguageSettings,
@@ -30,6 +31,8 @@ from agent.wire.worker_settings import (
 
 PROCESSES_MAX = 8
 """Most processes of one model, if the operator sets no number."""
+CODE_THREADS_MIN = 4
+"""A Python model's processes divide the cores, but most of them are idle most of the time."""
 TEXT_PART = 8
 """By default, the machine's memory divided by this number is for the texts of a language model."""
 DEVICE = "CUDA_VISIBLE_DEVICES"
@@ -131,7 +134,7 @@ class WorkerPlan:
             )
         if (key := os.environ.get(server.key_variable)) is not None:
             environment[server.key_variable] = key
-        return Launch(kind.worker, server, environment, server.requests)
+        return Launch(kind.worker, server, environment, min(server.requests, FIRST_CONNECTIONS_MAX))
 
     def trial(self, version: ModelVersion) -> Launch:
         """Return how the worker is started that tries a model before it is published; raises as ``dedicated``."""
@@ -168,6 +171,8 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
     is_automatic = not (serving.threads or serving.threads_per_run or serving.worker_memory_bytes)
     text_bytes = serving.text_memory_bytes or machine_bytes // TEXT_PART
     llama = serving.llama_server
+    cores = hardware.inference_threads + 1
+    code_threads = max(min(cores, CODE_THREADS_MIN), cores // (code.processes or PROCESSES_MAX))
     return WorkerPlan(
         onnx=OnnxSettings(
             threads=max(1, runs // count),
@@ -185,7 +190,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             engines=str(settings.state_dir / "engines") if has_engines else "",
             device=settings.hardware.device_settings(hardware.providers),
         ),
-        code=CodeSettings(code.memory_mib << 20, code.log_mib << 20, str(settings.packages_dir)),
+        code=CodeSettings(code.memory_mib << 20, code.log_mib << 20, str(settings.packages_dir), threads=code_threads),
         language=LanguageSettings(
             cache_bytes=text_bytes,
             threads=serving.threads or hardware.run_threads,

@@ -4,6 +4,7 @@
 """
 
 import contextlib
+import json
 import sys
 from collections.abc import Sequence
 from pathlib import Path
@@ -16,6 +17,7 @@ from agent.serving.onnx.protobuf_wire_format import delimited
 from agent.wire.worker_settings import DeviceSettings
 from agent.workers.onnx import providers
 from agent.workers.runtime.plugin_providers import PLUGINS, is_plugin, plugin_gpu
+from agent.workers.runtime.provider_options import BY_MODEL
 from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER, TENSORRT_PROVIDER, trial_session
 from agent.workers.sandbox.cuda_driver import cuda_started
 from agent.workers.sandbox.device_opening import OpenDevices, Unsupported, rehearse
@@ -33,6 +35,7 @@ def confine_with_devices(
 
     ``memory_bytes``: 0 for no limit. Why a provider does not work is kept in ``providers.UNUSABLE``.
     """
+    BY_MODEL.update(json.loads(settings.provider_options))
     devices = OpenDevices(__name__, settings)
     for provider in settings.providers:
         if provider == CPU_PROVIDER:

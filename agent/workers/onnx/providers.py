@@ -18,7 +18,14 @@ from agent.workers.onnx.answer_comparison import difference, has_ranking
 from agent.workers.onnx.batch_safety import random_inputs
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.plugin_providers import is_plugin
-from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER, TENSORRT_PROVIDER, ModelSession, zero_inputs
+from agent.workers.runtime.session import (
+    CPU_PROVIDER,
+    CUDA_PROVIDER,
+    TENSORRT_PROVIDER,
+    ModelSession,
+    trial_specs,
+    zero_inputs,
+)
 from agent.workers.runtime.tensors import Array
 from agent.workers.sandbox import cuda_libraries
 
@@ -106,7 +113,7 @@ def missing_library(provider: str) -> str:
 def _differ(session: ModelSession, reference: ModelSession, *, is_ordered: bool = False) -> str:
     """Compare outputs for random inputs; empty if they agree or the model takes no trial size."""
     names = [spec.name for spec in reference.signature.outputs]
-    for zeros in zero_inputs(reference.signature.inputs):
+    for zeros in zero_inputs(trial_specs(session)):
         random, reasons = np.random.default_rng(21), list[str]()
         for trials in range(1, TRIALS_MAX + 1):
             feeds = random_inputs(reference, zeros, random)

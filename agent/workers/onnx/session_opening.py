@@ -94,7 +94,7 @@ class SessionOpener:
                 weights=weights,
                 threads_per_run=threads or self.threads_per_run,
                 extensions=library,
-                engine_cache=engine_options(self.engines, source.id) if self.engines else {},
+                engine_cache=engine_options(self.engines, source.id, source.name) if self.engines else {},
             )
             session, skipped = open_session(content, source.name, source.version, providers, build=build)
         check_golden(session, source.golden)

@@ -30,6 +30,7 @@ from agent.serving.onnx.non_onnx_file_detection import advice, wrong_file_type
 from agent.serving.request import InferRequest, WantedOutput
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed, Terminated
 from agent.workers.runtime.plugin_providers import is_plugin, plugin_gpu
+from agent.workers.runtime.provider_options import check_tensorrt_shapes, options_of, tensorrt_inputs
 from agent.workers.runtime.tensors import Array, numpy_type
 from agent.workers.runtime.triton_classification import best_classes
 from agent.workers.sandbox import cuda_libraries
@@ -52,8 +53,9 @@ REASON_CHARS_MAX = 600
 NOTES_CHARS_MAX = 4096
 """Enough for a hundred labels. The gateway gets the notes of all models in one message."""
 
-_OPTIONS = {CUDA_PROVIDER: {"arena_extend_strategy": "kSameAsRequested"}}
-"""Provider options: device memory grows by the requested size instead of doubling."""
+_OPTIONS = {CUDA_PROVIDER: {"arena_extend_strategy": "kSameAsRequested", "cudnn_conv_algo_search": "HEURISTIC"}}
+"""Default provider options. Device memory grows by the requested size instead of doubling. cuDNN chooses algorithms
+again for each new shape or size of a batch, so it must do that quickly."""
 _MEMORY_OPTIONS = {CUDA_PROVIDER: "gpu_mem_limit", TENSORRT_PROVIDER: "trt_max_workspace_size"}
 """Provider options that limit a session's device memory (TensorRT: its workspace)."""
 _IN_A_NODE = "returned while running"
@@ -109,7 +111,7 @@ class ModelSession:
             self._session = ort.InferenceSession(
                 model,
                 sess_options=options,
-                providers=_choose(options, providers, gpu_memory_bytes, engine_cache),
+                providers=_choose(options, providers, gpu_memory_bytes, engine_cache, name),
                 enable_fallback=0,  # it would silently change the provider, even while serving
             )
         except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
@@ -125,6 +127,8 @@ class ModelSession:
             outputs=_specs(self._session.get_outputs(), "output"),
             notes=_notes(self._session),
         )
+        if self.providers[0] == TENSORRT_PROVIDER:
+            check_tensorrt_shapes(name, self.signature.inputs)
         self._labels: dict[int, str] | None = None
         """Read from the file's metadata when first needed."""
         self._has_bfloat16 = any(
@@ -258,7 +262,7 @@ class ModelSession:
         is_fixed = all(FREE not in spec.shape for spec in specs)
         reason = "its inputs are too large"
         with self._trial() as options:
-            for feeds in zero_inputs(specs):
+            for feeds in zero_inputs(trial_specs(self)):
                 try:
                     self._run_all(feeds, options)
                     self._smallest = None if is_fixed else feeds
@@ -350,17 +354,17 @@ def trial_session(model: bytes, provider: str) -> Any:
 
 
 def _choose(
-    options: Any, wanted: Sequence[str], gpu_memory_bytes: int, engine_cache: Mapping[str, str]
+    options: Any, wanted: Sequence[str], gpu_memory_bytes: int, engine_cache: Mapping[str, str], model: str = ""
 ) -> list[str | tuple[str, dict[str, str]]] | None:
     """Return ``session_providers``; None for a plugin, which is chosen by its device in ``options``."""
     if wanted and is_plugin(wanted[0]):
         options.add_provider_for_devices([plugin_gpu(wanted[0])], {})
         return None
-    return session_providers(wanted, gpu_memory_bytes, engine_cache)
+    return session_providers(wanted, gpu_memory_bytes, engine_cache, model)
 
 
 def session_providers(
-    wanted: Sequence[str], gpu_memory_bytes: int, engine_cache: Mapping[str, str]
+    wanted: Sequence[str], gpu_memory_bytes: int, engine_cache: Mapping[str, str], model: str = ""
 ) -> list[str | tuple[str, dict[str, str]]]:
     """Return the available providers in the wanted order, with options; the CPU is always last.
 
@@ -379,6 +383,8 @@ def session_providers(
                 options[_MEMORY_OPTIONS[name]] = str(gpu_memory_bytes)
         if name == TENSORRT_PROVIDER:
             options |= engine_cache
+        if model and name in _MEMORY_OPTIONS:  # a wrong option must not fail the trial of the device itself
+            options |= options_of(model, for_tensorrt=name == TENSORRT_PROVIDER)
         chosen.append((name, options))
     return [*chosen, CPU_PROVIDER]
 
@@ -418,6 +424,12 @@ def _notes(session: Any) -> tuple[tuple[str, str], ...]:
             break
         notes.append((key, text))
     return tuple(sorted(notes))
+
+
+def trial_specs(session: ModelSession) -> Sequence[TensorSpec]:
+    """Return the inputs for trial runs, within the shapes that the provider takes."""
+    name, inputs = session.signature.name, session.signature.inputs
+    return tensorrt_inputs(name, inputs) if session.providers[0] == TENSORRT_PROVIDER else inputs
 
 
 def zero_inputs(specs: Sequence[TensorSpec]) -> Iterator[dict[str, Array]]:

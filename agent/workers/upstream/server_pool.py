@@ -14,6 +14,7 @@ from agent.drivers.network.model_server_client import LIST_TIMEOUT_S, LacksModel
 from agent.foundation.errors import AtollError, Unreachable
 from agent.serving.server_choice import ServerChoice
 from agent.wire.worker_messages import ModelLoaded, ModelRefused
+from agent.wire.worker_settings import FIRST_CONNECTIONS_MAX
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, refusal, start_thread
 
 CHECK_EVERY_S: Final = 10.0
@@ -98,7 +99,9 @@ class ServerPool:
         others = sorted(one.label for one, state in choice.listed.items() if state.lacks_model)
         return replace(
             loaded,
-            requests=max(requests, min(requests * len(choice.usable(down)), places_max)),
+            requests=min(
+                requests * max(1, len(choice.usable(down))), max(places_max, min(requests, FIRST_CONNECTIONS_MAX))
+            ),
             server_group=hashlib.sha256(" ".join(others).encode()).hexdigest(),
             servers_down=tuple((one.label[:TEXT_CHARS_MAX], why[:TEXT_CHARS_MAX]) for one, why in down.items()),
         )

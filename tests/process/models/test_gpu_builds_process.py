@@ -84,6 +84,13 @@ def test_onnx_runtime_serves_with_cuda_and_leaves_wrong_kernels_to_the_cpu(tmp_p
         assert "differs from the CPU's" in site.log()
 
 
+def test_cuda_takes_the_operators_options_and_a_wrong_one_concerns_only_its_model(tmp_path: Path) -> None:
+    options = 'provider_options = { "*" = { use_tf32 = false }, odd = { use_tf33 = true } }\n'
+    with site_with(build_cuda(tmp_path), NVIDIA + options) as site:
+        assert push(site, "m", product_model(tmp_path))["device"] == "gpu"
+        assert "use_tf33" in push(site, "odd", product_model(tmp_path))["fallback"]
+
+
 @pytest.mark.parametrize("fault", ["old", "closed", "crashing"])
 def test_a_fallback_names_its_cause(tmp_path: Path, fault: str) -> None:
     behaviour, cause = {

@@ -244,7 +244,7 @@ def test_the_gpus_memory_is_bounded_by_each_providers_own_option(monkeypatch: py
     """Which options a real GPU honours was never tried on one."""
     wanted = ["TensorrtExecutionProvider", "CUDAExecutionProvider", "CPUExecutionProvider"]
     monkeypatch.setattr("agent.workers.runtime.session.ort.get_available_providers", lambda: wanted)
-    arena = {"arena_extend_strategy": "kSameAsRequested"}
+    arena = {"arena_extend_strategy": "kSameAsRequested", "cudnn_conv_algo_search": "HEURISTIC"}
     assert inference_session.session_providers(wanted, 0, {}) == [(wanted[0], {}), (wanted[1], arena), wanted[2]]
     assert inference_session.session_providers(wanted, 1024, {}) == [
         (wanted[0], {"trt_max_workspace_size": "1024"}),
