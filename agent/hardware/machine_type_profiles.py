@@ -120,7 +120,7 @@ class Profile:
     name: Annotated[str, _NAME]
     title: str
     capacity: Annotated[float, Between(0.0, 1e6)] = 0.0
-    """Relative strength, in cores of a server CPU; 0 = the usable cores."""
+    """Relative strength, in cores of a server CPU; 0 = the usable cores. With NVIDIA's providers: for each GPU."""
     match: MatchPart = field(default_factory=MatchPart)
     inference: InferencePart = field(default_factory=InferencePart)
     training: TrainingProfile = field(default_factory=TrainingProfile)

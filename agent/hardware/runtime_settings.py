@@ -11,6 +11,10 @@ from agent.hardware.visible_gpus import visible_gpus
 
 NVIDIA_PROVIDERS = frozenset({"TensorrtExecutionProvider", "CUDAExecutionProvider"})
 """Execution providers that run on what ``gpu.count`` counts."""
+PROFILE_CORES = 20
+"""The ``capacity`` of a profile with GPUs stands for one GPU and up to this many cores, as a DGX Spark has."""
+MIG_SLICES = 7
+"""The most parts of one GPU. A part's name does not tell its size."""
 
 VERSIONS = {
     "kernel": "kernel.release",
@@ -106,7 +110,7 @@ def judge_hardware(
         why=recognised.why,
         cores=cores,
         providers=tuple(one for one in profile.inference.providers if gpus or one not in NVIDIA_PROVIDERS),
-        capacity=profile.capacity or float(cores),
+        capacity=_capacity(profile, cores, gpus),
         inference_threads=profile.inference.threads or max(1, cores - 1),
         run_threads=min(cores, profile.inference.threads or int(facts.number("cpu.cores") or cores)),
         gpus=gpus,
@@ -119,6 +123,14 @@ def judge_hardware(
         drift=drifted,
         findings=(*findings, *deviations),
     )
+
+
+def _capacity(profile: Profile, cores: int, gpus: Sequence[str]) -> float:
+    if not profile.capacity or NVIDIA_PROVIDERS.isdisjoint(profile.inference.providers):
+        return profile.capacity or float(cores)
+    cards = sum(1 / MIG_SLICES if gpu.startswith("MIG-") else 1 for gpu in gpus)
+    included = min(cores, PROFILE_CORES, profile.capacity)
+    return float(max(profile.capacity * cards, included) + max(0, cores - PROFILE_CORES))
 
 
 def _gpus(facts: Facts, providers: Sequence[str], visible: str | None) -> tuple[str, ...]:

@@ -137,9 +137,10 @@ def _cgroup(root: Path) -> Iterator[Fact]:
     """Limits of the own control group: a quota of 200 % is two usable cores."""
     if (group := own_cgroup(root)) is None:
         return
-    quota = re.fullmatch(r"(\d{1,12}) (\d{1,12})", text_of(group / "cpu.max") or "")
-    if quota and int(quota[2]) > 0:
-        yield Fact("cgroup.cores", int(quota[1]) / int(quota[2]))
+    groups = (folder for folder in (group, *group.parents) if folder.is_relative_to(root / "sys/fs/cgroup"))
+    quotas = (re.fullmatch(r"(\d{1,12}) (\d{1,12})", text_of(folder / "cpu.max") or "") for folder in groups)
+    if cores := [int(quota[1]) / int(quota[2]) for quota in quotas if quota and int(quota[2]) > 0]:
+        yield Fact("cgroup.cores", min(cores))
 
 
 def _one(name: str, root: Path, path: str) -> Iterator[Fact]:

@@ -3,6 +3,20 @@
 Source: NVIDIA, CUDA Programming Guide, "CUDA Environment Variables".
 """
 
+import sys
+
+
+def training_gpus(setting: str | None, first: int, processes: int) -> tuple[str, ...]:
+    """Return a GPU for each process of a job; none if the variable leaves too few.
+
+    ``first`` is ``training.gpu``: a number that the variable lists, or else a position in it.
+    """
+    if first < 0:
+        return ()
+    allowed = visible_gpus(setting, first + processes if setting is None else sys.maxsize)
+    start = allowed.index(str(first)) if str(first) in allowed else first
+    return allowed[start : start + processes] if start + processes <= len(allowed) else ()
+
 
 def visible_gpus(setting: str | None, count: int) -> tuple[str, ...]:
     """Return the GPUs that this site may use, each by a name that is valid in the variable.

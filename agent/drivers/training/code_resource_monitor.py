@@ -12,6 +12,7 @@ from pathlib import Path
 
 from agent.drivers.processes.hang_detection import stat_fields
 from agent.drivers.system.clock import monotonic_s
+from agent.drivers.system.library_threads import expected_threads
 
 LOOK_S = 0.25
 """Interval of the checks, seconds; a fast disk writes some 500 MB in this time."""
@@ -21,7 +22,9 @@ PROGRESS_EVERY_S = 1.0
 FILES_MAX = 1000
 """Files in the work folder: a bundle of 200, checkpoints, and what libraries leave."""
 THREADS_MAX = 256
-"""Threads of one trainer: numerical libraries start one for each CPU. All processes of a user share its limit."""
+"""Threads of a job at a small site; more cores and processes raise it. All processes of a user share one limit."""
+HELPER_THREADS = 32
+"""Those that CUDA, gloo and the loading of data add to a process."""
 SPARE_CPU_S = 5.0
 """CPU time beyond that of the allowed threads, for loading and other short work."""
 FIRST_CPU_S = 60.0
@@ -82,6 +85,8 @@ class CodeWatch:
         """
         self._pids, self._folder, self._limits, self._threads = pids, folder, limits, threads
         self._expected_cpu_s = expected_cpu_s or FIRST_CPU_S
+        each = HELPER_THREADS + expected_threads(max(1, threads // len(pids)), os.cpu_count() or 1)
+        self._threads_max = max(THREADS_MAX, len(pids) * each)
         self.cpu_s = 0.0
         """CPU time used since the request."""
         self._shared_bytes = self._looks_at_shared = 0
@@ -127,7 +132,7 @@ class CodeWatch:
                 f"it printed more than {limits.log_bytes >> 20} MiB",
                 "log_mib",
             ),
-            (use.threads > THREADS_MAX, f"it has started more than {THREADS_MAX} threads", ""),
+            (use.threads > self._threads_max, f"it has started more than {self._threads_max} threads", ""),
             (
                 self.cpu_s > self._threads * after_s + SPARE_CPU_S,
                 f"it computed with more than {self._threads} threads",

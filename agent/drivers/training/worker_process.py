@@ -40,6 +40,8 @@ REPORTS_PER_S_MAX = 100
 """Progress reports; a worker that sends more would keep this process busy."""
 LOG_TAIL_BYTES = 4096
 LAST_OUTPUT_CHARS = 300
+GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "LD_LIBRARY_PATH")
+"""The only variables that a worker inherits: the agent's GPUs, and where a container has their driver."""
 
 
 @contextlib.contextmanager
@@ -331,6 +333,7 @@ class WorkerProcess:
 
 def _environment(folder: Path, threads: int) -> Mapping[str, str]:
     return {
+        **{name: os.environ[name] for name in GPU_VARIABLES if name in os.environ},
         "PYTHONPATH": str(SOURCE_ROOT),
         "PYTHONDONTWRITEBYTECODE": "1",
         "PYTHONHASHSEED": HASH_SEED,
@@ -343,6 +346,7 @@ def _environment(folder: Path, threads: int) -> Mapping[str, str]:
         "ORT_DISABLE_TELEMETRY": "1",
         "HF_HUB_OFFLINE": "1",  # otherwise transformers takes the sandbox's refusal for a damaged cache
         "TORCH_CPP_LOG_LEVEL": "ERROR",  # otherwise it warns that there are no host names in a job's network
+        "TORCH_DISABLE_NATIVE_JIT": "1",  # otherwise some products on a GPU start Triton's compiler, a process
         "JOBLIB_MULTIPROCESSING": "0",  # otherwise scikit-learn warns that the sandbox has no shared memory
     }
 

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING
 
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, parse_bundle
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
+from agent.drivers.system.library_threads import BLAS_VARIABLES, POOL_VARIABLES, with_stacks
 from agent.drivers.system.memory_tuning import keep_free
 from agent.foundation.errors import AtollError, Busy
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded
@@ -46,7 +47,6 @@ PREFIX = "atoll-code-"
 """Start of the name of each process's folder; the process id follows."""
 PROVIDER = "python"
 """What runs the model, in the place of an execution provider."""
-THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "NUMEXPR_NUM_THREADS")
 KEPT_FREE_BYTES = 128 << 20
 """Freed memory that the heap keeps for the next request, enough for the tensors of an image. With glibc's defaults,
 their pages would be returned and fetched again, which takes longer than copying them. An idle process returns it.
@@ -163,14 +163,14 @@ def main(model_type: ModelType = _code_model) -> None:
     given = control.settings(CodeSettings)
     sys.stdout, sys.stderr = log_output(1), log_output(2)
     folder = make_folder(Path(given.folder or tempfile.gettempdir()))
-    os.environ |= dict.fromkeys(THREAD_VARIABLES, "1")
+    os.environ |= dict.fromkeys(POOL_VARIABLES, str(given.threads)) | dict.fromkeys(BLAS_VARIABLES, "1")
     os.environ |= {"HOME": str(folder), "TMPDIR": str(folder), "CUDA_VISIBLE_DEVICES": "-1"}
     os.chdir(folder)
     sys.path.insert(0, str(folder))
     sandbox = confine(
         read=(Path(given.packages),) if given.packages else (),
         write=(folder,),
-        memory_bytes=given.memory_bytes or None,
+        memory_bytes=with_stacks(given.memory_bytes, given.threads),
         file_bytes_max=given.log_bytes or None,
         denied={**DENIED, **UNCOUNTED},
         may_narrow=True,

@@ -61,6 +61,11 @@ def gpu_devices(number: int | None = None, folder: Path = Path("/dev")) -> Seque
     return _found(folder, names)
 
 
+def named_gpu_devices(name: str, folder: Path = Path("/dev")) -> Sequence[Path]:
+    """As ``gpu_devices``, for an entry of ``CUDA_VISIBLE_DEVICES``. Only the driver knows the file of a UUID."""
+    return gpu_devices(int(name), folder) if name.isdecimal() else _found(folder, _COMMON_DEVICES)
+
+
 def render_devices(folder: Path = Path("/dev")) -> Sequence[Path]:
     """The device files that Vulkan, OpenCL and ROCm compute with. They give no access to the screen."""
     return _found(folder, _RENDER_DEVICES)

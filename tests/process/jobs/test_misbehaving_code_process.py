@@ -164,12 +164,12 @@ CASES = {
     "reserves the disk": denied("os.posix_fallocate(os.open('big', os.O_CREAT | os.O_WRONLY), 0, 1 << 20)"),
     "starts hundreds of threads": Case(
         """
-        for _ in range(400):
+        for _ in range(400 + 4 * __import__("os").cpu_count()):
             threading.Thread(target=time.sleep, args=(20,), daemon=True).start()
         time.sleep(20)
         """,
         # Their stacks count as memory, too.
-        "more than 256 threads|can't start new thread",
+        "more than [0-9]+ threads|can't start new thread",
         f"{EXCEEDED}|RuntimeError{AT_A_LINE}",
     ),
     "computes for ever": Case("while True: pass", "more than 0.0666667 minutes.*minutes", EXCEEDED, limits=SHORT),

@@ -122,3 +122,23 @@ def test_a_quota_of_the_control_group_cuts_the_cores() -> None:
     assert cores(Fact("cpu.processors", 8), Fact("cpu.usable", 4)) == 4
     assert cores(Fact("cpu.usable", 4), Fact("cgroup.cores", 2.5)) == 2
     assert cores(Fact("cpu.usable", 4), Fact("cgroup.cores", 0.5)) == 1
+
+
+def test_a_sites_weight_grows_with_its_cores_and_gpus():
+    def weight(cores, gpus, visible=None):
+        facts = Facts.of([Fact("cpu.usable", cores), Fact("gpu.count", gpus)])
+        return judge_hardware(facts, PROFILES, visible=visible).capacity
+
+    table = [[weight(cores, gpus) for gpus in range(9)] for cores in (2, 32, 128, 256)]
+    assert all([*line] == sorted({*line}) for line in (*table, *zip(*table, strict=True)))
+    assert (weight(2, 1), weight(128, 8, ""), weight(128, 8, "3")) == (50, 128, weight(128, 1))
+    assert weight(8, 1, ",".join(f"MIG-{n}" for n in range(7))) == pytest.approx(50)
+
+
+def test_the_quota_of_a_slice_limits_the_cores(tmp_path):
+    for folder in ("proc/self", "sys/fs/cgroup/slice/unit"):
+        (tmp_path / folder).mkdir(parents=True)
+    (tmp_path / "proc/self/cgroup").write_text("0::/slice/unit\n")
+    (tmp_path / "sys/fs/cgroup/slice/unit/cpu.max").write_text("max 100000\n")
+    (tmp_path / "sys/fs/cgroup/slice/cpu.max").write_text("800000 100000\n")
+    assert usable_cores(Facts.of([*read_facts(tmp_path), Fact("cpu.usable", 128)])) == 8

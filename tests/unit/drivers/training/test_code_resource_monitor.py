@@ -68,3 +68,12 @@ def test_memory_that_processes_share_counts_once(tmp_path):
     assert len(pids) == 4
     assert 60 << 20 < used < 100 << 20
     assert again == pytest.approx(used, rel=0.1)
+
+
+@pytest.mark.parametrize(("processors", "processes", "usual"), [(2, 1, 256), (192, 1, 3 * 96 + 192), (128, 8, 8 * 160)])
+def test_the_limit_of_threads_grows_with_cores_and_processes(processors, processes, usual, tmp_path, monkeypatch):
+    monkeypatch.setattr(os, "cpu_count", lambda: processors)
+    watch = CodeWatch([os.getpid()] * processes, tmp_path, replace(LIMITS, memory_bytes=1 << 40), processors // 2, 0.0)
+    first = watch._look()
+    assert watch._exceeded(first, replace(first, threads=usual), 1.0) == ""
+    assert "has started more than" in watch._exceeded(first, replace(first, threads=2 * usual), 1.0)
