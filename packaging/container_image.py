@@ -4,7 +4,8 @@ Run: python packaging/container_image.py. Needs apt-get, which fetches the libra
 it with ``podman load`` or ``docker load``.
 
 With the argument ``train`` or ``gpu``, it writes ``dist/atoll_VERSION-train_oci.tar`` or ``...-gpu_oci.tar``. These
-images also have the Debian packages with PyTorch or CUDA from ``dist``, each as a layer.
+images also have the Debian packages with PyTorch or CUDA from ``dist``, each as a layer. ``--ffmpeg`` adds
+``atoll-audio`` in the same way, which no image has by default because parts of it are under the GPL.
 """
 
 import argparse
@@ -54,15 +55,22 @@ CONFIG = {
     # The agent's children would stay as zombies if it were process 1.
     "Entrypoint": ["/usr/bin/tini-static", "--", "/usr/bin/atoll"],
     "Cmd": ["run"],
-    "Env": ["PATH=/usr/bin:/bin", "LANG=C.UTF-8", "HOME=/var/lib/atoll", "ORT_DISABLE_TELEMETRY=1"],
+    "Env": [
+        "LD_LIBRARY_PATH=/usr/local/nvidia/lib64",  # where GKE mounts NVIDIA's driver
+        "PATH=/usr/bin:/bin",
+        "LANG=C.UTF-8",
+        "HOME=/var/lib/atoll",
+        "ORT_DISABLE_TELEMETRY=1",
+    ],
     "ExposedPorts": {key: {} for key in ("7411/tcp", "7411/udp", "7412/tcp", "8000/tcp", "8001/tcp", "8002/tcp")},
     "Volumes": {"/etc/atoll": {}, "/var/lib/atoll": {}},
 }
 
 
-def image(variant: str = "") -> Path:
+def image(variant: str = "", *, has_ffmpeg: bool = False) -> Path:
     """Write the image, and return its file."""
-    packages = [DIST / f"{name}_{version()}_amd64.deb" for name in VARIANTS.get(variant, ())]
+    names = [*VARIANTS.get(variant, ()), *["atoll-audio"] * has_ffmpeg]
+    packages = [DIST / f"{name}_{version()}_amd64.deb" for name in names]
     if missing := [str(one) for one in packages if not one.exists()]:
         sys.exit(f"{', '.join(missing)} must be built first: python packaging/debian_package.py")
     agent = build()  # first, because it may empty BUILD
@@ -81,7 +89,7 @@ def image(variant: str = "") -> Path:
         _add(tar, tree, Path())
         _add(tar, agent, VERSIONS.relative_to("/") / version())
     layers.append(_layer(layout, archive))
-    tag = f"{version()}-{variant}" if variant else version()
+    tag = "-".join(filter(None, (version(), variant, "ffmpeg" * has_ffmpeg)))
     _describe(layout, f"atoll:{tag}", layers)
     path = DIST / f"atoll_{tag}_oci.tar"
     DIST.mkdir(exist_ok=True)
@@ -196,4 +204,6 @@ def _add(tar: tarfile.TarFile, tree: Path, place: Path) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("variant", nargs="?", choices=VARIANTS, help="add PyTorch, or PyTorch and CUDA")
-    print(image(parser.parse_args().variant or ""))
+    parser.add_argument("--ffmpeg", action="store_true", help="add FFmpeg, for cameras and recordings")
+    arguments = parser.parse_args()
+    print(image(arguments.variant or "", has_ffmpeg=arguments.ffmpeg))

@@ -20,6 +20,9 @@ dataClaims: []
 # Secrets with files that the settings name, such as a TLS certificate. Only the agent sees each, at /secrets/NAME.
 secrets: []
 
+# Environment variables of the agent's container, as in a pod: [{name: CUDA_VISIBLE_DEVICES, value: "0,1"}]
+env: []
+
 # Of the agent's container. For a GPU: {limits: {nvidia.com/gpu: 1}}
 resources:
   requests: {cpu: 500m, memory: 1Gi}
@@ -43,5 +46,7 @@ launcher:
   # Of each rank. For a GPU: {limits: {nvidia.com/gpu: 1}}
   resources:
     requests: {cpu: 500m, memory: 1Gi}
+  # Environment variables of each rank, such as NCCL's.
+  env: []
   # Further fields of the ranks' pods.
   pod: {}

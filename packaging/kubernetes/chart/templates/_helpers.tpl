@@ -110,6 +110,7 @@ containers:
   - name: rank
     {{- include "atoll.container" . | nindent 4 }}
     command: [/usr/bin/tini-static, --]
+    env: {{ .Values.launcher.env | default list | toJson }}
     resources: {{ toJson .Values.launcher.resources }}
     volumeMounts: {{- include "atoll.mounts" . | nindent 6 }}
       - {name: shm, mountPath: /dev/shm}

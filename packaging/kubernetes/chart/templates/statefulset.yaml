@@ -37,6 +37,9 @@ containers:
     env:
       - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
       - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
+      {{- range .Values.env }}
+      - {{ toJson . }}
+      {{- end }}
     readinessProbe:
       httpGet:
         path: /v2/health/ready
