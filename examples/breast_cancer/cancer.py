@@ -12,8 +12,9 @@ def load(table):
 
 
 def train(model, data):
-    inputs, labels = data
-    optimizer = torch.optim.AdamW(model.parameters(), lr=2e-3)
+    device = "cuda" if torch.cuda.is_available() else "cpu"
+    inputs, labels = (part.to(device) for part in data)
+    optimizer = torch.optim.AdamW(model.to(device).parameters(), lr=2e-3)
     for _ in range(5):
         for batch in torch.randperm(len(labels)).split(16):
             if len(batch) > 1:  # BatchNorm needs two rows

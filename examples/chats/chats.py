@@ -7,6 +7,7 @@ from peft import LoraConfig, get_peft_model
 from torch.nn.utils.rnn import pad_sequence
 from transformers import AutoModelForCausalLM, AutoTokenizer
 
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
 IGNORED = -100
 tokenizer = AutoTokenizer.from_pretrained("base")
 
@@ -28,21 +29,24 @@ def load(table):
 
 
 def train(model, chats):
+    model.to(DEVICE)
     optimizer = torch.optim.AdamW(model.parameters(), lr=5e-4)
     for batch in torch.randperm(len(chats)).split(2):
         tokens, labels = zip(*(chats[at] for at in batch), strict=True)
         # Padding at the end needs no mask: no token sees later ones.
         model(
-            input_ids=pad_sequence(tokens, batch_first=True),
-            labels=pad_sequence(labels, batch_first=True, padding_value=IGNORED),
+            input_ids=pad_sequence(tokens, batch_first=True).to(DEVICE),
+            labels=pad_sequence(labels, batch_first=True, padding_value=IGNORED).to(DEVICE),
         ).loss.backward()
         optimizer.step()
         optimizer.zero_grad()
 
 
 def evaluate(model, chats):
+    model.to(DEVICE)
     loss = right = count = 0
-    for tokens, labels in chats:
+    for chat in chats:
+        tokens, labels = (part.to(DEVICE) for part in chat)
         is_answer = labels[1:] != IGNORED
         logits, wanted = (model(input_ids=tokens[None]).logits[0, :-1][is_answer], labels[1:][is_answer])
         loss += torch.nn.functional.cross_entropy(logits, wanted, reduction="sum")

@@ -4,6 +4,7 @@ import torch
 from peft import LoraConfig, get_peft_model
 from transformers import AutoModelForSequenceClassification, AutoTokenizer
 
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
 tokenizer = AutoTokenizer.from_pretrained("base", model_max_length=48)
 
 
@@ -21,19 +22,21 @@ def load(table):
 
 
 def rows(inputs, batch):
-    return {name: one[batch] for name, one in inputs.items()}
+    return {name: tensor[batch].to(DEVICE) for name, tensor in inputs.items()}
 
 
 def train(model, data):
     inputs, labels = data
+    model.to(DEVICE)
     optimizer = torch.optim.AdamW(model.parameters(), lr=1e-3)
     for batch in torch.randperm(len(labels)).split(8):
-        model(**rows(inputs, batch), labels=labels[batch]).loss.backward()
+        model(**rows(inputs, batch), labels=labels[batch].to(DEVICE)).loss.backward()
         optimizer.step()
         optimizer.zero_grad()
 
 
 def evaluate(model, data):
     inputs, labels = data
+    model.to(DEVICE)
     logits = [model(**rows(inputs, batch)).logits for batch in torch.arange(len(labels)).split(64)]
     return {"logits": torch.cat(logits), "targets": labels}

@@ -30,7 +30,9 @@ def load(table):
 
 
 def train(model, data, rate):
-    words, labels = data
+    device = "cuda" if torch.cuda.is_available() else "cpu"
+    model.to(device)
+    words, labels = (part.to(device) for part in data)
     optimizer = torch.optim.Adam(model.parameters(), lr=rate)
     for batch in torch.randperm(len(labels)).split(32):
         optimizer.zero_grad()

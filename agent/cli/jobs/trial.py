@@ -125,7 +125,9 @@ async def _try(
 ) -> int:
     results = _Results()
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
-        trial = JobTrial(job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start)
+        trial = JobTrial(
+            job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, 0 if args.gpu else -1
+        )
         try:
             await _train(trial, results, job, as_json=args.json)
             _show_printed(trial, 0)

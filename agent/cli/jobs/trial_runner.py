@@ -4,7 +4,6 @@ Each site has a trainer of its own: the same process, sandbox and limits as at a
 """
 
 import asyncio
-import os
 import re
 import shutil
 import time
@@ -16,6 +15,7 @@ from typing import TypeVar
 from agent.bundles.answer_checks import HELD_OUT
 from agent.bundles.code_bundle import PROCESSES_MAX, CodeBundle
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
+from agent.drivers.hardware.detect import read_psutil
 from agent.drivers.training.aggregation_process import Aggregated, WeightedUpdate
 from agent.drivers.training.code_resource_monitor import LIMITS
 from agent.drivers.training.processes import Exported, Trainers
@@ -26,6 +26,9 @@ from agent.federation.rounds.sampling import sampling_order
 from agent.federation.state.job_register_transitions import Evaluation, better
 from agent.federation.state.metric_averaging import combine_metrics, measured, pooled_counts
 from agent.foundation.ids import Digest, JobId, SiteId
+from agent.hardware.facts import Facts
+from agent.hardware.runtime_settings import usable_cores
+from agent.hardware.sysfs_facts import read_facts
 from agent.training.built_in_metrics import CountsPool, metrics_from
 from agent.training.trainer_messages import AttemptFailed, LocalData, Metrics
 from agent.wire.catalog_documents import NO_PRIVACY, Job
@@ -69,10 +72,12 @@ class JobTrial:
         sites: int,
         folder: Path,
         start: Path | None = None,
+        gpu: int = -1,
     ) -> None:
         """``code``: None if the job names a recipe. ``base``: the fixed part of the model. ``folder``: for all files.
 
         ``wheels``: the packages that the code brings. ``start``: the first parameters; None: random ones.
+        ``gpu``: as ``training.gpu``, for all sites.
         """
         self._jobs = [replace(job, id=JobId(f"site-{number + 1}")) for number in range(sites)]
         self._data = [replace(sample, part=number, parts=sites) for number in range(sites)]
@@ -80,12 +85,13 @@ class JobTrial:
         self._code = None if code is None else JobFiles(folder / "code", base, wheels)
         if code is not None:
             (folder / "code").write_bytes(code.packed())
-        cores = len(os.sched_getaffinity(0))
+        cores = usable_cores(Facts.of([*read_facts(Path("/")), *read_psutil()]))
         self._trainers = Trainers(
             jobs_dir=folder / "jobs",
             threads=max(1, cores // sites),
             code_limits=replace(LIMITS, processes=PROCESSES_MAX),
             is_trial=True,
+            gpu=gpu,
         )
         # With epsilon each site has a second trainer (``_evaluating``), which must not push out the first.
         self._evaluators = (

@@ -109,7 +109,7 @@ def _limited(rows: Any) -> Any:
 def _plain(value: Any) -> Any:
     """Return tensors, sparse matrices and data frames as arrays."""
     if isinstance(value, Tensor):
-        dense = value.detach().to_dense()
+        dense = value.detach().cpu().to_dense()
         return (dense.double() if dense.is_floating_point() else dense).numpy()
     for method in ("toarray", "to_numpy"):
         if hasattr(type(value), method):

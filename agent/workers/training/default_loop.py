@@ -21,6 +21,7 @@ from torch.nn.modules.batchnorm import _BatchNorm
 from agent.training.code_report_filter import MISSING_VALUES, NOT_PAIRS
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
+from agent.workers.data.images.image_dataset import ImageDataset
 from agent.workers.data.samples import collated, is_dataset
 from agent.workers.training.checkpoints import Checkpoints
 from agent.workers.training.data_parallel import Processes
@@ -119,7 +120,7 @@ def scored(model: nn.Module, data: object, batch: int) -> Iterator[tuple[Tensor,
     count, device = count_of(data), device_of(model)
     size = batch if is_dataset(data) else EVALUATION_BATCH
     pairs = (pairs_of(data, slice(at, at + size)) for at in range(0, count, size))
-    return ((prediction(model(scaled(some.to(device)))).cpu(), wanted) for some, wanted in pairs)
+    return ((prediction(model(scaled(some.to(device)))).cpu(), wanted.cpu()) for some, wanted in pairs)
 
 
 def check_complete(data: object) -> None:
@@ -170,7 +171,8 @@ def pairs_of(data: Any, rows: Tensor | slice) -> tuple[Tensor, Tensor]:
     """Return the inputs and targets of some rows."""
     if not is_dataset(data):
         return _rows_of(data[0], rows), _rows_of(data[1], rows)
-    samples = [data[row] for row in (range(len(data))[rows] if isinstance(rows, slice) else rows.tolist())]
+    numbers = [*range(len(data))[rows]] if isinstance(rows, slice) else rows.tolist()
+    samples = data.batch(numbers) if isinstance(data, ImageDataset) else [data[row] for row in numbers]
     if not all(isinstance(one, tuple | list) and len(one) == 2 for one in samples):  # noqa: PLR2004 - pairs
         raise _not_pairs()
     if any(isinstance(part, Mapping) for part in samples[0]):  # boxes, which cannot be joined

@@ -160,7 +160,7 @@ def named_inputs(model: nn.Module, example: Any) -> Inputs:
         inputs = dict(zip(names, example if isinstance(example, tuple) else (example,), strict=False))
     if not all(isinstance(one, Tensor) for one in inputs.values()):
         raise TypeError("example returns neither a tensor nor a tuple or dict of tensors")
-    return inputs
+    return {name: tensor.cpu() for name, tensor in inputs.items()}
 
 
 def call(model: nn.Module, inputs: Inputs) -> object:

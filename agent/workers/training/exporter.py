@@ -84,6 +84,7 @@ class Exporter:
         if labels := model.labels():
             with suppress(Unproven):
                 use = classifier_use(self.model, len(labels), self.code, self.sample(self.input_shape()))
+            self.model.cpu()  # ``evaluate`` may have moved it
         is_unconfirmed = kind == "pipeline" and not use.names(()).columns
         model.classes, model.tokens_max = use.classes, use.tokens_max
         model.is_unnamed = bool(fallback) or is_unconfirmed
@@ -162,6 +163,7 @@ class Exporter:
                 with quietly():
                     steps = Preprocessing(self.code.function, ())
                     given = steps.first_call(self.model.eval(), data) or {}
+                self.model.cpu()  # ``evaluate`` may have moved it
                 given.pop("labels", None)  # with them, a model of transformers adds its loss
                 return {name: one[:rows] for name, one in given.items() if _has_rows(one)} or None
 

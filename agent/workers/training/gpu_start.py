@@ -20,6 +20,7 @@ def compute(device: str) -> None:
     if not torch.backends.cuda.is_built():  # type: ignore[no-untyped-call]
         raise Unsupported("this PyTorch is built without CUDA; see docs/operate/gpus.md")
     with cuda_started("PyTorch", torch.device(device).index):
+        torch.cuda.set_device(device)  # otherwise "cuda" would be the same GPU in all processes of a host
         ones = torch.ones(1, 1, 8, 8, device=device)
         torch.conv2d(ones @ ones, ones).item()
         del ones

@@ -25,7 +25,9 @@ from torch.nn.parameter import is_lazy
 
 from agent.bundles.code_bundle import BUNDLE_BYTES_MAX, CodeBundle, parse_bundle
 from agent.drivers.processes.blocking_channel import BlockingChannel
+from agent.drivers.system.library_threads import POOL_VARIABLES, with_stacks
 from agent.foundation.errors import Malformed, UsageError
+from agent.hardware.visible_gpus import training_gpus
 from agent.training.built_in_metrics import all_metrics
 from agent.training.code_report_filter import (
     BASE_DIFFERS,
@@ -82,7 +84,7 @@ from agent.workers.data.data_use import DataUse, read_for_job
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX
 from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.freed_memory_wiping import overwritten
-from agent.workers.sandbox.gpu_files import character_devices, gpu_devices
+from agent.workers.sandbox.gpu_files import character_devices, gpu_devices, named_gpu_devices
 from agent.workers.sandbox.host_network import INFINIBAND, NCCL_READS, SHARED_MEMORY
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
 from agent.workers.sandbox.sandbox import confine, confine_further
@@ -94,7 +96,7 @@ from agent.workers.training.answers.verdict import Judge, names_to_check
 from agent.workers.training.base_model import BaseModel
 from agent.workers.training.data_parallel import Processes
 from agent.workers.training.dataloader_patch import load_without_workers
-from agent.workers.training.default_loop import check_complete, evaluate, train_locally
+from agent.workers.training.default_loop import check_complete, device_of, evaluate, train_locally
 from agent.workers.training.export import call, export_checked
 from agent.workers.training.export_check import ExportCheck
 from agent.workers.training.exporter import Exporter
@@ -178,6 +180,8 @@ class Trainer:
         """Patterns of the parameters that travel; empty: all."""
         self._personal = KeptTensors(folder, "personal")
         """Parameters that are trained here and do not travel."""
+        self._built_on = torch.device("cpu")
+        """Where the job's code has put its model, and so expects it."""
         self._secret = b""
         self._data: LocalData | None = None
         self._tables: tuple[ColumnTable, ColumnTable] | None = None
@@ -217,6 +221,8 @@ class Trainer:
     def _answer(self, message: object, descriptors: list[int]) -> object:  # noqa: C901, PLR0912, PLR0911 - one case a request
         if self._trees is not None and not isinstance(message, PrepareRequest | UseRequest):
             return self._trees.answer(message, descriptors)
+        if isinstance(message, CheckRequest):  # TF32 has three digits, so a correct file would seem to differ
+            torch.backends.cudnn.allow_tf32 = torch.backends.cuda.matmul.allow_tf32 = False
         match message, descriptors:
             case PrepareRequest(), [*files]:
                 return self._prepare(message, files)
@@ -470,6 +476,9 @@ class Trainer:
         if table is None and self._outline and self._bundle and code.builder and takes_table(code.builder):
             table = made_up_table(self._outline, self._bundle, is_other=is_other)
         model = code.model(table)
+        self._built_on = device_of(model)
+        if self._built_on.type == "cuda":  # the export and its checks compute on the CPU
+            model.cpu()
         if any(map(is_lazy, (*model.parameters(), *model.buffers()))):
             self._materialize_lazy_layers(model)
         if self._base is not None:
@@ -687,7 +696,7 @@ class Trainer:
     def _device(self, own: Callable[..., Any] | None) -> torch.device:
         """This process's GPU if the site lets training use one; a function of the job's code moves the model itself."""
         if own is not None or not torch.cuda.is_available():
-            return torch.device("cpu")
+            return self._built_on if self._built_on.type == "cuda" else torch.device("cpu")
         return torch.device("cuda", self._rank.local)
 
     def _report_progress(self, done: float) -> None:
@@ -771,24 +780,30 @@ def _join_others(wanted: ForkRequest, channel: int) -> tuple[Rank, Sequence[Path
             join_hosts(rank, folder)
         return rank, gpu_devices() if count else None
     # Each of several processes has a GPU of its own, and sees all of them, as with torchrun.
-    gpus = range(wanted.gpu, wanted.gpu + rank.processes) if wanted.gpu >= 0 else (-1,)
-    os.environ.update(CUDA_DEVICE_ORDER="PCI_BUS_ID", CUDA_VISIBLE_DEVICES=",".join(map(str, gpus)))
+    gpus = training_gpus(os.environ.get("CUDA_VISIBLE_DEVICES"), wanted.gpu, rank.processes)
+    os.environ.update(CUDA_DEVICE_ORDER="PCI_BUS_ID", CUDA_VISIBLE_DEVICES=",".join(gpus) or "-1")
     if rank.processes > 1:
         prepare_rank(rank, channel)
     for old in folder.glob(f"{CODE_PREFIX}*"):
         if not Path("/proc", old.name.removeprefix(CODE_PREFIX)).exists():
             shutil.rmtree(old, ignore_errors=True)
-    return rank, [path for one in gpus for path in gpu_devices(one)] if wanted.gpu >= 0 else None
+    return rank, [path for gpu in gpus for path in named_gpu_devices(gpu)] if gpus else None
 
 
 def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     """Confine the process, then serve ``channel`` until it closes; called after the fork."""
     os.nice(NICENESS)
+    os.environ |= dict.fromkeys(("OMP_NUM_THREADS", *POOL_VARIABLES), str(wanted.threads))
     folder, dataset = Path(wanted.folder), Path(wanted.dataset) if wanted.dataset else None
     rank, gpu_files = _join_others(wanted, channel.fileno())
     opened, device = OpenDevices(gpu_start.__name__, wanted.device), f"cuda:{rank.local}"
     if gpu_files is not None:
         opened.open(device, gpu_files)
+    elif wanted.gpu >= 0 and rank.network == "private":
+        opened.failures[device] = (
+            f"the job needs {rank.processes} GPU(s) from training.gpu = {wanted.gpu} on, which the agent's"
+            " CUDA_VISIBLE_DEVICES lacks; change one of them"
+        )
     packages = (Path(wanted.packages),) if wanted.packages else ()
     for one in packages:
         add_packages(one)
@@ -808,7 +823,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         read=(*(() if dataset is None else paths_read(dataset)), *readable),
         write=writable,
         devices=devices,
-        memory_bytes=wanted.memory_bytes or None,
+        memory_bytes=with_stacks(wanted.memory_bytes, wanted.threads),
         file_bytes_max=wanted.file_bytes or FILE_BYTES_MAX,
         denied={**DENIED, **UNCOUNTED},
         has_own_network=has_network,

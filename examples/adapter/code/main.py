@@ -70,7 +70,9 @@ def load(table):
 
 
 def train(model, data):
-    numbers, labels = data
+    device = "cuda" if torch.cuda.is_available() else "cpu"
+    model.to(device)
+    numbers, labels = (part.to(device) for part in data)
     trained = [one for one in model.parameters() if one.requires_grad]
     optimizer = torch.optim.Adam(trained, lr=0.005)
     for batch in torch.randperm(len(labels)).split(32):

@@ -4,6 +4,7 @@ import torch
 from network import HEIGHT, WIDTH, Detector, best_boxes, loss
 from torch.nn import functional
 
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
 CUT, BATCH = 128, 6
 SCORE_MIN = 0.1
 GAIN_MAX = 2.0
@@ -51,6 +52,7 @@ def cut(image, boxes):
 
 def train(model, frames, steps=60, rate=0.003):
     """Take some steps on squares of random frames."""
+    model.to(DEVICE)
     model.eval()  # BatchNorm keeps its statistics: the mean of a dark and a bright site's would fit neither
     optimizer = torch.optim.Adam(model.parameters(), rate)
     schedule = torch.optim.lr_scheduler.LinearLR(optimizer, 1.0, 0.0, steps)
@@ -59,15 +61,18 @@ def train(model, frames, steps=60, rate=0.003):
         images, boxes = zip(*(cut(*frame) for _ in range(BATCH)), strict=True)
         optimizer.zero_grad()
         gain = GAIN_MAX ** (2 * torch.rand(BATCH, 1, 1, 1) - 1)
-        loss(model((torch.stack(images) * gain).clamp(max=255)), boxes).backward()
+        grid = model((torch.stack(images) * gain).clamp(max=255).to(DEVICE))
+        loss(grid.cpu(), boxes).backward()  # a loop over boxes, which a GPU would not speed up
         optimizer.step()
         schedule.step()
 
 
 def evaluate(model, frames):
     """The mean loss on the held-out frames."""
+    model.to(DEVICE)
     samples = (sample(frames, row) for row in range(len(frames)))
-    return {"loss": torch.stack([loss(model(image[None]), [boxes]) for image, boxes in samples]).mean().item()}
+    losses = [loss(model(image[None].to(DEVICE)).cpu(), [boxes]) for image, boxes in samples]
+    return {"loss": torch.stack(losses).mean().item()}
 
 
 def predict(model, inputs):

@@ -11,6 +11,7 @@ from torch.utils.data import Dataset
 from agent.workers.data.errors import DatasetUnreadable
 from agent.workers.data.images.image_files import for_transforms, pixels_of
 from agent.workers.data.images.lazy_images import LazyImages
+from agent.workers.data.loading_threads import loaded_ahead
 
 STAND_INS_MAX = 10
 """Rows that are tried for a file that was deleted or damaged while the job runs. If all fail, the disk is gone."""
@@ -41,7 +42,15 @@ class ImageDataset(Dataset[Any]):
         Raises:
             DatasetUnreadable: neither its file nor those after it can be read any more.
         """
-        row, image = self._readable(range(self._count)[index])
+        return self._sample(*self._readable(range(self._count)[index]))
+
+    def batch(self, indices: list[int]) -> list[Any]:
+        """Return a batch's samples. Spare threads only decode, so the transform draws its random numbers in order."""
+        rows = [range(self._count)[index] for index in indices]
+        threads = len(rows) - 1 if isinstance(self._images, LazyImages) and rows else 0
+        return [self._sample(row, image) for row, image in loaded_ahead(self._readable, rows, threads)]
+
+    def _sample(self, row: int, image: Any) -> Any:
         target = None if self.targets is None else self.targets[row]
         if isinstance(target, dict):
             target = {name: one.clone() for name, one in target.items()}  # transforms change them

@@ -40,6 +40,7 @@ LINEAR: Final = frozenset(
         "clone",
         "detach",
         "cpu",
+        "cuda",
         "to",
         "float",
         "double",

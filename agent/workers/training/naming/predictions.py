@@ -18,6 +18,7 @@ from torch.utils.data import Dataset
 from agent.serving.named.model_names import INTEGER, NUMBER, Column, Prediction
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
+from agent.workers.training.default_loop import device_of
 from agent.workers.training.metrics_validation import OUTPUTS, as_logits
 from agent.workers.training.model_outputs import named_tensors, prediction
 from agent.workers.training.naming.linear_terms import STEP, confirms, fit_terms, inverted, is_close
@@ -113,6 +114,8 @@ class Targets:
         def answer(*_args: object, **_kwargs: object) -> object:
             if self._place >= 0:
                 prediction(self._output).data = scores.clone()
+            for _, tensor in named_tensors(self._output):  # ``evaluate`` may have moved the model and its targets
+                tensor.data = tensor.data.to(device_of(self._model))
             return self._output
 
         if self._code.evaluate is not None:

@@ -23,6 +23,8 @@ Losses = Callable[[Tensor, Tensor], Tensor]
 
 VALUES_AT_ONCE = 1 << 23
 """The most values of the rows' gradients that are held at once: 32 MiB."""
+GPU_VALUES_AT_ONCE = 1 << 26
+"""256 MiB: a GPU takes nearly as long for one row as for many."""
 NORM_MIN = 1e-6
 """Added to a norm before dividing by it, as in Opacus."""
 ONE_BY_ONE = "DP-SGD takes the rows one by one, which is slow, because torch.vmap cannot take this model"
@@ -48,7 +50,9 @@ class ClippedGradients:
         self._module = _LossModule(model, losses)
         self._named = {name: one for name, one in self._module.named_parameters() if one.requires_grad}
         self.trained = [*self._named.values()]
-        self._at_once = VALUES_AT_ONCE // max(1, sum(one.numel() for one in self.trained))
+        is_on_gpu = any(parameter.device.type == "cuda" for parameter in self.trained)
+        values = GPU_VALUES_AT_ONCE if is_on_gpu else VALUES_AT_ONCE
+        self._at_once = values // max(1, sum(one.numel() for one in self.trained))
         if trial is not None:
             state = SavedState(model, losses)
             with unchanged(model), suppress(*ROW_ERRORS):

@@ -52,3 +52,21 @@ def test_a_loop_without_an_optimizer_has_it_too_and_the_hooks_end_with_the_block
                 model.weight -= RATE * found
     assert torch.allclose(model.weight, by_formula(5), atol=1e-6)
     assert gradient().tolist() == [[1.0, 2.0, 0.0]]
+
+
+def test_a_scaled_loss_has_the_whole_term():
+    model, scaler = layer(), torch.GradScaler("cpu", growth_interval=2)
+    optimizer = torch.optim.SGD(model.parameters(), lr=RATE)
+    with proximal_term(model, STRENGTH):
+        for _ in range(5):
+            optimizer.zero_grad()
+            scaler.scale(loss(model, 0) + loss(model, 1)).backward()
+            scaler.step(optimizer)
+            scaler.update()
+    assert torch.allclose(model.weight, by_formula(5), atol=1e-6)
+
+
+def test_the_term_follows_a_model_that_train_converts():
+    with proximal_term(model := layer(), STRENGTH):
+        model.bfloat16().weight.sum().backward()
+    assert model.weight.grad.tolist() == [[1, 1, 1]]
