@@ -65,7 +65,8 @@ def open_session(
         try:
             session = build(model, name, version, (provider,))
         except LoadRefused as error:
-            skipped.append(f"{provider}: {missing_library(provider) or error}")
+            missing = "" if "provider option" in str(error) else missing_library(provider)
+            skipped.append(f"{provider}: {missing or error}")
             continue
         if session.providers[0] != provider:
             why = f"ONNX Runtime fell back to {session.providers[0]} silently"
