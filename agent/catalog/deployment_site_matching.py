@@ -107,9 +107,12 @@ def placements(
     rivals: Rivals = lambda *_: (),
     abilities: Abilities = Abilities(),
     groups: Sequence[Group] = (),
+    *,
+    name: str | None = None,
 ) -> list[Placement]:
-    """Evaluate all deployments for this site, by model name."""
-    return [_evaluate(deployment, catalog, me, rivals, abilities, groups) for deployment in catalog.of_kind(Deployment)]
+    """Evaluate all deployments for this site, by model name; with a ``name``, only that model's."""
+    deployments = [deployment for deployment in catalog.of_kind(Deployment) if name is None or deployment.model == name]
+    return [_evaluate(deployment, catalog, me, rivals, abilities, groups) for deployment in deployments]
 
 
 def unable(placed: Sequence[Placement]) -> dict[bytes, str]:

@@ -69,9 +69,9 @@ class BlobLeads:
 
     def _wanting(self, version: ModelVersion, job: Job | None) -> list[SiteId]:
         """The sites that are to serve a version; none if only an operator has loaded it here."""
-        for placed in self._versions.placements(as_written=True):
+        for placed in self._versions.placements(as_written=True, name=version.name):
             deployment = placed.deployment
-            if (deployment.model, deployment.version) == (version.name, version.version):
+            if deployment.version == version.version:
                 return list(placed.holders) or self._selected(deployment, version.residency)
         if job is None:
             return []

@@ -125,17 +125,18 @@ class ModelVersions:
         """The versions that catalog and jobs place here."""
         return self._planned(self.placements())
 
-    def placements(self, *, as_written: bool = False) -> list[Placement]:
+    def placements(self, *, as_written: bool = False, name: str | None = None) -> list[Placement]:
         """Where each deployment is placed, and whether this site is among the sites.
 
         ``as_written``: use the deployment's version even if its rollout has not reached this site.
+        ``name``: only the deployment of this model.
         """
         record = self._swim.record
         is_taking = self._shortlists.takes_replicas(record)
         me = PlacementCandidate(record.site, place_of(self._claims), record.capacity, is_taking)
         deployed = self._rollouts.deployed
         catalog = deployed if as_written else RolloutCatalog(deployed, self._rollouts)
-        return placements(catalog, me, self._shortlists.of, self.abilities, self._identities.groups)
+        return placements(catalog, me, self._shortlists.of, self.abilities, self._identities.groups, name=name)
 
     @property
     def has_replicas(self) -> bool:
