@@ -172,8 +172,9 @@ def as_served(bundle: CodeBundle, source: Path) -> Iterator[JobCode]:
 
 
 def _forget_modules(folder: Path) -> None:
-    for name, module in list(sys.modules.items()):
-        if str(getattr(module, "__dict__", {}).get("__file__")).startswith(f"{folder}/"):
+    prefix = f"{folder}/"
+    for name, module in sys.modules.copy().items():
+        if str(getattr(module, "__dict__", {}).get("__file__")).startswith(prefix):
             del sys.modules[name]
 
 

@@ -118,7 +118,8 @@ class Forest:
 
     def whole(self, name: str, at: Any = ...) -> Integers:
         """Return the whole numbers in a tensor, or in a part of it."""
-        numbers = np.rint(np.nan_to_num(self.tensors[name][at]).clip(0, 1) * (1 << BITS))
+        values = self.tensors[name][at]
+        numbers = np.rint(np.where(values > 0, np.minimum(values, 1), 0) * (1 << BITS))  # NaN counts as 0
         return np.asarray(numbers, np.int64)
 
     def store(self, name: str, numbers: ArrayLike, at: Any = ...) -> None:
