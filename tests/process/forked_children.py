@@ -16,6 +16,7 @@ import subprocess
 import sys
 import tempfile
 import traceback
+import typing
 import warnings
 from collections.abc import Callable, Sequence
 from functools import cache, partial
@@ -54,12 +55,16 @@ def load() -> None:
 def export_a_model() -> None:
     """PyTorch's exporter loads half of itself at its first use. One thread: others would not survive a fork."""
     import torch  # noqa: PLC0415 - loaded by the server
+    from torch._export import utils  # noqa: PLC0415
     from torch.onnx._internal.exporter._registration import ONNXRegistry  # noqa: PLC0415
 
     from agent.workers.training.export import to_onnx  # noqa: PLC0415
 
-    # Half of each export's time.
+    # Each export would list all operators again, several times: most of the time that a small model takes.
     ONNXRegistry.from_torchlib = staticmethod(cache(ONNXRegistry.from_torchlib))
+    utils._materialize_cpp_cia_ops = cache(utils._materialize_cpp_cia_ops)
+    utils._check_valid_to_preserve = cache(utils._check_valid_to_preserve)
+    torch._ops.Callable = typing.Callable  # this one caches the annotation that an export evaluates for each operator
     torch.set_num_threads(1)
     to_onnx(torch.nn.Linear(3, 2), {"x": torch.zeros(2, 3)}, "y")
 

@@ -34,5 +34,5 @@ def export(folder: Path, target: Path) -> None:
 
 def run(folder: str, target: str) -> None:
     """Export, for ``confined_converter``."""
-    sys.modules["torch"] = None  # type: ignore[assignment] # its import would take seconds
+    sys.modules.setdefault("torch", None)  # type: ignore[arg-type] # its import would take seconds
     export(Path(folder), Path(target))

@@ -38,5 +38,6 @@ def test_what_no_job_could_read_is_a_problem(look) -> None:
     assert "set `code`" in found.mend
 
 
+@pytest.mark.usefixtures("forks")
 def test_a_table_for_statistics_only_is_read(look) -> None:
     assert "3 rows with age" in look("age\n34\n35\n36\n", statistics=("*",)).evidence

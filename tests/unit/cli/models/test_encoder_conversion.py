@@ -48,6 +48,7 @@ def answer(model: EncoderRequests, **request: Any) -> dict[str, Any]:
     return json.loads(found.item())
 
 
+@pytest.mark.usefixtures("forks")
 def test_a_folder_of_sentence_transformers_gives_its_vectors(tmp_path: Path) -> None:
     model = requests(encoder_folder(tmp_path / "small"), "embedding")
     check_golden(model, golden_of("embedding"))
@@ -60,6 +61,7 @@ def test_a_folder_of_sentence_transformers_gives_its_vectors(tmp_path: Path) -> 
     assert found["data"][0]["embedding"] == pytest.approx(vector, abs=1e-6)
 
 
+@pytest.mark.usefixtures("forks")
 def test_a_cross_encoder_rates_documents(tmp_path: Path) -> None:
     model = requests(encoder_folder(tmp_path / "small", "rerank"), "rerank")
     check_golden(model, golden_of("rerank"))

@@ -379,6 +379,7 @@ def test_a_push_depends_only_on_the_sites_that_it_is_for(
 
 
 @pytest.mark.parametrize("flags", [(), ("--json",), ("--no-check",)])
+@pytest.mark.usefixtures("forks")
 def test_the_comparison_with_the_original_is_shown_beside_json_and_can_be_left_out(
     canned: "CannedSite", atoll: "Atoll", push: Push, founded: Path, tmp_path: Path, flags: tuple[str, ...]
 ) -> None:

@@ -203,6 +203,7 @@ def test_older_configurations_are_read_as_transformers_reads_them(tmp_path: Path
     check_folder(tmp_path)
 
 
+@pytest.mark.usefixtures("forks")
 def test_a_model_that_is_too_large_with_the_default_gets_four_bits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

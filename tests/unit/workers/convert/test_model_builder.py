@@ -72,6 +72,7 @@ def test_each_precision_has_its_size_and_its_accuracy(tmp_path: Path) -> None:
     assert sizes == sorted({*sizes})
 
 
+@pytest.mark.usefixtures("forks")
 def test_the_comparison_finds_that_the_builder_computes_olmo_wrongly(tmp_path: Path) -> None:
     tiny_generator(tmp_path, "olmo")
     add_tokenizer(tmp_path)

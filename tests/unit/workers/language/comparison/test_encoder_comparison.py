@@ -159,6 +159,7 @@ def test_dense_layers_and_truncation_agree(bert: Path, tmp_path: Path) -> None:
     np.testing.assert_array_equal(encoder.finished(vector, 5), encoder.finished(vector, None))
 
 
+@pytest.mark.usefixtures("forks")
 def test_a_cross_encoder_agrees_with_its_activation_and_prompt(rater: Path, tmp_path: Path) -> None:
     model = CrossEncoder(
         str(rater), activation_fn=torch.nn.Identity(), prompts={"a": "find: "}, default_prompt_name="a"

@@ -27,7 +27,7 @@ from agent.workers.language.generation.schedule import TokenSequence
 from agent.workers.language.generation.tokenizer_and_chat_template import Language
 from tests.unit.workers.small_decoder import language_folder
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forks")]
 
 CONTEXT = 99_999
 CORPUS = [
