@@ -8,9 +8,11 @@ import pytest
 
 from agent.drivers.system import cpu_starvation, keystore
 from tests.process import forked_children
+from tests.pytest_overhead import reduce_overhead
 from tests.unit.virtual_time import VirtualClock
 
 keystore._SCRYPT_N = 2  # guessing a passphrase is cheap here, so that the tests are quick
+reduce_overhead()
 
 
 def pytest_collection_finish(session: pytest.Session) -> None:
