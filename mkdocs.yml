@@ -39,6 +39,7 @@ nav:
       - operate/install.md
       - operate/kubernetes.md
       - operate/platforms.md
+      - operate/sizing.md
       - operate/gpus.md
       - operate/many-machines.md
       - operate/fleet-life.md

@@ -1,16 +1,41 @@
 /* A stand-in for NVIDIA's driver, CUDA's runtime and cuBLAS; see stand_in_cuda.py.
-   The GPU's memory is the host's, cuBLAS multiplies on the CPU, and all other kernels do nothing. */
+   The GPU's memory is the host's, cuBLAS multiplies on the CPU, and all other kernels do nothing.
+   Each GPU has MIB of memory, which its processes share. A product takes RUN_MS longer, whatever its size. The input
+   POISON causes an illegal access, after which all work of the process fails. */
 #define _GNU_SOURCE
 #include <fcntl.h>
+#include <malloc.h>
 #include <pthread.h>
 #include <signal.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/mman.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-enum { OPERATING_SYSTEM = 304, NO_KERNEL_IMAGE = 209 };
-static int started, last_error, orders[2], answers[2];
+enum { OPERATING_SYSTEM = 304, NO_KERNEL_IMAGE = 209, OUT_OF_MEMORY = 2, ILLEGAL_ADDRESS = 700, PROCESSES = 64 };
+static int started, last_error, orders[2], answers[2], broken, accounts, own;
+static _Atomic size_t *used; /* by each process, which locks one byte of the file while it lives */
+
+static int open_account(void) {
+    char path[4096];
+    snprintf(path, sizeof path, "%s/memory-%s", FOLDER, getenv("CUDA_VISIBLE_DEVICES") ?: "0");
+    if ((accounts = open(path, O_RDWR | O_CREAT, 0600)) < 0 || ftruncate(accounts, PROCESSES * sizeof *used)) return 1;
+    used = mmap(0, PROCESSES * sizeof *used, PROT_READ | PROT_WRITE, MAP_SHARED, accounts, 0);
+    while (fcntl(accounts, F_SETLK, &(struct flock){.l_type = F_WRLCK, .l_start = own, .l_len = 1}))
+        if (++own == PROCESSES) return 1;
+    return used[own] = 0;
+}
+
+static size_t free_bytes(void) {
+    long left = (long)MIB << 20;
+    for (int at = 0; at < PROCESSES; at++) {
+        struct flock lock = {.l_type = F_WRLCK, .l_start = at, .l_len = 1};
+        if (used[at] && (at == own || fcntl(accounts, F_GETLK, &lock) || lock.l_type != F_UNLCK)) left -= used[at];
+    }
+    return left < 0 ? 0 : left;
+}
 
 static int can_read(const char *path) {
     int file = open(path, O_RDONLY);
@@ -41,6 +66,7 @@ int cuInit(unsigned flags) {
     if (started) return started == getpid() ? 0 : 3;
     if (!can_read("/etc/passwd") || close(socket(AF_UNIX, SOCK_DGRAM, 0))) return OPERATING_SYSTEM;
     if (pipe(orders) || pipe(answers) || pthread_create(&thread, 0, serve, 0)) return OPERATING_SYSTEM;
+    if (open_account()) return OPERATING_SYSTEM;
     started = getpid();
     return driver_thread_reads("/dev/null") != 1;
 }
@@ -56,6 +82,8 @@ int __cudaLaunchKernel(void) { return cudaLaunchKernel(); }
 int cudaPeekAtLastError(void) { return last_error; }
 int cudaGetLastError(void) { int error = last_error; last_error = 0; return error; }
 const char *cudaGetErrorString(int error) {
+    if (error == OUT_OF_MEMORY) return "out of memory";
+    if (error == ILLEGAL_ADDRESS) return "an illegal memory access was encountered";
     return error == NO_KERNEL_IMAGE ? "no kernel image is available for execution on the device" : "OS call failed";
 }
 const char *cudaGetErrorName(int error) { return "cudaError"; }
@@ -74,16 +102,25 @@ int cudaGetDeviceProperties(int *properties, int device) { /* cudaDeviceProp of 
 int cudaGetDeviceCount(int *count) { *count = 1; return cuInit(0); }
 int cudaSetDevice(int device) { return cuInit(0); }
 int cudaGetDevice(int *device) { return *device = 0; }
-int cudaMemGetInfo(size_t *unused, size_t *total) { *unused = *total = 1L << 30; return 0; }
-int cudaMalloc(void **place, size_t size) { return posix_memalign(place, 256, size); }
-int cudaMallocHost(void **place, size_t size) { return cudaMalloc(place, size); }
-int cudaMemcpy(void *to, const void *from, size_t size) { memmove(to, from, size); return 0; }
+int cudaDeviceSynchronize(void) { return broken; }
+int cudaStreamSynchronize(void *stream) { return broken; }
+int cudaMemGetInfo(size_t *unused, size_t *total) { *unused = free_bytes(), *total = (long)MIB << 20; return broken; }
+int cudaMalloc(void **place, size_t size) {
+    if (size > free_bytes() || posix_memalign(place, 256, size)) return OUT_OF_MEMORY;
+    used[own] += malloc_usable_size(*place);
+    return broken;
+}
+int cudaFree(void *place) { used[own] -= malloc_usable_size(place); free(place); return broken; }
+int cudaMallocHost(void **place, size_t size) { return posix_memalign(place, 256, size); }
+int cudaMemcpy(void *to, const void *from, size_t size) { memmove(to, from, size); return broken; }
 int cudaMemcpyAsync(void *to, const void *from, size_t size) { return cudaMemcpy(to, from, size); }
 int cudaStreamCreateWithFlags(void **stream) { *stream = &started; return 0; }
 int cublasCreate_v2(void **handle) { *handle = &started; return 0; }
 
 int cublasSgemm_v2(void *handle, int turn_a, int turn_b, int m, int n, int k, const float *alpha, const float *a,
                    int step_a, const float *b, int step_b, const float *beta, float *c, int step_c) {
+    if (*b == POISON) broken = ILLEGAL_ADDRESS;
+    usleep(1000 * RUN_MS);
     for (int row = 0; row < m; row++)
         for (int column = 0; column < n; column++) {
             float sum = 0, *place = &c[row + column * step_c];

@@ -10,6 +10,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 SOURCE = Path(__file__).with_suffix(".c")
+POISON = -13
 LIBRARIES = ("libcudart.so.13", "libcublas.so.13", "libcublasLt.so.13", "libcurand.so.10")
 
 
@@ -29,7 +30,14 @@ def needed_functions(library: Path) -> dict[str, str]:
 
 
 def build_driver(
-    folder: Path, *, major: int = 8, later: Path | None = None, needs_socket: bool = False, crashes: bool = False
+    folder: Path,
+    *,
+    major: int = 8,
+    later: Path | None = None,
+    needs_socket: bool = False,
+    crashes: bool = False,
+    mib: int = 1024,
+    run_ms: int = 0,
 ) -> Path:
     """Write ``libcuda.so.1``.
 
@@ -39,13 +47,16 @@ def build_driver(
         later: a file that each kernel reads; it is created.
         needs_socket: each kernel makes a socket.
         crashes: the first kernel ends the process.
+        mib: the memory of each GPU.
+        run_ms: added to the time of each product.
     """
     if later:
         later.touch()
     macros = {"MAJOR": major, "LATER": str(later or ""), "NEEDS_SOCKET": int(needs_socket), "CRASHES": int(crashes)}
+    macros |= {"FOLDER": str(folder), "MIB": mib, "RUN_MS": run_ms, "POISON": POISON}
     source = SOURCE.read_text() + "int cuDeviceGet() { return 0; } int cuTensorMapEncodeTiled() { return 0; }"
     options = (f"-D{name}={json.dumps(value)}" for name, value in macros.items())
-    return compile_c(source, folder / "libcuda.so.1", "-Wl,-Bsymbolic", *options)
+    return compile_c(source, folder / "libcuda.so.1", "-O1", "-Wl,-Bsymbolic", *options)
 
 
 def build_cuda(folder: Path, **behaviour: object) -> Path:
@@ -60,3 +71,14 @@ def build_cuda(folder: Path, **behaviour: object) -> Path:
         source = "".join(f"long {name}() {{ return 0; }}\n" for name in (*idle, "stand_in"))
         compile_c(source, driver.with_name(library), "-Wl,--default-symver")
     return driver.parent
+
+
+def build_cores(folder: Path, cores: int) -> Path:
+    """Write a library for ``LD_PRELOAD``, with which an agent sizes itself for this many cores, a multiple of eight."""
+    source = f"""#include <errno.h>
+    #include <string.h>
+    int sched_getaffinity(int pid, size_t size, char *set) {{
+        if (size < {cores // 8}) return errno = EINVAL, -1;
+        return !memset(memset(set, 0, size), 255, {cores // 8});
+    }}"""
+    return compile_c(source, folder / "cores.so")

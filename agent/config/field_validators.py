@@ -47,6 +47,9 @@ IS_GROUP_ROLE = Matches(
     "it must be GROUP=viewer, GROUP=reviewer or GROUP=admin, without a comma",
 )
 IS_MODEL_OR_EMPTY = Matches(re.compile(f"(?:{MODEL.pattern})?"), "it must be the name of a model, without a version")
+IS_MODEL_WITH_GPUS = Matches(
+    re.compile(rf"{MODEL.pattern}=[\w/-]+(?:,[\w/-]+)*"), "it must be a model's name and its GPUs, such as 'ocr=0,1'"
+)
 IS_MODEL_OR_STAR = Matches(
     re.compile(rf"\*|{MODEL.pattern}"), "it must be '*' or a model's name: letters, digits, '.', '_' and '-'"
 )

@@ -110,6 +110,8 @@ async def _start(
     jobs = core.add(await wire_jobs(core, audit.log))
     models = core.add(await wire_models(core, audit.log, network.gateway))
     hardware = core.add(wire_hardware(core))
+    placer = models.inference.workers.placer
+    hardware.sensors.judge_gpus_apart(core.hardware.gpus, placer.ledger.training, placer.take_heat)
     core.add(wire_storage(core, audit.log))
     core.add(wire_streams(core, audit.log))
     core.add(wire_learning(core))

@@ -4,6 +4,7 @@ First this site takes no more requests from other sites, then it does not train,
 Limits are those of the hardware profile (``[thermal]``) and the setting ``hardware.power_budget_w``.
 """
 
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
@@ -124,3 +125,26 @@ class Throttle:
         has_changed = found.step != self.now.step
         self.now = found
         return has_changed
+
+
+class GpuHeat:
+    """Finds the step of each of several GPUs. Models leave a hot one, so the site need not give up their requests."""
+
+    def __init__(self, thermal: ThermalPart, gpus: Collection[str], training: Collection[str]) -> None:
+        """``training``: the GPUs that train, which cannot move."""
+        limits = (thermal.warn_c, thermal.throttle_c, thermal.stop_c)
+        self._steps = {gpu: StepLimits(limits, thermal.hysteresis_c) for gpu in gpus}
+        self._training, self._training_c = training, thermal.throttle_c
+
+    def measured(self, celsius: Mapping[str, float | None], now: float) -> float | None:
+        """Take readings; return the temperature that counts for the whole site, or None if a GPU has none."""
+        for gpu, limits in self._steps.items():
+            limits.measured(celsius.get(gpu), now)
+        known = [value for value in celsius.values() if value is not None]
+        if len(known) < len(self._steps):
+            return None
+        return min(known) if self.at_step(TRAINING).isdisjoint(self._training) else max(min(known), self._training_c)
+
+    def at_step(self, step: int) -> frozenset[str]:
+        """Return the GPUs that have reached a step."""
+        return frozenset(gpu for gpu, limits in self._steps.items() if limits.step >= step)

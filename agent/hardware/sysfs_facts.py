@@ -4,6 +4,7 @@ Every read is bounded and every failure means "not known": in containers and on 
 these files are absent, and firmware writes what it likes into them.
 """
 
+import os
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -131,6 +132,21 @@ def own_cgroup(root: Path) -> Path | None:
     if own is None or ".." in own[1].split("/"):
         return None
     return root / "sys/fs/cgroup" / own[1].lstrip("/")
+
+
+def memory_cgroup(root: Path) -> Path | None:
+    """Return the control group that limits this process's memory most: its own, or one above it, such as a slice."""
+    if (own := own_cgroup(root)) is None:
+        return None
+    groups = (group for group in (own, *own.parents) if group.is_relative_to(root / "sys/fs/cgroup"))
+    return min(groups, key=lambda group: number(group / "memory.max") or float("inf"))
+
+
+def usable_memory_bytes(root: Path = Path("/")) -> int:
+    """Return the machine's memory, or the limit of the control group if that is lower."""
+    machine, group = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"), memory_cgroup(root)
+    limit = None if group is None else number(group / "memory.max")
+    return min(machine, limit or machine)
 
 
 def _cgroup(root: Path) -> Iterator[Fact]:

@@ -35,3 +35,9 @@ def visible_gpus(setting: str | None, count: int) -> tuple[str, ...]:
             break  # CUDA ignores what follows an entry without a GPU
         found.append(name)
     return tuple(found)
+
+
+def read_pin(entry: str) -> tuple[str, tuple[str, ...]]:
+    """Return the model and the GPUs in an entry of ``serving.model_gpus``, such as ``ocr=0,1``."""
+    model, _, gpus = entry.partition("=")
+    return model, tuple(gpus.split(","))

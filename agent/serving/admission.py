@@ -13,6 +13,7 @@ The work of one application counts against another only as far as it runs earlie
 more than its share is refused first, and one with no waiting requests is always admitted.
 """
 
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import sqrt
@@ -87,6 +88,7 @@ class Admission:
         self._flow_max = flow_requests_max(waiting_max)
         self._work_us = 0
         self._in_flight = 0
+        self._by_model: defaultdict[bytes, int] = defaultdict(int)
         self._weights: Mapping[str, int] = {}
         self._shares: dict[str, _Share] = {}
         self._others = _Share(APPLICATIONS_MAX, DEFAULT_WEIGHT)
@@ -110,6 +112,12 @@ class Admission:
     def in_flight(self) -> int:
         """Number of admitted requests without an answer."""
         return self._in_flight
+
+    def take_demand(self) -> Mapping[bytes, int]:
+        """Return the unanswered requests of each model that has had any since the last call."""
+        found = self._by_model
+        self._by_model = defaultdict(int, {key: count for key, count in found.items() if count})
+        return found
 
     def name_of(self, application: str) -> str:
         """Return the name under which an application is counted now."""
@@ -192,6 +200,7 @@ class Admission:
                 retry_after_s=max(wait_s - min(self.queue_max_s, limit_s) / 2, RETRY_AFTER_S_MIN),
             )
         self._count(share, priority, 1, service_us)
+        self._by_model[key] += 1
         turn = QueueTurn(share.number, share.weight, priority, service_us)
         return Ticket(key, name, turn, self._in_flight == 1)
 
@@ -200,6 +209,7 @@ class Admission:
         turn = ticket.turn
         share = self._others if ticket.application == OTHERS else self._shares[ticket.application]
         self._count(share, turn.priority, -1, -turn.cost_us)
+        self._by_model[ticket.key] -= 1
         if run_us:
             known = self._service_us.get(ticket.key)
             if known is None or ticket.key in self._only_warmed_up:

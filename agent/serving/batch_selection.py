@@ -22,6 +22,8 @@ RUN_US_MAX = 100_000
 """Longest run of a batch, microseconds."""
 GAIN_MIN = 0.97
 """Doubling a batch must make each row at least 3 % cheaper, else it only adds waiting and copies."""
+GPU_RUN_US_MAX, GPU_GAIN_MIN = 1_000_000, 0.7
+"""A batch on a GPU may exceed ``RUN_US_MAX``, as long as doubling it makes each row much cheaper."""
 SMOOTHING = 0.2
 TRY_AGAIN_RUNS = 500
 """A batch size that did not pay is tried again after this many runs: the load of the machine may have changed."""
@@ -67,9 +69,9 @@ class BatchSettings:
 class BatchSizes:
     """Learned batch sizes of one model, by input shape."""
 
-    def __init__(self, rows_max: int = ROWS_MAX) -> None:
+    def __init__(self, rows_max: int = ROWS_MAX, *, is_on_gpu: bool = False) -> None:
         """``rows_max`` 1 turns batching off."""
-        self._rows_max = rows_max
+        self._rows_max, self._is_on_gpu = rows_max, is_on_gpu
         self._forms: OrderedDict[Hashable, _Costs] = OrderedDict()
 
     @property
@@ -94,7 +96,7 @@ class BatchSizes:
         """Record that ``rows`` of ``form`` took ``run_us`` microseconds together."""
         if not self.may_join or rows < 1:
             return
-        costs = self._forms.setdefault(form, _Costs())
+        costs = self._forms.setdefault(form, _Costs(is_on_gpu=self._is_on_gpu))
         self._forms.move_to_end(form)
         if len(self._forms) > FORMS_MAX:
             self._forms.popitem(last=False)
@@ -104,7 +106,9 @@ class BatchSizes:
 class _Costs:
     """Measured microseconds per row, by batch size rounded down to a power of two."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_on_gpu: bool) -> None:
+        self._is_on_gpu = is_on_gpu
+        self._seen_rows: set[int] = set()
         self._row_us: dict[int, float] = {}
         self._runs = 0
 
@@ -113,16 +117,19 @@ class _Costs:
         rows = 1
         while rows < ROWS_MAX:
             here, twice = self._row_us.get(rows), self._row_us.get(2 * rows)
-            if here is None or 2 * rows * here > RUN_US_MAX:
+            if here is None or 2 * rows * here > (GPU_RUN_US_MAX if self._is_on_gpu else RUN_US_MAX):
                 return rows
             if twice is None:
                 return 2 * rows
-            if twice > GAIN_MIN * here:
+            if twice > (GPU_GAIN_MIN if 2 * rows * here > RUN_US_MAX else GAIN_MIN) * here:
                 return rows
             rows *= 2
         return rows
 
     def record(self, rows: int, run_us: int) -> None:
+        if self._is_on_gpu and rows <= ROWS_MAX and rows not in self._seen_rows:
+            self._seen_rows.add(rows)  # the first run of a shape also allocates memory and chooses kernels
+            return
         step, row_us = 1 << (rows.bit_length() - 1), run_us / rows
         known = self._row_us.get(step)
         self._row_us[step] = row_us if known is None else known + SMOOTHING * (row_us - known)
@@ -136,15 +143,15 @@ def share(waiting: int, *, runners: int, rows_max: int) -> int:
     return max(1, min(ceil(waiting / max(1, runners)), rows_max))
 
 
-def groups(requests: Sequence[InferRequest], sizes: BatchSizes) -> list[list[int]]:
+def groups(requests: Sequence[tuple[Hashable, int]], sizes: BatchSizes) -> list[list[int]]:
     """Return the indices of requests that run together, in the order of their first members.
 
-    Each request is in one group. A group of several has at most the learned number of rows.
+    ``requests``: the form and the rows of each. Each is in one group.
+    A group of several has at most the learned number of rows.
     """
     found: list[list[int]] = []
     open_group: dict[Hashable, tuple[list[int], int]] = {}
-    for index, request in enumerate(requests):
-        rows, form = rows_of(request), form_of(request)
+    for index, (form, rows) in enumerate(requests):
         rows_max = sizes.rows_max(form)
         if not 0 < rows < rows_max:
             found.append([index])

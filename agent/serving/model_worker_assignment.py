@@ -1,8 +1,7 @@
-"""Decides which model worker of a site loads which model.
+"""Tracks which model worker of a site holds or loads which model.
 
-In the end every worker holds every model, so any of them can take any request, and losing one loses no model.
-The workers share the memory for models; the least recently used ones are unloaded. A new model is first loaded
-by one worker only: if it crashes that worker, the others keep serving.
+At a small site every worker holds every model in the end. Elsewhere ``model_placement`` chooses the workers. A new
+model is first loaded by one worker only: if it crashes that worker, the others keep serving.
 
 A model that crashed a worker is tried again only while another worker is up, by the worker that holds the
 fewest models. So all other models stay available until the site gives up on this one.
@@ -12,10 +11,10 @@ loads are returned, not carried out.
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 WORKERS_MAX = 8
-"""Each is a process with ONNX Runtime: 80 MiB before the first model."""
+"""Each is a process with ONNX Runtime: 80 MiB before the first model. More GPUs than this still get one each."""
 CORES_EACH = 4
 """CPU runs in parallel per worker; more workers only pay beyond that."""
 
@@ -28,8 +27,7 @@ def worker_count(configured: int, *, accelerators: int, runs: int) -> int:
         accelerators: usable ones; each gets its own worker.
         runs: parallel model runs on the CPU.
     """
-    wanted = configured or accelerators or runs // CORES_EACH
-    return min(max(wanted, 1), WORKERS_MAX)
+    return configured or accelerators or min(max(runs // CORES_EACH, 1), WORKERS_MAX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,6 +55,9 @@ class _Wanted:
     number: int
     is_tried: bool = False
     """True if a worker has loaded it."""
+    refused_by: set[int] = field(default_factory=set)
+    is_refused: bool = False
+    """True if the site was told that it cannot serve the model."""
 
 
 @dataclass(slots=True)
@@ -90,9 +91,9 @@ class _Worker:
 class Pool:
     """The workers of one site, and the models that each holds."""
 
-    def __init__(self, count: int) -> None:
-        """``count``: number of workers that the site runs."""
-        self._count = count
+    def __init__(self, count: int, *, is_placed: bool = False) -> None:
+        """``count``: number of workers that the site runs. ``is_placed``: the caller adds and drops the copies."""
+        self._count, self._is_placed = count, is_placed
         self._workers: dict[int, _Worker] = {}
         self._wanted: dict[bytes, _Wanted] = {}
         self._suspects: set[bytes] = set()
@@ -116,6 +117,35 @@ class Pool:
         worker = self._workers.get(index)
         return 0 if worker is None else len(worker.loading)
 
+    def is_tried(self, key: bytes) -> bool:
+        """Whether a worker has loaded this wanted model."""
+        return self._wanted[key].is_tried
+
+    def holders(self, key: bytes) -> list[int]:
+        """Return the workers that hold a model."""
+        return [index for index, worker in self._workers.items() if key in worker.holds]
+
+    def loaders(self, key: bytes) -> list[int]:
+        """Return the workers that are loading a model."""
+        return [index for index, worker in self._workers.items() if any(load.key == key for load in worker.loading)]
+
+    def candidates(self, key: bytes, expected: Iterable[int]) -> list[int]:
+        """Return the workers that may load a wanted model, now or as soon as those in ``expected`` are up."""
+        wanted = self._wanted[key]
+        must_wait = key in self._suspects and (
+            len(self._workers) < min(2, self._count) or any(map(self.loaders, self._suspects))
+        )
+        return [] if wanted.is_refused or must_wait else sorted({*self._workers, *expected} - wanted.refused_by)
+
+    def add_copy(self, index: int, key: bytes) -> list[LoadInWorker]:
+        """Have a running worker load a wanted model."""
+        return self._assigned((index,), key)
+
+    def drop_copy(self, index: int, key: bytes) -> None:
+        """Take a model from one worker, which holds it or has just answered its load."""
+        self._answered(index, key)
+        self._workers[index].holds.discard(key)
+
     def want(self, key: bytes) -> list[LoadInWorker]:
         """Load a model, or load it again; one worker tries first.
 
@@ -125,6 +155,8 @@ class Pool:
         self._wanted[key] = _Wanted(self._number)
         for worker in self._workers.values():
             worker.forget_unsent(key)
+        if self._is_placed:
+            return self._assigned(self.holders(key)[:1], key)
         if not self._workers:
             return []
         return self._first_load(key)
@@ -141,6 +173,10 @@ class Pool:
     def came_up(self, index: int) -> list[LoadInWorker]:
         """Add a started worker; return the models it has to load, and postponed suspects."""
         self._workers[index] = _Worker()
+        if self._is_placed:
+            for wanted in self._wanted.values():
+                wanted.refused_by.discard(index)
+            return []
         tried = [key for key, wanted in self._wanted.items() if wanted.is_tried]
         loads = [load for key in tried for load in self._assigned((index,), key)]
         return loads + [load for key in sorted(self._postponed) for load in self._first_load(key)]
@@ -168,7 +204,8 @@ class Pool:
         self._workers[index].holds.add(key)
         self._suspects.discard(key)
         is_first, wanted.is_tried = not wanted.is_tried, True
-        others = [one for one in self.up if one != index] if is_first else []
+        followers = self.holders(key) if self._is_placed else self.up
+        others = [other for other in followers if other != index] if is_first else []
         return is_first, self._assigned(others, key)
 
     def refused(self, index: int, key: bytes) -> bool:
@@ -176,7 +213,9 @@ class Pool:
         wanted = self._answered(index, key)
         if wanted is None:
             return False
-        return not wanted.is_tried or not self._is_held(key)
+        wanted.refused_by.add(index)
+        wanted.is_refused = not wanted.is_tried or not self._is_held(key)
+        return wanted.is_refused
 
     def went_down(self, index: int) -> WorkerLoss:
         """Remove a worker that has ended."""

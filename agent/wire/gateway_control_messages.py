@@ -240,6 +240,14 @@ class WorkerHolds:
 
 
 @dataclass(frozen=True, slots=True)
+class MovableModels:
+    """The models that may be without a worker for a while, and are loaded again when requests wait for them."""
+
+    models: Annotated[tuple[tuple[ModelKey, bool], ...], AtMost(DOCUMENTS_MAX)] = ()
+    """Each with whether it has dedicated workers."""
+
+
+@dataclass(frozen=True, slots=True)
 class Audited:
     """The audit entry of ``call`` is on disk; with an ``error`` the request must not be sent."""
 
@@ -607,6 +615,8 @@ class Traffic:
     loads: Annotated[tuple[LoadKnown, ...], AtMost(KNOWN_MAX)] = ()
     own_waits: Annotated[tuple[tuple[ModelKey, Counter], ...], AtMost(DOCUMENTS_MAX)] = ()
     """Expected waits of ``own_queues`` that ``service`` lacks (``GOSSIPED_LOAD_SITES_MAX``), microseconds."""
+    demand: Annotated[tuple[tuple[ModelKey, Counter, bool], ...], AtMost(DOCUMENTS_MAX)] = ()
+    """The models that have had requests in the last second: how many are unanswered, and whether some have to wait."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -654,6 +664,7 @@ TO_GATEWAY = Tagged(
         16: Adopt,
         17: RelayStarted,
         18: GatewaySettings,
+        19: MovableModels,
     }
 )
 FROM_GATEWAY = Tagged(

@@ -4,6 +4,7 @@ Both ends always have the same version, so these may change freely. They are kep
 defining a message takes time, and a worker should start quickly.
 """
 
+import re
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -21,6 +22,21 @@ from agent.wire.worker_settings import (
 Text = Annotated[str, AtMost(1000)]
 ModelKey = Annotated[bytes, Length(8)]
 
+EXIT_GPU_FAULT = 71
+"""Exit status of a worker whose CUDA context is broken."""
+GPU_IS_FULL = re.compile("out of memory|Failed to allocate memory|ALLOC_FAILED|the GPU's memory|free memory of the GPU")
+"""Matches the errors with which CUDA, its libraries, ONNX Runtime and workers say that a GPU has no room."""
+
+
+@dataclass(frozen=True, slots=True)
+class GpuReading:
+    """The memory of a worker's GPU, which other processes use too; zeros if it is unknown."""
+
+    free_bytes: Counter = 0
+    total_bytes: Counter = 0
+    shortages: Counter = 0
+    """Runs of this worker that have failed for lack of that memory."""
+
 
 # --- both ways; also between control process and gateway -----------------------------------------
 @dataclass(frozen=True, slots=True)
@@ -30,10 +46,11 @@ class LivenessCheck:
 
 @dataclass(frozen=True, slots=True)
 class Pong:
-    """Answers ``LivenessCheck``."""
+    """Answers ``LivenessCheck``. A worker also sends it whenever ``gpu`` has changed."""
 
     text_bytes: Counter = 0
     """Memory of the texts that a language model works on or remembers."""
+    gpu: GpuReading | None = None
 
 
 # --- control -> model worker ---------------------------------------------------------------------
@@ -117,6 +134,8 @@ class ModelLoaded:
         tuple[tuple[Text, Text], ...], AtMost((1 + UPSTREAM_SERVERS_MAX) * UPSTREAM_SERVERS_MAX)
     ] = ()
     """Each server of the upstream that is down, and why."""
+    gpu_bytes: Counter = 0
+    """How much the free memory of the GPU has fallen during the load."""
 
 
 @dataclass(frozen=True, slots=True)

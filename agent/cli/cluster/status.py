@@ -1,4 +1,4 @@
-"""``atoll status``: one screen, at most 24 lines, quick enough to watch."""
+"""``atoll status``: one screen, at most 24 lines and one for each GPU, quick enough to watch."""
 
 import argparse
 import itertools
@@ -9,6 +9,8 @@ from agent.cli.shared.output import clean, print_json, size, span, utc
 
 STATES = ("alive", "suspect", "dead", "left")
 SCREEN_LINES = 24
+GPU_MODELS_MAX = 4
+"""Names that fit the line of a GPU."""
 LINES_PER_LIST_MAX = 3
 """Lines for each list (processes, workers, models, jobs). With the other lines, the lists then fill a screen."""
 
@@ -78,7 +80,17 @@ def lines(answer: dict[str, Any]) -> list[str]:
         ],
     )
     found += [f"store     {clean(finding)}" for finding in answer["store"][:LINES_PER_LIST_MAX]]
-    return found[:SCREEN_LINES]
+    gpus = answer.get("gpus", [])  # older sites do not tell them
+    return found[:SCREEN_LINES] + _list("gpu", [*map(_gpu, gpus)], len(gpus))
+
+
+def _gpu(row: dict[str, Any]) -> str:
+    """A GPU's memory and models."""
+    total, names = row["total_bytes"], [clean(model["model"]) for model in row["models"]]
+    memory = f"{size(total - row['free_bytes'])} of {size(total)} used" if total else "memory unknown"
+    more = f" and {len(names) - GPU_MODELS_MAX} more" * (len(names) > GPU_MODELS_MAX)
+    notes = "; trains" * bool(row["trains"]) + "; too hot" * bool(row["is_hot"])
+    return f"{clean(row['gpu'])}  {memory}{notes}; {', '.join(names[:GPU_MODELS_MAX]) or 'no models'}{more}"
 
 
 def _network(network: dict[str, Any] | None) -> list[str]:
@@ -123,8 +135,8 @@ def _worker(row: dict[str, Any]) -> str:
     )
 
 
-def _list(title: str, rows: list[str]) -> list[str]:
-    shown = rows if len(rows) <= LINES_PER_LIST_MAX else rows[: LINES_PER_LIST_MAX - 1]
+def _list(title: str, rows: list[str], lines_max: int = LINES_PER_LIST_MAX) -> list[str]:
+    shown = rows if len(rows) <= lines_max else rows[: lines_max - 1]
     titles = itertools.chain((title,), itertools.repeat(""))
     found = [f"{head:8}  {row}" for head, row in zip(titles, shown, strict=False)]
     if len(shown) < len(rows):

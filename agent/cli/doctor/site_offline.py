@@ -24,6 +24,7 @@ from agent.drivers.system.installed_packages import version_of
 from agent.foundation.disk_space import FREE_BYTES_MIN, fills_up
 from agent.foundation.magic_numbers import SQLITE
 from agent.foundation.text_file_encoding import plain_pem
+from agent.wire.worker_settings import CPU_SLOTS_MIN
 
 MEMORY_BYTES_MIN = 128 << 20
 """A model worker takes 80 MiB before it has loaded a model."""
@@ -231,8 +232,9 @@ def _memory(settings: SiteSettings) -> Finding:
     import psutil  # noqa: PLC0415 - a missing package is one finding, not the end of the doctor
 
     memory = psutil.virtual_memory()
-    slots = settings.serving.slots * settings.serving.request_bytes_max
-    evidence = f"{size(memory.available)} of {size(memory.total)} available; slots may take {size(slots)}"
+    count = settings.serving.slots or CPU_SLOTS_MIN
+    slots = count * settings.serving.request_bytes_max
+    evidence = f"{size(memory.available)} of {size(memory.total)} available; {count} slots may take {size(slots)}"
     if memory.available < MEMORY_BYTES_MIN:
         return problem(
             evidence,

@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 
 from agent.config.field_validators import (
     IS_MODEL_OR_STAR,
+    IS_MODEL_WITH_GPUS,
     IS_SERVER_NAME,
     IS_VARIABLE,
     absolute_path,
@@ -79,9 +80,9 @@ class ServingPart:
     request_bytes_max: Annotated[int, Between(64 << 10, 256 << 20)] = setting(16 << 20, ANY_ADMIN)
     """Largest request and answer body, bytes."""
 
-    slots: Annotated[int, Between(1, 256)] = setting(16, ANY_ADMIN)
-    """How many requests may run or wait at the same time. Each reserves request_bytes_max of shared memory, but uses
-    only as much as it needs."""
+    slots: Annotated[int, Between(0, 256)] = setting(0, ANY_ADMIN)
+    """How many requests the model workers hold at the same time. Each reserves request_bytes_max of shared memory, but
+    uses only as much as it needs. 0: by the cores and GPUs, at least 16; see docs/operate/sizing.md."""
 
     threads: Annotated[int, Between(0, 512)] = setting(0, ANY_ADMIN)
     """Number of threads that run models at the same time, and most threads of a language model. 0: as the hardware
@@ -99,6 +100,13 @@ class ServingPart:
     """Model worker processes. With several, a request whose worker dies is run again by another. They divide slots,
     threads and memory among them; each takes 80 MiB without a model. 0: one for each GPU in use, or one for every four
     threads."""
+
+    model_gpus: Annotated[tuple[str, ...], LengthLimit(256), Each(IS_MODEL_WITH_GPUS)] = setting((), ANY_ADMIN)
+    """The only GPUs that a model may use, as `atoll status` names them: `["chat=0,1", "ocr=2"]`. Other models may use
+    any GPU."""
+
+    copies_kept_s: Annotated[float, Between(1.0, 86_400.0)] = setting(300.0, ANY_ADMIN)
+    """How long a model keeps the further copies that it got while it was busy, seconds."""
 
     server_name: Annotated[str, IS_SERVER_NAME] = setting("atoll", ANY_ADMIN, is_live=True)
     """The server name that `GET /v2` reports. Some clients written for Triton insist on `triton`."""
@@ -134,7 +142,7 @@ class ServingPart:
     text_memory_bytes: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN)
     """Memory for the texts that a language model works on and for conversations that it remembers, bytes. It holds a
     few long texts, or many short ones. It also limits the longest text. Each language model at this site gets this
-    amount. 0: an eighth of the machine's memory."""
+    amount. 0: an eighth of the memory of the machine or the control group."""
 
     shares: Annotated[tuple[str, ...], LengthLimit(APPLICATIONS_MAX), Each(application_weight)] = setting(
         (), ANY_ADMIN, is_live=True
@@ -144,7 +152,7 @@ class ServingPart:
 
     sessions_bytes: Annotated[int, AtLeast(0, high=1 << 50)] = setting(0, ANY_ADMIN, is_live=True)
     """Memory for all loaded models together, bytes. Beyond it, the least recently used model is unloaded, and loaded
-    again when it is needed. 0: 40 % of the machine's memory."""
+    again when it is needed. 0: 40 % of the memory of the machine or the control group."""
 
     blob_bytes_per_s: Annotated[int, AtLeast(0, high=1 << 40)] = setting(0, ANY_ADMIN, is_live=True)
     """Bandwidth for models, parameters and updates that other sites fetch here, bytes a second, shared equally among

@@ -1,7 +1,6 @@
 """What this site can do and allows, from its settings and hardware, in the form that the site's machine takes."""
 
 import importlib.util
-import os
 from dataclasses import replace
 
 from agent.catalog.deployment_site_matching import Abilities
@@ -12,6 +11,7 @@ from agent.drivers.system.extras import package_advice, site_advice
 from agent.drivers.system.installed_packages import version_of, wheel_tags
 from agent.drivers.training.trainer_oom_restart_limit import TrainerMemoryLimits
 from agent.hardware.runtime_settings import Hardware
+from agent.hardware.sysfs_facts import usable_memory_bytes
 from agent.site.restored_state import Program, SiteCapabilities
 
 REASON_CHARS_MAX = 200
@@ -64,7 +64,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         relay_in=settings.network.relay_in,
         abilities=Abilities(
             len(hardware.gpus),
-            os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"),
+            usable_memory_bytes(),
             upstreams=frozenset(settings.upstreams),
             has_llama_server=bool(settings.serving.llama_server.find_program()),
         ),

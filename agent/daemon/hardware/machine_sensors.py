@@ -2,14 +2,15 @@
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Collection
+from functools import partial
 from pathlib import Path
 
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.hardware.gpu_sensors import GpuSensors
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.prometheus_format import metric_family
-from agent.hardware.load_shedding import SHED, Throttle
+from agent.hardware.load_shedding import ALL, SHED, GpuHeat, Throttle
 from agent.hardware.machine_type_profiles import ThermalPart
 from agent.hardware.power_meters import PowerReader
 from agent.hardware.temperatures import Thermometer, hottest_c
@@ -44,20 +45,38 @@ class MachineSensors:
         self.limited_c: float | None = None
         """What the profile's limits are compared with; None if it has none, or its sensors are not there."""
         self.power_w: float | None = None
+        self._gpu_names: Collection[str] = ()
+        self._gpu_heat: GpuHeat | None = None
+        self._on_gpu_heat: Callable[[frozenset[str], frozenset[str]], None] = lambda *_: None
+
+    def judge_gpus_apart(
+        self, gpus: Collection[str], training: Collection[str], tell: Callable[[frozenset[str], frozenset[str]], None]
+    ) -> None:
+        """If there are several GPUs, ``tell`` which are warm and which are hot, instead of stopping the whole site."""
+        if self._thermal is not None and len(gpus) > 1:
+            self._gpu_names, self._gpu_heat, self._on_gpu_heat = gpus, GpuHeat(self._thermal, gpus, training), tell
 
     async def run(self) -> None:
         """Read until cancelled."""
         while True:
             await asyncio.to_thread(self._read)
+            if (heat := self._gpu_heat) is not None:
+                self._on_gpu_heat(heat.at_step(1), heat.at_step(ALL))
             if self._throttle.measured(self.limited_c, self.power_w, monotonic_s()):
                 self._changed()
             await asyncio.sleep(EVERY_S if self._throttle.is_limited else UNLIMITED_S)
 
     def _read(self) -> None:
-        readings = self._thermometer.read() + self.gpus.temperatures()
+        others = self._thermometer.read()
+        readings = others + self.gpus.temperatures()
         self.temperature_c = hottest_c(readings)
         if (part := self._thermal) is not None:
-            self.limited_c = hottest_c(readings, part.zones, is_relative=part.is_relative)
+            limited_c = partial(hottest_c, sensors=part.zones, is_relative=part.is_relative)
+            of_gpus = {gpu: limited_c([reading]) for gpu, reading in self.gpus.by_name(self._gpu_names).items()}
+            if self._gpu_heat is None or (gpus_c := self._gpu_heat.measured(of_gpus, monotonic_s())) is None:
+                self.limited_c = limited_c(readings)
+            else:
+                self.limited_c = max(value for value in (gpus_c, limited_c(others)) if value is not None)
         self.power_w = self._power.draw_w(monotonic_s())
 
     def _changed(self) -> None:
@@ -76,7 +95,9 @@ class MachineSensors:
     def reasons(self) -> list[str]:
         """For ``atoll status``: what the site does not do, and why."""
         now = self._throttle.now
-        return [f"this site {SHED[now.step]}: {now.reason}"] if now.step else []
+        hot = sorted(self._gpu_heat.at_step(ALL)) if self._gpu_heat and now.step < ALL else []
+        of_site = [f"this site {SHED[now.step]}: {now.reason}"] if now.step else []
+        return of_site + [f"GPU {gpu} is too hot, so its models move to other devices" for gpu in hot]
 
     def summary(self) -> Json:
         """For ``atoll status`` and the site's report; ``throttling``: None, or its step (1 to 3) and the reason."""

@@ -43,6 +43,7 @@ class AdminStatus:
         of which model workers have worker (its index), is_up, device (accelerators that it sees; empty:
         any), providers [str] (that its models got), models, loading (counts), runtime, sandbox,
         hardware {profile, why, providers}, models [{name, version, state, reason}],
+        gpus [{gpu, total_bytes (0: unknown), free_bytes, trains, is_hot, models [{model, bytes}]}],
         jobs [{id, state, epoch, round, rounds, aggregator}],
         certificate {begins_at, expires_at, renew_at, renewed_by, problem},
         loop_lag {samples, over_50_ms, longest_ms}: how late this process's timers were,

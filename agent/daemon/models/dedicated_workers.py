@@ -6,19 +6,24 @@ process.
 A worker that runs code or ONNX handles one request at a time, so a model has several. The first one tries the model,
 and the others start when it has loaded it. A worker that ends is started again; that concerns the request that it was
 running and nobody else, so the model is not to blame, unless none of its workers comes up.
+
+A model that uses GPUs has a worker for each copy that ``placer`` asks for, and none while it is unloaded for others.
 """
 
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from typing import Literal, assert_never
 
+from agent.daemon.models.placer import as_overflow
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess
 from agent.drivers.system.clock import monotonic_s
 from agent.drivers.training.trainer_client import check_confined
+from agent.serving.model_placement import OVERFLOW, Place
+from agent.serving.placement_ledger import Holding
 from agent.site.models.devices import model_ready
 from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady
 from agent.training.trainer_messages import AttemptFailed
@@ -35,8 +40,9 @@ _log = logging.getLogger("atoll.processes")
 
 
 class DedicatedWorkers:
-    """The ``WorkerGroup`` of one model version."""
+    """The ``WorkerGroup`` and ``PlacedGroup`` of one model version."""
 
+    is_dedicated = True
     working_looks = 60
     """Longer than for shared workers, because a model's code may import large libraries."""
 
@@ -46,22 +52,31 @@ class DedicatedWorkers:
         plan: WorkerPlan,
         supervision: Supervision,
         *,
-        start_worker: Callable[["DedicatedWorkers"], None],
+        start_worker: Callable[["DedicatedWorkers", Place | None], None],
+        retire: Callable[[WorkerProcess], Awaitable[None]],
         give_up: Callable[[bytes], None],
         count_crash: Callable[[], None],
+        is_set_apart: bool = False,
+        is_new: bool = True,
     ) -> None:
         """Start nothing yet.
 
         ``start_worker`` adds a worker to ``workers``. ``give_up`` is called with the key of a model that cannot be
         loaded, and stops the group. ``count_crash`` is called whenever a worker ends without being told to.
+        ``retire`` ends a worker after its requests. ``is_set_apart``: it is an ONNX model that keeps breaking the CUDA
+        context. ``is_new``: the site does not serve it yet.
         """
         self.source, self._site = source, supervision
         self._start_worker, self._give_up, self._count_crash = start_worker, give_up, count_crash
         self._kind = kind = source.version.kind
         self.label = f"{source.version.name}:{source.version.version}"
         several = plan.torch_processes if kind.needs_torch else plan.processes
-        self._count = 1 if kind.is_concurrent else several
-        self._gpu_providers = plan.providers if kind.tries_gpu and plan.gpus else ()
+        self._plan, self._retire, self.is_set_apart, self._is_new = plan, retire, is_set_apart, is_new
+        self.is_placed = bool(plan.gpus) and (kind.tries_gpu or is_set_apart)
+        self._count = 1 if kind.is_concurrent or self.is_placed else several
+        self._gpu_providers = plan.providers if self.is_placed else ()
+        self._failed_places: set[Place] = set()
+        self.places: dict[WorkerProcess, Place] = {}
         self.workers: dict[WorkerProcess, Stage] = {}
         self._ready: ModelReady | None = None
         """What the first worker said of the model."""
@@ -110,6 +125,35 @@ class DedicatedWorkers:
             if stage == "waiting":  # the file on disk was damaged
                 self._site.spawn(self._load(worker))
 
+    def holdings(self) -> Iterator[Holding]:
+        """As ``PlacedGroup.holdings``."""
+        if not self.is_placed:
+            return
+        key, version, placer = self.source.key, self.source.version, self._site.placer
+        places = placer.allowed(version, map(Place, self._plan.gpus), is_new=self._is_new)
+        is_memory_known = any(placer.ledger.reading(gpu).total_bytes for gpu in self._plan.gpus)
+        if self._kind.spans_gpus and (self._plan.llama_server_chooses_gpus or not is_memory_known):
+            places = [Place(OVERFLOW)]
+        copies = [at for worker, at in self.places.items() if self.workers[worker] == "loaded"]
+        loading = [at for at in self.places.values() if at not in copies]
+        places = [at for at in places if not (copies and at in self._failed_places)]
+        yield Holding(
+            key, self.label, version.bytes, [] if key in self._site.unloads else places, copies, loading, self._is_new
+        )
+
+    def add_copy(self, key: bytes, at: Place) -> None:  # noqa: ARG002 - it has one model
+        """As ``PlacedGroup.add_copy``."""
+        self._start_worker(self, at)
+
+    def drop_copy(self, key: bytes, at: Place) -> Awaitable[None]:  # noqa: ARG002 - it has one model
+        """As ``PlacedGroup.drop_copy``."""
+        worker = next(worker for worker, place in self.places.items() if place == at)
+        del self.workers[worker], self.places[worker]
+        return self._retire(worker)
+
+    def _is_kept_off_gpus(self, worker: WorkerProcess) -> bool:
+        return self.places.get(worker) == Place(OVERFLOW) and not self._kind.spans_gpus
+
     def stuck(self, worker: WorkerProcess, index: int) -> None:
         """A request has outlived its deadline. A worker that has other requests goes on with them."""
         if self._kind.is_concurrent:
@@ -127,11 +171,11 @@ class DedicatedWorkers:
         """Send the model to the worker if it is waiting for the model; otherwise a later ``want`` sends it."""
 
         def is_awaited() -> bool:  # after an await, the process may be a new one
-            return self._is_wanted and self.workers[worker] == "waiting"
+            return self._is_wanted and self.workers.get(worker) == "waiting"
 
         if not is_awaited():
             return
-        providers = () if self._gpu_fault else self._gpu_providers
+        providers = () if self._gpu_fault or self._is_kept_off_gpus(worker) else self._gpu_providers
         match await worker.load(self._site.files, self.source.version, providers, is_awaited):
             case True:
                 self.workers[worker] = "loading on the GPU" if providers else "loading"
@@ -153,13 +197,17 @@ class DedicatedWorkers:
     # --- workers ---------------------------------------------------------------------------------
     def reported(self, worker: WorkerProcess, message: Report) -> None:
         """As ``WorkerGroup.reported``."""
+        placer, at = self._site.placer, self.places.get(worker)
+        placer.changed()
         match message:
             case WorkerReady():
                 self._up(worker)
+            case ModelLoaded() | ModelRefused() if at is not None and placer.lacks_room(at, message):
+                placer.drop(self, message.key, at)
             case ModelLoaded():
-                self._loaded(worker, message)
+                self._loaded(worker, as_overflow(message) if self._is_kept_off_gpus(worker) else message)
             case ModelRefused():
-                self._refused(worker, message)
+                self._refused(worker, as_overflow(message) if self._is_kept_off_gpus(worker) else message)
             case ModelUnreadable():  # the file is checked before it is loaded again
                 worker.kill("the file of the model has changed on disk")
             case _:
@@ -175,9 +223,21 @@ class DedicatedWorkers:
         else:
             self._site.spawn(self._load(worker))
 
+    def _is_further_copy(self, worker: WorkerProcess) -> bool:
+        return any(self.workers[other] == "loaded" for other in self.places if other is not worker)
+
+    def _give_up_copy(self, worker: WorkerProcess, reason: str) -> None:
+        """The other copies serve on, and this GPU is not tried again while they do."""
+        at = self.places[worker]
+        _log.warning("model %s gets no further copy on GPU %s: %s", self.label, at.device, reason)
+        self._failed_places.add(at)
+        self._site.placer.drop(self, self.source.key, at)
+
     def _refused(self, worker: WorkerProcess, message: ModelRefused) -> None:
         failed = ModelFailed(self.source.key, message.reason, is_temporary=True)
-        if self._kind.keeps_trying and message.is_temporary:
+        if self._is_further_copy(worker):
+            self._give_up_copy(worker, message.reason)
+        elif self._kind.keeps_trying and message.is_temporary:
             _log.warning("model %s is not served here: %s", self.label, message.reason)
             self.waits_because, self._ready, self.servers_down = message.reason, None, {}
             self._site.feed(failed)
@@ -190,7 +250,7 @@ class DedicatedWorkers:
             self._refuse(message.reason)
 
     def _loaded(self, worker: WorkerProcess, message: ModelLoaded) -> None:
-        self.workers[worker], self.waits_because = "loaded", ""
+        self.workers[worker], self.waits_because, self._is_new = "loaded", "", False
         self._passed_over = message.passed_over or ((self._gpu_fault,) if self._gpu_fault else ())
         for reason in self._passed_over:
             _log.warning("model %s runs on %s: %s", self.label, message.providers[0], reason)
@@ -208,14 +268,17 @@ class DedicatedWorkers:
         if self._is_wanted:
             self._site.feed(ready)
         for _ in range(1, self._count if before is None else 1):
-            self._start_worker(self)
+            self._start_worker(self, None)
 
     def ended(self, worker: WorkerProcess, end: WorkerEnd) -> None:
         """Blame the model only if the worker crashed while it loaded it, and no other worker has it."""
         stage, self.workers[worker] = self.workers[worker], "starting"
         if end.is_blameless:
             return
-        fault = end.fault
+        if stage == "loading on the GPU" and self._is_further_copy(worker):
+            self._give_up_copy(worker, end.reason)
+            return
+        fault = end.fault or ("the GPU has failed" if end.is_gpu_fault and self.is_placed else "")
         if stage == "loading on the GPU":
             self._gpu_fault = f"the process that loads it on the GPU ends ({end.reason})"
             fault = fault or self._gpu_fault

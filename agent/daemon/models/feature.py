@@ -90,7 +90,12 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
     with_routes = (inference.workers, admin, tokens, rollouts, publishing)
 
     async def status() -> Json:
-        return {"models": admin.status(), "http": http, "http_certificate": tokens.certificate}
+        return {
+            "models": admin.status(),
+            "gpus": inference.workers.placer.rows(),
+            "http": http,
+            "http_certificate": tokens.certificate,
+        }
 
     return ModelsFeature(
         views=VIEWS,

@@ -37,6 +37,7 @@ def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
     yield from for_each("code-of-models", "problem", workers.crash_loops(now), remedy, needs_ready=True)
     remedy = "atoll doctor --gpu at this site tests its GPU; docs/operate/gpus.md explains the causes"
     yield from for_each("fallback", "advice", workers.fallbacks(), remedy, needs_ready=True)
+    yield from for_each("gpu-faults", "advice", workers.set_apart(), remedy, needs_ready=True)
     remedy = "start that server, or correct its address in [upstreams]; for llama-server see atoll model logs"
     yield from for_each("model-servers", "advice", workers.waiting() + workers.servers_down(), remedy, needs_ready=True)
 

@@ -213,6 +213,7 @@ class GatewayProcess:
                 self.on_requests(message)
             case gateway_control_messages.Traffic():
                 self.traffic = message
+                self.workers.placer.take_traffic(message)
                 load = message.in_flight / message.slots if message.slots else 0.0
                 counts = {one.key: _counts(one) for one in message.counted}
                 token_times = {key: (prompt, answer) for key, prompt, answer in message.token_times}

@@ -1,41 +1,58 @@
 """The group of workers that all ONNX models share.
 
-``agent.serving.model_worker_assignment`` decides which worker loads which model.
+``agent.serving.model_worker_assignment`` tracks which worker has which model.
 """
 
+import asyncio
 import itertools
 import logging
-from collections.abc import Callable, Sequence
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, assert_never
 
+from agent.daemon.models.placer import as_overflow
 from agent.daemon.models.worker_gateway_links import GatewayLinks, ToGateway
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess
+from agent.drivers.system.clock import monotonic_s
 from agent.drivers.system.memory_tuning import resident_bytes
 from agent.drivers.telemetry.prometheus_format import metric_family
+from agent.serving.model_placement import OVERFLOW, Place
 from agent.serving.model_worker_assignment import LoadInWorker, Pool
+from agent.serving.placement_ledger import Holding
 from agent.site.models.devices import model_ready
 from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, WorkerDown, WorkerUp
 from agent.wire.membership_records import Device
 from agent.wire.worker_messages import TO_WORKER, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel, WorkerReady
 
+GPU_FAULTS_MAX = 2
+"""A model that was at work at this many CUDA faults gets a process of its own. One may have been another's fault."""
+DROP_AFTER_S = 0.5
+"""By then the gateway knows that a worker loses a model, and sends the requests that it refuses to another one."""
+
 _log = logging.getLogger("atoll.processes")
 
 
 class SharedWorkers:
-    """A ``WorkerGroup`` in which every worker holds every model."""
+    """A ``WorkerGroup`` and ``PlacedGroup`` whose workers each hold many models."""
 
+    is_dedicated = False
     working_looks = 900
     """Native code may hold the interpreter for many minutes while it loads a large model on a small machine."""
 
     def __init__(
-        self, plan: WorkerPlan, supervision: Supervision, to_gateway: ToGateway, isolate: Callable[[LoadModel], None]
+        self, plan: WorkerPlan, supervision: Supervision, to_gateway: ToGateway, isolate: Callable[..., None]
     ) -> None:
-        """Start nothing yet. ``isolate`` is called with a model that must not run beside others."""
+        """Start nothing yet. ``isolate`` is ``Workers._dedicate``, for a model that must not run beside others."""
         self._site, self._isolate = supervision, isolate
         self._devices, self._providers = plan.devices, plan.providers
         count = len(plan.devices)
-        self._pool = Pool(count)
+        self._plan, self._placer = plan, supervision.placer
+        self._pool = Pool(count, is_placed=plan.places_models)
+        self._overflow: list[set[bytes]] = [set() for _ in range(count)]
+        """The models that each worker was told to run on the CPU, for lack of room."""
+        self._gpu_faults = Counter[bytes]()
         self._sources: dict[bytes, LoadModel] = {}
         self._used: list[set[str]] = [set() for _ in range(count)]
         """The execution providers that the models of each worker use."""
@@ -52,6 +69,8 @@ class SharedWorkers:
             )
             for index in range(count)
         ]
+        for index, worker in enumerate(self.workers):
+            worker.on_gpu = partial(self._placer.take_reading, plan.device_of(index))
 
     # --- status ----------------------------------------------------------------------------------
     @property
@@ -135,16 +154,66 @@ class SharedWorkers:
             return
         self._pool.withdraw(key)
         self._told.pop(key, None)
-        for reports in self._reports:
+        del self._gpu_faults[key]
+        for reports, overflow in zip(self._reports, self._overflow, strict=True):
             reports.pop(key, None)
+            overflow.discard(key)
         for index in self._pool.up:
             self._send_models(index)
             self.workers[index].child.post(TO_WORKER.pack(UnloadModel(key)))
+
+    def holdings(self) -> Iterator[Holding]:
+        """As ``PlacedGroup.holdings``."""
+        if not self._plan.places_models:
+            return
+        pool, expected = self._pool, self._placer.ledger.expected_workers(monotonic_s())
+        for key, source in self._sources.items():
+            version, loaders, is_new = source.version, pool.loaders(key), not pool.is_tried(key)
+            workers = () if key in self._site.unloads else pool.candidates(key, expected)
+            yield Holding(
+                key,
+                f"{version.name}:{version.version}",
+                version.bytes,
+                self._placer.allowed(
+                    version, (Place(self._plan.device_of(index), index) for index in workers), is_new=is_new
+                ),
+                [self._place(index, key) for index in pool.holders(key) if index not in loaders],
+                [self._place(index, key) for index in loaders],
+                is_new,
+            )
+
+    def add_copy(self, key: bytes, at: Place) -> None:
+        """As ``PlacedGroup.add_copy``."""
+        if at.worker in self._pool.up:
+            overflow = self._overflow[at.worker]
+            (overflow.add if at.device == OVERFLOW else overflow.discard)(key)
+            self._start_loads(self._pool.add_copy(at.worker, key))
+
+    def drop_copy(self, key: bytes, at: Place) -> Awaitable[None]:
+        """As ``PlacedGroup.drop_copy``."""
+        self._pool.drop_copy(at.worker, key)
+        self._reports[at.worker].pop(key, None)
+        self._send_models(at.worker)
+        self._tell_device(key)
+        return self._unload_later(at.worker, key)
+
+    async def _unload_later(self, index: int, key: bytes) -> None:
+        await asyncio.sleep(DROP_AFTER_S)
+        self._unload_unless_held(index, key)
+
+    def _unload_unless_held(self, index: int, key: bytes) -> None:
+        if index in self._pool.up and index not in (*self._pool.holders(key), *self._pool.loaders(key)):
+            self._reports[index].pop(key, None)
+            self.workers[index].child.post(TO_WORKER.pack(UnloadModel(key)))
+
+    def _place(self, index: int, key: bytes) -> Place:
+        return Place(OVERFLOW if key in self._overflow[index] else self._plan.device_of(index), index)
 
     def _send_models(self, index: int) -> None:
         self.workers[index].links.hold(tuple(sorted(self._pool.holds(index))))
 
     def _start_loads(self, loads: Sequence[LoadInWorker]) -> None:
+        self._placer.changed()
         if loads:
             self._site.spawn(self._load_all(loads))
 
@@ -157,7 +226,7 @@ class SharedWorkers:
         outcome = await self.workers[load.worker].load(
             self._site.files,
             source.version,
-            self._providers,
+            () if load.key in self._overflow[load.worker] else self._providers,
             lambda: self._sources.get(load.key) is source,
             source.judged,
         )
@@ -171,17 +240,20 @@ class SharedWorkers:
     def reported(self, worker: WorkerProcess, message: Report) -> None:
         """As ``WorkerGroup.reported``."""
         index = self.workers.index(worker)
+        self._placer.changed()
         match message:
             case WorkerReady():
                 self._used[index].clear()
-                self._reports[index].clear()
+                self._placer.ledger.worker_is_up(index)
                 _log.info("%s: %s, sandbox %s", worker.child.name, message.runtime, message.sandbox)
                 loads = self._pool.came_up(index)
                 self._send_models(index)
                 self._start_loads(loads)
                 self._site.feed(WorkerUp())
+            case ModelLoaded() | ModelRefused() if self._lacks_room(index, message):
+                self._placer.drop(self, message.key, self._place(index, message.key))
             case ModelLoaded():
-                self._loaded(index, message)
+                self._loaded(index, as_overflow(message) if message.key in self._overflow[index] else message)
             case ModelRefused(needs_own_process=True):
                 self._pool.refused(index, message.key)
                 self._pool.withdraw(message.key)
@@ -190,7 +262,8 @@ class SharedWorkers:
                     self._isolate(source)
             case ModelRefused():
                 if self._pool.refused(index, message.key):
-                    self._site.spawn(self._refused(message))
+                    is_overflow = message.key in self._overflow[index]
+                    self._site.spawn(self._refused(as_overflow(message) if is_overflow else message))
                 else:
                     _log.warning("model worker %d alone refuses a model: %s", index, message.reason)
             case ModelUnreadable():
@@ -198,11 +271,12 @@ class SharedWorkers:
             case _:
                 assert_never(message)
 
+    def _lacks_room(self, index: int, message: ModelLoaded | ModelRefused) -> bool:
+        return message.key in self._sources and self._placer.lacks_room(self._place(index, message.key), message)
+
     def _loaded(self, index: int, message: ModelLoaded) -> None:
         provider = message.providers[0]
         self._used[index].add(provider)
-        self._reports[index].pop(message.key, None)
-        others = [one[message.key] for one in self._reports if message.key in one]
         if message.key in self._sources:
             self._reports[index][message.key] = message
         for reason in message.passed_over:
@@ -211,12 +285,19 @@ class SharedWorkers:
             _log.info("a model runs each request by itself: %s", message.alone)
         is_first, loads = self._pool.loaded(index, message.key)
         self._send_models(index)  # before the view that calls it ready
-        ready = model_ready([*others, message])
-        has_moved = message.key in self._sources and self._told.get(message.key, ready.device) != ready.device
-        if is_first or (has_moved and message.key not in self._site.unloads):
-            self._told[message.key] = ready.device
-            self._site.feed(ready)
+        if self._plan.places_models:  # the answer may be to a load that is no longer wanted there
+            self._unload_unless_held(index, message.key)
+        self._tell_device(message.key, message, is_first=is_first)
         self._start_loads(loads)
+
+    def _tell_device(self, key: bytes, latest: ModelLoaded | None = None, *, is_first: bool = False) -> None:
+        """Tell the site that a model is ready, or that it is now computed by something else."""
+        if found := [reports[key] for reports in self._reports if key in reports]:
+            ready = model_ready(sorted(found, key=lambda report: report is latest))
+            has_moved = self._told.get(key, ready.device) != ready.device
+            if is_first or (has_moved and key not in self._site.unloads):
+                self._told[key] = ready.device
+                self._site.feed(ready)
 
     async def _refused(self, message: ModelRefused) -> None:
         """Report the model as refused, but only if its file is intact."""
@@ -239,8 +320,16 @@ class SharedWorkers:
 
     def ended(self, worker: WorkerProcess, end: WorkerEnd) -> None:
         """Blame the models that the worker was loading or running, before another worker loads them."""
-        down = self._pool.went_down(self.workers.index(worker))
-        if not end.is_blameless:
+        index = self.workers.index(worker)
+        down = self._pool.went_down(index)
+        self._reports[index].clear()
+        self._placer.ledger.worker_starts(index, monotonic_s())
+        self._placer.changed()
+        if end.is_gpu_fault and (at_work := end.running | {*filter(None, [down.was_loading])}):
+            worker.child.skip_backoff()
+            for key in sorted(at_work & self._sources.keys()):
+                self._count_gpu_fault(key)
+        elif not end.is_blameless:
             blamed = set(end.running)
             if down.was_loading is not None:
                 blamed.add(down.was_loading)
@@ -249,4 +338,23 @@ class SharedWorkers:
                 text = f"the model worker ended while it was at work on it ({end.reason})"
                 self._site.feed(ModelFailed(key, text, is_crash=True))
         reason = f"the model worker ended: {end.reason}"
-        self._site.feed(WorkerDown(reason, down.lost, self.is_any_up))
+        lost = frozenset(down.lost & self._sources.keys())
+        if self._plan.gpus and (self.is_any_up or (end.is_gpu_fault and end.was_up)):
+            # The others stay ready: they are placed again, and the gateway lets their requests wait.
+            lost = frozenset(key for key in lost if not self._pool.is_tried(key))
+        elif self._plan.gpus:
+            lost = frozenset(self._sources)
+        self._site.feed(WorkerDown(reason, lost, self.is_any_up))
+
+    def _count_gpu_fault(self, key: bytes) -> None:
+        self._gpu_faults[key] += 1
+        source = self._sources[key]
+        _log.warning("the GPU has failed while model %s:%s was at work", source.version.name, source.version.version)
+        if self._gpu_faults[key] >= GPU_FAULTS_MAX and key not in self._site.unloads:
+            is_new = not self._pool.is_tried(key)
+            if is_new and source.judged:  # only these workers would check its accuracy
+                self._site.feed(ModelFailed(key, "the GPU keeps failing while it is loaded"))
+                self.unload(key)
+            else:
+                self.unload(key)
+                self._isolate(source, is_set_apart=True, is_new=is_new)

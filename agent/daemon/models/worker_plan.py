@@ -9,10 +9,12 @@ from agent.bundles.code_bundle import HASH_SEED
 from agent.config.sections.serving import RUN_THREADS_MAX, UpstreamPart
 from agent.config.settings import SiteSettings
 from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S
-from agent.drivers.processes.shared_memory import slot_bytes
+from agent.drivers.processes.shared_memory import SLOTS_MAX, slot_bytes
 from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import NotFound
 from agent.hardware.runtime_settings import Hardware
+from agent.hardware.sysfs_facts import usable_memory_bytes
+from agent.hardware.visible_gpus import read_pin
 from agent.serving.model_worker_assignment import worker_count
 from agent.serving.onnx.parallel_run_choice import quiet_runs
 from agent.wire.catalog_documents import ModelVersion
@@ -20,7 +22,10 @@ from agent.wire.live_settings import live
 from agent.wire.model_kinds import LOAD, ONNX
 from agent.wire.worker_settings import (
     FIRST_CONNECTIONS_MAX,
+    CPU_SLOTS_MIN,
+    GPU_SLOTS_MIN,
     GPU_START_S_MAX,
+    REQUESTS_MAX,
     CodeSettings,
     LanguageSettings,
     LlamaServerSettings,
@@ -35,6 +40,21 @@ CODE_THREADS_MIN = 4
 """A Python model's processes divide the cores, but most of them are idle most of the time."""
 TEXT_PART = 8
 """By default, the machine's memory divided by this number is for the texts of a language model."""
+COPIES = 2
+"""Copies of an ONNX model with which a crash of a worker does not interrupt it."""
+_GPU_CHOICE = {
+    "-dev",
+    "--device",
+    "-sm",
+    "--split-mode",
+    "-ts",
+    "--tensor-split",
+    "-mg",
+    "--main-gpu",
+    "-ot",
+    "--override-tensor",
+}
+"""Options with which the operator divides models among the GPUs that llama-server sees."""
 DEVICE = "CUDA_VISIBLE_DEVICES"
 ISOLATED = OnnxSettings(batch_rows_max=1, has_extensions=True)
 """For an ONNX model that has processes of its own, because its operators may end them."""
@@ -80,7 +100,13 @@ class WorkerPlan:
     providers: tuple[str, ...]
     """Execution providers in order of preference, from the hardware profile."""
     gpus: tuple[str, ...] = ()
-    """The GPUs that dedicated workers use in turn, as in ``Hardware``."""
+    """As in ``Hardware``."""
+    training_gpus: tuple[str, ...] = ()
+    pinned_gpus: dict[str, tuple[str, ...]] = field(default_factory=dict)
+    """The only GPUs that a model may use, by its name."""
+    copies_min: int = 1
+    copies_kept_s: float = 300.0
+    """As for ``PlacementLedger``."""
     site_name: str
     """Sent as ``served_by`` in answers."""
     logs_dir: Path
@@ -96,6 +122,38 @@ class WorkerPlan:
             return 0
         # The runs of a quiet site go to one worker, which would leave the GPUs of the others idle.
         return 1 if self.gpus else quiet_runs(self.onnx.threads * self.onnx.workers)
+
+    @property
+    def places_models(self) -> bool:
+        """Whether there is a choice where to load a model."""
+        return bool(self.gpus) or len(self.devices) > COPIES
+
+    @property
+    def llama_server_chooses_gpus(self) -> bool:
+        """Whether the operator's options say which GPUs it uses."""
+        return any(option.partition("=")[0] in _GPU_CHOICE for option in self.llama_server.options)
+
+    def device_of(self, index: int) -> str:
+        """Return the name under which models are placed on a shared worker's device."""
+        return self.gpus[index % len(self.gpus)] if self.gpus else f"worker {index}"
+
+    def gpus_for(self, version: ModelVersion) -> tuple[str, ...]:
+        """Return the GPUs that a model may use."""
+        return self.pinned_gpus.get(version.name, self.gpus)
+
+    def wrong_pin(self, version: ModelVersion) -> str:
+        """Say why the operator's choice of GPUs for a model cannot be followed; empty if it can."""
+        usable = self.gpus[: len(self.devices)] if version.kind.is_shared else self.gpus
+        if unknown := [gpu for gpu in self.pinned_gpus.get(version.name, ()) if gpu not in usable]:
+            return (
+                f"serving.model_gpus names GPU {unknown[0]} for it, but its workers have {', '.join(usable) or 'none'};"
+                " correct the setting, and restart the agent"
+            )
+        return ""
+
+    def set_apart(self) -> Launch:
+        """Return how the worker is started for an ONNX model that keeps breaking the CUDA context."""
+        return Launch(ONNX.worker, replace(self.onnx, threads=1, quiet_threads=1), {}, REQUESTS_MAX)
 
     def shared(self, index: int) -> Launch:
         """Return how a worker for all ONNX models is started."""
@@ -160,13 +218,13 @@ class WorkerPlan:
 def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> WorkerPlan:
     """Derive the workers from the operator's settings and the hardware.
 
-    The shared workers divide slots and threads equally.
+    The shared workers divide the threads equally, and the slots if the operator sets their number.
     """
     serving, code = settings.serving, settings.serving.code
     runs = serving.threads or hardware.inference_threads
     count = worker_count(serving.workers, accelerators=len(hardware.gpus), runs=runs)
     has_engines = "TensorrtExecutionProvider" in hardware.providers
-    machine_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    machine_bytes = usable_memory_bytes()
     # Second sessions would take threads or memory that the operator has limited.
     is_automatic = not (serving.threads or serving.threads_per_run or serving.worker_memory_bytes)
     text_bytes = serving.text_memory_bytes or machine_bytes // TEXT_PART
@@ -208,12 +266,16 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             device=settings.hardware.device_settings(),
         ),
         devices=_devices(count, hardware.gpus),
-        slots=-(-serving.slots // count),
+        slots=-(-serving.slots // count) or _slots(runs, count, has_gpus=bool(hardware.gpus)),
         processes=code.processes or min(PROCESSES_MAX, len(os.sched_getaffinity(0)) + 1),
         torch_processes=code.processes or 1,
         slot_bytes=slot_bytes(serving.request_bytes_max),
         providers=hardware.providers,
         gpus=hardware.gpus,
+        training_gpus=_training_gpus(settings, hardware.gpus),
+        pinned_gpus=dict(map(read_pin, serving.model_gpus)),
+        copies_min=min(COPIES, serving.workers or 1),
+        copies_kept_s=serving.copies_kept_s,
         site_name=site_name,
         logs_dir=settings.model_logs_dir,
         unload_after_s=serving.queue_max_s + UNLOAD_AFTER_S,
@@ -230,6 +292,19 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
             for name, one in settings.datasets.items()
         },
     )
+
+
+def _slots(runs: int, workers: int, *, has_gpus: bool) -> int:
+    """Return the default slots of one worker: two for each thread, so that the next request is always there."""
+    if has_gpus:  # each takes what the machine would take without GPUs, because a busy model may be on only one
+        without = worker_count(0, accelerators=0, runs=runs)
+        return max(GPU_SLOTS_MIN, without * _slots(runs, without, has_gpus=False))
+    return min(max(CPU_SLOTS_MIN, 2 * (runs // workers)), SLOTS_MAX // workers)
+
+
+def _training_gpus(settings: SiteSettings, gpus: tuple[str, ...]) -> tuple[str, ...]:
+    part = settings.training
+    return gpus[part.gpu : part.gpu + part.code.processes] if part.enabled and part.gpu >= 0 else ()
 
 
 def _upstream(part: UpstreamPart) -> UpstreamSettings:

@@ -8,6 +8,7 @@ from typing import Protocol
 
 from agent.daemon.models.delayed_unloads import DelayedUnloads
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
+from agent.daemon.models.placer import Placer
 from agent.daemon.models.worker_gateway_links import GatewayLinks
 from agent.daemon.models.worker_plan import Launch
 from agent.drivers.processes import oom_kills
@@ -19,8 +20,10 @@ from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.worker_messages import (
+    EXIT_GPU_FAULT,
     FROM_WORKER,
     TO_WORKER,
+    GpuReading,
     LivenessCheck,
     ModelLoaded,
     ModelRefused,
@@ -41,6 +44,7 @@ class Supervision:
     unloads: DelayedUnloads
     feed: Callable[[SiteEvent], None]
     spawn: Callable[..., "asyncio.Task[object]"]
+    placer: Placer
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +59,11 @@ class WorkerEnd:
     """The models whose requests it was running."""
     fault: str
     """Why the control process has killed the worker; empty if it has not."""
+
+    @property
+    def is_gpu_fault(self) -> bool:
+        """Whether it has ended itself because its CUDA context was broken."""
+        return self.reason == f"exit code {EXIT_GPU_FAULT}"
 
 
 class WorkerGroup(Protocol):
@@ -94,6 +103,9 @@ class WorkerProcess:
         """Reported by the worker when it started, for a person."""
         self.text_bytes = 0
         """Memory of a language model's texts."""
+        self.on_gpu: Callable[[GpuReading, bool], None] = lambda *_: None
+        """Called with each reading of its GPU, and whether a run has lacked memory since the last one."""
+        self._shortages = 0
         self._fault = ""
         self._oom_kills = 0
         """The machine's count of out-of-memory kills when the worker started."""
@@ -153,6 +165,9 @@ class WorkerProcess:
         message = FROM_WORKER.unpack(data)
         if isinstance(message, Pong):
             self.text_bytes = message.text_bytes
+            if message.gpu is not None:
+                self.on_gpu(message.gpu, message.gpu.shortages > self._shortages)
+                self._shortages = message.gpu.shortages
             return
         if isinstance(message, WorkerReady):
             self.runtime, self.sandbox = message.runtime, message.sandbox

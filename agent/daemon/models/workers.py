@@ -8,16 +8,19 @@ import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from aiohttp import web
 
 from agent.daemon.api.json_bodies import answer
+from agent.daemon.api.roles import PageRoute
 from agent.daemon.models.accuracy_gate import AccuracyGate
 from agent.daemon.models.dedicated_workers import DedicatedWorkers
-from agent.daemon.models.delayed_unloads import DelayedUnloads
+from agent.daemon.models.delayed_unloads import UNLOAD_AFTER_S, DelayedUnloads
 from agent.daemon.models.model_files import ModelFiles, closed_afterwards
+from agent.daemon.models.placer import Placer
 from agent.daemon.models.shared_workers import SharedWorkers
 from agent.daemon.models.trial import ModelTrial
 from agent.daemon.models.worker_gateway_links import DEDICATED_INDEX_MIN, DEDICATED_SLOTS, GatewayLinks, ToGateway
@@ -29,10 +32,12 @@ from agent.drivers.system.clock import monotonic_s
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.valid_name_patterns import MODEL
+from agent.serving.model_placement import OVERFLOW, Place
 from agent.site.site_events_and_effects import LoadModel, ModelFailed, SiteEvent, UnloadModel
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import updated
 from agent.wire.worker_messages import ModelLoaded
+from agent.wire.worker_settings import LanguageSettings, OnnxSettings
 
 LOGS_EVERY_S = 1.0
 RETIRE_LOOK_S = 0.2
@@ -65,15 +70,15 @@ class Workers:
         """
         self._plan, self._to_gateway = plan, to_gateway
         self.unloads = DelayedUnloads(plan.unload_after_s, self._unload)
-        self._site = Supervision(ModelFiles(blobs, plan), self.unloads, feed, spawn)
+        self.placer: Placer = Placer(plan, lambda: (self.shared, *self._dedicated.values()), to_gateway, spawn)
+        self._site = Supervision(ModelFiles(blobs, plan), self.unloads, feed, spawn, self.placer)
         self._logs = ModelLogs(plan.logs_dir, plan.code.log_bytes)
         self.shared = SharedWorkers(plan, self._site, to_gateway, self._dedicate)
         self._dedicated: dict[bytes, DedicatedWorkers] = {}
         self._retiring: set[WorkerProcess] = set()
-        """Workers of former settings, which answer their last requests."""
+        """Workers of former settings or of dropped copies, which answer their last requests."""
         self._numbers = itertools.count(DEDICATED_INDEX_MIN)
         self._gate = AccuracyGate(plan, self._site, to_gateway, self._numbers, self._log_of)
-        self._gpus = itertools.cycle(plan.gpus)
         self._crashes = 0
         """Dedicated workers that have ended without being told to."""
         self._is_stopping = False
@@ -87,6 +92,7 @@ class Workers:
     # --- life ------------------------------------------------------------------------------------
     def start(self) -> None:
         """Start the shared workers, and keep the logs short, until ``stop``."""
+        self._site.spawn(self.placer.run())
         for worker in self.shared.workers:
             self._site.spawn(worker.child.run())
         self._site.spawn(self._follow_logs())
@@ -95,6 +101,7 @@ class Workers:
         """End all workers."""
         self._is_stopping = True
         self.unloads.stop()
+        self.placer.stop()
         ends = [self._gate.stop(), *(one.stop() for one in (*self.shared.workers, *self._retiring))]
         ends += [end for key in tuple(self._dedicated) for end in self._stop_group(key)]
         await _all_of(ends)
@@ -114,7 +121,7 @@ class Workers:
                     self._replace(group)
                     continue
             for worker in group.workers:
-                worker.configure(plan.dedicated(version).settings)
+                worker.configure(self._launch(group, group.places.get(worker)).settings)
         self._gate.configure(plan, self._load)
         return refused
 
@@ -136,8 +143,16 @@ class Workers:
             await asyncio.sleep(RETIRE_LOOK_S)
         if key not in self._dedicated:  # until the gateway has learned that it is not served here
             await asyncio.sleep(self.unloads.after_s)
+        await self._stop_when_idle(worker, pid, self.unloads.after_s)
+
+    def _retire_copy(self, worker: WorkerProcess) -> Awaitable[None]:
+        worker.disown()
+        self._retiring.add(worker)
+        return self._stop_when_idle(worker, worker.child.pid, UNLOAD_AFTER_S)
+
+    async def _stop_when_idle(self, worker: WorkerProcess, pid: int | None, after_s: float) -> None:
         worker.links.hold(())
-        await asyncio.sleep(self.unloads.after_s)
+        await asyncio.sleep(after_s)
         until = monotonic_s() + ANSWER_S_MAX
         while worker.links.running() and monotonic_s() < until:
             if pid is None or worker.child.pid != pid:
@@ -154,6 +169,7 @@ class Workers:
         """Connect a new gateway to every running worker."""
         for worker in self._all():
             worker.gateway_started()
+        self.placer.gateway_started()
 
     def stuck(self, index: int) -> None:
         """The request on this connection of a dedicated worker has outlived its deadline."""
@@ -174,6 +190,9 @@ class Workers:
         key = effect.key
         self.unloads.cancel(key)
         version = effect.version
+        if fault := self._plan.wrong_pin(version):
+            asyncio.get_running_loop().call_soon(self._site.feed, ModelFailed(key, fault))
+            return
         if (group := self._dedicated.get(key)) is not None:
             known = group.source.version
             if (known.blobs, known.kind) == (version.blobs, version.kind):
@@ -189,6 +208,7 @@ class Workers:
     def _unload(self, key: bytes) -> None:
         self.unloads.cancel(key)
         self.shared.unload(key)
+        self.placer.ledger.forget(key)
         if key in self._dedicated:
             self._site.spawn(_all_of(self._stop_group(key)))
 
@@ -198,8 +218,8 @@ class Workers:
         workers.clear()
         return ends
 
-    def _dedicate(self, source: LoadModel) -> None:
-        """Start the first worker of a model."""
+    def _dedicate(self, source: LoadModel, *, is_set_apart: bool = False, is_new: bool = True) -> None:
+        """Give a model workers of its own; the flags are those of ``DedicatedWorkers``."""
         try:
             self._plan.dedicated(source.version)
         except NotFound as error:  # an operator has loaded it here
@@ -213,21 +233,41 @@ class Workers:
             start_worker=self._start_worker,
             give_up=self._unload,
             count_crash=self._count_crash,
+            retire=self._retire_copy,
+            is_set_apart=is_set_apart,
+            is_new=is_new,
         )
-        self._start_worker(group)
+        if group.is_placed:
+            self.placer.changed()
+        else:
+            self._start_worker(group, None)
 
-    def _start_worker(self, group: DedicatedWorkers) -> None:
+    def _launch(self, group: DedicatedWorkers, at: Place | None) -> Launch:
+        plan, version = self._plan, group.source.version
+        launch = plan.set_apart() if group.is_set_apart else plan.dedicated(version)
+        if at is None:
+            return launch
+        if at.device == OVERFLOW and isinstance(given := launch.settings, OnnxSettings | LanguageSettings):
+            # A CUDA context alone would take memory of a GPU.
+            return replace(launch, settings=replace(given, device=replace(given.device, providers=())))
+        gpus = plan.gpus_for(version) if at.device == OVERFLOW else (at.device,)
+        return (
+            launch if gpus == plan.gpus else replace(launch, environment={**launch.environment, DEVICE: ",".join(gpus)})
+        )
+
+    def _start_worker(self, group: DedicatedWorkers, at: Place | None) -> None:
         """Start one more worker, unless the site or the group is stopping: nobody would end it."""
         if self._is_stopping or self._dedicated.get(group.source.key) is not group:
             return
         version = group.source.version
-        launch = self._plan.dedicated(version)
-        if version.kind.tries_gpu and not version.kind.spans_gpus and len(self._plan.gpus) > 1:
-            launch = replace(launch, environment={**launch.environment, DEVICE: next(self._gpus)})
+        launch = self._launch(group, at)
         worker = WorkerProcess(
             f"{version.kind.name} {group.label}", launch, self._links(version, launch), group, self._log_of(version)
         )
         group.workers[worker] = "starting"
+        if at is not None:
+            group.places[worker] = at
+            worker.on_gpu = partial(self.placer.take_reading, at.device)
         self._site.spawn(worker.child.run())
 
     def _links(self, version: ModelVersion, launch: Launch) -> GatewayLinks:
@@ -287,7 +327,10 @@ class Workers:
                 raise UsageError(f"{model!r:.80} is not a model's name")
             return answer({"model": model, "log": await asyncio.to_thread(self._logs.read, model)})
 
-        return [web.get("/1/models/{name}/log", log)]
+        async def gpus(_: web.Request) -> web.Response:
+            return answer({"gpus": self.placer.rows()})
+
+        return [web.get("/1/models/{name}/log", log), PageRoute("viewer", web.get("/1/gpus", gpus))]
 
     # --- status ----------------------------------------------------------------------------------
     def crash_loops(self, now: float) -> list[str]:
@@ -298,6 +341,14 @@ class Workers:
         """Why models run on a slower execution provider than wanted, each a sentence."""
         own = (text for group in self._dedicated.values() for text in group.fallbacks)
         return [*self.shared.fallbacks, *own]
+
+    def set_apart(self) -> list[str]:
+        """The models that have kept breaking the CUDA context of shared workers, one sentence each."""
+        return [
+            f"model {group.label} has a process of its own, because the GPU has repeatedly failed while it ran"
+            for group in self._dedicated.values()
+            if group.is_set_apart
+        ]
 
     def waiting(self) -> list[str]:
         """The models whose servers do not answer, one sentence each."""

@@ -1,8 +1,8 @@
 """Temperature and power of NVIDIA GPUs, each second, from NVML.
 
 NVML runs in a process of its own, as in ``agent.drivers.hardware.nvml``: ``python -m
-agent.drivers.hardware.gpu_sensors`` prints a line of JSON for each reading, ``[[temperature_c, limit_c, power_w],
-...]`` with null for what a GPU does not report.
+agent.drivers.hardware.gpu_sensors`` prints a line of JSON for each reading, ``[[temperature_c, limit_c, power_w,
+uuid], ...]`` with null for what a GPU does not report.
 
 Source: NVIDIA, NVML API Reference, "Device Queries".
 """
@@ -26,7 +26,7 @@ END_S = 2.0
 SENSOR = "nvidia"
 """Name of these sensors in hardware profiles."""
 
-Reading = tuple[float | None, float | None, float | None]
+Reading = tuple[float | None, float | None, float | None, str]
 
 
 class GpuSensors:
@@ -37,11 +37,20 @@ class GpuSensors:
 
     def temperatures(self) -> list[Temperature]:
         """Return each GPU's temperature."""
-        return [Temperature(SENSOR, celsius, limit_c) for celsius, limit_c, _ in self._readings if celsius is not None]
+        return [Temperature(SENSOR, celsius, limit_c) for celsius, limit_c, *_ in self._readings if celsius is not None]
+
+    def by_name(self, gpus: Iterable[str]) -> dict[str, Temperature]:
+        """Return the temperatures of these GPUs, which are numbers or beginnings of UUIDs, as far as they are known."""
+        return {
+            gpu: Temperature(SENSOR, celsius, limit_c)
+            for gpu in gpus
+            for index, (celsius, limit_c, _, uuid) in enumerate(self._readings)
+            if celsius is not None and (gpu == str(index) or uuid.startswith(gpu))
+        }
 
     def power_w(self) -> float:
         """Return what all GPUs draw, as far as they report it."""
-        return sum(watts or 0.0 for _, _, watts in self._readings)
+        return sum(watts or 0.0 for _, _, watts, _ in self._readings)
 
     async def run(self) -> None:
         """Read until cancelled, or until it is clear that these GPUs have no sensors."""
@@ -82,7 +91,7 @@ def decode(line: bytes) -> list[Reading]:
     rows = json.loads(line)
     if not isinstance(rows, list) or not all(isinstance(row, list) for row in rows):
         raise ValueError("not a list of lists")
-    return [(row[0], row[1], row[2]) for row in rows[:GPUS_MAX]]
+    return [(row[0], row[1], row[2], row[3]) for row in rows[:GPUS_MAX]]
 
 
 def readings(nvml: Any, devices: Iterable[Any]) -> list[Reading]:
@@ -104,7 +113,11 @@ def readings(nvml: Any, devices: Iterable[Any]) -> list[Reading]:
             threshold = nvml.NVML_TEMPERATURE_THRESHOLD_GPU_MAX
             limit = ask(nvml.nvmlDeviceGetTemperatureThreshold, device, threshold)
         milliwatts = ask(nvml.nvmlDeviceGetPowerUsage, device)
-        found.append((celsius, limit, None if milliwatts is None else milliwatts / 1000))
+        try:
+            uuid = str(nvml.nvmlDeviceGetUUID(device))
+        except nvml.NVMLError:
+            uuid = ""
+        found.append((celsius, limit, None if milliwatts is None else milliwatts / 1000, uuid))
     return found
 
 
@@ -118,7 +131,7 @@ def main() -> int:
     devices = [pynvml.nvmlDeviceGetHandleByIndex(index) for index in range(count)]
     while True:
         found = readings(pynvml, devices)
-        if all(part is None for row in found for part in row):
+        if all(part is None for row in found for part in row[:3]):
             return 0
         sys.stdout.write(json.dumps(found) + "\n")
         sys.stdout.flush()

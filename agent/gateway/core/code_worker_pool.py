@@ -79,6 +79,8 @@ class CodeWorkerPool:
         self.admission = admission
         self.is_stream = False
         """Whether a request may get several answers."""
+        self.is_movable = False
+        """Whether requests wait until their deadline while there is no process; see ``MovableModels``."""
         self.meter: TokenMeter | None = None
         """Measures the times of a language model; None for code."""
         self._measured_at, self._has_measured = monotonic_s(), False
@@ -102,7 +104,7 @@ class CodeWorkerPool:
     @property
     def is_up(self) -> bool:
         """Whether requests are accepted."""
-        return bool(self._processes) or self._restart is not None
+        return bool(self._processes) or self._restart is not None or self.is_movable
 
     @property
     def awaits_measurement(self) -> bool:
@@ -183,8 +185,7 @@ class CodeWorkerPool:
         """As ``remove``, but permanently, so that the limits are derived from the remaining processes."""
         if process in self._processes:
             self.remove(process)
-            if self._upstream:
-                self._places.limit_flows(flow_requests_max)
+            self._places.limit_flows(_flow_processes_max if self.meter is None else flow_requests_max)
 
     def remove(self, process: CodeProcess) -> None:
         """Give the process no more requests; the one that it has may go on."""
@@ -314,9 +315,16 @@ class CodeWorkerPool:
         if process.server is not None:
             process.server.give_back(turn, None, used_us=used_us)
 
+    def set_movable(self, *, is_movable: bool) -> None:
+        """Set ``is_movable``, and fail the requests that no longer have a process to wait for."""
+        self.is_movable = is_movable
+        if not self.is_up:
+            self._fail_waiting()
+
     def _fail_waiting(self) -> None:
         self._restart = None
-        self._places.fail(_no_process)
+        if not self.is_movable:
+            self._places.fail(_no_process)
 
 
 class CodeModels:
@@ -347,10 +355,18 @@ class CodeModels:
                 pool.retire(process)
         for key in models:
             process.calls.end()
-            if key not in self.pools:
-                self.pools[key] = CodeWorkerPool(key, self._new_admission(), self._servers)
-            self.pools[key].limit(server_group, places)
-            self.pools[key].add(process)
+            self._pool(key).limit(server_group, places)
+            self._pool(key).add(process)
+
+    def set_movable(self, keys: set[bytes]) -> None:
+        """Let requests wait for the processes of these models."""
+        for key in keys | self.pools.keys():
+            self._pool(key).set_movable(is_movable=key in keys)
+
+    def _pool(self, key: bytes) -> CodeWorkerPool:
+        if key not in self.pools:
+            self.pools[key] = CodeWorkerPool(key, self._new_admission(), self._servers)
+        return self.pools[key]
 
     def detach(self, index: int, *, is_blameless: bool) -> None:
         """Fail the request of a process that has ended."""

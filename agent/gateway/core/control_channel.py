@@ -60,6 +60,7 @@ from agent.wire.gateway_control_messages import (
     KnownModel,
     MetricsAsked,
     ModelsUsed,
+    MovableModels,
     RelayDoubted,
     RelayEnded,
     RelayStarted,
@@ -251,6 +252,8 @@ class ControlChannel:
                     self._attach(message, descriptors)
                 case WorkerHolds():
                     state.hold(message.index, frozenset(message.models), message.server_group, message.places)
+                case MovableModels():
+                    state.set_movable(dict(message.models))
                 case DetachWorker():
                     state.metrics.workers_lost += message.index in state.workers
                     state.detach(message.index, is_blameless=message.is_blameless)
@@ -560,6 +563,7 @@ class ControlChannel:
             texts=tuple(state.texts.values()),
             loads=state.site_latency.loads_known(now_s),
             own_waits=state.own_waits_us,
+            demand=state.take_demand(),
         )
 
 

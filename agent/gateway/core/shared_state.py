@@ -4,7 +4,8 @@ The control process sends changes of the view. The gateway decides by what it ha
 busy.
 """
 
-from collections.abc import Collection
+import asyncio
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from itertools import islice
 from random import Random
@@ -25,8 +26,8 @@ from agent.gateway.core.worker_link import WorkerLink
 from agent.routing.router import Router
 from agent.routing.site_eligibility import RoutingRequest
 from agent.routing.view import View
-from agent.serving.admission import Admission
-from agent.serving.error_responses import site_starting
+from agent.serving.admission import RESERVED_PART, Admission, QueueTooLong
+from agent.serving.error_responses import deadline_exceeded, site_starting
 from agent.serving.token_authentication import TokenAuthenticator
 from agent.wire.gateway_control_messages import (
     GOSSIPED_LOAD_SITES_MAX,
@@ -70,6 +71,11 @@ class SiteState:
         """Checks tokens; None until the control process has sent them, which it does before the first view."""
         self.lag = EventLoopLag("atoll_loop_lag_seconds", "Delay of the gateway's event loop")
         self.workers: dict[int, WorkerLink] = {}
+        self.movable: Mapping[bytes, bool] = {}
+        """See ``MovableModels``."""
+        self._holders_changed = asyncio.Event()
+        self._quiet_worker: WorkerLink | None = None
+        """The worker whose run was last allowed to use the idle cores."""
         self.code = CodeModels(self._new_admission)
         self.texts: dict[bytes, TextAsked] = {}
         """The last request to each language model, for ``atoll route explain``."""
@@ -165,12 +171,31 @@ class SiteState:
     def is_up(self, key: bytes) -> bool:
         """Whether there is a process that can run the model."""
         pool = self.code.pools.get(key)
-        return self.is_worker_up if pool is None else pool.is_up
+        return (self.is_worker_up or key in self.movable) if pool is None else pool.is_up
 
     def queue(self, key: bytes) -> tuple[Admission, int]:
         """Return the admission control for a model, and how many of its requests run at once."""
         pool = self.code.pools.get(key)
-        return (self.admission, self.runners) if pool is None else (pool.admission, pool.runners)
+        if pool is not None:
+            return pool.admission, pool.runners
+        runners = 0
+        for link in self.workers.values():
+            if link.is_up:  # a worker without the model helps only by running the other admitted requests
+                runners += link.runners if key in link.models else min(link.runners, link.busy)
+        return self.admission, runners or 1
+
+    def take_demand(self) -> tuple[tuple[bytes, int, bool], ...]:
+        """Return ``Traffic.demand``, and begin the next interval."""
+        found = []
+        for key, requests in self.admission.take_demand().items():
+            holders = [link for link in self.workers.values() if key in link.models]
+            found.append((key, requests, requests > 0 and sum(link.busy - link.runners for link in holders) > 0))
+        for key, pool in self.code.pools.items():
+            found += [
+                (key, requests, requests >= max(2, pool.runners - pool.runners // RESERVED_PART))
+                for requests in pool.admission.take_demand().values()
+            ]
+        return tuple(found)
 
     def has_own_queue(self, model: KnownModel | None) -> bool:
         """Whether the model's requests do not wait for those of others."""
@@ -241,19 +266,20 @@ class SiteState:
         """How many requests all workers together hold at once."""
         return sum(link.slots for link in self.workers.values() if link.is_up)
 
-    def worker_for(self, key: bytes, tried: Collection[int] = ()) -> tuple[WorkerLink, bool]:
+    def worker_for(self, key: bytes, tried: Collection[WorkerLink] = ()) -> tuple[WorkerLink, bool]:
         """Return the worker for an admitted request, and whether its run may use the idle cores.
 
-        At a quiet site that is the first worker, so that no other needs second sessions. Otherwise it is the least busy
-        one that has the model loaded. ``tried``: indices of workers to leave out.
+        At a quiet site that is the first worker that has the model, so that no other needs a second session for it.
+        Otherwise it is the least busy one. ``tried``: workers to leave out.
 
         Raises:
             Unreachable: there is no such worker.
         """
         best = None
         for link in self.workers.values():
-            if link.is_up and key in link.models and link.index not in tried:
-                if link.index == 0 and self._is_quiet(link):
+            if link.is_up and key in link.models and link not in tried:
+                if best is None and self._is_quiet(link):
+                    self._quiet_worker = link
                     return link, True
                 if best is None or link.busy < best.busy:
                     best = link
@@ -267,6 +293,8 @@ class SiteState:
         """Whether the site would still count as quiet with one more run in the first worker."""
         if not (most := self.limits.quiet_runs):
             return False
+        if (last := self._quiet_worker) is not first and last is not None and last.busy:
+            return False  # the threads of two workers would compete for the cores
         if self.admission.in_flight <= most:
             return first.busy < first.runners
         return self.runners <= most  # those that wait use no core
@@ -291,11 +319,39 @@ class SiteState:
             self.code.follow(self.router.view.local)
         elif (link := self.workers.get(index)) is not None:
             link.models = models
+            self._wake_waiting()
+
+    def set_movable(self, models: Mapping[bytes, bool]) -> None:
+        """Take ``MovableModels``."""
+        self.movable = models
+        self.code.set_movable({key for key, is_dedicated in models.items() if is_dedicated})
+        self.code.follow(self.router.view.local)
+        self._wake_waiting()
+
+    def _wake_waiting(self) -> None:
+        self._holders_changed.set()
+        self._holders_changed = asyncio.Event()
+
+    async def wait_for_holders(self, deadline: float, *, is_patient: bool) -> None:
+        """Wait until the workers have other models.
+
+        Raises:
+            QueueTooLong: without ``is_patient``, so that the request tries other sites first.
+            DeadlineExceeded: nothing has changed in time.
+        """
+        if not is_patient:
+            raise QueueTooLong("no model worker has the model now", why="it is being loaded again")
+        changed = self._holders_changed
+        try:
+            async with asyncio.timeout(deadline - monotonic_s()):
+                await changed.wait()
+        except TimeoutError:
+            raise deadline_exceeded() from None
 
     def attach(self, link: WorkerLink) -> None:
         """Use a new worker, in place of a former one with the same index."""
         self.detach(link.index)
-        self.workers[link.index] = link
+        self.workers = dict(sorted({**self.workers, link.index: link}.items()))
 
     def detach(self, index: int, *, is_blameless: bool = False) -> None:
         """Fail the requests of a worker that has ended; ``is_blameless`` if they did not cause that."""

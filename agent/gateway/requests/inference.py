@@ -18,7 +18,7 @@ from agent.gateway.core.inference_dataclasses import InferenceRequest, Inference
 from agent.gateway.core.peer_calls import PeerClient
 from agent.gateway.core.request_outcomes import RequestRecorder
 from agent.gateway.core.shared_state import SiteState
-from agent.gateway.core.worker_link import Reply, WorkerGone
+from agent.gateway.core.worker_link import Reply, WorkerGone, WorkerLink
 from agent.gateway.forwarding.forwarding import TRY_ELSEWHERE, Forwarding
 from agent.gateway.forwarding.prefix_aware_routing import PrefixAwareRouting
 from agent.gateway.requests.idempotency import IdempotencyCache
@@ -212,7 +212,7 @@ class InferenceHandler:
         run_us = None
         try:
             with self.recorder.run(request.model) as outcome:
-                reply = await self._ask_workers(request, header_bytes, ticket.turn)
+                reply = await self._ask_workers(request, header_bytes, ticket.turn, is_patient=is_patient)
                 outcome.status = reply.status
             if (pool := state.code.pools.get(request.model.key)) is not None:
                 pool.measure(reply, ticket)
@@ -284,27 +284,28 @@ class InferenceHandler:
             raise
         return admission, ticket
 
-    async def _ask_workers(self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn) -> Reply:
+    async def _ask_workers(
+        self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn, *, is_patient: bool
+    ) -> Reply:
         """Return the reply of the least busy worker, or of another one if that worker ends meanwhile.
 
         A request that was running when its worker ended may be what crashed it. It runs again only if the
-        worker was ended on purpose, so that it cannot crash every worker of the site.
+        worker was ended on purpose, so that it cannot crash every worker of the site. With ``is_patient``, it waits
+        for a model that is being loaded again.
         """
         state, key = self._state, request.model.key
-        if (pool := state.code.pools.get(key)) is not None:
-            if pool.is_stream:
-                raise UsageError(
-                    f"model {request.model.name!r} gives several answers to a request",
-                    why="infer returns one, as Triton does for models with a decoupled transaction policy",
-                    mend="use ask, or ModelStreamInfer over gRPC",
-                )
-            return await pool.infer(request, header_bytes, turn)
-        lost: list[int] = []
-        while True:
-            link, is_quiet = state.worker_for(key, lost)
+        lost: list[WorkerLink] = []
+        while (pool := state.code.pools.get(key)) is None:
+            try:
+                link, is_quiet = state.worker_for(key, lost)
+            except Unreachable:
+                if key not in state.movable:
+                    raise
+                await state.wait_for_holders(request.deadline, is_patient=is_patient)
+                continue
             state.metrics.rerun += bool(lost)
             try:
-                return await link.infer(
+                reply = await link.infer(
                     request.body,
                     header_bytes,
                     key,
@@ -314,13 +315,23 @@ class InferenceHandler:
                     is_quiet=is_quiet,
                 )
             except WorkerGone as error:
-                lost.append(link.index)
+                lost.append(link)
                 if len(lost) >= WORKERS_LOST_MAX:
                     raise RequestLost(
                         "the model worker has stopped", why="the worker that had this request before has stopped too"
                     ) from error
                 if error.was_running and (request.idempotency_key or not await link.is_blameless()):
                     raise RequestLost("the model worker has stopped", why="it was running this request") from error
+            else:
+                if reply.status != UNAVAILABLE or reply.ran.run_us or key in link.models:
+                    return reply  # otherwise the model has left this worker while the request waited there
+        if pool.is_stream:
+            raise UsageError(
+                f"model {request.model.name!r} gives several answers to a request",
+                why="infer returns one, as Triton does for models with a decoupled transaction policy",
+                mend="use ask, or ModelStreamInfer over gRPC",
+            )
+        return await pool.infer(request, header_bytes, turn)
 
 
 def takes_no_key(model: str) -> UsageError:

@@ -4,10 +4,9 @@ Source: NVIDIA, CUDA Runtime API, "Memory Management" and "API synchronization b
 """
 
 import ctypes
-import os
-import sys
 from typing import Final
 
+from agent.workers.runtime.cuda_context import end_if_broken
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
 from agent.workers.runtime.session import CUDA_PROVIDER
 from agent.workers.sandbox import cuda_libraries
@@ -78,10 +77,8 @@ class GpuMemory:
         """End the process if the GPU does nothing for it any more, which only a new process can change."""
         try:
             self.wait()
-        except RunFailed as error:
-            sys.stderr.write(f"{error}\n")
-            sys.stderr.flush()
-            os._exit(1)
+        except RunFailed:
+            end_if_broken()
 
     def _call(self, name: str, *arguments: int) -> None:
         """Call a function of CUDA; all of its arguments fit a machine word."""

@@ -41,6 +41,7 @@ from agent.workers.onnx.device_start import confine_with_devices
 from agent.workers.onnx.providers import check_required
 from agent.workers.onnx.scheduler import end_process
 from agent.workers.runtime.control_channel import ControlChannel, refusal, unexpected
+from agent.workers.runtime.cuda_context import CONTEXT
 from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import GatewayConnection
@@ -221,6 +222,7 @@ def main() -> NoReturn:
     given = control.settings(LanguageSettings)
     sandbox = enter_sandbox(given.memory_bytes, given.device)
     threads = given.threads or len(os.sched_getaffinity(0))
+    CONTEXT.watch(control)
     control.send_ready(RUNTIME, sandbox)
     LanguageWorker(
         control, language, given.requests, threads, given.cache_bytes, given.gpu_memory_bytes, given.device

@@ -16,6 +16,7 @@ import onnxruntime as ort
 from agent.serving.onnx.protobuf_wire_format import delimited
 from agent.wire.worker_settings import DeviceSettings
 from agent.workers.onnx import providers
+from agent.workers.runtime.cuda_context import CONTEXT
 from agent.workers.runtime.plugin_providers import PLUGINS, is_plugin, plugin_gpu
 from agent.workers.runtime.provider_options import BY_MODEL
 from agent.workers.runtime.session import CPU_PROVIDER, CUDA_PROVIDER, TENSORRT_PROVIDER, trial_session
@@ -46,6 +47,7 @@ def confine_with_devices(
     )
     devices.check()
     providers.UNUSABLE.update(devices.failures)
+    CONTEXT.is_started = any(name in settings.providers and name not in devices.failures for name in _NVIDIA)
     return sandbox
 
 

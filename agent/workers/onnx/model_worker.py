@@ -17,28 +17,30 @@ os.environ |= {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent, inherited_descriptor
 from agent.foundation.errors import AtollError, Malformed
+from agent.hardware.sysfs_facts import usable_memory_bytes
 from agent.serving.batch_selection import BatchSettings
 from agent.wire.worker_messages import AttachGateway, LoadModel, ModelLoaded, ModelRefused, ModelUnreadable, UnloadModel
 from agent.wire.worker_settings import DeviceSettings, OnnxSettings
 from agent.workers.onnx.device_start import confine_with_devices
 from agent.workers.onnx.holdout_accuracy_check import check_accuracy
-from agent.workers.onnx.models import MemoryReader, ModelLoader
+from agent.workers.onnx.models import PARALLEL_MAX, MemoryReader, ModelLoader
 from agent.workers.onnx.providers import check_required
 from agent.workers.onnx.scheduler import Runner, end_process
 from agent.workers.onnx.session_opening import SessionOpener
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX, ControlChannel, refusal, unexpected
+from agent.workers.runtime.cuda_context import CONTEXT
 from agent.workers.runtime.exceptions import LoadRefused
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.onnx_extensions import NeedsOwnProcess
 from agent.workers.runtime.request_state import open_connection
-from agent.workers.runtime.session import RUNTIME
+from agent.workers.runtime.session import CPU_PROVIDER, RUNTIME
 
 METADATA_CHARS_MAX = 65_536
 SESSIONS_PART = 0.4
 """Default share of the machine's memory for all sessions together."""
 PARALLEL_PART = 0.125
 """The share of the machine's memory for second sessions, which only save time."""
-MACHINE_BYTES = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+MACHINE_BYTES = usable_memory_bytes()
 
 
 class ModelWorker:
@@ -123,7 +125,7 @@ def main() -> None:
     memory = MemoryReader()
     sandbox = confine_with_devices(given.device, given.memory_bytes, write=[engines] if engines else ())
     batching = BatchSettings(given.batch_delay_s, tuple(sorted(given.batch_preferred)))
-    runner = Runner(given.threads, batching=batching)
+    runner = Runner(given.threads, batching=batching, has_gpu=not {CPU_PROVIDER}.issuperset(given.device.providers))
     opener = SessionOpener(
         gpu_memory_bytes=given.gpu_memory_bytes,
         threads_per_run=given.threads_per_run,
@@ -132,6 +134,8 @@ def main() -> None:
         engines=engines,
         has_extensions=given.has_extensions,
     )
+    # A model has its second session in the first of its workers, which is rarely the last of all.
+    sharers = max(1, given.workers - 1)
     models = ModelLoader(
         runner,
         memory,
@@ -139,7 +143,8 @@ def main() -> None:
         rows_max=given.batch_rows_max,
         trusted=given.batch_models,
         opener=opener,
-        parallel_bytes=round(PARALLEL_PART * MACHINE_BYTES),
+        parallel_bytes=round(PARALLEL_PART * MACHINE_BYTES / sharers),
+        parallel_max=max(1, PARALLEL_MAX // sharers),
         compares_fusion=given.compares_fusion,
     )
 
@@ -147,6 +152,7 @@ def main() -> None:
         models.budget_bytes = _budget_bytes(settings)
 
     control.follow(given, configure)
+    CONTEXT.watch(control)
     control.send_ready(RUNTIME, sandbox)
     ModelWorker(control, runner, models, given.device).serve()
 

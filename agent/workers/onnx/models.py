@@ -19,13 +19,15 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
+from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, Malformed
-from agent.hardware.sysfs_facts import own_cgroup
+from agent.hardware.sysfs_facts import memory_cgroup
 from agent.serving.batch_selection import ROWS_MAX, BatchSizes
 from agent.serving.onnx.map_and_sequence_rewriting import with_tensors_only
 from agent.workers.onnx.batch_safety import why_not_batched
 from agent.workers.onnx.scheduler import Runner, ScheduledModel
 from agent.workers.onnx.session_opening import SessionOpener
+from agent.workers.runtime.cuda_context import CONTEXT
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import Work
 from agent.workers.runtime.session import CPU_PROVIDER, ModelSession
@@ -40,7 +42,7 @@ LOW_MEMORY_SHARE = 0.05
 MEMORY_CHECK_EVERY_S = 30.0
 """Interval of checking the machine's memory."""
 PARALLEL_MAX = 16
-"""Most second sessions: each has up to 64 threads, and a site may have 4,096."""
+"""Most second sessions of a site: each has up to 64 threads, and a site may have 4,096."""
 LOADING_FACTOR = 4
 """Free memory that a second session needs, as a multiple of its size: the file is copied and parsed while it loads."""
 
@@ -80,7 +82,7 @@ class MemoryReader:
         self._machine = os.open("/proc/meminfo", os.O_RDONLY | os.O_CLOEXEC)
         self._group: list[int] = []
         """Limit and use of the control group; empty if it has none."""
-        if (group := own_cgroup(root)) is not None:
+        if (group := memory_cgroup(root)) is not None:
             with contextlib.suppress(OSError):
                 names = ("memory.max", "memory.stat")
                 self._group = [os.open(group / one, os.O_RDONLY | os.O_CLOEXEC) for one in names]
@@ -90,18 +92,25 @@ class MemoryReader:
         return int(os.pread(self._own, 256, 0).split()[1]) * _PAGE_BYTES
 
     def available_share(self) -> float:
-        """Return the share of the machine's memory that is available."""
-        found = _numbers(self._machine)
-        return found["MemAvailable"] / found["MemTotal"]
+        """Return the share of the memory that is available, in the machine or else in the control group."""
+        machine = _numbers(self._machine)
+        share = machine["MemAvailable"] / machine["MemTotal"]
+        left, limit = self._of_group()
+        return min(share, left / limit) if limit else share
 
     def spare_bytes(self) -> int:
         """Return how much more memory the site can take before the machine runs short or its control group is full."""
         machine = _numbers(self._machine)
         spare = round(machine["MemAvailable"] - 2 * LOW_MEMORY_SHARE * machine["MemTotal"]) << 10
-        if self._group and (limit := os.pread(self._group[0], 32, 0).strip()).isdigit():
-            used = _numbers(self._group[1])  # without cached files, which the kernel drops
-            spare = min(spare, int(limit) - used.get("anon", 0) - used.get("shmem", 0))
-        return spare
+        left, limit = self._of_group()
+        return min(spare, left) if limit else spare
+
+    def _of_group(self) -> tuple[int, int]:
+        """Return what the control group has left, and its limit; zeros if it has none."""
+        if not (self._group and (limit := os.pread(self._group[0], 32, 0).strip()).isdigit()):
+            return 0, 0
+        used = _numbers(self._group[1])  # without cached files, which the kernel drops
+        return int(limit) - used.get("anon", 0) - used.get("shmem", 0), int(limit)
 
 
 def _numbers(descriptor: int) -> dict[str, int]:
@@ -123,6 +132,7 @@ class ModelLoader:
         trusted: Collection[str] = (),
         opener: SessionOpener = SessionOpener(),  # noqa: B008 - frozen
         parallel_bytes: int = 0,
+        parallel_max: int = PARALLEL_MAX,
         compares_fusion: bool = False,
     ) -> None:
         """Start the loader thread.
@@ -135,10 +145,11 @@ class ModelLoader:
             trusted: names of models that the operator wants batched.
             opener: makes the sessions.
             parallel_bytes: limit for all second sessions together.
+            parallel_max: limit for their number.
             compares_fusion: whether to find out ``Opened.may_fuse``.
         """
         self._opener, self._compares_fusion = opener, compares_fusion
-        self._parallel_bytes = parallel_bytes
+        self._parallel_bytes, self._parallel_max = parallel_bytes, parallel_max
         self._runner, self._memory, self.budget_bytes = runner, memory, budget_bytes
         self._rows_max, self._trusted = rows_max, trusted
         self._known: dict[bytes, _KnownModel] = {}
@@ -255,13 +266,17 @@ class ModelLoader:
         alone = why_not_batched(session, content, self._trusted) if is_new and self._rows_max > 1 else ""
         del content
         cost_bytes = max(size, self._memory.held_bytes() - before - size)
+        if session.uses_cuda and CONTEXT.has_own_memory:  # its weights are not in the host's memory
+            trim_heap()
+            cost_bytes = max(0, self._memory.held_bytes() - before)
         return Opened(session, passed, cost_bytes, alone, is_fused, may_fuse)
 
     def _start_serving(self, key: bytes, known: _KnownModel, opened: Opened) -> None:
         known.cost_bytes, known.is_fused = opened.cost_bytes, opened.is_fused
-        sizes = BatchSizes(self._rows_max if known.may_batch else 1)
-        loaded = ScheduledModel(opened.session, known.source.site, sizes, time.monotonic())
-        if self._opener.quiet_threads > 1 and opened.session.providers[0] == CPU_PROVIDER:
+        is_on_gpu = opened.session.providers[0] != CPU_PROVIDER
+        sizes = BatchSizes(self._rows_max if known.may_batch else 1, is_on_gpu=is_on_gpu)
+        loaded = ScheduledModel(opened.session, known.source.site, sizes, time.monotonic(), is_on_gpu=is_on_gpu)
+        if self._opener.quiet_threads > 1 and not is_on_gpu:
             loaded.asks_at = 0.0
         with self._lock:
             if self._known.get(key) is known:
@@ -305,7 +320,7 @@ class ModelLoader:
             models = self._runner.models
             spare = min(self._parallel_bytes, self.budget_bytes - sum(map(self._cost, models)))
             kept = self._with_parallel()
-            while len(kept) >= PARALLEL_MAX or sum(map(self._cost, kept)) + cost_bytes > spare:
+            while len(kept) >= self._parallel_max or sum(map(self._cost, kept)) + cost_bytes > spare:
                 if not kept or models[kept[0]].used_at > time.monotonic() - IDLE_AFTER_S:
                     return False
                 models[kept.pop(0)].drop_parallel()

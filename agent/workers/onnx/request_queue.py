@@ -8,13 +8,13 @@ If the operator allows a batching delay, only one runner at a time reads and wai
 "Leader/Followers"). It stops waiting as soon as a request for another model arrives.
 
 Requests that join a batch overtake others. So they must have the same priority, their applications are charged,
-and their total run time is limited while others wait.
+and their total run time is limited while others wait, except on a GPU, where they add little to the run.
 """
 
 import contextlib
-import select
 import threading
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 
 from agent.serving.batch_selection import BatchSettings, share
@@ -26,12 +26,40 @@ JUMP_US_MAX = 10_000
 for sixty-four requests of models that gain from batching."""
 
 
+class GpuInbox:
+    """Prepared requests on their way to the GPU's runner, which reads them like those of a gateway.
+
+    Each still holds its slot, which bounds their number.
+    """
+
+    is_over = False
+
+    def __init__(self) -> None:
+        self._works: deque[Work] = deque()
+        self._arrived = threading.Condition()
+
+    def put(self, work: Work) -> None:
+        """Add a request."""
+        with self._arrived:
+            self._works.append(work)
+            self._arrived.notify()
+
+    def has_message(self, seconds: float | None) -> bool:
+        """Wait for a request for some time; return whether there is one."""
+        with self._arrived:
+            return bool(self._arrived.wait_for(lambda: self._works, seconds))
+
+    def receive(self, *, is_waiting: bool = True) -> Work | None:
+        """Return the next request; None if there is none and ``is_waiting`` is False."""
+        return self._works.popleft() if self.has_message(None if is_waiting else 0) else None
+
+
 class WorkQueue:
     """Bounded by the gateway's slots."""
 
     def __init__(
         self,
-        link: GatewayConnection,
+        link: GatewayConnection | GpuInbox,
         runners: int,
         rows_max: Callable[[bytes], int],
         batching: BatchSettings = BatchSettings(),  # noqa: B008 - frozen
@@ -39,6 +67,7 @@ class WorkQueue:
         """``rows_max(key)``: how many rows of a model to run together now; 1 = no batching."""
         self._link, self._runners, self._rows_max = link, runners, rows_max
         self._batching = batching
+        self._jump_us_max = None if isinstance(link, GpuInbox) else JUMP_US_MAX
         self._leading: contextlib.AbstractContextManager[object] = (
             threading.Lock() if batching.delay_s else contextlib.nullcontext()
         )
@@ -97,8 +126,6 @@ class WorkQueue:
     def _await_batch(self, first: Work, most: int) -> None:
         """Wait until the batch is full, its delay is over, or another request waits."""
         until = min(first.ring.received_at + self._batching.delay_s, first.deadline)
-        watch = select.poll()
-        watch.register(self._link.doorbell, select.POLLIN)
         while (left_s := until - time.monotonic()) > 0:
             with self._lock:
                 self._fetch()
@@ -106,7 +133,7 @@ class WorkQueue:
                 others = len(self._fetched) - matching
             if others or self._batching.is_enough(1 + matching, most) or self._link.is_over:
                 return
-            watch.poll(left_s * 1000)
+            self._link.has_message(left_s)
 
     def _matching(self, first: Work) -> list[tuple[QueueTurn, Work]]:
         key, priority = first.ring.key, first.ring.turn.priority
@@ -121,7 +148,7 @@ class WorkQueue:
             if not self._batching.delay_s:  # after a delay this runner takes them all
                 available = share(available, runners=self._runners, rows_max=most)
             count = self._batching.taken(available, most) - 1
-            left_us = JUMP_US_MAX if len(self._fetched) > len(matching) else None
+            left_us = self._jump_us_max if len(self._fetched) > len(matching) else None
             taken: list[Work] = []
             for turn, work in matching[:count]:
                 if left_us is not None:

@@ -8,12 +8,16 @@ exactly once, also if it was cancelled or failed.
 A run has one thread. If the gateway says that the site is quiet, a long one uses the model's second session, which has
 a thread for each core (``serving.onnx.parallel_run_choice``).
 
+A GPU has one further runner, so that requests queue for it and form batches. The others parse its requests and decode
+their pictures meanwhile.
+
 A request in a batch that passes its deadline is answered at once, and the run continues for the others. (The
 batch holds a copy of its inputs, so its slot is free.) If a run does not stop soon after it was told to
 (``STUCK_AFTER_S``, ``BLOCKED_AFTER_S``), the process exits, because native code cannot be interrupted. The control
 process starts a new worker.
 """
 
+import contextlib
 import math
 import os
 import queue
@@ -22,23 +26,27 @@ import sys
 import threading
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
+from itertools import groupby
 from typing import Any
 from weakref import WeakKeyDictionary
+
+import numpy as np
 
 from agent.drivers.processes.shared_memory import SharedSlots
 from agent.drivers.system.extras import site_advice
 from agent.drivers.system.memory_tuning import trim_heap
 from agent.foundation.errors import AtollError, Busy, UsageError
+from agent.serving.admission import flow_requests_max
 from agent.serving.batch_selection import BatchSettings, BatchSizes, form_of, groups, rows_of
 from agent.serving.onnx.parallel_run_choice import ParallelChoice
 from agent.serving.onnx.ultralytics_signature import ANSWER
 from agent.serving.request import InferRequest, RequestParser
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.workers.onnx.batch_safety import run_together
-from agent.workers.onnx.request_queue import WorkQueue
+from agent.workers.onnx.request_queue import GpuInbox, WorkQueue
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Run, Work
 from agent.workers.runtime.session import ModelSession, run_options
@@ -59,7 +67,7 @@ LARGE_BYTES = 2 << 20
 IDLE_S = 2.0
 TRIM_EVERY_S = 1.0
 
-_PictureAnswers = Callable[[InferRequest, memoryview, Callable[[Array], Array]], Array]
+_PreparePicture = Callable[[InferRequest, memoryview], tuple[Array, Callable[[Array], bytes]]]
 _Compute = Callable[[ModelSession, Any], Any]
 """Runs requests in a session, with these ``RunOptions``."""
 
@@ -79,8 +87,9 @@ class ScheduledModel:
     asks_at: float = math.inf
     """The time from which a long run asks for a second session; infinite if it has asked, or will get none."""
     choice: ParallelChoice = field(default_factory=ParallelChoice)
-    pictures: _PictureAnswers | None = None
-    """``UltralyticsPictures.answer``, from the first request with a picture on."""
+    pictures: _PreparePicture | None = None
+    """``UltralyticsPictures.prepare``, from the first request with a picture on."""
+    is_on_gpu: bool = False
 
     def __post_init__(self) -> None:
         """Create the parser for the model's signature."""
@@ -98,8 +107,15 @@ class _Prepared:
     work: Work
     request: InferRequest
     inputs: list[Array]
-    picture_body: memoryview | None = None
-    """The body of a request that has a picture instead of ``inputs``."""
+    read_output: Callable[[Array], bytes] | None = None
+    """Makes the answer to a request with a picture."""
+
+    @property
+    def shape(self) -> tuple[Hashable, int]:
+        """Its form and its rows, as ``serving.batch_selection`` counts them."""
+        if self.read_output is None:
+            return form_of(self.request), rows_of(self.request)
+        return self.inputs[0].shape, len(self.inputs[0])
 
 
 class Runner:
@@ -110,9 +126,10 @@ class Runner:
         threads: int,
         *,
         batching: BatchSettings = BatchSettings(),  # noqa: B008 - frozen
+        has_gpu: bool = False,
         exit_process: Callable[[int], Any] = os._exit,
     ) -> None:
-        """Start the watchdog; at most ``threads`` requests run at once."""
+        """Start the watchdog; at most ``threads`` requests run on the CPU at once."""
         self.threads = threads
         self._batching = batching
         self.models: dict[bytes, ScheduledModel] = {}
@@ -138,11 +155,15 @@ class Runner:
         self._grown: WeakKeyDictionary[ModelSession, float] = WeakKeyDictionary()
         """Sessions that had large inputs, and when last; a model that is unloaded meanwhile is not kept."""
         self._start(self._watchdog, "watchdog")
+        self._has_gpu, self._gpu_inbox = has_gpu, GpuInbox()
+        self._for_gpu: dict[Work, tuple[ScheduledModel, _Prepared]] = {}
+        if has_gpu:
+            self._start(self._serve_gpu, "runner-gpu")
 
     def attach(self, doorbell: socket.socket, slots: SharedSlots) -> None:
         """Serve a gateway until its end of the doorbell closes."""
         doorbell.setblocking(True)
-        slots.runners = self.threads
+        slots.runners = self._runners(slots)
         link = GatewayConnection(doorbell, slots, listeners=self.threads)
         waiting = WorkQueue(link, self.threads, self._rows_max, self._batching)
         for number in range(self.threads):
@@ -162,11 +183,26 @@ class Runner:
     def _start(self, target: Callable[[], None], name: str) -> None:
         threading.Thread(target=target, name=name, daemon=True).start()
 
-    def _rows_max(self, key: bytes) -> int:
+    def _runners(self, slots: SharedSlots) -> int:
+        """Return how many requests of one application can run on the CPU at once."""
+        return min(self.threads, flow_requests_max(slots.slots))
+
+    def _rows_max(self, key: bytes, *, is_on_gpu: bool = False) -> int:
         loaded = self.models.get(key)
-        return 1 if loaded is None else loaded.sizes.most
+        return 1 if loaded is None or loaded.is_on_gpu != is_on_gpu else loaded.sizes.most
 
     # --- running ---------------------------------------------------------------------------------
+    def _serve_gpu(self) -> None:
+        waiting = WorkQueue(self._gpu_inbox, 1, partial(self._rows_max, is_on_gpu=True), self._batching)
+        works: list[Work] = []
+        while works := waiting.take(works):
+            self._run_on_gpu(works)
+
+    def _run_on_gpu(self, works: list[Work]) -> None:
+        # The model may have been loaded again between two of them.
+        for loaded, pairs in groupby(map(self._for_gpu.pop, works), lambda pair: pair[0]):
+            self._run_groups(loaded, [prepared for _, prepared in pairs])
+
     def _serve(self, link: GatewayConnection, waiting: WorkQueue) -> None:
         works: list[Work] = []
         while works := waiting.take(works):
@@ -186,15 +222,25 @@ class Runner:
             return
         if loaded is not None:
             loaded.used_at = time.monotonic()
+            if self._has_gpu:  # the gateway predicts waits for the device that is in use
+                slots = works[0].link.slots
+                slots.runners = 1 if loaded.is_on_gpu else self._runners(slots)
         ready = self._prepare_all(works, loaded)
         if loaded is None:
             return  # all were refused
-        if len(ready) == 1:
+        if loaded.is_on_gpu and self._has_gpu:
+            for prepared in ready:
+                self._for_gpu[prepared.work] = loaded, prepared
+                self._gpu_inbox.put(prepared.work)
+        elif len(ready) == 1:
             self._run_alone(loaded, ready[0])
-            return
-        for group in groups([one.request for one in ready], loaded.sizes):
+        else:
+            self._run_groups(loaded, ready)
+
+    def _run_groups(self, loaded: ScheduledModel, ready: Sequence[_Prepared]) -> None:
+        for group in groups([prepared.shape for prepared in ready], loaded.sizes):
             members = [ready[index] for index in group]
-            if len(members) == 1 or members[0].picture_body or not self._run_together(loaded, members):
+            if len(members) == 1 or not self._run_together(loaded, members):
                 for one in members:
                     if not one.work.is_answered:
                         self._run_alone(loaded, one)
@@ -219,64 +265,40 @@ class Runner:
             raise Busy("the model is not loaded", why="it has just been withdrawn")
         request, body = work.parse(loaded.parser)
         if request.outputs and request.outputs[0].spec is ANSWER:
-            return _Prepared(work, request, [], body)
+            # The watchdog does not see this: decoding cannot be stopped, so it would end the process.
+            with _handling_picture(work, loaded.session):
+                loaded.pictures = loaded.pictures or _picture_preparation(loaded.session)
+                tensor, read_output = loaded.pictures(request, body)
+            return _Prepared(work, request, [tensor], read_output)
         if loaded.session.signature.takes_batches:
             work.rows = max(1, rows_of(request))
         return _Prepared(work, request, [array_of(tensor, body) for tensor in request.inputs])
 
     def _run_alone(self, loaded: ScheduledModel, one: _Prepared) -> None:
-        if one.picture_body is not None:
-            self._run_picture(loaded, one, one.picture_body)
-            return
+        def run(session: ModelSession, options: Any) -> list[Array]:
+            if one.read_output is None:
+                return session.run(one.request, one.inputs, options)
+            return [_first_output(session, one.inputs[0], options)]
+
         try:
-            found, run_us, cost_us = self._run(
-                loaded, [one], lambda session, options: session.run(one.request, one.inputs, options)
-            )
+            found, run_us, cost_us = self._run(loaded, [one], run)
         except (AtollError, MemoryError) as error:
             self.fail(one.work, error)
             return
         self._answer(loaded, one, found, RunStats(run_us=run_us, rows_together=one.work.rows))
-        if loaded.sizes.may_join:
-            loaded.sizes.record(form_of(one.request), rows_of(one.request), cost_us)
-
-    def _run_picture(self, loaded: ScheduledModel, one: _Prepared, body: memoryview) -> None:
-        """Only the model's run is watched: decoding cannot be stopped, so the watchdog would end the process."""
-        signature, begun = loaded.session.signature, time.monotonic()
-
-        def run(tensor: Array) -> Array:
-            names, feeds = [signature.outputs[0].name], {signature.inputs[0].name: tensor}
-            found: list[Array] = self._run(
-                loaded,
-                [replace(one, inputs=[tensor])],
-                lambda session, options: session.run_named(names, feeds, options),
-            )[0]
-            return found[0]
-
-        try:
-            one.work.mark_running(True)  # so that it is blamed if its picture crashes the decoder
-            try:
-                loaded.pictures = loaded.pictures or _picture_answers(loaded.session)
-                answer = loaded.pictures(one.request, body, run)
-            finally:
-                one.work.mark_running(False)
-        except (AtollError, MemoryError) as error:
-            self.fail(one.work, error)
-        except Exception as error:  # noqa: BLE001 - of Pillow or numpy, and other requests go on
-            self.fail(one.work, RunFailed(f"model {signature.name!r} failed on this picture", why=type(error).__name__))
-        else:
-            run_us = round((time.monotonic() - begun) * 1e6)
-            self._answer(loaded, one, [answer], RunStats(run_us=run_us, rows_together=one.work.rows))
+        # Pictures on the CPU are not batched, so that each runner decodes its own.
+        if loaded.sizes.may_join and (loaded.is_on_gpu or one.read_output is None):
+            loaded.sizes.record(*one.shape, cost_us)
 
     def _run_together(self, loaded: ScheduledModel, members: Sequence[_Prepared]) -> bool:
         """Run requests as a batch; False if they have to run one by one.
 
         One request that the model refuses must not fail the others.
         """
-        requests, inputs = [one.request for one in members], [one.inputs for one in members]
+        if members[0].read_output is not None and not loaded.is_on_gpu:
+            return False
         try:
-            found, run_us, cost_us = self._run(
-                loaded, members, lambda session, options: run_together(session, requests, inputs, options)
-            )
+            found, run_us, cost_us = self._run(loaded, members, partial(_run_joined, members))
         except (UsageError, RunFailed, MemoryError):
             return False
         except Terminated as error:
@@ -287,7 +309,7 @@ class Runner:
         if found is None:  # its rows are not independent after all
             loaded.sizes = BatchSizes(1)
             return False
-        loaded.sizes.record(form_of(requests[0]), sum(map(rows_of, requests)), cost_us)
+        loaded.sizes.record(members[0].shape[0], sum(len(member.inputs[0]) for member in members), cost_us)
         rows = sum(one.work.rows for one in members)
         shared = RunStats(run_us=run_us, together=len(members), rows_together=rows)
         for one, outputs in zip(members, found, strict=True):
@@ -339,8 +361,9 @@ class Runner:
     def _run_watched(self, session: ModelSession, works: list[Work], size: int, run: _Compute) -> tuple[Any, int]:
         """Call ``run`` under the watchdog; return its result and duration. ``size``: bytes of the inputs."""
         is_large = size > LARGE_BYTES
-        is_shrinking = is_large and not session.keeps_memory
-        current = Run(works, run_options(is_shrinking=True) if is_shrinking else self._options())
+        is_shrinking = (is_large or session.uses_cuda) and not session.keeps_memory
+        options = run_options(is_shrinking=True, uses_cuda=session.uses_cuda) if is_shrinking else self._options()
+        current = Run(works, options)
         for work in works:
             work.mark_running(True)
         self._watch(current)
@@ -377,6 +400,12 @@ class Runner:
     def _answer(self, loaded: ScheduledModel, one: _Prepared, outputs: Sequence[Array], ran: RunStats) -> None:
         session = loaded.session
         try:
+            if one.read_output is not None:
+                with _handling_picture(one.work, session):
+                    outputs = [np.array([one.read_output(outputs[0])], object)]
+                if not loaded.is_on_gpu:  # the picture has occupied the runner before and after the run, too
+                    run_us = one.work.input_us + round((time.monotonic() - one.work.run_at) * 1e6)
+                    ran = replace(ran, run_us=run_us)
             given = [
                 session.classified(output, wanted) if wanted.classes else output
                 for wanted, output in zip(one.request.outputs, outputs, strict=True)
@@ -465,13 +494,40 @@ class Runner:
         return next_check
 
 
-def _picture_answers(session: ModelSession) -> _PictureAnswers:
+def _run_joined(members: Sequence[_Prepared], session: ModelSession, options: Any) -> list[list[Array]] | None:
+    """As ``run_together``, also for pictures."""
+    inputs = [member.inputs for member in members]
+    if members[0].read_output is None:
+        return run_together(session, [member.request for member in members], inputs, options)
+    output = _first_output(session, np.concatenate([tensor for (tensor,) in inputs]), options)
+    return [[row[None]] for row in output] if len(output) == len(members) else None
+
+
+def _first_output(session: ModelSession, tensor: Array, options: Any) -> Array:
+    signature = session.signature
+    return session.run_named([signature.outputs[0].name], {signature.inputs[0].name: tensor}, options)[0]
+
+
+@contextlib.contextmanager
+def _handling_picture(work: Work, session: ModelSession) -> Iterator[None]:
+    work.mark_running(True)  # so that it is blamed if its picture crashes the decoder
+    try:
+        yield
+    except (AtollError, MemoryError):
+        raise
+    except Exception as error:  # noqa: BLE001 - of Pillow or numpy, and other requests go on
+        raise RunFailed(f"model {session.name!r} failed on this picture", why=type(error).__name__) from None
+    finally:
+        work.mark_running(False)
+
+
+def _picture_preparation(session: ModelSession) -> _PreparePicture:
     try:
         from agent.workers.onnx.ultralytics_pictures import UltralyticsPictures  # noqa: PLC0415 - it needs Pillow
     except ModuleNotFoundError:
         raise RunFailed("this site lacks the package pillow", mend=site_advice("images")) from None
     notes = session.runtime_session.get_modelmeta().custom_metadata_map  # the signature may lack long ``names``
-    return UltralyticsPictures(notes, session.signature.inputs[0]).answer
+    return UltralyticsPictures(notes, session.signature.inputs[0]).prepare
 
 
 def end_process(broken: threading.ExceptHookArgs) -> None:

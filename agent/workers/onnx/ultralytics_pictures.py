@@ -7,7 +7,7 @@ these numbers, and are left out.
 
 import re
 from collections.abc import Callable, Mapping
-from functools import reduce
+from functools import partial, reduce
 from operator import iadd
 from typing import Any, Final
 
@@ -61,11 +61,11 @@ class UltralyticsPictures:
         self._size = np.array((width, height) if self._is_dynamic else spec.shape[:1:-1])
         self._is_end_to_end = notes.get("end2end") == "True" or "'nms': True" in notes.get("args", "")
 
-    def answer(self, request: InferRequest, body: memoryview, run: Callable[[Array], Array]) -> Array:
-        """Return the output with the JSON that transformers' pipelines give; ``run`` computes the model's first output.
+    def prepare(self, request: InferRequest, body: memoryview) -> tuple[Array, Callable[[Array], bytes]]:
+        """Return the model's input, and a function that turns its first output into the JSON of transformers.
 
         Raises:
-            UsageError: the picture or the threshold is invalid, or the model's output has another form.
+            UsageError: the picture or the threshold is invalid. The function raises it for an output of another form.
         """
         if request.outputs[0].classes:
             raise UsageError("classification is only for tensors", why="the answer to a picture has labels already")
@@ -76,20 +76,23 @@ class UltralyticsPictures:
         image = plain(
             read_value("image", given[PICTURE.name], PICTURE.name), "L" if self._spec.shape[1] == 1 else "RGB"
         )
-        return np.array([self._json(image, threshold, run)], object)
-
-    def _json(self, image: Image.Image, threshold: float | None, run: Callable[[Array], Array]) -> bytes:
         if self._task == "classify":
-            scores = run(self._tensor(self._centre_crop(image), self._size))[0].ravel()
-            best = np.argsort(-scores, kind="stable")[:CLASSES_SHOWN]
-            return orjson.dumps([self._scored(scores[one], one) for one in best if scores[one] >= (threshold or 0)])
+            return self._tensor(self._centre_crop(image), self._size), partial(self._classes, threshold or 0)
         own = np.array(image.size)
         inner = np.maximum(np.rint(own * (self._size / own).min()), 1).astype(int)
         outer = inner + (self._size - inner) % self._stride if self._is_dynamic else self._size
         pixels = resized(np.atleast_3d(np.asarray(image)), *inner)
-        rows = self._rows(
-            run(self._tensor(pixels, outer))[0].astype(np.float32), SCORE_MIN if threshold is None else threshold
-        )
+        score_min = SCORE_MIN if threshold is None else threshold
+        return self._tensor(pixels, outer), partial(self._boxes, score_min, own, inner, outer)
+
+    def _classes(self, threshold: float, output: Array) -> bytes:
+        scores = output[0].ravel()
+        best = np.argsort(-scores, kind="stable")[:CLASSES_SHOWN]
+        return orjson.dumps([self._scored(scores[number], number) for number in best if scores[number] >= threshold])
+
+    def _boxes(self, threshold: float, own: Array, inner: Array, outer: Array, output: Array) -> bytes:
+        """The sizes are those of the picture, of the resized picture, and of its letterbox."""
+        rows = self._rows(output[0].astype(np.float32), threshold)
         boxes = ((rows[:, :4].reshape(-1, 2) - (outer - inner) // 2) * own / inner).clip(0, own).reshape(-1, 4)
         return orjson.dumps(
             [

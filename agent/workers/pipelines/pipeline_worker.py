@@ -22,6 +22,7 @@ from agent.workers.onnx.providers import check_required, open_session
 from agent.workers.pipelines.pipeline import open_pipeline
 from agent.workers.pipelines.request_loop import PipelineRequests
 from agent.workers.runtime.control_channel import ControlChannel, refusal, start_thread, unexpected
+from agent.workers.runtime.cuda_context import CONTEXT
 from agent.workers.runtime.golden import check_golden
 from agent.workers.runtime.model_files import Source
 from agent.workers.runtime.request_state import GatewayConnection
@@ -101,6 +102,7 @@ def main() -> NoReturn:
     control = ControlChannel(BlockingChannel.from_descriptor(inherited_descriptor()))
     given = control.settings(LanguageSettings)
     sandbox = confine_with_devices(given.device, given.memory_bytes)
+    CONTEXT.watch(control)
     control.send_ready(RUNTIME, sandbox)
     PipelineWorker(control, given).run()
 

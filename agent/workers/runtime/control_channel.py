@@ -7,12 +7,23 @@ import os
 import threading
 import traceback
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import TypeVar
 
 from agent.drivers.processes.blocking_channel import BlockingChannel
 from agent.foundation.errors import Malformed, Unreachable
 from agent.wire.live_settings import updated
-from agent.wire.worker_messages import FROM_WORKER, TO_WORKER, LivenessCheck, ModelRefused, Pong, WorkerReady
+from agent.wire.worker_messages import (
+    FROM_WORKER,
+    TO_WORKER,
+    GpuReading,
+    LivenessCheck,
+    LoadModel,
+    ModelLoaded,
+    ModelRefused,
+    Pong,
+    WorkerReady,
+)
 from agent.wire.worker_settings import WorkerSettings
 
 TEXT_CHARS_MAX = 1000
@@ -28,6 +39,9 @@ class ControlChannel:
         self._channel = channel
         self.text_bytes: Callable[[], int] = lambda: 0
         """Returns the memory that the texts of a language model take; each ``Pong`` reports it."""
+        self.read_gpu: Callable[[], GpuReading] = GpuReading
+        self._gpu = self._gpu_before_load = GpuReading()
+        self._gpu_lock = threading.Lock()
         self._configure: Callable[[object], None] = lambda _: None
 
     def settings(self, kind: type[S]) -> S:
@@ -55,11 +69,22 @@ class ControlChannel:
 
     def send(self, message: object) -> bool:
         """Send a message from any thread; False if the control process has ended, which also ends ``messages``."""
+        if isinstance(message, WorkerReady | ModelLoaded | ModelRefused):
+            self.report_gpu()  # the control process places the next model when it gets these
+        if isinstance(message, ModelLoaded):
+            message = replace(message, gpu_bytes=max(0, self._gpu_before_load.free_bytes - self._gpu.free_bytes))
         try:
             self._channel.send(FROM_WORKER.pack(message))
         except Unreachable:
             return False
         return True
+
+    def report_gpu(self) -> None:
+        """Send the GPU's memory if it has changed."""
+        with self._gpu_lock:
+            if (reading := self.read_gpu()) != self._gpu:
+                self._gpu = reading
+                self.send(Pong(self.text_bytes(), reading))
 
     def send_ready(self, runtime: str, sandbox: str) -> None:
         """Report that this process is confined and waits for models."""
@@ -75,6 +100,8 @@ class ControlChannel:
             elif isinstance(message, WorkerSettings):
                 self._configure(message)
             else:
+                if isinstance(message, LoadModel):
+                    self._gpu_before_load = self._gpu
                 yield message, descriptors
 
     def handle_in_thread(self, handle: Callable[[object, list[int]], None]) -> None:

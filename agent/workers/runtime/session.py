@@ -28,6 +28,8 @@ from agent.serving.onnx.class_labels import labels_in
 from agent.serving.onnx.external_data import weights_file
 from agent.serving.onnx.non_onnx_file_detection import advice, wrong_file_type
 from agent.serving.request import InferRequest, WantedOutput
+from agent.wire.worker_messages import GPU_IS_FULL
+from agent.workers.runtime.cuda_context import CONTEXT, end_if_broken
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed, Terminated
 from agent.workers.runtime.plugin_providers import is_plugin, plugin_gpu
 from agent.workers.runtime.provider_options import check_tensorrt_shapes, options_of, tensorrt_inputs
@@ -49,6 +51,8 @@ TRIAL_S_MAX = 60.0
 """Time limit of trial runs on the CPU: an endless loop must not block the loading of other models."""
 TRIAL_ELSEWHERE_S_MAX = 900.0
 """The same on accelerators, some of which compile the model in the first run."""
+GPU_THREADS_MAX = 4
+"""CPU threads of a session on a GPU, which leaves them only a few small operators."""
 REASON_CHARS_MAX = 600
 NOTES_CHARS_MAX = 4096
 """Enough for a hundred labels. The gateway gets the notes of all models in one message."""
@@ -103,7 +107,8 @@ class ModelSession:
             LoadRefused: not an ONNX model, other external data, unsupported types, a run without end, or a model
                 without free dimensions that fails on zeros.
         """
-        options = _options(threads_per_run)
+        is_for_cpu = {CPU_PROVIDER}.issuperset(providers)
+        options = _options(threads_per_run if is_for_cpu else min(threads_per_run, GPU_THREADS_MAX))
         add_weights(options, model, weights)
         try:
             if extensions:
@@ -120,6 +125,7 @@ class ModelSession:
             ) from None
         self.name, self.version = name, version
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
+        self.uses_cuda = self.providers[0] in (CUDA_PROVIDER, TENSORRT_PROVIDER)
         self.signature = Signature(
             name=name,
             version=version,
@@ -135,7 +141,7 @@ class ModelSession:
             spec.datatype.name == "BF16" for spec in self.signature.inputs + self.signature.outputs
         )
         self._smallest: dict[str, Array] | None = None
-        """The smallest inputs that the model takes; None if no size is free, or none worked."""
+        """The smallest inputs that the model takes; None if none worked, or on the CPU if no size is free."""
         self.service_us = 0 if extensions else self._warm_up()
         self.has_run = self.service_us > 0
         """Whether any input has worked."""
@@ -165,7 +171,9 @@ class ModelSession:
         is_batch = self.signature.takes_batches
         return best_classes(scores, wanted.classes, self._labels, is_batch=is_batch)
 
-    def run_named(self, names: list[str], feeds: dict[str, Array], options: Any) -> list[Array]:
+    def run_named(
+        self, names: list[str], feeds: dict[str, Array], options: Any, *, is_retry: bool = False
+    ) -> list[Array]:
         """Run the model on inputs by name; an output may share the memory of an input.
 
         Raises:
@@ -177,17 +185,26 @@ class ModelSession:
             else:
                 found = self._session.run(names, feeds, options)
         except Exception as error:  # noqa: BLE001 - as above
+            if self.uses_cuda:
+                end_if_broken()
+                if GPU_IS_FULL.search(str(error)):
+                    if not is_retry and CONTEXT.shrink():
+                        return self.run_named(names, feeds, options, is_retry=True)
+                    CONTEXT.shortages += 1
             if options.terminate:
                 raise Terminated("the run was stopped") from None
             if self._is_caused_by_input(error, feeds):
                 raise UsageError(f"model {self.name!r} does not take this input", why=_first_line(error)) from None
             raise RunFailed(f"model {self.name!r} failed on this input", why=_first_line(error)) from None
+        finally:
+            if self.uses_cuda:
+                CONTEXT.used(self)
         self.has_run = True
         return found
 
     def on_device(self, array: Array) -> Any:
         """Return an input for many runs, in the memory of the device that computes. Each run would copy an array."""
-        device = "cuda" if self.providers[0] in (CUDA_PROVIDER, TENSORRT_PROVIDER) else "cpu"
+        device = "cuda" if self.uses_cuda else "cpu"
         try:
             return ort.OrtValue.ortvalue_from_numpy(array, device, 0)
         except Exception as error:  # noqa: BLE001 - as above
@@ -265,7 +282,7 @@ class ModelSession:
             for feeds in zero_inputs(trial_specs(self)):
                 try:
                     self._run_all(feeds, options)
-                    self._smallest = None if is_fixed else feeds
+                    self._smallest = None if is_fixed and not self.uses_cuda else feeds
                     return _fastest_us(partial(self._run_all, feeds, options))
                 except Exception as error:  # noqa: BLE001 - as above
                     reason = _first_line(error)
@@ -282,7 +299,7 @@ class ModelSession:
     @contextlib.contextmanager
     def _trial(self, *, is_shrinking: bool = False) -> Iterator[Any]:
         """Return options for trial runs, which are stopped after ``_trial_s`` in total."""
-        options = run_options(is_shrinking=is_shrinking)
+        options = run_options(is_shrinking=is_shrinking, uses_cuda=self.uses_cuda)
         timer = threading.Timer(self._trial_s, setattr, (options, "terminate", True))
         timer.daemon = True
         timer.start()
@@ -290,19 +307,24 @@ class ModelSession:
             yield options
         finally:
             timer.cancel()
+            if self.uses_cuda:
+                end_if_broken()
+                if not is_shrinking:
+                    CONTEXT.used(self)
 
 
-def run_options(*, is_shrinking: bool = False) -> Any:
+def run_options(*, is_shrinking: bool = False, uses_cuda: bool = False) -> Any:
     """Return the options of one run.
 
     Args:
         is_shrinking: return the arena's free memory to the system after the run. The next large run is then a
             quarter slower.
+        uses_cuda: the session has an arena on the GPU, too.
     """
     options = ort.RunOptions()
     options.log_severity_level = 4
     if is_shrinking:
-        options.add_run_config_entry("memory.enable_memory_arena_shrinkage", "cpu:0")
+        options.add_run_config_entry("memory.enable_memory_arena_shrinkage", "cpu:0;gpu:0" if uses_cuda else "cpu:0")
     return options
 
 

@@ -107,7 +107,7 @@ def test_a_reload_applies_what_it_can_and_names_the_rest(sites: list[Daemon]) ->
     assert "try: atoll restart shop" in hub.cli("doctor", "shop", ok=False).stdout
     shop.wait_for_log("settings that need a restart: serving.slots")
     shown = shop.admin.post("/1/sites/-/settings")["settings"]["serving"]
-    assert (shown["server_name"], shown["slots"]) == ("other", 16)
+    assert (shown["server_name"], shown["slots"]) == ("other", 0)
 
 
 def test_wrong_settings_change_nothing_and_keep_the_site_from_restarting(sites: list[Daemon]) -> None:

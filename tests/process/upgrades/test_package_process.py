@@ -267,10 +267,10 @@ def test_settings_are_reloaded_and_a_site_is_restarted_from_another_one(systems)
         return shop.run("systemctl", "show", *shown, "atoll").splitlines()
 
     running = unit("MainPID", "NRestarts", "ActiveState")
-    config.write_text(before.replace("#slots = 16", "slot = 8"))
+    config.write_text(before.replace("#slots = 0", "slot = 8"))
     assert shop.attempt(*reload.split()).returncode
     wait_for(lambda: "did you mean 'slots'?" in shop.run("journalctl", "-u", "atoll"), 20)
-    changed = before.replace("#slots = 16", "slots = 8").replace("#shares = []", 'shares = ["a=2"]')
+    changed = before.replace("#slots = 0", "slots = 8").replace("#shares = []", 'shares = ["a=2"]')
     config.write_text(changed)
     shop.type(reload)
     wait_for(lambda: unit("StatusText") == ["changed settings need a restart: serving.slots"], 20)

@@ -95,5 +95,5 @@ def test_without_a_writable_disk_the_agent_starts_without_the_change(own, monkey
 def test_a_damaged_file_does_not_keep_the_agent_from_starting(own: OwnFile, data: bytes) -> None:
     (own.settings.identity_dir / FILE_NAME).write_bytes(data)
     run = StoredDocuments(own)
-    assert slots(run) == 16
+    assert slots(run) == 0
     assert "cannot be read" in run.trouble

@@ -2,7 +2,7 @@ import os
 from pathlib import Path
 
 from agent.hardware.facts import Facts
-from agent.hardware.sysfs_facts import has_nvidia, read_facts
+from agent.hardware.sysfs_facts import has_nvidia, read_facts, usable_memory_bytes
 
 RECORDED = Path(__file__).parents[2] / "recorded"
 
@@ -50,3 +50,14 @@ def test_nvidia_is_hinted_at_by_device_pci_or_device_tree(tmp_path: Path) -> Non
     (tmp_path / "dev").mkdir()
     (tmp_path / "dev/nvidiactl").touch()
     assert has_nvidia(tmp_path, (), ()) == "/dev/nvidiactl exists"
+
+
+def test_the_lowest_limit_of_the_control_groups_is_the_usable_memory(tmp_path):
+    for folder in (group := tmp_path / "sys/fs/cgroup/slice/atoll", own := tmp_path / "proc/self"):
+        folder.mkdir(parents=True)
+    (own / "cgroup").write_text("0::/slice/atoll\n")
+    (group / "memory.max").write_text("max\n")
+    assert usable_memory_bytes(tmp_path) > 1 << 28
+    for folder, limit in ((group, 5000), (group.parent, 3000)):
+        (folder / "memory.max").write_text(f"{limit}\n")
+        assert usable_memory_bytes(tmp_path) == limit

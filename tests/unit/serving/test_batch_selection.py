@@ -49,8 +49,9 @@ def test_groups_keep_the_order_and_never_mix_forms_or_exceed_the_rows() -> None:
         for rows, row_us in ((1, 100), (2, 60), (4, 100)):
             sizes.record(form, rows, rows * row_us)
     waiting = [request(s) for s in ((1, 5), (1, 6), (1, 5), (1, 5), (2, 6), (0, 5), (1, 6), (1, 7))]
-    assert groups(waiting, sizes) == [[0, 2], [1, 6], [3], [4], [5], [7]]
-    assert groups(waiting, BatchSizes(1)) == [[index] for index in range(len(waiting))]
+    shapes = [(form_of(request), rows_of(request)) for request in waiting]
+    assert groups(shapes, sizes) == [[0, 2], [1, 6], [3], [4], [5], [7]]
+    assert groups(shapes, BatchSizes(1)) == [[index] for index in range(len(waiting))]
 
 
 def test_a_new_model_tries_two_and_climbs_while_rows_become_cheaper() -> None:
@@ -107,3 +108,12 @@ def test_a_preferred_number_is_taken_where_one_is_reached_and_else_all() -> None
     assert company.taken(20, 6) == 4, "not more than pay"
     assert [BatchSettings().taken(there, 6) for there in (1, 5, 9)] == [1, 5, 6]
     assert [BatchSettings().is_enough(there, 6) for there in (5, 6)] == [False, True]
+
+
+def test_a_gpu_gets_large_batches_of_long_runs_although_each_new_shape_is_slow_at_first() -> None:
+    sizes, seen, rows = BatchSizes(is_on_gpu=True), set(), 1
+    for _ in range(20):
+        sizes.record("form", rows, 120_000 if rows in seen else 3_000_000)
+        seen.add(rows)
+        rows = sizes.rows_max("form")
+    assert rows == 64

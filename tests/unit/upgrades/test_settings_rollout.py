@@ -207,7 +207,7 @@ def test_a_site_that_becomes_unhealthy_or_fails_requests_goes_back(worse, told) 
     fleet.health = health
     fleet.publish(FEW_SLOTS)
     fleet.run(80)
-    assert (fleet.stages(), fleet.slots()) == (["failed", "stopped"], {16})
+    assert (fleet.stages(), fleet.slots()) == (["failed", "stopped"], {0})
     assert told in fleet.having("failed")[0].machine.state.outcomes[0].reason
 
 
@@ -265,7 +265,7 @@ def test_settings_are_removed_in_waves_also_those_of_a_removed_admin(text: str |
     fleet.run(60, lambda: len(fleet.slots()) > 1)
     assert len(fleet.having("trying")) == 1
     fleet.run(90)
-    assert fleet.slots() == {16}
+    assert fleet.slots() == {0}
     assert {replace(one.machine.state, with_orphans=None) for one in fleet.sites} == {SettingsState(newest=())}
 
 
@@ -277,7 +277,7 @@ def test_a_removed_admin_has_no_say_in_how_their_settings_are_removed() -> None:
     fleet.run(2)
     fleet.admins.clear()
     fleet.run(90)
-    assert fleet.slots() == {16}
+    assert fleet.slots() == {0}
 
 
 def test_a_site_without_the_label_drops_a_document_although_its_successor_has_failed() -> None:
@@ -288,7 +288,7 @@ def test_a_site_without_the_label_drops_a_document_although_its_successor_has_fa
     (site,) = fleet.having("stopped")
     site.edit('fleet.delegate = ["*"]')
     fleet.run(30)
-    assert (site.settings.serving.slots, fleet.slots()) == (16, {2, 16})
+    assert (site.settings.serving.slots, fleet.slots()) == (0, {2, 0})
 
 
 def test_neither_an_older_document_nor_a_lost_catalog_undoes_what_has_passed() -> None:
@@ -336,7 +336,7 @@ def test_documents_that_were_set_aside_are_tried_again_while_a_failed_one_is_not
     fleet.run(75)
     (site,) = fleet.having("failed")
     site.restart(replace(site.machine.state, unfinished_starts=3))
-    assert site.settings.serving.slots == 16
+    assert site.settings.serving.slots == 0
     fleet.run(15)
     assert (site.stage, fleet.slots(), site.machine.state.aside) == ("failed", {2}, ())
 

@@ -152,7 +152,28 @@ function showAll(place, site) {
     draw(isFirst);
   });
   const stopWidth = siteMap.onChange(() => draw(true));
-  return () => (stop(), stopRequests(), stopWidth());
+  const stopGpus = showGpus(place, site);
+  return () => (stop(), stopRequests(), stopWidth(), stopGpus());
+}
+
+/** Adds the GPUs of the site that serves the page, if it has any; returns what ends their updates. */
+function showGpus(place, site) {
+  const used = (gpu) => gpu.total_bytes - gpu.free_bytes;
+  const gpus = table({
+    caption: "Memory and models of each GPU",
+    key: (gpu) => gpu.gpu,
+    columns: [
+      { title: "GPU", value: (gpu) => [gpu.gpu, gpu.trains && "trains", gpu.is_hot && "too hot"].filter(Boolean).join(", ") },
+      { title: "Memory in use", value: used, show: (gpu) => (gpu.total_bytes ? `${bytes(used(gpu))} of ${bytes(gpu.total_bytes)}` : "unknown"), numeric: true },
+      { title: "Models", value: (gpu) => gpu.models.map((model) => `${model.model} (${bytes(model.bytes)})`).join(", ") || "none" },
+    ],
+  });
+  const panel = element("section", { class: "panel" }, element("h2", {}, `GPUs of ${site.name}`), gpus.element);
+  return site.follow("/1/gpus", (answer) => {
+    if (!answer?.gpus.length) return;
+    if (!panel.isConnected) place.append(panel);
+    gpus.update(answer.gpus);
+  });
 }
 
 const rate = (value) => (value > 0 && value < 0.005 ? "< 0.01" : number(Math.round(100 * value) / 100));

@@ -35,7 +35,7 @@ from agent.workers.language.generation.schedule import GPU_PIECE_MAX, PIECE_MAX
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.language.idle_cores import IdleCores
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
-from agent.workers.runtime.session import CPU_PROVIDER, add_weights, session_providers
+from agent.workers.runtime.session import CPU_PROVIDER, GPU_THREADS_MAX, add_weights, session_providers
 
 CONTEXT_MIN = 512
 """Fewer tokens for prompt and answer together are of no use."""
@@ -266,7 +266,7 @@ def _check_gpu(session: Any, provider: str) -> None:
 
 def _session(model: bytes, weights: mmap.mmap | None, threads: int, gpu: GpuMemory | None, *, spins: bool) -> Any:
     options = ort.SessionOptions()
-    options.intra_op_num_threads = threads
+    options.intra_op_num_threads = threads if gpu is None else min(threads, GPU_THREADS_MAX)
     options.log_severity_level = 4
     options.add_session_config_entry("session.intra_op.allow_spinning", str(int(spins)))
     options.add_session_config_entry("session.intra_op.spin_duration_us", str(SPIN_US))

@@ -9,7 +9,7 @@ from tests.unit.daemon.api.stated_roles import stated_roles
 RELEASED = {
     "viewer": """
         GET /1/audit/flows, GET /1/jobs, GET /1/members, GET /1/models, GET /1/privacy, GET /1/reviews,
-        GET /1/reviews/{digest}, GET /1/rollouts, GET /1/route/explain, GET /1/status, GET /1/upgrade,
+        GET /1/reviews/{digest}, GET /1/rollouts, GET /1/gpus, GET /1/route/explain, GET /1/status, GET /1/upgrade,
         GET /data/history, GET /data/job/summary, GET /data/model, GET /data/models, GET /data/models/requests,
         GET /data/site-names, GET /data/sites, GET /data/sites/{name}, GET /data/upgrade, GET /data/upgrade/release,
         GET /events

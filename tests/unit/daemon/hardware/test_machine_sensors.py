@@ -1,6 +1,9 @@
 """The site is told of a hot machine within two seconds, and status, report and metrics say so."""
 
 import asyncio
+from dataclasses import replace
+
+import pytest
 
 from agent.daemon.hardware import machine_sensors
 from agent.daemon.hardware.machine_sensors import MachineSensors
@@ -36,4 +39,19 @@ async def test_the_site_gives_up_work_within_two_seconds(tmp_path, monkeypatch):
         assert not any(line.startswith("atoll_power_watts") for line in lines)
         (zone / "temp").write_text("60000\n")
         assert await told.get() == Throttled(0, "")
+    following.cancel()
+
+
+@pytest.mark.parametrize(
+    ("celsius", "hot", "step"),
+    [((60, 90), {"GPU-b"}, 0), ((90, 60), {"0"}, 2), ((90, 90), {"0", "GPU-b"}, 3), ((None, 90), {"GPU-b"}, 3)],
+    ids=["one", "the one that trains", "all", "the other is unknown"],
+)
+async def test_a_hot_gpu_stops_the_site_only_if_no_other_is_cool(tmp_path, celsius, hot, step):
+    told = asyncio.Queue()
+    sensors = MachineSensors(replace(HOT, zones=("nvidia",)), 0.0, lambda _: None, root=tmp_path)
+    sensors.judge_gpus_apart(("0", "GPU-b"), ("0",), lambda _, hot: told.put_nowait(hot))
+    sensors.gpus._readings = [(celsius[0], None, None, "GPU-a1"), (celsius[1], None, None, "GPU-b2")]
+    following = asyncio.create_task(sensors.run())
+    assert (await told.get(), sensors.step) == (hot, step)
     following.cancel()

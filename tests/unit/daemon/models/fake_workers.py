@@ -88,7 +88,8 @@ class Supervised:
         return True
 
     def _spawn(self, work):
-        self.tasks.add(asyncio.get_running_loop().create_task(work))
+        self.tasks.add(task := asyncio.get_running_loop().create_task(work))
+        return task
 
     async def settled(self):
         async with asyncio.timeout(5):

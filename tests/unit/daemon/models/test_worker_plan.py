@@ -10,6 +10,8 @@ import pytest
 from agent.config.sections.serving import LlamaServerPart, ModelCodePart, ServingPart, UpstreamPart
 from agent.config.settings import SiteSettings
 from agent.daemon.models.worker_plan import WorkerPlan, worker_plan
+from agent.drivers.processes.shared_memory import SLOTS_MAX
+from agent.serving.admission import flow_requests_max
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.model_kinds import CODE, KINDS, LANGUAGE, PIPELINE, UPSTREAM, ModelKind
 from agent.wire.worker_messages import TO_WORKER
@@ -122,3 +124,29 @@ def test_upstreams_are_asked_as_their_settings_say() -> None:
     launch = plan().dedicated(VERSION.as_kind(UPSTREAM, "big/llama"))
     assert launch.settings == UpstreamSettings("http://127.0.0.1:1/v1", "/key", True, "BIG_KEY", 7)
     assert launch.requests == 7
+
+
+@pytest.mark.slow
+def test_more_cores_or_gpus_never_admit_fewer_requests() -> None:
+    held = {}
+    for cores in range(2, 257):
+        for gpus in range(9):
+            found = plan(cores - 1, tuple(map(str, range(gpus))))
+            workers, of_one_application = len(found.devices), flow_requests_max(found.slots)
+            assert found.slots <= SLOTS_MAX
+            assert workers * min(found.onnx.threads, of_one_application) >= (cores - 1) / 2
+            held[cores, gpus] = workers * found.slots
+            assert held[cores, gpus] >= max(held.get((cores - 1, gpus), 0), held.get((cores, gpus - 1), 0))
+    assert [held[2, 0], held[2, 1], held[128, 0]] == [16, 64, 240]
+
+
+def test_each_of_many_mig_slices_has_a_worker() -> None:
+    slices = tuple(f"MIG-{number}" for number in range(14))
+    assert plan(63, slices).devices == slices
+
+
+def test_a_model_is_pinned_only_to_gpus_that_have_a_worker_for_it() -> None:
+    found = plan(7, ("0", "1", "2"), workers=2, model_gpus=("m=1,2",))
+    assert found.gpus_for(VERSION) == ("1", "2")
+    assert "names GPU 2" in found.wrong_pin(VERSION)
+    assert not found.wrong_pin(VERSION.as_kind(LANGUAGE))

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from agent.wire.worker_messages import EXIT_GPU_FAULT
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
 from agent.workers.sandbox import cuda_libraries
@@ -40,4 +41,4 @@ def test_addresses_reach_cuda_whole_and_its_errors_are_told(monkeypatch: pytest.
         GpuMemory().wait()
     monkeypatch.setattr(os, "_exit", calls.append)
     GpuMemory().check()
-    assert calls[-1] == 1
+    assert calls[-1] == EXIT_GPU_FAULT

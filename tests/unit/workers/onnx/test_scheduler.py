@@ -147,6 +147,8 @@ def test_a_gateway_that_goes_away_leaves_nothing_running(gateway: Gateway) -> No
 class Deaf:
     """Native code that does not listen to ``terminate``."""
 
+    uses_cuda = False
+
     def __init__(self, like: ModelSession, *, is_busy: bool) -> None:
         self.signature, self.name, self.version = like.signature, like.name, like.version
         self.may_end, self.is_busy, self.options = threading.Event(), is_busy, None
@@ -207,6 +209,8 @@ ROWS = b"by rows!"
 
 class Counting:
     """A model of rows that says how many came at once, and can be held up or made to fail."""
+
+    uses_cuda = False
 
     def __init__(self) -> None:
         text = """<ir_version: 8, opset_import: ["" : 13]> g (float[N] x) => (float[N] y) {

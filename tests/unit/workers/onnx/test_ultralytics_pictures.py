@@ -11,10 +11,11 @@ from contextlib import contextmanager
 import av
 import cv2
 import numpy as np
+import onnx
 import pytest
 from PIL import Image
 
-from agent.serving.batch_selection import BatchSizes
+from agent.serving.batch_selection import BatchSettings, BatchSizes
 from agent.workers.onnx.scheduler import Runner, ScheduledModel
 from agent.workers.onnx.ultralytics_pictures import resized
 from agent.workers.runtime.session import ModelSession
@@ -59,6 +60,27 @@ def test_each_person_is_found_once_in_the_pictures_own_pixels(is_end_to_end, sca
     assert np.array([[*one["box"].values()] for one in found]) == pytest.approx(
         rows[rows[:, 4] > 0.25, :4] * scale, abs=0.6
     )
+
+
+def test_pictures_run_together_on_a_gpu_and_each_gets_its_own_answer():
+    model = onnx.parser.parse_model("""<ir_version: 8, opset_import: ["" : 17]>
+        g (float[N,3,32,32] images) => (float[N,3] y) { y = ReduceMean<axes = [2, 3], keepdims = 0>(images) }""")
+    colours = {0: "red", 1: "green", 2: "blue"}
+    onnx.helper.set_model_props(model, {"task": "classify", "stride": "1", "imgsz": "[32, 32]", "names": str(colours)})
+    runner = Runner(2, has_gpu=True, batching=BatchSettings(delay_s=20))
+    session = ModelSession(model.SerializeToString(), "yolo", "1", ())
+    runner.models[b"12345678"] = ScheduledModel(session, "here", BatchSizes(2), is_on_gpu=True)
+    with FakeGateway(2) as gateway:
+        runner.attach(gateway.link.doorbell, gateway.link.slots)
+        for slot in range(2):
+            file = base64.b64encode(file_of(Image.new("RGB", (40, 50 + slot), colours[slot]))).decode()
+            given = {"name": "image", "datatype": "BYTES", "shape": [1], "data": [file]}
+            gateway.send(json.dumps({"inputs": [given]}).encode(), slot=slot)
+        for ring, answer in (gateway.answer(), gateway.answer()):
+            assert (ring.ran.together, json.loads(answer["outputs"][0]["data"][0])[0]["label"]) == (
+                2,
+                colours[ring.slot],
+            )
 
 
 def test_wrong_requests_are_refused_and_odd_pictures_are_answered():

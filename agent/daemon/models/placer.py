@@ -1,0 +1,195 @@
+"""Drives ``agent.serving.model_placement``: feeds it what workers and gateway report, and has its moves made."""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import replace
+from typing import Any, Protocol, TypeVar
+
+from agent.daemon.models.worker_gateway_links import ToGateway
+from agent.daemon.models.worker_plan import WorkerPlan
+from agent.drivers.system.clock import monotonic_s
+from agent.serving.model_placement import OVERFLOW, Place
+from agent.serving.placement_ledger import Holding, PlacementLedger
+from agent.site.models.devices import model_ready
+from agent.wire.catalog_documents import ModelVersion
+from agent.wire.gateway_control_messages import MovableModels, Traffic
+from agent.wire.membership_records import Device
+from agent.wire.worker_messages import GPU_IS_FULL, GpuReading, ModelLoaded, ModelRefused
+from agent.wire.worker_settings import GPU_REQUIRED
+
+NO_ROOM = "the GPUs that it may use have no room for it, are too hot or do not work"
+SETTLE_S = 1.0
+"""By then, a worker has reported the memory that a dropped copy has freed."""
+REST = 3.0
+"""After a decision, the next one waits this many times as long as it took. That matters with thousands of models."""
+
+_log = logging.getLogger("atoll.processes")
+
+Result = TypeVar("Result", ModelLoaded, ModelRefused)
+
+
+def as_overflow(report: Result) -> Result:
+    """Add to the result of a load why the worker was not given a GPU."""
+    if isinstance(report, ModelLoaded):
+        return replace(report, passed_over=(NO_ROOM,))
+    return replace(report, reason=f"{GPU_REQUIRED}: {NO_ROOM}") if GPU_REQUIRED in report.reason else report
+
+
+class PlacedGroup(Protocol):
+    """Workers whose models are placed."""
+
+    is_dedicated: bool
+
+    def holdings(self) -> Iterable[Holding]:
+        """Return the state of each model."""
+        ...
+
+    def add_copy(self, key: bytes, at: Place) -> None:
+        """Begin to load a copy."""
+        ...
+
+    def drop_copy(self, key: bytes, at: Place) -> Awaitable[None]:
+        """Forget a copy at once; awaiting the result unloads it without failing its requests."""
+        ...
+
+
+class Placer:
+    """Places the models of all groups of workers."""
+
+    def __init__(
+        self,
+        plan: WorkerPlan,
+        groups: Callable[[], Iterable[PlacedGroup]],
+        to_gateway: ToGateway,
+        spawn: Callable[..., "asyncio.Task[object]"],
+    ) -> None:
+        self._plan, self._groups, self._to_gateway, self._spawn = plan, groups, to_gateway, spawn
+        self.ledger = PlacementLedger(
+            plan.gpus,
+            [plan.device_of(index) for index in range(len(plan.devices))],
+            training=plan.training_gpus,
+            copies_min=plan.copies_min,
+            kept_s=plan.copies_kept_s,
+        )
+        self._demand: dict[bytes, tuple[int, bool]] = {}
+        self._movable = MovableModels()
+        self._free_before_load: dict[str, int] = {}
+        self._is_on, self._is_due, self._rests_until = plan.places_models, False, 0.0
+
+    async def run(self) -> None:
+        """Follow the demand until ``stop``."""
+        for index in range(len(self._plan.devices)):
+            self.ledger.worker_starts(index, monotonic_s())
+        while self._is_on:
+            self.ledger.second_passed(self._holdings(), self._demand, monotonic_s())
+            self.changed()
+            await asyncio.sleep(1)
+
+    def stop(self) -> None:
+        """Make no more moves."""
+        self._is_on = False
+
+    def changed(self) -> None:
+        """Decide again soon."""
+        if self._is_on and not self._is_due:
+            self._is_due = True
+            self._spawn(self._decide())
+
+    def gateway_started(self) -> None:
+        """Tell a new gateway which models it may wait for."""
+        self._movable, self._demand = MovableModels(), {}
+        self.changed()
+
+    def take_traffic(self, traffic: Traffic) -> None:
+        """Take the gateway's report, which holds until the next one."""
+        self._demand = {key: (requests, is_waiting) for key, requests, is_waiting in traffic.demand}
+        self.ledger.used(self._demand, monotonic_s())
+        self.changed()
+
+    def take_reading(self, device: str, reading: GpuReading, is_short: bool) -> None:  # noqa: FBT001 - callback
+        """As ``WorkerProcess.on_gpu``."""
+        self.ledger.measured(device, reading, monotonic_s(), is_short=is_short)
+
+    def take_heat(self, warm: frozenset[str], hot: frozenset[str]) -> None:
+        """Take the GPUs that should get no more models, and those that should lose theirs."""
+        self.ledger.warm, self.ledger.hot = warm, hot
+
+    def allowed(self, version: ModelVersion, places: Iterable[Place], *, is_new: bool) -> list[Place]:
+        """Return those of ``places`` that a model may use, and its places for the case that none has room."""
+        if not self._plan.gpus:
+            return [*places]
+        gpus = self._plan.gpus_for(version)
+        found = [at for at in places if at.device in gpus]
+        if self._plan.onnx.device.is_required and not (is_new or version.kind.spans_gpus):
+            return found  # it waits for room, whereas the CPU would refuse it for good
+        return [*found, *dict.fromkeys(Place(OVERFLOW, at.worker) for at in found)]
+
+    def lacks_room(self, at: Place, report: ModelLoaded | ModelRefused) -> bool:
+        """Learn from the result of a load; True if the GPU was too full, so that the copy must be given up."""
+        if isinstance(report, ModelRefused):
+            cause, device = report.reason, Device.UNKNOWN
+        else:
+            ready = model_ready([report])
+            cause, device = ready.fallback, ready.device
+        if GPU_IS_FULL.search(cause) and self.ledger.reading(at.device).total_bytes:
+            _log.info("a model does not fit GPU %s, and is placed again: %s", at.device, cause)
+            self.ledger.lacked_room(report.key, at, self._free_before_load.get(at.device, 0))
+            return True
+        if isinstance(report, ModelLoaded):
+            self.ledger.loaded(report.key, at, report.gpu_bytes, is_on_gpu=device in (Device.GPU, Device.SPLIT))
+        return False
+
+    def rows(self) -> list[dict[str, Any]]:
+        """Each GPU, as ``gpus`` in ``AdminStatus.status``."""
+        ledger = self.ledger
+        holdings = sorted(self._holdings(), key=lambda holding: holding.label)
+        return [
+            {
+                "gpu": gpu,
+                "total_bytes": ledger.reading(gpu).total_bytes,
+                "free_bytes": ledger.reading(gpu).free_bytes,
+                "trains": gpu in self._plan.training_gpus,
+                "is_hot": gpu in ledger.hot,
+                "models": [
+                    {"model": holding.label, "bytes": size}
+                    for holding in holdings
+                    if any(at.device == gpu for at in holding.copies) and (size := ledger.size_bytes(holding))
+                ],
+            }
+            for gpu in self._plan.gpus
+        ]
+
+    def _holdings(self) -> list[Holding]:
+        return [holding for group in self._groups() for holding in group.holdings()]
+
+    async def _decide(self) -> None:
+        await asyncio.sleep(self._rests_until - monotonic_s())
+        self._is_due, began = False, monotonic_s()
+        if not self._is_on:
+            return
+        found = [(holding, group) for group in self._groups() for holding in group.holdings()]
+        movable = MovableModels(
+            tuple((holding.key, group.is_dedicated) for holding, group in found if not holding.is_new)
+        )
+        if self._plan.gpus and movable != self._movable and self._to_gateway(movable, ()):
+            self._movable = movable
+        groups = {holding.key: group for holding, group in found}
+        for move in self.ledger.moves([holding for holding, _ in found], began):
+            if move.is_load:
+                self._free_before_load[move.place.device] = self.ledger.reading(move.place.device).free_bytes
+                groups[move.key].add_copy(move.key, move.place)
+            else:
+                self.drop(groups[move.key], move.key, move.place)
+        self._rests_until = monotonic_s() + REST * (monotonic_s() - began)
+
+    def drop(self, group: PlacedGroup, key: bytes, at: Place) -> None:
+        """Drop a copy. Its device makes no other change until the memory is free."""
+        self.ledger.dropped(key, at, monotonic_s())
+        self._spawn(self._await_memory(key, at, self._spawn(group.drop_copy(key, at))))
+
+    async def _await_memory(self, key: bytes, at: Place, unloaded: Awaitable[object]) -> None:
+        await unloaded
+        await asyncio.sleep(SETTLE_S)
+        self.ledger.freed(key, at)
+        self.changed()
