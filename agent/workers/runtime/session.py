@@ -123,6 +123,8 @@ class ModelSession:
             raise LoadRefused(
                 f"ONNX Runtime refuses the model: {_first_line(error)}", mend=advice(str(error))
             ) from None
+        # It would keep the file for a change of providers, which doubles the memory of every model.
+        self._session._model_bytes = None  # noqa: SLF001
         self.name, self.version = name, version
         self.providers: tuple[str, ...] = tuple(self._session.get_providers())
         self.uses_cuda = self.providers[0] in (CUDA_PROVIDER, TENSORRT_PROVIDER)
