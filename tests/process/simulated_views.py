@@ -175,8 +175,14 @@ class SimulatedViews:
         }
 
     # --- trials, training and data flows ---------------------------------------------------------
+    gpus: tuple[dict[str, object], ...] = ()
+
+    async def _gpus(self, _: web.Request) -> web.Response:
+        return web.json_response({"gpus": self.gpus})
+
     def routes(self) -> list[web.RouteDef]:
         return [
+            web.get("/1/gpus", self._gpus),
             *models.routes(self),
             web.get("/data/model/inputs", self._inputs),
             web.post("/data/model/ask", self._ask),

@@ -225,6 +225,14 @@ async def test_a_large_fleet_is_shown_by_region_and_any_site_can_be_found(
     await browser.until("document.querySelectorAll('.long tbody tr').length === 1")
 
 
+async def test_each_gpu_is_shown_with_its_memory_and_models(browser: Chromium, page: SimulatedPage) -> None:
+    memory = {"total_bytes": 24 << 30, "free_bytes": 4 << 30}
+    page.views.gpus = ({"gpu": "3", "trains": True, "models": [{"model": "ocr:7", "bytes": 1 << 30}], **memory},)
+    await page.open("models")
+    text = await browser.until("document.querySelector('[aria-label$=GPU] tbody tr')?.innerText")
+    assert all(part in text for part in ("3, trains", "20", "of 24", "ocr:7 (1")), text
+
+
 async def test_news_take_away_no_click_focus_or_selection(browser: Chromium, page: SimulatedPage) -> None:
     await page.open("models")
     await browser.until("!!document.querySelector('.models-table tbody tr')")

@@ -68,7 +68,7 @@ def test_every_fourth_failing_start_is_without_the_documents_and_loses_none(own:
     for _ in range(8):
         run = StoredDocuments(own)
         seen.append(slots(run))
-    assert seen == [2, 2, 2, 16] * 2
+    assert seen == [2, 2, 2, 0] * 2
     assert run.state.aside == read_state(own.settings).kept == KEPT.kept
 
 

@@ -23,7 +23,7 @@ async def test_what_needs_a_restart_is_named_until_it_is_taken_back(tmp_path: Pa
 async def test_a_wrong_file_changes_nothing(tmp_path: Path) -> None:
     file, given = tmp_path / "atoll.toml", []
     reloading = Reloading(parse(""), file, given.append)
-    file.write_text("[serving]\nqueue_max_s = 3\nslots = 0")
+    file.write_text("[serving]\nqueue_max_s = 3\nslots = -1")
     with pytest.raises(ConfigError, match="line 3"):
         await reloading.reload()
     assert (given, reloading.running, reloading.wanted) == ([], parse(""), parse(""))
