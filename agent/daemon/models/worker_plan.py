@@ -304,7 +304,8 @@ def _slots(runs: int, workers: int, *, has_gpus: bool) -> int:
 
 def _training_gpus(settings: SiteSettings, gpus: tuple[str, ...]) -> tuple[str, ...]:
     part = settings.training
-    return gpus[part.gpu : part.gpu + part.code.processes] if part.enabled and part.gpu >= 0 else ()
+    first = gpus.index(str(part.gpu)) if str(part.gpu) in gpus else part.gpu
+    return gpus[first : first + part.code.processes] if part.enabled and part.gpu >= 0 else ()
 
 
 def _upstream(part: UpstreamPart) -> UpstreamSettings:
