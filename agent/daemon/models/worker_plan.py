@@ -14,15 +14,15 @@ from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import NotFound
 from agent.hardware.runtime_settings import Hardware
 from agent.hardware.sysfs_facts import usable_memory_bytes
-from agent.hardware.visible_gpus import read_pin
+from agent.hardware.visible_gpus import read_pin, training_gpus
 from agent.serving.model_worker_assignment import worker_count
 from agent.serving.onnx.parallel_run_choice import quiet_runs
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.live_settings import live
 from agent.wire.model_kinds import LOAD, ONNX
 from agent.wire.worker_settings import (
-    FIRST_CONNECTIONS_MAX,
     CPU_SLOTS_MIN,
+    FIRST_CONNECTIONS_MAX,
     GPU_SLOTS_MIN,
     GPU_START_S_MAX,
     REQUESTS_MAX,
@@ -228,7 +228,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
     # Second sessions would take threads or memory that the operator has limited.
     is_automatic = not (serving.threads or serving.threads_per_run or serving.worker_memory_bytes)
     text_bytes = serving.text_memory_bytes or machine_bytes // TEXT_PART
-    llama = serving.llama_server
+    llama, training = serving.llama_server, settings.training
     cores = hardware.inference_threads + 1
     code_threads = max(min(cores, CODE_THREADS_MIN), cores // (code.processes or PROCESSES_MAX))
     return WorkerPlan(
@@ -272,7 +272,9 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         slot_bytes=slot_bytes(serving.request_bytes_max),
         providers=hardware.providers,
         gpus=hardware.gpus,
-        training_gpus=_training_gpus(settings, hardware.gpus),
+        training_gpus=training_gpus(
+            ",".join(hardware.gpus), training.gpu if training.enabled else -1, training.code.processes
+        ),
         pinned_gpus=dict(map(read_pin, serving.model_gpus)),
         copies_min=min(COPIES, serving.workers or 1),
         copies_kept_s=serving.copies_kept_s,
@@ -300,12 +302,6 @@ def _slots(runs: int, workers: int, *, has_gpus: bool) -> int:
         without = worker_count(0, accelerators=0, runs=runs)
         return max(GPU_SLOTS_MIN, without * _slots(runs, without, has_gpus=False))
     return min(max(CPU_SLOTS_MIN, 2 * (runs // workers)), SLOTS_MAX // workers)
-
-
-def _training_gpus(settings: SiteSettings, gpus: tuple[str, ...]) -> tuple[str, ...]:
-    part = settings.training
-    first = gpus.index(str(part.gpu)) if str(part.gpu) in gpus else part.gpu
-    return gpus[first : first + part.code.processes] if part.enabled and part.gpu >= 0 else ()
 
 
 def _upstream(part: UpstreamPart) -> UpstreamSettings:

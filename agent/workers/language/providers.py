@@ -10,6 +10,7 @@ from typing import TypeVar
 import numpy as np
 import numpy.typing as npt
 
+from agent.wire.worker_messages import GPU_IS_FULL
 from agent.workers.language.encoders.encoder import Encoder, Tokens
 from agent.workers.language.generation.decoder import Decoder
 from agent.workers.language.generation.schedule import Move
@@ -60,7 +61,8 @@ def open_model(
             if not why:
                 return on_gpu, ()
         except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-            why = missing_library(gpu.provider) or str(error) or type(error).__name__
+            missing = "" if GPU_IS_FULL.search(str(error)) else missing_library(gpu.provider)
+            why = missing or str(error) or type(error).__name__
         on_gpu = on_cpu  # frees the GPU's memory for the next way
     return on_cpu, (f"{gpu.provider}: {why[:REASON_CHARS_MAX]}",)
 

@@ -13,6 +13,7 @@ import numpy as np
 import onnxruntime as ort
 
 from agent.drivers.system.extras import site_advice
+from agent.wire.worker_messages import GPU_IS_FULL
 from agent.wire.worker_settings import GPU_REQUIRED, DeviceSettings
 from agent.workers.onnx.answer_comparison import difference, has_ranking
 from agent.workers.onnx.batch_safety import random_inputs
@@ -21,6 +22,7 @@ from agent.workers.runtime.plugin_providers import is_plugin
 from agent.workers.runtime.session import (
     CPU_PROVIDER,
     CUDA_PROVIDER,
+    REASON_CHARS_MAX,
     TENSORRT_PROVIDER,
     ModelSession,
     trial_specs,
@@ -65,7 +67,9 @@ def open_session(
         try:
             session = build(model, name, version, (provider,))
         except LoadRefused as error:
-            missing = "" if "provider option" in str(error) else missing_library(provider)
+            missing = (
+                "" if "provider option" in str(error) or GPU_IS_FULL.search(str(error)) else missing_library(provider)
+            )
             skipped.append(f"{provider}: {missing or error}")
             continue
         if session.providers[0] != provider:
@@ -139,4 +143,4 @@ def _answers(session: ModelSession, feeds: dict[str, Array]) -> list[Array] | st
     try:
         return session.run_plain(feeds)
     except Exception as error:  # noqa: BLE001 - ONNX Runtime's exceptions share no base
-        return str(error)[:200]
+        return str(error)[:REASON_CHARS_MAX]

@@ -34,7 +34,7 @@ def big_site(gpus, settings="", **cuda):
             yield site
 
 
-def push(site, names, mib):
+def push(site, names, mib, rows="rows"):
     """Publish models that have this many MiB of weights, and answer with the mean of their input."""
     shapes = (2, WIDTH), (WIDTH, 256 * mib), (256 * mib, 1)
     weights = [
@@ -42,7 +42,7 @@ def push(site, names, mib):
         for name, shape in zip("uvw", shapes, strict=True)
     ]
     nodes = [helper.make_node("MatMul", given, [result]) for *given, result in ("xua", "avb", "bwy")]
-    given, result = ("x", TensorProto.FLOAT, ["rows", 2]), ("y", TensorProto.FLOAT, ["rows", 1])
+    given, result = ("x", TensorProto.FLOAT, [rows, 2]), ("y", TensorProto.FLOAT, [rows, 1])
     path = save_model(site.folder / "m.onnx", nodes, [given], [result], weights)
     for name in names:
         site.cli("model", "push", str(path), "--name", name, "--version", "1", "--no-check", "--no-wait")
@@ -141,6 +141,14 @@ def test_idle_models_give_up_their_peak_memory_and_then_their_place():
             with asked_without_failures(site, name, 1):
                 wait_for(lambda name=name: gpus_of(site, name), 60, f"{name} gets the GPU", [site])
             assert gpus_of(site, unloaded) == []
+
+
+def test_a_model_that_runs_out_of_memory_while_it_loads_gets_the_room_of_an_idle_one():
+    with big_site(1, mib=6) as site:
+        push(site, ["idle"], 4)
+        push(site, ["wide"], 1, rows=300)
+        assert (gpus_of(site, "idle"), gpus_of(site, "wide")) == ([], ["GPU-0"]), site.log()
+        assert infer(site, "wide", rows=300) == 200
 
 
 @pytest.mark.prove
