@@ -1,5 +1,6 @@
 """Checks that the binaries of a package can be loaded on the oldest system that it is for, Ubuntu 22.04."""
 
+import os
 import re
 import subprocess
 from collections.abc import Iterator
@@ -63,7 +64,7 @@ def _is_binary(path: Path) -> bool:
 
 def _faults(path: Path, architecture: Architecture, shipped: set[str]) -> Iterator[str]:
     words = ["readelf", "--wide", "--file-header", "--segments", "--dynamic", "--version-info", str(path)]
-    text = subprocess.run(words, env={"PATH": "/usr/bin"}, capture_output=True, text=True, check=True).stdout
+    text = subprocess.run(words, env=os.environ | {"LC_ALL": "C"}, capture_output=True, text=True, check=True).stdout
     if not re.search(rf"Machine:.*{_ELF_MACHINES[architecture.machine]}", text):
         yield f"is not for {architecture.name}"
     if any(int(one, 16) < architecture.page_bytes for one in re.findall(r"(?m)^ +LOAD .* (0x\w+)$", text)):

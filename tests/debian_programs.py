@@ -37,7 +37,7 @@ def provide(name: str, package: str) -> None:
 
 def provide_compiler() -> None:
     """The same for gcc, with its own copy of the C library to link against."""
-    for name in ("as", "ld", "nm"):
+    for name in ("as", "ld", "nm", "readelf"):
         provide(name, "binutils")
     if not shutil.which("gcc"):
         packages = ("gcc", "libc6", "libc6-dev", "libgcc-s1", "linux-libc-dev")

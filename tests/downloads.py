@@ -37,6 +37,7 @@ def fetch_mnist() -> None:
 def fetch_for_quick_tier() -> None:
     provide_compiler()
     provide("git", "git")
+    provide("strace", "strace")
     provide("tinyproxy", "tinyproxy-bin")
     mosquitto.program("mosquitto")
     cameras.clip()
