@@ -1,16 +1,15 @@
 """Lets PyTorch's ``DataLoader`` load in the trainer's own process, because the sandbox allows no others.
 
-So code that asks for worker processes runs as it is. Beside a GPU, threads take the workers' place.
+So code that asks for worker processes runs as it is. Beside a GPU, threads take the workers' place if the data set
+says ``thread_safe = True``. Others may share an open file or a buffer between rows, and threads would mix those up.
 """
 
 import inspect
-from collections.abc import Iterator
-from functools import wraps
-from itertools import islice
+import warnings
+from functools import partial, wraps
 from typing import Any
 
-import torch
-from torch.utils.data import DataLoader, IterableDataset
+from torch.utils.data import DataLoader, IterableDataset, Subset
 
 from agent.workers.data.loading_threads import loaded_ahead, spare_threads
 
@@ -41,19 +40,23 @@ def load_without_workers() -> None:
     def iterate(loader: Any) -> Any:
         has_row_numbers = loader.batch_sampler is not None and not isinstance(loader.dataset, IterableDataset)
         if has_row_numbers and getattr(loader, "loading_threads", 0) > 0 and spare_threads():
-            return _batches(loader)
+            if _is_thread_safe(loader.dataset):
+                return loaded_ahead(partial(_batch, loader), loader.batch_sampler, loader.loading_threads)
+            warnings.warn(
+                "one thread loads the data; set thread_safe = True on a Dataset that allows more", stacklevel=2
+            )
         return in_one_thread(loader)
 
     DataLoader.__init__ = initialise  # type: ignore[method-assign]
     DataLoader.__iter__ = iterate  # type: ignore[method-assign]
 
 
-def _batches(loader: Any) -> Iterator[Any]:
-    def load(rows: list[int]) -> Any:
-        together = getattr(loader.dataset, "__getitems__", None)
-        return loader.collate_fn(together(rows) if together else [loader.dataset[row] for row in rows])
+def _is_thread_safe(dataset: object) -> bool:
+    if type(dataset) is Subset:  # as random_split makes
+        return _is_thread_safe(dataset.dataset)
+    return getattr(dataset, "thread_safe", False) is True
 
-    batches, seed = iter(loader.batch_sampler), torch.initial_seed()
-    yield from map(load, islice(batches, 1))  # alone, because many data sets open their files at the first call
-    # Code that seeds the generator to transform a picture and its mask alike must be the only one that draws from it.
-    yield from loaded_ahead(load, batches, loader.loading_threads if torch.initial_seed() == seed else 0)
+
+def _batch(loader: Any, rows: list[int]) -> Any:
+    together = getattr(loader.dataset, "__getitems__", None)
+    return loader.collate_fn(together(rows) if together else [loader.dataset[row] for row in rows])

@@ -5,7 +5,7 @@ import threading
 import pytest
 import torch
 from PIL import Image
-from torch.utils.data import DataLoader, Dataset
+from torch.utils.data import DataLoader, Dataset, Subset
 
 from agent.workers.data.images.image_dataset import ImageDataset
 from agent.workers.data.images.image_files import ImageFiles
@@ -28,6 +28,8 @@ def gpu_and_four_threads(monkeypatch):
 
 
 class Rows(Dataset):
+    thread_safe = True
+
     def __init__(self, work=int):
         self.work, self.threads = work, {}
 
@@ -42,19 +44,23 @@ class Rows(Dataset):
 
 def test_batches_are_loaded_at_once_within_the_granted_threads_and_come_in_order():
     together = threading.Barrier(3, timeout=60)
-    rows = Rows(lambda row: row and together.wait())
-    found = [(int(batch), torch.get_num_threads()) for batch in DataLoader(rows, num_workers=8)]
-    assert found == [(0, 4), *((row, 1) for row in range(1, 7))]
-    assert sorted(rows.threads.values()) == [1, 1, 1, 4]
+    rows = Rows(lambda row: row < 6 and together.wait())
+    found = [(int(batch), torch.get_num_threads()) for batch in DataLoader(Subset(rows, range(7)), num_workers=8)]
+    assert found == [(row, 1) for row in range(7)]
+    assert sorted(rows.threads.values()) == [1, 1, 1]
 
 
-@pytest.mark.parametrize(
-    ("workers", "has_gpu", "work"), [(0, True, int), (2, False, int), (2, True, torch.manual_seed)]
-)
-def test_one_thread_loads_without_workers_without_a_gpu_or_if_samples_set_the_seed(workers, has_gpu, work, monkeypatch):
+@pytest.mark.parametrize(("workers", "has_gpu"), [(0, True), (2, False)])
+def test_one_thread_loads_without_workers_or_without_a_gpu(workers, has_gpu, monkeypatch):
     monkeypatch.setattr(torch.cuda, "is_available", lambda: has_gpu)
-    torch.manual_seed(99)
-    assert len([*DataLoader(rows := Rows(work), num_workers=workers)]) == 7
+    assert len([*DataLoader(rows := Rows(), num_workers=workers)]) == 7
+    assert [*rows.threads] == [threading.get_ident()]
+
+
+def test_a_data_set_that_does_not_call_itself_thread_safe_stays_in_one_thread(monkeypatch):
+    monkeypatch.delattr(Rows, "thread_safe")
+    with pytest.warns(UserWarning, match="thread_safe = True"):
+        assert len([*DataLoader(rows := Rows(), num_workers=2)]) == 7
     assert [*rows.threads] == [threading.get_ident()]
 
 
