@@ -12,7 +12,7 @@ from tests import cpu_time
 from tests.debian_programs import LAUNCHERS
 from tests.effort import PROVES, portion
 from tests.process import forked_children
-from tests.tiers import tier_of
+from tests.tiers import in_tier
 
 # Before PyTorch and numpy are loaded. Their threads wait for each other by spinning, which on cores that other tests
 # use as well takes many times the CPU time of the work. Forked trainers, which choose their own number, sleep instead.
@@ -46,12 +46,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leave out the other tier, and tests marked ``prove`` unless ``make prove`` runs or ``-m`` names the mark."""
-    tier, proves = config.getoption("tier"), PROVES or "prove" in config.getoption("markexpr")
-    chosen, others = [], []
-    for item in items:
-        is_in_tier = tier == "all" or tier_of(item) == tier
-        (chosen if is_in_tier and (proves or not item.get_closest_marker("prove")) else others).append(item)
-    config.hook.pytest_deselected(items=others)
+    proves = PROVES or "prove" in config.getoption("markexpr")
+    chosen = in_tier(
+        config.getoption("tier"), [item for item in items if proves or not item.get_closest_marker("prove")]
+    )
+    config.hook.pytest_deselected(items=[*set(items).difference(chosen)])
     items[:] = chosen
 
 

@@ -37,9 +37,16 @@ HEAVY_SIMULATIONS = (
 """Each takes over ten seconds of CPU time."""
 
 
-def tier_of(item: pytest.Item) -> str:
-    """Return ``quick`` or ``system``."""
-    name = item.path.relative_to(TESTS).as_posix()
+def in_tier(tier: str, items: list[pytest.Item]) -> list[pytest.Item]:
+    """Return the tests of the tier ``quick``, ``system`` or ``all``."""
+    if tier != "system":
+        return [item for item in items if tier == "all" or _is_quick(item)]
+    # The tests of a file with sites build on each other, so all of them run if one must.
+    whole_files = {item.path for item in items if item.path.is_relative_to(TESTS / "process") and not _is_quick(item)}
+    return [item for item in items if item.path in whole_files or not _is_quick(item)]
+
+
+def _is_quick(item: pytest.Item) -> bool:
+    name = item.nodeid.partition("::")[0].removeprefix("tests/")
     is_quick_file = name in QUICK_PROCESS_FILES if name.startswith("process/") else name not in HEAVY_SIMULATIONS
-    needs_more = item.get_closest_marker("root") or item.get_closest_marker("system")
-    return "quick" if is_quick_file and not needs_more else "system"
+    return is_quick_file and not item.get_closest_marker("root") and not item.get_closest_marker("system")

@@ -219,6 +219,7 @@ def test_a_viewer_gets_no_samples(shop):
         refused.value.close()
 
 
+@pytest.mark.system
 async def test_a_person_labels_classes_and_boxes_in_the_browser(shop, tmp_path):
     async def keys(*names, modifiers=0):
         for key in names:
@@ -283,6 +284,8 @@ async def test_a_person_labels_classes_and_boxes_in_the_browser(shop, tmp_path):
 
 
 def test_a_teacher_labels_texts_and_its_own_calls_are_not_kept(shop):
+    for unlabelled in samples(shop, "texts"):  # left over if the browser's test has not run
+        shop.cli("dataset", "forget", "texts", "--request", unlabelled["request"])
     configure(shop, teacher="outer", classes=["good", "bad", "done"])
     shop.cli("reload")
     ask(shop, "mood", b"for the teacher")
