@@ -139,6 +139,10 @@ class TestProcess:
 
     def _log(self, report: pytest.TestReport) -> None:
         self._session.config.hook.pytest_runtest_logreport(report=report)
+        if report.failed:  # the full report may be half an hour away
+            errors = [line[:200] for line in report.longreprtext.splitlines() if line.startswith("E ")]
+            terminal = self._session.config.pluginmanager.getplugin("terminalreporter")
+            terminal.write("\n".join(["", report.nodeid, *errors[:5], ""]), flush=True, red=True)
 
 
 class Reporter:
