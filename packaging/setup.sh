@@ -2,15 +2,17 @@
 # Prepares a checkout: a virtual environment in .venv, and Python's packages in it. On a fresh Debian 12 nothing needs
 # to be there but Python and make, and only --system needs root.
 #
-# Usage: packaging/setup.sh [--extras=NAMES | --demo | --system] [--no-system-packages]
+# Usage: packaging/setup.sh [--extras=NAMES | --demo | --streams | --system] [--no-system-packages]
 #   without a choice          the agent and all Python packages for development and tests
 #   --extras=NAMES            the agent and these extras of pyproject.toml, such as train,video; none if empty
 #   --demo                    the agent and what `atoll demo` uses
+#   --streams                 the agent, and the broker and the video of the tutorial on streams
 #   --system                  the Debian packages for `make test-system` and `make package`
 #   --no-system-packages      never install a Debian package
 #   PYTHON=/path/to/python3   the interpreter to use (3.11 or newer; default: the system's, else the first one found)
 set -euo pipefail
 cd "$(dirname "$0")/.."
+trap 'exit 130' INT # pip turns Ctrl-C into an ordinary failure, after which a fallback would begin
 
 readonly VENV=.venv
 readonly STAMP="$VENV/.ready"
@@ -124,7 +126,9 @@ make_venv() {
 
 # As an environment variable the constraints also hold for what builds the package.
 pip_install() {
-  PIP_CONSTRAINT="$PWD/constraints.txt" PIP_DISABLE_PIP_VERSION_CHECK=1 "$VENV/bin/python" -m pip install --quiet "$@"
+  local quiet=--quiet
+  if [ -t 1 ]; then quiet=; fi # a person wants to see progress
+  PIP_CONSTRAINT="$PWD/constraints.txt" PIP_DISABLE_PIP_VERSION_CHECK=1 "$VENV/bin/python" -m pip install $quiet "$@"
 }
 
 # With their dependencies they would put plain onnxruntime over onnxruntime-gpu in the same folder.
@@ -140,7 +144,7 @@ install_everything() {
   pip_install --no-deps dp-accounting
 }
 
-# PyPI's PyTorch brings 3 GB of CUDA libraries. uv knows where the build without them is.
+# PyPI's PyTorch brings gigabytes of CUDA libraries. uv knows where the build without them is.
 install_torch_for_cpu() {
   if [ -e /dev/nvidiactl ] || [ -e /dev/nvmap ]; then return 0; fi
   # It may be installed already, or lie in a folder of wheels that pip is set to use.
@@ -148,7 +152,7 @@ install_torch_for_cpu() {
   pip_install uv
   "$VENV/bin/uv" pip install --quiet --python "$VENV/bin/python" --constraint constraints.txt \
     --torch-backend=cpu --compile-bytecode --no-deps torch ||
-    say "setup: no PyTorch for the CPU alone could be had; taking the one with CUDA, which is 3 GB larger"
+    say "setup: no PyTorch for the CPU alone could be had; taking the one with CUDA, which is gigabytes larger"
 }
 
 # pip would only warn of a misspelt extra.
@@ -164,7 +168,7 @@ for name in sys.argv[1:]:
 
 install_extras() { # their names, with commas or spaces between them
   local names requirements IFS=', '
-  read -ra names <<<"$1"
+  read -ra names <<<"${1//,/ }"
   requirements=$(requirements_of_extras "${names[@]}")
   say "setup: installing the agent${names:+ with ${names[*]}}"
   if grep -qE '^(torch|opacus)\b' <<<"$requirements"; then install_torch_for_cpu; fi
@@ -199,11 +203,25 @@ fetch_images_for_demo() {
   "$VENV/bin/python" packaging/fetch_mnist.py --digits
 }
 
+fetch_broker_and_video() {
+  local folder=$PWD/.cache/mosquitto program
+  packaging/unpack_debian.sh --with-dependencies "$folder" mosquitto mosquitto-clients libmosquitto1
+  for program in "$folder"/usr/{sbin/mosquitto,bin/mosquitto_pub,bin/mosquitto_sub}; do
+    printf '#!/bin/bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' "$folder/usr/lib/$(uname -m)-linux-gnu" "$program" |
+      install /dev/stdin "$VENV/bin/${program##*/}"
+  done
+  if [ ! -f .cache/cameras/vtest.avi ]; then
+    packaging/unpack_debian.sh .cache/opencv-doc opencv-doc
+    install -D --mode=644 .cache/opencv-doc/usr/share/doc/opencv-doc/examples/data/vtest.avi .cache/cameras/vtest.avi
+    rm -r .cache/opencv-doc
+  fi
+}
+
 main() {
   local choice=--everything with_system=true word
   for word in "$@"; do
     case "$word" in
-      --extras=* | --demo | --system) choice=$word ;;
+      --extras=* | --demo | --streams | --system) choice=$word ;;
       --no-system-packages) with_system=false ;;
       *) fail "unknown argument $word" ;;
     esac
@@ -220,6 +238,11 @@ main() {
         fingerprint >"$DEMO_STAMP"
       fi
       fetch_images_for_demo
+      ;;
+    --streams)
+      make_venv
+      fetch_broker_and_video
+      install_extras video
       ;;
     --system)
       need_for_system_tests

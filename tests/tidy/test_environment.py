@@ -78,7 +78,7 @@ def test_the_module_is_there(module: str) -> None:
 
 
 def test_the_tests_data_is_there() -> None:
-    assert (ROOT / ".cache/mnist/SOURCE").is_file() or not required(), "run make mnist"
+    assert (ROOT / ".cache/mnist/SOURCE").is_file() or not required(), "run make test-setup"
 
 
 @pytest.mark.system

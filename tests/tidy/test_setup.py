@@ -39,7 +39,9 @@ def checkout(tmp_path: Path) -> Path:
 def installs(checkout: Path, *words: str) -> str:
     (checkout / "asked").write_text("")
     variables = {"PATH": str(checkout / "bin"), "PYTHON": "python", "REAL_PYTHON": sys.executable}
-    subprocess.run([checkout / "packaging/setup.sh", *words], env=variables, check=True)
+    # A shell cannot trap a signal that was ignored at its start, as SIGINT is in a background job.
+    command = [shutil.which("env"), "--default-signal=INT", checkout / "packaging/setup.sh", *words]
+    subprocess.run(command, env=variables, stdout=subprocess.DEVNULL, check=True)
     lines = (checkout / "asked").read_text().splitlines()
     return "\n".join(line for line in lines if " install " in line)
 
@@ -58,7 +60,7 @@ def test_the_demo_gets_little_and_the_tests_get_the_rest_afterwards(checkout: Pa
     assert all(name in installs(checkout, "--system") for name in ("chromium", "npm"))
 
 
-@pytest.mark.parametrize(("extras", "wanted"), [("", "."), ("video", ".[video]"), ("audio, images", ".[audio,images]")])
+@pytest.mark.parametrize(("extras", "wanted"), [("", "."), ("video", ".[video]"), ("audio,, images", ".[audio,images]")])
 def test_an_installation_for_serving_gets_only_its_extras(checkout, extras, wanted):
     assert installs(checkout, f"--extras={extras}") == f"python -m pip install --quiet --editable {wanted}"
 
@@ -73,3 +75,11 @@ def test_a_misspelt_extra_is_refused(checkout, capfd):
     with pytest.raises(subprocess.CalledProcessError):
         installs(checkout, "--extras=trian")
     assert "there is no extra trian; choose from audio" in capfd.readouterr().err
+
+
+def test_ctrl_c_ends_the_set_up_although_pip_only_fails(checkout):
+    interrupted = NOTING.replace("*torch-backend* | *+cpu) exit 1", "*'pip install'*) kill -INT $PPID; exit 1")
+    (checkout / "bin/python").write_text(interrupted)
+    with pytest.raises(subprocess.CalledProcessError):
+        installs(checkout, "--extras=train")
+    assert (checkout / "asked").read_text().count(" install ") == 1

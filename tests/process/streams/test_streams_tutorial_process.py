@@ -18,7 +18,7 @@ def test_the_tutorial_leads_from_a_video_and_a_sensor_to_events():
         (folder / "settings.toml").touch()
         text = session.own("\n".join(one.text for one in BLOCKS if one.page == STREAMS_PAGE))
         text = text.replace("mqtt://localhost/", f"mqtt://localhost:{broker.port}/")
-        text = text.replace("/usr/share/doc/opencv-doc/examples/data/vtest.avi", str(vtest()))
+        text = text.replace(session.own("/tmp/vtest.avi"), str(vtest()))
         for client in ("mosquitto_sub", "mosquitto_pub"):
             libraries = ENVIRONMENT["LD_LIBRARY_PATH"]
             text = text.replace(client, f"LD_LIBRARY_PATH={libraries} timeout 180 {program(client)} -p {broker.port}")
