@@ -10,8 +10,9 @@ import sys
 from collections.abc import Iterator, Sequence
 from functools import cache
 from gettext import gettext
+from itertools import takewhile
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 from agent import __version__
 from agent.cli.shared import argument_types, help_text
@@ -64,7 +65,12 @@ class Parser(argparse.ArgumentParser):
     """
 
     _is_in_steps = False
+    _words: Sequence[str] = ()
     examples: Sequence[str] = ()
+
+    def error(self, message: str) -> NoReturn:
+        """As in ``argparse``, and name mistyped options, which also cause errors about other arguments."""
+        super().error("\n".join([message, *help_text.mistyped_options(self._words, self._option_string_actions)]))
 
     def format_help(self) -> str:
         """As in ``argparse``, but ``atoll`` itself groups its verbs by task."""
@@ -87,6 +93,8 @@ class Parser(argparse.ArgumentParser):
 
         What is left over ends the process here, so that the usage is that of this command, and not of ``atoll``.
         """
+        if not self._is_in_steps:
+            self._words = args or ()
         if self._is_in_steps or self._subparsers is not None:
             return super().parse_known_args(args, namespace)
         self._is_in_steps = True
@@ -228,4 +236,28 @@ def parse(arguments: Sequence[str]) -> argparse.Namespace:
     is_asking = sys.stdin is not None and sys.stdin.isatty()
     # ``build(is_asking=False)`` would miss what the cache holds for ``build()``.
     top = build(is_asking=True) if is_asking else build()
+    command, rest = _named_command(top, arguments)
+    if _verbs(command) and rest and rest[0] == "help":
+        # Without options: after ``--``, the command would take ``--help`` for an argument, and run.
+        topic = takewhile(lambda word: word != "help" and not word.startswith("-"), rest[1:])
+        return parse([*command.prog.split()[1:], *topic, "--help"])
+    if not rest and command.get_default("run") is None and "--json" not in arguments:
+        command.exit(2, command.format_help())
     return top.parse_args(arguments, common)
+
+
+def _verbs(command: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
+    return next((action.choices for action in command._actions if isinstance(action, argparse._SubParsersAction)), {})  # noqa: SLF001 - argparse has no public list of verbs
+
+
+def _named_command(top: argparse.ArgumentParser, words: Sequence[str]) -> tuple[argparse.ArgumentParser, list[str]]:
+    """Follow the verbs at the start of ``words``, past common options; return their parser and the other words."""
+    command, rest = top, iter(words)
+    for word in rest:
+        if word in _verbs(command):
+            command = _verbs(command)[word]
+        elif word in ("--config", "--socket") and next(rest, None) is not None:
+            continue
+        elif word != "--json" and not word.startswith(("--config=", "--socket=")):
+            return command, [word, *rest]
+    return command, []

@@ -1,7 +1,9 @@
-"""The layout of ``--help``, and the answer to a mistyped verb."""
+"""The layout of ``--help``, and the answer to a mistyped verb or option."""
 
 import argparse
 from collections.abc import Collection, Iterable, Sequence
+from itertools import takewhile
+from os.path import commonprefix
 
 GROUPS = {
     "Get started": "demo init run token join ui",
@@ -14,8 +16,33 @@ GROUPS = {
     "Manage trust and compliance": "trust admin issuer renew submitter reviewer code policy audit",
 }
 """The verbs by task, in the order of the help. Every verb must be here."""
-SIMILARITY_MIN = 0.6
-"""Of ``difflib``'s ratio. Two swapped letters out of three still give 0.67."""
+MEANINGS = {
+    "init": "setup bootstrap",
+    "run": "start up serve server daemon launch",
+    "ui": "dashboard web gui",
+    "model push": "serve deploy publish upload",
+    "infer": "predict inference invoke query",
+    "job submit": "train training fit finetune fine-tune",
+    "apply": "deploy",
+    "settings": "config configure configuration",
+    "status": "info health top ps",
+    "members": "nodes",
+}
+"""Commands, each with the words that people try for it, wherever they type them."""
+SYNONYMS = {
+    "list": "ls status show",
+    "show": "status info describe inspect get",
+    "status": "show info",
+    "submit": "run start create push",
+    "push": "add create",
+    "create": "add new",
+    "add": "create new",
+    "remove": "rm delete",
+    "cancel": "stop kill abort",
+}
+"""Verbs, each with the words that people try for it in a group that has this verb."""
+PREFIX_CHARS_MIN = 3
+"""A shorter word, such as ``up``, begins a verb only by chance."""
 _EXAMPLES = "examples:\n"
 
 
@@ -52,24 +79,56 @@ def unknown_verb(parent: str, typed: str, commands: Collection[str]) -> str:
 
     ``parent`` and ``commands`` are full names, such as ``atoll model``.
     """
-    nearest = " or ".join(f"`{command}`" for command in _nearest(parent, typed.lower(), commands))
-    suggestion = f" Did you mean {nearest}?" if nearest else ""
+    suggestion = _question(_meant(parent, typed.lower(), commands))
     return f"unknown verb {typed!r:.80}.{suggestion}\n`{parent} --help` lists the verbs."
 
 
-def _nearest(parent: str, typed: str, commands: Collection[str]) -> list[str]:
-    from difflib import SequenceMatcher  # noqa: PLC0415 - correct commands start sooner without it
+def mistyped_options(words: Iterable[str], options: Collection[str]) -> list[str]:
+    """Return a line for each word of a command line that is nearly one of ``options``."""
+    by_name = {option.lstrip("-"): option for option in options if option.startswith("--")}
+    given = (word.partition("=")[0] for word in takewhile(lambda word: word != "--", words))
+    return [
+        f"There is no option {typed!r:.80}.{_question(by_name[name] for name in names)}"
+        for typed in given
+        if typed.startswith("-") and typed not in options and (names := _similar(typed.lstrip("-").lower(), by_name))
+    ]
 
-    def similarity(command: str) -> float:
-        group, _, verb = command.rpartition(" ")
-        if group != parent:  # as in `atoll push`, which lacks a word
-            return float(verb == typed and group.startswith(f"{parent} "))
-        if verb == typed:  # but for capitals
-            return 2.0
-        if (typed and verb.startswith(typed)) or sorted(verb) == sorted(typed):
-            return 1.0
-        return SequenceMatcher(None, typed, verb).ratio()
 
-    scores = {command: similarity(command) for command in commands}
-    best = max(SIMILARITY_MIN, *scores.values())
-    return [command for command, score in scores.items() if score == best]
+def _question(choices: Iterable[str]) -> str:
+    listed = " or ".join(f"`{choice}`" for choice in choices)
+    return f" Did you mean {listed}?" if listed else ""
+
+
+def _meant(parent: str, typed: str, commands: Collection[str]) -> list[str]:
+    """Meaning counts before spelling, because ``train`` is no mistyped ``drain``."""
+    program = parent.partition(" ")[0]
+    below = [command for command in commands if command.startswith(f"{parent} ")]
+    verbs = [verb for command in below if " " not in (verb := command.removeprefix(f"{parent} "))]
+    if typed in verbs:  # but for capitals
+        return [f"{parent} {typed}"]
+    by_meaning = [f"{program} {command}" for command, words in MEANINGS.items() if typed in words.split()]
+    return (
+        [command for command in below if command.endswith(f" {typed}")]  # as in `atoll push`, which lacks a word
+        or [f"{parent} {verb}" for verb in verbs if typed in SYNONYMS.get(verb, "").split()]
+        or [command for command in by_meaning if command in below]
+        or by_meaning
+        or [f"{parent} {verb}" for verb in _similar(typed, verbs)]
+    )
+
+
+def _similar(typed: str, names: Collection[str]) -> list[str]:
+    if typed in names:
+        return [typed]
+    is_long_enough = len(typed) >= PREFIX_CHARS_MIN
+    return [name for name in names if _is_typing_error(typed, name) or (is_long_enough and name.startswith(typed))]
+
+
+def _is_typing_error(typed: str, name: str) -> bool:
+    """Whether two neighbouring letters are swapped, or one is wrong, missing or extra.
+
+    With another first letter, it is more likely another word: ``brain``, ``preload``.
+    """
+    same = len(commonprefix([typed, name]))  # noqa: RUF071 - words, not paths
+    typed, name = typed[same:], name[same:]
+    is_swapped = typed == name[:2][::-1] + name[2:]
+    return is_swapped or (same > 0 and (typed[1:] in (name, name[1:]) or typed == name[1:]))

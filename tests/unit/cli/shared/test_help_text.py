@@ -7,6 +7,7 @@ import shlex
 import pytest
 
 from agent.cli import parser
+from agent.cli.shared import help_text
 
 
 def commands(parent):
@@ -49,11 +50,33 @@ def test_every_example_can_be_copied_from_a_narrow_terminal(monkeypatch):
         ("push m.onnx", ["model push"]),
         ("watch", ["job watch", "stream watch"]),
         ("model psuh m.onnx", ["model push"]),
-        ("model ls", ["model list", "model logs"]),
+        ("model ls", ["model list"]),
         ("trust exprot", ["trust export"]),
         ("app token craete", ["app token create"]),
         ("xyzzy", []),
-        ("job push", ["job pause"]),
+        ("job push", ["job submit"]),
+        ("serve", ["run", "model push"]),
+        ("model serve", ["model push"]),
+        ("train", ["job submit"]),
+        ("model train", ["job submit"]),
+        ("start", ["run"]),
+        ("up", ["run"]),
+        ("deploy", ["model push", "apply"]),
+        ("publish", ["model push"]),
+        ("model upload", ["model push"]),
+        ("predict", ["infer"]),
+        ("config", ["settings"]),
+        ("job status", ["job list", "job show"]),
+        ("job start", ["job submit"]),
+        ("restrat", ["restart"]),
+        ("dran", ["drain"]),
+        ("levae", ["leave"]),
+        ("brain", []),
+        ("save", []),
+        ("store", []),
+        ("preload", []),
+        ("reset", []),
+        ("re", []),
         ("''", []),
         ("%s", []),
     ],
@@ -63,3 +86,60 @@ def test_a_mistyped_verb_is_answered_with_the_nearest(bare, typed, meant):
     assert (found.code, found.out) == (2, "")
     assert re.findall(r"(?:mean|or) `atoll ([^`]+)`", found.err) == meant
     assert "--help` lists the verbs" in found.err
+
+
+def test_only_commands_that_exist_are_suggested():
+    names = {command.prog.removeprefix("atoll ") for command in commands(parser.build())}
+    assert set(help_text.MEANINGS) <= names
+    assert set(help_text.SYNONYMS) <= {name.split()[-1] for name in names}
+
+
+@pytest.mark.parametrize("typed", ["", "model", "app token", "--config a.toml job", "--socket=help"])
+def test_a_group_without_a_verb_shows_its_verbs(bare, typed):
+    found = bare(*typed.split())
+    assert (found.code, found.out, found.err) == (2, "", bare(*typed.split(), "--help").out)
+
+
+@pytest.mark.parametrize("typed", ["--json", "--json model", "model --json"])
+def test_a_script_that_gives_no_verb_gets_the_short_error(bare, typed):
+    found = bare(*typed.split())
+    assert (found.code, found.out) == (2, "")
+    assert found.err.endswith(": error: the following arguments are required: VERB\n")
+
+
+@pytest.mark.parametrize(
+    ("typed", "topic"),
+    [
+        ("help", ""),
+        ("help help", ""),
+        ("help model", "model"),
+        ("--config a.toml model help push", "model push"),
+        ("help job show --", "job show"),
+    ],
+)
+def test_the_word_help_shows_the_help(bare, typed, topic):
+    found = bare(*typed.split())
+    assert (found.code, found.out) == (0, bare(*topic.split(), "--help").out)
+
+
+def test_a_model_may_be_called_help():
+    assert parser.parse(["chat", "help"]).model == "help"
+
+
+@pytest.mark.parametrize(
+    ("typed", "meant"),
+    [
+        ("status --confg a.toml", ["--config"]),
+        ("--confg a.toml status", ["--config"]),
+        ("--confg=a.toml status", ["--config"]),
+        ("status -json", ["--json"]),
+        ("model push m.onnx --everywere", ["--everywhere"]),
+        ("init --nmae a --regoin b", ["--name", "--region"]),
+        ("status --json --xyzzy", []),
+        ("status -- --confg", []),
+    ],
+)
+def test_a_mistyped_option_is_answered_with_the_nearest(bare, typed, meant):
+    found = bare(*typed.split())
+    assert (found.code, found.out) == (2, "")
+    assert re.findall(r"(?:mean|or) `([^`]+)`", found.err) == meant
