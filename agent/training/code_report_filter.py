@@ -36,6 +36,8 @@ RESERVED: Final = frozenset(
 
 NO_MODEL: Final = "the code defines neither Model nor model"
 NEEDS_DATA: Final = "the model's shape depends on the data, and this site has none"
+NO_PYTORCH: Final = "PyTorch cannot be loaded at this site; install the extra `train` there, then run `atoll restart`"
+"""Not among ``SUMMARIES``: the fork server reports it, before any code of a job runs."""
 CANNOT_TRAVEL: Final = "a tensor of the model cannot be sent as float32"
 NOTHING_SHARED: Final = "share matches no parameter of the model"
 DIVERGED: Final = "training diverged: lower learning_rate"

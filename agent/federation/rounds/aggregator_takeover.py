@@ -30,7 +30,7 @@ from agent.federation.state.job_register import Committed, Outcome, Register
 from agent.federation.state.job_register_transitions import JobValue, claim
 from agent.foundation.ids import Digest, SiteId
 from agent.foundation.state_machine_interface import NEVER
-from agent.training.code_report_filter import NEEDS_DATA
+from agent.training.code_report_filter import NEEDS_DATA, NO_PYTORCH
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
 
 NOMINATION_TURNS = 6
@@ -463,4 +463,5 @@ def _starting_with(kind: str, reasons: Sequence[str]) -> str:
     """Join the distinct reasons that start with ``kind``, without that prefix."""
     found = dict.fromkeys(one.removeprefix(kind) for one in reasons if one.startswith(kind))
     found.pop(NEEDS_DATA, None)  # a site with data may come back
+    found.pop(NO_PYTORCH, None)  # the job waits, as it does where PyTorch is not installed at all
     return "; ".join(list(found)[:FAULTS_SHOWN_MAX])

@@ -25,11 +25,13 @@ from pathlib import Path
 from typing import NoReturn, cast
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, exit_with_parent
-from agent.drivers.system.extras import install_advice
+from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import UsageError
+from agent.training.code_report_filter import NO_PYTORCH
 from agent.training.trainer_messages import (
     FROM_FORK_SERVER,
     TO_FORK_SERVER,
+    AttemptFailed,
     ForkReply,
     ForkRequest,
     ReapReply,
@@ -78,9 +80,7 @@ class ForkServer:
     def _fork(self, fork: ForkRequest, channel: int, log: int) -> ForkReply:
         if len(self._children) >= CHILDREN_MAX:
             raise UsageError(f"{CHILDREN_MAX} workers run already", mend="end one first")
-        run = _imported(fork.kind)
-        if fork.uses_optimizers:
-            importlib.import_module("torch._dynamo")
+        run = _imported(fork)
         parent = os.getpid()
         pid = os.fork()
         if not pid:
@@ -127,12 +127,21 @@ class ForkServer:
         return ReapReply(os.waitstatus_to_exitcode(status))
 
 
-def _imported(kind: str) -> Run:
+def _imported(fork: ForkRequest) -> Run:
     """Import the worker's module and return its ``run``; sites without training need no PyTorch."""
     try:
-        module = importlib.import_module(_MODULES[kind])
-    except ImportError as error:
-        raise UsageError(f"a {kind} cannot start", why=str(error), mend=install_advice("train")) from None
+        module = importlib.import_module(_MODULES[fork.kind])
+        if fork.uses_optimizers:
+            importlib.import_module("torch._dynamo")
+    except MemoryError:
+        raise
+    except Exception as error:  # noqa: BLE001 - a half-installed package can raise anything
+        raise AttemptFailed(
+            f"a {fork.kind} cannot start",
+            why=f"{type(error).__name__}: {error}",
+            mend=site_advice("train"),
+            summary=NO_PYTORCH if fork.kind == "trainer" else "",
+        ) from None
     gc.freeze()  # the garbage collector would touch, and so copy, shared pages
     return cast("Run", module.run)
 

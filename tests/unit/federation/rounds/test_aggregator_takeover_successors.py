@@ -14,7 +14,7 @@ from agent.federation.rounds.aggregator_takeover import (
     UNABLE,
 )
 from agent.federation.state.events import Called, Initialise, WorkFailed
-from agent.training.code_report_filter import NEEDS_DATA
+from agent.training.code_report_filter import NEEDS_DATA, NO_PYTORCH
 from agent.wire.mesh_calls import Declined, Done, Reply, TakeOver
 from tests.unit.federation.federated_site import ANNA, BERT, JOB, ME, Bench, answered, asked, job, of, value
 
@@ -66,8 +66,12 @@ def test_the_job_ends_at_once_if_no_site_can_read_its_data() -> None:
     assert ERROR in bench.machine.participant.trouble
 
 
-@pytest.mark.parametrize(("own", "reply"), [(ERROR, NOT_APPROVED), (NEEDS_DATA, CANNOT_AGGREGATE)], ids=str)
-def test_one_site_whose_data_do_not_help_leaves_the_job_to_those_that_come_later(own: str, reply: str) -> None:
+@pytest.mark.parametrize(
+    ("own", "reply"),
+    [(ERROR, NOT_APPROVED), (NEEDS_DATA, CANNOT_AGGREGATE), (NO_PYTORCH, UNABLE + NO_PYTORCH)],
+    ids=str,
+)
+def test_one_site_that_lacks_data_or_pytorch_leaves_the_job_to_those_that_come_later(own: str, reply: str) -> None:
     bench = failed("site", own)
     for _ in range(5):  # more often than other failures would allow
         answer_all(bench, Declined(CANNOT_AGGREGATE), Declined(reply))

@@ -8,7 +8,9 @@ from collections.abc import Iterator
 import pytest
 
 from agent.drivers.processes.blocking_channel import BlockingChannel, pair
+from agent.drivers.system.extras import site_advice
 from agent.foundation.errors import UsageError
+from agent.training.code_report_filter import NO_PYTORCH
 from agent.training.trainer_messages import ForkRequest, ReapReply, ReapRequest
 from agent.workers.training import fork_server as module
 from agent.workers.training.fork_server import ForkServer
@@ -46,10 +48,14 @@ def test_children_are_bounded(fork_server: ForkServer, monkeypatch: pytest.Monke
         fork_server.answer(ForkRequest("aggregation", "/nowhere"), [0, 1])
 
 
-def test_a_library_that_is_not_installed_is_named(fork_server: ForkServer, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fails(name: str) -> None:
-        raise ImportError(f"No module named 'torch' ({name})")
+@pytest.mark.parametrize("broken", ["agent.workers.training.trainer", "torch._dynamo"])
+@pytest.mark.parametrize("kind", [ImportError, OSError, AttributeError])
+def test_a_missing_or_half_installed_library_is_named_with_the_remedy(fork_server, monkeypatch, broken, kind):
+    def import_module(name):
+        if name == broken:
+            raise kind("libtorch_global_deps.so")
 
-    monkeypatch.setattr(importlib, "import_module", fails)
-    with pytest.raises(UsageError, match=r"a trainer cannot start.*torch.*install PyTorch"):
-        fork_server.answer(ForkRequest("trainer", "/nowhere"), [0, 1])
+    monkeypatch.setattr(importlib, "import_module", import_module)
+    with pytest.raises(UsageError, match=r"a trainer cannot start.*libtorch") as raised:
+        fork_server.answer(ForkRequest("trainer", "/nowhere", uses_optimizers=True), [0, 1])
+    assert (raised.value.summary, raised.value.mend) == (NO_PYTORCH, site_advice("train"))
