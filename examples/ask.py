@@ -5,8 +5,11 @@ Run: pip install 'tritonclient[http]' numpy; python ask.py [127.0.0.1:8000]
 
 import sys
 
-import numpy as np
-import tritonclient.http as triton
+try:
+    import numpy as np
+    import tritonclient.http as triton
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `pip install 'tritonclient[http]' numpy`")
 
 client = triton.InferenceServerClient(sys.argv[1] if len(sys.argv) > 1 else "127.0.0.1:8000")
 image = triton.InferInput("image", [1, 784], "FP32")

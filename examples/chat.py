@@ -5,7 +5,10 @@ Run: pip install openai; python chat.py MODEL [http://127.0.0.1:8000/v1]
 
 import sys
 
-from openai import OpenAI
+try:
+    from openai import OpenAI
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `pip install openai`")
 
 if not sys.argv[1:]:
     sys.exit(__doc__)

@@ -8,8 +8,11 @@ import inspect
 import sys
 from pathlib import Path
 
-import torch
-from safetensors.torch import save_file
+try:
+    import torch
+    from safetensors.torch import save_file
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `make install EXTRAS=train`, and use .venv/bin/python")
 
 folder = Path(sys.argv[1])
 sys.path.insert(0, str(folder / "code"))

@@ -7,7 +7,10 @@ import csv
 import sys
 from pathlib import Path
 
-from sklearn.datasets import load_breast_cancer
+try:
+    from sklearn.datasets import load_breast_cancer
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `make install EXTRAS=examples`, and use .venv/bin/python")
 
 found = load_breast_cancer()
 names = [*found.feature_names, "diagnosis"]

@@ -5,7 +5,10 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-from sklearn.datasets import load_diabetes
+try:
+    from sklearn.datasets import load_diabetes
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `make install EXTRAS=examples`, and use .venv/bin/python")
 
 found = load_diabetes(scaled=False)
 columns = dict(zip(found.feature_names, found.data.T.tolist(), strict=True))

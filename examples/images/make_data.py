@@ -5,7 +5,10 @@ import sys
 import zlib
 from pathlib import Path
 
-from sklearn.datasets import load_digits
+try:
+    from sklearn.datasets import load_digits
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `make install EXTRAS=examples`, and use .venv/bin/python")
 
 
 def png(rows):

@@ -10,15 +10,18 @@ import json
 import sys
 from pathlib import Path
 
-import av
-import torch
-from huggingface_hub import snapshot_download
-from network import HEIGHT, WIDTH, Detector, loss
-from safetensors.torch import save_file
-from torch.nn import functional
+try:
+    import av
+    import torch
+    from huggingface_hub import snapshot_download
+    from network import HEIGHT, WIDTH, Detector, loss
+    from safetensors.torch import save_file
+    from torch.nn import functional
 
-from agent.serving.onnx.metadata_props import encoded_notes
-from agent.workers.pipelines.export.timm_backbone import load_without_timm
+    from agent.serving.onnx.metadata_props import encoded_notes
+    from agent.workers.pipelines.export.timm_backbone import load_without_timm
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `make install EXTRAS=train,language`, and use .venv/bin/python")
 
 HERE = Path(__file__).parent
 TEACHER, PERSON, SCORE_MIN = "facebook/detr-resnet-50", 1, 0.85

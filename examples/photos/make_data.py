@@ -7,9 +7,12 @@ and folder.
 import sys
 from pathlib import Path
 
-import numpy as np
-from PIL import Image
-from sklearn.datasets import load_sample_image
+try:
+    import numpy as np
+    from PIL import Image
+    from sklearn.datasets import load_sample_image
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `make install EXTRAS=examples,images`, and use .venv/bin/python")
 
 SCENES = {
     "blossom": ("flower.jpg", (200, 110, 430, 340)),

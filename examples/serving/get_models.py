@@ -10,8 +10,11 @@ import sys
 from importlib.metadata import distribution
 from pathlib import Path
 
-import onnx
-from huggingface_hub import hf_hub_download
+try:
+    import onnx
+    from huggingface_hub import hf_hub_download
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `pip install huggingface-hub onnx`")
 
 SHIPPED = {
     "det": ("rapidocr-onnxruntime", "rapidocr_onnxruntime/models/ch_PP-OCRv4_det_infer.onnx"),

@@ -7,7 +7,10 @@ import csv
 import sys
 from pathlib import Path
 
-import numpy as np
+try:
+    import numpy as np
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: run `make install`, and use .venv/bin/python")
 
 SMOKING = ["never", "former", "daily"]
 random = np.random.default_rng(1)

@@ -1,5 +1,8 @@
-"""The job files in examples/ are valid, and the code that they name is complete."""
+"""The job files in examples/ are valid, the code that they name is complete, and scripts say what to install."""
 
+import re
+import subprocess
+import sys
 import tomllib
 from pathlib import Path
 
@@ -20,3 +23,14 @@ def test_a_job_can_be_submitted(path: Path) -> None:
         is_folder = (path.parent / spec.code).is_dir()
         assert bundle.main == ("main.py" if is_folder else spec.code)
         assert len(bundle.packed()) > 500
+
+
+@pytest.mark.process
+@pytest.mark.parametrize(
+    "script",
+    sorted(str(path.relative_to(EXAMPLES)) for path in EXAMPLES.rglob("*.py") if "sys.argv" in path.read_text()),
+)
+def test_a_script_needs_no_package_or_says_how_to_install_it(script: str, tmp_path: Path) -> None:
+    without_packages = [sys.executable, "-I", "-S", EXAMPLES / script, tmp_path]
+    done = subprocess.run(without_packages, capture_output=True, text=True, check=False, timeout=60)
+    assert done.returncode == 0 or re.match(r"No module named '\w+': run `(make|pip) install", done.stderr), done.stderr
