@@ -1,15 +1,17 @@
-"""Generates ``example.toml``: ``python -m agent.config.example > agent/config/example.toml``; a test compares them.
+"""Generates ``example.toml``: ``python -m agent.config.example agent/config/example.toml``; a test compares them.
 
 The texts of keys are read from the source. Python drops the docstrings of fields, so they cost a site no memory.
 """
 
+import argparse
 import ast
 import inspect
 import re
 import sys
 import textwrap
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import pairwise
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from agent.config.declarations import ANY, entries
@@ -103,5 +105,15 @@ def _comment(text: str) -> list[str]:
     return ["# " + line.replace("\0", " ") for line in lines]
 
 
+def print_or_write(generate: Callable[[], str]) -> None:
+    """Run a generator as a command. Unlike the shell's ``>``, it leaves the file as it is if ``generate`` fails."""
+    parser = argparse.ArgumentParser()
+    parser.add_argument("file", nargs="?", type=Path, help="the file to write (default: standard output)")
+    if file := parser.parse_args().file:
+        file.write_text(generate(), encoding="utf-8")
+    else:
+        sys.stdout.write(generate())
+
+
 if __name__ == "__main__":
-    sys.stdout.write(example())
+    print_or_write(example)

@@ -1,13 +1,12 @@
 """The page docs/configuration.md: every setting with its default and meaning, from its declaration.
 
-``python -m agent.config.reference > docs/configuration.md`` writes it anew; a test compares them.
+``python -m agent.config.reference docs/configuration.md`` writes it anew; a test compares them.
 """
 
-import sys
 from typing import Any
 
 from agent.config.declarations import ANY, entries
-from agent.config.example import described
+from agent.config.example import described, print_or_write
 from agent.config.live_settings import is_live
 from agent.foundation.setting_declaration import ANY_ADMIN, DELEGATED, FILE_ONLY, AtLeast, declaration_of
 from agent.foundation.toml_reading import Between, keys_of
@@ -122,4 +121,4 @@ def _number(value: float) -> str:
 
 
 if __name__ == "__main__":
-    sys.stdout.write(reference())
+    print_or_write(reference)

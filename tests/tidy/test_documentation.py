@@ -21,7 +21,7 @@ FOLDERS = "agent|benchmarks|docs|examples|firmware_profiles|packaging|systemd|te
 
 def test_the_page_of_settings_is_what_the_settings_say() -> None:
     assert (ROOT / "docs/configuration.md").read_text() == reference(), (
-        "run: python -m agent.config.reference > docs/configuration.md"
+        "run: python -m agent.config.reference docs/configuration.md"
     )
 
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from agent.config.example import example
+from agent.config.example import example, print_or_write
 from agent.config.reference import reference
 from agent.foundation.setting_declaration import ANY_ADMIN, FILE_ONLY, section, setting
 
@@ -60,7 +60,7 @@ def example_with(part):
 
 def test_the_shipped_example_is_up_to_date():
     assert (ROOT / "agent/config/example.toml").read_text() == example(), (
-        "run: python -m agent.config.example > agent/config/example.toml"
+        "run: python -m agent.config.example agent/config/example.toml"
     )
 
 
@@ -90,3 +90,12 @@ def test_the_reference_has_whole_sentences_and_only_bounds_that_can_be_reached()
     assert not re.findall(r"\d+(?:,\d{3}){4}", page)
     assert "At least 1,048,576." in page
     assert "From 1 to 65,535." in page
+
+
+def test_a_refused_field_leaves_the_generated_file_as_it_was(tmp_path, monkeypatch):
+    file = tmp_path / "example.toml"
+    monkeypatch.setattr("sys.argv", ["example", str(file)])
+    print_or_write(example)
+    with pytest.raises(TypeError):
+        print_or_write(lambda: example(make_dataclass("Settings", [("fan", int, 1)])))
+    assert file.read_text() == example()
