@@ -46,7 +46,8 @@ def provide_compiler() -> None:
 
 
 def _write_launcher(folder: Path, name: str, *options: str) -> None:
-    words = ["env", f"LD_LIBRARY_PATH={library_path(folder)}", f"{folder}/usr/bin/{name}", *options]
+    libraries = shlex.quote(library_path(folder)) + "${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"
+    command = shlex.join([f"{folder}/usr/bin/{name}", *options])
     LAUNCHERS.mkdir(exist_ok=True)
-    (LAUNCHERS / name).write_text(f'#!/bin/sh\nexec {shlex.join(words)} "$@"\n')
+    (LAUNCHERS / name).write_text(f'#!/bin/sh\nLD_LIBRARY_PATH={libraries} exec {command} "$@"\n')
     (LAUNCHERS / name).chmod(0o755)

@@ -25,16 +25,20 @@ QUICK_PROCESS_FILES = (
 """One run with real processes of each main feature. ``test_publishing_process`` has the language models."""
 HEAVY_SIMULATIONS = (
     "simulation/test_fleet.py",
+    "simulation/test_job_early_stopping.py",
+    "simulation/test_job_election.py",
     "simulation/test_job_sampling.py",
     "simulation/test_job_secure_sums.py",
     "simulation/test_job_world.py",
     "simulation/test_membership_nat.py",
     "simulation/test_membership_released.py",
+    "simulation/test_membership_sealed.py",
     "simulation/test_membership_seeds.py",
     "simulation/test_membership_wan.py",
+    "simulation/test_membership_world.py",
     "simulation/test_rollout_world.py",
 )
-"""Each takes over ten seconds of CPU time."""
+"""Those that take the most CPU time."""
 
 
 def in_tier(tier: str, items: list[pytest.Item]) -> list[pytest.Item]:

@@ -60,7 +60,9 @@ def test_the_demo_gets_little_and_the_tests_get_the_rest_afterwards(checkout: Pa
     assert all(name in installs(checkout, "--system") for name in ("chromium", "npm"))
 
 
-@pytest.mark.parametrize(("extras", "wanted"), [("", "."), ("video", ".[video]"), ("audio,, images", ".[audio,images]")])
+@pytest.mark.parametrize(
+    ("extras", "wanted"), [("", "."), ("video", ".[video]"), ("audio,, images", ".[audio,images]")]
+)
 def test_an_installation_for_serving_gets_only_its_extras(checkout, extras, wanted):
     assert installs(checkout, f"--extras={extras}") == f"python -m pip install --quiet --editable {wanted}"
 

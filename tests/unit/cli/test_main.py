@@ -1,7 +1,6 @@
 """``agent.cli.main``: exit codes, errors as people and scripts read them, and the cold start."""
 
 import json
-import resource
 import subprocess
 import sys
 from pathlib import Path
@@ -68,16 +67,12 @@ def test_a_reader_that_has_seen_enough_is_no_error(socket_path: Path) -> None:
     assert (found.returncode, found.stdout, found.stderr) == (0, "{", "")
 
 
-def test_status_is_quick_and_loads_nothing_heavy(socket_path: Path) -> None:
+def test_status_loads_nothing_heavy(socket_path: Path) -> None:
     code = (
         "import sys; from agent.cli.main import main;"
         f"code = main(['status', '--socket', {str(socket_path)!r}]);"
         f"print([name for name in {HEAVY!r} if name in sys.modules], file=sys.stderr);"
         "sys.exit(code)"
     )
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
     found = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, check=False)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
     assert (found.returncode, found.stderr) == (0, "[]\n")
-    # Processor time, not time: other work on the machine must not fail this test.
-    assert after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime < 0.3

@@ -7,7 +7,7 @@ import onnxruntime as ort
 import pytest
 
 from agent.workers.pipelines.whisper import Decoder
-from agent.workers.runtime.session import CUDA_PROVIDER, ModelSession
+from agent.workers.runtime.session import ModelSession
 
 
 def test_the_keys_and_values_of_a_window_go_to_the_gpu_once(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -25,7 +25,7 @@ def test_the_keys_and_values_of_a_window_go_to_the_gpu_once(monkeypatch: pytest.
 
     monkeypatch.setattr(ort.OrtValue, "ortvalue_from_numpy", copy)
     session = object.__new__(ModelSession)
-    session.providers = (CUDA_PROVIDER,)
+    session.uses_cuda = True
     Decoder(SimpleNamespace(run=run, sessions=[None, session]), np.zeros((2, 2))).begin([1, 2, 3])
     assert [one.device for one in copies] == ["cuda"] * 2
     assert steps == [copies] * 3

@@ -47,6 +47,7 @@ def jetson(monkeypatch):
     monkeypatch.setattr(ort, "get_available_providers", lambda: PROVIDERS)
     monkeypatch.setattr(ort, "InferenceSession", Recording)
     monkeypatch.setattr("agent.workers.sandbox.cuda_libraries.missing", lambda _: "")
+    monkeypatch.setattr("agent.workers.runtime.session.end_if_broken", lambda: None)
 
 
 def test_each_provider_gets_its_options_and_tensorrt_is_tried_within_its_shapes():
