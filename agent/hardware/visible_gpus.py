@@ -4,6 +4,7 @@ Source: NVIDIA, CUDA Programming Guide, "CUDA Environment Variables".
 """
 
 import sys
+from collections.abc import Iterable
 
 
 def training_gpus(setting: str | None, first: int, processes: int) -> tuple[str, ...]:
@@ -37,7 +38,10 @@ def visible_gpus(setting: str | None, count: int) -> tuple[str, ...]:
     return tuple(found)
 
 
-def read_pin(entry: str) -> tuple[str, tuple[str, ...]]:
-    """Return the model and the GPUs in an entry of ``serving.model_gpus``, such as ``ocr=0,1``."""
-    model, _, gpus = entry.partition("=")
-    return model, tuple(gpus.split(","))
+def read_pins(entries: Iterable[str]) -> dict[str, tuple[str, ...]]:
+    """Return the GPUs of each model in ``serving.model_gpus``, whose entries are like ``ocr=0,1``."""
+    pins: dict[str, tuple[str, ...]] = {}
+    for entry in entries:
+        model, _, gpus = entry.partition("=")
+        pins[model] = tuple(dict.fromkeys([*pins.get(model, ()), *gpus.split(",")]))
+    return pins

@@ -121,6 +121,11 @@ class Pool:
         """Whether a worker has loaded this wanted model."""
         return self._wanted[key].is_tried
 
+    def is_served(self, key: bytes) -> bool:
+        """Whether a worker has loaded this wanted model, and the load of its only copy has not failed since."""
+        wanted = self._wanted[key]
+        return wanted.is_tried and not wanted.is_refused
+
     def holders(self, key: bytes) -> list[int]:
         """Return the workers that hold a model."""
         return [index for index, worker in self._workers.items() if key in worker.holds]

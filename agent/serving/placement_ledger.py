@@ -30,6 +30,7 @@ class Holding(NamedTuple):
     copies: Sequence[Place]
     loading: Sequence[Place]
     is_new: bool
+    """The site does not serve it now, so no request should wait for it."""
 
 
 @dataclass(slots=True)
@@ -104,11 +105,16 @@ class PlacementLedger:
         """Note that a shared worker is down. Models wait for its device, which will have room."""
         self._starting.setdefault(index, now)
 
-    def worker_is_up(self, index: int) -> None:
-        """Note that a shared worker takes models."""
+    def worker_is_up(self, index: int, *, has_reading: bool = True) -> None:
+        """Note that a shared worker takes models. Without a reading of its own, that of its predecessor is void."""
         self._starting.pop(index, None)
         name = self._workers[index]
-        self._devices[name].reading = self.reading(name)
+        self._devices[name].reading = self.reading(name) if has_reading else GpuReading()
+
+    def broken_gpus(self) -> list[str]:
+        """Return the GPUs that get no models because they alone do not report their memory."""
+        totals = {name: device.reading.total_bytes for name, device in self._devices.items() if device.reading}
+        return [name for name, total in totals.items() if not total] if any(totals.values()) else []
 
     def expected_workers(self, now: float) -> list[int]:
         """Return the shared workers that should be up soon."""

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import replace
 from typing import Literal, assert_never
 
-from agent.daemon.models.placer import as_overflow
+from agent.daemon.models.placer import CANNOT_RELOAD, as_overflow
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess
 from agent.drivers.system.clock import monotonic_s
@@ -182,6 +182,9 @@ class DedicatedWorkers:
             case False:
                 pass  # it has ended meanwhile, or the model is no longer wanted
             case BlobDamaged() as damaged:
+                if self.is_placed and not (self.loaded or self._is_new):
+                    self._ready, self._is_new = None, True
+                    self._site.feed(ModelFailed(self.source.key, CANNOT_RELOAD, is_temporary=True))
                 self._site.feed(damaged)
             case ModelFailed(reason=reason):
                 self._refuse(reason)

@@ -104,6 +104,7 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         checks=[
             lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())],
             lambda: health.worker_checks(inference.workers, monotonic_s()),
+            lambda: health.unknown_model_checks(plan, site.catalog),
             lambda: health.rollout_checks(site),
         ],
         slow_checks=[lambda: [admin.check(), *health.refused_models(site, admin.troubles())]],

@@ -1,15 +1,20 @@
 """The findings about the gateway, the workers, rollouts, and models that are not served."""
 
+import json
 from collections.abc import Iterator, Mapping
 from dataclasses import replace
 
+from agent.catalog.catalog import Catalog
 from agent.catalog.rollout import FAILED_HERE
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
+from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.workers import Workers
 from agent.drivers.processes.child_process import ChildProcess
 from agent.site.site import Site
+from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Stage
+from agent.wire.worker_settings import EVERY_MODEL
 
 
 def process_check(code: str, child: ChildProcess, now: float) -> Finding:
@@ -37,9 +42,21 @@ def worker_checks(workers: Workers, now: float) -> Iterator[Finding]:
     yield from for_each("code-of-models", "problem", workers.crash_loops(now), remedy, needs_ready=True)
     remedy = "atoll doctor --gpu at this site tests its GPU; docs/operate/gpus.md explains the causes"
     yield from for_each("fallback", "advice", workers.fallbacks(), remedy, needs_ready=True)
-    yield from for_each("gpu-faults", "advice", workers.set_apart(), remedy, needs_ready=True)
+    broken = [f"GPU {gpu} does not work, so models use the others" for gpu in workers.placer.ledger.broken_gpus()]
+    yield from for_each("gpu-faults", "advice", broken + workers.set_apart(), remedy, needs_ready=True)
     remedy = "start that server, or correct its address in [upstreams]; for llama-server see atoll model logs"
     yield from for_each("model-servers", "advice", workers.waiting() + workers.servers_down(), remedy, needs_ready=True)
+
+
+def unknown_model_checks(plan: WorkerPlan, catalog: Catalog) -> list[Finding]:
+    """Whether the GPU settings name only published models: an entry with a misspelt name has no effect."""
+    named = [("serving.model_gpus", name) for name in plan.pinned_gpus]
+    options = json.loads(plan.onnx.device.provider_options)
+    named += [("hardware.provider_options", name) for name in options if name != EVERY_MODEL]
+    known = {version.name for version in catalog.of_kind(ModelVersion)} if named else set()
+    unknown = [f"{setting} names the unknown model {name}" for setting, name in named if name not in known]
+    remedy = "publish the model, or correct its name and restart the agent"
+    return for_each("gpu-settings", "advice", unknown, remedy, readers=~Reader.ALERTS)
 
 
 def rollout_checks(site: Site) -> Iterator[Finding]:

@@ -19,6 +19,8 @@ from agent.wire.worker_messages import GPU_IS_FULL, GpuReading, ModelLoaded, Mod
 from agent.wire.worker_settings import GPU_REQUIRED
 
 NO_ROOM = "the GPUs that it may use have no room for it, are too hot or do not work"
+CANNOT_RELOAD = "its file is damaged, so it cannot be loaded again"
+"""Reported before ``BlobDamaged``, after which the site would assume that a ready model is still in memory."""
 SETTLE_S = 1.0
 """By then, a worker has reported the memory that a dropped copy has freed."""
 REST = 3.0
@@ -172,15 +174,18 @@ class Placer:
         movable = MovableModels(
             tuple((holding.key, group.is_dedicated) for holding, group in found if not holding.is_new)
         )
-        if self._plan.gpus and movable != self._movable and self._to_gateway(movable, ()):
+        if movable != self._movable and self._to_gateway(movable, ()):
             self._movable = movable
-        groups = {holding.key: group for holding, group in found}
+        by_key = {holding.key: (holding, group) for holding, group in found}
         for move in self.ledger.moves([holding for holding, _ in found], began):
+            holding, group = by_key[move.key]
             if move.is_load:
                 self._free_before_load[move.place.device] = self.ledger.reading(move.place.device).free_bytes
-                groups[move.key].add_copy(move.key, move.place)
+                group.add_copy(move.key, move.place)
             else:
-                self.drop(groups[move.key], move.key, move.place)
+                if len(holding.copies) == 1:
+                    _log.info("idle model %s is unloaded to make room on GPU %s", holding.label, move.place.device)
+                self.drop(group, move.key, move.place)
         self._rests_until = monotonic_s() + REST * (monotonic_s() - began)
 
     def drop(self, group: PlacedGroup, key: bytes, at: Place) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, assert_never
 
-from agent.daemon.models.placer import as_overflow
+from agent.daemon.models.placer import CANNOT_RELOAD, as_overflow
 from agent.daemon.models.worker_gateway_links import GatewayLinks, ToGateway
 from agent.daemon.models.worker_plan import WorkerPlan
 from agent.daemon.models.worker_process import Report, Supervision, WorkerEnd, WorkerProcess
@@ -168,7 +168,7 @@ class SharedWorkers:
             return
         pool, expected = self._pool, self._placer.ledger.expected_workers(monotonic_s())
         for key, source in self._sources.items():
-            version, loaders, is_new = source.version, pool.loaders(key), not pool.is_tried(key)
+            version, loaders, is_new = source.version, pool.loaders(key), not pool.is_served(key)
             workers = () if key in self._site.unloads else pool.candidates(key, expected)
             yield Holding(
                 key,
@@ -233,7 +233,11 @@ class SharedWorkers:
         if isinstance(outcome, bool):
             if outcome:
                 self._pool.sent(load)
-        elif self._pool.refused(load.worker, load.key) or isinstance(outcome, BlobDamaged):
+        elif self._pool.refused(load.worker, load.key):
+            if isinstance(outcome, BlobDamaged) and self._pool.is_tried(load.key):
+                self._site.feed(ModelFailed(load.key, CANNOT_RELOAD, is_temporary=True))
+            self._site.feed(outcome)
+        elif isinstance(outcome, BlobDamaged):
             self._site.feed(outcome)
 
     # --- workers ---------------------------------------------------------------------------------
@@ -244,7 +248,7 @@ class SharedWorkers:
         match message:
             case WorkerReady():
                 self._used[index].clear()
-                self._placer.ledger.worker_is_up(index)
+                self._placer.ledger.worker_is_up(index, has_reading=worker.has_read_gpu)
                 _log.info("%s: %s, sandbox %s", worker.child.name, message.runtime, message.sandbox)
                 loads = self._pool.came_up(index)
                 self._send_models(index)
@@ -339,10 +343,10 @@ class SharedWorkers:
                 self._site.feed(ModelFailed(key, text, is_crash=True))
         reason = f"the model worker ended: {end.reason}"
         lost = frozenset(down.lost & self._sources.keys())
-        if self._plan.gpus and (self.is_any_up or (end.is_gpu_fault and end.was_up)):
+        if self._plan.places_models and (self.is_any_up or (end.is_gpu_fault and end.was_up)):
             # The others stay ready: they are placed again, and the gateway lets their requests wait.
             lost = frozenset(key for key in lost if not self._pool.is_tried(key))
-        elif self._plan.gpus:
+        elif self._plan.places_models:
             lost = frozenset(self._sources)
         self._site.feed(WorkerDown(reason, lost, self.is_any_up))
 

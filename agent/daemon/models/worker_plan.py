@@ -14,7 +14,7 @@ from agent.drivers.training.holdout_files import Holdout
 from agent.foundation.errors import NotFound
 from agent.hardware.runtime_settings import Hardware
 from agent.hardware.sysfs_facts import usable_memory_bytes
-from agent.hardware.visible_gpus import read_pin, training_gpus
+from agent.hardware.visible_gpus import read_pins, training_gpus
 from agent.serving.model_worker_assignment import worker_count
 from agent.serving.onnx.parallel_run_choice import quiet_runs
 from agent.wire.catalog_documents import ModelVersion
@@ -275,7 +275,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
         training_gpus=training_gpus(
             ",".join(hardware.gpus), training.gpu if training.enabled else -1, training.code.processes
         ),
-        pinned_gpus=dict(map(read_pin, serving.model_gpus)),
+        pinned_gpus=read_pins(serving.model_gpus),
         copies_min=min(COPIES, serving.workers or 1),
         copies_kept_s=serving.copies_kept_s,
         site_name=site_name,

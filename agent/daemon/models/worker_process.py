@@ -105,6 +105,8 @@ class WorkerProcess:
         """Memory of a language model's texts."""
         self.on_gpu: Callable[[GpuReading, bool], None] = lambda *_: None
         """Called with each reading of its GPU, and whether a run has lacked memory since the last one."""
+        self.has_read_gpu = False
+        """Whether its present process has sent a reading. If CUDA works, it does so before ``WorkerReady``."""
         self._shortages = 0
         self._fault = ""
         self._oom_kills = 0
@@ -167,7 +169,7 @@ class WorkerProcess:
             self.text_bytes = message.text_bytes
             if message.gpu is not None:
                 self.on_gpu(message.gpu, message.gpu.shortages > self._shortages)
-                self._shortages = message.gpu.shortages
+                self._shortages, self.has_read_gpu = message.gpu.shortages, True
             return
         if isinstance(message, WorkerReady):
             self.runtime, self.sandbox = message.runtime, message.sandbox
@@ -181,7 +183,7 @@ class WorkerProcess:
         is_blameless = not self._fault and self._was_ended_by_others(reason)
         links = self.links
         end = WorkerEnd(reason, is_blameless, links.is_connected, links.running(), self._fault)
-        self._fault, self.text_bytes = "", 0
+        self._fault, self.text_bytes, self.has_read_gpu = "", 0, False
         links.end(is_blameless=is_blameless)
         if is_blameless:
             self.child.skip_backoff()

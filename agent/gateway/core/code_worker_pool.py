@@ -19,7 +19,7 @@ from agent.gateway.core.fair_places import FairPlaces, ServerPlaces
 from agent.gateway.core.inference_dataclasses import InferenceRequest, extended_deadline
 from agent.gateway.core.model_to_model_connection import CallsLink
 from agent.gateway.core.worker_link import Reply, WorkerGone, WorkerLink
-from agent.serving.admission import Admission, Ticket, flow_requests_max
+from agent.serving.admission import Admission, QueueTooLong, Ticket, flow_requests_max
 from agent.serving.error_responses import OK, DeadlineExceeded, RequestLost
 from agent.serving.fair_queue import QueueTurn
 from agent.serving.language.model_interface import UPSTREAM
@@ -196,7 +196,9 @@ class CodeWorkerPool:
         if not self._processes:
             self._restart = asyncio.get_running_loop().call_later(RESTART_S, self._fail_waiting)
 
-    async def infer(self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn) -> Reply:
+    async def infer(
+        self, request: InferenceRequest, header_bytes: int | None, turn: QueueTurn, *, is_patient: bool = True
+    ) -> Reply:
         """Run a request in the first free process, and return its reply.
 
         Raises:
@@ -204,7 +206,10 @@ class CodeWorkerPool:
             RequestLost: others ended the process, and the request may not run again.
             Unreachable: there is no process.
             DeadlineExceeded: no process was free in time, or the code did not answer.
+            QueueTooLong: the model is unloaded, and without ``is_patient`` the request tries other sites first.
         """
+        if self.is_movable and not (self._processes or is_patient):
+            raise QueueTooLong("no process has the model now", why="it is being loaded again")
         received_at, lost = monotonic_s(), 0
         while True:
             process = await self._acquire(request, turn)

@@ -331,7 +331,7 @@ class InferenceHandler:
                 why="infer returns one, as Triton does for models with a decoupled transaction policy",
                 mend="use ask, or ModelStreamInfer over gRPC",
             )
-        return await pool.infer(request, header_bytes, turn)
+        return await pool.infer(request, header_bytes, turn, is_patient=is_patient)
 
 
 def takes_no_key(model: str) -> UsageError:

@@ -42,12 +42,14 @@ class GpuMemory:
         """
         free = self.free_bytes()
         if self.bytes_max:
-            free = min(free, self.bytes_max - model_bytes)
+            allowed = max(0, self.bytes_max - model_bytes)
+            if allowed < TEXT_BYTES_MIN:  # must not match GPU_IS_FULL, because unloading other models would not help
+                raise LoadRefused(
+                    f"the model leaves {allowed >> 20} MiB of its limit", mend="raise serving.gpu_memory_bytes"
+                )
+            free = min(free, allowed)
         if free < TEXT_BYTES_MIN:
-            raise LoadRefused(
-                f"the model leaves {max(0, free) >> 20} MiB of the GPU's memory",
-                mend="give it more, or raise serving.gpu_memory_bytes",
-            )
+            raise LoadRefused(f"the model leaves {free >> 20} MiB of the GPU's memory", mend="give it more")
         return free // TEXT_PART
 
     def free_bytes(self) -> int:

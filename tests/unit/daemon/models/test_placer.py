@@ -1,19 +1,22 @@
 """Models of each kind reach the GPUs that placement chooses; the test plays the processes."""
 
 import asyncio
+import json
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
-from agent.daemon.models import placer, shared_workers, workers
-from agent.site.site_events_and_effects import LoadModel, ModelFailed, ModelReady
+from agent.daemon.health.status import reasons_of
+from agent.daemon.models import health, placer, shared_workers, workers
+from agent.site.site_events_and_effects import BlobDamaged, LoadModel, ModelFailed, ModelReady
 from agent.wire import worker_messages
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import MovableModels, Traffic, model_key
 from agent.wire.membership_records import Device
 from agent.wire.model_kinds import GGUF, LANGUAGE, ONNX, PIPELINE
 from agent.wire.worker_messages import GpuReading, ModelLoaded, Pong, WorkerReady
-from agent.wire.worker_settings import LlamaServerSettings
+from agent.wire.worker_settings import DeviceSettings, LlamaServerSettings, OnnxSettings
 from tests.unit.daemon.models.fake_workers import Supervised
 
 UP = WorkerReady("onnxruntime", "landlock 7, seccomp")
@@ -27,7 +30,7 @@ class Rig(Supervised):
             await super().settled()
 
     async def push(self, name, kind, size):
-        version = ModelVersion(name, "1", await self.blobs.put_bytes(b"a model"), size, "onnx", ())
+        version = ModelVersion(name, "1", await self.blobs.put_bytes(name.encode()), size, "onnx", ())
         self.workers.model(LoadModel(key := model_key(name, "1"), version.as_kind(kind)))
         await self.settled()
         return key
@@ -44,6 +47,10 @@ class Rig(Supervised):
     async def ask(self, *keys):
         self.workers.placer.take_traffic(Traffic(0, 0, 0, 0, 0, 0, (), demand=tuple((key, 1, False) for key in keys)))
         await self.settled()
+
+    def movable(self):
+        messages = [message for message in self.to_gateway if isinstance(message, MovableModels)]
+        return {key for message in messages[-1:] for key, _ in message.models}
 
     def on_gpus(self):
         return [[model["model"] for model in row["models"]] for row in self.workers.placer.rows()]
@@ -80,13 +87,15 @@ async def test_a_model_starts_on_the_gpu_with_the_most_room_unless_it_is_pinned(
     assert "names GPU 7 for it, but its workers have 0, 1" in rig.events[-1].reason
 
 
-async def test_models_of_different_kinds_unload_each_other_and_stay_ready(rig):
+async def test_models_of_different_kinds_unload_each_other_and_stay_ready(rig, caplog):
+    caplog.set_level("INFO")
     chat = await rig.push("chat", LANGUAGE, 600)
     await rig.answer(rig.children[0])
     boxes = await rig.push("boxes", ONNX, 600)
     await rig.answer(rig.shared[1])
     assert (rig.on_gpus(), rig.children[0].is_stopped) == ([[], ["boxes:1"]], True)
     assert MovableModels(((boxes, False), (chat, True))) in rig.to_gateway
+    assert "idle model chat:1 is unloaded to make room on GPU 1" in caplog.messages
     await rig.ask(chat)
     await rig.answer(rig.children[1])
     assert (rig.on_gpus(), rig.shared[1].sent[-1]) == ([[], ["chat:1"]], worker_messages.UnloadModel(boxes))
@@ -115,3 +124,66 @@ async def test_llama_server_sees_all_gpus_for_a_model_that_fits_none(rig):
     await rig.answer(rig.children[0])
     assert "CUDA_VISIBLE_DEVICES" not in rig.children[0].environment
     assert rig.events[-1].device is Device.GPU
+
+
+async def test_a_gpu_that_does_not_come_back_gets_no_models_and_is_reported(rig):
+    def reasons():
+        return reasons_of(health.worker_checks(rig.workers, 0.0))
+
+    rig.shared[1].callbacks.gone("exit code 71")
+    rig.shared[1].says(UP)
+    key = await rig.push("boxes", ONNX, 100)
+    assert [getattr(child.sent[-1], "key", None) for child in rig.shared] == [key, None]
+    assert reasons() == ["GPU 1 does not work, so models use the others"]
+    rig.shared[1].callbacks.gone("killed by SIGTERM")
+    rig.shared[1].says(Pong(gpu=GpuReading(1000, 1000)), UP)
+    assert reasons() == []
+
+
+async def test_without_gpus_a_model_that_loses_both_copies_stays_ready_while_a_worker_runs(tmp_path, monkeypatch):
+    rig = Rig(tmp_path, monkeypatch, devices=("",) * 3, providers=(CPU,))
+    for child in rig.shared[:2]:
+        child.says(UP)
+    key = await rig.push("boxes", ONNX, 100)
+    for child in rig.shared[:2]:
+        await rig.answer(child)
+    rig.shared[2].says(UP)
+    for child in rig.shared[:2]:
+        child.callbacks.gone("killed by SIGTERM")
+    await rig.settled()
+    assert (rig.events[-1].lost, rig.shared[2].sent[-1].key, rig.movable()) == (set(), key, {key})
+    rig.shared[2].callbacks.gone("killed by SIGTERM")
+    assert rig.events[-1].lost == {key}
+    await rig.workers.stop()
+    await rig.settled()
+
+
+@pytest.mark.parametrize("kind", [ONNX, LANGUAGE], ids=lambda kind: kind.name)
+async def test_an_unloaded_model_whose_file_is_damaged_is_not_ready_until_the_repair(rig, kind):
+    key = await rig.push("idle", kind, 600)
+    await rig.answer(rig.shared[1] if kind.is_shared else rig.children[-1])
+    other = await rig.push("other", ONNX, 600)
+    await rig.answer(rig.shared[1])
+    rig.blobs.path(digest := await rig.blobs.put_bytes(b"idle")).write_bytes(b"damaged")
+    await rig.ask(key)
+    if not kind.is_shared:
+        rig.children[-1].says(UP)
+        await rig.settled()
+    await rig.ask(key)
+    assert rig.movable() == {other}
+    assert rig.events[-2:] == [ModelFailed(key, placer.CANNOT_RELOAD, is_temporary=True), BlobDamaged(digest)]
+    if kind.is_shared:
+        await rig.answer(rig.shared[1])  # the other model has taken its room back
+    await rig.push("idle", kind, 600)
+    await rig.answer(rig.shared[1] if kind.is_shared else rig.children[-1])
+    assert (type(rig.events[-1]), rig.movable()) == (ModelReady, {key, other})
+
+
+async def test_gpu_settings_for_a_model_that_is_not_published_are_reported(rig):
+    options = {name: {"use_tf32": False} for name in ("*", "pinned", "pinnd")}
+    plan = replace(rig.plan, onnx=OnnxSettings(device=DeviceSettings(provider_options=json.dumps(options))))
+    catalog = Mock(of_kind=lambda _: [ModelVersion("pinned", "1", bytes(32), 1, "onnx", ())])
+    assert reasons_of(health.unknown_model_checks(plan, catalog)) == [
+        "serving.model_gpus names the unknown model lost",
+        "hardware.provider_options names the unknown model pinnd",
+    ]

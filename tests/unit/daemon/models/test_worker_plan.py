@@ -150,3 +150,8 @@ def test_a_model_is_pinned_only_to_gpus_that_have_a_worker_for_it() -> None:
     assert found.gpus_for(VERSION) == ("1", "2")
     assert "names GPU 2" in found.wrong_pin(VERSION)
     assert not found.wrong_pin(VERSION.as_kind(LANGUAGE))
+
+
+def test_several_pins_of_one_model_add_up():
+    found = plan(7, ("0", "1", "2"), model_gpus=("ocr=0,1", "chat=1", "ocr=1,2"))
+    assert found.pinned_gpus == {"ocr": ("0", "1", "2"), "chat": ("1",)}

@@ -20,7 +20,7 @@ from agent.gateway.requests.headers import read_deadline, read_idempotency_key, 
 from agent.gateway.requests.inference import InferenceHandler
 from agent.routing.policy_residency_labels import PolicyLabel
 from agent.serving.admission import QueueTooLong, Ticket
-from agent.serving.error_responses import RequestLost, status_of
+from agent.serving.error_responses import DeadlineExceeded, RequestLost, status_of
 from agent.serving.fair_queue import Priority
 from agent.serving.shared_memory_doorbell import RunStats
 from agent.wire.catalog_documents import Policy
@@ -489,3 +489,19 @@ async def test_a_thousand_requests_wait_for_the_one_process_of_a_model(state: Si
         script.answer(await script.heard())
     assert {one.status for one in await waiting} == {200}
     script.close()
+
+
+@pytest.mark.parametrize("is_dedicated", [False, True])
+@pytest.mark.parametrize("has_other_site", [False, True])
+async def test_a_request_for_an_unloaded_model_waits_only_if_no_other_site_has_it(state, is_dedicated, has_other_site):
+    local = replace(VIEW.local[0], metadata="")
+    show(state, replace(VIEW, local=(local,), sites=(REMOTE,) * has_other_site))
+    state.set_movable({KEY: is_dedicated})
+    inference = handler(state, peers_that(return_value=PeerResponse(200, {}, b"{}")), Willing(), NoKeys())
+    asked = InferenceRequest("r", read_routing(state, "m", None, {}, None), None, b"{}", time.monotonic() + 1)
+    if has_other_site:
+        assert (await inference.answer(asked)).served_by == "other"
+    else:
+        with pytest.raises(DeadlineExceeded):
+            await inference.answer(asked)
+    assert state.take_demand() == ((KEY, 0, False),), "so that it is loaded again"

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from agent.wire.worker_messages import EXIT_GPU_FAULT
+from agent.wire.worker_messages import EXIT_GPU_FAULT, GPU_IS_FULL
 from agent.workers.language.gpu_memory import GpuMemory
 from agent.workers.runtime.exceptions import LoadRefused, RunFailed
 from agent.workers.sandbox import cuda_libraries
@@ -42,3 +42,10 @@ def test_addresses_reach_cuda_whole_and_its_errors_are_told(monkeypatch: pytest.
     monkeypatch.setattr(os, "_exit", calls.append)
     GpuMemory().check()
     assert calls[-1] == EXIT_GPU_FAULT
+
+
+@pytest.mark.parametrize(("free_mib", "limit_mib", "is_full"), [(800, 400, False), (10, 900, True), (10, 0, True)])
+def test_the_operators_limit_is_not_taken_for_a_full_gpu(free_mib, limit_mib, is_full):
+    with pytest.raises(LoadRefused) as refused:
+        HostMemory(free_mib * MIB, bytes_max=limit_mib * MIB).text_bytes(500 * MIB)
+    assert bool(GPU_IS_FULL.search(str(refused.value))) == is_full
