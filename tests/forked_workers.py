@@ -5,6 +5,8 @@
 PyTorch, the program and all test files are loaded once, which takes 20 s of CPU time; pytest-xdist loads them in each
 process. A process takes one file after the other, in the order given. A test that ends its process has failed, and
 another process goes on with the rest of the file.
+
+``--spare-forks`` adds processes that begin a file only while CPU time goes unused, as when all other tests wait.
 """
 
 import importlib
@@ -12,20 +14,25 @@ import itertools
 import os
 import selectors
 import sys
+import time
 import traceback
 from collections.abc import Iterator, Sequence
 
 import msgpack
+import psutil
 import pytest
 
 from tests.huge_pages import use_huge_pages
 
 INDEX_BYTES = 4
+IDLE_CORES_MIN, IDLE_S = 0.6, 5.0
+"""A spare process begins a file after this much of a core has been idle for this long. Most files need less."""
 File = Sequence[pytest.Item]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--forks", type=int, default=0, help="run the tests in so many processes")
+    parser.addoption("--spare-forks", type=int, default=0, help="and in so many more while cores are idle")
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -43,24 +50,32 @@ def pytest_runtestloop(session: pytest.Session) -> bool | None:
     session.config._tmp_path_factory.getbasetemp()  # one for all
     use_huge_pages()
     files = [[*items] for _, items in itertools.groupby(session.items, lambda item: item.path)]
-    _run_files(session, files, option.forks)
+    _run_files(session, files, option.forks, option.spare_forks)
     if session.shouldfail:
         raise session.Failed(session.shouldfail)
     return True
 
 
-def _run_files(session: pytest.Session, files: Sequence[File], count: int) -> None:
+def _run_files(session: pytest.Session, files: Sequence[File], count: int, spare: int) -> None:
     queue = _queue(len(files))
     with selectors.DefaultSelector() as running:
         try:
             for _ in range(count):
                 running.register(TestProcess(session, files, queue), selectors.EVENT_READ)
+            idle = IdleTime()
             while running.get_map():
-                for key, _ in running.select():
+                if (
+                    spare
+                    and idle.has_room()
+                    and len(running.get_map()) < count + spare
+                    and (file := _next(files, queue))
+                ):
+                    running.register(TestProcess(session, files, None, file), selectors.EVENT_READ)
+                for key, _ in running.select(IDLE_S):
                     if not key.fileobj.read():
                         running.unregister(key.fileobj)
                         if (left := key.fileobj.end()) is not None:
-                            another = TestProcess(session, files, queue, left)
+                            another = TestProcess(session, files, key.fileobj.queue, left)
                             running.register(another, selectors.EVENT_READ)
                 if session.shouldfail:
                     os.read(queue, 1 << 16)  # no process begins another file
@@ -71,6 +86,29 @@ def _run_files(session: pytest.Session, files: Sequence[File], count: int) -> No
     is_over = not os.read(queue, INDEX_BYTES)
     os.close(queue)
     assert is_over or session.shouldfail, "all processes ended before the last file"
+
+
+class IdleTime:
+    """Measures how much of the usable cores is idle."""
+
+    def __init__(self) -> None:
+        self._since, self._idle_s = time.monotonic(), self._read()
+
+    def has_room(self) -> bool:
+        """True at most once in ``IDLE_S``, so that each new file shows its load before the next one begins."""
+        if (passed_s := time.monotonic() - self._since) < IDLE_S:
+            return False
+        before_s, self._since, self._idle_s = self._idle_s, time.monotonic(), self._read()
+        return self._idle_s - before_s >= IDLE_CORES_MIN * passed_s
+
+    def _read(self) -> float:
+        usable = os.sched_getaffinity(0)
+        return sum(times.idle for core, times in enumerate(psutil.cpu_times(percpu=True)) if core in usable)
+
+
+def _next(files: Sequence[File], queue: int) -> File:
+    """Take a file from the queue; empty if there is none."""
+    return files[int.from_bytes(index)] if (index := os.read(queue, INDEX_BYTES)) else ()
 
 
 def _queue(count: int) -> int:
@@ -88,9 +126,9 @@ class TestProcess:
 
     __test__ = False
 
-    def __init__(self, session: pytest.Session, files: Sequence[File], queue: int, left: File = ()) -> None:
-        """``queue``: gives the indexes of ``files``. ``left``: tests to begin with."""
-        self._session, self._files = session, files
+    def __init__(self, session: pytest.Session, files: Sequence[File], queue: int | None, left: File = ()) -> None:
+        """``queue``: gives the indexes of ``files``; None for a spare process. ``left``: tests to begin with."""
+        self._session, self._files, self.queue = session, files, queue
         self._items, self._done = left, 0
         """Tests of the file that it has begun, and how many of them have ended."""
         self._problem = ""
@@ -160,9 +198,9 @@ class Reporter:
             data = data[os.write(self._writer, data) :]
 
 
-def _taken(files: Sequence[File], queue: int, left: File, reporter: Reporter) -> Iterator[File]:
+def _taken(files: Sequence[File], queue: int | None, left: File, reporter: Reporter) -> Iterator[File]:
     yield left
-    while index := os.read(queue, INDEX_BYTES):
+    while queue is not None and (index := os.read(queue, INDEX_BYTES)):
         reporter.send(int.from_bytes(index))
         yield files[int.from_bytes(index)]
 

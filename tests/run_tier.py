@@ -23,7 +23,7 @@ COMPUTING = ("simulation", "unit", "properties", "tidy")
 CLUSTER_BYTES = 3 << 30
 """The memory that we allow for a cluster and a computing test beside it."""
 CLUSTERS = max(1, min(len(os.sched_getaffinity(0)), psutil.virtual_memory().total // CLUSTER_BYTES))
-"""At once. With more than one for each core, sites get no CPU time for seconds and take each other for dead."""
+"""At once. With more than one busy cluster a core, sites get no CPU time for seconds and take each other for dead."""
 
 
 def areas() -> dict[str, list[str]]:
@@ -63,6 +63,7 @@ def main() -> int:
     if asked.area:
         return subprocess.run(command(asked.tier, CLUSTERS, areas()[asked.area]), check=False).returncode
     with_sites = command(asked.tier, CLUSTERS, [*QUICK_PROCESS_FILES] if asked.tier == "quick" else ["process"])
+    with_sites.append(f"--spare-forks={CLUSTERS}")  # many clusters only wait for their timers
     # The system tier has little to compute. Otherwise, a spare process keeps the cores busy while a test waits.
     computing = command(asked.tier, 1 if asked.tier == "system" else CLUSTERS + 1, [*COMPUTING])
     code = run_side_by_side(with_sites, computing)

@@ -71,3 +71,18 @@ def test_a_run_may_end_at_the_first_failure(tmp_path: Path) -> None:
     assert code == 1
     assert "!! stopping after" in output
     assert "passed" not in output
+
+
+@pytest.mark.parametrize(("is_idle", "processes"), [(False, 1), (True, 2)])
+def test_a_spare_process_takes_a_file_only_while_cores_are_idle(tmp_path, is_idle, processes):
+    (tmp_path / "conftest.py").write_text(
+        f"from tests.forked_workers import IdleTime\nIdleTime.has_room = lambda _: {is_idle}\n"
+    )
+    for name in "ab":
+        (tmp_path / f"test_{name}.py").write_text(
+            "import os, pathlib\ndef test_a():\n"
+            "    folder = pathlib.Path(__file__).parent\n    (folder / f'{os.getpid()}.pid').touch()\n"
+            f"    while len([*folder.glob('*.pid')]) < {processes}: os.sched_yield()\n"
+        )
+    code, output = run(tmp_path, "--forks=1", "--spare-forks=1")
+    assert (code, "2 passed" in output, len([*tmp_path.glob("*.pid")])) == (0, True, processes)
