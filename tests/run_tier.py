@@ -1,4 +1,4 @@
-"""Runs a tier of tests: those that start sites, which often wait, and beside them those that compute.
+"""Runs a tier of tests: those that start sites, which often wait, and those that compute.
 
 python -m tests.run_tier quick
 python -m tests.run_tier system
@@ -64,9 +64,12 @@ def main() -> int:
         return subprocess.run(command(asked.tier, CLUSTERS, areas()[asked.area]), check=False).returncode
     with_sites = command(asked.tier, CLUSTERS, [*QUICK_PROCESS_FILES] if asked.tier == "quick" else ["process"])
     with_sites.append(f"--spare-forks={CLUSTERS}")  # many clusters only wait for their timers
-    # The system tier has little to compute. Otherwise, a spare process keeps the cores busy while a test waits.
-    computing = command(asked.tier, 1 if asked.tier == "system" else CLUSTERS + 1, [*COMPUTING])
-    code = run_side_by_side(with_sites, computing)
+    computing = command(asked.tier, CLUSTERS + 1, [*COMPUTING])  # one more, as some of these tests wait too
+    if asked.tier == "quick":
+        code = run_side_by_side(with_sites, computing)
+    else:  # beside large clusters, a long simulation would starve
+        code = subprocess.run(computing, check=False).returncode
+        code = subprocess.run(with_sites, check=False).returncode or code
     sys.stdout.write("Tests have failed; see the two summaries above.\n" if code else "All tests have passed.\n")
     return code
 
