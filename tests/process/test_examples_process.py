@@ -38,7 +38,13 @@ STREAMS_PAGE = "docs/streams/index.md"
 """Needs a broker: ``streams/test_streams_tutorial_process.py`` types it."""
 FOR_CONTRIBUTORS = "docs/contribute.md"
 """Its commands test and rewrite a checkout, not a site, and its Python is part of the agent."""
-BLOCKS = [one for one in EXAMPLES if one.language == "sh" and one.is_whole and one.page != FOR_CONTRIBUTORS]
+COMMANDS_PAGE = "docs/commands.md"
+"""Its examples are those of the help, with a user's own files and names. A unit test parses each."""
+BLOCKS = [
+    one
+    for one in EXAMPLES
+    if one.language == "sh" and one.is_whole and one.page not in (FOR_CONTRIBUTORS, COMMANDS_PAGE)
+]
 PROGRAMS = [
     one
     for one in EXAMPLES
@@ -180,7 +186,7 @@ class Session:
         for one in EXAMPLES:
             if one.language == "json":
                 files["question.json"] = one.text
-            if one.language != "toml":
+            if one.language != "toml" or "model_gpus" in one.text:  # these sites have no GPU
                 continue
             tables = tomllib.loads(one.text)
             if "case" in tables:
