@@ -24,6 +24,8 @@ ACCURACY_MIN_DIGITS = 0.6
 """As above for scikit-learn's 1,797 small digits."""
 PATIENCE_S = 60.0
 """Limit for what takes a moment on an idle machine."""
+TRAINING_S_MAX = 300.0
+"""Limit for a round or an export. Trainers have a low priority, so these take minutes on a busy machine."""
 DIGITS_MAX = 5000
 """A training set below this size is the fallback."""
 EPOCHS_DIGITS = 20
@@ -280,7 +282,7 @@ class Story:
                 view.show(job)
                 return job if len(job["rounds_done"]) >= target else None
 
-            job, _ = until(f"round {target} is committed by a successor", 120, next_commit)
+            job, _ = until(f"round {target} is committed by a successor", TRAINING_S_MAX, next_commit)
             self.figures["kill_to_commit_s"] = time.monotonic() - killed_at
             self._follow(view.show, lambda job: job["round"] >= self._rounds, of_four)
         committed = job["rounds_done"][target - 1]
@@ -315,7 +317,7 @@ class Story:
                 last, since = job["round"], now
             return is_done(job) or (False if is_next else None)
 
-        while not until("the job moves on", 120, look)[0]:
+        while not until("the job moves on", TRAINING_S_MAX, look)[0]:
             pass  # each round has this time
 
     def _catch_in_the_middle(self) -> tuple[DemoSite, set[str], int]:
@@ -338,7 +340,7 @@ class Story:
             is_waiting = any(state in ("training", "offered", "invited") for state in states.values())
             return (aggregator, has, job["round"] + 1) if has - {name} and is_waiting else None
 
-        found, _ = until("a round is half collected", 120, look, every_s=0.05)
+        found, _ = until("a round is half collected", TRAINING_S_MAX, look, every_s=0.05)
         return found
 
     # --- 5 ---------------------------------------------------------------------------------------
@@ -353,7 +355,7 @@ class Story:
             digests = {site.name: _digest(site) for site in survivors}
             return {n: d for n, d in digests.items() if d} if all(digests.values()) else None
 
-        digests, _ = until("every living site serves the new model", 90, served)
+        digests, _ = until("every living site serves the new model", TRAINING_S_MAX, served)
         self.figures["submit_to_served_s"] = time.monotonic() - self._submitted
         if len(set(digests.values())) != 1:
             raise DemoFailed(f"the sites serve different bytes: {digests}")
@@ -381,7 +383,7 @@ class Story:
         runner.atoll("code", "approve", job["code"])
         self.screen.command(f"curl http://{asker.http}/v2/models/digits/ask --data-binary @digit.png")
         asking = partial(ask, asker.http, "digits", self._images)
-        until(f"{runner.name} runs the job's predict", 90, lambda: asking(0))
+        until(f"{runner.name} runs the job's predict", TRAINING_S_MAX, lambda: asking(0))
         labels = self._images.labels[:PICTURES]
         right = sum((asking(at) or {}).get("class") == str(one) for at, one in enumerate(labels))
         if right < PICTURES_RIGHT_MIN:
