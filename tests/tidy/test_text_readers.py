@@ -158,7 +158,9 @@ def test_no_file_of_people_is_read_otherwise() -> None:
     found: dict[str, set[str]] = {}
     for path in sorted((ROOT / "agent").rglob("*.py")):
         text = path.read_text()
-        if not LEFT_OUT & set(path.parts) and any(f"{word}(" in text for word in (*OPENING, "open")):
+        if not LEFT_OUT & set(path.relative_to(ROOT / "agent").parts) and any(
+            f"{word}(" in text for word in (*OPENING, "open")
+        ):
             where = set(_opened(ast.parse(text), ()))
             found |= {str(path.relative_to(ROOT / "agent")): where} if where else {}
     known = {name: READERS.get(name, set()) | MACHINES.get(name, set()) for name in {*READERS, *MACHINES}}
