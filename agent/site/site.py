@@ -414,6 +414,7 @@ class Site:
                 self.inbound.ports_opened(now)
             case GatewayViewInUse(models, is_draining):
                 self.site_blobs.gateway_answers(models, now)
+                self._outbox.append(GatewayChanged())  # wakes those who wait for a model
                 is_back = self._is_gateway_draining and not (is_draining or self.is_draining)
                 self._is_gateway_draining = is_draining
                 if is_back:

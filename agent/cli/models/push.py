@@ -402,6 +402,8 @@ def _refusal(client: AdminClient, place: dict[str, Any], model: str) -> AtollErr
         mend = "install it there, into the agent's environment, and restart the agent"
     elif "does not have the task" in reason:
         mend = "until that site is upgraded, it forwards requests to the sites that serve the model"
+    elif "serving.model_gpus" in reason:
+        reason, _, mend = clean(reason).rpartition("; ")
     elif "cannot be fetched" in reason:
         mend = "once that is fixed, the site continues by itself"
     return AtollError(f"{clean(place['name'])} refuses {model}", why=clean(reason), mend=mend)

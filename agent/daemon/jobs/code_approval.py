@@ -111,7 +111,7 @@ class AdminCode:
         items, rows = self.driver.site.site_models.items, []
         for one in versions:
             item = items.get(model_key(one.name, one.version))
-            state, reason = ("elsewhere", "") if item is None else (shown(item.stage), item.reason)
+            state, reason = ("elsewhere", "") if item is None else (shown(item, self.driver.site), item.reason)
             row = {"name": one.name, "version": one.version, "state": state, "reason": reason}
             rows.append(row)
         return rows

@@ -27,6 +27,7 @@ from agent.site.gateway_view import known_models, view_of
 from agent.site.model_load_overrides import ALL
 from agent.site.models.devices import device_name
 from agent.site.models.lifecycle import ModelState
+from agent.site.site import Site
 from agent.site.site_events_and_effects import ModelOverridden, ModelReleased
 from agent.wire.catalog_documents import ModelVersion
 from agent.wire.gateway_control_messages import model_key
@@ -37,6 +38,7 @@ LOADS_MAX = 64
 """Load requests that may wait at once; each holds a task and a connection."""
 OPERATOR = "the operator"
 """Named as the one who loads or unloads a model over the admin socket."""
+NOT_IN_MEMORY = "not in memory now; a request waits until it is loaded again"
 _NO_DEVICE: Json = {"device": "", "fallback": ""}
 
 
@@ -51,18 +53,18 @@ class AdminModels:
     # --- reading ---------------------------------------------------------------------------------
     def status(self) -> list[Json]:
         """``models`` in ``AdminStatus.status``: the models to serve here, and unloaded ones."""
-        site = self._driver.site
+        site, without_copy = self._driver.site, self._inference.workers.placer.without_copy()
         rows = [
             {
                 "name": item.version.name,
                 "version": item.version.version,
                 "state": self._state(item),
-                "reason": self._reason(item),
+                "reason": self._reason(item) or (NOT_IN_MEMORY if key in without_copy else ""),
                 "digest": item.version.manifest.hex(),
                 "providers": list(item.providers),
                 **_device(item),
             }
-            for item in site.site_models.items.values()
+            for key, item in site.site_models.items.items()
         ]
         overrides = site.site_blobs.overrides
         return rows + [
@@ -172,8 +174,9 @@ class AdminModels:
         return found
 
     def _state(self, item: ModelState) -> str:
-        is_candidate = model_key(item.version.name, item.version.version) in self._driver.site.versions.candidates
-        return "candidate" if is_candidate and item.stage == "ready" else shown(item.stage)
+        site = self._driver.site
+        state, key = shown(item, site), model_key(item.version.name, item.version.version)
+        return "candidate" if state == "ready" and key in site.versions.candidates else state
 
     def _other_holders(self, keys: Collection[bytes]) -> dict[bytes, list[Json]]:
         """The members that serve or refuse each of these versions."""
@@ -314,7 +317,7 @@ class AdminModels:
                 raise UsageError(f"{what} cannot be loaded", why=item.reason)
             if item.stage == "fetching" and item.failures > failures.get(key, 0):
                 raise Busy(f"{what} is not here yet", why=item.reason, mend="it is tried again")
-            are_ready = are_ready and item.stage == "ready"
+            are_ready = are_ready and shown(item, self._driver.site) == "ready"
         return are_ready
 
     async def _decide(self, name: str, version: str, who: str, *, is_served: bool) -> None:
@@ -373,6 +376,7 @@ def _named(item: ModelState) -> str:
     return f"{item.version.name}:{item.version.version}"
 
 
-def shown(stage: str) -> str:
-    """A model's stage as shown to the operator."""
-    return "loading" if stage == "held" else stage
+def shown(item: ModelState, site: Site) -> str:
+    """A model's stage as shown to the operator, who may send a request as soon as it is ``ready``."""
+    is_answered = model_key(item.version.name, item.version.version) in site.site_blobs.answered
+    return "loading" if item.stage == "held" or (item.stage == "ready" and not is_answered) else item.stage

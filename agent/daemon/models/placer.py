@@ -162,6 +162,10 @@ class Placer:
             for gpu in self._plan.gpus
         ]
 
+    def without_copy(self) -> set[bytes]:
+        """The keys of the models that have been loaded, and have since given up their last copy."""
+        return {holding.key for holding in self._holdings() if self._is_on and not (holding.is_new or holding.copies)}
+
     def _holdings(self) -> list[Holding]:
         return [holding for group in self._groups() for holding in group.holdings()]
 

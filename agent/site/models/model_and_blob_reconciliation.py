@@ -138,7 +138,8 @@ class SiteBlobs:
         )
         self.search = BlobSearch(swim, identities, rng, emit, ask)
         self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
-        self._answered: frozenset[bytes] = frozenset()
+        self.answered: frozenset[bytes] = frozenset()
+        """Keys of the models that the gateway has confirmed to answer for."""
         """Models that the gateway answers for."""
         self._update_at, self._updated_at = NEVER, -math.inf
         self._rollouts_at = NEVER
@@ -241,7 +242,7 @@ class SiteBlobs:
 
     def gateway_answers(self, models: frozenset[bytes], now: float) -> None:
         """Announce the models that the gateway answers for since its last view."""
-        self._answered = models
+        self.answered = models
         self._update_record(LocalChanged(serving=self._serving()), now)
 
     def _serving(self) -> tuple[Served, ...]:
@@ -249,7 +250,7 @@ class SiteBlobs:
         serving = [
             Served(key, item.service_us, False, *item.token_times, int(item.device))
             for key, item in items
-            if item.stage == "ready" and key in self._answered
+            if item.stage == "ready" and key in self.answered
         ]
         serving += [
             Served(key, 0, True)

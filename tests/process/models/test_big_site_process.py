@@ -81,7 +81,7 @@ def asked_without_failures(site, name, clients):
             yield
         finally:
             is_over.set()
-        list(results)
+            list(results)
 
 
 @pytest.fixture(scope="module")
@@ -141,6 +141,8 @@ def test_idle_models_give_up_their_peak_memory_and_then_their_place():
             with asked_without_failures(site, name, 1):
                 wait_for(lambda name=name: gpus_of(site, name), 60, f"{name} gets the GPU", [site])
             assert gpus_of(site, unloaded) == []
+            assert "not in memory" in site.model(unloaded, "1")["reason"]
+            assert site.model(name, "1")["reason"] == ""
 
 
 def test_a_model_that_runs_out_of_memory_while_it_loads_gets_the_room_of_an_idle_one():

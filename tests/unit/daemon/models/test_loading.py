@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -9,7 +10,14 @@ import pytest
 from agent.daemon.models import loading
 from agent.daemon.models.loading import AdminModels
 from agent.foundation.errors import Busy, NotFound, UsageError
-from agent.site.site_events_and_effects import BlobStored, ModelFailed, ModelReady, SiteEvent, WorkerUp
+from agent.site.site_events_and_effects import (
+    BlobStored,
+    GatewayViewInUse,
+    ModelFailed,
+    ModelReady,
+    SiteEvent,
+    WorkerUp,
+)
 from agent.wire.gateway_control_messages import model_key
 from tests.unit.site.sites_of_one_cluster import World, deployment, model
 
@@ -29,6 +37,7 @@ class Rig:
         self._futures: dict[int, asyncio.Future[tuple[str, ...]]] = {}
         self.control: Any = None
         self.traffic: Any = None
+        self.workers = SimpleNamespace(placer=SimpleNamespace(without_copy=set))
         rig: Any = self
         self.admin = AdminModels(rig, rig, rig)
 
@@ -92,6 +101,19 @@ async def test_a_load_is_answered_when_the_model_is_ready_and_the_gateway_knows(
     await rig.admin.control("m:1", "me", is_load=True)
     assert rig.shown == ["", "ready"]
     assert rig.watchers == set()
+
+
+async def test_a_model_is_shown_as_ready_only_when_the_gateway_answers_for_it():
+    def states():
+        return rig.admin.status()[0]["state"], rig.admin.models()[0]["sites"][0]["state"]
+
+    rig = Rig()
+    rig.node.refuses.clear()
+    rig.node.has_gateway = False
+    rig.publish()
+    assert (rig.node.stage(), *states()) == ("ready", "loading", "loading")
+    rig.feed(GatewayViewInUse(frozenset({KEY}), is_draining=False))
+    assert states() == ("ready", "ready")
 
 
 async def test_a_load_waits_for_the_worker() -> None:
