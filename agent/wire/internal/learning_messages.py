@@ -73,6 +73,10 @@ class Candidate:
     holder: str
     """Identifies this comparison, and the samples that are held for it."""
     is_ready: bool = True
+    metric: str = ""
+    """As the rollout names it; empty: the default for the kind of labels."""
+    is_previous: bool = False
+    """The site has switched from this version to ``served``, and returns to it if it proves better."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +87,8 @@ class Watched:
     serving: str
     """Changes whenever other versions give the answers."""
     candidate: Candidate | None = None
+    metric: str = ""
+    """As in ``Candidate``, also between comparisons."""
 
 
 @dataclass(frozen=True, slots=True)
