@@ -185,6 +185,10 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
             told = f"collects into {settings.samples_dir / name}, so it takes neither path nor query"
         elif part.teacher == part.collect:
             told = "has the same model as collect and as teacher; a model learns nothing from its own answers"
+        elif part.silence and not part.feedback_days:
+            told = "has silence without feedback_days; say for how many days it is to collect reports on a request"
+        elif part.feedback_days >= part.labelled_days:
+            told = "would collect labels for samples that have expired; raise labelled_days above feedback_days"
         if told:
             yield Problem(("datasets", name), f"datasets.{name} {told}")
 

@@ -54,6 +54,10 @@ class CollectionTerms:
     disk_mib: Counter = 2048
     unlabelled_days: Counter = 30
     labelled_days: Counter = 365
+    answer_field: str = ""
+    feedback_days: float = 0.0
+    silence: str = ""
+    random_feedback: bool = False
 
 
 @dataclass(frozen=True, slots=True)
