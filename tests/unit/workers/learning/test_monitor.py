@@ -80,9 +80,13 @@ async def test_disputes_are_held_out_until_the_verdict_also_across_a_restart(rig
     assert (await rig.send(104, 105, 106, 107)).items() >= {"wins": 4, "unlabelled": 3}.items()
     rig.label("high")
     assert (await rig.send())["verdict"] == Comparison.BETTER
-    assert not [*rig.store.for_training()]
+    assert not [sample for sample in rig.store.labelled() if not sample.held_for]
     rig.restart(IDLE)
-    assert len([*rig.store.for_training()]) == rig.monitor.status()["comparisons"][0]["wins"] == 7
+    assert (
+        len([sample for sample in rig.store.labelled() if not sample.held_for])
+        == rig.monitor.status()["comparisons"][0]["wins"]
+        == 7
+    )
 
 
 async def test_rows_that_the_candidate_may_have_been_trained_on_do_not_count(rig):
