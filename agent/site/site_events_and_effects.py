@@ -419,6 +419,7 @@ class Judged:
     """Why the version with the job's code may not run here."""
     attempt: int = 0
     """With a ``target``: the rollout's attempt, because each attempt measures again; 0: no version is replaced."""
+    answer_field: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -189,6 +189,8 @@ class Rollout:
     is_resumed: bool = omitted(False)
     """Only in the signed bytes, where it overrules ``is_paused``. A rollout with ``better_on`` looks paused to older
     sites, which would otherwise take the version without comparing (``wire/documents/kinds.py``)."""
+    answer_field: ColumnName = omitted("")
+    """The field of the model's answers that is compared with ``target``; empty: their form must tell."""
 
 
 @dataclass(frozen=True, slots=True)

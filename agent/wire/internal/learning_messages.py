@@ -93,6 +93,8 @@ class Watched:
     candidate: Candidate | None = None
     metric: str = ""
     """As in ``Candidate``, also between comparisons."""
+    previous: Candidate | None = None
+    """The version before the last switch. It is compared beside ``candidate``, so that neither has to wait."""
 
 
 @dataclass(frozen=True, slots=True)
