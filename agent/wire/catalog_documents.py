@@ -142,6 +142,8 @@ ATTEMPT_BITS = 53
 """Random bits of an attempt's number: two attempts of one version never get the same, and JavaScript can read it."""
 COLUMNS_MAX = 1000
 """Inputs or classes of a rollout; as many as ImageNet has classes."""
+BY_METRIC = " by "
+"""Joins ``Rollout.better_on`` and ``metric``; no name has a blank."""
 COLUMN_CHARS_MAX = 200
 ColumnName = Annotated[str, AtMost(COLUMN_CHARS_MAX)]
 
@@ -191,6 +193,9 @@ class Rollout:
     sites, which would otherwise take the version without comparing (``wire/documents/kinds.py``)."""
     answer_field: ColumnName = omitted("")
     """The field of the model's answers that is compared with ``target``; empty: their form must tell."""
+    metric: Name = omitted("")
+    """What "better" means on ``better_on``; empty: the default for the kind of labels. The signed bytes have it as a
+    part of ``better_on``, so that sites which know no metrics find no such data set, and keep their version."""
 
 
 @dataclass(frozen=True, slots=True)

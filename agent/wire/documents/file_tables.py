@@ -97,6 +97,7 @@ class RolloutTable:
     classes: _Texts = ()
     better_on: Annotated[str, IS_NAME_OR_EMPTY] = ""
     answer_field: Annotated[str, LengthLimit(COLUMN_CHARS_MAX)] = ""
+    metric: Annotated[str, IS_NAME_OR_EMPTY] = ""
 
 
 @dataclass(frozen=True, slots=True)

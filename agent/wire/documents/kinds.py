@@ -242,6 +242,8 @@ class _Bodies(Tagged):
 
     def pack(self, message: object) -> bytes:
         if isinstance(message, bodies.Deployment) and (terms := message.rollout) and terms.better_on:
+            if terms.metric:
+                terms = replace(terms, better_on=terms.better_on + bodies.BY_METRIC + terms.metric, metric="")
             message = replace(message, rollout=replace(terms, is_paused=True, is_resumed=not terms.is_paused))
         if isinstance(message, Job) and message.repeat:
             return super().pack(StandingJob(message))
@@ -249,8 +251,10 @@ class _Bodies(Tagged):
 
     def _decode(self, plain: Any) -> Any:
         body = super()._decode(plain)
-        if isinstance(body, bodies.Deployment) and (terms := body.rollout) and terms.is_resumed:
-            return replace(body, rollout=replace(terms, is_paused=False, is_resumed=False))
+        if isinstance(body, bodies.Deployment) and (terms := body.rollout) and terms.better_on:
+            dataset, _, metric = terms.better_on.partition(bodies.BY_METRIC)
+            terms = replace(terms, is_paused=terms.is_paused and not terms.is_resumed, is_resumed=False)
+            return replace(body, rollout=replace(terms, better_on=dataset, metric=metric))
         if isinstance(body, Job) and body.is_protected:
             raise Malformed("a job's protection is in a form that older sites would ignore")
         job = body.job if isinstance(body, ProtectedJob | StandingJob) else body
