@@ -120,6 +120,7 @@ nav:
       - commands.md
       - configuration.md
       - reference/job-file.md
+      - reference/answers.md
       - reference/capacity.md
       - Measurements: benchmarks/results/README.md
       - CHANGELOG.md
