@@ -59,7 +59,7 @@ def _of_values(old: Any, new: Any, path: tuple[str, ...], served: Result, candid
         yield f"{where} is {after} instead of {before}"
     elif isinstance(old, dict):
         # A key such as "reason" may come with only one of the classes.
-        may_lack = candidate.label not in (None, served.label) and new.keys() < old.keys()
+        may_lack = candidate.label not in (None, served.label) and (any(path) or bool(new.keys() & old.keys()))
         for key, value in old.items():
             shown = "..." if key.casefold() in served.form.cells else key
             if key in new:
@@ -67,7 +67,8 @@ def _of_values(old: Any, new: Any, path: tuple[str, ...], served: Result, candid
             elif not may_lack:
                 yield f"{where} lacks the key {shown!r:.60}"
     elif isinstance(old, list):
-        if served.detections is None and {*map(type, old)} == {*map(type, new)} == {float}:
+        # Other lists of code may have any length.
+        if (served.form.columns or served.form.classes) and {*map(type, old)} == {*map(type, new)} == {float}:
             yield from _of_scores(old, new, where, len(served.form.classes), len(candidate.form.classes))
         for first, second in zip(old[:ITEMS_MAX], new, strict=False):
             yield from _of_values(first, second, (*path, ""), served, candidate)
