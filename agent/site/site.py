@@ -190,6 +190,7 @@ class Site:
                 | Feature.PRIVACY
                 | Feature.FINE_TREES
                 | Feature.STANDING_JOBS
+                | Feature.STANDING_TREES
                 | (Feature.LAUNCHER if settings.has_launcher else 0)
                 | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)
             ),

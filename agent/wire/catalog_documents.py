@@ -466,6 +466,13 @@ class StandingJob:
 
 
 @dataclass(frozen=True, slots=True)
+class StandingTrees:
+    """As ``StandingJob``, for trees: older sites would not begin each cycle with a new forest."""
+
+    job: Job
+
+
+@dataclass(frozen=True, slots=True)
 class Policy(Body):
     """Restricts where requests may be answered, in addition to residency labels.
 

@@ -211,6 +211,8 @@ class Feature(IntFlag):
     """It trains on the hosts of an engine, so its rounds may wait in a queue."""
     STANDING_JOBS = 16384
     """It reads a ``StandingJob``, and takes a job's model through the rollout of its deployment."""
+    STANDING_TREES = 32768
+    """It reads ``StandingTrees``."""
 
 
 @dataclass(frozen=True, slots=True)

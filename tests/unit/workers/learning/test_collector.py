@@ -165,7 +165,7 @@ async def test_a_teacher_with_other_class_names_does_not_call_scenes_empty(colle
     assert problems == [True, False, False]
 
 
-@pytest.mark.parametrize("keys", ['collect="m"\npath="/a"', 'collect="m"\nteacher="m"', 'path="/a"\nteacher="m"'])
+@pytest.mark.parametrize("keys", ['collect="m"\nquery="a"', 'collect="m"\nteacher="m"', 'path="/a"\nteacher="m"'])
 def test_settings_that_do_not_fit_together_are_refused(keys):
     with pytest.raises(ConfigError, match="collect"):
         parse(f"[datasets.d]\n{keys}")
