@@ -307,6 +307,10 @@ class Repeat:
     cycles_max: Annotated[int, Range(1, ROUNDS_MAX)]
 
 
+CONTRACT_BYTES_MAX = 16 << 10
+"""Half of a document that every release reads."""
+
+
 @dataclass(frozen=True, slots=True)
 class Job(Body):
     """One federated training job, with a fixed committee."""
@@ -419,6 +423,8 @@ class Job(Body):
     """With secure sums, epsilon or ``publish``: Unix time of the submission, which pausing keeps; 0: not known."""
     repeat: Repeat | None = omitted(None)
     """Makes it a standing job, for which ``rounds`` and ``privacy.epsilon`` are those of one cycle."""
+    contract: Annotated[str, AtMost(CONTRACT_BYTES_MAX)] = omitted("")
+    """What the model inherits from the served version (``agent.serving.inheritance``); see ``Feature.CONTRACTS``."""
 
     @property
     def is_protected(self) -> bool:

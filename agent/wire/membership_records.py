@@ -213,6 +213,8 @@ class Feature(IntFlag):
     """It reads a ``StandingJob``, and takes a job's model through the rollout of its deployment."""
     STANDING_TREES = 32768
     """It reads ``StandingTrees``."""
+    CONTRACTS = STANDING_TREES
+    """It exports, checks and serves a model with ``Job.contract``. The same release brought both."""
 
 
 @dataclass(frozen=True, slots=True)

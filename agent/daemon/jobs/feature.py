@@ -12,6 +12,7 @@ from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_reviews import QUESTION, AdminReviews
 from agent.daemon.jobs.committees import AdminCommittees
+from agent.daemon.jobs.contracts import contract_route
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.output import AdminJobLog
@@ -72,6 +73,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         views=VIEWS,
         routes=[
             *jobs.routes(),
+            contract_route(core),
             *code.routes(),
             *reviews.routes(),
             *AdminCommittees(driver, audit).routes(),

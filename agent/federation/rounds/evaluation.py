@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from heapq import heappop, heappush
 from typing import Annotated
 
-from agent.bundles.answer_checks import FALLBACKS, GENERATED, HELD_OUT
+from agent.bundles.answer_checks import FALLBACKS, checked_together
 from agent.federation.rounds.new_rows import RowCounter
 from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.rounds.sum_outcome import SumOutcome
@@ -346,14 +346,8 @@ def judged(replies: Collection[NoticeReply], findings: Findings) -> tuple[Findin
     agreed = sum(one.verdict == "agrees" for one in replies)
     differences = [one.reason for one in replies if one.verdict == "differs"]
     checked = [one.rows for one in replies if one.verdict == "agrees"]
-    rows = next((one for one in (HELD_OUT, GENERATED) if one in checked), findings.rows)
-    findings = replace(
-        findings,
-        checked_by=agreed,
-        refuted_by=len(differences),
-        rows=rows,
-        answered_by=checked.count(rows) if rows else 0,
-    )
+    rows, answered_by = checked_together(checked, findings.rows)
+    findings = replace(findings, checked_by=agreed, refuted_by=len(differences), rows=rows, answered_by=answered_by)
     if differences:
         where = f"at {len(differences)} of {len(differences) + agreed} sites"
         return findings, f"{where}, {not_reached(differences[0], is_personal=findings.is_personal)}"

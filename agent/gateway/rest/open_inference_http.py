@@ -357,6 +357,7 @@ class Endpoints:
             plain = None
             if (question := read_question(body, content_type, signature)) is not None:
                 answered, plain = await self._named.answer(question, asked, body, content_type)
+                plain = plain and question.accepted(plain, headers.get(ACCEPT, ""))
             else:
                 signature = signature_for_body(signature, body, content_type)
                 asked.body, json_bytes = infer_request(body, content_type, signature)

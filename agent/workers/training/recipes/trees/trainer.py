@@ -10,7 +10,7 @@ import numpy as np
 import torch
 from torch.nn.functional import cross_entropy
 
-from agent.bundles.answer_checks import HELD_OUT, NAMES
+from agent.bundles.answer_checks import HELD_OUT, NAMES, SOME_HELD_OUT
 from agent.foundation.errors import Malformed, UsageError
 from agent.training.code_report_filter import NOT_EQUAL, NOT_RUN, START_DIFFERS
 from agent.training.trainer_messages import (
@@ -152,7 +152,8 @@ class TreesTrainer:
             is_left_out or (one.numbers is not None and np.allclose(one.numbers, right, 0, room))
             for one, right, is_left_out in answers
         )
-        return CheckReply(agrees, rows=HELD_OUT if agrees else "")
+        rows = SOME_HELD_OUT if is_infinite.any() else HELD_OUT
+        return CheckReply(agrees, rows=rows if agrees else "")
 
     def _held_out(self) -> Rows:
         if not self._rows:
@@ -162,7 +163,7 @@ class TreesTrainer:
     def _export(self, forest: Forest, file: str) -> Written:
         from agent.workers.training.recipes.trees.export import to_onnx  # noqa: PLC0415 - it loads ONNX
 
-        content = to_onnx(forest)
+        content = to_onnx(forest, self._job.contract)
         if (error := _error(content, forest, _made_up_rows(forest))) > ERROR_MAX:
             what = f"the exported trees differ by {error:.3g} of their largest output"
             raise AttemptFailed(what, why=f"the limit is {ERROR_MAX}", summary=NOT_EQUAL)
