@@ -51,7 +51,7 @@ def measure(data: LocalData, terms: Rollout, models: Sequence[ModelLink]) -> Acc
     if not chosen:
         raise Unmeasurable(f"no held-out row has a value in {terms.target!r}")
     expected = [*map(rows.expected, chosen)]
-    read = prediction_reader(expected, "", answer_keys(models[0], rows.target))
+    read = prediction_reader(expected, terms.answer_field, answer_keys(models[0], rows.target))
     predictions: list[Prediction] = []
     failed = 0
     for row in chosen:

@@ -178,7 +178,10 @@ class LearningWorker:
         for collector in self._collecting(tapped.model):
             with _reporting(collector, "requests"):
                 signature = await self.models.signature(tapped.model, tapped.version)
-                seen = seen or read_observations(tapped, signature, at)
+                seen = read_observations(tapped, signature, at, collector.terms.answer_field, collector.terms.classes)
+                collector.problems.pop("answers", None)
+                if why := seen[0].result.problem:
+                    collector.problems["answers"] = f"data set {collector.name} cannot read its model's answers: {why}"
                 await collector.observe(seen, signature)
                 if (monitor := self._monitors.get(collector.name)) is not None:
                     monitor.observe(seen)

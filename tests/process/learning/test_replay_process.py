@@ -14,20 +14,29 @@ from agent.foundation.errors import UsageError
 from agent.learning.contract import difference
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.local_models import LocalModels
+from tests.unit.drivers.small_model_server import SmallModelServer
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(400)]
 
 ROWS, CLASSES = np.array([[-1, 0], [1, 0]], np.float32), ["ok", "bad"]
 CODE = {
-    "risk": 'def answer(age: float, smokes: bool = False) -> dict:\n    return {"ill": "yes"}',
+    "risk": 'def answer(age: float, smokes: bool = False) -> dict:\n    return {"ill": "yes", "cost": 3}',
+    "unclear": 'def answer(age: float) -> dict:\n    return {"ill": "yes", "cost": 3}',
     "talk": "def answer(text: str):\n    yield text",
 }
 
 
 @pytest.fixture(scope="module")
-def site():
+def server():
+    with SmallModelServer("small") as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def site(server):
     settings = table("serving.code", allowed="signers", processes=1)
-    settings += "".join(table(f"datasets.{name}", collect=name) for name in ("parts", *CODE))
+    settings += "".join(table(f"datasets.{name}", collect=name) for name in ("parts", "talk", "chat", "unclear"))
+    settings += table("datasets.risk", collect="risk", answer_field="ill") + table("upstreams.big", url=server.url)
     with scratch() as folder, running(made := found(folder, "shop", extra=settings)):
         made.start().wait_ready()
         (folder / "parts.onnx").write_bytes(to_onnx(LogisticRegression().fit(ROWS, CLASSES), ROWS).SerializeToString())
@@ -62,6 +71,18 @@ def test_each_row_of_a_batch_is_kept_with_its_answer(site):
         "ok": ({"X_0": -1, "X_1": 0}, "ok"),
         "bad": ({"X_0": 1, "X_1": 0}, "bad"),
     }
+
+
+def test_the_status_asks_for_the_field(site):
+    post(site, "unclear/ask", json={"age": 3})
+    wait_for_reason(site, "data set unclear cannot read its model's answers")
+
+
+def test_the_status_says_that_no_label_fits_an_upstream_model(site):
+    site.cli("model", "push", "small", "--upstream", "big", "--name", "chat")
+    chat = {"model": "chat", "messages": [{"role": "user", "content": "hello"}]}
+    httpx.post(f"http://{site.http}/v1/chat/completions", json=chat, timeout=60, trust_env=False).raise_for_status()
+    wait_for_reason(site, "model 'chat' is a language model")
 
 
 def test_the_status_says_that_no_label_fits_a_generator(site):
