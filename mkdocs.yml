@@ -98,6 +98,7 @@ nav:
       - train/running-jobs.md
       - train/experiments.md
       - train/learning.md
+      - train/quality.md
       - train/standing-jobs.md
       - train/large-jobs.md
       - train/fine-tuning.md

@@ -157,7 +157,9 @@ class LearningWorker:
 
     async def _drift(self, request: web.Request) -> web.Response:
         monitor = self._monitors.get(request.match_info["name"])
-        return answer({"history": monitor.drift.history if monitor else []})
+        return answer(
+            {"history": monitor.drift.history if monitor else [], "quality": monitor and monitor.quality.details()}
+        )
 
     def _collecting(self, model: str) -> list[Collector]:
         return [one for one in self.collectors.values() if one.terms.model == model]

@@ -10,6 +10,7 @@ from agent.wire.membership_records import Comparison
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Observation
+from agent.workers.learning.quality_watch import QualityWatch
 from agent.workers.learning.shadow import Shadow
 
 RESULTS_MAX: Final = 10
@@ -23,7 +24,8 @@ class Monitor:
 
     def __init__(self, collector: Collector, models: LocalModels) -> None:
         self.collector, self._models, self._store = collector, models, collector.store
-        self.drift = Drift(**self._store.fact("drift") or {})
+        self.drift = Drift(**{"earlier": self._store.fact("drift_earlier") or []} | (self._store.fact("drift") or {}))
+        self.quality = QualityWatch(collector)
         self._results: list[dict[str, Any]] = self._store.fact("comparisons") or []
         self._shadow: Shadow | None = None
         self._watched: Watched | None = None
@@ -31,6 +33,7 @@ class Monitor:
 
     def observe(self, seen: Sequence[Observation]) -> None:
         """Take the rows of one request, with the answers of the served version."""
+        self.quality.observe(seen)
         for one in seen:
             if one.result.confidence is not None and 0 <= one.result.confidence <= 1:
                 self.drift.observe(one.result.confidence, one.at)
@@ -49,8 +52,11 @@ class Monitor:
         self.drift.advance(now_s)
         self.collector.is_boosted = bool(self.drift.since_s)
         if (state := (now_s // SAVE_EVERY_S, self.drift.version)) != self._saved:
-            self._store.set_fact("drift", asdict(self.drift))
+            drift = asdict(self.drift)
+            self._store.set_fact("drift_earlier", drift.pop("earlier"))  # an older release would refuse the key
+            self._store.set_fact("drift", drift)
             self._saved = state
+        self.quality.follow(watched, now_s)
 
     async def compare_next(self) -> bool:
         """See ``Shadow.compare_next``."""
@@ -62,6 +68,7 @@ class Monitor:
         return {
             "comparisons": self._results,
             "drift": {"level": drift.level, "since_s": int(drift.since_s), "hours_lacking": drift.windows_lacking},
+            "quality": self.quality.status(),
         }
 
     def _change(self, watched: Watched) -> None:
