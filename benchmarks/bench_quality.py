@@ -4,7 +4,8 @@ Run: make bench-quality
 
 A seeded simulation of counts, on which Atoll's own tests run each day, or each hour for drift. It runs no model.
 In each situation 8 sites run for a year without a fault (20 for drift), and 20 others get one after 60 to 66 days.
-Times count from the fault, and labels that come late add their delay. There are no seasons and no holidays.
+Times count from the fault, and labels that come late add their delay. A fault is waited for 30 days, or 48 hours for
+drift. There are no seasons and no holidays.
 
 **Traffic.** A weekday has 2,000 requests, and a day of the weekend 800. Nights have a fifth of the requests. At night
 and at weekends the first class is half again as frequent, and mistakes are a third more frequent or larger. Shares and
