@@ -109,7 +109,7 @@ class FeedbackCounts:
                 found = ["", *(self._judge(group, complete) for group in groups), ""]
                 for group, before, why, after in zip(groups, found, found[1:], found[2:], strict=False):
                     # A bias begins and ends within the neighbours of the group that shows it.
-                    verdicts |= dict.fromkeys(group, why or (before or after) * is_first)
+                    verdicts |= dict.fromkeys(group, why or before or after)
             self._verdicts = verdicts
         return self._verdicts
 

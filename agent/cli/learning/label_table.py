@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from agent.bundles.cell_values import MISSING
+from agent.bundles.cell_values import MISSING, plain
 from agent.cli.shared.spreadsheet_rows import heading, plain_cell, read_rows
 from agent.foundation.errors import UsageError
 from agent.learning.labels import Task
@@ -72,7 +72,7 @@ class LabelTable:
         if _THOUSANDS.fullmatch(line.label) and marks != {mark := line.label[-4]} and (marks or mark in self._unclear):
             raise self._error(line, f"{line.label} may mean thousands", "leave out the mark, or add a fourth decimal")
         try:
-            return json.loads(line.label) if task == "boxes" else float(line.label.replace(",", "."))
+            return json.loads(line.label) if task == "boxes" else float(plain(line.label).replace(",", "."))
         except (ValueError, RecursionError):
             mend = "write boxes as JSON, as in feedback" if task == "boxes" else "write a plain number such as 1234.5"
             raise self._error(line, f"{line.label!r:.60} is no label", mend) from None

@@ -7,12 +7,14 @@ jobs watch the files.
 import os
 import shutil
 from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
 from itertools import chain
 from pathlib import Path
 from typing import Final
 
 import orjson
 
+from agent.bundles.column_kinds import column_name
 from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.wire.internal.learning_messages import LABELLED
 
@@ -36,9 +38,10 @@ def write_labelled(store: SampleStore, samples: Iterator[Sample], label_column: 
         return True
     if first.file:
         return _write_pictures(store, [first, *samples], path, draft, may_remove=may_remove)
-    lines, origins = [], []
+    lines, origins, spelt = [], [], cache(column_name)  # versions may spell one column in different ways
     for sample in chain([first], samples):
-        lines.append(orjson.dumps({**(sample.cells or {}), label_column: sample.label}) + b"\n")
+        cells = (*(sample.cells or {}).items(), (label_column, sample.label))
+        lines.append(orjson.dumps({spelt(name): cell for name, cell in cells}) + b"\n")
         origin = f"request {sample.request}" + f", row {sample.row}" * (sample.rows > 1)
         origins.append(orjson.dumps(origin if sample.request and not sample.source else f"sample {sample.id}") + b"\n")
     is_written = _write_lines(lines, path, draft, may_remove=may_remove)

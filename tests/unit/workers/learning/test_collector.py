@@ -85,6 +85,13 @@ async def test_rows_of_a_trained_model_keep_their_names_and_its_target_column(co
     assert written(collector) == [{"day": "2026-03-01T10:20:30+00:00", "shop": "b", "n": None, "risk": "high"}]
 
 
+async def test_jobs_get_one_column_however_versions_spell_it_and_each_row_has_its_origin(collector, tmp_path):
+    for name in ("Amount", "amount"):
+        await label(collector, [replace(rows(1, name=name)[0], input={name: 1})], "no")
+    assert written(collector) == [{"amount": 1, "label": "no"}] * 2
+    assert (tmp_path / "labelled.origins").read_text() == '"request Amount"\n"request amount"\n'
+
+
 async def test_a_full_data_set_keeps_its_best_labels_and_room_for_late_feedback(collector):
     collector.terms = replace(collector.terms, samples_max=8)
     await label(collector, rows(*range(6)), *["no"] * 6)
