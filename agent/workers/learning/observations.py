@@ -109,10 +109,12 @@ def _check_kind(request: TappedRequest, signature: Signature) -> None:
 
 def _of_question(request: TappedRequest, question: Question) -> _Rows:
     answers = _by_row(read_json(request.answer), len(question.rows))
-    return [
-        (_named_row(row, question.names.columns), answer, Form(answer, {"body": "JSON"}))
-        for row, answer in zip(question.rows, answers, strict=True)
-    ]
+    inputs = [_named_row(row, question.names.columns) for row in question.rows]
+    for given, unread in zip(inputs, question.unread, strict=False):
+        if isinstance(given, dict):
+            given.update(unread)
+    body = "plain text" if question.names.answers_text and not question.is_list else "JSON"
+    return [(given, answer, Form(answer, {"body": body})) for given, answer in zip(inputs, answers, strict=True)]
 
 
 def _named_row(row: Row, columns: tuple[Column, ...]) -> Input:
