@@ -38,6 +38,7 @@ create trigger if not exists forget_dispute after delete on samples begin
     delete from disputes where sample = old.id;
 end;
 create table if not exists facts (name text primary key, value text);
+create index if not exists by_holder on samples (held_for, at) where held_for != '';
 create index if not exists by_age on samples (at, id);
 create table if not exists periods (start real primary key, counts text);
 create table if not exists origins (sample text primary key, origin text, weight real, is_settled int) without rowid;
@@ -50,9 +51,12 @@ end;
 """
 """There is no write-ahead log, because it would keep the content of deleted samples.
 
-Earlier releases open the same file. The trigger makes them erase a request with any of its samples.
+Earlier releases open the same file, and only they fill ``disputes``.
+The trigger makes them erase a request with any of its samples.
 """
 _JSON_FIELDS: Final = ("cells", "answer", "label")
+RESERVE: Final = "reserve"
+"""In ``Sample.held_for``: no job has read the label, and it is kept for later candidates."""
 REQUESTS_SHARE: Final = 0.25
 """Of the space of a full store. A sample is still of use without its request, which may have thousands of rows."""
 
@@ -128,6 +132,8 @@ class SampleStore:
         self._db = sqlite3.connect(folder / "samples.db", isolation_level=None, check_same_thread=False)
         self._db.executescript(_SCHEMA)
         self.count = self.bytes = self._request_bytes = 0
+        self.reserved_share = 0.0
+        """Of the requests that get labels from now on. Their digests choose them, so a batch stays together."""
         self.revision = 0
         """Grows when labelled samples change, and not with mere traffic."""
         self._count()
@@ -265,12 +271,14 @@ class SampleStore:
         self._db.execute("vacuum")
 
     def set_label(self, sample_id: str, label: Label, labeller: Labeller, at: float) -> None:
-        """Label a sample. A model's label never replaces another."""
+        """Label a sample. A model's label never replaces another. Its first label frees it for jobs, or reserves it."""
         self.revision += 1
+        reserved_below = f"{int(256 * self.reserved_share):02x}" if self.reserved_share else ""
         self._db.execute(
-            "update samples set label = ?, labeller = ?, labelled_at = coalesce(labelled_at, ?)"
+            "update samples set label = ?, labeller = ?, labelled_at = coalesce(labelled_at, ?),"
+            " held_for = case when label is not null then held_for when digest < ? then ? else '' end"
             " where id = ? and (label is null or ?)",
-            (_dumped(label), labeller, at, sample_id, labeller != "model"),
+            (_dumped(label), labeller, at, reserved_below, RESERVE, sample_id, labeller != "model"),
         )
 
     def set_teacher(self, sample_id: str, teacher: str) -> None:
@@ -286,37 +294,10 @@ class SampleStore:
         self.revision += 1
         self._db.execute("update samples set held_for = ? where id = ?", (held_for, sample_id))
 
-    def set_dispute(self, sample_id: str, held_for: str, answers: tuple[Label | None, Label | None]) -> None:
-        """Hold a sample, with the answers of the served version and of the candidate."""
-        with self.transaction():
-            self.hold(sample_id, held_for)
-            self._db.execute(
-                "replace into disputes select id, ?, null from samples where id = ?", (_dumped(answers), sample_id)
-            )
-
-    def disputes(self, held_for: str) -> list[tuple[Sample, tuple[Label | None, Label | None]]]:
-        """Return what ``set_dispute`` has stored for a candidate, in the order in which each got its turn."""
-        rows = self._db.execute("select sample, answers from disputes order by turn").fetchall()
-        return [
-            (one, tuple(_loaded(answers))) for key, answers in rows if (one := self.sample(key)).held_for == held_for
-        ]
-
-    def give_turns(self) -> None:
-        """Put the newly labelled disputes behind the earlier ones, so that a sequential test sees one fixed order."""
-        self._db.execute(
-            "update disputes set turn = rowid + ? where turn is null"
-            " and (select label from samples where id = sample) is not null",
-            self._db.execute("select coalesce(max(turn), 0) from disputes").fetchone(),
-        )
-
-    def fed_back(self, asked_after: float, labelled_after: float) -> dict[str, float]:
-        """Return when applications have labelled which samples, by their ids."""
-        query = "select id, labelled_at from samples where labeller = 'application' and at > ? and labelled_at > ?"
-        return dict(self._db.execute(query, (asked_after, labelled_after)))
-
-    def has_confirmation(self) -> bool:
-        """Whether an application has ever given the model's own answer as the label."""
-        return bool([*self._select("labeller = 'application' and label = answer limit 1")])
+    def held(self, held_for: str) -> dict[str, int]:
+        """Return the sizes of the samples that are held for a purpose, by their ids, the newest first."""
+        query = "select id, bytes from samples where held_for = ? and held_for != '' order by at desc"
+        return dict(self._db.execute(query, (held_for,)))
 
     def holders(self) -> set[str]:
         """Return the candidates for which samples are held."""

@@ -132,16 +132,17 @@ async def test_nothing_is_kept_on_a_nearly_full_disk(collector, tmp_path):
     assert collector.store.count == 0
 
 
-async def test_a_disputed_sample_is_labelled_first_and_reaches_jobs_after_its_release(collector, tmp_path):
+async def test_a_disputed_sample_is_labelled_first_and_reaches_jobs_when_the_reserve_is_released(collector, tmp_path):
     await collector.observe(rows(1, name="before"), TENSORS)
     held = await collector.keep(rows(2)[0], "m:2")
     await label(collector, rows(3, 4, name="after"), "no", None)
     assert collector.store.queue(None, 1)[0].id == collector.store.untaught("big").id == held
     assert await collector.keep(rows(2, name="again")[0], "m:2") is None
+    collector.store.reserved_share = 0.999
     await label(collector, rows(2), "yes")
     assert (collector.store.sample(held).label, len(written(collector))) == ("yes", 1)
     with (tmp_path / "labelled").open() as opened_by_trainer:
-        collector.store.release("m:2")
+        collector.store.release("reserve")
         assert len(written(collector)) == len(opened_by_trainer.readlines()) == 2
 
 
