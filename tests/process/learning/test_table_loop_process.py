@@ -143,7 +143,7 @@ def test_feedback_trains_a_candidate_that_answers_no_application(sites, job):
 
 def test_only_the_sites_where_it_is_better_take_it(sites, job):
     for site, ill_from in zip(sites, (50, 50, 80), strict=True):
-        visits(site, 80, ill_from)
+        visits(site, 130, ill_from)  # too few for the next cycle
     wait_until_served(sites, f"{job}.1", f"{job}.1", "1")
     wait_for(lambda: "declined" in json.dumps(sites[0].get("/1/rollouts")), 60, "rome declines", sites)
     assert [says(site, 75) for site in sites] == ["ill", "ill", "well"]
@@ -161,9 +161,10 @@ def test_the_next_cycle_runs_after_the_aggregator_was_killed(sites, job):
     wait_until_served(sites, f"{job}.1", f"{job}.1", "1")
     visits(berlin, 900, 15, is_batch=True)
     wait_for_candidate(sites, f"{job}.2")
-    visits(berlin, 100, 15, is_batch=True)
-    visits(paris, 150, 60, is_batch=True)
-    visits(rome, 50, 80)
+    berlin.cli("job", "pause", job)
+    visits(berlin, 400, 15, is_batch=True)
+    visits(paris, 400, 60, is_batch=True)
+    visits(rome, 100, 80)
     wait_for(lambda: all(learning(one)["comparisons"][0]["verdict"] != "comparing" for one in sites), 120, of=sites)
     wait_until_served(sites, f"{job}.2", f"{job}.1", "1")
     assert [(says(site, 45), says(site, 75)) for site in sites] == [("ill", "ill"), ("well", "ill"), ("well", "well")]
@@ -177,7 +178,7 @@ def test_figures_of_a_data_set_with_a_floor_stay_at_its_site(sites):
     assert (berlin["verdict"], berlin["metric"], rome["verdict"]) == ("better", "accuracy", "not better")
     assert berlin["candidate_value"] > berlin["served_value"]
     assert {rome[key] for key in ("wins", "losses", "served_value", "candidate_value", "reason")} == {None}
-    assert rows["paris"]["labelled"] == 390
+    assert rows["paris"]["labelled"] == 160 + 130 + 400
     assert rows["rome"]["labelled"] is rows["rome"]["drift"] is None
     for site, is_told in ((sites[1], True), (sites[2], False)):
         assert (reason := learning(site)["comparisons"][0]["reason"])
@@ -212,12 +213,15 @@ async def test_the_web_ui_shows_each_sites_versions_comparisons_and_drift(sites,
                 await shows(browser, text)
             await browser.run(f"{AXE['OUT'].read_text()}; 0")
             await check_layout(browser, tmp_path / "all.png")
-            await browser.click("tbody tr:has(.badge.warning) button")
+            await browser.run(
+                "[...document.querySelectorAll('tbody tr')].find((row) => row.textContent.includes('drifting'))"
+                ".querySelector('button').click()"
+            )
             await shows(browser, "visits at paris")
             await browser.until(
                 "document.querySelector('svg[aria-label^=Drift] path.series')?.getAttribute('d').length > 500"
             )
-            assert await browser.run("document.querySelectorAll('tbody .badge').length") == 2
+            assert await browser.run("document.querySelectorAll('tbody .badge').length") == 3  # one looked back
             await check_layout(browser, tmp_path / "one.png")
             await browser.show(390, 800, is_dark=True)
             await check_layout(browser, tmp_path / "phone.png")
@@ -243,7 +247,6 @@ def test_sites_compare_again_on_request_but_not_with_a_privacy_budget(sites, job
 
 def test_a_site_returns_alone_after_a_restart_and_fails_no_request(sites, job):
     berlin, paris, _ = sites
-    berlin.cli("job", "pause", job)
     visits(paris, 200, 15)
     wait_until_served(sites, f"{job}.2", f"{job}.2", "1")
     paris.stop()
