@@ -44,6 +44,8 @@ from agent.workers.learning.waiting import RECENT_S, RecentRequests, settle, wai
 REST_S = 1.0
 REST_FACTOR = 20
 """Upkeep reads all labels, so a large data set gets it less often: it takes a twentieth of the time at most."""
+REST_SAVED_S_MAX = 3600
+"""Earlier rest counts, so that a verdict follows a burst of labels at once."""
 
 
 class LearningWorker:
@@ -113,6 +115,7 @@ class LearningWorker:
 
     async def keep_tidy(self) -> None:
         """Enforce the limits and write what jobs read, for ever."""
+        rested_at = monotonic_s() - REST_SAVED_S_MAX
         while True:
             for collector in [*self.collectors.values()]:
                 with _reporting(collector, "settling"):
@@ -128,7 +131,8 @@ class LearningWorker:
             for collector in self.collectors.values():
                 with _reporting(collector, "upkeep"):
                     collector.tidy(wall_s())
-            await asyncio.sleep(max(REST_S, REST_FACTOR * (thread_cpu_s() - begun)))
+            rested_at = max(rested_at, monotonic_s() - REST_SAVED_S_MAX) + REST_FACTOR * (thread_cpu_s() - begun)
+            await asyncio.sleep(max(REST_S, rested_at - monotonic_s()))
 
     async def teach(self) -> None:
         """Let the teachers take turns, for ever."""
