@@ -163,7 +163,7 @@ def test_the_next_cycle_runs_after_the_aggregator_was_killed(sites, job):
     wait_for_candidate(sites, f"{job}.2")
     berlin.cli("job", "pause", job)
     visits(berlin, 400, 15, is_batch=True)
-    visits(paris, 400, 60, is_batch=True)
+    visits(paris, 200, 60)  # version 1 takes no batches, so the site could not return to it after one
     visits(rome, 100, 80)
     wait_for(lambda: all(learning(one)["comparisons"][0]["verdict"] != "comparing" for one in sites), 120, of=sites)
     wait_until_served(sites, f"{job}.2", f"{job}.1", "1")
@@ -178,8 +178,9 @@ def test_figures_of_a_data_set_with_a_floor_stay_at_its_site(sites):
     assert (berlin["verdict"], berlin["metric"], rome["verdict"]) == ("better", "accuracy", "not better")
     assert berlin["candidate_value"] > berlin["served_value"]
     assert {rome[key] for key in ("wins", "losses", "served_value", "candidate_value", "reason")} == {None}
-    assert rows["paris"]["labelled"] == 160 + 130 + 400
+    assert rows["paris"]["labelled"] == 160 + 130 + 200
     assert rows["rome"]["labelled"] is rows["rome"]["drift"] is None
+    wait_for(lambda: all(site.get("/1/rollouts")["rollouts"][0]["here"]["stage"] == "declined" for site in sites[1:]))
     for site, is_told in ((sites[1], True), (sites[2], False)):
         assert (reason := learning(site)["comparisons"][0]["reason"])
         assert (reason in site.cli("rollout", "status").stdout) == is_told
