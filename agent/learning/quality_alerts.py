@@ -15,6 +15,7 @@ from agent.learning.changes import REFERENCE_MAX, SURPRISE_MIN, SURPRISE_TO_STAY
 from agent.learning.labels import Label
 from agent.learning.metrics import Totals, added, by_class, is_error, totals_of, value
 from agent.learning.sampling import DAY_S
+from agent.wire.internal.learning_messages import QUARTERS
 
 WEEK: Final = 7
 FALL_PERIODS_MAX: Final = 90
@@ -28,7 +29,6 @@ ODDS_FACTOR: Final = 1.5
 """A share matters when it moves this much: from 2 % to 3 %, or from 50 % to 60 %."""
 COMPLETE: Final = 0.8
 """A period with this share of the usual number of labels does not wait for more."""
-QUARTERS: Final = ("lowest quarter", "second quarter", "third quarter", "highest quarter")
 
 
 class Alert(TypedDict):

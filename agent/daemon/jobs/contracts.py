@@ -27,13 +27,9 @@ JURISDICTIONS_MAX: Final = 64
 """As many as a request may name."""
 
 
-def contract_route(core: Core) -> web.RouteDef:
+async def answer_contract(core: Core, request: web.Request) -> web.Response:
     """Take a job file as JSON. Keys: as ``find_contract``, target and has_older_sites; none outside a learning loop."""
-
-    async def find(request: web.Request) -> web.Response:
-        return answer(await _served(core, parse_job_spec(dict(await read_object(request)))))
-
-    return web.post("/1/contracts", find)
+    return answer(await _served(core, parse_job_spec(dict(await read_object(request)))))
 
 
 async def _served(core: Core, spec: JobSpec) -> Json:

@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from aiohttp import web
+
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
@@ -12,7 +14,6 @@ from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_reviews import QUESTION, AdminReviews
 from agent.daemon.jobs.committees import AdminCommittees
-from agent.daemon.jobs.contracts import contract_route
 from agent.daemon.jobs.inclusion_audit import AdminInclusionAudit
 from agent.daemon.jobs.jobs import AdminJobs
 from agent.daemon.jobs.output import AdminJobLog
@@ -73,7 +74,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         views=VIEWS,
         routes=[
             *jobs.routes(),
-            contract_route(core),
+            _contract_route(core),
             *code.routes(),
             *reviews.routes(),
             *AdminCommittees(driver, audit).routes(),
@@ -117,3 +118,12 @@ def _checks(core: Core) -> Iterator[Finding]:
         if one.value is not None and one.value.recoveries and not one.is_over
     )
     yield from for_each("recovered-job", "advice", recovered, readers=Reader.STATUS)
+
+
+def _contract_route(core: Core) -> web.RouteDef:
+    async def find(request: web.Request) -> web.Response:
+        from agent.daemon.jobs.contracts import answer_contract  # noqa: PLC0415 - few sites need its many modules
+
+        return await answer_contract(core, request)
+
+    return web.post("/1/contracts", find)

@@ -22,7 +22,7 @@ from agent.daemon.learning.comparisons import serving
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import AtollError
-from agent.learning.quality_alerts import QUARTERS
+from agent.wire.internal.learning_messages import QUARTERS
 from agent.wire.membership_records import Comparison
 
 QUESTION = "learning"

@@ -10,6 +10,7 @@ from agent.wire.messagepack_codec import AtMost
 
 LABELLED = "labelled"
 """The file or folder that jobs read, in the folder of a data set that collects."""
+QUARTERS = ("lowest quarter", "second quarter", "third quarter", "highest quarter")
 TAPPED_BYTES_MAX = 32 << 20
 """Largest request with its answer that is passed on; a frame of 4096 x 2304 pixels fits."""
 
