@@ -98,6 +98,7 @@ nav:
       - train/running-jobs.md
       - train/experiments.md
       - train/learning.md
+      - train/quality.md
       - train/standing-jobs.md
       - train/large-jobs.md
       - train/fine-tuning.md
@@ -120,6 +121,7 @@ nav:
       - commands.md
       - configuration.md
       - reference/job-file.md
+      - reference/answers.md
       - reference/capacity.md
       - Measurements: benchmarks/results/README.md
       - CHANGELOG.md

@@ -2,17 +2,24 @@
 
 Run: make bench-learning
 
-A simulation on Fashion-MNIST (Zalando Research, MIT licence), whose labels stand in for the labeller. Atoll's own code
-chooses the samples, scores the disputes, runs the sign test and watches for drift. Training is FedAvg of a small
-network in numpy, not an Atoll job.
+**Candidates with a known truth.** Each situation has a slightly worse, a broken and a clearly better candidate, and
+each is compared with 200 seeds. A broken one may lead in the metric. Atoll's own code finds one-sided feedback, chooses
+what a person labels, weighs the labels and decides. The *sign test* is the rule of earlier releases, on the same
+requests. Requests are independent, and most sites have no earlier samples, which is the harder case. A comparison lasts
+for 400 to 20,000 requests. It is looked at whenever they have grown by a fifth and by 25, which is less often than at a
+site. One-sided labels cannot show that a candidate is better, so it should not be accepted then.
+
+The tables *Labels*, *Comparison* and *Drift* simulate sites on Fashion-MNIST (Zalando Research, MIT licence), whose
+labels stand in for a person. Atoll's own code chooses the samples, decides and watches for drift. Training is FedAvg of
+a small network in numpy, not an Atoll job.
 
 **Labels.** Of six sites, two get a camera turned by 20 degrees and two a dark, noisy one. Each site has 2,000 old
 labelled images, and half of each batch comes from them. It labels 50 new images, or all 2,000, and the job runs for 40
-rounds in both cases. With 50, a site serves the result only if its sign test accepts it, which takes further labels.
+rounds in both cases. With 50, a site serves the result only if its comparison accepts it, which takes further labels.
 Accuracy is measured on 10,000 other images. Five seeds.
 
-**Comparison.** Each pair of versions from those runs is compared 20 times in each direction, at each kind of site, on
-independent images. The truth is the accuracy on all 10,000.
+**Comparison.** Each pair of versions from those runs is compared in each direction, at each kind of site, on up to
+2,000 independent images. The truth is the accuracy on all 10,000.
 
 **Drift.** 50 sites run for a year after their first week. An hour has 100 objects of five frames each, the mix of
 classes changes by the hour, and the light follows the day. There are no seasons, and no weather.
@@ -29,20 +36,19 @@ from statistics import fmean
 
 import harness  # noqa: F401 - makes the tests' helpers importable
 import numpy as np
+from learning_situations import by_person, situations
 from PIL import Image
 from report import Row, publish, row
 from threadpoolctl import threadpool_limits
 
-from agent.learning.disputes import gain
 from agent.learning.drift import REFERENCE_WINDOWS, WINDOW_S, Drift
+from agent.learning.evidence import case_of
 from agent.learning.sampling import DAY_S, Sampler
-from agent.learning.sign_test import LABELS_MAX, Score
 from agent.streams.answers import Result
-from agent.wire.membership_records import Comparison
 from tests.cameras import cached
 
 KINDS = ("turned", "dark", "unchanged")
-SEEDS, POOL, FEW, ROUNDS, TRIALS = 5, 2000, 50, 40, 20
+SEEDS, POOL, FEW, ROUNDS = 5, 2000, 50, 40
 DRIFT_SITES, YEAR_HOURS, OBJECTS, FRAMES = 50, 8760, 100, 5
 LIGHTS = (1.0, 0.95, 0.9, 0.85)
 
@@ -120,8 +126,10 @@ def sampled(net, images, labels):
 
 
 def compared(served, candidate, labels, rng):
-    disputed = rng.permutation(np.flatnonzero(served != candidate))[:LABELS_MAX]
-    return Score().after(gain(str(served[at]), str(candidate[at]), str(labels[at])) for at in disputed)
+    drawn = rng.permutation(len(labels))[:POOL]
+    rows = [[*map(str, answers)] for answers in np.stack([served, candidate, labels], 1)[drawn].tolist()]
+    cases, traffic = [case_of(*answers) for answers in rows], [case_of(*answers[:2]) for answers in rows]
+    return by_person("balanced_accuracy", [*"0123456789"], cases, traffic)
 
 
 def one_fleet(train, test, rng, figures, verdicts):
@@ -140,12 +148,12 @@ def one_fleet(train, test, rng, figures, verdicts):
         answers = [forward(net, seen)[1].argmax(1) for net in (base, few[-1], many[-1], few[3], many[3], many[15])]
         accuracy = [100 * float(np.mean(one == test[1])) for one in answers]
         for x, y in later[at :: len(KINDS)]:
-            score = compared(*(forward(net, x)[1].argmax(1) for net in (base, few[-1])), y, rng)
-            served = accuracy[score.verdict is Comparison.BETTER]
-            figures[kind].append((accuracy[0], served, accuracy[2], score.wins + score.losses + score.ties))
+            is_accepted, spent = compared(*(forward(net, x)[1].argmax(1) for net in (base, few[-1])), y, rng)
+            served = accuracy[is_accepted]
+            figures[kind].append((accuracy[0], served, accuracy[2], spent))
         for one, other in permutations(range(len(answers)), 2):
-            scores = [compared(answers[one], answers[other], test[1], rng) for _ in range(TRIALS)]
-            verdicts.append((accuracy[other] - accuracy[one], fmean(s.verdict is Comparison.BETTER for s in scores)))
+            is_accepted, _ = compared(answers[one], answers[other], test[1], rng)
+            verdicts.append((accuracy[other] - accuracy[one], is_accepted))
 
 
 def retraining(train, test) -> dict[str, list[Row]]:
@@ -211,7 +219,7 @@ def drift_alarms(train, test) -> list[Row]:
 def main() -> None:
     train, test = fashion("train"), fashion("t10k")
     with threadpool_limits(1):
-        publish("learning", retraining(train, test) | {"Drift": drift_alarms(train, test)})
+        publish("learning", situations() | retraining(train, test) | {"Drift": drift_alarms(train, test)})
 
 
 if __name__ == "__main__":

@@ -2,6 +2,8 @@
 
 Sites accept different candidates, so ``Rollout.previous`` is only where a new site starts. Each site stores the whole
 document of its own version, because the catalog or a job may forget a version that most sites have left behind.
+
+After a switch, a site *looks back*: it goes on comparing with the version before, and returns to it if that is better.
 """
 
 from collections.abc import Collection, Iterable
@@ -13,11 +15,20 @@ from agent.catalog.rollout import REASON_CHARS_MAX, rollout_id
 from agent.foundation.database_write_requests import Delete, Put, Write
 from agent.wire.catalog_documents import Deployment, ModelVersion
 from agent.wire.membership_records import Comparison
-from agent.wire.messagepack_codec import pack
+from agent.wire.messagepack_codec import omitted, pack
 
 OWN_VERSION_KEY = "own version "
 """Start of the keys in the table ``meta``; the model's name follows."""
 DECIDED = (Comparison.BETTER, Comparison.NOT_BETTER)
+RETURNED = "it has returned to it, because the new one proved worse after the switch; see atoll learning status"
+
+
+@dataclass(frozen=True, slots=True)
+class Switch:
+    """The version that this site has left, and the rollout in which it did."""
+
+    rollout: bytes
+    previous: ModelVersion
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +42,13 @@ class OwnVersion:
     reason: str = ""
     has_passed: bool = False
     """The candidate has passed all gates here, so the next rollout starts from it."""
+    switch: Switch | None = omitted(None)
+    """The switch to ``chosen``, while the site looks back. It outlasts its rollout."""
+
+    @property
+    def chosen(self) -> ModelVersion:
+        """The last version that has passed here."""
+        return self.candidate if self.has_passed else self.served
 
 
 class VersionCatalog(ModelCatalog, Protocol):
@@ -61,7 +79,11 @@ class OwnVersions:
 
     def versions(self) -> list[ModelVersion]:
         """The versions that this site serves, or would go back to."""
-        return [one.served for one in self.by_model.values()]
+        return [own.served for own in self.by_model.values()] + self.looked_back_at()
+
+    def looked_back_at(self) -> list[ModelVersion]:
+        """The versions that this site has left, and still compares with their successors."""
+        return [own.switch.previous for own in self.by_model.values() if own.switch]
 
     def served_before(self, deployment: Deployment) -> ModelVersion | None:
         """The version that serves here until the deployment's has passed; None: the rollout's ``previous``."""
@@ -77,6 +99,8 @@ class OwnVersions:
         terms, model = deployment.rollout, deployment.model
         assert terms is not None
         self._drop_taken_back(model, start, catalog)
+        if not terms.better_on:
+            self.stay(model)
         if self.of(deployment) is not None:
             return
         served = self.served_before(deployment) or catalog.model(model, start)
@@ -86,11 +110,16 @@ class OwnVersions:
             self.by_model.pop(model, None)
             return
         comparison = Comparison.BETTER if served.version == candidate.version else Comparison.UNABLE
-        self.by_model[model] = OwnVersion(rollout_id(deployment), served, candidate, comparison)
+        switch = self.by_model[model].switch if model in self.by_model else None
+        if switch and switch.previous.version == candidate.version:
+            switch = None  # this rollout compares the same two
+        self.by_model[model] = OwnVersion(rollout_id(deployment), served, candidate, comparison, switch=switch)
 
     def _drop_taken_back(self, model: str, previous: str, catalog: VersionCatalog) -> None:
         if (own := self.by_model.get(model)) is None:
             return
+        if own.switch and any(map(catalog.is_taken_back, (own.switch.previous, own.chosen))):
+            own = replace(own, switch=None)
         if catalog.is_taken_back(own.candidate):
             own = replace(own, has_passed=False)
         if catalog.is_taken_back(own.served):
@@ -107,10 +136,29 @@ class OwnVersions:
         if own is not None and own.rollout == rollout and own.comparison not in DECIDED:
             self.by_model[model] = replace(own, comparison=comparison, reason=reason[:REASON_CHARS_MAX])
 
-    def note_stage(self, deployment: Deployment, *, has_passed: bool) -> None:
+    def note_stage(self, deployment: Deployment, *, has_passed: bool, was_compared: bool) -> None:
         """Note whether the candidate has passed the other gates too."""
-        if (own := self.of(deployment)) is not None and own.has_passed != has_passed:
-            self.by_model[deployment.model] = replace(own, has_passed=has_passed)
+        if (own := self.of(deployment)) is None or own.has_passed == has_passed:
+            return
+        if own.served.version != own.candidate.version:
+            own = replace(own, switch=Switch(own.rollout, own.served) if has_passed and was_compared else None)
+        self.by_model[deployment.model] = replace(own, has_passed=has_passed)
+
+    def stay(self, model: str) -> None:
+        """Stop looking back."""
+        if (own := self.by_model.get(model)) is not None and own.switch:
+            self.by_model[model] = replace(own, switch=None)
+
+    def go_back(self, model: str) -> None:
+        """Undo the last switch. A newer candidate that was not declined must now beat the previous version."""
+        own = self.by_model[model]
+        assert own.switch is not None
+        previous = own.switch.previous
+        if own.candidate.version == own.chosen.version:
+            own = replace(own, comparison=Comparison.NOT_BETTER, reason=RETURNED)
+        elif own.comparison is not Comparison.NOT_BETTER:
+            own = replace(own, comparison=Comparison.RUNNING)
+        self.by_model[model] = replace(own, served=previous, has_passed=False, switch=None)
 
     def take_writes(self, running: Collection[str]) -> list[Write]:
         """Return the changed rows. Models that are not in ``running`` have one version at all sites again."""

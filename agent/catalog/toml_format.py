@@ -74,6 +74,7 @@ _JOB_KEYS_ADDED = (
     "trees",
     "submitted_ms",
     "repeat",
+    "contract",
 )
 """Omitted if they have their default, because programs compare the output of `atoll get` with earlier ones."""
 _TABLES = {name: kind for name, kind in KINDS.items() if kind.table is not None}

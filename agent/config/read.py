@@ -1,6 +1,7 @@
 """Reads the configuration file strictly and reports all problems at once, each with its line."""
 
 from collections.abc import Iterator
+from operator import attrgetter
 from pathlib import Path
 
 from agent.config.delegation import problems_of_fleet
@@ -179,14 +180,39 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
         if part.path == NO_PATH:
             told = "has no path; it needs one, or collect if it is to fill itself"
         elif not part.collect:
-            if part.collection_terms(name) != CollectionTerms(name, ""):
-                told = "has settings for collecting, which do nothing without collect"
-        elif part.query or part.path != settings.samples_dir / name / LABELLED:
-            told = f"collects into {settings.samples_dir / name}, so it takes neither path nor query"
+            has_terms = part.collection_terms(name) != CollectionTerms(name, "")
+            told = "has settings for collecting, which do nothing without collect" if has_terms else ""
+        elif part.query and part.path == settings.samples_dir / name / LABELLED:
+            told = "has a query, which applies only to a path, and not to the samples that it collects"
+        elif other := _guarded_elsewhere(name, settings):
+            told = (
+                f"has data of datasets.{other}, whose permissions or privacy budget would not apply;"
+                f" add collect to datasets.{other} instead"
+            )
         elif part.teacher == part.collect:
             told = "has the same model as collect and as teacher; a model learns nothing from its own answers"
+        elif part.silence and not part.feedback_days:
+            told = "has silence without feedback_days; say for how many days it is to collect reports on a request"
+        elif part.feedback_days >= part.labelled_days:
+            told = "would collect labels for samples that have expired; raise labelled_days above feedback_days"
         if told:
             yield Problem(("datasets", name), f"datasets.{name} {told}")
+
+
+def _guarded_elsewhere(name: str, settings: SiteSettings) -> str:
+    """Return a data set that has the original data of ``name`` too, with other terms or a budget of its own."""
+    part, terms = (
+        settings.datasets[name],
+        attrgetter("code", "jobs", "residency", "models", "statistics", "trees", "privacy"),
+    )
+    if part.path == settings.samples_dir / name / LABELLED:
+        return ""
+    for other_name, other in settings.datasets.items():
+        overlaps = part.path.is_relative_to(other.path) or other.path.is_relative_to(part.path)
+        is_same = other_name != name and overlaps and part.query == other.query
+        if is_same and (terms(part) != terms(other) or other.privacy.epsilon_total):
+            return other_name
+    return ""
 
 
 def _problems_of_review(settings: SiteSettings) -> Iterator[Problem]:

@@ -129,6 +129,7 @@ async def open_core(
         blobs=blobs,
         trainers=trainers,
         datasets=datasets,
+        samples_dir=settings.samples_dir,
         ledgers=ledgers,
     )
     driver = Driver(site, store, effect_runner)

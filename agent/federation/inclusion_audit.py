@@ -143,6 +143,8 @@ def _chain(
         return rounds, []
     name, number = value.contributions, value.round
     parameters = value.parameters if value.above is None or value.alone else None
+    if value.state == "running" and value.round == value.cycle.after:  # a cycle may have begun anew
+        parameters = None
     while name is not None and len(rounds) < ROUNDS_MAX:
         content = _named(name, read(name))
         if isinstance(content, str):
@@ -152,7 +154,7 @@ def _chain(
             return rounds, [f"round {number}: the next round does not follow from it"]
         rounds[number] = content
         # A region's round may start from the whole job's parameters; see ``verify_region``.
-        parameters = None if content.above else content.base
+        parameters = None if content.above or content.is_fresh else content.base
         name, number = content.previous, number - 1
     return rounds, [f"round {number}: no later round links to its list of updates"] if number > 0 else []
 

@@ -312,7 +312,7 @@ class JobMachine:
             case Evaluated() | Checked():
                 self._evaluator.evaluated(event)
             case RowsCounted():
-                self._evaluator.row_counter.counted(event, now)
+                self._rows_counted(event, now)
             case WorkDone():
                 self._work_done(event, now)
             case WorkFailed():
@@ -592,6 +592,8 @@ class JobMachine:
             return
         self.time_left.paused()
         self._evaluator.end_cycle()
+        if before is not None and before.cycle.fallback and before.cycle.fallback not in value.named:
+            self._outbox.emit(ForgetBlob(before.cycle.fallback))
         if value.state == "resting":
             self._outbox.emit(ReleaseTrainer(self.job, is_paused=True))
             self._announcement.pass_on(value)
@@ -960,6 +962,11 @@ class JobMachine:
         else:
             self._look(now, self._schedule.soon_s())
             reply(None, now)
+
+    def _rows_counted(self, event: RowsCounted, now: float) -> None:
+        if event.text:
+            self.participant.trouble, self.participant.trouble_summary = event.text, event.reason
+        self._evaluator.row_counter.counted(event, now)
 
     def _let_fetch(self, sender: SiteId, message: mesh_calls.LetFetch) -> mesh_calls.Reply:
         if self.value is None or self.value.aggregator != sender:

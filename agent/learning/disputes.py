@@ -1,11 +1,11 @@
 """Finds the inputs on which two versions disagree, and which version a label proves right.
 
-The sign test needs independent cases. A camera shows one person in many frames and one parked car all day, so
+A comparison needs independent cases. A camera shows one person in many frames and one parked car all day, so
 ``Repeats`` lets each of them count once.
 """
 
 import math
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
 from statistics import fmean
 
@@ -22,7 +22,10 @@ CHANGE_MIN = 0.1
 NOISE = 2
 """Grey levels by which compression changes a thumbnail."""
 THUMBNAILS_MAX = 256
-"""More than the disputes of one comparison."""
+"""More than most comparisons have; each new picture is compared with all of them."""
+DISPUTES_PER_AGREED = 2
+PICKS_MAX = 500
+"""Bounds a labeller's work for one comparison."""
 FRAMES_REMEMBERED = 5
 """After so many other disputes at a camera, an object in the same place counts as a new one."""
 
@@ -30,7 +33,7 @@ FRAMES_REMEMBERED = 5
 def error(answer: Label | None, label: Label) -> float:
     """Return 1 for a wrong class, the distance between numbers, or the count of missed and false boxes."""
     if isinstance(answer, list) and isinstance(label, list):
-        return len(_unmatched(answer, label))
+        return sum(map(len, unmatched(answer, label)))
     if isinstance(answer, str) and isinstance(label, str):
         return float(answer != label)
     if isinstance(answer, int | float) and isinstance(label, int | float):
@@ -44,7 +47,7 @@ def gain(served: Label | None, candidate: Label | None, label: Label) -> int:
     return (after < before) - (after > before)
 
 
-def _unmatched(some: Sequence[LabelledBox], others: Sequence[LabelledBox]) -> list[LabelledBox]:
+def unmatched(some: Sequence[LabelledBox], others: Sequence[LabelledBox]) -> tuple[list[LabelledBox], ...]:
     """Pair the boxes off greedily; returns those of either side that are left."""
     left, free = [], list(others)
     for one in some:
@@ -53,7 +56,7 @@ def _unmatched(some: Sequence[LabelledBox], others: Sequence[LabelledBox]) -> li
             del free[at]
         else:
             left.append(one)
-    return left + free
+    return left, free
 
 
 def _likeness(one: LabelledBox, other: LabelledBox) -> float:
@@ -72,7 +75,8 @@ class Repeats:
         if any(_look_alike(thumbnail, other) for other in self._thumbnails):
             return False
         if source and isinstance(served, list) and isinstance(candidate, list):
-            boxes, earlier = _unmatched(served, candidate), [box for frame in self._boxes[source] for box in frame]
+            boxes = [box for side in unmatched(served, candidate) for box in side]
+            earlier = [box for frame in self._boxes[source] for box in frame]
             if 2 * sum(any(_likeness(one, other) >= OVERLAP_MIN for other in earlier) for one in boxes) >= len(boxes):
                 return False
             self._boxes[source].append(boxes)
@@ -83,3 +87,22 @@ class Repeats:
 def _look_alike(one: bytes, other: bytes) -> bool:
     brighter, allowed = fmean(one) - fmean(other), max(NOISE, CHANGE_MIN * (max(one) - min(one)))
     return abs(brighter) <= allowed and all(abs(a - b - brighter) <= allowed for a, b in zip(one, other, strict=True))
+
+
+class Picks:
+    """Chooses the inputs that a labeller gets first."""
+
+    def __init__(self) -> None:
+        self._credit = Counter[str]()
+
+    def wants(self, served: Label, candidate: Label) -> bool:
+        """Take each dispute, and some agreed answers of disputed classes, which tell how common those really are."""
+        if not isinstance(served, str) or not isinstance(candidate, str):
+            return bool(error(candidate, served))
+        if served != candidate:
+            self._credit.update((served, candidate))
+        elif self._credit[served] < 2 * DISPUTES_PER_AGREED:
+            return False
+        else:
+            self._credit[served] -= 2 * DISPUTES_PER_AGREED
+        return True

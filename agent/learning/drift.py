@@ -12,16 +12,20 @@ WINDOW_S = 3600
 ANSWERS_MIN = 20
 """A window lasts further hours until it has so many answers."""
 REFERENCE_WINDOWS = 168
+SETTLING_WINDOWS = 3
+"""A new version has a confidence of its own. It is tested after these, with at least the former spread and limit."""
 RELEARNED_WINDOWS = 24
-"""A new version has a confidence of its own. It is tested after a day, with at least the former spread and limit."""
+ALLOWANCE = 1.0
+"""Spreads that do not count in a version's first week, and twice in its first day: its mean may be a night's."""
 SPREAD_MIN = 0.01
 """A scene that never changed in the first week must not alarm at a trifle."""
 SLACK = 1.0
 STEP_MAX = 4.0
-LIMIT_MIN = 7.0
+LIMIT_MIN = 8.5
 """These three are in spreads. One or two odd hours never reach the limit."""
-MARGIN = 1.5
-"""The limit as a multiple of the highest sum within the reference."""
+MARGIN = 2.0
+"""The limit as a multiple of the highest sum within the reference, whose one weekend may have been a mild one."""
+LEVEL_MAX = 1.5
 HISTORY_MAX = 720
 """A month of windows."""
 
@@ -44,6 +48,8 @@ class Drift:
     total: float = 0.0
     history: list[tuple[int, float]] = field(default_factory=list)
     """The end of each tested window in Unix time, and its ``level``."""
+    earlier: list[float] = field(default_factory=list)
+    """The windows of versions that served less than a week, each less its version's mean. They add up to a week."""
 
     @property
     def level(self) -> float:
@@ -53,11 +59,14 @@ class Drift:
     @property
     def windows_lacking(self) -> int:
         """Windows until the test begins."""
-        return max(0, (RELEARNED_WINDOWS if self.spread else REFERENCE_WINDOWS) - len(self.reference))
+        needed = max(SETTLING_WINDOWS, 0 if self.spread else REFERENCE_WINDOWS - len(self.earlier))
+        return max(0, needed - len(self.reference))
 
     def serves(self, version: str) -> None:
         """Note which version answers from now on; another one starts a new reference."""
         if version != self.version:
+            if SETTLING_WINDOWS <= len(self.reference) < REFERENCE_WINDOWS:
+                self.earlier += self._deviations()
             self.version, self.reference = version, []
             self.fall = self.rise = self.since_s = self.total = self.answers = 0
 
@@ -75,15 +84,20 @@ class Drift:
         mean, self.answers, self.total = self.total / self.answers, 0, 0.0
         if not self.windows_lacking:
             self._test(mean, now_s)
-        if len(self.reference) < REFERENCE_WINDOWS and not self.since_s:
+        # A few odd hours would pull a young version's mean after them.
+        is_odd = self.since_s or (self.level and len(self.reference) < RELEARNED_WINDOWS)
+        if len(self.reference) < REFERENCE_WINDOWS and not is_odd:
             self.reference.append(mean)
             if not self.windows_lacking:
                 self._calibrate()
 
     def _test(self, mean: float, now_s: float) -> None:
-        sums = _step(self.fall, self.rise, (mean - fmean(self.reference)) / self.spread)
+        deviation = (mean - fmean(self.reference)) / self.spread
+        allowance = ALLOWANCE * sum(len(self.reference) < whole for whole in (RELEARNED_WINDOWS, REFERENCE_WINDOWS))
+        deviation -= max(-allowance, min(allowance, deviation))
+        sums = _step(self.fall, self.rise, deviation)
         # Without a ceiling, an alarm would outlast its cause by as long as that has lasted.
-        self.fall, self.rise = (min(one, MARGIN * self.limit) for one in sums)
+        self.fall, self.rise = (min(one, LEVEL_MAX * self.limit) for one in sums)
         if self.level >= 1:
             self.since_s = self.since_s or now_s
         elif not self.level:
@@ -91,15 +105,21 @@ class Drift:
         self.history.append((self.hour * WINDOW_S, round(self.level, 2)))
         del self.history[:-HISTORY_MAX]
 
+    def _deviations(self) -> list[float]:
+        usual = fmean(self.reference)
+        return [mean - usual for mean in self.reference]
+
     def _calibrate(self) -> None:
-        if len(self.reference) == REFERENCE_WINDOWS:
+        if len(self.earlier) + len(self.reference) >= REFERENCE_WINDOWS:
+            deviations, self.earlier = self.earlier + self._deviations(), []
             self.spread, self.limit = SPREAD_MIN, LIMIT_MIN
-        elif len(self.reference) != RELEARNED_WINDOWS:
+        elif len(self.reference) == RELEARNED_WINDOWS:
+            deviations = self._deviations()
+        else:
             return
-        usual, fall, rise = fmean(self.reference), 0.0, 0.0
-        self.spread = max(self.spread, stdev(self.reference))
-        for mean in self.reference * 2:  # the reference may have begun in the middle of a weekend
-            fall, rise = _step(fall, rise, (mean - usual) / self.spread)
+        self.spread, fall, rise = max(self.spread, stdev(deviations)), 0.0, 0.0
+        for deviation in deviations * 2:  # the reference may have begun in the middle of a weekend
+            fall, rise = _step(fall, rise, deviation / self.spread)
             self.limit = max(self.limit, MARGIN * fall, MARGIN * rise)
 
 

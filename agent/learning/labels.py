@@ -44,10 +44,7 @@ def label_of(result: Result, classes: Sequence[str] = (), score_min: float = SCO
         ]
     if result.label is not None:
         return _declared(result.label, classes) or result.label
-    value = result.value
-    while isinstance(value, list | dict) and len(value) == 1:
-        (value,) = value.values() if isinstance(value, dict) else value
-    return value if _is_number(value) else None
+    return result.value if _is_number(result.value) else None
 
 
 def checked_label(given: Any, task: Task, classes: Sequence[str], size: tuple[int, int] | None) -> Label:

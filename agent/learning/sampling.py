@@ -18,6 +18,8 @@ Reason: TypeAlias = Literal["random", "doubt", "missed", "disputed", "feedback"]
 DAY_S: Final = 86_400
 BURST_S: Final = 3600
 """A bucket saves up this much time's samples, for requests that come in bursts."""
+REMEMBERED_MAX: Final = 400
+"""Weights follow about so many of the latest samples."""
 SURE: Final = 0.7
 UNSURE_BOX_MIN: Final = 0.25
 """Detectors give weaker boxes in nearly every picture."""
@@ -39,6 +41,10 @@ class Sampler:
         self._tokens = {"random": 0.0, "doubt": 0.0}
         self._filled_at = -math.inf
         self._sources: defaultdict[str, _Source] = defaultdict(_Source)
+        self._seen, self._kept = [0.0, 0.0], [0.0, 0.0]
+        """How many answers without doubt, and with it."""
+        self.weight = 1.0
+        """Of the last chosen input: the share of its kind in the traffic, divided by that among the samples."""
 
     def choose(
         self, result: Result, now: float, per_day: int, source: str = "", *, moved: bool = True, new_track: bool = False
@@ -69,9 +75,14 @@ class Sampler:
         # A model without a confidence has no doubts, so both halves are random.
         is_wanted = is_missed or result.confidence is None or _is_doubtful(result)
         bucket = "doubt" if is_wanted and self._tokens["doubt"] >= self._tokens["random"] else "random"
+        self._seen[is_wanted] += 1
         if self._tokens[bucket] < 1:
             return None
         self._tokens[bucket] -= 1
+        self._kept[is_wanted] += 1
+        self.weight = self._seen[is_wanted] * sum(self._kept) / (sum(self._seen) * self._kept[is_wanted])
+        if sum(self._kept) > REMEMBERED_MAX:
+            self._seen, self._kept = ([count / 2 for count in counts] for counts in (self._seen, self._kept))
         if bucket == "random" or result.confidence is None:
             return "random"
         return "missed" if is_missed else "doubt"

@@ -80,7 +80,7 @@ def plain_response(body: bytes, json_bytes: int | None, signature: Signature, ac
         raise Unreachable("the answer does not decode", why=type(error).__name__) from None
     if len(found) == 1:
         kind, content = next(iter(found.values()))
-        if kind in ("json", "tensor") or _accepts(accept, TYPES[kind]):
+        if kind in ("json", "tensor") or accepts(accept, TYPES[kind]):
             return Converted(TYPES[kind], content)
         return Converted(JSON, _as_json(kind, content))
     items = (orjson.dumps(name) + b":" + _as_json(*given) for name, given in found.items())
@@ -112,7 +112,7 @@ def _as_json(kind: Kind, content: bytes) -> bytes:
     return orjson.dumps(content.decode() if kind == "text" else b64encode(content).decode())
 
 
-def _accepts(accept: str, content_type: str) -> bool:
+def accepts(accept: str, content_type: str) -> bool:
     """Whether a client takes the type; True if it does not take JSON either, as there is nothing better."""
     ranges = {one.partition(";")[0].strip().lower() for one in accept.split(",")} - {""}
     plain = content_type.partition(";")[0]

@@ -39,6 +39,7 @@ from agent.training.job_terms import terms_digest, with_terms
 from agent.training.privacy_floor import PrivacyFloor, floor_refusal
 from agent.training.trees_permission import trees_refusal
 from agent.wire.catalog_documents import Job, Key
+from agent.wire.documents.kinds import feature_for_job
 from agent.wire.membership_records import Feature, SiteRecord
 from agent.wire.messagepack_codec import pack
 from agent.wire.residency_matching import is_within, stays_within
@@ -269,7 +270,7 @@ class SiteJobContext:
         if job.is_protected and self.is_older(site):
             return False
         member = self._swim.members().get(site)
-        if job.repeat and member and not member.record.features & Feature.STANDING_JOBS:
+        if job.repeat and member and not member.record.features & feature_for_job(job):
             return False
         if job.trees and job.trees.has_fine_bins and member and not member.record.features & Feature.FINE_TREES:
             return False

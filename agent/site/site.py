@@ -65,6 +65,7 @@ from agent.site.site_events_and_effects import (
     JobEventReceived,
     LeaveRequested,
     LoadMeasured,
+    LookedBack,
     ModelFailed,
     ModelOverridden,
     ModelReady,
@@ -189,6 +190,7 @@ class Site:
                 | Feature.PRIVACY
                 | Feature.FINE_TREES
                 | Feature.STANDING_JOBS
+                | Feature.STANDING_TREES
                 | (Feature.LAUNCHER if settings.has_launcher else 0)
                 | (Feature.LLAMA_SERVER if settings.abilities.has_llama_server else 0)
             ),
@@ -431,6 +433,10 @@ class Site:
                 self._outbox.append(GatewayChanged())
             case Compared(model, rollout, comparison, reason):
                 self.site_blobs.rollouts.own.compared(model, rollout, comparison, reason)
+                self.site_blobs.update_models(now)
+            case LookedBack(model, rollout, is_better):
+                if returned := self.site_blobs.rollouts.looked_back(model, rollout, is_better=is_better):
+                    self._outbox.append(Noted(returned, is_warning=True))
                 self.site_blobs.update_models(now)
             case SettingsRead():
                 self._has_unread_settings = False

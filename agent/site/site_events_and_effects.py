@@ -297,6 +297,15 @@ class Compared:
 
 
 @dataclass(frozen=True, slots=True)
+class LookedBack:
+    """This site has ended its comparison with the version that it left in a rollout."""
+
+    model: str
+    rollout: bytes
+    is_previous_better: bool
+
+
+@dataclass(frozen=True, slots=True)
 class DrainRequested:
     """The operator asks this site to take no new work from others, or to take it again."""
 
@@ -373,6 +382,7 @@ SiteEvent = (
     | SettingsRead
     | SettingsProgressed
     | Compared
+    | LookedBack
     | job.Persisted
     | Woke
 )
@@ -419,6 +429,7 @@ class Judged:
     """Why the version with the job's code may not run here."""
     attempt: int = 0
     """With a ``target``: the rollout's attempt, because each attempt measures again; 0: no version is replaced."""
+    answer_field: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,5 +1,6 @@
-"""Reads the answer of any model as detections, a class or a plain value. ``docs/streams/models.md`` lists the forms."""
+"""Reads the answer of any model as detections, a class or a plain value. See ``docs/reference/answers.md``."""
 
+import dataclasses
 import math
 import struct
 from collections.abc import Collection, Mapping, Sequence
@@ -34,6 +35,9 @@ VALUES_MAX: Final = 200_000
 PICTURE_SIDE_MIN: Final = 8
 """An array of bytes with two sides of this length is a picture or a mask. A row of a box is shorter."""
 CORNERS: Final = ("xmin", "ymin", "xmax", "ymax")
+READABLE: Final = ("tensor", "json", "text")
+"""The kinds of outputs that are no files."""
+NAME_THE_FIELD: Final = "name the part that counts with `answer_field` (docs/reference/answers.md)"
 _CODES: Final = ARRAY_CODES | {"BOOL": "?", "UINT16": "H", "UINT32": "I", "UINT64": "Q"}
 _OTHER_FORM: Final = (ArithmeticError, AttributeError, LookupError, TypeError, ValueError)
 
@@ -48,6 +52,24 @@ class Detection:
 
 
 @dataclass(frozen=True, slots=True)
+class Form:
+    """What an application relies on when it reads the answer for a row."""
+
+    answer: Any
+    """As the application gets it, in JSON."""
+    outputs: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    """The datatype of each output."""
+    columns: tuple[str, ...] = ()
+    """What the model takes the numbers in the request's tensors for, in order."""
+    classes: tuple[str, ...] = ()
+    """In order, if the answer tells them apart only by number or place."""
+    units: tuple[Any, ...] = ()
+    """How the application has to convert raw outputs."""
+    cells: str = ""
+    """The row's values in lower case. Messages leave out keys of the answer that repeat them."""
+
+
+@dataclass(frozen=True, slots=True)
 class Result:
     """What a model has said: ``detections``, or a ``label``, or else only a ``value``."""
 
@@ -57,6 +79,11 @@ class Result:
     """The probability of the label, or the best score of the detections."""
     value: Any = None
     """The answer as JSON; None for a detector."""
+    number: int | None = dataclasses.field(default=None, compare=False)
+    """The number of the class, if the answer does not have its name."""
+    problem: str = ""
+    """Why no label can be compared with the answer, and what to do."""
+    form: Form | None = None
 
     def only(self, classes: Collection[str] = (), score_min: float = SCORE_MIN) -> "Result":
         """Return the result without weaker boxes, and without other classes if some are named."""
@@ -79,28 +106,53 @@ def scaled(box: Box, across: float, down: float) -> Box:
     return box[0] * across, box[1] * down, box[2] * across, box[3] * down
 
 
-def read_answer(value: Any, labels: Mapping[int, str] | None = None, *, may_have_boxes: bool = True) -> Result:
-    """Read an answer in JSON; ``labels`` name the classes that it gives as numbers."""
+def field_of(value: Any, field: str) -> Any:
+    """Return a part of an answer; dots lead into objects and lists. Raises ``UsageError`` if it is missing."""
+    rest = field
+    while rest:
+        key, _, after = (rest, "", "") if isinstance(value, dict) and rest in value else rest.partition(".")
+        match value:
+            case dict() if key in value:
+                value, rest = value[key], after
+            case [only] if isinstance(only, list) or not key.isdecimal():  # a batch of one
+                value = only
+            case list() if key.isdecimal() and int(key) < len(value):
+                value, rest = value[int(key)], after
+            case _:
+                raise UsageError(f"the answer has no field {field!r}", mend="correct or remove `answer_field`")
+    return value
+
+
+def read_answer(
+    value: Any, labels: Mapping[int, str] | None = None, *, may_have_boxes: bool = True, field: str = ""
+) -> Result:
+    """Read an answer in JSON; ``labels`` name the classes that it gives as numbers. Raises as ``field_of``."""
+    value = field_of(value, field)
     if may_have_boxes:
         with suppress(*_OTHER_FORM):
             found = sorted(_detections(value, labels or {}), key=lambda one: -one.score)[:DETECTIONS_MAX]
             return Result(tuple(found), confidence=found[0].score if found else 0.0)
     with suppress(*_OTHER_FORM):
         label, score = _best_class(value, labels or {})
-        return Result(None, label, score if score is None or math.isfinite(score) else None, value)
+        score = score if score is None or math.isfinite(score) else None
+        return Result(None, _named(label, labels or {}), score, value, None if isinstance(label, str) else int(label))
     return Result(value=value)
 
 
-def read_response(body: bytes, json_bytes: int | None, signature: Signature, *, may_have_boxes: bool = True) -> Result:
+def read_outputs(body: bytes, json_bytes: int | None, signature: Signature) -> dict[str, Any]:
     """Read a response of the Open Inference Protocol. Outputs that are files or pictures are left out.
 
     Raises:
-        AtollError: it does not decode, is too large, or does not fit the names in the model's file.
+        AtollError: it does not decode, or is too large.
     """
     try:
-        outputs = _outputs(body, json_bytes, signature)
+        return _outputs(body, json_bytes, signature)
     except (*_OTHER_FORM, struct.error) as error:
         raise Unreachable("the answer does not decode", why=type(error).__name__) from None
+
+
+def answer_in(outputs: dict[str, Any], signature: Signature, *, may_have_boxes: bool) -> Any:
+    """Return the outputs for one input as one answer; raises ``AtollError`` if they do not fit the model's names."""
     value = next(iter(outputs.values())) if len(outputs) == 1 and "boxes" not in outputs else outputs
     with suppress(*_OTHER_FORM):
         if (names := names_of(signature)) is None:
@@ -111,11 +163,12 @@ def read_response(body: bytes, json_bytes: int | None, signature: Signature, *, 
         elif names.prediction is not None:
             (row,) = outputs[signature.outputs[names.prediction.output].name]
             value = named_answer(names.prediction, row if isinstance(row, list) else [row])
-    return read_answer(value, _labels(signature.notes), may_have_boxes=may_have_boxes)
+    return value
 
 
 @lru_cache(KNOWN_MAX)
-def _labels(notes: tuple[tuple[str, str], ...]) -> dict[int, str]:
+def class_names(notes: tuple[tuple[str, str], ...]) -> dict[int, str]:
+    """Return the names that a model's notes give its class numbers."""
     return labels_in(dict(notes))
 
 
@@ -134,7 +187,7 @@ def _outputs(body: bytes, json_bytes: int | None, signature: Signature) -> dict[
                 f"output {name!r} has {count} numbers, and the limit is {VALUES_MAX}",
                 mend="call the model from a Python model that returns boxes, a class or a few values",
             )
-        if (kind := kinds.get(name, "tensor")) not in ("tensor", "json", "text"):
+        if (kind := kinds.get(name, "tensor")) not in READABLE:
             continue
         values = output["data"] if "data" in output else _elements(content, output["datatype"], count)
         if kind == "tensor":
@@ -201,7 +254,7 @@ def _named(label: Any, labels: Mapping[int, str]) -> str:
     return label if isinstance(label, str) else labels.get(int(label), str(int(label)))
 
 
-def _best_class(value: Any, labels: Mapping[int, str]) -> tuple[str, float | None]:
+def _best_class(value: Any, labels: Mapping[int, str]) -> tuple[str | int, float | None]:
     """Raise one of ``_OTHER_FORM`` unless the answer is a classifier's."""
     match value:
         case str():
@@ -209,18 +262,17 @@ def _best_class(value: Any, labels: Mapping[int, str]) -> tuple[str, float | Non
         case {"class": str(label), "probabilities": dict(scores)}:
             return label, scores[label]
         case {"label": [label], "probabilities": [row]} | {"output_label": [label], "output_probability": [row]}:
-            return _named(label, labels), max(row)  # scikit-learn
+            return label, max(row)  # scikit-learn
         case {"label": str() | int() as label} | {"class": str() | int() as label}:
-            return _named(label, labels), value.get("score", value.get("confidence"))
+            return label, value.get("score", value.get("confidence"))
         case [{"probabilities": dict(first)}, *_]:  # an answer for each row of a window
             scores = {label: fmean(one["probabilities"][label] for one in value) for label in first}
         case [{"label": _, "score": _}, *_]:
-            scores = {_named(one["label"], labels): one["score"] for one in value}
+            scores = {one["label"]: one["score"] for one in value}
         case [list(row)] if len(row) == len(labels) > 1:
             is_logits = min(row) < 0 or max(row) > 1
-            scores = named_answer(Prediction(0, tuple(labels[n] for n in range(len(row))), is_logits), row)[
-                "probabilities"
-            ]
+            named = named_answer(Prediction(0, tuple(map(str, range(len(row)))), is_logits), row)
+            scores = {number: named["probabilities"][str(number)] for number in sorted(labels)}
         case dict(scores) if len(scores) > 1 and all(isinstance(one, float) and one >= 0 for one in scores.values()):
             if not math.isclose(sum(scores.values()), 1, abs_tol=1e-5):
                 raise ValueError

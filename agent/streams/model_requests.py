@@ -3,7 +3,7 @@
 A model that takes an image file gets a PPM, which is a short header before the frame's own bytes.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
@@ -20,7 +20,7 @@ from agent.serving.onnx.ultralytics_signature import picture_signature
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.plain_output_conversion import JSON
 from agent.serving.python_function_signature import kinds_of
-from agent.streams.answers import SCORE_FLOOR, Result, read_answer, read_response, scaled
+from agent.streams.answers import SCORE_FLOOR, Result, answer_in, class_names, read_answer, read_outputs, scaled
 
 PPM: Final = "image/x-portable-pixmap"
 FRAME_BYTES_MAX: Final = 15 << 20
@@ -44,12 +44,14 @@ class ModelRequest:
         """The whole request."""
         return b"".join((self.header, *self.parts))
 
-    def result(self, body: bytes, json_bytes: int | None) -> Result:
-        """Read the response, with boxes in the frame's own pixels; raises as ``read_response``."""
+    def result(self, body: bytes, json_bytes: int | None, read: Callable[..., Result] = read_answer) -> Result:
+        """Read the response, with boxes in the frame's own pixels; raises ``AtollError`` if that fails."""
+        signature, is_frame = self.signature, self.scale is not None
         if self.content_type:
-            found = read_answer(read_json(body), may_have_boxes=self.scale is not None)
+            found = read(read_json(body), may_have_boxes=is_frame)
         else:
-            found = read_response(body, json_bytes, self.signature, may_have_boxes=self.scale is not None)
+            answer = answer_in(read_outputs(body, json_bytes, signature), signature, may_have_boxes=is_frame)
+            found = read(answer, class_names(signature.notes), may_have_boxes=is_frame)
         if not found.detections or self.scale is None:
             return found
         return replace(

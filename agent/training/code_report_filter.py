@@ -41,6 +41,8 @@ NO_PYTORCH: Final = "PyTorch cannot be loaded at this site; install the extra `t
 CANNOT_TRAVEL: Final = "a tensor of the model cannot be sent as float32"
 NOTHING_SHARED: Final = "share matches no parameter of the model"
 DIVERGED: Final = "training diverged: lower learning_rate"
+BAD_ROW: Final = "the job's code cannot use a row of the site's data; atoll job show at that site names it"
+TOO_FEW_ROWS: Final = "the site's data set is too small to hold some of it out"
 NO_LOSS: Final = "the round's parameters give no finite loss on the hold-out"
 MISSING_VALUES: Final = "the data that load returns have missing values (NaN)"
 NOT_PAIRS: Final = "the default training takes (inputs, targets): two tensors of one length, or a Dataset of such pairs"
@@ -136,6 +138,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         NEEDS_DATA,
         CANNOT_TRAVEL,
         DIVERGED,
+        BAD_ROW,
         NO_LOSS,
         MISSING_VALUES,
         NOT_PAIRS,

@@ -3,7 +3,7 @@
 import math
 from typing import Final, NamedTuple
 
-from agent.bundles.answer_checks import FALLBACKS, GENERATED, HELD_OUT, AnswerForm, CheckedRows
+from agent.bundles.answer_checks import FALLBACKS, GENERATED, HELD_OUT, SOME_HELD_OUT, AnswerForm, CheckedRows
 from agent.training.trainer_messages import CheckReply
 
 OTHER_ANSWERS: Final = "other answers to requests than in the evaluation"
@@ -25,7 +25,7 @@ class Verdict(NamedTuple):
 
 def verdict_of(reply: CheckReply) -> Verdict:
     """Return the verdict for a trainer's reply, into which the job's code may have written anything."""
-    rows = reply.rows if reply.rows in (HELD_OUT, GENERATED) else ""
+    rows = reply.rows if reply.rows in (HELD_OUT, SOME_HELD_OUT, GENERATED) else ""
     if reply.agrees:
         return Verdict(rows=rows)
     if rows:

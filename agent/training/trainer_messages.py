@@ -67,6 +67,13 @@ class LocalData:
     """Only code that this site has approved may run on the data."""
     cycle: Counter = omitted(0)
     """The cycle of a standing job; each takes the rows that have been added (``agent.workers.data.job_rows``)."""
+    samples: PathText = omitted("")
+    """The labelled samples of a data set that collects beside its ``path``; jobs read both."""
+
+    @property
+    def paths(self) -> tuple[str, ...]:
+        """The files or folders that have the rows."""
+        return (self.path, self.samples) if self.samples else (self.path,)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +197,7 @@ class InitialiseRequest:
     """Fail unless the code has ``example``: this site is to export the model in the end, and has no data to take an
     input from.
     """
+    cycle: Counter = omitted(0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,6 +284,11 @@ class UseRequest:
 @dataclass(frozen=True, slots=True)
 class InputsRequest:
     """Tell the types and shapes of what the model gets for a row; answered by ``InputsReply``."""
+
+
+@dataclass(frozen=True, slots=True)
+class RowCheckRequest:
+    """Instead of ``LoadRequest``: fail if the code cannot use some row, and name it; answered by ``Written``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -531,6 +544,8 @@ class ForkRequest:
     has_code: bool = False
     """It may be asked to run a job's own code, for which it narrows its sandbox."""
     device: DeviceSettings = NO_DEVICE
+    samples: PathText = omitted("")
+    """As in ``LocalData``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -570,6 +585,7 @@ TO_TRAINER = Tagged(
         10: UseRequest,
         11: LoadCheckRequest,
         12: ServeRequest,
+        13: RowCheckRequest,
         20: ShardRequest,
         30: InputsRequest,
     }

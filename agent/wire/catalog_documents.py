@@ -142,6 +142,8 @@ ATTEMPT_BITS = 53
 """Random bits of an attempt's number: two attempts of one version never get the same, and JavaScript can read it."""
 COLUMNS_MAX = 1000
 """Inputs or classes of a rollout; as many as ImageNet has classes."""
+BY_METRIC = " by "
+"""Joins ``Rollout.better_on`` and ``metric``; no name has a blank."""
 COLUMN_CHARS_MAX = 200
 ColumnName = Annotated[str, AtMost(COLUMN_CHARS_MAX)]
 
@@ -189,6 +191,11 @@ class Rollout:
     is_resumed: bool = omitted(False)
     """Only in the signed bytes, where it overrules ``is_paused``. A rollout with ``better_on`` looks paused to older
     sites, which would otherwise take the version without comparing (``wire/documents/kinds.py``)."""
+    answer_field: ColumnName = omitted("")
+    """The field of the model's answers that is compared with ``target``; empty: their form must tell."""
+    metric: Name = omitted("")
+    """What "better" means on ``better_on``; empty: the default for the kind of labels. The signed bytes have it as a
+    part of ``better_on``, so that sites which know no metrics find no such data set, and keep their version."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,6 +305,10 @@ class Repeat:
     hours_min: Annotated[float, Range(0.0, 87_600.0)]
     """The shortest rest between two cycles."""
     cycles_max: Annotated[int, Range(1, ROUNDS_MAX)]
+
+
+CONTRACT_BYTES_MAX = 16 << 10
+"""Half of a document that every release reads."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -412,6 +423,8 @@ class Job(Body):
     """With secure sums, epsilon or ``publish``: Unix time of the submission, which pausing keeps; 0: not known."""
     repeat: Repeat | None = omitted(None)
     """Makes it a standing job, for which ``rounds`` and ``privacy.epsilon`` are those of one cycle."""
+    contract: Annotated[str, AtMost(CONTRACT_BYTES_MAX)] = omitted("")
+    """What the model inherits from the served version (``agent.serving.inheritance``); see ``Feature.CONTRACTS``."""
 
     @property
     def is_protected(self) -> bool:
@@ -454,6 +467,13 @@ class ProtectedJob:
 @dataclass(frozen=True, slots=True)
 class StandingJob:
     """How a ``Job`` with ``repeat`` is packed, for the reasons of ``ProtectedJob``; see ``Feature.STANDING_JOBS``."""
+
+    job: Job
+
+
+@dataclass(frozen=True, slots=True)
+class StandingTrees:
+    """As ``StandingJob``, for trees: older sites would not begin each cycle with a new forest."""
 
     job: Job
 

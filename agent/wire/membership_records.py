@@ -211,6 +211,10 @@ class Feature(IntFlag):
     """It trains on the hosts of an engine, so its rounds may wait in a queue."""
     STANDING_JOBS = 16384
     """It reads a ``StandingJob``, and takes a job's model through the rollout of its deployment."""
+    STANDING_TREES = 32768
+    """It reads ``StandingTrees``."""
+    CONTRACTS = STANDING_TREES
+    """It exports, checks and serves a model with ``Job.contract``. The same release brought both."""
 
 
 @dataclass(frozen=True, slots=True)

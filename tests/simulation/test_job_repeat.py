@@ -6,7 +6,7 @@ from random import Random
 import job_scenarios
 import pytest
 
-from agent.federation.state.events import BlobStored, ForgetBlob, RowsCounted
+from agent.federation.state.events import AttemptEnded, BlobStored, ForgetBlob, RowsCounted
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site_effects import SimulatedEffects
 from agent.simulation.job_world import JobWorld, simulate
@@ -35,19 +35,27 @@ def test_every_cycle_publishes_once_despite_faults(name, seed):
 class Standing:
     """Six sites without faults, whose counts a test sets; ``rows`` has each site's for a cycle."""
 
-    def __init__(self, hours_min=0.0):
+    def __init__(self, hours_min=0.0, cycles_max=99, **scenario):
+        self.failing_rounds = ()
         self.rows, self.spent, self.counts = {1: 10}, set(), 0
         outer = self
 
         class Counting(SimulatedEffects):
+            def train(self, site, effect):
+                if site.index and effect.round in outer.failing_rounds:
+                    ended = AttemptEnded(effect.round, "no loss", "no loss", cause="code")
+                    outer.world.later(site, outer.world.network.now + 0.1, ended)
+                else:
+                    super().train(site, effect)
+
             def new_rows(self, site, cycle):
                 outer.counts += 1
                 if site.index in outer.spent:
                     return RowsCounted(cycle, 0, "its budget is 3", is_spent=True)
                 return RowsCounted(cycle, outer.rows.get(cycle, 0))
 
-        calm = replace(job_scenarios.CALM, sites=6, rounds=1, idle_sites=0.0, repeat=Repeat(40, hours_min, 99))
-        self.world = JobWorld(Random(1), calm, JobsUnderTest(effects=Counting))
+        calm = replace(job_scenarios.CALM, sites=6, rounds=1, idle_sites=0.0, repeat=Repeat(40, hours_min, cycles_max))
+        self.world = JobWorld(Random(1), replace(calm, **scenario), JobsUnderTest(effects=Counting))
         for site in self.world.sites:
             self.world.start(site)
 
@@ -108,3 +116,36 @@ def test_a_resting_job_lets_another_job_make_the_same_first_parameters():
     for site in job.world.sites:
         tries = [site.machine.step(BlobStored(first), job.world.network.now) for _ in range(2)]
         assert ForgetBlob(first) not in tries[1]
+
+
+@pytest.mark.parametrize("scenario", [{}, {"secure_sum": True, "sites_min": 3}, {"staleness_max": 2}])
+def test_a_failed_cycle_is_tried_again_without_new_rows_and_does_not_count_as_the_last(scenario):
+    job = Standing(cycles_max=1, **scenario)
+    job.failing_rounds = {1}
+    assert job.after(300) == ("finished", 2)
+
+
+def test_a_cycle_that_no_site_can_begin_leaves_the_job_resting():
+    job = Standing(faulty_code=6, fault="code")
+    assert job.after(600) == ("resting", 0)
+    assert "has failed" in job.value.reason
+
+
+def test_a_failed_cycle_gives_up_what_its_earlier_rounds_have_learned():
+    job = Standing(hours_min=0.2, rounds=4, outer="momentum")
+    assert job.after(300) == ("resting", 1)
+    good, job.rows[2], job.failing_rounds = job.value.parameters, 10, {8}
+    assert job.after(900) == ("resting", 1)
+    assert (job.value.round, job.value.parameters, job.value.carried) == (8, good, None)
+    job.world.crash(next(site for site in job.world.sites if site.id == job.value.aggregator))
+    assert job.after(900) == ("resting", 3)
+
+
+def test_cycles_that_keep_failing_need_changed_rows_and_become_rare():
+    job = Standing()
+    job.failing_rounds = range(99)
+    job.after(600)
+    assert job.value.cycle.number == 2
+    job.rows = dict.fromkeys(range(99), 1)
+    job.after(2000)
+    assert 4 < job.value.cycle.number < 10

@@ -147,6 +147,8 @@ MACHINES = {
     "workers/streams/sources/decoder.py": {"_decode_video", "main"},
     "workers/data/idx_images.py": {"_read"},
     "workers/data/workbook.py": {"read_workbook"},
+    "drivers/database/sample_store.py": {"SampleStore.drafts"},
+    "drivers/training/new_row_counts.py": {"_with_origin"},
     "drivers/training/row_files.py": {"RowFiles.opened", "RowFiles.keep"},
     "workers/data/sqlite_query.py": {"_address"},
     "training/data_format_detection.py": {"_format_of_file"},  # first bytes

@@ -13,6 +13,7 @@ from agent.drivers.system.short_process import run_process
 from agent.identity.jurisdiction_parsing import check_labels
 from agent.training.data_format_detection import Format, format_of
 from agent.training.idx_file_names import HELD_OUT, TRAINED_ON, find, instead
+from agent.wire.internal.learning_messages import LABELLED
 
 READ_TIMEOUT_S = 60.0
 """Enough for a gigabyte of text; the doctor's other checks take a second."""
@@ -27,7 +28,7 @@ def dataset_finding(name: str, bound: DatasetPart) -> Finding:
     """
     check_labels(bound.residency)
     path = bound.path
-    if bound.collect:
+    if bound.collect and path.parts[-2:] == (name, LABELLED):
         advice = "set `code` or `trees`, or no job can train on it" * (bound.code == "none" and not bound.trees)
         return fine(f"collects the inputs of {bound.collect} in {path.parent}", advice)
     if not os.access(path, os.R_OK | (os.X_OK if path.is_dir() else 0)):

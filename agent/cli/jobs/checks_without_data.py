@@ -10,6 +10,8 @@ from pathlib import Path
 
 from agent.bundles.code_bundle import CodeBundle, words
 from agent.bundles.missing_packages import lacking
+from agent.cli.jobs.model_use import names_in
+from agent.cli.jobs.replaced_version import ReplacedVersion
 from agent.drivers.system.extras import install_advice
 from agent.drivers.system.installed_packages import version_of
 from agent.drivers.training.processes import Trainers
@@ -17,7 +19,9 @@ from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.job_spec import JobSpec
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest, JobId
+from agent.serving.named.model_names import ModelNames
 from agent.training.trainer_messages import AttemptFailed
+from agent.wire.data_report import COLUMNS_MAX, NAME_CHARS_MAX
 
 LOGS = "; see `atoll job logs`"
 """The end of a trainer's message that names its log; there is no such log before the job is submitted."""
@@ -61,6 +65,44 @@ def check_without_data(spec: JobSpec, code: CodeBundle, base: Path | None, *, ha
             ),
         )
     return spec.publish_as
+
+
+def foreseen_differences(
+    spec: JobSpec, code: CodeBundle | None, base: Path | None, replaced: ReplacedVersion, kind: str
+) -> list[str]:
+    """Export the untrained model for the served version's columns, and say what it inherits; ``kind``: as above."""
+    if kind or not replaced.contract:
+        return replaced.warnings(None, kind)
+    try:
+        with tempfile.TemporaryDirectory(prefix="atoll-submit-") as scratch:
+            names = asyncio.run(_exported_names(spec, code, base, replaced, Path(scratch)))
+    except AttemptFailed as error:
+        why = str(error).removesuffix(LOGS)
+        unknown = (
+            f"only `atoll job try` can tell whether the model will differ from {replaced.name}; without data, {why}"
+        )
+        return [*replaced.warnings(None), unknown]
+    return replaced.warnings(names) or [replaced.kept(names)]
+
+
+async def _exported_names(
+    spec: JobSpec, code: CodeBundle | None, base: Path | None, replaced: ReplacedVersion, folder: Path
+) -> ModelNames | None:
+    columns, files = replaced.columns(spec), None
+    if missing := lacking((*_BUILDERS, *spec.needs), version_of):
+        raise AttemptFailed(f"this machine lacks {missing}")
+    if len(columns) > COLUMNS_MAX or any(len(column.name.encode()) > NAME_CHARS_MAX for column in columns):
+        raise AttemptFailed("it has too many columns, or their names are too long")
+    if code is not None:
+        spec, files = spec.with_code(Digest(bytes(ID_BYTES))), JobFiles(folder / "code", base)
+        files.code.write_bytes(replace(code, wheels=()).packed())
+    job = replace(spec, start="").job(identifier=JobId("site-1"), committee=())
+    job, trainers = replace(job, contract=replaced.contract), Trainers(jobs_dir=folder / "jobs")
+    try:
+        parameters = await trainers.initialise(job, None, files)
+        return names_in((await trainers.export(job, parameters, None, files, columns)).path)
+    finally:
+        await trainers.close()
 
 
 async def _build(spec: JobSpec, code: CodeBundle, files: JobFiles, folder: Path) -> str:

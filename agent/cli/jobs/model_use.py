@@ -3,7 +3,7 @@
 import mmap
 from pathlib import Path
 
-from agent.bundles.answer_checks import HELD_OUT, OUTPUTS, TENSORS
+from agent.bundles.answer_checks import HELD_OUT, OUTPUTS, SOME_HELD_OUT, TENSORS
 from agent.bundles.column_kinds import listed_columns
 from agent.serving.named.model_names import NOTE, ModelNames, read_names
 from agent.serving.onnx.metadata_props import read_notes
@@ -28,7 +28,9 @@ def model_use(names: ModelNames) -> str:
     if not names.columns:
         return f"applications can send it only tensors: {names.tensors_only}"
     answer = "its outputs as they are"
-    if names.entries:
+    if names.template:
+        answer = "answers in the form of the served version"
+    elif names.entries:
         answer = f"{listed_columns([*dict.fromkeys(one.path[0] for one in names.entries)])} from predict"
     elif (prediction := names.prediction) is not None:
         values = listed_columns([one.column for one in prediction.values])
@@ -48,6 +50,11 @@ def about_answers(answers: str | None, rows: str | None, sites: int) -> list[str
             lines.append(
                 "requests get the answers that were evaluated, "
                 f"for all held-out rows of {sites} site{'s' * (sites != 1)}"
+            )
+        elif rows == SOME_HELD_OUT:
+            lines.append(
+                "SOME ROWS ARE REFUSED: as requests, some held-out rows get no answer, usually for an empty cell; "
+                "the others get what was evaluated. To answer them, replace NaN by a constant in the job's code"
             )
         elif rows:
             lines.append(

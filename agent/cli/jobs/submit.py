@@ -10,9 +10,10 @@ from pathlib import Path
 
 from agent.cli.bundles.wheel_locking import locked_wheels, wheels_folder
 from agent.cli.jobs.base_model_checks import prepared_base
-from agent.cli.jobs.checks_without_data import check_without_data
+from agent.cli.jobs.checks_without_data import check_without_data, foreseen_differences
 from agent.cli.jobs.code_bundling import make_bundle
 from agent.cli.jobs.noise_cost import WHOLE_SITES
+from agent.cli.jobs.replaced_version import replaced_version
 from agent.cli.jobs.start_parameters import uploaded_start
 from agent.cli.jobs.statistics_for_code import note_job, with_statistics_of_sites
 from agent.cli.jobs.status import follow
@@ -38,6 +39,11 @@ def submit(args: argparse.Namespace) -> int:
         return _submit(args, temporary)
 
 
+def _warn(*warnings: str | None) -> None:
+    for warning in filter(None, warnings):
+        print(f"atoll: {clean(warning)}", file=sys.stderr)
+
+
 def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     text = read_text(Path(args.file), FILE_BYTES_MAX)
     raw = parse_toml(text, args.file)
@@ -50,6 +56,8 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     has_kind = "publish_as" in raw
     if code and (base or spec.publish) and (kind := check_without_data(spec, code, base, has_kind=has_kind)):
         raw = {**raw, "publish_as": kind}
+    replaced = replaced_version(client, spec, raw, has_predict=code is not None and code.has_predict)
+    _warn(*foreseen_differences(spec, code, base, replaced, raw.get("publish_as", "")))
     raw |= uploaded_start(spec, Path(args.file), client, code, base)
     if code is not None:
         raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}
@@ -67,14 +75,14 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     body = unpack_body(draft["body"])
     if not isinstance(body, Job):
         raise UsageError("the agent's draft is not a job")
+    body = replace(body, contract=replaced.contract)
     author = key_id(signer.public_key())
     if is_submitter(client, author):
         body = replace(body, id=own_job_id(body.id, author))
     submit_bodies(client, signer, [body])
     note_job(spec, Path(args.file), body.id)
     # Older agents send no warning.
-    for warning in filter(None, (draft.get("warning"), WHOLE_SITES * (spec.privacy.unit == "site"))):
-        print(f"atoll: {clean(warning)}", file=sys.stderr)
+    _warn(draft.get("warning"), WHOLE_SITES * (spec.privacy.unit == "site"))
     approved = {"code": body.code.hex()} if body.code else {}
     if args.json:
         # With --watch each line is one object, this one too.

@@ -10,6 +10,7 @@ import sys
 import tempfile
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 from agent.bundles.code_bundle import CodeBundle
 from agent.bundles.column_kinds import caveat_warnings
@@ -23,6 +24,7 @@ from agent.cli.jobs.metrics_formatting import note_on, number
 from agent.cli.jobs.model_use import about_answers, model_use, names_in
 from agent.cli.jobs.noise_cost import WHOLE_SITES, NoiseCost
 from agent.cli.jobs.portability import column_problems, read_columns, time_series_hint, unnamed_packages
+from agent.cli.jobs.replaced_version import ReplacedVersion, replaced_version
 from agent.cli.jobs.result import ABOUT
 from agent.cli.jobs.start_parameters import prepared_start
 from agent.cli.jobs.statistics_for_code import with_statistics_of_sample
@@ -33,10 +35,10 @@ from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import read_text
 from agent.drivers.system.extras import require
 from agent.drivers.system.installed_packages import version_of
-from agent.federation.job_spec import parse_job_spec
+from agent.federation.job_spec import JobSpec, parse_job_spec
 from agent.federation.state.job_register_transitions import blob_digest
 from agent.federation.state.metric_averaging import measured
-from agent.foundation.errors import UsageError
+from agent.foundation.errors import AtollError, UsageError
 from agent.foundation.ids import JobId
 from agent.foundation.toml_reading import parse_toml
 from agent.training.trainer_messages import LocalData
@@ -75,6 +77,7 @@ LOAD_UNCHECKED = (
 class _Results:
     """What the command has found out."""
 
+    replaced: ReplacedVersion = field(default_factory=ReplacedVersion)
     samples: list[int] = field(default_factory=list)
     rounds: list[TriedRound] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
@@ -86,7 +89,8 @@ def try_job(args: argparse.Namespace) -> int:
     """Run the job at simulated sites; 1 if it fails, or would fail in a cluster."""
     file = Path(args.file)
     text = read_text(file, FILE_BYTES_MAX)
-    spec = parse_job_spec(parse_toml(text, args.file), text)
+    raw = parse_toml(text, args.file)
+    spec = parse_job_spec(raw, text)
     if args.rounds and not spec.evaluate_only:
         spec = replace(spec, rounds=args.rounds)
     if not args.data.exists():
@@ -111,7 +115,18 @@ def try_job(args: argparse.Namespace) -> int:
         if spec.regions and not args.json:
             print("regions are not simulated: all sites are averaged together")
         job = replace(spec, start="").job(identifier=JobId(spec.name), committee=())
-        return asyncio.run(_try(job, bundle, base, wheels, sample, args, start.path if start else None))
+        replaced = _replaced(args, spec, raw, has_predict=code is not None and code.has_predict)
+        job = replace(job, contract=replaced.contract)
+        return asyncio.run(_try(job, bundle, base, wheels, sample, args, start.path if start else None, replaced))
+
+
+def _replaced(args: argparse.Namespace, spec: JobSpec, raw: dict[str, Any], *, has_predict: bool) -> ReplacedVersion:
+    try:
+        return replaced_version(admin_client(args), spec, raw, has_predict=has_predict)
+    except AtollError as error:  # a trial needs no site
+        if spec.publish and (spec.repeat or args.config or args.socket):
+            print(f"atoll: not compared with a served version of {spec.publish!r}: {error.what}", file=sys.stderr)
+        return ReplacedVersion()
 
 
 async def _try(
@@ -122,8 +137,9 @@ async def _try(
     sample: LocalData,
     args: argparse.Namespace,
     start: Path | None,
+    replaced: ReplacedVersion,
 ) -> int:
-    results = _Results()
+    results = _Results(replaced)
     with tempfile.TemporaryDirectory(prefix="atoll-try-") as scratch:
         trial = JobTrial(
             job, bundle, base, wheels.path, sample, args.sites, Path(scratch), start, 0 if args.gpu else -1
@@ -229,8 +245,9 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         else:
             print(f"atoll: no model.onnx: {failed.error}", file=sys.stderr)
         return
-    if made.mixes_rows:
-        results.warnings.append(MIXES_ROWS)
+    names = None if trial.kind else names_in(made.path)
+    results.warnings += (differences := results.replaced.warnings(names, trial.kind))
+    results.warnings += [MIXES_ROWS] if made.mixes_rows else []
     if trial.kind and not as_json:
         print(f"{SERVED[trial.kind]}: {size(made.path.stat().st_size)}, and agrees with the trained one at each site")
     elif not as_json:
@@ -240,8 +257,10 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
             f"ONNX model: {model_size}, differs from {original} by {made.error_max:.0e} of its outputs, "
             "and reaches these metrics"
         )
-        if (names := names_in(trial.files["model.onnx"])) is not None:
+        if names is not None:
             print(model_use(names))
+        if results.replaced.contract and not differences:
+            print(results.replaced.kept(names))
     if trial.is_refuted:
         results.warnings.append(REFUTED)
     if not as_json:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TypeVar
 
-from agent.bundles.answer_checks import HELD_OUT
+from agent.bundles.answer_checks import checked_together
 from agent.bundles.code_bundle import PROCESSES_MAX, CodeBundle
 from agent.cli.jobs.fine_tuned_folder import FINE_TUNED
 from agent.drivers.hardware.detect import read_psutil
@@ -111,7 +111,7 @@ class JobTrial:
         self.is_refuted = False
         """Whether the sites found the exported model's names wrong, so that it was exported without them."""
         self.answered_by = 0
-        """Sites that have confirmed its answers for their held-out rows."""
+        """Sites that have confirmed its answers."""
         self.update_bytes = 0
         """Size of a site's update in the last round."""
         self.files: dict[str, Path] = {}
@@ -245,8 +245,8 @@ class JobTrial:
                 why = not_reached(verdict.difference, is_personal=self._is_personal)
                 row = self.printed(site).strip().rpartition("\n")[2] if verdict.rows else ""
                 raise SiteFailed(site, AttemptFailed(f"at site {site + 1}, {why}", why=row))
-        self.answered_by = sum(one.rows == HELD_OUT for one in found)
-        made = replace(made, rows=HELD_OUT if self.answered_by else found[0].rows)
+        rows, self.answered_by = checked_together([verdict.rows for verdict in found])
+        made = replace(made, rows=rows)
         if self._is_personal:
             raise SiteFailed(0, AttemptFailed(PERSONAL))
         if not self.kind:

@@ -2,25 +2,27 @@
 
 import argparse
 import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from zipfile import ZIP_DEFLATED, ZIP_STORED, ZipFile, is_zipfile
 
+from agent.cli.learning.label_table import LabelTable
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import print_json
-from agent.cli.shared.text_files import read_text, unwritable
+from agent.cli.shared.text_files import read_spreadsheet_text, unwritable
 from agent.foundation.errors import NotFound, UsageError
 from agent.foundation.text_file_encoding import decode_text
 from agent.foundation.zip_errors import ZIP_ERRORS
 from agent.learning.label_exports import read_export
-from agent.learning.labels import Label
 
 FILE_BYTES_MAX = 256 << 20
 """Label Studio writes some 10 KiB for a picture with many boxes."""
 BATCH_BYTES = 1 << 20
 """Well within what the admin socket takes in one request."""
+BATCH_LABELS = 1000
+"""The site takes no other feedback while it stores a batch."""
 TASKS, CVAT_FILE = "tasks.json", "annotations.xml"
 
 
@@ -52,10 +54,15 @@ def export_samples(args: argparse.Namespace) -> int:
 def import_labels(args: argparse.Namespace) -> int:
     """Take the labels of an export; none if any does not fit."""
     client, path = admin_client(args), f"/1/samples/{args.dataset}"
-    task = client.get(path)["task"]
-    found, count = read_export(_text(args.file), task, has_empty=args.empty), 0
+    dataset, text = client.get(path), _text(args.file)
+    if args.key or args.label or not text.lstrip().startswith(("[", "{", "<")):
+        return _import_table(args, text, dataset)
+    task = dataset["task"]
+    found, count = read_export(text, task, has_empty=args.empty), 0
     for is_trial in (True, False):
-        bodies = ({"labels": some, "is_import": True, "is_trial": is_trial} for some in _batches(found.labels))
+        bodies = (
+            {"labels": dict(some), "is_import": True, "is_trial": is_trial} for some in _batches(found.labels.items())
+        )
         count = sum(client.post(f"{path}/labels", body)["labelled"] for body in bodies)
     unknown = found.foreign + len(found.labels) - count
     if args.json:
@@ -72,9 +79,37 @@ def import_labels(args: argparse.Namespace) -> int:
     return int(not count)
 
 
+def _import_table(args: argparse.Namespace, text: str, dataset: Mapping[str, Any]) -> int:
+    client, path, key = admin_client(args), f"/1/samples/{args.dataset}", args.key or ""
+
+    def rows() -> Iterator[list[Any]]:
+        page = client.get(f"{path}/keys", column=key)
+        yield from page["rows"]
+        while page["next"] is not None:
+            page = client.get(f"{path}/keys", column=key, after=str(page["next"]))
+            yield from page["rows"]
+
+    names = [args.label] if args.label else ["label", dataset["label_column"]]
+    table = LabelTable(text, args.file, key, names, dataset["classes"])
+    labels, count = table.joined(rows(), dataset["task"]), 0
+    for is_trial in (True, False):
+        bodies = ({"labels": some, "is_trial": is_trial} for some in _batches(labels))
+        count = sum(client.post(f"{path}/feedback", body)["labelled"] for body in bodies)
+    unknown = table.unknown + len(labels) - count
+    if args.json:
+        print_json({"labelled": count, "unlabelled": table.unlabelled, "unknown": unknown})
+        return int(not count)
+    print(f"Labelled {count} rows of {args.dataset}.")
+    if table.unlabelled:
+        print(f"Left out {table.unlabelled} lines without a label.")
+    if unknown:
+        print(f"Left out {unknown} lines whose {key or 'id'} no request has here. Requests wait for feedback_days.")
+    return int(not count)
+
+
 def _text(file: Path) -> str:
     if not (file.is_file() and is_zipfile(file)):
-        return read_text(file, FILE_BYTES_MAX)
+        return read_spreadsheet_text(file, FILE_BYTES_MAX)
     try:
         with ZipFile(file) as archive:
             # With other methods, which CVAT does not use, ``zipfile`` takes as much memory as the file asks for.
@@ -87,11 +122,12 @@ def _text(file: Path) -> str:
         raise UsageError(f"{file} does not have one readable {CVAT_FILE}", mend=mend) from None
 
 
-def _batches(labels: Mapping[str, Label]) -> Iterator[dict[str, Label]]:
-    batch, size = dict[str, Label](), 0
-    for name, label in labels.items():
-        batch[name], size = label, size + len(json.dumps({name: label}))
-        if size > BATCH_BYTES:
+def _batches(labels: Iterable[Any]) -> Iterator[list[Any]]:
+    batch, size = [], 0
+    for label in labels:
+        batch.append(label)
+        size += len(json.dumps(label))
+        if size > BATCH_BYTES or len(batch) == BATCH_LABELS:
             yield batch
-            batch, size = {}, 0
+            batch, size = [], 0
     yield batch

@@ -34,6 +34,8 @@ def forget(args: argparse.Namespace) -> int:
     else:
         verb, count = "Would forget" if args.dry_run else "Forgot", done["forgotten"]
         print(f"{verb} {count} of {count + done['left']} samples of {args.dataset}, {done['labelled']} with a label.")
+        if done.get("waiting"):
+            print(f"{verb} {done['waiting']} rows that wait for feedback.")
     if done["labelled"] != 0:
         print("Models that were trained on them keep what they have learned.")
     return 0

@@ -1,17 +1,21 @@
-"""``atoll learning status``: versions, samples, labels, comparisons and drift, of this site or of all."""
+"""``atoll learning status``: versions, samples, labels, quality, comparisons and drift, of this site or of all."""
 
 import argparse
+from collections.abc import Iterator
 
 from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
-from agent.cli.shared.output import clean, print_json, print_table
+from agent.cli.shared.output import abridged, clean, print_json, print_table, utc
 from agent.foundation.errors import AtollError
+
+PERIODS_SHOWN, CLASSES_SHOWN = 14, 10
+"""``--json`` has the others."""
 
 
 def status(args: argparse.Namespace) -> int:
-    """Print a row for each collecting data set, and then the comparisons; of a fleet, only each site's latest."""
+    """Print a row for each collecting data set, its quality and its comparisons; of a fleet, only the latest."""
     client = admin_client(args)
-    sites, silent = [client.get("/1/own-learning")], {}
+    sites, silent = [client.get("/1/own-learning?history=*")], {}
     if args.fleet:
         names = {one["name"] for one in client.get("/1/members")["members"] if one["status"] != "left"}
         others = sorted(names - {sites[0]["site"]})
@@ -27,17 +31,91 @@ def status(args: argparse.Namespace) -> int:
         [_cells(row) for row in rows],
         nothing=f"No data set collects{f' for {clean(args.model)}' if args.model else ''}. See docs/train/learning.md.",
     )
-    if compared := [(row["site"], one) for row in rows for one in row["comparisons"][: 1 if args.fleet else None]]:
+    shown = slice(1 if args.fleet else None)
+    _print_quality(rows, "versions", shown)
+    if not args.fleet:
+        _print_quality(rows, "history", slice(-PERIODS_SHOWN, None))
+    compared = [
+        (row["site"], comparison)
+        for row in rows
+        for comparison in row["comparisons"]
+        if comparison in row["comparisons"][shown] or comparison["verdict"] == "comparing"
+    ]
+    if compared:
         print()
-        keys = ("served", "wins", "losses", "unlabelled", "verdict")
         print_table(
-            ("site", "candidate", "against", "wins", "losses", "to label", "verdict"),
-            [(site, f"{one['model']}:{one['version']}", *map(one.get, keys)) for site, one in compared],
+            ("site", "candidate", "against", "metric", "labels", "wins", "losses", "to label", "verdict"),
+            [(site, *_comparison_cells(comparison)) for site, comparison in compared],
             nothing="",
+            optional=("wins", "losses", "to label"),
         )
-    for site, why in (*((site, one["obstacle"]) for site, one in compared if one["obstacle"]), *silent.items()):
-        print(clean(f"{site}: {why}"))
+    notes = [(row["site"], f"{row['dataset']}: {note}") for row in rows for note in _notes(row)]
+    for site, comparison in compared:
+        if why := comparison.get("reason") or comparison["obstacle"]:
+            notes.append((site, f"{comparison['model']}:{comparison['version']}: {why}"))
+    for site, note in (*notes, *silent.items()):
+        print(clean(f"{site}: {note}"))
     return 0
+
+
+def _print_quality(rows: list[Json], key: str, shown: slice) -> None:
+    """Print the figures by version or over time. Older sites and those with a privacy floor send none."""
+    lines = [
+        (
+            row["site"],
+            row["dataset"],
+            figures["version"] if key == "versions" else utc(figures["at"], with_seconds=bool(figures["at"] % 60)),
+            f"{figures['labels']}{_source(figures)}",
+            f"{row['quality']['metric']} {_figure(figures['value'])}",
+            abridged([f"{name} {recall:.0%}" for name, recall in figures["recalls"].items()], CLASSES_SHOWN),
+        )
+        for row in rows
+        for figures in (row.get("quality") or {}).get(key, ())[shown]
+    ]
+    if lines:
+        print()
+        columns = (
+            "site",
+            "data set",
+            "version" if key == "versions" else "requests from",
+            "labels",
+            "metric",
+            "recall",
+        )
+        print_table(columns, lines, nothing="")
+
+
+def _comparison_cells(comparison: Json) -> tuple[object, ...]:
+    name = f"{comparison['model']}:{comparison['version']}{' (previous)' if comparison.get('is_previous') else ''}"
+    values = " against ".join(_figure(comparison.get(key)) for key in ("candidate_value", "served_value"))
+    if by_model := comparison.get("model_labelled"):
+        values += f" ({by_model} model-labelled)"
+    metric = comparison.get("metric") and f"{comparison['metric']} {values}"
+    return (
+        name,
+        comparison["served"],
+        metric,
+        *map(comparison.get, ("labels", "wins", "losses", "unlabelled", "verdict")),
+    )
+
+
+def _notes(row: Json) -> Iterator[str]:
+    if row.get("bias"):
+        yield row["bias"]
+    if row.get("waiting"):
+        yield f"rows that wait for feedback: {row['waiting']}"
+    for alert in (row.get("quality") or {}).get("alerts", ()):
+        what = row["quality"]["metric"] if alert["kind"] == "metric" else f"the {alert['kind']} of {alert['name']}"
+        change = f"from {_figure(alert['before'])} to {_figure(alert['now'])}"
+        yield f"{what} went {change} since {utc(alert['since_s'])}{_source(alert)}"
+
+
+def _source(figures: Json) -> str:
+    return " (model-labelled)" if figures["is_model_labelled"] else ""
+
+
+def _figure(number: float | None) -> str:
+    return "-" if number is None else f"{float(f'{number:.3g}'):g}"
 
 
 def _concerns(row: Json, model: str | None) -> bool:

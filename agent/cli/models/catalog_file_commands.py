@@ -25,8 +25,10 @@ from agent.cli.shared.output import clean, print_json, print_table, utc
 from agent.cli.shared.text_files import read_text
 from agent.config.layers import problems_of_document
 from agent.foundation.errors import NotFound, Refused, UsageError
+from agent.learning.metrics import METRICS
 from agent.wire.catalog_documents import (
     ATTEMPT_BITS,
+    BY_METRIC,
     Body,
     Deployment,
     FleetSettings,
@@ -37,6 +39,7 @@ from agent.wire.catalog_documents import (
     Stamp,
 )
 from agent.wire.documents.kinds import key_of, kind_of
+from agent.wire.limits import NAME_CHARS_MAX
 
 DIFFERS = 3
 """Exit code of ``diff``: neither a failure (1) nor wrong usage (2)."""
@@ -268,9 +271,30 @@ def _check_accuracy_terms(model: str, terms: Rollout) -> None:
             f"the rollout of {model} has inputs or classes, and no target",
             mend='name the column with the expected answers, such as target = "label"',
         )
+    if terms.answer_field and not terms.target:
+        raise UsageError(
+            f"the rollout of {model} has an answer_field, and no target to compare it with",
+            mend="add target; for better_on, set answer_field in the data set instead",
+        )
     if terms.target.casefold() in map(str.casefold, terms.inputs):
         raise UsageError(
             f"the rollout of {model} gives the model its target", mend=f"remove {terms.target!r} from inputs"
+        )
+
+
+def _check_metric(model: str, terms: Rollout) -> None:
+    if not terms.metric:
+        return
+    if terms.metric not in (known := sorted({name for names in METRICS.values() for name in names})):
+        raise UsageError(
+            f"the rollout of {model} has the unknown metric {terms.metric!r}", mend=f"use one of {', '.join(known)}"
+        )
+    if not terms.better_on:
+        raise UsageError(f"the rollout of {model} has a metric, and compares nothing", mend="add better_on")
+    if len(terms.better_on) > (chars_max := NAME_CHARS_MAX - len(BY_METRIC + terms.metric)):
+        raise UsageError(
+            f"the rollout of {model} has too long a name in better_on",
+            mend=f"with this metric, give the data set a name of at most {chars_max} characters",
         )
 
 
@@ -297,6 +321,7 @@ def _check_versions(wanted: dict[Key, Body], present: dict[Key, Body]) -> None:
             )
         if isinstance(body, Deployment) and body.rollout is not None:
             _check_accuracy_terms(body.model, body.rollout)
+            _check_metric(body.model, body.rollout)
         if isinstance(body, Deployment) and body.is_active:
             key = Key("model", f"{body.model}:{body.version}")
             version = wanted.get(key, present.get(key))

@@ -130,7 +130,8 @@ def _conditions(terms: Mapping[str, Any]) -> str:
         how = f" (column {clean(target)})" if target else ""
         conditions.append(f"accuracy >= {terms['accuracy_min']:g} on {terms['holdout']}{how}")
     if terms.get("better_on"):
-        conditions.append(f"better than the site's own version on {clean(terms['better_on'])}")
+        metric = f" by {clean(terms['metric'])}" if terms.get("metric") else ""
+        conditions.append(f"better than the site's own version on {clean(terms['better_on'])}{metric}")
     if terms["requests_min"]:
         conditions.append(f"{terms['requests_min']} requests in each wave")
     return ", ".join(conditions)

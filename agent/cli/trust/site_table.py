@@ -4,25 +4,20 @@ The columns are found by their names. Their cells are ASCII or names of countrie
 one unnoticed.
 """
 
-import csv
-import io
 import re
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
-from unicodedata import normalize
 
+from agent.cli.shared.spreadsheet_rows import read_rows
 from agent.cli.shared.text_files import read_spreadsheet_text
 from agent.foundation.countries import named
 from agent.foundation.errors import UsageError
-from agent.foundation.text_file_encoding import INVISIBLE
 from agent.identity.claims import check_place, is_name
 from agent.identity.jurisdiction_parsing import parse_jurisdiction
 
 FILE_BYTES_MAX = 4 << 20
 """A thousand rows with many other columns."""
-SEPARATORS = ",;\t|"
-TITLE_ROWS_MAX = 50
 PROBLEMS_MAX = 10
 """Wrong rows that an error names."""
 HEADINGS = {
@@ -95,7 +90,11 @@ def read_serials(path: Path) -> dict[str, str]:
 def _read(path: Path, needed: Sequence[str], convert: Callable[[Cells], T]) -> list[T]:
     found, problems = [], []
     lines: dict[str, int] = {}
-    for line, cells in _rows(path, needed):
+    options = {column: "" if column in ("name", "serial") else f"--{column}" for column in needed}
+    for line, cells in read_rows(read_spreadsheet_text(path, FILE_BYTES_MAX), path, HEADINGS, options):
+        filled = [cell for cell in cells.values() if cell]
+        if len(filled) == 1 and _as_name(filled[0]).rstrip(":") in _SUMS:
+            continue
         try:
             if not cells["name"]:
                 raise UsageError("the name is missing")  # noqa: TRY301 - collected with the others
@@ -113,68 +112,6 @@ def _read(path: Path, needed: Sequence[str], convert: Callable[[Cells], T]) -> l
     if not found:
         raise UsageError(f"{path} names no site", why="there is no row below the headings")
     return found
-
-
-def _rows(path: Path, needed: Sequence[str]) -> Iterator[tuple[int, Cells]]:
-    """The known cells of each row below the headings, with its line."""
-    text = read_spreadsheet_text(path, FILE_BYTES_MAX)
-    tables = [_records(text, separator, path) for separator in SEPARATORS]
-    candidates = [
-        (_columns(cells), table, at) for table in tables for at, (_, cells) in enumerate(table[:TITLE_ROWS_MAX])
-    ]
-    columns, table, at = max(candidates, key=lambda one: len(one[0]), default=({}, [], 0))
-    if missing := [one for one in needed if one not in columns]:
-        options = [f"--{one}" for one in missing if one not in ("name", "serial")]
-        raise UsageError(
-            f"{path} has no column {', '.join(missing)}",
-            why=f"found: {', '.join(columns) or 'none that is known'}",
-            mend="put the headings into the first row" + (f", or give {', '.join(options)}" if options else ""),
-        )
-    headings = table[at][1]
-    for line, cells in table[at + 1 :]:
-        if any(cells[len(headings) :]):
-            raise UsageError(
-                f"{path} line {line} has more cells than there are headings",
-                mend="put a cell that contains the separator in double quotes",
-            )
-        if any(_has_row(cell, len(headings)) for cell in cells):
-            raise UsageError(
-                f"{path} has a cell that runs over other rows, up to line {line}", mend="close its quotation mark"
-            )
-        known = {one: cells[place] if place < len(cells) else "" for one, place in columns.items()}
-        filled = [one for one in known.values() if one]
-        is_sum = len(filled) == 1 and _as_name(filled[0]).rstrip(":") in _SUMS
-        if filled and cells != headings and not is_sum and not cells[0].startswith("#"):
-            yield line, known
-
-
-def _records(text: str, separator: str, path: Path) -> list[tuple[int, list[str]]]:
-    """The rows that are not empty, each with the number of its last line."""
-    reader = csv.reader(io.StringIO(text), delimiter=separator, skipinitialspace=True)
-    try:
-        rows = [(reader.line_num, [_plain(cell) for cell in cells]) for cells in reader]
-    except csv.Error as error:
-        raise UsageError(f"{path} line {reader.line_num} is not CSV", why=str(error)) from None
-    return [one for one in rows if any(one[1])]
-
-
-def _has_row(cell: str, width: int) -> bool:
-    """Whether a later line of a cell looks like a table row. Notes and addresses may have several lines too."""
-    lines = cell.split("\n")[1:]
-    return any(line.count(one) >= max(width - 1, 1) for line in lines for one in SEPARATORS)
-
-
-def _columns(cells: Sequence[str]) -> dict[str, int]:
-    """Where each known column is, if these cells are the headings."""
-    headings = [re.sub(r"[\W_]", "", cell).lower() for cell in cells]
-    places = {column: [headings.index(one) for one in names if one in headings] for column, names in HEADINGS.items()}
-    return {column: found[0] for column, found in places.items() if found}
-
-
-def _plain(cell: str) -> str:
-    """Without invisible characters, and without what makes a spreadsheet keep a number as text."""
-    text = normalize("NFKC", cell).translate(dict.fromkeys(map(ord, INVISIBLE))).strip()
-    return re.sub(r'^="(.*)"$|^\'(.*)$', r"\1\2", text)
 
 
 def _as_name(cell: str) -> str:

@@ -79,8 +79,8 @@ class DatasetPart:
 
     # From here on: the operator's consent to keep requests. Files that delegate data sets did not mean to give it.
     collect: Annotated[str, IS_MODEL_OR_EMPTY] = setting("", FILE_ONLY)
-    """Instead of `path`: the model whose inputs this site may keep as samples, from its own streams and applications.
-    Jobs read those that have a label; see docs/train/learning.md."""
+    """The model whose inputs this site may keep as samples, from its own streams and applications. Jobs read those
+    that have a label, after the rows of `path` if that is set too; see docs/train/learning.md."""
 
     teacher: Annotated[str, IS_MODEL_OR_EMPTY] = setting("", FILE_ONLY)
     """A model served at this site that labels the samples. They are shown as model-labelled."""
@@ -95,6 +95,22 @@ class DatasetPart:
     label_column: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
     """The column in which jobs find the label of a row or a text. Empty: the column that the model was trained to
     predict, or else `label`."""
+
+    answer_field: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
+    """The part of the model's answer that labels are compared with, such as `ill` or `result.risk`. Needed only if
+    several could be it."""
+
+    feedback_days: Annotated[float, Between(0, 3650)] = setting(0.0, FILE_ONLY)
+    """Days for which the requests of applications wait on disk for feedback, in up to half of `disk_mib`. 0: they wait
+    for an hour, in memory."""
+
+    silence: Annotated[str, LengthLimit(200)] = setting("", FILE_ONLY)
+    """The label of a request that has had no feedback after `feedback_days`: a class, a number such as `"0"`, or `"[]"`
+    for no boxes. Empty: it gets none."""
+
+    random_feedback: bool = setting(False, FILE_ONLY)
+    """Declares that whether a request gets feedback depends neither on its answer nor on its label. The site then uses
+    feedback even if it looks one-sided."""
 
     samples_per_day: Annotated[int, Between(0, 1_000_000)] = setting(200, FILE_ONLY)
     """Samples that are chosen in a day, and four times as many during drift. Requests with feedback and inputs on which

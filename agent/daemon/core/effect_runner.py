@@ -2,8 +2,10 @@
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Container, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Coroutine, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Protocol, TypeVar, assert_never
 
@@ -51,11 +53,13 @@ from agent.site.site_events_and_effects import (
     UnloadModel,
 )
 from agent.site.unreachable_reason_codes import UnreachableReason
+from agent.training.code_report_filter import COLUMN_UNCLEAR
 from agent.training.egress_policy import full_text
 from agent.training.trainer_messages import AttemptFailed, LocalData, TrainProgress, UpdatesRejected
 from agent.training.update_ranges import cut, parts_of
 from agent.wire.catalog_documents import Body, Job
 from agent.wire.gateway_control_messages import Traffic
+from agent.wire.internal.learning_messages import LABELLED
 from agent.wire.mesh_calls import Call, Declined, Reply, Summand, UpdateParts
 from agent.wire.messagepack_codec import pack
 
@@ -117,12 +121,13 @@ class EffectRunner:
         blobs: BlobStore,
         trainers: Trainers,
         datasets: dict[str, DatasetPart],
+        samples_dir: Path,
         ledgers: PrivacyLedgers,
     ) -> None:
         """``inference`` is set later, because it needs the site's view."""
         self._me, self._gossip, self._mesh = me, gossip, mesh
         self._blobs, self._trainers, self.datasets = blobs, trainers, datasets
-        self.ledgers = ledgers
+        self.ledgers, self._samples_dir = ledgers, samples_dir
         self._sums = SecureSumEffects(trainers, blobs, self._verified, self._stored)
         self.inference: Serving | None = None
         self.permissions: Callable[[Job], Container[str]] = lambda _: ("code", "data")
@@ -364,7 +369,9 @@ class EffectRunner:
     async def _initialise(self, effect: job.Initialise) -> _Output:
         code = await self._code(effect.job)
         start = await self._path(Digest(effect.job.start) or None)
-        first = await self._trainers.initialise(effect.job, self._sample(effect.job), code, start)
+        async with self._naming_bad_rows(effect.job):
+            cycle = self.cycle_of(effect.job)
+            first = await self._trainers.initialise(effect.job, self._sample(effect.job), code, start, cycle)
         return _Output(first, is_temporary=False)
 
     async def _aggregate(self, effect: job.Aggregate) -> _Output:
@@ -421,7 +428,9 @@ class EffectRunner:
             raise AttemptFailed(NOT_ALLOWED, summary=NOT_ALLOWED)
         if bound is None or "data" not in allowed:
             return None
-        return replace(bound.local_data(), cycle=self.cycle_of(the_job))
+        samples = self._samples_dir / the_job.dataset / LABELLED
+        has_both = bound.collect and bound.path != samples and samples.exists()
+        return replace(bound.local_data(), cycle=self.cycle_of(the_job), samples=str(samples) if has_both else "")
 
     def _sample(self, the_job: Job) -> LocalData | None:
         """As ``_data``, for an aggregator, whose own data set may still be empty."""
@@ -436,22 +445,39 @@ class EffectRunner:
     async def _count_rows(self, effect: job.CountRows) -> None:
         """Find out whether this site can train in the next cycle; ends in ``RowsCounted``."""
         the_job, cycle = effect.job, effect.cycle
-
-        def data() -> LocalData:
-            return replace(self._required_data(the_job), cycle=cycle)
-
-        async def read() -> int:
-            code = await self._code(the_job)
-            return await self._trainers.count_new_rows(the_job, data(), code)
-
         try:
             if why := await self.ledgers.why_no_cycle(the_job):
                 event = job.RowsCounted(cycle, 0, why, is_spent=True)
             else:
-                event = job.RowsCounted(cycle, *await self._new_rows.count(the_job, data(), read))
+                data = replace(self._required_data(the_job), cycle=cycle)
+                rows, reason = await self._new_rows.count(the_job, data, partial(self._read_rows, the_job, cycle))
+                event = job.RowsCounted(cycle, rows, reason, text=self._new_rows.fault(the_job)[1])
         except (AtollError, OSError) as error:
             event = job.RowsCounted(cycle, 0, summary_of(error))
         self._feed(JobEventReceived(the_job.id, event))
+
+    async def _read_rows(self, the_job: Job, cycle: int) -> int:
+        code = await self._code(the_job)
+        data = replace(self._required_data(the_job), cycle=cycle)
+        return await self._trainers.count_new_rows(the_job, data, code, is_checked=self._new_rows.is_suspected(the_job))
+
+    @asynccontextmanager
+    async def _naming_bad_rows(self, the_job: Job) -> AsyncIterator[None]:
+        """Replace the error of a standing job's code with one that names the row at fault, if there is one.
+
+        Not with ``epsilon``, where no code sees a row without a charge.
+        """
+        try:
+            yield
+        except AttemptFailed as error:
+            may_be_row = error.cause == "code" or error.summary == COLUMN_UNCLEAR
+            if may_be_row and the_job.repeat and not the_job.privacy.epsilon and (data := self._sample(the_job)):
+                await self._new_rows.failed(the_job, data, partial(self._read_rows, the_job, data.cycle))
+            raise
+
+    def data_fault(self, the_job: Job) -> str:
+        """Why a standing job cannot use this site's data, as all members may know it; empty if it can."""
+        return self._new_rows.fault(the_job)[0]
 
     async def _train(self, effect: job.Train) -> None:
         """Train one update; ends in ``Trained`` or ``AttemptEnded``."""
@@ -472,7 +498,9 @@ class EffectRunner:
                     the_job, data, effect.round, base, seed, carried, advanced, code, effect.whole_round, pay=pay
                 )
 
-            trained = await self.ledgers.paid_update(the_job, train)
+            async with self._naming_bad_rows(the_job):
+                trained = await self.ledgers.paid_update(the_job, train)
+            self._new_rows.trained(the_job)
             report = await self._trainers.report(the_job)
             if the_job.privacy.secure_sum:
                 event: job.JobEvent = await self._sums.kept_update(effect, trained, report)

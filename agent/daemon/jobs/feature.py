@@ -3,6 +3,8 @@
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from aiohttp import web
+
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
@@ -72,6 +74,7 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         views=VIEWS,
         routes=[
             *jobs.routes(),
+            _contract_route(core),
             *code.routes(),
             *reviews.routes(),
             *AdminCommittees(driver, audit).routes(),
@@ -100,6 +103,13 @@ def _checks(core: Core) -> Iterator[Finding]:
     if fault := core.trainers.gpu_fault:
         remedy = "atoll doctor --gpu at this site tests its GPU; docs/operate/gpus.md explains the causes"
         yield Finding("training-fallback", "advice", f"jobs train on the CPU instead of the GPU: {fault}", remedy)
+    jobs = [machine for machine in core.site.site_jobs.machines.values() if not machine.is_over]
+    faults = ((machine.job.id, core.effect_runner.data_fault(machine.job)) for machine in jobs)
+    unused = (f"job {job} cannot use this site's data: {why}" for job, why in faults if why)
+    remedy = "atoll job show at this site names the row; see docs/train/standing-jobs.md#bad-labels and #a-new-class"
+    yield from for_each("training-rows", "advice", unused, remedy)
+    failed = (f"the last cycle of job {machine.job.id} has failed" for machine in jobs if machine.cycle.failed_in_row)
+    yield from for_each("training-cycles", "advice", failed, "atoll job show says why", scope="cluster")
     # After such a takeover, the rounds that only the lost members knew are lost.
     recovered = (
         f"job {one.job.id} was taken over by an operator after its committee had lost its majority"
@@ -108,3 +118,12 @@ def _checks(core: Core) -> Iterator[Finding]:
         if one.value is not None and one.value.recoveries and not one.is_over
     )
     yield from for_each("recovered-job", "advice", recovered, readers=Reader.STATUS)
+
+
+def _contract_route(core: Core) -> web.RouteDef:
+    async def find(request: web.Request) -> web.Response:
+        from agent.daemon.jobs.contracts import answer_contract  # noqa: PLC0415 - few sites need its many modules
+
+        return await answer_contract(core, request)
+
+    return web.post("/1/contracts", find)

@@ -47,7 +47,7 @@ from agent.site.jobs import without_data
 from agent.site.site import Site
 from agent.training.privacy_floor import floor_refusal
 from agent.wire.catalog_documents import Job
-from agent.wire.documents.kinds import BODIES
+from agent.wire.documents.kinds import BODIES, feature_for_job
 from agent.wire.membership_records import Feature
 from agent.wire.residency_matching import is_within
 
@@ -276,6 +276,7 @@ class AdminJobs:
                 ),
             }
             for row in rows
+            if counted[row["round"]] or not job.repeat  # a failed cycle ends with an empty round
         ]
 
     async def watch_job(self, job: str) -> AsyncGenerator[Json]:
@@ -412,7 +413,7 @@ class AdminJobs:
         if job.repeat and job.privacy.epsilon:
             found.append("each cycle costs the job's epsilon anew, until cycles_max or a data set's epsilon_total")
         if job.is_protected or job.repeat:
-            if older := self._without(Feature.STANDING_JOBS if job.repeat else Feature.PRIVACY, job.residency):
+            if older := self._without(feature_for_job(job), job.residency):
                 found.append(
                     f"an older Atoll, which cannot read this job, runs at {self._some(older)}:"
                     " such a site takes no part and does not serve the result until it is upgraded"
@@ -439,6 +440,7 @@ class AdminJobs:
             and member.record.status == "alive"
             and (member.record.features & Feature.PRIVACY or not is_protected)
             and (member.record.features & Feature.STANDING_JOBS or not spec.repeat)
+            and (member.record.features & Feature.STANDING_TREES or not (spec.repeat and spec.trees))
         ]
         if not (site.is_draining or site.site_jobs.barred_because):
             candidates.insert(0, (site.identity, site.swim.record))

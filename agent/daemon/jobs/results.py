@@ -133,7 +133,7 @@ class AdminJobResults:
                 f"{job.id} is not over: {done} of {job.rounds} rounds are done",
                 mend=f"atoll job watch {job.id} follows it to its end",
             )
-        if value is None or not value.round or value.parameters is None:
+        if value is None or not value.round or value.parameters is None or 0 < value.cycle.failed == value.cycle.number:
             raise NotFound(
                 f"{job.id} has no result",
                 why="it ended before its first round"

@@ -30,6 +30,8 @@ class AdminSamples:
             PageRoute("admin", web.get("/1/samples/{name}/pictures/{id}", self._pass_on)),
             PageRoute("admin", web.post("/1/samples/{name}/labels", self._pass_on)),
             PageRoute("admin", web.post("/1/samples/{name}/forget", self._forget)),
+            web.get("/1/samples/{name}/keys", self._pass_on),
+            web.post("/1/samples/{name}/feedback", self._pass_on),
         ]
 
     async def _counts(self, _: web.Request) -> web.Response:

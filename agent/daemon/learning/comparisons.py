@@ -1,13 +1,14 @@
 """Tells the learning worker which candidates to compare, and the site's machine what has come of it."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from fnmatch import fnmatchcase
 
 from agent.catalog.own_versions import DECIDED, OwnVersion
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
-from agent.site.site_events_and_effects import Compared
-from agent.wire.gateway_control_messages import model_key
+from agent.site.site_events_and_effects import Compared, LookedBack
+from agent.wire.catalog_documents import ModelVersion, Rollout
 from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
 
@@ -22,52 +23,95 @@ _REASONS = {
 def follow_comparisons(core: Core, status: Json) -> tuple[Watched, ...]:
     """Pass on the verdicts in the worker's ``status``, and return what it is to watch now."""
     candidates: dict[str, Candidate] = {}
-    for dataset, own in compared_here(core):
+    previous: dict[str, Candidate] = {}
+    for terms, own in compared_here(core):  # first, because a return changes what a candidate has to beat
+        if own.switch and terms.better_on not in previous and (found := _look_back(core, status, terms, own)):
+            previous[terms.better_on] = found
+    for terms, own in compared_here(core):
         if own.comparison in DECIDED:
             continue
-        model, version = own.candidate.name, own.candidate.version
-        comparison, reason = Comparison.UNABLE, _obstacle(core, dataset, own)
+        dataset, comparison, reason = terms.better_on, Comparison.UNABLE, _obstacle(core, terms, own.candidate)
         if not reason and dataset in candidates:  # a sample is held for one candidate
             reason = f"data set {dataset!r} is first used to compare {candidates[dataset].model}"
         if not reason:
-            item = core.site.site_models.items.get(model_key(model, version))
-            holder = f"{model}:{version} {own.served.version} {own.rollout.hex()}"
-            is_ready = item is not None and item.stage == "ready"
-            candidates[dataset] = Candidate(model, version, own.served.version, holder, is_ready)
-            results = status["datasets"].get(dataset, {}).get("comparisons", ())
-            verdict = next((one["verdict"] for one in results if one["holder"] == holder), None)
-            comparison = Comparison(verdict or Comparison.RUNNING)
-            reason = _REASONS[comparison] if is_ready or comparison in DECIDED else _NOT_LOADED
+            candidate = candidates[dataset] = _candidate(core, terms, own.candidate, own.served, own.rollout)
+            comparison, details = _verdict(status, dataset, candidate)
+            reason = _REASONS[comparison] if candidate.is_ready or comparison in DECIDED else _NOT_LOADED
+            if comparison is Comparison.NOT_BETTER and details and not core.settings.datasets[dataset].privacy.is_set:
+                reason = f"{reason}: {details}"
         if (comparison, reason) != (own.comparison, own.reason):
-            core.driver.feed(Compared(model, own.rollout, comparison, reason))
-    return tuple(Watched(name, " ".join(versions), candidates.get(name)) for name, versions in serving(core).items())
+            core.driver.feed(Compared(own.candidate.name, own.rollout, comparison, reason))
+    return tuple(
+        Watched(name, " ".join(versions), candidates.get(name), _metric(core, name), previous.get(name))
+        for name, versions in serving(core).items()
+    )
 
 
-def compared_here(core: Core) -> Iterator[tuple[str, OwnVersion]]:
-    """Yield the data set and this site's entry for each rollout with ``better_on`` that includes it."""
+def may_look_back(core: Core) -> bool:
+    """Whether a previous version is kept loaded, or soon will be; only ``follow_comparisons`` ends that."""
+    entries = core.site.site_blobs.rollouts.own.by_model.values()
+    return any(own.switch or (own.comparison is Comparison.BETTER and not own.has_passed) for own in entries)
+
+
+def compared_here(core: Core) -> Iterator[tuple[Rollout, OwnVersion]]:
+    """Yield the terms and this site's entry for each rollout with ``better_on`` that includes it."""
     rollouts = core.site.site_blobs.rollouts
     for one in rollouts.running() if rollouts.own.by_model else ():
         if one.rollout and one.rollout.better_on and rollouts.part_in(one) and (own := rollouts.own.of(one)):
-            yield one.rollout.better_on, own
+            yield one.rollout, own
 
 
 def serving(core: Core) -> dict[str, list[str]]:
     """For each collecting data set, ``MODEL:VERSION`` of its model and of the others that are compared on it."""
     models = {name: {one.collect} for name, one in core.settings.datasets.items() if one.collect}
-    for dataset, own in compared_here(core):
-        models.get(dataset, set()).add(own.served.name)
+    for terms, own in compared_here(core):
+        models.get(terms.better_on, set()).add(own.served.name)
     versions = core.site.versions.deployed() if models else {}
     return {name: [f"{one}:{versions[one]}" for one in sorted(some & versions.keys())] for name, some in models.items()}
 
 
-def _obstacle(core: Core, dataset: str, own: OwnVersion) -> str:
+def _look_back(core: Core, status: Json, terms: Rollout, own: OwnVersion) -> Candidate | None:
+    """Return the previous version while it is compared, or pass on the verdict. A return waits until it is loaded."""
+    assert own.switch is not None
+    version, rollout = own.switch.previous, own.switch.rollout
+    previous = replace(_candidate(core, terms, version, own.chosen, rollout), is_previous=True)
+    verdict, _ = _verdict(status, terms.better_on, previous)
+    stays = verdict is Comparison.NOT_BETTER or _obstacle(core, terms, version)
+    if stays or (verdict is Comparison.BETTER and previous.is_ready):
+        core.driver.feed(LookedBack(version.name, rollout, not stays))
+        return None
+    return previous
+
+
+def _candidate(core: Core, terms: Rollout, version: ModelVersion, served: ModelVersion, rollout: bytes) -> Candidate:
+    """Another metric makes another comparison."""
+    holder = f"{version.name}:{version.version} {served.version} {rollout.hex()} {terms.metric}".rstrip()
+    is_ready = core.site.site_models.can_answer(version.name, version.version)
+    return Candidate(version.name, version.version, served.version, holder, is_ready, terms.metric)
+
+
+def _verdict(status: Json, dataset: str, candidate: Candidate) -> tuple[Comparison, str]:
+    results = status["datasets"].get(dataset, {}).get("comparisons", ())
+    result: Json = next((result for result in results if result["holder"] == candidate.holder), {})
+    return Comparison(result.get("verdict") or Comparison.RUNNING), result.get("reason", "")
+
+
+def _metric(core: Core, dataset: str) -> str:
+    """The metric of the collected model's rollout, even before its first candidate, or else of a called model's."""
+    collected = core.site.site_blobs.rollouts.deployed.deployment(core.settings.datasets[dataset].collect)
+    rollouts = [collected.rollout if collected else None, *(terms for terms, _ in compared_here(core))]
+    return next((terms.metric for terms in rollouts if terms and terms.better_on == dataset), "")
+
+
+def _obstacle(core: Core, terms: Rollout, version: ModelVersion) -> str:
+    dataset = terms.better_on
     part = core.settings.datasets.get(dataset)
     if part is None or not part.collect:
         return f"it has no data set {dataset!r} that collects samples"
     if part.privacy.epsilon_total:
         return f"data set {dataset!r} has a privacy budget, and a verdict would leave the site without noise"
-    if not any(fnmatchcase(own.candidate.name, pattern) for pattern in part.models):
+    if not any(fnmatchcase(version.name, pattern) for pattern in part.models):
         return f"the setting models of data set {dataset!r} does not allow this model"
-    if own.candidate.kind.needs_upstream:
+    if version.kind.needs_upstream:
         return "samples are not sent to an upstream server"
     return ""

@@ -1,4 +1,4 @@
-"""How learning goes at each site: versions, samples, labels, wins and losses, and drift.
+"""How learning goes at each site: versions, samples, labels, comparisons, quality and drift.
 
 Every member may ask for these counts. Of a data set with a privacy floor, it learns only versions and verdicts.
 """
@@ -22,6 +22,7 @@ from agent.daemon.learning.comparisons import serving
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import AtollError
+from agent.wire.internal.learning_messages import QUARTERS
 from agent.wire.membership_records import Comparison
 
 QUESTION = "learning"
@@ -39,10 +40,14 @@ class LearningOverview:
         self._core, self._worker = core, worker
 
     def routes(self) -> list[web.RouteDef]:
-        """``/1/learning`` takes ``find``, a part of the sites' names, or ``site`` and ``history``, a data set."""
+        """``/1/learning`` takes ``find``, a part of the sites' names, or ``site`` and ``history``, a data set.
 
-        async def own(_: web.Request) -> web.Response:
-            return answer({"site": self._core.site.identity.claims.name} | await self._report("", is_here=True))
+        ``/1/own-learning`` takes ``history`` too, where ``*`` is every data set.
+        """
+
+        async def own(request: web.Request) -> web.Response:
+            report = await self._report(request.query.get("history"), is_here=True)
+            return answer({"site": self._core.site.identity.claims.name} | report)
 
         return [web.get("/1/own-learning", own), PageRoute("viewer", web.get("/1/learning", self._of_sites))]
 
@@ -51,25 +56,25 @@ class LearningOverview:
         return await self._report(arguments.get("history"), is_here=False)
 
     def checks(self) -> Iterator[Finding]:
-        """Yield a finding for each data set whose model drifts."""
-        for name, one in self._worker.status["datasets"].items():
-            if one.get("drift", {}).get("since_s"):
-                yield from for_each(
-                    "drift",
-                    "advice",
-                    [f"model {one['model']} drifts on data set {name}: its confidence is not as usual at this site"],
-                    f"check the camera or the inputs; more samples are kept meanwhile: atoll label {name}",
-                    readers=~Reader.STATUS if self._has_floor(name) else Reader.ALL,
-                )
+        """Yield the findings about drift, quality, the shares of answers, and one-sided labels."""
+        for name, status in self._worker.status["datasets"].items():
+            readers = ~Reader.STATUS if self._has_floor(name) else Reader.ALL
+            for code, evidence, remedy in _troubles(name, status):
+                yield from for_each(code, "advice", [evidence], remedy, readers=readers)
 
     def metrics(self) -> str:
-        """Return the drift levels in the Prometheus text format."""
-        levels = {
-            f'dataset="{name}",model="{one["model"]}"': one["drift"]["level"]
-            for name, one in self._worker.status["datasets"].items()
-            if "drift" in one and not self._has_floor(name)
-        }
-        return metric_family("atoll_drift_level", "gauge", "Drift of confidence; 1 raises the alert", levels)
+        """Return the drift levels and the numbers of quality alerts in the Prometheus text format."""
+        levels, alerts = dict[str, float](), dict[str, float]()
+        for name, status in self._worker.status["datasets"].items():
+            if "drift" in status and not self._has_floor(name):
+                labels = f'dataset="{name}",model="{status["model"]}"'
+                levels[labels], kinds = (
+                    status["drift"]["level"],
+                    [alert["kind"] for alert in status["quality"]["alerts"]],
+                )
+                alerts |= {f'{labels},kind="{kind}"': kinds.count(kind) for kind in ("metric", "recall", "share")}
+        drift = metric_family("atoll_drift_level", "gauge", "Drift of confidence; 1 raises the alert", levels)
+        return drift + metric_family("atoll_quality_alerts", "gauge", "Figures that have fallen or moved", alerts)
 
     def _has_floor(self, name: str) -> bool:
         part = self._core.settings.datasets.get(name)
@@ -77,10 +82,13 @@ class LearningOverview:
 
     async def _report(self, history: object, *, is_here: bool) -> Json:
         rows, versions = [], serving(self._core)
-        for name, one in self._worker.status["datasets"].items():
-            row = shown(one, has_figures=is_here or not self._has_floor(name))
-            if name == history and row["drift"]:
-                row["drift"] = row["drift"] | await self._worker.call("GET", f"/drift/{name}")
+        for name, status in self._worker.status["datasets"].items():
+            row = shown(status, has_figures=is_here or not self._has_floor(name))
+            if row["drift"] and (history == name or (is_here and history == "*")):
+                with suppress(AtollError):  # the last status is still worth showing while the worker restarts
+                    details = await self._worker.call("GET", f"/drift/{name}")
+                    row |= {"drift": row["drift"] | {"history": details["history"]}, "quality": details["quality"]}
+            row["quality"] = row["quality"] and shown_quality(row["quality"], is_here=is_here)
             rows.append({"dataset": name, "serving": versions.get(name, []), **row})
         return {"datasets": rows}
 
@@ -114,11 +122,51 @@ def shown(status: Json, *, has_figures: bool) -> Json:
 
     return {
         "model": status["model"],
-        **figures(status, "samples", "labelled", "model_labelled", "drift"),
+        **figures(status, "samples", "labelled", "model_labelled", "drift", "quality", "bias", "waiting"),
         "comparisons": [
             {key: one[key] for key in ("model", "version", "served", "begun_s")}
-            | {"verdict": _VERDICTS.get(one["verdict"], "undecided")}
-            | figures(one, "wins", "losses", "unlabelled", "obstacle")
-            for one in status.get("comparisons", ())
+            | {"verdict": _VERDICTS.get(one["verdict"], "undecided"), "is_previous": bool(one.get("is_previous"))}
+            | figures(one, "wins", "losses", "unlabelled", "obstacle", "reason")
+            | figures(one, "metric", "labels", "model_labelled", "served_value", "candidate_value")
+            # Scripts and older sites take the first for the latest candidate.
+            for one in sorted(status.get("comparisons", ()), key=lambda result: bool(result.get("is_previous")))
         ],
     }
+
+
+def shown_quality(quality: Json, *, is_here: bool) -> Json:
+    """For other sites, number the classes that the model does not name: a label may be any text of this site."""
+    found, numbers = dict(quality), dict[str, str]()
+    public, all_classes = {"", *QUARTERS, *found.pop("public")}, found.pop("all_classes", found["versions"])
+    if is_here:
+        return found | {"versions": all_classes}
+
+    def alias(name: str) -> str:
+        return name if name in public else numbers.setdefault(name, f"class #{len(numbers) + 1}")
+
+    def renamed(by_class: Json) -> Json:
+        return {alias(name): figure for name, figure in by_class.items()}
+
+    for key in ("versions", "history"):
+        found[key] = [row | {"recalls": renamed(row["recalls"])} for row in found.get(key, ())]
+    alerts = [alert | {"name": alias(alert["name"])} for alert in found["alerts"]]
+    return found | {"alerts": alerts, "shares": renamed(found.get("shares", {}))}
+
+
+def _troubles(name: str, status: Json) -> Iterator[tuple[str, str, str]]:
+    """Yield the code, the evidence and the remedy of each finding about a data set. None of them names a class."""
+    model, look = f"model {status['model']}", f"see atoll learning status {status['model']}"
+    if status.get("drift", {}).get("since_s"):
+        remedy = f"check the camera or the inputs; more samples are kept meanwhile: atoll label {name}"
+        yield "drift", f"{model} drifts on data set {name}: its confidence is not as usual at this site", remedy
+    if status.get("bias"):
+        yield "label-bias", f"data set {name}: {status['bias']}", "see docs/train/learning.md"
+    alerts = status.get("quality", {}).get("alerts", ())
+    if fall := next((alert for alert in alerts if alert["kind"] != "share"), None):
+        what = status["quality"]["metric"] if fall["kind"] == "metric" else "the recall of a class"
+        change = f"{what} went from {fall['before']:.3g} to {fall['now']:.3g}"
+        evidence = f"{model} has become worse on data set {name}: {change}"
+        yield "quality", evidence + " (model-labelled)" * fall["is_model_labelled"], f"{look}; retrain or roll back"
+    if move := next((alert for alert in alerts if alert["kind"] == "share"), None):
+        change = f"the share of one answer went from {move['before']:.1%} to {move['now']:.1%}"
+        yield "answer-shares", f"{model} answers differently on data set {name}: {change}", f"{look}; check the inputs"

@@ -5,7 +5,7 @@ import orjson
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.daemon.core.on_demand_worker import Demand, OnDemandWorker
-from agent.daemon.learning.comparisons import follow_comparisons
+from agent.daemon.learning.comparisons import follow_comparisons, may_look_back
 from agent.drivers.processes.child_process import Callbacks
 from agent.drivers.processes.learning_client import LearningClient
 from agent.foundation.ids import JobId
@@ -48,7 +48,9 @@ class LearningSupervisor(LearningClient):
         settings = self._settings()
         folders = {folder.name for folder in self._core.settings.samples_dir.glob("*/")}
         self.abandoned = sorted(folders - {dataset.name for dataset in settings.datasets})
-        return Demand(pack(settings), FOLLOW_EVERY_S) if settings.datasets else Demand(None, None)
+        if settings.datasets:
+            return Demand(pack(settings), FOLLOW_EVERY_S)
+        return Demand(None, FOLLOW_EVERY_S if may_look_back(self._core) else None)
 
     def _settings(self) -> LearningSettings:
         settings = self._core.settings

@@ -255,7 +255,9 @@ def _label(version: ModelVersion) -> str:
 
 
 def _request(bound: Holdout, judged: Judged, workers: tuple[AskedWorker, ...]) -> AccuracyRequest:
-    terms = Rollout(target=judged.target, inputs=judged.inputs, classes=judged.classes)
+    terms = Rollout(
+        target=judged.target, inputs=judged.inputs, classes=judged.classes, answer_field=judged.answer_field
+    )
     return AccuracyRequest(str(bound.folder), bound.query, bound.share, bound.memory_bytes, terms, workers)
 
 

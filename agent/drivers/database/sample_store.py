@@ -5,17 +5,20 @@ Jobs never see these files, only the labelled copy that ``agent.workers.learning
 
 import os
 import sqlite3
-from collections.abc import Collection, Generator, Iterator
-from contextlib import contextmanager
-from dataclasses import astuple, dataclass, fields
+from collections.abc import Collection, Generator, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass, fields, replace
+from hashlib import blake2b
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import orjson
 
 from agent.foundation.errors import NotFound
 from agent.learning.labels import Label, Labeller
 from agent.learning.sampling import Reason
+from agent.wire.internal.learning_messages import TAPPED_BYTES_MAX, TappedRequest
+from agent.wire.messagepack_codec import pack, unpack
 
 _SCHEMA: Final = """
 pragma auto_vacuum = full;
@@ -35,10 +38,27 @@ create trigger if not exists forget_dispute after delete on samples begin
     delete from disputes where sample = old.id;
 end;
 create table if not exists facts (name text primary key, value text);
+create index if not exists by_holder on samples (held_for, at) where held_for != '';
+create index if not exists by_age on samples (at, id);
+create table if not exists periods (start real primary key, counts text);
+create table if not exists origins (sample text primary key, origin text, weight real, is_settled int) without rowid;
+create index if not exists by_origin on origins (origin);
+create table if not exists requests (origin text primary key, rows integer, packed blob);
+create trigger if not exists forget_request after delete on samples begin
+    delete from requests where origin = (select origin from origins where sample = old.id);
+    delete from origins where sample = old.id;
+end;
 """
-"""There is no write-ahead log, because it would keep the content of deleted samples."""
-_JSON_FIELDS: Final = 3
-"""The last fields of ``Sample`` are stored as JSON."""
+"""There is no write-ahead log, because it would keep the content of deleted samples.
+
+Earlier releases open the same file, and only they fill ``disputes``.
+The trigger makes them erase a request with any of its samples.
+"""
+_JSON_FIELDS: Final = ("cells", "answer", "label")
+RESERVE: Final = "reserve"
+"""In ``Sample.held_for``: no job has read the label, and it is kept for later candidates."""
+REQUESTS_SHARE: Final = 0.25
+"""Of the space of a full store. A sample is still of use without its request, which may have thousands of rows."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +95,15 @@ class Sample:
     answer: Label | None = None
     """What the served model said."""
     label: Label | None = None
+    weight: float = 1.0
+    """Undoes the sampler's preference for doubt. This and the next are in the table ``origins``."""
+    is_settled: bool = False
+    """It has waited with ``silence`` declared, so it has a label whether or not it was reported."""
+
+    @property
+    def origin(self) -> str:
+        """Identifies its request."""
+        return blake2b(repr((self.application, self.request, self.digest)).encode(), digest_size=10).hexdigest()
 
     @property
     def size(self) -> tuple[int, int] | None:
@@ -82,7 +111,16 @@ class Sample:
         return (self.width, self.height) if self.file else None
 
 
-_COLUMNS: Final = ", ".join(one.name for one in fields(Sample))
+class Draft(NamedTuple):
+    """A sample with all that is stored for it."""
+
+    sample: Sample
+    picture: bytes = b""
+    request: TappedRequest | None = None
+
+
+_FIELDS: Final = [field.name for field in fields(Sample)][:-2]
+_COLUMNS: Final = ", ".join(_FIELDS)
 
 
 class SampleStore:
@@ -91,11 +129,15 @@ class SampleStore:
     def __init__(self, folder: Path) -> None:
         self.folder, self.pictures = folder, folder / "pictures"
         self.pictures.mkdir(0o700, parents=True, exist_ok=True)
-        self._db = sqlite3.connect(folder / "samples.db", isolation_level=None)
+        self._db = sqlite3.connect(folder / "samples.db", isolation_level=None, check_same_thread=False)
         self._db.executescript(_SCHEMA)
-        self.count = self.bytes = 0
+        self.count = self.bytes = self._request_bytes = 0
+        self.reserved_share = 0.0
+        """Of the requests that get labels from now on. Their digests choose them, so a batch stays together."""
+        self.revision = 0
+        """Grows when labelled samples change, and not with mere traffic."""
         self._count()
-        named = {file for (file,) in self._db.execute("select file from samples")}
+        named = {file for (file,) in self._db.execute("select file from samples where file != ''")}
         for file in self.pictures.iterdir():
             if file.name not in named:  # left by a kill
                 file.unlink()
@@ -132,9 +174,21 @@ class SampleStore:
         """Store a value of JSON that describes the whole data set."""
         self._db.execute("replace into facts values (?, ?)", (name, _dumped(value)))
 
-    def add(self, sample: Sample, picture: bytes = b"") -> None:
-        """Store a sample, with the content of its ``file``."""
-        values = astuple(sample)
+    def periods(self) -> list[tuple[float, Any]]:
+        """Return what ``set_periods`` has stored."""
+        return [(start, _loaded(counts)) for start, counts in self._db.execute("select * from periods")]
+
+    def set_periods(self, changed: Mapping[float, Any]) -> None:
+        """Store the counts of periods of traffic by their starts, and delete the empty ones."""
+        with self.transaction():
+            for start, counts in changed.items():
+                self._db.execute("delete from periods where start = ?", (start,))
+                if counts:
+                    self._db.execute("insert into periods values (?, ?)", (start, _dumped(counts)))
+
+    def add(self, sample: Sample, picture: bytes = b"", request: TappedRequest | None = None) -> None:
+        """Store a sample, with the content of its ``file``, and its request unless another row has brought that."""
+        values = [_dumped(getattr(sample, name)) if name in _JSON_FIELDS else getattr(sample, name) for name in _FIELDS]
         try:
             if sample.file:
                 with (self.pictures / sample.file).open("wb") as file:
@@ -143,31 +197,88 @@ class SampleStore:
                     os.fsync(file.fileno())
             self._db.execute(
                 f"insert into samples ({_COLUMNS}) values ({', '.join('?' * len(values))})",  # noqa: S608 - constants
-                (*values[:-_JSON_FIELDS], *map(_dumped, values[-_JSON_FIELDS:])),
+                values,
             )
         except (OSError, sqlite3.Error):
             self._unlink(sample)
             raise
         self.count, self.bytes = self.count + 1, self.bytes + sample.bytes
+        self.revision += sample.label is not None
+        self.set_origin(sample)
+        if request and not self._db.execute("select 1 from requests where origin = ?", (sample.origin,)).fetchall():
+            packed = pack(replace(request, answer=b"", answer_header_bytes=None))
+            self._db.execute("insert into requests values (?, ?, ?)", (sample.origin, sample.rows, packed))
+            self.bytes, self._request_bytes = self.bytes + len(packed), self._request_bytes + len(packed)
+
+    def set_origin(self, sample: Sample) -> None:
+        """Store a sample's ``weight`` and ``is_settled``."""
+        values = (sample.id, sample.origin, sample.weight, sample.is_settled)
+        self._db.execute("replace into origins values (?, ?, ?, ?)", values)
+
+    def request_of(self, sample: Sample) -> TappedRequest | None:
+        """Return the request as the application has sent it, without the answer; None if it is not kept."""
+        found = self._db.execute("select packed from requests where origin = ?", (sample.origin,)).fetchone()
+        return unpack(TappedRequest, found[0], TAPPED_BYTES_MAX) if found else None
+
+    def drafts(self, samples: Iterable[Sample]) -> Iterator[Draft]:
+        """Yield copies of samples for another store."""
+        requests: dict[str, TappedRequest | None] = {}
+        for sample in samples:
+            if (origin := sample.origin) not in requests:
+                requests[origin] = self.request_of(sample)
+            with suppress(FileNotFoundError):  # a kill has interrupted its removal
+                yield Draft(
+                    sample, (self.pictures / sample.file).read_bytes() if sample.file else b"", requests[origin]
+                )
 
     def remove(self, samples: Collection[Sample]) -> None:
         """Delete samples; SQLite overwrites their content."""
         for one in samples:  # first, because a full disk has no room for the journal
             self._unlink(one)
         with self.transaction():
+            self._db.executemany("delete from origins where sample = ?", [(one.id,) for one in samples])
             self._db.executemany("delete from samples where id = ?", [(one.id,) for one in samples])
+            for origin in {sample.origin for sample in samples}:
+                self._erase("origin = ? and not exists (select 1 from origins where origin = requests.origin)", origin)
+        self.revision += any(sample.label is not None or sample.held_for for sample in samples)
         self.count, self.bytes = self.count - len(samples), self.bytes - sum(one.bytes for one in samples)
+
+    def surplus(self, order: Generator[Sample, None, None], count_max: int, bytes_max: int) -> list[Sample]:
+        """Delete the requests beyond their share, and return the samples that must give way too, in this order."""
+        while self.bytes > bytes_max and self._request_bytes > REQUESTS_SHARE * bytes_max:
+            self._erase("origin = (select max(origin) from requests)")
+        gone, excess = list[Sample](), self.bytes - bytes_max
+        with closing(order):
+            while (self.count - len(gone) > count_max or excess > 0) and (sample := next(order, None)):
+                gone.append(sample)
+                excess -= sample.bytes
+        return gone
+
+    def forget(self, samples: Collection[Sample], origins: Iterable[str], *, is_by_cell: bool) -> None:
+        """Erase samples and requests; with ``is_by_cell`` also the requests with rows that could not be searched."""
+        with self.transaction():
+            self.remove(samples)
+            for origin in origins:
+                self._erase("origin = ?", origin)
+            if is_by_cell:
+                self._erase(
+                    "rows > 1 and rows > (select count(distinct row) from origins join samples on sample = id"
+                    " where origin = requests.origin)"
+                )
 
     def compact(self) -> None:
         """Write the database anew. When SQLite moves rows between pages, it can leave copies in their unused parts."""
         self._db.execute("vacuum")
 
     def set_label(self, sample_id: str, label: Label, labeller: Labeller, at: float) -> None:
-        """Label a sample. A model's label never replaces another."""
+        """Label a sample. A model's label never replaces another. Its first label frees it for jobs, or reserves it."""
+        self.revision += 1
+        reserved_below = f"{int(256 * self.reserved_share):02x}" if self.reserved_share else ""
         self._db.execute(
-            "update samples set label = ?, labeller = ?, labelled_at = coalesce(labelled_at, ?)"
+            "update samples set label = ?, labeller = ?, labelled_at = coalesce(labelled_at, ?),"
+            " held_for = case when label is not null then held_for when digest < ? then ? else '' end"
             " where id = ? and (label is null or ?)",
-            (_dumped(label), labeller, at, sample_id, labeller != "model"),
+            (_dumped(label), labeller, at, reserved_below, RESERVE, sample_id, labeller != "model"),
         )
 
     def set_teacher(self, sample_id: str, teacher: str) -> None:
@@ -180,39 +291,13 @@ class SampleStore:
 
     def hold(self, sample_id: str, held_for: str) -> None:
         """Keep a sample from jobs, and put it first in the queue for labels."""
+        self.revision += 1
         self._db.execute("update samples set held_for = ? where id = ?", (held_for, sample_id))
 
-    def set_dispute(self, sample_id: str, held_for: str, answers: tuple[Label | None, Label | None]) -> None:
-        """Hold a sample, with the answers of the served version and of the candidate."""
-        with self.transaction():
-            self.hold(sample_id, held_for)
-            self._db.execute(
-                "replace into disputes select id, ?, null from samples where id = ?", (_dumped(answers), sample_id)
-            )
-
-    def disputes(self, held_for: str) -> list[tuple[Sample, tuple[Label | None, Label | None]]]:
-        """Return what ``set_dispute`` has stored for a candidate, in the order in which each got its turn."""
-        rows = self._db.execute("select sample, answers from disputes order by turn").fetchall()
-        return [
-            (one, tuple(_loaded(answers))) for key, answers in rows if (one := self.sample(key)).held_for == held_for
-        ]
-
-    def give_turns(self) -> None:
-        """Put the newly labelled disputes behind the earlier ones, so that a sequential test sees one fixed order."""
-        self._db.execute(
-            "update disputes set turn = rowid + ? where turn is null"
-            " and (select label from samples where id = sample) is not null",
-            self._db.execute("select coalesce(max(turn), 0) from disputes").fetchone(),
-        )
-
-    def fed_back(self, asked_after: float, labelled_after: float) -> dict[str, float]:
-        """Return when applications have labelled which samples, by their ids."""
-        query = "select id, labelled_at from samples where labeller = 'application' and at > ? and labelled_at > ?"
-        return dict(self._db.execute(query, (asked_after, labelled_after)))
-
-    def has_confirmation(self) -> bool:
-        """Whether an application has ever given the model's own answer as the label."""
-        return bool([*self._select("labeller = 'application' and label = answer limit 1")])
+    def held(self, held_for: str) -> dict[str, int]:
+        """Return the sizes of the samples that are held for a purpose, by their ids, the newest first."""
+        query = "select id, bytes from samples where held_for = ? and held_for != '' order by at desc"
+        return dict(self._db.execute(query, (held_for,)))
 
     def holders(self) -> set[str]:
         """Return the candidates for which samples are held."""
@@ -220,6 +305,7 @@ class SampleStore:
 
     def release(self, held_for: str) -> None:
         """Make a candidate's samples ordinary ones, which follow all that jobs have so far."""
+        self.revision += 1
         self._db.execute(
             "delete from disputes where sample in (select id from samples where held_for = ?)", (held_for,)
         )
@@ -239,17 +325,27 @@ class SampleStore:
         """Yield all samples, the oldest first."""
         return self._select("1 order by rowid")
 
-    def of_request(self, request_id: str) -> list[Sample]:
-        """Return the samples of the requests with this id."""
-        return [*self._select("request = ? or body_id = ?", request_id, request_id)]
+    def oldest(self, before: float, count: int) -> list[Sample]:
+        """Return the oldest samples from before this time."""
+        return [*self._select("at < ? order by at, id limit ?", before, count)]
+
+    def page(self, after: int, count: int) -> tuple[list[Sample], int | None]:
+        """Return the next samples, and ``after`` for the page that follows; None at the end."""
+        query = "select max(rowid) from (select rowid from samples where rowid > ? order by rowid limit ?)"
+        (last,) = self._db.execute(query, (after, count)).fetchone()
+        return [*self._select("rowid > ? and rowid <= ?", after, last)], last
+
+    def of_request(self, request_id: str, digest: str = "") -> list[Sample]:
+        """Return the samples of the requests with this id, and with this body if one is given."""
+        return [*self._select("(request = ? or body_id = ?) and ? in ('', digest)", request_id, request_id, digest)]
 
     def with_digest(self, digest: str, row: int, request_id: str = "") -> list[Sample]:
         """Return up to two samples of this row of requests with the same body, first those with this id."""
         return [*self._select("digest = ? and row = ? order by request != ? limit 2", digest, row, request_id)]
 
-    def for_training(self) -> Iterator[Sample]:
-        """Yield the samples that jobs get, in the order of labelling."""
-        return self._select("label is not null and held_for = '' order by labelled_at, rowid")
+    def labelled(self) -> Iterator[Sample]:
+        """Yield the samples with a label, in the order of labelling."""
+        return self._select("label is not null order by labelled_at, rowid")
 
     def queue(self, labeller: Labeller | None, count: int, *, skipped: int = 0) -> list[Sample]:
         """Return samples that have this labeller, or no label: the disputed first, then the newest."""
@@ -267,15 +363,20 @@ class SampleStore:
 
         Those without a label come first, except for the newest quarter of the data set: a full one must still have
         samples that wait for labels. Then come model-labelled samples, those with other labels, and the rest.
+        Age is that of the request: the order in which labels arrive often depends on their class.
         """
         waiting = "held_for = '' and labeller is null"
         (count,) = self._db.execute(f"select count(*) from samples where {waiting}").fetchone()  # noqa: S608 - constant
         surplus = max(0, count - self.count // 4)
         yield from self._select(f"{waiting} order by at limit ?", surplus)
         yield from self._select("held_for = '' and labeller = 'model' order by at")
-        yield from self._select("+held_for = '' and labeller != 'model' order by rowid")  # "+": no index, so no sorting
+        yield from self._select("+held_for = '' and labeller != 'model' order by at, id")  # "+": use by_age
         yield from self._select(f"{waiting} order by at limit -1 offset ?", surplus)
         yield from self._select("held_for != '' order by at")
+
+    def by_lot(self) -> Generator[Sample, None, None]:
+        """Yield the samples by their random ids, so that age and label have no say in which give way."""
+        yield from self._select("1 order by id desc")
 
     def expired(self, unlabelled_before: float, labelled_before: float) -> list[Sample]:
         """Return the samples that are older than these times."""
@@ -291,15 +392,24 @@ class SampleStore:
 
     def _count(self) -> None:
         count, size = self._db.execute("select count(*), total(bytes) from samples").fetchone()
-        self.count, self.bytes = int(count), int(size)
+        self._request_bytes = int(self._db.execute("select total(length(packed)) from requests").fetchone()[0])
+        self.count, self.bytes = int(count), int(size) + self._request_bytes
+
+    def _erase(self, condition: str, *values: object) -> None:
+        chosen = f"from requests where {condition}"
+        size = int(self._db.execute(f"select total(length(packed)) {chosen}", values).fetchone()[0])
+        self._db.execute(f"delete {chosen}", values)
+        self.bytes, self._request_bytes = self.bytes - size, self._request_bytes - size
 
     def _unlink(self, sample: Sample) -> None:
         if sample.file:
             (self.pictures / sample.file).unlink(missing_ok=True)
 
     def _select(self, condition: str, *values: object) -> Iterator[Sample]:
-        for row in self._db.execute(f"select {_COLUMNS} from samples where {condition}", values):  # noqa: S608 - constants
-            yield Sample(*row[:-_JSON_FIELDS], *map(_loaded, row[-_JSON_FIELDS:]))
+        query = f"select {_COLUMNS}, coalesce(weight, 1.0), is_settled from samples left join origins on sample = id"  # noqa: S608 - constants
+        for *row, cells, answer, label, weight, is_settled in self._db.execute(f"{query} where {condition}", values):
+            row.extend((_loaded(cells), _loaded(answer), _loaded(label), weight, bool(is_settled)))
+            yield Sample(*row)
 
 
 def _dumped(value: Any) -> str | None:

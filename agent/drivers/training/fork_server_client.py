@@ -179,6 +179,7 @@ class ForkServerClient:
         packages: Path | None = None,
         base: Path | None = None,
         has_code: bool = False,
+        samples: str = "",
     ) -> WorkerProcess:
         """Start a worker and wait until it is ready.
 
@@ -194,6 +195,7 @@ class ForkServerClient:
             packages: folder with packages that the job's code brings.
             base: see ``ForkRequest``.
             has_code: see ``ForkRequest``.
+            samples: see ``ForkRequest``.
 
         Raises:
             AttemptFailed: it did not start; the text says why.
@@ -211,6 +213,7 @@ class ForkServerClient:
             str(packages or ""),
             base=str(base or ""),
             has_code=has_code,
+            samples=samples,
             device=self._device,
         )
         return await self.start(request, folder.with_suffix(".log"))

@@ -210,6 +210,7 @@ async def launched_round(
         packages=str(shared / names.PACKAGES) if code.packages else "",
         base=str(shared / names.BASE) if code.base_for_folder else "",
         has_code=True,
+        samples=data.samples,
         device=device,
     )
     files = {
@@ -219,7 +220,7 @@ async def launched_round(
         names.PARAMETERS: parameters[0],
         names.CARRIED: parameters[1],
     }
-    order = Order(__version__, fork, (data.path,), trainer.prepared, request, trainer.samples)
+    order = Order(__version__, fork, data.paths, trainer.prepared, request, trainer.samples)
     try:
         launched = LaunchedRound(attempt, trainer, advanced)
         await launched.queue(order, files, launcher.wait_s)

@@ -1,16 +1,24 @@
-"""Counts the rows that a standing job has not had yet, and reads a data set for that only if its files have changed."""
+"""Counts the rows that a standing job has not had yet, and reads a data set for that only if its files have changed.
+
+After a failed attempt, a reading also looks for a bad row. A site that has one takes no part until it is corrected.
+"""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+import re
+from collections.abc import Awaitable, Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from hashlib import blake2b
+from itertools import islice
 from pathlib import Path
 
 from agent.bundles.error_summary import summary_of
+from agent.training.code_report_filter import BAD_ROW, COLUMN_UNCLEAR, TOO_FEW_ROWS
 from agent.training.data_format_detection import files_in
-from agent.training.egress_policy import EgressPolicy
+from agent.training.egress_policy import EgressPolicy, full_text
 from agent.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Job
+from agent.wire.internal.learning_messages import LABELLED
 
 EMPTY = "the data set has no rows yet"
 UNREADABLE = "the data set cannot be used yet; atoll job logs at that site says why"
@@ -27,6 +35,7 @@ class _Count:
     reason: str = ""
     reuses: int = 0
     reuses_max: int = 1
+    text: str = ""
 
 
 class NewRowCounts:
@@ -34,6 +43,35 @@ class NewRowCounts:
 
     def __init__(self) -> None:
         self._counts: dict[str, _Count] = {}
+        self._suspected: dict[str, int] = {}
+        """The cycle of each job's last failed attempt, until one succeeds."""
+
+    def is_suspected(self, job: Job) -> bool:
+        """Whether a reading has to look for a bad row."""
+        return job.id in self._suspected
+
+    def trained(self, job: Job) -> None:
+        """Note that an attempt has succeeded."""
+        self._suspected.pop(job.id, None)
+
+    async def failed(self, job: Job, data: LocalData, read: Callable[[], Awaitable[int]]) -> None:
+        """Look for a bad row after a failed attempt, once in a cycle; raise ``AttemptFailed`` if there is one."""
+        if self._suspected.get(job.id) == data.cycle:
+            return
+        self._suspected[job.id] = data.cycle
+        try:
+            await read()
+        except AttemptFailed as error:
+            if error.summary in (BAD_ROW, COLUMN_UNCLEAR):
+                error.withheld = await asyncio.to_thread(_with_origin, full_text(error), data)
+                error.is_final, error.cause = True, "site"
+                self._counts[job.id] = _Count(b"", data.cycle, reason=error.summary, text=error.withheld, reuses=1)
+                raise
+
+    def fault(self, job: Job) -> tuple[str, str]:
+        """What is wrong with the data: for all members, and for this site's operator. Too few rows are no fault."""
+        known = self._counts.get(job.id)
+        return (known.reason, known.text) if known and known.text else ("", "")
 
     def lacks_rows(self, job: Job) -> bool:
         """Whether the last count has found nothing to train on."""
@@ -43,7 +81,7 @@ class NewRowCounts:
         """Raise ``AttemptFailed`` if ``lacks_rows``, before an attempt costs a process and some privacy budget."""
         if self.lacks_rows(job):
             error = AttemptFailed(reason := self._counts[job.id].reason, summary=reason)
-            error.is_final = True
+            error.is_final, error.withheld = True, self._counts[job.id].text
             raise error
 
     async def count(self, job: Job, data: LocalData, read: Callable[[], Awaitable[int]]) -> tuple[int, str]:
@@ -60,6 +98,8 @@ class NewRowCounts:
                 known.rows = await read() if fingerprint else 0
             except AttemptFailed as error:
                 known.reason = UNREADABLE if policy.has_noise else summary_of(error)
+                if error.summary != TOO_FEW_ROWS or policy.has_noise:
+                    known.text = await asyncio.to_thread(_with_origin, full_text(error), data)
             self._counts[job.id] = known
         known.reuses += bool(known.reason)
         # Rows start one cycle only, even if this site has failed to train on them.
@@ -67,12 +107,25 @@ class NewRowCounts:
         return policy.told_new_rows(rows, job.repeat.labels_new), known.reason
 
 
+def _with_origin(text: str, data: LocalData) -> str:
+    """Add the request to an error that names a line of the samples. Neither trainers nor logs get requests' ids."""
+    if place := re.search(rf"\b{LABELLED} line ([1-9]\d{{0,8}})", text):
+        with suppress(OSError), Path(f"{data.paths[-1]}.origins").open(errors="replace") as origins:
+            if origin := next(islice(origins, int(place[1]) - 1, None), "").strip():
+                return f"{text[: place.end()]} ({origin[1:-1]}){text[place.end() :]}"
+    return text
+
+
+def _files(path: Path) -> Iterable[Path]:
+    return (path / file for file in files_in(path)) if path.is_dir() else (path, Path(f"{path}-wal"))
+
+
 def _fingerprint(data: LocalData) -> bytes:
     """Return a digest that changes with the data set's settings and files; empty if there are no files."""
-    path, size = Path(data.path), 0
+    size = 0
     digest = blake2b(ascii(replace(data, cycle=0)).encode())
     try:
-        files = (path / one for one in files_in(path)) if path.is_dir() else (path, Path(f"{path}-wal"))
+        files = (file for path in data.paths for file in _files(Path(path)))
         for file in filter(Path.exists, files):
             found = file.stat()
             size += found.st_size

@@ -44,7 +44,7 @@ from agent.foundation.valid_name_patterns import JOB_ID
 from agent.training import built_in_metrics
 from agent.training.budget.noise_shares import range_problem
 from agent.training.budget.plan import Plan, plan_for
-from agent.training.code_report_filter import ACROSS_ROWS, NO_EXAMPLE_HERE, START_DIFFERS
+from agent.training.code_report_filter import ACROSS_ROWS, BAD_ROW, COLUMN_UNCLEAR, NO_EXAMPLE_HERE, START_DIFFERS
 from agent.training.egress_policy import EgressPolicy, withhold
 from agent.training.export_verdict import Verdict, verdict_of
 from agent.training.safetensors_header import HEAD_BYTES_MAX, check_start
@@ -65,6 +65,7 @@ from agent.training.trainer_messages import (
     LocalData,
     OutOfMemory,
     Rank,
+    RowCheckRequest,
     ServeRequest,
     TrainingTooLong,
     TrainProgress,
@@ -425,13 +426,23 @@ class Trainers:
             request = LoadCheckRequest(is_made_up)
             return await trainer.ask(request, expect=LoadCheckReply, timeout_s=PREPARE_S_MAX)
 
-    async def count_new_rows(self, job: Job, data: LocalData, code: JobFiles | None) -> int:
-        """Return how many rows a standing job has not had before ``data.cycle``; none of its own code runs.
+    async def count_new_rows(
+        self, job: Job, data: LocalData, code: JobFiles | None, *, is_checked: bool = False
+    ) -> int:
+        """Return how many rows a standing job has not had before ``data.cycle``.
+
+        Its own code runs only with ``is_checked``, to look for a row that it cannot use.
 
         Raises:
-            AttemptFailed: the data cannot be read.
+            AttemptFailed: the data cannot be read, or have such a row.
         """
         async with self._single_use_trainer(job, data, code, is_loaded=False) as trainer:
+            try:
+                if is_checked and code is not None:
+                    await trainer.ask(RowCheckRequest(), expect=Written, timeout_s=PREPARE_S_MAX)
+            except AttemptFailed as error:
+                if error.summary in (BAD_ROW, COLUMN_UNCLEAR):  # any other says nothing about the rows
+                    raise
             return trainer.new_rows
 
     async def build(self, job: Job, code: JobFiles, data: LocalData | None = None) -> LoadReply:
@@ -444,7 +455,12 @@ class Trainers:
             return trainer.loaded
 
     async def initialise(
-        self, job: Job, data: LocalData | None = None, code: JobFiles | None = None, start: Path | None = None
+        self,
+        job: Job,
+        data: LocalData | None = None,
+        code: JobFiles | None = None,
+        start: Path | None = None,
+        cycle: int = 0,
     ) -> Path:
         """Create the job's initial parameters.
 
@@ -453,6 +469,7 @@ class Trainers:
             data: may define the model's shape; None = 28 x 28 for recipes.
             code: as for ``warm``.
             start: a safetensors file with their values; None: they are random.
+            cycle: that of a standing job.
 
         Raises:
             AttemptFailed: the recipe is unknown, ``start`` does not fit, or the process failed.
@@ -466,7 +483,7 @@ class Trainers:
             else self._warm_trainer(job, data, code)
         )
         async with holder as trainer:
-            request = InitialiseRequest("initial.safetensors", needs_example)
+            request = InitialiseRequest("initial.safetensors", needs_example, cycle)
             with contextlib.ExitStack() as files:
                 given = [] if start is None else [files.enter_context(opened(start))]
                 try:
@@ -745,6 +762,7 @@ class Trainers:
             "trainer",
             folder=folder,
             dataset=dataset,
+            samples="" if data is None else data.samples,
             # A package of the job could take the place of one that reads the data.
             packages=None if code is None or name == READER else code.packages,
             base=None if code is None else code.base_for_folder,

@@ -7,7 +7,7 @@ Phases, and what leads from one to the next:
     initialising -- the first parameters are made ----------------------> securing
     collecting   -- enough updates are here ----------------------------> averaging
     collecting   -- the same, in a job that only evaluates -------------> securing
-    collecting   -- no more updates can come ---------------------------> committing
+    collecting   -- no more updates can come ---------------------------> securing | committing
     collecting, exporting -- enough keys of a secure sum are here ------> securing
     summing      -- a step of the sum is done (``sum_collection``) -----> securing | exporting
     averaging    -- an update cannot be fetched or counted -------------> collecting
@@ -102,6 +102,7 @@ from agent.federation.state.job_register_transitions import (
     commit_round,
     end_cycle,
     fail,
+    fail_cycle,
     finish,
     go_on_alone,
     initialise,
@@ -252,6 +253,11 @@ class Aggregator:
         """Each site and region of this round."""
         return self._cohort.entries
 
+    @property
+    def _is_fresh(self) -> bool:
+        """``Contributions.is_fresh`` of the open round."""
+        return self._job.trees is not None and 0 < self._value.round == self._value.cycle.after
+
     # --- start of a phase ------------------------------------------------------------------------
     def begin(self, value: JobValue, now: float) -> None:
         """Go on from ``value``: initialise, collect the next round, or export."""
@@ -304,7 +310,8 @@ class Aggregator:
         if ends_because:
             self._fail_job(ends_because, now)
         else:
-            self._commit(begin_cycle(self._value.cycle.number + 1, self.epoch, self._outbox.operation()), now)
+            number, is_fresh = self._value.cycle.number + 1, self._job.trees is not None
+            self._commit(begin_cycle(number, self.epoch, self._outbox.operation(), is_fresh=is_fresh), now)
 
     def _check_dates(self, now: float) -> None:
         """Fail the job if its end date has passed, or if it has not begun in time."""
@@ -702,13 +709,15 @@ class Aggregator:
             self._stalled_round.reset()
         # Looking for members that are away goes through all, and matters only once a site has given up.
         is_away = any(one.has_given_up for one in entries) and context.is_anyone_away()
-        is_away = is_away or any(one.reason == DISK_FULL for one in entries)  # that site may come back too
+        is_disk_full = any(one.reason == DISK_FULL for one in entries)
+        is_away = is_away or is_disk_full  # that site may come back too
+        # A site with a full disk tries the round again by itself, and updates that have cost budget are worth a wait.
+        outlasts = self._job.repeat and (is_disk_full or (is_away and self._job.privacy.epsilon))
         why = self._stalled_round.hopeless_because(entries, context.alive(), now, is_anyone_away=is_away)
         if self._whole_job is not None:
             self.gave_up_because = why
-        elif why and not (self._job.repeat and is_away):  # a standing job outlasts any outage
-            reason = f"round {self._value.round + 1} has {have}: {why}"
-            self._fail_job(reason, now)
+        elif why and not outlasts:
+            self._fail_cycle(f"round {self._value.round + 1} has {have}: {why}", now)
 
     def _read_again(self, now: float) -> None:
         """Read the register: this process may have stood still while another site claimed the next epoch."""
@@ -850,6 +859,7 @@ class Aggregator:
             pooled,
             counts if self._whole_job else None,
             self._cohort.data_check(round_, self._counted),
+            self._is_fresh,
         )
         if summed is not None:
             content = replace(
@@ -866,7 +876,7 @@ class Aggregator:
             metrics += (("sites", float(sum(not one.round for one in content.entries))),)
         is_stalled = has_stalled(self._job, value.best, value.round, metrics)
         rounds = round_ if is_stalled else value.cycle.after + self._job.rounds
-        goes_on = self._job.repeat and value.cycle.number < self._job.repeat.cycles_max
+        goes_on = not value.cycle.is_last(self._job)
         kept = carried if round_ < rounds or goes_on else None  # no round follows the last
         content = whole = replace(content, carried=kept)
         data = pack(content)
@@ -890,6 +900,8 @@ class Aggregator:
             metrics=metrics,
             best_by=self._job.best,
             coverage_by=self._job.coverage_by,
+            # A site joins only one secure sum from the same parameters, and trees fall back to their last forest.
+            may_fall_back=bool(self._job.repeat) and not (self._job.privacy.secure_sum or self._job.trees),
         )
         by_site = None
         if self._job.evaluate_only:  # the sites have evaluated the result already
@@ -932,7 +944,7 @@ class Aggregator:
         is_last_try = self.epoch >= FAILED_EPOCHS_MAX or self._resignations >= FAILURES_MAX
         # If this site is unable, the other sites decide whether the job fails.
         if self.phase == "initialising" and is_last_try and not is_unable and reason != DISK_FULL:
-            self._fail_job(f"initialisation: {reason}", now)
+            self._fail_cycle(f"initialisation: {reason}", now)
             return
         tasks = {"initialising": "make the first parameters", "exporting": "export the model"}
         task = tasks.get(self.phase, "average the round")
@@ -945,9 +957,9 @@ class Aggregator:
             self._successor_search.begin(self.epoch, reason, now, is_of_code=cause == "code")
 
     def _no_successor(self, why: str, now: float) -> None:
-        """Fail the job: no site can begin it."""
+        """Fail the job or its cycle: no site can begin it."""
         if self.phase == "resigned":
-            self._fail_job(why, now)
+            self._fail_cycle(why, now)
 
     def _work_again(self, now: float) -> None:
         assert self._work is not None, "only work that has failed is repeated"
@@ -1024,6 +1036,30 @@ class Aggregator:
 
     def _fail_job(self, reason: str, now: float) -> None:
         self._commit(fail(reason, self.epoch, self._outbox.operation()), now)
+
+    def _fail_cycle(self, reason: str, now: float) -> None:
+        """Let a standing job rest, without what the cycle has learned; any other job fails."""
+        job, value, cycle = self._job, self._value, self._value.cycle
+        if not job.repeat:
+            self._fail_job(reason, now)
+            return
+        unix_ms = max(0, int(1000 * self._context.unix_s(now)))
+        failed = partial(fail_cycle, job, value, reason, unix_ms, self._outbox.operation())
+        if (base := value.parameters) is None:
+            self._commit(failed(None), now)
+            return
+        empty = Contributions(job.id, value.round + 1, self.epoch, self._me, base, base, (), value.contributions)
+        empty = replace(empty, carried=value.carried, left_out=self._cohort.left_out((), now), is_fresh=self._is_fresh)
+        if last := self._history.content(value.round):
+            empty = replace(empty, data=last.data)
+        restored = []
+        # If even first rounds keep failing, the cycle before may have spoiled the parameters.
+        is_suspect = job.trees or value.round > cycle.after or cycle.failed_in_row
+        if is_suspect and cycle.fallback and self._context.is_held(cycle.fallback):
+            empty, restored = replace(empty, parameters=cycle.fallback, carried=None), [cycle.fallback]
+            self._outbox.emit(Label(cycle.fallback, job.residency))
+        self._made = (digest := self._store(pack(empty)), empty)
+        self._secure((digest, *restored), failed(empty), now)
 
     def _propose(self, now: float, *, is_retry: bool) -> None:
         change, keepers = self._change, self._keepers

@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from heapq import heappop, heappush
 from typing import Annotated
 
-from agent.bundles.answer_checks import FALLBACKS, GENERATED, HELD_OUT
+from agent.bundles.answer_checks import FALLBACKS, checked_together
 from agent.federation.rounds.new_rows import RowCounter
 from agent.federation.rounds.sum_contribution import SumContribution
 from agent.federation.rounds.sum_outcome import SumOutcome
@@ -122,7 +122,7 @@ class Evaluator:
         """Answer with the result, or start the evaluation and say that it is under way."""
         if reason := self._context.refusal(self._job):
             return NoticeReply(participates=False, reason=reason[:400])
-        if model is None and self._sums is not None and self._job.repeat:
+        if model is None and self._sums is not None and self._job.repeat and not self._job.trees:
             # The next cycle begins with a sum from these parameters, and a site joins only one.
             return NoticeReply(participates=True)
         if model is not None:
@@ -346,14 +346,8 @@ def judged(replies: Collection[NoticeReply], findings: Findings) -> tuple[Findin
     agreed = sum(one.verdict == "agrees" for one in replies)
     differences = [one.reason for one in replies if one.verdict == "differs"]
     checked = [one.rows for one in replies if one.verdict == "agrees"]
-    rows = next((one for one in (HELD_OUT, GENERATED) if one in checked), findings.rows)
-    findings = replace(
-        findings,
-        checked_by=agreed,
-        refuted_by=len(differences),
-        rows=rows,
-        answered_by=checked.count(rows) if rows else 0,
-    )
+    rows, answered_by = checked_together(checked, findings.rows)
+    findings = replace(findings, checked_by=agreed, refuted_by=len(differences), rows=rows, answered_by=answered_by)
     if differences:
         where = f"at {len(differences)} of {len(differences) + agreed} sites"
         return findings, f"{where}, {not_reached(differences[0], is_personal=findings.is_personal)}"

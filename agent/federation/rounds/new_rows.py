@@ -24,6 +24,8 @@ ASK_TIMEOUT_S = 20.0
 """A site that counts for longer answers the next poll."""
 QUICK_POLLS_MAX = 3
 """Polls of one rest that are repeated soon because a site has declined: it may not know a new aggregator yet."""
+RETRY_S, RETRY_DOUBLINGS_MAX = 30.0, 9
+"""The rest after the second failed cycle in a row. It doubles with each further one, to some four hours."""
 ASKED_MAX = 64
 """Calls at once, so that a large fleet's answers come in over time."""
 
@@ -76,6 +78,7 @@ class RowPoll:
         self._open: set[SiteId] = set()
         self._replies: dict[SiteId, NoticeReply] = {}
         self._quick_polls, self._was_declined = 0, False
+        self._rows_wanted = 0
         self.waiting_for = ""
 
     def begin(self, value: JobValue, now: float) -> None:
@@ -87,13 +90,18 @@ class RowPoll:
         self._since = self._at = now
         self._quick_polls = QUICK_POLLS_MAX
         self.waiting_for = "the sites to count their rows"
+        self._rows_wanted = self._job.repeat.labels_new
+        if cycle.failed_in_row and not self._job.privacy.epsilon:
+            # The rows for this cycle are there. A site that has found a bad one takes no part until it is corrected.
+            self._rows_wanted = min(self._rows_wanted, int(cycle.failed_in_row > 1))
         if cycle.number:
-            least_s = self._job.repeat.hours_min * HOUR_S
+            retry_s = RETRY_S * 2 ** min(cycle.failed_in_row - 2, RETRY_DOUBLINGS_MAX) * (cycle.failed_in_row > 1)
+            least_s, why = max((self._job.repeat.hours_min * HOUR_S, "hours_min"), (retry_s, "after failed cycles"))
             self._since = now - max(0.0, self._context.unix_s(now) - cycle.ended_ms / 1000)
             self._at = max(now + PAUSE_MIN_S, self._since + least_s)
             if self._at > now + PAUSE_MIN_S:
                 until = datetime.fromtimestamp(self._context.unix_s(self._at), UTC)
-                self.waiting_for = f"{until:%Y-%m-%d %H:%M} UTC (hours_min)"
+                self.waiting_for = f"{until:%Y-%m-%d %H:%M} UTC ({why})"
 
     def stop(self) -> None:
         """Ask no more."""
@@ -135,7 +143,6 @@ class RowPoll:
 
     def _decide(self, notice: Notice, now: float) -> None:
         job = self._job
-        assert job.repeat is not None, "only standing jobs rest"
         replies = self._replies.values()
         able = [one for one in replies if one.participates]
         spent = [one for one in replies if one.is_spent]
@@ -143,15 +150,16 @@ class RowPoll:
         rows = sum(one.new_rows for one in able)
         # A site of the last round that is away, draining or too hot may train again.
         last = self._known(notice.round)
-        hoped = {one.site for one in last.entries if not self._context.is_gone(one.site)} if last else set()
+        took_part = (last.entries or last.left_out) if last else ()
+        hoped = {entry.site for entry in took_part if not self._context.is_gone(entry.site)}
         hoped -= {site for site, one in self._replies.items() if one.is_spent or one.participates}
-        if len(able) >= least and rows >= job.repeat.labels_new:
+        if len(able) >= least and rows >= self._rows_wanted:
             self._done("", now)
         elif last and spent and len(able) + len(hoped) < least:
             where = f"{len(spent)} of {len(spent) + len(able)} sites"
             self._done(f"the privacy budget covers no further cycle at {where}: {spent[0].reason}", now)
         else:
-            self.waiting_for = f"{job.repeat.labels_new} new rows, {rows} so far"
+            self.waiting_for = f"{self._rows_wanted} new rows, {rows} so far"
             if len(able) < least:
                 reasons = Counter(one.reason for one in replies if not one.participates).most_common(2)
                 self.waiting_for = f"{least} sites with rows (sites_min), {len(able)} so far"

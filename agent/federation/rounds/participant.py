@@ -261,6 +261,8 @@ class Participant:
 
     def _is_late(self, round_: int, value: JobValue) -> bool:
         """Whether the open round may still count an update for ``round_``."""
+        if value.cycle.failed_in_row and round_ <= value.cycle.after:
+            return False
         return self._sums is None and 0 < value.round + 1 - round_ <= self._job.staleness_max
 
     def _prepare(self, round_: int, base: Digest, carried: Digest | None) -> None:
@@ -304,6 +306,8 @@ class Participant:
             self._sums.keep(OwnVector(event.round, event.base, event.key, event.samples))
             event = replace(event, update=blob_digest(event.key), parts=(), counts=None)
         self._training, self.progress, self._is_stopping = None, None, False
+        if self._job.repeat:
+            self.trouble = self.trouble_summary = ""
         if self._job.sites_per_round:
             self._release_at = now + TRAINER_IDLE_S
         update = Update(

@@ -209,7 +209,7 @@ class Unmasked:
 
 @dataclass(frozen=True, slots=True)
 class RowsCounted:
-    """The result of ``CountRows``, as other sites may see it."""
+    """The result of ``CountRows``."""
 
     cycle: int
     rows: int = 0
@@ -217,6 +217,8 @@ class RowsCounted:
     """Why this site could not train in that cycle; empty if it could."""
     is_spent: bool = False
     """The reason is its privacy budget."""
+    text: str = ""
+    """What is wrong with the data; for this site's operator only."""
 
 
 @dataclass(frozen=True, slots=True)

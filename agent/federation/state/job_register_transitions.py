@@ -21,7 +21,7 @@ from agent.election.committee_reconfiguration import CommitteeRoster, Members, r
 from agent.election.proposer import Refusal
 from agent.foundation.errors import Malformed
 from agent.foundation.ids import Digest, SiteId
-from agent.wire.catalog_documents import SUM_SITES_MAX, BlobDigest, Job
+from agent.wire.catalog_documents import ROUNDS_MAX, SUM_SITES_MAX, BlobDigest, Job
 from agent.wire.data_report import DataCheck
 from agent.wire.limits import CHUNK_BYTES
 from agent.wire.membership_records import Counter, Name, Site
@@ -48,6 +48,8 @@ ENDED: Final[tuple[State, ...]] = ("finished", "failed")
 _RANK: dict[str, int] = {"running": 0, "exporting": 1, "resting": 2, "finished": 3, "failed": 3}
 VERSIONS_KEPT = 4
 """Published versions that a standing job's register has room for."""
+PAID_FAILURES_MAX = 3
+"""Failed cycles in a row that end a job with ``epsilon``: each costs budget, and bad cells do not fail such a job."""
 SAME_ROWS = 0.02
 """Hold-outs that differ by at most this share count as the same: in a large fleet some site is always missing."""
 
@@ -190,6 +192,16 @@ class Cycle:
     """Unix time at which a cycle last ended."""
     versions: Annotated[tuple[CycleVersion, ...], AtMost(VERSIONS_KEPT)] = ()
     """The newest come last."""
+    failed: Counter = omitted(0)
+    """Cycles that have failed. An older site that changes the register drops this field and the next two."""
+    failed_in_row: Counter = omitted(0)
+    fallback: BlobDigest | None = omitted(None)
+    """The parameters to which a failed cycle goes back."""
+
+    def is_last(self, job: Job) -> bool:
+        """Whether no cycle may follow. Failed ones count only with ``epsilon``, whose total ``cycles_max`` limits."""
+        counted = self.number - (0 if job.privacy.epsilon else self.failed)
+        return not job.repeat or counted >= job.repeat.cycles_max or self.after + 2 * job.rounds > ROUNDS_MAX
 
 
 NO_CYCLE: Final = Cycle()
@@ -276,8 +288,9 @@ class JobValue:
 
     @property
     def named(self) -> set[Digest]:
-        """All blobs that it names. Sites that have the best parameters keep them; no commit waits for that."""
-        return self.blobs | (set() if self.best is None else {self.best.parameters})
+        """All blobs that it names. Sites that have the best parameters or the fallback keep them; no commit waits."""
+        fallback = None if self.state in ENDED else self.cycle.fallback
+        return self.blobs | {digest for digest in (self.best.parameters if self.best else None, fallback) if digest}
 
 
 @dataclass(frozen=True, slots=True)
@@ -343,6 +356,8 @@ class Contributions:
     """In a region: the counts behind them, for the whole job."""
     data: DataCheck | None = omitted(None)
     """What the comparison of the sites' columns has found so far."""
+    is_fresh: bool = omitted(False)
+    """``base`` does not follow from the round before, because each cycle of trees begins anew."""
 
 
 Change = Callable[[bytes | None], bytes | Refusal]
@@ -446,6 +461,7 @@ def commit_round(
     metrics: Metrics = (),
     best_by: str = "",
     coverage_by: str = "holdout",
+    may_fall_back: bool = False,
 ) -> Change:
     """Move from ``round_ - 1`` to ``round_`` committed rounds; the last one ends the training.
 
@@ -463,6 +479,7 @@ def commit_round(
         metrics: those of ``base`` over the hold-outs of the sites that were counted.
         best_by: ``Job.best``.
         coverage_by: ``Job.coverage_by``.
+        may_fall_back: ``base`` becomes the fallback if this is the first round of a cycle.
     """
 
     def apply(now: JobValue) -> JobValue | str:
@@ -482,6 +499,7 @@ def commit_round(
             state=state,
             carried=carried,
             above=above,
+            cycle=replace(now.cycle, fallback=base) if may_fall_back and now.round == now.cycle.after else now.cycle,
             best=better(now.best, round_ - 1, base, metrics, best_by, coverage_by=coverage_by),
             sum=None,
         )
@@ -615,13 +633,15 @@ def finish(
     return _fenced(epoch, operation, apply)
 
 
-def begin_cycle(number: int, epoch: int, operation: bytes) -> Change:
-    """Let a standing job go on from its last parameters."""
+def begin_cycle(number: int, epoch: int, operation: bytes, *, is_fresh: bool = False) -> Change:
+    """Let a standing job go on from its last parameters, or with ``is_fresh`` from new ones."""
 
     def apply(now: JobValue) -> JobValue | str:
         if now.state != "resting" or now.cycle.number != number - 1:
             return f"the job is {now.state} in cycle {now.cycle.number}"
         cycle = replace(now.cycle, number=number, after=now.round)
+        if is_fresh:
+            cycle, now = replace(cycle, fallback=now.parameters), replace(now, parameters=None)
         return _with(now, operation, state="running", cycle=cycle, reason="", best=None, final=None)
 
     return _fenced(epoch, operation, apply)
@@ -630,7 +650,7 @@ def begin_cycle(number: int, epoch: int, operation: bytes) -> Change:
 def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
     """Turn the end of a standing job into a rest; only ``together`` with ``finish``.
 
-    A job that has published before outlives a cycle that could not.
+    The job outlives a cycle that could not publish, unless it spends privacy budget and has never published.
     """
 
     def apply(now: JobValue) -> JobValue:
@@ -639,14 +659,41 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
         if now.exported is not None:
             at_ms = max([unix_ms, *(one.published_ms + 1 for one in versions)])  # aggregators' clocks differ
             versions += (CycleVersion(now.cycle.number, now.round, now.exported, now.exported_bytes, at_ms),)
-        cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:])
+        cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:], failed_in_row=0)
         if versions:
             now = replace(now, exported=versions[-1].model, exported_bytes=versions[-1].bytes)
-        if cycle.number >= job.repeat.cycles_max or (now.reason and not versions):
+        if cycle.is_last(job) or (job.privacy.epsilon and now.reason and not versions):
             return _with(now, operation, cycle=cycle, reason=now.reason or "its last cycle is done (cycles_max)")
         return _with(now, operation, cycle=cycle, state="resting")
 
     return _fenced(epoch, operation, apply)
+
+
+def fail_cycle(
+    job: Job, seen: JobValue, reason: str, unix_ms: int, operation: bytes, empty: Contributions | None
+) -> Change:
+    """Let a standing job rest after a cycle that cannot go on from ``seen``.
+
+    ``empty`` closes the open round without updates, so that sites of every release drop their updates and failures.
+    None: the cycle has no parameters yet.
+    """
+
+    def apply(now: JobValue) -> JobValue | str:
+        if now.achieved != seen.achieved:
+            return "the job has moved on"
+        before = now.cycle
+        cycle = replace(before, ended_ms=unix_ms, failed=before.failed + 1, failed_in_row=before.failed_in_row + 1)
+        now = replace(now, cycle=cycle, parameters=before.fallback, best=None)
+        if empty is not None:
+            digest = blob_digest(pack(empty))
+            now = replace(
+                now, round=empty.round, parameters=empty.parameters, contributions=digest, carried=empty.carried
+            )
+        ends = cycle.is_last(job) or (job.privacy.epsilon and cycle.failed_in_row >= PAID_FAILURES_MAX)
+        told = f"cycle {cycle.number} has failed: {reason}"[:400]
+        return _with(now, operation, state="failed" if ends else "resting", reason=told)
+
+    return _fenced(seen.epoch, operation, apply)
 
 
 def together(first: Change, second: Change) -> Change:

@@ -6,6 +6,7 @@ from typing import Final
 from agent.foundation.read_only_dataclass import read_only
 from agent.routing.site_eligibility import RoutingRequest
 from agent.serving.fair_queue import Priority
+from agent.serving.model_signature import Signature
 from agent.serving.shared_memory_doorbell import NOT_RUN, RunStats
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import Trace
@@ -55,6 +56,8 @@ class InferenceRequest:
     """Set if one of the site's own processes asks, or has caused this call."""
     is_own: bool = False
     """True if an application or a stream of this site asks, or has caused this call. Only these may become samples."""
+    original: tuple[bytes, str, Signature] | None = None
+    """For ``ask``: the body and its Content-Type as they came, and the signature by which they became ``body``."""
 
     @property
     def is_call(self) -> bool:

@@ -137,6 +137,7 @@ class InferenceHandler:
         self, request: InferenceRequest, pool: CodeWorkerPool, *, is_patient: bool = False
     ) -> AsyncGenerator[InferenceResponse, None]:
         """Yield the answers of this site's code; ``is_patient``: even if its queue is long or its process restarts."""
+        self.tap.mention(request)
         header_bytes = header_length(request.header, len(request.body))
         admission, ticket = self._admit(request, is_patient=is_patient)
         run_us = None

@@ -142,6 +142,7 @@ class InternalCallServer:
             response, plain = await self._named.answer(question, request, request.body, content_type)
         else:
             signature = signature_for_body(signature, request.body, content_type)
+            request.original = request.body, content_type, signature
             request.body, json_bytes = infer_request(request.body, content_type, signature)
             request.header = str(json_bytes)
             response = await self._inference.answer(request)

@@ -170,7 +170,7 @@ def routing_of_call(
     """Find the model ``NAME`` or ``NAME:VERSION``, and the limits on where a call of it may be answered."""
     name, _, version = model.partition(":")
     known = resolve(view, name, version or None)
-    if stays_here and known.kind.needs_upstream:
+    if is_data and stays_here and known.kind.needs_upstream:
         raise Refused(f"model {name!r} runs on an upstream server", why="this request may not leave the site")
     policies = applicable_policies(view.policies, view.groups, name, origin)
     if is_data and not stays_here:

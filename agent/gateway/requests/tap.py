@@ -6,6 +6,7 @@ Rule: only a request with ``is_own`` is passed on. No request waits for the work
 import asyncio
 from collections.abc import Collection
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from urllib.parse import urlencode
 
@@ -13,6 +14,7 @@ from agent.drivers.processes.learning_client import LearningClient
 from agent.foundation.errors import AtollError, NotFound
 from agent.gateway.core.inference_dataclasses import InferenceRequest, InferenceResponse
 from agent.serving.error_responses import OK
+from agent.serving.plain_output_conversion import JSON, plain_response
 from agent.serving.shared_memory_doorbell import NOT_RUN
 from agent.wire.internal.calls import Caller
 from agent.wire.internal.learning_messages import TAPPED_BYTES_MAX, TappedRequest, TappedRequests
@@ -41,11 +43,20 @@ class Tap:
 
     def offer(self, request: InferenceRequest, response: InferenceResponse, content_type: str | None = None) -> None:
         """Pass on a request if it is wanted; with ``content_type``, both bodies are those of ``ask``."""
+        if request.original is not None and response.status == OK:
+            # Another version may read the same body in another way, so the tensors would not do for a replay.
+            body, content_type, signature = request.original
+            try:
+                answer = plain_response(response.body, response.json_bytes, signature, JSON).body
+            except AtollError:  # which the application gets too
+                return
+            request = replace(request, body=body, header=None)
+            response = replace(response, body=answer, json_bytes=None)
         size = len(request.body) + len(response.body) + OVERHEAD_BYTES
         is_new = response.status == OK and not response.is_replayed
         if not (is_new and self.wants(request)) or self._bytes + size > TAPPED_BYTES_MAX:
             return
-        if response.ran is NOT_RUN and (request.routing.residency or request.routing.bounds):
+        if response.body and response.ran is NOT_RUN and (request.routing.residency or request.routing.bounds):
             return  # another site has answered, perhaps because the data may not be here
         caller = request.caller or Caller(request.application)
         self._waiting.append(
@@ -66,6 +77,11 @@ class Tap:
         )
         self._bytes += size
         self._has_waiting.set()
+
+    def mention(self, request: InferenceRequest) -> None:
+        """Pass on a request whose answer comes in pieces, without its content. The worker reports why it keeps none."""
+        if self.wants(request):
+            self.offer(replace(request, body=b"", header=None, original=None), InferenceResponse(OK, b"", None, ""))
 
     async def feedback(self, model: str, application: str, body: bytes) -> bytes:
         """Give the worker an application's labels, and return its answer.

@@ -357,10 +357,11 @@ class Endpoints:
             plain = None
             if (question := read_question(body, content_type, signature)) is not None:
                 answered, plain = await self._named.answer(question, asked, body, content_type)
+                plain = plain and question.accepted(plain, headers.get(ACCEPT, ""))
             else:
                 signature = signature_for_body(signature, body, content_type)
                 asked.body, json_bytes = infer_request(body, content_type, signature)
-                asked.header = str(json_bytes)
+                asked.header, asked.original = str(json_bytes), (body, content_type, signature)
                 if kinds_of(signature).is_stream:
                     return await self._stream(request, asked, events(signature), outcome)
                 if asked.model.kind.hears_long and is_transcriber(signature):

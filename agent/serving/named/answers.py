@@ -2,14 +2,55 @@
 
 import math
 from collections.abc import Sequence
+from functools import reduce
+from operator import getitem
 from typing import Any
 
+from agent.bundles.cell_values import TRUTH
 from agent.foundation.errors import AtollError, UsageError
-from agent.serving.named.model_names import Entry, Prediction
+from agent.serving.named.model_names import Entry, ModelNames, Prediction
 
 DIGITS = 7
 """The significant digits of float32."""
 UNFIT = "the model's output does not fit the names in its file"
+# The conversions of ``ModelNames.template``.
+AS_BOOLEAN, AS_INTEGER = "class as boolean", "class as integer"
+CONFIDENCE = "confidence"
+"""The probability of the answered class."""
+
+
+def inherited_answer(names: ModelNames, own: Any) -> Any:
+    """Return a row's answer in the form of the version that the model replaces.
+
+    Raises:
+        AtollError: the answer is not what the note says.
+    """
+    whole: dict[str, Any] = {}
+    try:
+        for path, how, source in names.fields:
+            value = reduce(getitem, source, own)
+            if how == CONFIDENCE:
+                value = max(value.values())
+            elif how in (AS_BOOLEAN, AS_INTEGER):
+                value = whole_number(value) if how == AS_INTEGER else bool(whole_number(value))
+            *outer, key = "", *path
+            reduce(lambda inner, name: inner.setdefault(name, {}), outer, whole)[key] = value
+    except (AttributeError, LookupError, TypeError, ValueError):
+        raise AtollError(UNFIT) from None
+    return whole.get("", own)
+
+
+def whole_number(name: str) -> int | None:
+    """Return the number that a class such as ``7`` or ``true`` stands for; None for other classes."""
+    try:
+        return int(TRUTH.get(name.lower(), name))
+    except ValueError:
+        return None
+
+
+def flat(value: Any) -> list[Any]:
+    """Return the elements of nested lists."""
+    return [element for part in value for element in flat(part)] if isinstance(value, list) else [value]
 
 
 def predicted_answer(entries: Sequence[Entry], values: Sequence[Any]) -> dict[str, Any]:

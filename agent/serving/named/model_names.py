@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Mapping
-from dataclasses import MISSING, dataclass, field, fields, is_dataclass
+from dataclasses import MISSING, dataclass, field, fields, is_dataclass, replace
 from functools import cached_property, lru_cache
 from typing import Any, Final, TypeAlias
 
@@ -19,6 +19,10 @@ KNOWN_MAX: Final = 256
 """The most parsed notes that are cached; more than the trained models in use at a site."""
 NUMBER, INTEGER, DATE, CLASS, TEXT, IMAGE = "number", "integer", "date", "class", "text", "image"
 NEEDS_UPGRADE: Final = "its job has a function predict, which this site can serve after an upgrade"
+INHERITS: Final = "it answers like the version that it replaces, which this site can do after an upgrade"
+ANY_COLUMN: Final = "*"
+AS_TEXT: Final = "class as text"
+"""The whole answer is a class, in plain text for the clients that accept it."""
 
 Cell: TypeAlias = float | str
 """A cell as the table stores it: a class is its number, a date its days since 1970, and a missing number NaN."""
@@ -115,11 +119,34 @@ class ModelNames:
     """What the job's ``predict`` returns. With ``terms``, the file computes it, and has an output for each."""
     layout: str = ""
     """If ``predict`` runs as code: how the file's outputs are nested in what it gets from the model, as JSON."""
+    unread: tuple[str, ...] = ()
+    """Columns that are accepted and ignored, because the replaced version took them; it may have ``ANY_COLUMN``."""
+    argument: str = ""
+    """That version's name for its only argument, which is the only column. Requests need not name it."""
+    template: str = ""
+    """That version's answer, as a JSON list. Each field has its path, a conversion, and its path in the own answer."""
+
+    @cached_property
+    def fields(self) -> list[tuple[tuple[str, ...], str, tuple[str, ...]]]:
+        """The parsed ``template``."""
+        found = orjson.loads(self.template or "[]")
+        return [(tuple(map(str, path)), str(how), tuple(map(str, source))) for path, how, source in found]
+
+    @property
+    def answers_text(self) -> bool:
+        """See ``AS_TEXT``."""
+        return [how for _, how, _ in self.fields] == [AS_TEXT]
+
+    def as_trained(self) -> "ModelNames":
+        """Return the note without what the model has inherited."""
+        return replace(self, unread=(), argument="", template="")
 
     def written(self) -> str:
         """Return the note's text."""
-        # Versions that do not know ``entries`` must not answer without them.
+        # Versions that do not know ``entries`` or ``template`` must not answer without them.
         note = {"tensors_only": NEEDS_UPGRADE, "predict": self} if self.entries else self
+        if self.template:
+            note = {"tensors_only": INHERITS, "inherited": self}
         return orjson.dumps(note, _without_defaults, orjson.OPT_PASSTHROUGH_DATACLASS).decode()
 
 
@@ -138,7 +165,7 @@ def read_names(note: str) -> ModelNames | None:
     """Read a note, which any pushed file may have; None if it is something else."""
     try:
         found = orjson.loads(note)
-        found = found.get("predict", found)
+        found = found.get("inherited") or found.get("predict", found)
         names = ModelNames(
             tuple(map(_column, found.get("columns", ()))),
             _prediction(found["prediction"]) if "prediction" in found else None,
@@ -148,10 +175,13 @@ def read_names(note: str) -> ModelNames | None:
             str(found.get("tensors_only", "")),
             tuple(map(_entry, found.get("entries", ()))),
             str(found.get("layout", "")),
+            tuple(map(str, found.get("unread", ()))),
+            str(found.get("argument", "")),
+            str(found.get("template", "")),
         )
+        return names if _is_consistent(names) else None
     except (AttributeError, LookupError, TypeError, ValueError):
         return None
-    return names if _is_consistent(names) else None
 
 
 @lru_cache(KNOWN_MAX)
@@ -226,4 +256,6 @@ def _is_consistent(names: ModelNames) -> bool:
         and all(sizes.get(one.column) == len(one.by_class) for one in terms)
         and (not names.columns or bool(names.terms) != bool(names.code))
         and all(one.path for one in names.entries)
+        and all(source for _, _, source in names.fields)
+        and (not names.argument or len(names.columns) == 1)
     )

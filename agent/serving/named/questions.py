@@ -8,6 +8,7 @@ import struct
 from array import array
 from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from math import prod
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -19,11 +20,11 @@ from agent.serving.error_responses import TooLarge
 from agent.serving.form_data import MULTIPART, URLENCODED, FormField, read_multipart, read_urlencoded
 from agent.serving.json_with_nan import read_json
 from agent.serving.model_signature import Signature
-from agent.serving.named.answers import UNFIT, named_answer, predicted_answer
+from agent.serving.named.answers import UNFIT, flat, inherited_answer, named_answer, predicted_answer
 from agent.serving.named.model_names import IMAGE, TEXT, ModelNames, names_of
 from agent.serving.named.rows import Row, RowReader
 from agent.serving.plain_input_conversion import JSON_BYTES_MAX, parsed_json
-from agent.serving.plain_output_conversion import JSON, Converted, plain_response
+from agent.serving.plain_output_conversion import JSON, TYPES, Converted, accepts, plain_response
 
 ROWS_MAX: Final = 10_000
 VALUES_MAX: Final = 200_000
@@ -75,6 +76,8 @@ class Question:
     rows: Sequence[Row]
     is_list: bool
     """The client has sent a list, and gets one."""
+    unread: Sequence[Mapping[str, Any]] = ()
+    """Each row's cells of ``ModelNames.unread``; empty if there are no such columns."""
 
     @property
     def needs_code(self) -> bool:
@@ -89,6 +92,19 @@ class Question:
         Raises:
             AtollError: as ``request`` and ``response``.
         """
+        own = yield from self._own_steps()
+        if not self.names.template:
+            return own
+        found, inherited = read_json(own.body), partial(inherited_answer, self.names)
+        return Converted(JSON, orjson.dumps([*map(inherited, found)] if self.is_list else inherited(found)))
+
+    def accepted(self, answer: Converted, accept: str) -> Converted:
+        """Return the result of ``steps`` for a client with this header ``Accept``."""
+        if self.names.answers_text and not self.is_list and accepts(accept, TYPES["text"]):
+            return Converted(TYPES["text"], str(read_json(answer.body)).encode())
+        return answer
+
+    def _own_steps(self) -> Steps:
         if not (self.needs_code and self.names.entries):
             prepared = (yield self.for_code()) if self.needs_code else b""
             return self.response(*(yield self.request(prepared)))
@@ -120,7 +136,7 @@ class Question:
         files = [cell for cell in self.rows[0].values() if isinstance(cell, bytes)]
         rows = [{name: cell for name, cell in row.items() if not isinstance(cell, bytes)} for row in self.rows]
         task = {
-            "names": replace(self.names, prediction=None).written(),
+            "names": replace(self.names.as_trained(), prediction=None).written(),
             "inputs": [(one.name, one.datatype.name, one.shape[1:]) for one in self.signature.inputs],
             "rows": rows,
             "is_list": self.is_list,
@@ -175,7 +191,7 @@ class Question:
                 raise AtollError(UNFIT)
             answers = [predicted_answer(entries, row) for row in zip(*outputs, strict=True)]
         elif (prediction := self.names.prediction) is not None:
-            answers = [named_answer(prediction, _flat(one)) for one in read_json(plain.body)]
+            answers = [named_answer(prediction, flat(one)) for one in read_json(plain.body)]
         else:
             return plain
         return Converted(JSON, orjson.dumps(answers if self.is_list else answers[0]))
@@ -204,7 +220,7 @@ def read_question(body: bytes, content_type: str, signature: Signature) -> Quest
         except UsageError as error:
             where = f"row {number}: " if rows is given else ""
             raise UsageError(where + error.what, why=error.why, mend=error.mend) from None
-    return Question(names, signature, found, rows is given)
+    return Question(names, signature, found, rows is given, [*map(reader.unread, rows)] if names.unread else ())
 
 
 def _check_count(rows: int, names: ModelNames) -> None:
@@ -223,7 +239,7 @@ class _Body:
     def __init__(self, names: ModelNames, signature: Signature) -> None:
         self._names, self._inputs = names, {one.name for one in signature.inputs}
         is_single = len(names.columns) == 1 and names.columns[0].type in (TEXT, IMAGE)
-        self._only = names.columns[0].name if is_single else ""
+        self._only = names.columns[0].name if is_single or names.argument else ""
         """The column that a body without names is for."""
 
     def rows(self, body: bytes, content_type: str) -> dict[str, Any] | list[dict[str, Any]] | None:
@@ -308,7 +324,3 @@ class _Body:
         while isinstance(first, list) and first:
             first = first[0]
         return isinstance(first, int | float) and (first is not value or not self._only)
-
-
-def _flat(value: Any) -> list[float]:
-    return [one for part in value for one in _flat(part)] if isinstance(value, list) else [value]

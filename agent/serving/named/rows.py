@@ -13,7 +13,18 @@ from agent.bundles.cell_values import MISSING, OTHERS, TRUTH, composed
 from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
 from agent.serving.input_file_type_detection import describe, may_be_image, text_of
-from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, TEXT, Cell, Column, ModelNames
+from agent.serving.named.model_names import (
+    ANY_COLUMN,
+    CLASS,
+    DATE,
+    IMAGE,
+    INTEGER,
+    NUMBER,
+    TEXT,
+    Cell,
+    Column,
+    ModelNames,
+)
 
 Row: TypeAlias = dict[str, Cell | bytes]
 """By the names of the columns; an image is its file."""
@@ -39,10 +50,22 @@ class RowReader:
     def __init__(self, names: ModelNames) -> None:
         self._columns = {one.name: one for one in names.columns}
         self._unused = {one.name for one, _ in names.unused}
+        self._unread = {*names.unread}
+        self._renamed = {names.argument: names.columns[0].name} if names.argument else {}
 
     def knows(self, name: str) -> bool:
         """Whether a row may have this column."""
-        return column_name(name) in self._columns or column_name(name) in self._unused
+        name = column_name(name)
+        return any(name in known for known in (self._columns, self._unused, self._renamed)) or self._is_unread(name)
+
+    def _is_unread(self, name: str) -> bool:
+        is_other = name not in self._columns and name not in self._unused and name not in self._renamed
+        return is_other and (name in self._unread or ANY_COLUMN in self._unread)
+
+    def unread(self, given: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the cells that only the replaced version has read. A data set goes on collecting them."""
+        cells = {name: value for name, value in given.items() if self._is_unread(column_name(name))}
+        return {name: text_of(value) if isinstance(value, bytes) else value for name, value in cells.items()}
 
     def read(self, given: Mapping[str, Any]) -> Row:
         """Return the cells of a row; ``given``: values of JSON, or the bytes of a form's fields.
@@ -53,11 +76,12 @@ class RowReader:
         row: Row = {}
         for written, value in given.items():
             name = written if written in self._columns else column_name(written)
+            name = self._renamed.get(name, name)
             if name in row:
                 raise UsageError(f"column {name!r} is given twice", why="letter case does not matter")
             if (column := self._columns.get(name)) is not None:
                 row[name] = _cell(column, value)
-            elif name not in self._unused:
+            elif name not in self._unused and not self._is_unread(name):
                 similar = get_close_matches(name[: 2 * SHOWN_CHARS], self._columns, 1)
                 raise UsageError(
                     f"unknown column {written!r:.80}",

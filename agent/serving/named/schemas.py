@@ -19,6 +19,8 @@ def row_schema(names: ModelNames, *, is_form: bool = False) -> dict[str, Any]:
 
 def answer_schema(names: ModelNames) -> dict[str, Any] | None:
     """Describe the answer for one row; None if it is the model's outputs as they are."""
+    if names.fields:
+        return _object(keys) if (keys := {path[0]: dict[str, Any]() for path, _, _ in names.fields if path}) else {}
     if len(entries := names.entries) == 1 and entries[0].is_probabilities:
         return _classified(entries[0].classes)
     if entries:

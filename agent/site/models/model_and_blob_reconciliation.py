@@ -469,4 +469,5 @@ class SiteBlobs:
             load,
             "" if load is None else permission.refusal_of_model(load),
             terms.attempt,
+            terms.answer_field,
         )

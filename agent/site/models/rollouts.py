@@ -152,6 +152,10 @@ class Rollouts:
             and self.parts[model].state.stage in (Stage.WAITING, Stage.UNABLE)
         ]
 
+    def looked_back_at(self) -> list[ModelVersion]:
+        """Previous versions that stay loaded like candidates, so that the site can return to them."""
+        return [version for version in self.own.looked_back_at() if version.name in self.parts]
+
     def version_here(self, deployment: Deployment) -> str:
         """The version that this site serves for a deployment."""
         if not is_rollout(deployment):
@@ -253,6 +257,28 @@ class Rollouts:
         for part in self.parts.values():
             if _key(part.version) == key and (part.keeps_previous or part.comparison is Comparison.RUNNING):
                 self._crashed[key] = reason
+        for version in self.own.looked_back_at():
+            if model_key(version.name, version.version) == key:
+                self.own.stay(version.name)
+
+    def looked_back(self, model: str, rollout: bytes, *, is_better: bool) -> str:
+        """Take the verdict on the version that was left in ``rollout``; returns a line for the log if it serves again.
+
+        The others then see this site as one that has declined, so they keep what they have.
+        """
+        own, part = self.own.by_model.get(model), self.parts.get(model)
+        if own is None or part is None or own.switch is None or own.switch.rollout != rollout:
+            return ""
+        previous = own.switch.previous.version
+        if not is_better:
+            self.own.stay(model)
+        if not (is_better and self._site_models.can_answer(model, previous)):
+            return ""
+        self.own.go_back(model)
+        if part.state.stage not in GONE_BACK:
+            self.parts[model] = SiteRollout(part.me, part.id, part.version)
+        self._stored.pop(model, None)
+        return f"model {model}: this site returns to version {previous}, which proved better than {own.chosen.version}"
 
     def check(self, placed: Sequence[Placement], now: float) -> list[Write]:
         """Advance every rollout; returns the rows to store before anything takes effect.
@@ -287,13 +313,15 @@ class Rollouts:
                 self.own.forget(deployment.model)
             self.own.begin(deployment, self.deployed, self.deployed.start_of(deployment, self._index.ready))
             here = self._after_comparison(deployment, part, self._local_version(one, part))
+            was_compared = part.comparison is Comparison.BETTER and part.state.stage not in GONE_ON
             while part.step(deployment.rollout, peers, here, now):
                 writes.append(part.row(deployment.model))
                 if part.state.stage in FAILED_HERE:
                     writes.append(
                         Put("meta", {"key": FAILED_COUNTS_KEY + deployment.model, "value": pack(part.counts)})
                     )
-            self.own.note_stage(deployment, has_passed=part.state.stage in GONE_ON)
+            self.own.note_stage(deployment, has_passed=part.state.stage in GONE_ON, was_compared=was_compared)
+        self._drop_unloadable_previous()
         writes += self.own.take_writes({one.deployment.model for one in placed if is_rollout(one.deployment)})
         for model in self.parts.keys() - present.keys():
             writes += Delete(TABLE, (model,)), Delete("meta", (FAILED_COUNTS_KEY + model,))
@@ -304,6 +332,12 @@ class Rollouts:
         self._index.changed_for_rollouts.clear()
         self._forget_counts()
         return writes
+
+    def _drop_unloadable_previous(self) -> None:
+        for version in self.own.looked_back_at():
+            item = self._site_models.items.get(model_key(version.name, version.version))
+            if item is not None and (item.stage == "refused" or item.is_stuck):
+                self.own.stay(version.name)
 
     def _is_own_version_gone(self, model: str) -> bool:
         """Whether this site lacks the file of its own version, as after a restore, and no other has reason to keep it.

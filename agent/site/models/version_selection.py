@@ -110,13 +110,15 @@ class ModelVersions:
         place = self._claims.jurisdiction
         chosen = self._overrides.apply(self._planned(placed), self.loadable(), place, self._identities.groups)
         chosen += self._kept_by_rollouts(chosen)
+        self.candidates -= {model_key(v.name, v.version) for v in chosen}  # they are ready as successors
         former = self._former(chosen)
         chosen += former
         kept = self._kept_for_successor(chosen)
         self.is_awaiting_successor = bool(kept or former)
         found = [*chosen, *self._kept_for_replicas(chosen, placed, now), *kept]
         present = {(v.name, v.version) for v in found}
-        compared = [v for v in self._rollouts.candidates() if (v.name, v.version) not in present]
+        compared = [*self._rollouts.candidates(), *filter(self._may_stay, self._rollouts.looked_back_at())]
+        compared = [v for v in compared if (v.name, v.version) not in present]
         self.candidates = {model_key(v.name, v.version) for v in compared}
         found += compared
         return [*found, *self._loads_for(found)]

@@ -96,6 +96,8 @@ class RolloutTable:
     inputs: _Texts = ()
     classes: _Texts = ()
     better_on: Annotated[str, IS_NAME_OR_EMPTY] = ""
+    answer_field: Annotated[str, LengthLimit(COLUMN_CHARS_MAX)] = ""
+    metric: Annotated[str, IS_NAME_OR_EMPTY] = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from typing import Any, Final, Generic, Literal, TypeVar
 from agent.foundation.errors import Malformed
 from agent.foundation.toml_reading import Rule
 from agent.wire import catalog_documents as bodies
-from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, UnknownDocument
+from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, StandingTrees, UnknownDocument
 from agent.wire.documents import file_tables as tables
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
 from agent.wire.documents.site_move import MOVE, SiteMove
@@ -67,6 +67,13 @@ def _examples(*patterns: str) -> tuple[str, ...]:
     return tuple(one.replace("*", "x") for one in patterns)
 
 
+def feature_for_job(job: Job) -> Feature:
+    """What a site needs to read the job."""
+    if job.repeat:
+        return Feature.STANDING_TREES if job.trees else Feature.STANDING_JOBS
+    return Feature.PRIVACY if job.is_protected else NO_FEATURE
+
+
 _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
     DocumentKind[bodies.ModelVersion](
         1,
@@ -104,7 +111,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         is_in_use=lambda _: False,  # jobs end by themselves
         expires=True,
         signer="admin or submitter",
-        needs=lambda one: Feature.STANDING_JOBS if one.repeat else Feature.PRIVACY if one.is_protected else NO_FEATURE,
+        needs=feature_for_job,
     ),
     DocumentKind[bodies.Policy](
         4,
@@ -178,7 +185,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         effect="grants",
         summary=lambda one: f"enrolment key {one.name}: atoll enrol key list",
     ),
-    # Tag 12 is ``PROTECTED_JOB_TAG``, and tag 20 is ``STANDING_JOB_TAG``.
+    # Tag 12 is ``PROTECTED_JOB_TAG``, 20 is ``STANDING_JOB_TAG``, and 21 is ``STANDING_TREES_TAG``.
     DocumentKind[Stream](
         13,
         "stream",
@@ -207,6 +214,7 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
 )
 PROTECTED_JOB_TAG: Final = 12
 STANDING_JOB_TAG: Final = 20
+STANDING_TREES_TAG: Final = 21
 _UNKNOWN: Final = DocumentKind[UnknownDocument](
     0,
     "",
@@ -242,24 +250,29 @@ class _Bodies(Tagged):
 
     def pack(self, message: object) -> bytes:
         if isinstance(message, bodies.Deployment) and (terms := message.rollout) and terms.better_on:
+            if terms.metric:
+                terms = replace(terms, better_on=terms.better_on + bodies.BY_METRIC + terms.metric, metric="")
             message = replace(message, rollout=replace(terms, is_paused=True, is_resumed=not terms.is_paused))
         if isinstance(message, Job) and message.repeat:
-            return super().pack(StandingJob(message))
+            return super().pack(StandingTrees(message) if message.trees else StandingJob(message))
         return super().pack(ProtectedJob(message) if isinstance(message, Job) and message.is_protected else message)
 
     def _decode(self, plain: Any) -> Any:
         body = super()._decode(plain)
-        if isinstance(body, bodies.Deployment) and (terms := body.rollout) and terms.is_resumed:
-            return replace(body, rollout=replace(terms, is_paused=False, is_resumed=False))
+        if isinstance(body, bodies.Deployment) and (terms := body.rollout) and terms.better_on:
+            dataset, _, metric = terms.better_on.partition(bodies.BY_METRIC)
+            terms = replace(terms, is_paused=terms.is_paused and not terms.is_resumed, is_resumed=False)
+            return replace(body, rollout=replace(terms, better_on=dataset, metric=metric))
         if isinstance(body, Job) and body.is_protected:
             raise Malformed("a job's protection is in a form that older sites would ignore")
-        job = body.job if isinstance(body, ProtectedJob | StandingJob) else body
-        if isinstance(job, Job) and bool(job.repeat) != isinstance(body, StandingJob):
+        job = body.job if isinstance(body, ProtectedJob | StandingJob | StandingTrees) else body
+        if isinstance(job, Job) and bool(job.repeat) != isinstance(body, StandingTrees if job.trees else StandingJob):
             raise Malformed("a job's repeat is in a form that older sites would ignore")
         return job
 
 
 BODIES: Final = _Bodies(
-    {kind.tag: kind.body for kind in _ROWS} | {PROTECTED_JOB_TAG: ProtectedJob, STANDING_JOB_TAG: StandingJob},
+    {kind.tag: kind.body for kind in _ROWS}
+    | {PROTECTED_JOB_TAG: ProtectedJob, STANDING_JOB_TAG: StandingJob, STANDING_TREES_TAG: StandingTrees},
     UnknownDocument,
 )

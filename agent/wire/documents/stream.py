@@ -10,7 +10,7 @@ from agent.foundation.valid_name_patterns import MODEL
 from agent.wire.catalog_documents import Body, Pattern
 from agent.wire.documents.file_tables import IS_NAME_OR_EMPTY
 from agent.wire.membership_records import Name
-from agent.wire.messagepack_codec import AtMost, Range
+from agent.wire.messagepack_codec import AtMost, Range, omitted
 
 FPS_MIN: Final = 0.001
 FPS_MAX: Final = 120.0
@@ -56,6 +56,8 @@ class Stream(Body):
     motion: bool = True
     """Whether frames without motion are skipped."""
     is_active: bool = True
+    answer_field: Annotated[str, AtMost(200)] = omitted("")
+    """The part of the answer that events are made of; empty: all of it."""
 
     def reads(self, source: str) -> bool:
         """Whether the stream runs on the source of this name."""
@@ -78,3 +80,4 @@ class StreamTable:
     score_min: Annotated[float, Between(0.0, 1.0)] = 0.0
     motion: bool = True
     is_active: bool = True
+    answer_field: Annotated[str, LengthLimit(200)] = ""

@@ -10,6 +10,7 @@ from agent.wire.messagepack_codec import AtMost
 
 LABELLED = "labelled"
 """The file or folder that jobs read, in the folder of a data set that collects."""
+QUARTERS = ("lowest quarter", "second quarter", "third quarter", "highest quarter")
 TAPPED_BYTES_MAX = 32 << 20
 """Largest request with its answer that is passed on; a frame of 4096 x 2304 pixels fits."""
 
@@ -54,6 +55,10 @@ class CollectionTerms:
     disk_mib: Counter = 2048
     unlabelled_days: Counter = 30
     labelled_days: Counter = 365
+    answer_field: str = ""
+    feedback_days: float = 0.0
+    silence: str = ""
+    random_feedback: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +78,10 @@ class Candidate:
     holder: str
     """Identifies this comparison, and the samples that are held for it."""
     is_ready: bool = True
+    metric: str = ""
+    """As the rollout names it; empty: the default for the kind of labels."""
+    is_previous: bool = False
+    """The site has switched from this version to ``served``, and returns to it if it proves better."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +92,10 @@ class Watched:
     serving: str
     """Changes whenever other versions give the answers."""
     candidate: Candidate | None = None
+    metric: str = ""
+    """As in ``Candidate``, also between comparisons."""
+    previous: Candidate | None = None
+    """The version before the last switch. It is compared beside ``candidate``, so that neither has to wait."""
 
 
 @dataclass(frozen=True, slots=True)

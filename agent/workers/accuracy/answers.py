@@ -1,11 +1,13 @@
 """Finds the class in a model's answer, and compares it with the expected one."""
 
-import math
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from agent.foundation.errors import UsageError
+from agent.streams.answers import NAME_THE_FIELD, field_of
+from agent.streams.predictions import find_prediction
 from agent.workers.accuracy.errors import Unmeasurable
 
 CLASS_KEYS = ("class", "label")
@@ -25,36 +27,40 @@ Prediction = str | int | Score | None
 """A class by its name or number; None: the answer names none."""
 
 
-def prediction_in(answer: Any) -> Prediction:  # noqa: PLR0911 - one case a form
-    """Return the class that an answer of ``/ask`` names for one row.
+def prediction_reader(
+    expected: Sequence[str], field: str = "", keys: Sequence[str] = CLASS_KEYS
+) -> Callable[[Any], Prediction]:
+    """Return a function that finds the class in an answer of ``/ask`` for one row, or raises ``Unmeasurable``.
 
-    Raises:
-        Unmeasurable: an answer of this form never names a class.
+    Of an object, ``field`` counts, or else the first of ``keys`` that it has.
     """
+    classes = {*map(_comparable, expected)}
+
+    # In {"spam": 0.1, "ham": 0.9}, a target named "spam" is one class among several.
+    keys = [key for key in keys if key in CLASS_KEYS or _comparable(key) not in classes]
+
+    def read(answer: Any) -> Prediction:
+        try:
+            part = None if answer is None else _preferred(field_of(answer, field), keys)
+            found = find_prediction(part, {}, lambda key: _comparable(key) in classes)
+        except UsageError as error:
+            raise Unmeasurable("its answer names no class", why=error.what, mend=error.mend) from None
+        if found.label is not None:
+            return found.label if found.number is None else found.number
+        if isinstance(part, dict) and isinstance(found.value, float):
+            raise Unmeasurable("its answer names no class", why="its number may be no score", mend=NAME_THE_FIELD)
+        return Score(found.value) if isinstance(found.value, float) else found.value
+
+    return read
+
+
+def _preferred(answer: Any, keys: Sequence[str]) -> Any:
     match answer:
-        case str() | int() | None:
-            return answer
-        case float():
-            return Score(answer) if math.isfinite(answer) else None
-        case dict() if key := next((one for one in CLASS_KEYS if one in answer), ""):
-            return prediction_in(answer[key])
-        case dict() if len(answer) > 1 and all(map(_is_number, answer.values())):
-            return str(max(answer, key=answer.__getitem__))
         case [only]:
-            return prediction_in(only)
-        case [_, *_] if all(map(_is_number, answer)):
-            is_finite = not any(map(math.isnan, answer))
-            return max(range(len(answer)), key=answer.__getitem__) if is_finite else None
-        case [_, *_] if all(isinstance(one, dict) and _is_number(one.get("score")) for one in answer):
-            return prediction_in(max(answer, key=lambda one: one["score"]))
-    raise Unmeasurable(
-        "its answer names no class",
-        mend='answer with a text, a class number, one score for each class, or {"label": ...}',
-    )
-
-
-def _is_number(value: Any) -> bool:
-    return isinstance(value, int | float)
+            return _preferred(only, keys)
+        case dict() if found := [name for key in keys for name in answer if name.casefold() == key.casefold()]:
+            return _preferred(answer[found[0]], CLASS_KEYS)
+    return answer
 
 
 def count_right(predictions: Sequence[Prediction], expected: Sequence[str], classes: Sequence[str]) -> int:

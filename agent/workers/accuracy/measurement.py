@@ -20,11 +20,11 @@ from agent.training.trainer_messages import LocalData
 from agent.wire.accuracy_messages import AccuracyReply, AccuracyRequest
 from agent.wire.catalog_documents import Rollout
 from agent.wire.messagepack_codec import pack, unpack
-from agent.workers.accuracy.answers import Prediction, count_right
+from agent.workers.accuracy.answers import Prediction, count_right, prediction_reader
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 from agent.workers.accuracy.held_out_rows import HeldOutRows
 from agent.workers.accuracy.model_link import ModelLink
-from agent.workers.accuracy.questions import question_for, text_columns
+from agent.workers.accuracy.questions import answer_keys, question_for, text_columns
 from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
 
@@ -50,11 +50,13 @@ def measure(data: LocalData, terms: Rollout, models: Sequence[ModelLink]) -> Acc
     chosen = rows.chosen(TEXTS_MAX if models[0].signature.platform == LANGUAGE else ROWS_MAX)
     if not chosen:
         raise Unmeasurable(f"no held-out row has a value in {terms.target!r}")
+    expected = [*map(rows.expected, chosen)]
+    read = prediction_reader(expected, terms.answer_field, answer_keys(models[0], rows.target))
     predictions: list[Prediction] = []
     failed = 0
     for row in chosen:
         try:
-            predictions.append(ask(row))
+            predictions.append(read(ask(row)))
         except RowFailed as error:
             predictions.append(None)
             failed += 1
@@ -62,7 +64,7 @@ def measure(data: LocalData, terms: Rollout, models: Sequence[ModelLink]) -> Acc
                 print(f"a held-out row has failed: {error}", file=sys.stderr)  # noqa: T201 - into the log
             if failed == len(predictions) == min(FAILED_FIRST_MAX, len(chosen)):
                 raise Unmeasurable("it answers the rows with errors") from None
-    right = count_right(predictions, [*map(rows.expected, chosen)], terms.classes)
+    right = count_right(predictions, expected, terms.classes)
     return AccuracyReply(len(chosen), right, failed)
 
 

@@ -17,7 +17,7 @@ from agent.serving.named.model_names import CLASS, TEXT, names_of
 from agent.serving.named.questions import Message, read_question
 from agent.serving.plain_input_conversion import form_request, is_binary
 from agent.serving.plain_output_conversion import JSON, plain_response
-from agent.workers.accuracy.answers import CLASS_KEYS, Prediction, prediction_in
+from agent.workers.accuracy.answers import CLASS_KEYS
 from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 from agent.workers.accuracy.held_out_rows import HeldOutRows
 from agent.workers.accuracy.model_link import ModelLink
@@ -27,8 +27,8 @@ TOKENS_MAX = 256
 FILE = "application/octet-stream"
 _NUMPY = {"FP16": "<f2", "FP32": "<f4", "FP64": "<f8", "UINT8": "u1"}
 
-Question = Callable[[int], Prediction]
-"""Asks about the row with that number; raises ``RowFailed`` or ``Unmeasurable``."""
+Question = Callable[[int], Any]
+"""Returns the answer for the row with that number; raises ``RowFailed`` or ``Unmeasurable``."""
 
 
 def text_columns(model: ModelLink, inputs: Sequence[str]) -> list[str]:
@@ -39,6 +39,16 @@ def text_columns(model: ModelLink, inputs: Sequence[str]) -> list[str]:
     found = [one.name for one in specs if one.datatype.kind == "bytes" and kinds[one.name] != "json"]
     is_only = len(inputs) == 1 and (specs[0].name in found or model.signature.platform == LANGUAGE)
     return [*found, *inputs] if is_only else found
+
+
+def answer_keys(model: ModelLink, target: str) -> list[str]:
+    """The keys under which the model's answer may have the class, by priority."""
+    names, outputs = names_of(model.signature), model.signature.outputs
+    if names is not None and names.entries:
+        return [target, *CLASS_KEYS]
+    if names is not None and names.columns and names.prediction:
+        return [*CLASS_KEYS]
+    return [*CLASS_KEYS, target, *([outputs[0].name] if outputs[1:] else [])]
 
 
 def question_for(models: Sequence[ModelLink], rows: HeldOutRows, inputs: Sequence[str]) -> Question:
@@ -90,7 +100,7 @@ def _for_trained(models: Sequence[ModelLink], rows: HeldOutRows, columns: list[s
         (answer,) = load.infer(*form_request(fields, load.signature))
         return plain_response(*answer, load.signature).body
 
-    def ask(row: int) -> Prediction:
+    def ask(row: int) -> Any:
         if len(columns) == 1 and rows.is_image(columns[0]):
             body, content_type = rows.file(columns[0], row), FILE
         else:
@@ -100,15 +110,11 @@ def _for_trained(models: Sequence[ModelLink], rows: HeldOutRows, columns: list[s
         try:
             question = read_question(body, content_type, model.signature)
             assert question is not None, "a row by names is no tensor"
-            found = question.answer(ask_code, lambda request: Message(*model.infer(*request)[0]))
+            return question.answer(ask_code, lambda request: Message(*model.infer(*request)[0]))
         except Unmeasurable:
             raise
         except AtollError as error:
             raise RowFailed(str(error)) from None
-        if question.names.entries:
-            one = found[0] if isinstance(found, list) else found
-            return prediction_in({key.casefold(): one[key] for key in one}.get(rows.target, one))
-        return prediction_in(found) if question.names.prediction else _class_in(model, [found])
 
     return ask
 
@@ -130,7 +136,7 @@ def _for_one_input(
         return lambda row: _ask(model, {spec.name: {one: rows.cell(one, row) for one in columns}})
     if kind in ("image", "audio", "file") or is_file:
         column = _only(columns)
-        return lambda row: _class_in(model, model.ask(rows.file(column, row), FILE))
+        return lambda row: _whole_answer(model, model.ask(rows.file(column, row), FILE))
     if kind == "tensor" and len(columns) > 1:
         if not is_ordered:
             raise Unmeasurable(
@@ -149,7 +155,7 @@ def _batch(spec: TensorSpec, cells: list[Any]) -> list[Any]:
     return [cells] * spec.shape[0] if spec.shape[1:] and spec.shape[0] > 1 else cells
 
 
-def _by_names(model: ModelLink, rows: HeldOutRows, columns: dict[str, str], row: int) -> Prediction:
+def _by_names(model: ModelLink, rows: HeldOutRows, columns: dict[str, str], row: int) -> Any:
     """``columns``: the column for each input."""
     values: dict[str, Any] = {}
     for name, column in columns.items():
@@ -162,11 +168,11 @@ def _by_names(model: ModelLink, rows: HeldOutRows, columns: dict[str, str], row:
     return _ask(model, values)
 
 
-def _ask(model: ModelLink, values: dict[str, Any]) -> Prediction:
-    return _class_in(model, model.ask(json.dumps(values).encode()))
+def _ask(model: ModelLink, values: dict[str, Any]) -> Any:
+    return _whole_answer(model, model.ask(json.dumps(values).encode()))
 
 
-def _of_pixels(model: ModelLink, spec: TensorSpec, pixels: NDArray[np.uint8 | np.uint16]) -> Prediction:
+def _of_pixels(model: ModelLink, spec: TensorSpec, pixels: NDArray[np.uint8 | np.uint16]) -> Any:
     """Send a picture as a binary tensor, from 0 to 1 unless the model takes bytes."""
     batch, *shape = spec.shape or (FREE,)
     last = pixels.transpose(1, 2, 0)
@@ -192,22 +198,24 @@ def _of_pixels(model: ModelLink, spec: TensorSpec, pixels: NDArray[np.uint8 | np
         for one in model.signature.outputs
     ]
     header = json.dumps({"inputs": [tensor], "outputs": outputs}).encode()
-    return _class_in(model, model.values(model.infer(header + given.tobytes(), len(header))))
+    return _whole_answer(model, model.values(model.infer(header + given.tobytes(), len(header))))
 
 
-def _class_in(model: ModelLink, answers: list[Any]) -> Prediction:
+def _whole_answer(model: ModelLink, answers: list[Any]) -> Any:
     if model.kinds.is_stream and all(isinstance(one, str) for one in answers):
         return "".join(answers)
-    answer, names = answers[-1] if answers else None, [one.name for one in model.signature.outputs]
-    if len(names) > 1 and isinstance(answer, dict):
-        answer = answer.get(next((one for one in CLASS_KEYS if one in names), names[0]))
-    size = model.signature.inputs[0].shape
-    if model.signature.platform == PLATFORM and size[1:] and size[0] > 1:
-        answer = answer[:1] if isinstance(answer, list) else answer  # the row was repeated
-    return prediction_in(answer)
+    answer, size = answers[-1] if answers else None, model.signature.inputs[0].shape
+    is_repeated = model.signature.platform == PLATFORM and size[1:] and size[0] > 1
+    return _first_row(answer) if is_repeated else answer
 
 
-def _generated(model: ModelLink, rows: HeldOutRows, column: str, row: int) -> Prediction:
+def _first_row(answer: Any) -> Any:
+    if isinstance(answer, dict):
+        return {name: _first_row(output) for name, output in answer.items()}
+    return answer[:1] if isinstance(answer, list) else answer
+
+
+def _generated(model: ModelLink, rows: HeldOutRows, column: str, row: int) -> Any:
     """Return the text that a language model answers with, without its thoughts."""
     cell = str(rows.cell(column, row))
     messages: Any = [{"role": "user", "content": cell}]

@@ -84,6 +84,8 @@ class ColumnTable(Mapping[str, Column]):
         """Damaged files, or lines and cells that do not fit, each with what is wrong; for this site only."""
         self.is_training = False
         """These rows are trained on, so that ``load`` may augment them."""
+        self.place: Callable[[int], str] = "row {}".format
+        """Tells this site's operator where a row is."""
         self.new_rows = 0
         """As in ``PrepareReply``."""
         self.rows_change = ""

@@ -1,12 +1,25 @@
 """Errors that the readers of several formats raise; other sites hear only their ``summary``."""
 
 from agent.foundation.errors import ConfigError
+from agent.training.code_report_filter import TOO_FEW_ROWS
 
 
 class DatasetUnreadable(ConfigError):
     """A file of the dataset is missing, damaged or does not match the others."""
 
     summary = "the site's data set cannot be read"
+
+
+class SamplesUnfit(DatasetUnreadable):
+    """A data set's samples are of another kind than its original data."""
+
+    def __init__(self, original: str, samples: str) -> None:
+        """The arguments name the two formats."""
+        super().__init__(
+            "cannot read the original data together with the samples",
+            why=f"they are {original}, and the samples are {samples}",
+            mend="both must be tables, pictures in a folder for each class, or pictures with boxes",
+        )
 
 
 class ImagesUnsuitable(ConfigError):
@@ -18,4 +31,4 @@ class ImagesUnsuitable(ConfigError):
 class HoldoutEmpty(ConfigError):
     """There are no rows to evaluate a model with."""
 
-    summary = "the site's data set is too small to hold some of it out"
+    summary = TOO_FEW_ROWS

@@ -39,7 +39,7 @@ from agent.training.folder_layouts import TRAIN, split_named, split_within
 from agent.wire.data_report import ColumnInfo
 from agent.workers.data.column_buffer import key_of
 from agent.workers.data.column_table import ColumnTable, Stored, rows_of
-from agent.workers.data.errors import DatasetUnreadable, ImagesUnsuitable
+from agent.workers.data.errors import DatasetUnreadable, ImagesUnsuitable, SamplesUnfit
 from agent.workers.data.images.coco import read_coco
 from agent.workers.data.images.folder_samples import Listing, Sample
 from agent.workers.data.images.image_files import COLOUR, GREY, ImageFacts, ImageFiles, examine
@@ -92,11 +92,13 @@ class Folder:
         is_paired: bool = False,
         has_paths: bool = False,
         is_lenient: bool = False,
+        collected: Path | None = None,
     ) -> None:
         """``form``: one of a folder. ``types``: may name the channels of ``image``. ``advanced``: gets the share read.
 
         ``select``: tells by their keys which files are rows. ``is_paired``: see ``are_paths_wanted``. ``has_paths``:
         images and texts get the column ``path`` too. ``is_lenient``: images with other bits than most are left out.
+        ``collected``: the folder of the data set's labelled samples, which follow its own files.
 
         Raises:
             ClassUndeclared: a subfolder or a box has no class of the job.
@@ -108,6 +110,8 @@ class Folder:
         _check_links(folder, links, form)
         listing = _paired(files) if is_paired else _listing(folder, files, form, classes)
         self.samples, self._skipped = listing.samples, listing.skipped
+        if collected is not None:
+            self.samples += _collected(collected, form, classes, self.samples)
         if select is not None:
             self.samples = [*compress(self.samples, select([*map(self._key, self.samples)]))]
         self.readable: Sequence[int] = range(len(self.samples))
@@ -155,7 +159,10 @@ class Folder:
         """Return the rows with these numbers."""
         chosen = rows.tolist()
         columns = {name: rows_of(one, chosen) for name, one in self._columns.items()}
-        return ColumnTable(columns, len(chosen), self._infos, self._skipped)
+        table = ColumnTable(columns, len(chosen), self._infos, self._skipped)
+        folder, files = self._folder, [self.samples[row].file for row in chosen]
+        table.place = lambda row: str(folder / files[row])
+        return table
 
     def _text(self, sample: Sample) -> str:
         content = (self._folder / sample.file).read_bytes()
@@ -241,7 +248,9 @@ class Folder:
         numbers = {name: encoder.number(name) for name in names}
         if undeclared := [name for name, number in numbers.items() if number < 0]:
             is_open = column == LABEL and not _of_column(classes, column)
-            raise encoder.undeclared(str(self._folder), undeclared, NO_CLASSES if is_open else "")
+            file = next(sample.file for sample in self.samples if undeclared[0] in sample.classes)
+            where = self._folder / file if _of_column(classes, column) else self._folder
+            raise encoder.undeclared(str(where), undeclared, NO_CLASSES if is_open else "")
         return [[numbers[name] for name in one.classes] for one in self.samples]
 
 
@@ -303,6 +312,18 @@ def _listing(folder: Path, files: Sequence[Path], form: Format, classes: Mapping
     # Competitions leave their test images without labels.
     is_labelled = any(one.classes and one.split in ("", TRAIN) for one in samples)
     return Listing([one for one in samples if bool(one.classes) == is_labelled])
+
+
+def _collected(
+    folder: Path, form: Format, classes: Mapping[str, Sequence[str]], original: Sequence[Sample]
+) -> list[Sample]:
+    """List a data set's labelled pictures by their absolute paths; ``form`` is that of the ``original`` files."""
+    own = format_of(folder)
+    have_classes = form is own is Format.IMAGES and all(sample.classes for sample in original)
+    if not (have_classes or (form in WITH_BOXES and own in WITH_BOXES)):
+        raise SamplesUnfit(form, own)
+    samples = _listing(folder, list(files_in(folder)), own, classes).samples
+    return [replace(sample, file=folder / sample.file, split="", group=str(sample.file)) for sample in samples]
 
 
 def _in_pixels(sample: Sample, size: tuple[int, int]) -> torch.Tensor:

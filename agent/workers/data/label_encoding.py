@@ -47,6 +47,7 @@ class LabelEncoder(ClassNumbers):
             why="a job declares all classes, because a site does not tell others which values its data have",
             mend="correct the data, or have the class added to the job file:"
             f" {declaration({self._column: names})}{rest},"
-            f' or "{OTHERS}" for all others{advice}',
+            f' or "{OTHERS}" for all others{advice}; then submit the job again, and cancel this one'
+            " (docs/train/standing-jobs.md#a-new-class)",
             column=self._column,
         )

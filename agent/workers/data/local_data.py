@@ -2,16 +2,18 @@
 
 import re
 import zlib
+from array import array
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
 from types import MappingProxyType
 
+import numpy as np
 import torch
 
 from agent.bundles.cell_values import MISSING, plain
-from agent.bundles.column_kinds import column_name
+from agent.bundles.column_kinds import TEXT, column_name
 from agent.drivers.system.extras import install_advice
 from agent.foundation.errors import ConfigError
 from agent.training.data_format_detection import WITH_BOXES, Format, files_in, format_of, format_of_files, images_among
@@ -22,12 +24,13 @@ from agent.workers.data.column_buffer import Cells
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.column_type_inference import Typed, columns_of, written_cells
 from agent.workers.data.delimited_text import read_delimited
-from agent.workers.data.errors import DatasetUnreadable
+from agent.workers.data.errors import DatasetUnreadable, SamplesUnfit
 from agent.workers.data.holdout import ROWS_MIN, split_as_given, split_by_chance, split_by_group, split_by_time
 from agent.workers.data.idx_images import read_idx_images
 from agent.workers.data.images.folder_samples import Sample
 from agent.workers.data.images.lazy_images import Column
 from agent.workers.data.job_rows import JobRows, Rows
+from agent.workers.data.joined_columns import joined
 from agent.workers.data.json_lines import read_json
 from agent.workers.data.number_and_date_parsing import is_value
 from agent.workers.data.sqlite_query import read_query
@@ -107,7 +110,7 @@ def read_local_data(
     try:
         path = Path(data.path)
         form = format_of(path, wants_paths=wants_paths)
-        _check_fit(path, form, data.query, time_column, group_column)
+        _check_fit(data, form, time_column, group_column)
         if form is Format.IDX:
             tables = read_idx_images(data, is_for_recipe=is_for_recipe)
             if rows:
@@ -129,6 +132,7 @@ def read_local_data(
                 is_paired=is_paired,
                 has_paths=may_want_paths,
                 is_lenient=is_lenient,
+                collected=Path(data.samples) if data.samples else None,
             )
             first = partial(_folder_rows, data, folder.samples, group_column)
             groups = [one.group if group_column else one.pair or str(one.file) for one in folder.samples]
@@ -159,7 +163,10 @@ def read_local_data(
     return tables
 
 
-def _check_fit(path: Path, form: Format, query: str, time_column: str, group_column: str) -> None:
+def _check_fit(data: LocalData, form: Format, time_column: str, group_column: str) -> None:
+    path, query = Path(data.path), data.query
+    if data.samples and (form is Format.IDX or path.is_dir() != Path(data.samples).is_dir()):
+        raise SamplesUnfit(form, format_of(Path(data.samples)))
     if time_column and path.is_dir():
         raise TimeColumnUnsuitable(time_column, path, "a folder has no such column; leave time_column out")
     if group_column and form is Format.IDX:
@@ -229,12 +236,20 @@ def _file_tables(
     is_lenient: bool,
 ) -> tuple[ColumnTable, ColumnTable]:
     path = Path(data.path)
-    cells = _cells(path, form, data.query, is_lenient=is_lenient)
-    cells.keep(job_rows.select(cells.keys))  # first, because new rows could give a column another meaning
-    random, count = Random(0), cells.count  # noqa: S311 - not a secret
-    groups = _groups(cells, group_column, is_lenient=is_lenient) if group_column else None
-    columns = columns_of(cells, classes, types, time_column, is_lenient=is_lenient)
-    skipped = [*cells.skipped, *(one.misfits for one in columns.values() if one.misfits)]
+    files = _selected_cells(data, form, job_rows, is_lenient=is_lenient)
+    random, count = Random(0), sum(cells.count for cells in files)  # noqa: S311 - not a secret
+    groups = (
+        [group for cells in files for group in _groups(cells, group_column, is_lenient=is_lenient)]
+        if group_column
+        else None
+    )
+    columns, skipped = dict[str, Typed](), list[str]()
+    for cells in files:
+        texts = {name: "text" for name, column in columns.items() if column.kind == TEXT}
+        found = columns_of(cells, classes, {**texts, **types}, time_column, is_lenient=is_lenient)
+        skipped += [*cells.skipped, *(column.misfits for column in found.values() if column.misfits)]
+        columns = joined(columns, found) if columns else found
+        cells.columns.clear()  # the tables keep ``files``, for the places of their rows
     infos = [
         ColumnInfo(name, one.kind, one.caveat, is_like_cell=is_value(name)) for name, one in sorted(columns.items())
     ]
@@ -255,7 +270,25 @@ def _file_tables(
         name, column = columns.popitem()
         for part, chosen in zip(parts, rows, strict=True):
             part[name] = _rows(column.values, chosen)
-    return ColumnTable(parts[0], len(rows[0]), infos, skipped), ColumnTable(parts[1], len(rows[1]), infos)
+    tables = ColumnTable(parts[0], len(rows[0]), infos, skipped), ColumnTable(parts[1], len(rows[1]), infos)
+    if data.cycle:
+        tables[0].place, tables[1].place = (partial(_place, files, chosen) for chosen in rows)
+    return tables
+
+
+def _selected_cells(data: LocalData, form: Format, job_rows: JobRows, *, is_lenient: bool) -> list[Cells]:
+    """Return the job's rows of each file. Others are dropped first, as they could give a column another meaning."""
+    files = [_cells(Path(data.path), form, data.query, is_lenient=is_lenient)]
+    files += [read_json(Path(data.samples), is_lenient=is_lenient)] if data.samples else []
+    is_kept = job_rows.select(sum((cells.keys for cells in files), array("Q")))
+    for cells, kept in zip(files, np.split(is_kept, [files[0].count]), strict=False):
+        cells.keep(kept)
+    return [cells for cells in files if cells.count] or files[:1]
+
+
+def _place(files: Sequence[Cells], chosen: torch.Tensor, row: int) -> str:
+    number = int(chosen[row])
+    return files[0].place(number) if number < files[0].count else files[1].place(number - files[0].count)
 
 
 def _cells(path: Path, form: Format, query: str, *, is_lenient: bool) -> Cells:

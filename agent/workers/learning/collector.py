@@ -1,10 +1,12 @@
 """One data set that fills itself: keeps samples within the operator's limits, labels them, and forgets them."""
 
 import asyncio
+import math
 import os
+import re
 import shutil
-from collections.abc import Iterable, Sequence
-from contextlib import closing
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -12,9 +14,10 @@ from typing import Any, Final
 
 import orjson
 
-from agent.drivers.database.sample_store import Sample, SampleStore
+from agent.drivers.database.sample_store import Draft, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import UsageError
+from agent.learning.feedback_bias import FeedbackCounts
 from agent.learning.labels import Label, Task, checked_label, label_of, task_of
 from agent.learning.sampling import DAY_S, Reason, Sampler
 from agent.serving.model_signature import Signature
@@ -32,6 +35,11 @@ RECORD_BYTES: Final = 1024
 EXPIRE_EVERY_S: Final = 3600.0
 DEFER_S_MAX: Final = DAY_S
 """How long a running trainer can delay the removal of files that it may still open."""
+WAITING: Final = "waiting"
+REFUSALS_MAX: Final = 10
+"""So many refused labels in a day are no slip, but rather a new class."""
+_TAGS: Final = {b"\xff\xd8": rb"\xff[\xe1-\xed\xef\xfe]", b"\x89P": rb"eXIf|tEXt|[iz]TXt", b"P6": rb"\A.{0,20}#"}
+"""What begins EXIF data or a comment in JPEG, PNG and PPM, by the first bytes of the file."""
 
 
 class Collector:
@@ -45,11 +53,24 @@ class Collector:
         """Samples that gave way to newer ones or found no room, since the worker's start."""
         self.problems: dict[str, str] = {}
         """What does not work now, by its cause. Every member may read the texts."""
+        self.on_evict: Callable[[Sequence[Sample]], None] = lambda _: None
+        self.on_forget: Callable[[], None] = lambda: None
+        """For figures that are to outlive eviction, but not forgetting."""
         self._sampler = Sampler(Random())  # noqa: S311 - not a secret
         self._model: dict[str, Any] = self.store.fact("model") or {}
         """What the model's versions have told about their labels."""
         self._signature: Signature | None = None
-        self._written: tuple[int, CollectionTerms | None] = (-1, None)
+        self.refusals: deque[float] = deque(maxlen=REFUSALS_MAX)
+        """When feedback had a label that does not fit."""
+        self._waiting: SampleStore | None = None
+        self._counts = FeedbackCounts(self.task, periods := self.store.periods())
+        for sample in () if periods else self.store.oldest(math.inf, self.store.count):
+            # An earlier release has not counted the traffic, so its random samples stand in for it.
+            if sample.labeller == "application" or (sample.reason == "random" and not sample.source):
+                self._counts.answered([sample.answer], sample.at)
+                self._count_feedback(sample, 1)
+        self._written: object = None
+        self._tidied_terms = terms
         self._written_at, self._expire_at, self._forgotten_at = monotonic_s(), 0.0, 0.0
 
     @property
@@ -68,6 +89,43 @@ class Collector:
         """Whether the rest of the disk is left to the site's other work."""
         return shutil.disk_usage(self.store.folder).free < self.reserve_bytes
 
+    @property
+    def label_column(self) -> str:
+        """The column in which jobs find the label of a row."""
+        return self.terms.label_column or str(self._model.get("target", "label"))
+
+    @property
+    def waiting(self) -> SampleStore | None:
+        """The rows that wait on disk for feedback, if the operator allows that."""
+        if not self.terms.feedback_days:
+            self._waiting = None
+        elif self._waiting is None:
+            self._waiting = SampleStore(self.store.folder / WAITING)
+        return self._waiting
+
+    @property
+    def revision(self) -> object:
+        """Changes whenever ``counted`` may yield something else."""
+        return self.store.revision, self.terms, tuple(start for start, why in self._counts.verdicts().items() if why)
+
+    def bias(self) -> str:
+        """Say why the newest feedback is left out, and what helps; empty if it counts."""
+        if self.terms.silence or self.terms.random_feedback or not (why := self._counts.bias()):
+            return ""
+        return (
+            f"the feedback is one-sided, so jobs and comparisons leave it out: {why}; send it for all requests, or set"
+            " the data set's `silence` and `feedback_days`, or `random_feedback` if chance decides which get it"
+        )
+
+    def weight(self, sample: Sample) -> float:
+        """Return how much a sample's label counts: 1 on average, and 0 if it has none or that is one-sided."""
+        is_judged = sample.labeller == "application" and not (sample.is_settled or self.terms.random_feedback)
+        return 0.0 if sample.label is None or (is_judged and self._counts.bias_at(sample.at)) else sample.weight
+
+    def counted(self) -> Iterator[tuple[Sample, float]]:
+        """Yield the samples whose labels count, with their weights, in the order of labelling."""
+        return ((sample, weight) for sample in self.store.labelled() if (weight := self.weight(sample)))
+
     async def observe(self, seen: Sequence[Observation], signature: Signature) -> None:
         """Keep those rows of a request that the sampler chooses.
 
@@ -77,13 +135,15 @@ class Collector:
         self._follow_model(seen[0], signature)
         request, per_day = seen[0].request, self.terms.samples_per_day * (BOOST if self.is_boosted else 1)
         moved = request.moved or not isinstance(seen[0].input, Picture)
+        if not request.source:
+            self._counts.answered([label_of(row.result, self.classes) for row in seen], seen[0].at)
         chosen = []
         for one in Random().sample(seen, len(seen)) if seen[1:] else seen:  # noqa: S311 - a batch may be sorted
             reason = self._sampler.choose(
                 one.result, monotonic_s(), per_day, request.source, moved=moved, new_track=request.new_track
             )
             if reason and not (request.source and self.store.with_digest(one.digest, one.row)):
-                chosen.append(await self.prepared(one, reason))
+                chosen.append(await self.prepared(one, reason, self._sampler.weight))
         self.add(chosen)
 
     async def keep(self, seen: Observation, held_for: str) -> str | None:
@@ -92,14 +152,16 @@ class Collector:
         Returns:
             The sample's id; None if there is no room, or if an earlier request with the same body is kept.
         """
-        sample, file = await self.prepared(seen, "disputed")
-        return next((one.id for one in self.add([(replace(sample, held_for=held_for), file)])), None)
+        sample, file, request = await self.prepared(seen, "disputed")
+        if seen.at <= self._forgotten_at:
+            return None
+        return next((one.id for one in self.add([Draft(replace(sample, held_for=held_for), file, request)])), None)
 
-    async def prepared(self, seen: Observation, reason: Reason) -> tuple[Sample, bytes]:
-        """Return the sample for an observation and its picture's file, without storing them."""
-        request, name = seen.request, f"s{os.urandom(8).hex()}"
-        sample = Sample(
-            name,
+    def described(self, seen: Observation, reason: Reason = "feedback") -> Sample:
+        """Return the sample for an observation, without its picture."""
+        request = seen.request
+        return Sample(
+            f"s{os.urandom(8).hex()}",
             seen.at,
             reason,
             request.version,
@@ -110,38 +172,49 @@ class Collector:
             seen.rows,
             request.source,
             seen.digest,
+            cells=None if isinstance(seen.input, Picture) else seen.input,
             answer=label_of(seen.result, self.classes),
         )
-        if not isinstance(seen.input, Picture):
-            # A labelled row is on the disk twice.
-            return replace(sample, cells=seen.input, bytes=2 * len(orjson.dumps(seen.input)) + RECORD_BYTES), b""
-        file, suffix, (width, height) = await asyncio.to_thread(seen.input.encoded)
-        return replace(sample, file=name + suffix, width=width, height=height, bytes=len(file) + RECORD_BYTES), file
 
-    def add(self, prepared: Sequence[tuple[Sample, bytes]]) -> list[Sample]:
-        """Store samples, with any label from feedback. Returns those that are now kept, also if they were before."""
+    async def prepared(self, seen: Observation, reason: Reason, weight: float = 1.0) -> Draft:
+        """Return all that is stored for an observation."""
+        sample, request = self.described(seen, reason), None if seen.request.source else seen.request
+        if not isinstance(seen.input, Picture):
+            size = 2 * len(orjson.dumps(seen.input)) + RECORD_BYTES  # a labelled row is on the disk twice
+            return Draft(replace(sample, bytes=size, weight=weight), b"", request)
+        file, suffix, (width, height) = await asyncio.to_thread(seen.input.encoded)
+        sample = replace(
+            sample, file=sample.id + suffix, width=width, height=height, bytes=len(file) + RECORD_BYTES, weight=weight
+        )
+        return Draft(sample, file, None if request is None or _may_have_tags(seen.input, seen.rows) else request)
+
+    def add(self, drafts: Sequence[Draft]) -> list[Sample]:
+        """Store samples, with any label from feedback. Returns those that were taken, also if they were kept before."""
         kept, store = [], self.store
         with store.transaction():
-            for new, file in prepared:
+            for new, file, request in drafts:
                 same = store.with_digest(new.digest, new.row, new.request)
                 sample = next(
                     (one for one in same if (one.application, one.request) == (new.application, new.request)), None
                 )
-                # The candidate may have been trained on a repeated input, and a sign test needs independent ones.
-                if new.reason == "disputed" and any(one is not sample for one in same):
+                # The candidate may have been trained on a repeated input, and a comparison needs independent ones.
+                if new.held_for and new.label is None and any(one is not sample for one in same):
                     continue
                 if sample is None:
-                    if new.at <= self._forgotten_at or new.bytes > self.terms.disk_mib << 20 or self.is_disk_full:
+                    if new.bytes > self.terms.disk_mib << 20 or self.is_disk_full:
                         self.dropped += 1
                         continue
-                    store.add(sample := replace(new, label=None), file)
+                    store.add(sample := replace(new, label=None, labeller=None, labelled_at=None), file, request)
                 if new.label is not None:
-                    store.set_label(sample.id, new.label, "application", wall_s())
-                if new.reason == "disputed":
+                    sample = self._label(sample, new, new.label)
+                elif new.held_for:
                     store.hold(sample.id, new.held_for)
                 kept.append(sample)
+            if kept:
+                store.set_periods(self._counts.unsaved())
             gone = self._evict()
-        return [one for one in kept if one.id not in gone]
+        # Feedback that is older than all of a full data set gives way at once, and must not be sent again.
+        return [sample for sample in kept if sample.id not in gone or sample.label is not None]
 
     def checked(self, sample: Sample, given: Any) -> Label:
         """Return a label for this sample in its stored form; raises ``UsageError`` if it does not fit."""
@@ -153,63 +226,98 @@ class Collector:
             return sample.cells
         return Picture((self.store.pictures / sample.file).read_bytes(), is_trusted=True)
 
-    def forget(self, samples: Iterable[Sample]) -> bool:
-        """Delete samples and every copy of them. Requests that are still on their way here are not kept either.
+    def forget(self, samples: Iterable[Sample], origins: Iterable[str] = (), *, is_by_cell: bool = False) -> bool:
+        """Delete samples with their requests and the jobs' copy, and further requests as ``SampleStore.forget``.
 
         Returns:
             Whether anything was removed from what jobs read.
         """
         self._forgotten_at = wall_s()
-        self.store.remove([*samples])
+        gone = [*samples]
+        self.store.forget(gone, {*origins, *(sample.origin for sample in gone)}, is_by_cell=is_by_cell)
+        self.on_forget()
         if needs_removal := not self._write(may_remove=False):
             self._write(may_remove=True)
         self.store.compact()
         return needs_removal
 
+    def forget_counts(self) -> None:
+        """Begin anew to judge the feedback."""
+        self._counts.expire(math.inf)
+        self.store.set_periods(self._counts.unsaved())
+
     def tidy(self, unix_s: float) -> None:
         """Delete what is too old or beyond the limits, and update what jobs read."""
         terms, store, now = self.terms, self.store, monotonic_s()
-        if now >= self._expire_at or terms != self._written[1]:
-            self._expire_at = now + EXPIRE_EVERY_S
+        if terms != self._tidied_terms:
+            self.refusals.clear()
+        if now >= self._expire_at or terms != self._tidied_terms:
+            self._expire_at, self._tidied_terms = now + EXPIRE_EVERY_S, terms
+            self._counts.expire(unix_s - DAY_S * terms.labelled_days)
             with store.transaction():
                 store.remove(
                     store.expired(*(unix_s - DAY_S * one for one in (terms.unlabelled_days, terms.labelled_days)))
                 )
                 self._evict()
-        if self._written == (store.changes, terms):
+        store.set_periods(self._counts.unsaved())
+        self.problems.pop("refusals", None)
+        if len(self.refusals) == REFUSALS_MAX and self.refusals[0] > unix_s - DAY_S:
+            self.problems["refusals"] = (
+                f"data set {self.name} keeps refusing labels that do not fit; if a class is new, add it to `classes`"
+            )
+        if self._written == (self.revision, self.label_column):
             self._written_at = now
         else:
             self._write(may_remove=not self.is_in_training or now > self._written_at + DEFER_S_MAX)
 
+    def _label(self, sample: Sample, new: Sample, label: Label) -> Sample:
+        """Give a kept sample the feedback in ``new``. Silence has no labeller, and replaces only a teacher's label."""
+        changed = replace(sample, weight=new.weight, is_settled=sample.is_settled or new.is_settled)
+        if new.labeller or sample.labeller in (None, "model"):
+            changed = replace(changed, label=label, labeller="application")
+            self.store.set_label(sample.id, label, "application", wall_s())
+        self.store.set_origin(changed)
+        if not changed.is_settled and new.reason != "disputed":  # else we have chosen it, and not the application
+            self._count_feedback(sample, -1)
+            self._count_feedback(changed, 1)
+        return changed
+
+    def _count_feedback(self, sample: Sample, sign: int) -> None:
+        if sample.labeller == "application" and sample.label is not None:
+            self._counts.labelled(sample.answer, sample.label, sample.at, sign * sample.weight)
+
     def _write(self, *, may_remove: bool) -> bool:
-        column = self.terms.label_column or self._model.get("target", "label")
-        if is_written := write_labelled(self.store, column, may_remove=may_remove):
-            self._written, self._written_at = (self.store.changes, self.terms), monotonic_s()
+        samples = (sample for sample, _ in self.counted() if not sample.held_for)
+        if is_written := write_labelled(self.store, samples, self.label_column, may_remove=may_remove):
+            self._written, self._written_at = (self.revision, self.label_column), monotonic_s()
         return is_written
 
     def _evict(self) -> set[str]:
         """Delete samples until the rest is within the limits, and return their ids."""
-        store, gone = self.store, list[Sample]()
-        excess_bytes = store.bytes - (self.terms.disk_mib << 20)
-        with closing(store.least_valuable()) as samples:
-            while store.count - len(gone) > self.terms.samples_max or excess_bytes > 0:
-                gone.append(next(samples))
-                excess_bytes -= gone[-1].bytes
-        store.remove(gone)
+        room = self.terms.disk_mib << 20
+        room -= min(room // 2, self.waiting.bytes if self.waiting else 0)
+        gone = self.store.surplus(self.store.least_valuable(), self.terms.samples_max, room)
+        if gone:
+            self.on_evict(gone)
+            self.store.remove(gone)
         self.dropped += len(gone)
-        return {one.id for one in gone}
+        return {sample.id for sample in gone}
 
     def _follow_model(self, seen: Observation, signature: Signature) -> None:
         """Note the kind of the labels, their classes and their column. A version may name fewer than the one before."""
         found = dict(self._model)
         task, has_pictures = task_of(seen.result), isinstance(seen.input, Picture)
-        if not self.store.count:
+        if not (self.store.count or (self.waiting and self.waiting.count)):
             found |= {"task": task, "has_pictures": has_pictures}
         elif has_pictures != found.get("has_pictures") or (task == "boxes") != (self.task == "boxes"):
             raise UsageError(
                 "the model's inputs or answers are of another kind than the samples",
                 mend=f"collect into another data set, or empty this one: atoll dataset forget {self.name} --all",
             )
+        if found.get("field", "") != self.terms.answer_field:
+            found["field"] = self.terms.answer_field
+            if next(self.store.labelled(), None) is None:  # classes and numbers must not mix
+                found["task"] = task
         if signature is not self._signature:
             if found.get("name", signature.name) != signature.name:
                 found = {key: found[key] for key in ("task", "has_pictures")}
@@ -217,6 +325,13 @@ class Collector:
         if found != self._model:
             self.store.set_fact("model", found)
         self._model, self._signature = found, signature
+
+
+def _may_have_tags(picture: Picture, rows: int) -> bool:
+    """Whether the request of this picture may say more than its pixels, such as where it was taken."""
+    if not isinstance(content := picture.content, bytes | memoryview):
+        return False
+    return rows > 1 or bool(re.search(_TAGS.get(bytes(content[:2]), b""), content, re.DOTALL))
 
 
 def _told_by(signature: Signature) -> dict[str, Any]:

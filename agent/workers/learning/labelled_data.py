@@ -6,34 +6,46 @@ jobs watch the files.
 
 import os
 import shutil
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
 import orjson
 
+from agent.bundles.column_kinds import column_name
 from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.wire.internal.learning_messages import LABELLED
 
 ANNOTATIONS: Final = "annotations.json"
+ORIGINS: Final = "labelled.origins"
+"""Says for each line of a table where it came from, so that the operator can find a bad label."""
 DRAFT: Final = "labelled.new"
 
 
-def write_labelled(store: SampleStore, label_column: str, *, may_remove: bool) -> bool:
+def write_labelled(store: SampleStore, samples: Iterator[Sample], label_column: str, *, may_remove: bool) -> bool:
     """Bring the labelled data up to date. Returns False, and changes nothing, if that needs ``may_remove``."""
     path, draft = store.folder / LABELLED, store.folder / DRAFT
     draft.unlink(missing_ok=True)
-    first = next(store.for_training(), None)
+    first = next(samples, None)
     if path.exists() and (first is None or bool(first.file) != path.is_dir()):
         if not may_remove:
             return False
+        (store.folder / ORIGINS).unlink(missing_ok=True)
         (shutil.rmtree if path.is_dir() else os.unlink)(path)
     if first is None:
         return True
     if first.file:
-        return _write_pictures(store, path, draft, may_remove=may_remove)
-    lines = (orjson.dumps({**(one.cells or {}), label_column: one.label}) + b"\n" for one in store.for_training())
-    return _write_lines(lines, path, draft, may_remove=may_remove)
+        return _write_pictures(store, [first, *samples], path, draft, may_remove=may_remove)
+    lines, origins, spelt = [], [], cache(column_name)  # versions may spell one column in different ways
+    for sample in chain([first], samples):
+        cells = (*(sample.cells or {}).items(), (label_column, sample.label))
+        lines.append(orjson.dumps({spelt(name): cell for name, cell in cells}) + b"\n")
+        origin = f"request {sample.request}" + f", row {sample.row}" * (sample.rows > 1)
+        origins.append(orjson.dumps(origin if sample.request and not sample.source else f"sample {sample.id}") + b"\n")
+    is_written = _write_lines(lines, path, draft, may_remove=may_remove)
+    return is_written and _write_lines(origins, store.folder / ORIGINS, draft, may_remove=True)
 
 
 def _write_lines(lines: Iterable[bytes], path: Path, draft: Path, *, may_remove: bool) -> bool:
@@ -48,8 +60,9 @@ def _write_lines(lines: Iterable[bytes], path: Path, draft: Path, *, may_remove:
     return may_remove
 
 
-def _write_pictures(store: SampleStore, folder: Path, draft: Path, *, may_remove: bool) -> bool:
-    samples = [*store.for_training()]
+def _write_pictures(
+    store: SampleStore, samples: Sequence[Sample], folder: Path, draft: Path, *, may_remove: bool
+) -> bool:
     has_boxes = isinstance(samples[0].label, list)
     wanted = {("images" if has_boxes else str(one.label), one.file) for one in samples}
     present = {(one.parent.name, one.name) for one in folder.glob("*/*")}

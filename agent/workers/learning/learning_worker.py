@@ -18,6 +18,7 @@ from aiohttp import web
 
 from agent.daemon.api.http_server import AdminServer
 from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.drivers.database.sample_store import Draft
 from agent.drivers.processes.blocking_channel import exit_with_parent, inherited_descriptor
 from agent.drivers.processes.process_channel import Channel
 from agent.drivers.system.clock import monotonic_s, thread_cpu_s, wall_s
@@ -32,16 +33,19 @@ from agent.wire.internal.learning_messages import (
 )
 from agent.wire.messagepack_codec import unpack
 from agent.workers.learning.collector import Collector
-from agent.workers.learning.feedback import RECENT_S, RecentRequests, take_feedback
+from agent.workers.learning.feedback import take_feedback
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.monitor import Monitor
 from agent.workers.learning.observations import Observation, read_observations
 from agent.workers.learning.sample_routes import SampleRoutes
 from agent.workers.learning.teacher import Teacher
+from agent.workers.learning.waiting import RECENT_S, RecentRequests, settle, wait_on_disk
 
 REST_S = 1.0
 REST_FACTOR = 20
 """Upkeep reads all labels, so a large data set gets it less often: it takes a twentieth of the time at most."""
+REST_SAVED_S_MAX = 3600
+"""Earlier rest counts, so that a verdict follows a burst of labels at once."""
 
 
 class LearningWorker:
@@ -52,6 +56,8 @@ class LearningWorker:
         self._monitors: dict[str, Monitor] = {}
         self.models = LocalModels(Path(settings.calls_socket))
         self._recent = RecentRequests()
+        self._turn = asyncio.Lock()
+        """Routes and upkeep take turns, so that no row is between two stores while it is forgotten."""
         self._teachers: dict[str, Teacher] = {}
         self._unopened: dict[str, str] = {}
         self._settings = settings
@@ -80,12 +86,13 @@ class LearningWorker:
 
     def routes(self) -> list[web.RouteDef]:
         """Return what the gateway and the control process may ask."""
-        return [
+        routes = [
             web.post("/requests", self._requests),
             web.post("/feedback", self._feedback),
             web.get("/drift/{name}", self._drift),
-            *SampleRoutes(self.collectors, lambda: self._recent.drop(math.inf)).routes(),
+            *SampleRoutes(self.collectors, self._recent).routes(),
         ]
+        return [_in_turn(route, self._turn) for route in routes]
 
     def status(self) -> Json:
         """Return the counts and the problems of the data sets."""
@@ -97,6 +104,8 @@ class LearningWorker:
                     **terms,
                     **one.store.counts(),
                     "dropped": one.dropped,
+                    "bias": one.bias(),
+                    "waiting": one.waiting.count if one.waiting else 0,
                     **self._monitors[name].status(),
                 }
                 if one.is_disk_full:
@@ -106,7 +115,11 @@ class LearningWorker:
 
     async def keep_tidy(self) -> None:
         """Enforce the limits and write what jobs read, for ever."""
+        rested_at = monotonic_s() - REST_SAVED_S_MAX
         while True:
+            for collector in [*self.collectors.values()]:
+                with _reporting(collector, "settling"):
+                    await self._settle(collector)
             begun = thread_cpu_s()
             self._recent.drop(wall_s() - RECENT_S)
             if self._unopened:
@@ -118,7 +131,8 @@ class LearningWorker:
             for collector in self.collectors.values():
                 with _reporting(collector, "upkeep"):
                     collector.tidy(wall_s())
-            await asyncio.sleep(max(REST_S, REST_FACTOR * (thread_cpu_s() - begun)))
+            rested_at = max(rested_at, monotonic_s() - REST_SAVED_S_MAX) + REST_FACTOR * (thread_cpu_s() - begun)
+            await asyncio.sleep(max(REST_S, rested_at - monotonic_s()))
 
     async def teach(self) -> None:
         """Let the teachers take turns, for ever."""
@@ -138,30 +152,47 @@ class LearningWorker:
                     has_worked |= await monitor.compare_next()
             await asyncio.sleep(monotonic_s() - begun if has_worked else REST_S)
 
+    async def _settle(self, collector: Collector) -> None:
+        has_more = True
+        while has_more:
+            async with self._turn:
+                has_more = settle(collector, wall_s())
+            await asyncio.sleep(0)
+
     async def _drift(self, request: web.Request) -> web.Response:
         monitor = self._monitors.get(request.match_info["name"])
-        return answer({"history": monitor.drift.history if monitor else []})
+        return answer(
+            {"history": monitor.drift.history if monitor else [], "quality": monitor and monitor.quality.details()}
+        )
 
     def _collecting(self, model: str) -> list[Collector]:
         return [one for one in self.collectors.values() if one.terms.model == model]
 
     async def _requests(self, request: web.Request) -> web.Response:
-        at = wall_s()
+        at, drafts = wall_s(), dict[Collector, list[Draft]]()
         for tapped in unpack(TappedRequests, await request.content.read(), TAPPED_BYTES_MAX).requests:
-            await self._observe(tapped, at)
+            await self._observe(tapped, at, drafts)
             await asyncio.sleep(0)  # the supervisor expects answers meanwhile
+        for collector, rows in drafts.items():
+            with _reporting(collector, "waiting"):
+                wait_on_disk(collector, rows)
         return answer({})
 
-    async def _observe(self, tapped: TappedRequest, at: float) -> None:
+    async def _observe(self, tapped: TappedRequest, at: float, drafts: dict[Collector, list[Draft]]) -> None:
         seen: list[Observation] = []
-        is_usable = not tapped.source
+        is_usable = not (tapped.source or all(other.terms.feedback_days for other in self._collecting(tapped.model)))
         for collector in self._collecting(tapped.model):
             with _reporting(collector, "requests"):
                 signature = await self.models.signature(tapped.model, tapped.version)
-                seen = seen or read_observations(tapped, signature, at)
+                seen = read_observations(tapped, signature, at, collector.terms.answer_field, collector.terms.classes)
+                collector.problems.pop("answers", None)
+                if why := seen[0].result.problem:
+                    collector.problems["answers"] = f"data set {collector.name} cannot read its model's answers: {why}"
                 await collector.observe(seen, signature)
                 if (monitor := self._monitors.get(collector.name)) is not None:
                     monitor.observe(seen)
+                if collector.terms.feedback_days and not tapped.source:
+                    drafts.setdefault(collector, []).extend([await collector.prepared(row, "feedback") for row in seen])
             is_usable &= "requests" not in collector.problems
         if seen and is_usable:
             self._recent.add(seen)
@@ -199,10 +230,11 @@ def _disk_problem(name: str, error: Exception) -> str:
     )
 
 
-def _with_disk_errors(route: web.RouteDef) -> web.RouteDef:
+def _in_turn(route: web.RouteDef, turn: asyncio.Lock) -> web.RouteDef:
     async def handle(request: web.Request) -> web.StreamResponse:
         try:
-            return await route.handler(request)
+            async with turn:
+                return await route.handler(request)
         except (OSError, sqlite3.Error) as error:
             mend = "free disk space or check the disk, and try again"
             raise Busy("the samples cannot be read or changed", why=str(error), mend=mend) from None
@@ -217,7 +249,7 @@ async def _serve(descriptor: int) -> None:
     settings = unpack(LearningSettings, frame[0])
     keep_recent(Path(settings.recent_log), "learning")
     worker = LearningWorker(settings)
-    await AdminServer.start(Path(settings.socket), [*map(_with_disk_errors, worker.routes())])
+    await AdminServer.start(Path(settings.socket), worker.routes())
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(work) for work in (worker.keep_tidy(), worker.teach(), worker.compare())]
         while frame is not None:

@@ -1,6 +1,9 @@
 """Asks this site's models about samples, at low priority. These requests never leave the site, and are not tapped."""
 
 import asyncio
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
 from itertools import count, takewhile
 from pathlib import Path
 from typing import Any, Final
@@ -9,6 +12,7 @@ import numpy as np
 import orjson
 
 from agent.drivers.processes.gateway_client import GatewayClient
+from agent.foundation.errors import AtollError
 from agent.serving.model_signature import FREE, PYTHON, Signature, signature_of_metadata
 from agent.serving.named.model_names import TEXT, names_of
 from agent.serving.plain_input_conversion import infer_request
@@ -16,8 +20,10 @@ from agent.serving.plain_output_conversion import JSON
 from agent.serving.python_function_signature import kinds_of
 from agent.streams.answers import Result
 from agent.streams.model_requests import ModelRequest, frame_request, window_request
+from agent.streams.predictions import read_prediction
 from agent.wire.internal.calls import Caller
-from agent.workers.learning.observations import Input
+from agent.wire.internal.learning_messages import TappedRequest
+from agent.workers.learning.observations import Input, read_observations
 from agent.workers.learning.pictures import Picture
 
 APPLICATION: Final = "learning"
@@ -41,17 +47,58 @@ class LocalModels:
             self._signatures[model, version] = signature_of_metadata(answer.body)
         return self._signatures[model, version]
 
-    async def ask(self, model: str, given: Input, pins: tuple[str, ...] = ()) -> Result:
+    async def replay(
+        self, request: TappedRequest, pins: tuple[str, ...], field: str = "", classes: Sequence[str] = ()
+    ) -> list[Result]:
+        """Send a request again, unchanged and by its own route, and return the result for each row.
+
+        If the answer cannot be divided into rows, there is one result, with a ``problem``.
+        """
+        caller, signature = await self._pinned(request.model, pins)
+        model, body = f"{signature.name}:{signature.version}", request.body
+        if request.content_type is not None:
+            answer = await self._client.ask(model, caller, body, request.content_type)
+        else:
+            header = body[: request.header_bytes]
+            answer = await self._client.infer(model, caller, header, [body[len(header) :]])
+        request = replace(request, answer=answer.body, answer_header_bytes=answer.json_bytes)
+        try:
+            seen = await asyncio.to_thread(read_observations, request, signature, 0.0, field, classes)
+        except AtollError as error:
+            return [Result(problem=error.what)]
+        return [row.result for row in seen]
+
+    async def refusal(self, request: TappedRequest, pins: tuple[str, ...]) -> str:
+        """Say what a version takes that has refused a request. Its own error may quote the request."""
+        _, signature = await self._pinned(request.model, pins)
+        names, kinds = names_of(signature), kinds_of(signature).inputs
+        takes = ", ".join(
+            spec.name + (f" as {spec.datatype.name} {[*spec.shape]}" if kinds[spec.name] == "tensor" else "")
+            for spec in signature.inputs
+        )
+        if names is not None and names.columns and request.content_type is not None:
+            takes = "the columns " + ", ".join(f"{column.name} ({column.type})" for column in names.columns)
+        return f"it refuses a request that the served version answers; it takes {takes:.300}"
+
+    async def ask(
+        self, model: str, given: Input, pins: tuple[str, ...] = (), field: str = "", classes: Sequence[str] = ()
+    ) -> Result:
         """Ask a model in the form that it takes; ``pins``: ``NAME:VERSION`` of it, or of models that it calls."""
-        caller = Caller(APPLICATION, "low", pins=pins)
-        signature = signature_of_metadata((await self._client.metadata(model, caller)).body)
+        caller, signature = await self._pinned(model, pins)
         model = f"{signature.name}:{signature.version}"
         request = await asyncio.to_thread(_request, signature, given)
         if request.content_type:
             answer = await self._client.ask(model, caller, request.body, request.content_type)
         else:
             answer = await self._client.infer(model, caller, request.header, request.parts)
-        return request.result(answer.body, answer.json_bytes)
+        read = partial(read_prediction, classes=classes)
+        result = request.result(answer.body, answer.json_bytes, partial(read, field=field))
+        # A teacher need not have the fields of the model that it teaches.
+        return request.result(answer.body, answer.json_bytes, read) if result.problem and not pins else result
+
+    async def _pinned(self, model: str, pins: tuple[str, ...]) -> tuple[Caller, Signature]:
+        caller = Caller(APPLICATION, "low", pins=pins)
+        return caller, signature_of_metadata((await self._client.metadata(model, caller)).body)
 
 
 def _request(signature: Signature, given: Input) -> ModelRequest:
@@ -59,15 +106,16 @@ def _request(signature: Signature, given: Input) -> ModelRequest:
         return frame_request(signature, given.pixels())
     names, kinds = names_of(signature), kinds_of(signature).inputs
     # Models have their own names for their only text.
-    is_text = [type(one) for one in given.values()] == [str]
+    texts = [cell for cell in given.values() if isinstance(cell, str)]
+    is_text = len(texts) == 1 and (len(given) == 1 or "text" in kinds.values())
     if names is not None and names.columns:
-        if is_text and [one.type for one in names.columns] == [TEXT]:
-            given = {names.columns[0].name: next(iter(given.values()))}
+        if len(texts) == 1 and [one.type for one in names.columns] == [TEXT]:
+            given = {names.columns[0].name: texts[0]}
     elif tensors := _tensors(signature, given):
         return _plain_request(signature, tensors)
     elif is_text or "tensor" not in kinds.values():
         named = {name: value for name, value in given.items() if name in kinds}
-        return _plain_request(signature, named or (next(iter(given.values())) if is_text else given))
+        return _plain_request(signature, named or (texts[0] if is_text else given))
     return window_request(signature, [given], [*given])
 
 

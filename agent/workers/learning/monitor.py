@@ -2,14 +2,18 @@
 
 from collections.abc import Sequence
 from dataclasses import asdict
+from itertools import takewhile
 from typing import Any, Final
 
+from agent.drivers.database.sample_store import RESERVE
 from agent.learning.drift import Drift
 from agent.wire.internal.learning_messages import Watched
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.collector import Collector
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Observation
+from agent.workers.learning.quality_watch import QualityWatch
+from agent.workers.learning.reserve import Reserve
 from agent.workers.learning.shadow import Shadow
 
 RESULTS_MAX: Final = 10
@@ -23,60 +27,73 @@ class Monitor:
 
     def __init__(self, collector: Collector, models: LocalModels) -> None:
         self.collector, self._models, self._store = collector, models, collector.store
-        self.drift = Drift(**self._store.fact("drift") or {})
+        self.drift = Drift(**{"earlier": self._store.fact("drift_earlier") or []} | (self._store.fact("drift") or {}))
+        self.quality = QualityWatch(collector)
         self._results: list[dict[str, Any]] = self._store.fact("comparisons") or []
-        self._shadow: Shadow | None = None
+        self._shadows: dict[str, Shadow] = {}
+        self._reserve = Reserve(collector)
         self._watched: Watched | None = None
         self._saved: object = None
 
     def observe(self, seen: Sequence[Observation]) -> None:
         """Take the rows of one request, with the answers of the served version."""
+        self.quality.observe(seen)
         for one in seen:
             if one.result.confidence is not None and 0 <= one.result.confidence <= 1:
                 self.drift.observe(one.result.confidence, one.at)
-        if self._shadow is not None:
-            self._shadow.offer(seen)
+        for shadow in self._shadows.values():
+            shadow.offer(seen)
 
     def follow(self, watched: Watched, now_s: float) -> None:
         """Begin or end a comparison, count its labels, and close the hour of the drift test."""
         if watched != self._watched:
             self._change(watched)
             self._watched = watched
-        if self._shadow is not None:
-            self._shadow.count()
-            others = [one for one in self._results if one["holder"] != self._shadow.candidate.holder]
-            self._keep_results([self._shadow.report, *others])
+        for shadow in self._shadows.values():
+            shadow.count(now_s)
+        others = [result for result in self._results if result["holder"] not in self._shadows]
+        self._keep_results([shadow.report for shadow in self._shadows.values()] + others)
+        verdicts = (result["verdict"] for result in self._results if not result.get("is_previous"))
+        undecided = [*takewhile((Comparison.RUNNING, Comparison.NONE).__contains__, verdicts)].count(Comparison.NONE)
+        self._reserve.follow(undecided, now_s, is_comparing=watched.candidate is not None)
         self.drift.advance(now_s)
         self.collector.is_boosted = bool(self.drift.since_s)
         if (state := (now_s // SAVE_EVERY_S, self.drift.version)) != self._saved:
-            self._store.set_fact("drift", asdict(self.drift))
+            drift = asdict(self.drift)
+            self._store.set_fact("drift_earlier", drift.pop("earlier"))  # an older release would refuse the key
+            self._store.set_fact("drift", drift)
             self._saved = state
+        self.quality.follow(watched, now_s)
 
     async def compare_next(self) -> bool:
         """See ``Shadow.compare_next``."""
-        return self._shadow is not None and await self._shadow.compare_next()
+        return True in [await shadow.compare_next() for shadow in [*self._shadows.values()]]
 
     def status(self) -> dict[str, Any]:
         """Return the comparisons, the newest first, and the state of the drift test."""
         drift = self.drift
         return {
-            "comparisons": self._results,
+            "comparisons": sorted(self._results, key=lambda result: result.get("is_previous", False)),
             "drift": {"level": drift.level, "since_s": int(drift.since_s), "hours_lacking": drift.windows_lacking},
+            "quality": self.quality.status(),
         }
 
     def _change(self, watched: Watched) -> None:
         if watched.serving:
             self.drift.serves(watched.serving)
-        holder = watched.candidate and watched.candidate.holder
-        for one in (self._store.holders() | {one["holder"] for one in self._results}) - {holder}:
-            self._store.release(one)
-        self._keep_results([one if one["holder"] == holder else _ended(one) for one in self._results])
-        if watched.candidate is None:
-            self._shadow = None
-        elif self._shadow is not None and self._shadow.candidate.holder == holder:
-            self._shadow.candidate = watched.candidate
-        else:
-            self._shadow = Shadow(watched.candidate, self.collector, self._models)
+        wanted = {version.holder: version for version in (watched.candidate, watched.previous) if version}
+        for holder in self._store.holders() - {RESERVE, *wanted}:
+            self._store.release(holder)
+        self._keep_results([result if result["holder"] in wanted else _ended(result) for result in self._results])
+        earlier = {result["holder"]: result for result in self._results}
+        if watched.candidate and watched.candidate.holder not in earlier:
+            self._reserve.make_room()
+        self._shadows = {
+            holder: self._shadows.get(holder) or Shadow(version, self.collector, self._models, earlier.get(holder, {}))
+            for holder, version in wanted.items()
+        }
+        for holder, version in wanted.items():
+            self._shadows[holder].candidate = version
 
     def _keep_results(self, results: list[dict[str, Any]]) -> None:
         if results != self._results:

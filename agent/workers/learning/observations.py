@@ -4,7 +4,7 @@ import math
 import struct
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from itertools import cycle
 from typing import Any, Final, TypeAlias
@@ -13,15 +13,16 @@ import numpy as np
 
 from agent.foundation.errors import UsageError
 from agent.serving.json_with_nan import read_json
-from agent.serving.model_signature import Signature
-from agent.serving.named.model_names import CLASS, DATE, IMAGE, Column, names_of
-from agent.serving.named.questions import read_question
+from agent.serving.model_signature import FREE, LANGUAGE, PYTHON, Signature
+from agent.serving.named.model_names import CLASS, DATE, IMAGE, INTEGER, NUMBER, Column, names_of
+from agent.serving.named.questions import Question, read_question
 from agent.serving.named.rows import EPOCH, Row
-from agent.serving.onnx.class_labels import labels_in
-from agent.serving.onnx.ultralytics_signature import picture_signature
+from agent.serving.onnx.ultralytics_signature import picture_signature, signature_for_body
+from agent.serving.plain_input_conversion import infer_request
 from agent.serving.python_function_signature import kinds_of, list_length, with_lists
-from agent.serving.request import InputTensor, parse_request
-from agent.streams.answers import Result, read_answer, read_response
+from agent.serving.request import InferRequest, InputTensor, parse_request
+from agent.streams.answers import READABLE, Form, Result, answer_in, class_names, read_outputs
+from agent.streams.predictions import read_prediction
 from agent.wire.internal.learning_messages import TappedRequest
 from agent.workers.learning.pictures import Picture
 from agent.workers.runtime.code_values import read_base64, read_value
@@ -35,6 +36,12 @@ COLUMNS_MAX: Final = 1024
 ROWS_MAX: Final = 10_000
 """As many as ``ask`` takes."""
 _SEND: Final = "send pictures, texts or rows to /ask, or collect the model that gets them first"
+_UNLABELLED_TASKS: Final = {
+    "token-classification": "marks words in a text",
+    "automatic-speech-recognition": "transcribes speech",
+}
+_Rows: TypeAlias = list[tuple[Input, Any, Form]]
+"""Each row's input, its answer with the names that the model's file gives it, and its form."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -56,31 +63,58 @@ class Observation:
         return self.request.digest
 
 
-def read_observations(request: TappedRequest, signature: Signature, at: float) -> list[Observation]:
-    """Return an observation for each picture or row.
+def read_observations(
+    request: TappedRequest, signature: Signature, at: float, field: str = "", classes: Sequence[str] = ()
+) -> list[Observation]:
+    """Return an observation for each picture or row; ``field`` and ``classes`` are as for ``read_prediction``.
 
     Raises:
-        AtollError: the request has neither. The text holds none of its values.
+        AtollError: the request has neither, or no label fits such a model. The text holds none of its values.
     """
+    _check_kind(request, signature)
     try:
-        inputs, results, body_id = (_of_tensors if request.content_type is None else _of_question)(request, signature)
-        pairs = enumerate(zip(inputs, results, strict=True))
-        return [Observation(request, row, one, result, len(inputs), body_id, at) for row, (one, result) in pairs]
-    except (ArithmeticError, LookupError, TypeError, ValueError, struct.error):
+        question = (
+            None if request.content_type is None else read_question(request.body, request.content_type, signature)
+        )
+        rows, body_id = (_of_question(request, question), "") if question else _of_tensors(request, signature)
+    except (ArithmeticError, LookupError, TypeError, ValueError, RecursionError, struct.error):
         raise UsageError("a request is neither pictures nor rows with one answer each", mend=_SEND) from None
+    labels, seen = class_names(signature.notes), list[Observation]()
+    order = tuple(labels[number] for number in sorted(labels)) or tuple(classes)
+    for given, answer, form in rows:
+        result = read_prediction(
+            answer, labels, may_have_boxes=isinstance(given, Picture), field=field, classes=classes
+        )
+        cells = "" if isinstance(given, Picture) else str([*given.values()]).casefold()
+        scored = order[: len(result.value)] if isinstance(result.value, list) else order
+        numbered = form.classes or (() if result.number is None else scored)
+        result = replace(result, form=replace(form, cells=cells, classes=numbered))
+        seen.append(Observation(request, len(seen), given, result, len(rows), body_id, at))
+    return seen
 
 
-def _of_question(request: TappedRequest, signature: Signature) -> tuple[list[Input], list[Result], str]:
-    if (question := read_question(request.body, request.content_type or "", signature)) is None:
-        raise ValueError
+def _check_kind(request: TappedRequest, signature: Signature) -> None:
+    does = _UNLABELLED_TASKS.get(dict(signature.notes).get("task", "")) if signature.platform == PYTHON else ""
+    if signature.platform == LANGUAGE:
+        does = "is a language model"
+    elif "audio" in kinds_of(signature).inputs.values():
+        does = "takes recordings"
+    if does or not request.answer:
+        raise UsageError(
+            f"model {signature.name!r} {does or 'answers in pieces'}, so no label fits its requests",
+            why="a label is a class, a number or boxes, for a row, a text or a picture",
+            mend="remove `collect`, or collect a Python model that calls it and returns one of these",
+        )
+
+
+def _of_question(request: TappedRequest, question: Question) -> _Rows:
+    answers = _by_row(read_json(request.answer), len(question.rows))
     inputs = [_named_row(row, question.names.columns) for row in question.rows]
-    answers = read_json(request.answer)
-    is_picture = isinstance(inputs[0], Picture)
-    return (
-        inputs,
-        [read_answer(one, may_have_boxes=is_picture) for one in (answers if question.is_list else [answers])],
-        "",
-    )
+    for given, unread in zip(inputs, question.unread, strict=False):
+        if isinstance(given, dict):
+            given.update(unread)
+    body = "plain text" if question.names.answers_text and not question.is_list else "JSON"
+    return [(given, answer, Form(answer, {"body": body})) for given, answer in zip(inputs, answers, strict=True)]
 
 
 def _named_row(row: Row, columns: tuple[Column, ...]) -> Input:
@@ -101,52 +135,108 @@ def _named_row(row: Row, columns: tuple[Column, ...]) -> Input:
     return cells
 
 
-def _of_tensors(request: TappedRequest, signature: Signature) -> tuple[list[Input], list[Result], str]:
-    if (names := names_of(signature)) is not None and names.columns:
-        raise UsageError("a request has prepared tensors, from which its rows cannot be recovered", mend=_SEND)
-    parsed = parse_request(request.body, request.header_bytes, with_lists(signature))
+def _of_tensors(request: TappedRequest, signature: Signature) -> tuple[_Rows, str]:
+    body, header_bytes = request.body, request.header_bytes
+    if request.content_type is not None:
+        signature = signature_for_body(signature, body, request.content_type)
+        body, header_bytes = infer_request(body, request.content_type, signature)
+    parsed = parse_request(body, header_bytes, _as_declared(signature))
+    inputs, kinds = _inputs(parsed, body, signature), kinds_of(signature)
+    if request.content_type is None:
+        raw = outputs = read_outputs(request.answer, request.answer_header_bytes, signature)
+        datatypes = {output.spec.name: output.datatype.name for output in parsed.outputs}
+    else:
+        raw = read_json(request.answer)
+        outputs = raw if len(kinds.outputs) > 1 else dict.fromkeys(kinds.outputs, raw)
+        outputs = {name: value for name, value in outputs.items() if kinds.outputs[name] in READABLE}
+        datatypes = {"body": "plain text" if [*kinds.outputs.values()] == ["text"] else "JSON"}
+    is_picture, are_tensors = isinstance(inputs[0], Picture), {*kinds.inputs.values()} == {"tensor"}
+    columns = tuple(inputs[0]) if isinstance(inputs[0], dict) and are_tensors else ()
+    form, rows = Form(None, datatypes, columns, *_meaning(signature)), []
+    for given, part, got in zip(inputs, _by_row(outputs, len(inputs)), _by_row(raw, len(inputs)), strict=True):
+        # Triton's classification extension answers with texts "score:number:name", the best first.
+        best = {
+            one.spec.name: {"class": int(np.ravel(part[one.spec.name])[0].split(":")[1])}
+            for one in parsed.outputs
+            if one.classes
+        }
+        answer = part | best if best else answer_in(part, signature, may_have_boxes=is_picture)
+        rows.append((given, answer, replace(form, answer=got)))
+    return rows, parsed.id or ""
+
+
+def _as_declared(signature: Signature) -> Signature:
+    """Restore what metadata leaves out of the inputs: which are optional, and which may have any shape."""
+    optional, is_code = kinds_of(signature).optional, signature.platform == PYTHON
+    inputs = (
+        replace(spec, is_optional=spec.name in optional, is_any_shape=is_code and spec.shape == (FREE,))
+        for spec in signature.inputs
+    )
+    return with_lists(replace(signature, inputs=tuple(inputs)))
+
+
+def _meaning(signature: Signature) -> tuple[tuple[str, ...], tuple[Any, ...]]:
+    """Return ``Form.classes`` and ``Form.units`` for the raw outputs of a trained model."""
+    if (names := names_of(signature)) is None:
+        return (), ()
+    if (prediction := names.prediction) is None:
+        return tuple(name for entry in names.entries for name in entry.classes), ()
+    if prediction.is_logits and signature.outputs[prediction.output].shape[1:] in ((), (1,)):
+        return prediction.classes, ("logit",)
+    return prediction.classes, tuple(
+        (term.scale, term.offset) for term in prediction.values if term.scale != 1 or term.offset
+    )
+
+
+def _inputs(parsed: InferRequest, body: bytes, signature: Signature) -> list[Input]:
+    """Return the pictures or rows of a request. Options such as a threshold are no part of them."""
     kinds = kinds_of(picture_signature(signature) or signature)
-    given = [one for one in parsed.inputs if one.spec.name not in kinds.optional] or parsed.inputs[:1]
-    if any(one.spec.name in kinds.lists and list_length(one.spec.name, one.shape) is not None for one in parsed.inputs):
-        return *_of_lists(request, given, signature), parsed.id or ""
-    parts = [_rows(one, kinds.inputs.get(one.spec.name, "tensor"), request.body, signature) for one in given]
-    inputs: list[Input] = parts[0]
-    if len(parts) > 1:
-        inputs = [{name: part[name] for part in row for name in part} for row in zip(*parts, strict=True)]
-    is_picture = isinstance(inputs[0], Picture)
-    result = read_response(request.answer, request.answer_header_bytes, signature, may_have_boxes=is_picture)
-    if len(inputs) == 1:
-        return inputs, [result], parsed.id or ""
-    labels = labels_in(dict(signature.notes))
-    answers = _answers_by_row(result.value)
-    return inputs, [read_answer(one, labels, may_have_boxes=is_picture) for one in answers], parsed.id or ""
+    given = [one for one in parsed.inputs if one.spec.name not in kinds.optional - kinds.lists]
+    if any(one.spec.name in kinds.lists and list_length(one.spec.name, one.shape) is not None for one in given):
+        return _of_lists(given, body, signature)
+    parts = {
+        one.spec.name: _rows(one, kinds.inputs.get(one.spec.name, "tensor"), body, signature)
+        for one in (given if kinds.lists else parsed.inputs)
+    }
+    pictures = [name for name, rows in parts.items() if isinstance(rows[0], Picture)]
+    needed = [one.spec.name for one in given] or pictures
+    if len(needed) == 1 and needed[0] in pictures:
+        return parts[needed[0]]
+    tables = [rows for name, rows in parts.items() if name in needed or name not in pictures]
+    return [{name: part[name] for part in row for name in part} for row in zip(*tables, strict=True)]
 
 
-def _of_lists(
-    request: TappedRequest, given: Sequence[InputTensor], signature: Signature
-) -> tuple[list[Input], list[Result]]:
-    """Return the items of a request with lists, and their answers. A single value belongs to every item."""
-    answers = read_response(request.answer, request.answer_header_bytes, signature, may_have_boxes=False).value
-    kinds, rows = kinds_of(signature).inputs, [dict[str, Any]() for _ in answers]
+def _of_lists(given: Sequence[InputTensor], body: bytes, signature: Signature) -> list[Input]:
+    """Return the items of a request with lists. A single value belongs to every item."""
+    kinds, rows = kinds_of(signature).inputs, [dict[str, Any]() for _ in range(max(one.shape[0] for one in given))]
     for tensor in given:
-        name, elements = tensor.spec.name, all_elements(tensor, memoryview(request.body))
+        name, elements = tensor.spec.name, all_elements(tensor, memoryview(body))
         if kinds[name] in ("image", "file"):
-            pictures: list[Input] = [
-                Picture(read_base64(one, name) if isinstance(one, str) else one) for one in elements
-            ]
-            return pictures, [read_answer(one, may_have_boxes=True) for one in answers]
+            return [Picture(read_base64(one, name) if isinstance(one, str) else one) for one in elements]
         for row, value in zip(rows, cycle(read_value(kinds[name], one, name) for one in elements)):
             row[name] = value
-    return [*rows], [read_answer(one, may_have_boxes=False) for one in answers]
+    return [*rows]
 
 
-def _answers_by_row(value: Any) -> list[Any]:
+def _by_row(value: Any, rows: int) -> list[Any]:
     """Divide the answer for a batch into answers for batches of one."""
+    if rows == 1:
+        return [value]
     if isinstance(value, dict):
-        return [
-            {name: [one] for name, one in zip(value, row, strict=True)} for row in zip(*value.values(), strict=True)
-        ]
-    return [one if isinstance(one, dict | str) else [one] for one in value]
+        parts = (_by_row(part, rows) for part in value.values())
+        return [dict(zip(value, row, strict=True)) for row in zip(*parts, strict=True)]
+    return [[one] for one in value]
+
+
+def _columns(name: str, count: int, signature: Signature) -> list[str]:
+    """Return the columns in a row of the tensor ``name``."""
+    numbered = [f"{name}_{at}" for at in range(count)] if count > 1 else [name]
+    if (names := names_of(signature)) is None or not names.columns:
+        return numbered
+    numeric, terms = {"", *(one.name for one in names.columns if one.type in (NUMBER, INTEGER))}, names.terms.get(name)
+    if not terms or any(term.column not in numeric or term.scale != 1 or term.offset for term in terms):
+        raise UsageError("a request has prepared tensors, from which its rows cannot be recovered", mend=_SEND)
+    return [term.column or unused for term, unused in zip(terms, numbered, strict=True)]
 
 
 def _rows(tensor: InputTensor, kind: str, body: bytes, signature: Signature) -> list[Any]:
@@ -169,5 +259,5 @@ def _rows(tensor: InputTensor, kind: str, body: bytes, signature: Signature) -> 
     table = values.reshape(len(values) if signature.takes_batches else 1, -1)
     if table.shape[1] > COLUMNS_MAX or len(table) > ROWS_MAX:
         raise UsageError(f"input {name!r} has more than {COLUMNS_MAX} columns or {ROWS_MAX} rows", mend=_SEND)
-    columns = [f"{name}_{at}" for at in range(table.shape[1])] if table.shape[1] > 1 else [name]
+    columns = _columns(name, table.shape[1], signature)
     return [dict(zip(columns, row, strict=True)) for row in table.tolist()]

@@ -4,12 +4,17 @@
 GET     /1/samples/NAME               ``?labeller=L&skip=N``: some samples; by default those without a label
 GET     /1/samples/NAME/pictures/ID   a sample's picture
 POST    /1/samples/NAME/labels        ``{"labels": {ID: LABEL}}`` from a person, or with ``"is_import"`` from a tool
+GET     /1/samples/NAME/keys          ``?column=C&after=NEXT``: rows as ``[KEYS, ROWS, *ADDRESS]``; by default the
+                                      keys are request ids. An address is application, request, digest and row
+POST    /1/samples/NAME/feedback      ``{"labels": [[*ADDRESS, LINE, LABEL]]}`` from a table, in order
 POST    /1/samples/NAME/forget        the conditions of ``atoll dataset forget``
 ======  ============================  ===========================================================================
 """
 
+import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from itertools import groupby, islice
 from typing import Any, Final, get_args
 
 from aiohttp import web
@@ -17,15 +22,19 @@ from aiohttp import web
 from agent.bundles.cell_values import ClassNumbers
 from agent.bundles.column_kinds import column_name
 from agent.daemon.api.json_bodies import answer, read_object
-from agent.drivers.database.sample_store import Sample
+from agent.drivers.database.sample_store import Sample, SampleStore
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, NotFound, UsageError
 from agent.learning.labels import Label, Labeller
 from agent.streams.answers import scaled
 from agent.workers.learning.collector import Collector
+from agent.workers.learning.feedback import checked_feedback, copies_of, store_feedback
+from agent.workers.learning.waiting import SETTLED_BYTES_MAX, RecentRequests
 
 LISTED_MAX: Final = 100
 """More than a person labels before disputed samples, which come first, are likely to arrive."""
+KEYS_MAX: Final = 10_000
+"""Waiting rows in one answer, during which new requests wait."""
 _CONDITIONS: Final[Mapping[str, Callable[[Sample, Any], bool]]] = {
     "all": lambda _, is_all: is_all is True,
     "before": lambda one, at: one.at < at,
@@ -41,8 +50,8 @@ _CONDITIONS: Final[Mapping[str, Callable[[Sample, Any], bool]]] = {
 class SampleRoutes:
     """The routes above."""
 
-    def __init__(self, collectors: Mapping[str, Collector], forget_recent: Callable[[], None]) -> None:
-        self._collectors, self._forget_recent = collectors, forget_recent
+    def __init__(self, collectors: Mapping[str, Collector], recent: RecentRequests) -> None:
+        self._collectors, self._recent = collectors, recent
 
     def routes(self) -> list[web.RouteDef]:
         """Return them."""
@@ -50,6 +59,8 @@ class SampleRoutes:
             web.get("/1/samples/{name}", self._list),
             web.get("/1/samples/{name}/pictures/{id}", self._picture),
             web.post("/1/samples/{name}/labels", self._label),
+            web.get("/1/samples/{name}/keys", self._keys),
+            web.post("/1/samples/{name}/feedback", self._feedback),
             web.post("/1/samples/{name}/forget", self._forget),
         ]
 
@@ -64,7 +75,8 @@ class SampleRoutes:
         if labeller not in (None, *get_args(Labeller)) or not skip.isdecimal():
             raise UsageError(f"labeller must be one of {', '.join(get_args(Labeller))}, and skip a number")
         samples = collector.store.queue(labeller, LISTED_MAX, skipped=int(skip))
-        return answer({"task": collector.task, "classes": collector.classes, "samples": samples})
+        kind = {"task": collector.task, "classes": collector.classes, "label_column": collector.label_column}
+        return answer({**kind, "samples": samples})
 
     async def _picture(self, request: web.Request) -> web.Response:
         store = self._collector(request).store
@@ -91,29 +103,98 @@ class SampleRoutes:
                 collector.store.set_label(name, labels[name], "import" if is_import else "person", wall_s())
         return answer({"labelled": len(labels)})
 
+    async def _keys(self, request: web.Request) -> web.Response:
+        """The first page has the samples and the rows in memory, and the others have those that wait on disk."""
+        collector, column = self._collector(request), request.query.get("column")
+        if (after := request.query.get("after", "")).isdecimal() and collector.waiting:
+            rows, last = collector.waiting.page(int(after), KEYS_MAX)
+        else:
+            rows = [*collector.store.samples(), *map(collector.described, self._recent.rows(collector.terms.model))]
+            last = 0 if collector.waiting else None
+            if column:
+                _require_column(collector, rows, column)
+        keyed = ((_cells(row, column) if column else [row.request, row.body_id], row) for row in rows if not row.source)
+        listed = [(keys, row.rows, row.application, row.request, row.digest, row.row) for keys, row in keyed]
+        return answer({"rows": listed, "next": last})
+
+    async def _feedback(self, request: web.Request) -> web.Response:
+        body = await read_object(request, ("labels", "is_trial"))
+        collector, feedback, count, size = self._collector(request), [], 0, 0
+        for address, entries in groupby(body.get("labels", ()), lambda entry: entry[:3]):
+            copies, labels = copies_of(collector, self._recent, *address), {}
+            known = {row.row: row for row in copies.kept + copies.waiting}
+            recent = {row.row: row for row in copies.recent}
+            for *_, row, line, label in (entry for entry in entries if entry[3] in known or entry[3] in recent):
+                labels[row] = label
+                try:
+                    collector.checked(known.get(row) or (await collector.prepared(recent[row], "feedback"))[0], label)
+                except UsageError as error:
+                    raise UsageError(f"line {line}: {error.what}", why=error.why, mend=error.mend) from None
+            if not body.get("is_trial"):
+                feedback.append(await checked_feedback(collector, copies, labels))
+                if (size := size + sum(draft.sample.bytes for draft in feedback[-1].drafts)) > SETTLED_BYTES_MAX:
+                    feedback, count, size = [], count + store_feedback(collector, feedback), 0
+        return answer({"labelled": count + store_feedback(collector, feedback)})
+
     async def _forget(self, request: web.Request) -> web.Response:
         conditions = dict(await read_object(request, (*_CONDITIONS, "is_trial")))
         collector, is_trial = self._collector(request), conditions.pop("is_trial", False)
         store = collector.store
         if not conditions:
             raise UsageError("no samples are named", mend="give a condition such as --before DATE, or --all")
-        if "where" in conditions and store.count:
-            columns = {column_name(name) for one in store.samples() for name in one.cells or ()}
-            if column_name(column := conditions["where"][0]) not in columns:
-                raise UsageError(f"no sample has the column {column!r}", why=f"they have: {', '.join(sorted(columns))}")
-        found = [one for one in store.samples() if all(_CONDITIONS[key](one, conditions[key]) for key in conditions)]
+        recent = {row: collector.described(row) for row in self._recent.rows(collector.terms.model)}
+        if is_by_cell := "where" in conditions:
+            _require_column(collector, [*store.samples(), *recent.values()], conditions["where"][0])
+
+        def is_named(row: Sample) -> bool:
+            return all(_CONDITIONS[key](row, wanted) for key, wanted in conditions.items())
+
+        found = [*filter(is_named, store.samples())]
+        places = {(row.application, row.request, row.digest, row.row) for row in found}
+
+        def is_meant(row: Sample) -> bool:
+            return (row.application, row.request, row.digest, row.row) in places or is_named(row)
+
+        def search(waiting: SampleStore) -> list[Sample]:
+            rows = waiting.of_request(conditions["request"]) if "request" in conditions else waiting.samples()
+            return [*filter(is_meant, rows)]
+
+        # Millions of rows may wait, and the supervisor expects answers meanwhile.
+        waited = await asyncio.to_thread(search, waiting) if (waiting := collector.waiting) else []
+        found = [*filter(is_meant, store.samples())]  # a comparison may have kept more since
         labelled = sum(one.label is not None for one in found)
         done = {"forgotten": len(found), "labelled": labelled, "left": store.count - len(found)}
         if not is_trial:
-            self._forget_recent()
-            done["affects_jobs"] = collector.forget(found)
-        return answer(done)
+            recent = {row: sample for row, sample in recent.items() if is_meant(sample)}
+            origins = {row.origin for row in (*found, *waited, *recent.values())}
+            self._recent.remove(recent)
+            if conditions == {"all": True}:
+                collector.forget_counts()
+            try:
+                done["affects_jobs"] = collector.forget(found, origins, is_by_cell=is_by_cell)
+            finally:
+                if waiting:
+                    await asyncio.to_thread(waiting.forget, waited, origins, is_by_cell=is_by_cell)
+                    await asyncio.to_thread(waiting.compact)
+        return answer(done | ({"waiting": len(waited)} if waiting else {}))
+
+
+def _require_column(collector: Collector, rows: list[Sample], column: str) -> None:
+    if waiting := collector.waiting:
+        rows = [*rows, *islice(waiting.by_lot(), KEYS_MAX)]
+    columns = {*map(column_name, {name for row in rows for name in row.cells or ()})}
+    if rows and column_name(column) not in columns:
+        raise UsageError(f"no sample has the column {column!r}", why=f"they have: {', '.join(sorted(columns))}")
+
+
+def _cells(sample: Sample, column: str) -> list[str]:
+    column = column_name(column)
+    return [str(cell) for name, cell in (sample.cells or {}).items() if column_name(name) == column]
 
 
 def _has_cell(sample: Sample, column: str, values: list[str]) -> bool:
     """Compare as classes are compared, so that 7 finds 7.0."""
-    cells = (cell for name, cell in (sample.cells or {}).items() if column_name(name) == column_name(column))
-    return any(ClassNumbers(values).number(str(cell)) >= 0 for cell in cells)
+    return any(ClassNumbers(values).number(cell) >= 0 for cell in _cells(sample, column))
 
 
 def _in_pixels(label: Any, sample: Sample) -> Any:

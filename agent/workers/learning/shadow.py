@@ -1,186 +1,325 @@
-"""Runs a candidate on inputs that the served version has answered, and scores the two by the labels of their disputes.
+"""One comparison: replays the site's requests with two versions, asks for labels, and passes all to the decision.
 
-Only inputs that arrived after the candidate count, and only once, so it cannot have been trained on them.
+A label counts only if no job could read it before the candidate existed, so neither version has trained on it. The
+answers are kept only in memory. After a restart they are computed again, so that a candidate gets no second chance.
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Sequence
-from dataclasses import asdict
+from contextlib import suppress
+from dataclasses import replace
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import orjson
 
-from agent.drivers.database.sample_store import Sample
+from agent.drivers.database.sample_store import RESERVE, Sample
 from agent.drivers.system.clock import monotonic_s, wall_s
-from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable
-from agent.learning.disputes import THUMBNAIL_SIDE, Repeats, error, gain
-from agent.learning.labels import Label, label_of
+from agent.foundation.errors import AtollError, NotFound
+from agent.learning.class_veto import ROWS_ENOUGH
+from agent.learning.decision import FEEDBACK_MIN, ROWS_MIN, Decision, decide
+from agent.learning.disputes import PICKS_MAX, THUMBNAIL_SIDE, Picks, Repeats, gain
+from agent.learning.evidence import Case, Evidence, case_of
+from agent.learning.metrics import METRICS, metric_for, value
 from agent.learning.sampling import DAY_S
-from agent.learning.sign_test import LABELS_MAX, Score
-from agent.serving.error_responses import DeadlineExceeded
-from agent.wire.internal.learning_messages import Candidate
+from agent.wire.internal.learning_messages import Candidate, TappedRequest
 from agent.wire.membership_records import Comparison
 from agent.workers.learning.collector import BOOST, Collector
 from agent.workers.learning.local_models import LocalModels
 from agent.workers.learning.observations import Input, Observation
 from agent.workers.learning.pictures import Picture
+from agent.workers.learning.replay import NOT_NOW, Answers, BrokenContract, replay
 
 UNLABELLED_MAX: Final = 50
-"""Disputes that wait for a labeller; most comparisons need fewer."""
-DISPUTES_MAX: Final = 2 * LABELS_MAX
-"""Including those that a teacher was too unsure to label."""
-WAITING_MAX: Final = 64
+"""Inputs that wait for a labeller."""
+LABELS_MAX: Final = 20_000
+"""The newest labels that count; each takes a replay and some memory."""
+WAITING_MAX: Final = 256
 WAITING_BYTES_MAX: Final = 16 << 20
-"""Inputs that wait for the candidate, and the size of their requests. Further ones are not compared."""
+"""New inputs that wait for their replay, and the size of their requests. Further ones are not compared."""
 FRAMES_APART_S_MIN: Final = 1.0
 DAYS_MAX: Final = 30
-"""A candidate takes memory, so it is declined if it has not proved better by then."""
-_NOT_NOW: Final = (Busy, NotFound, Refused, Unreachable, DeadlineExceeded)
-_Answers = tuple[Label | None, Label | None]
+PREVIOUS_DAYS_MAX: Final = 14
+"""A second version takes memory, so it has only this time, and ``feedback_days``, to prove better."""
+QUIET_S: Final = 2.0
+STANDING_S: Final = 60.0
+"""Labels may come sorted. A verdict is final once they pause, or when it has stood for this time."""
+ASSUMED_SHARE_MAX: Final = 0.1
+"""The metric's values are not shown while more of the traffic is without labels of its kind."""
+_Row: TypeAlias = tuple[str, str, int]
+"""A request's id and digest, and a row's number."""
 
 
 class Shadow:
-    """One comparison. It goes on after a restart, so that a candidate gets no second chance."""
+    """``earlier`` is its last report, if it began before a restart."""
 
-    def __init__(self, candidate: Candidate, collector: Collector, models: LocalModels) -> None:
+    def __init__(
+        self, candidate: Candidate, collector: Collector, models: LocalModels, earlier: dict[str, Any]
+    ) -> None:
         self.candidate, self._collector, self._models, self._store = candidate, collector, models, collector.store
-        self._begun_s: float = (self._store.fact("begun") or {}).get(candidate.holder, wall_s())
-        self._store.set_fact("begun", {candidate.holder: self._begun_s})
-        self._fed_back_s = self._begun_s
-        self._waiting: deque[Observation] = deque()
-        self._fed_back: deque[str] = deque()
-        self._next_frame_at: dict[str, float] = {}
-        self._repeats: Repeats | None = None
-        self._used = {
-            _identity(one.cells, one.digest, one.row)
-            for one in self._store.samples()
-            if one.held_for == candidate.holder or (one.at < self._begun_s and one.label is not None)
-        }
         self._random = Random()  # noqa: S311 - not a secret
-        self._obstacle, self._room = "", 0
-        self.report: dict[str, Any] = {}
-        self.count()
+        samples = [(_identity(sample.cells, _row(sample)), _light(sample)) for sample in self._store.samples()]
+        fact, newest_s = (
+            "looks back" if candidate.is_previous else "begun",
+            [one.labelled_at or 0 for _, one in samples],
+        )
+        self._begun_s: float = (self._store.fact(fact) or {}).get(candidate.holder, max([wall_s(), *newest_s]))
+        self._store.set_fact(fact, {candidate.holder: self._begun_s})
+        self._trained = {identity for identity, sample in samples if not self._is_unread(sample)}
+        picked = (self._store.fact("picked") or {}).get(candidate.holder, ())
+        self._picked = {*picked, *self._store.held(candidate.holder)}
+        self._asked = {identity for identity, sample in samples if sample.id in self._picked}
+        self._random.shuffle(samples)
+        samples.sort(key=lambda pair: pair[1].id not in self._picked)
+        most = ROWS_MIN if collector.task == "boxes" else ROWS_ENOUGH
+        self._stored = {_row(sample): sample for _, sample in samples[:most]}
+        self._labelled: dict[_Row, tuple[Sample, float]] = {}
+        self._live: set[_Row] = set()
+        self._cases: dict[_Row, Case | None] = {}
+        """Without labels; None if the served version has no answer."""
+        self._backlog: deque[list[Sample]] = deque()
+        self._waiting: deque[Sequence[Observation]] = deque()
+        self._picks, self._repeats = Picks(), Repeats()
+        self._is_new: dict[_Row, bool] = {}
+        self._next_frame_at: dict[str, float] = {}
+        self._revision: object = None
+        self._decided_by: object = None
+        self._decision, self._decided_s, self._labelled_s = Decision(Comparison.RUNNING), 0.0, 0.0
+        self._obstacle, self._room, self._knows_contract = "", 0, candidate.is_previous
+        self.report: dict[str, Any] = {
+            **{key: getattr(candidate, key) for key in ("model", "version", "served", "holder", "is_previous")},
+            **dict.fromkeys(("wins", "losses", "ties", "labels", "model_labelled", "unlabelled"), 0),
+            **dict.fromkeys(("metric", "reason", "obstacle"), ""),
+            **dict.fromkeys(("served_value", "candidate_value")),
+            "begun_s": int(self._begun_s),
+            **earlier,
+        }
+        if earlier.get("verdict") not in (Comparison.BETTER, Comparison.NOT_BETTER):
+            self.report["verdict"] = Comparison.RUNNING
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it has no verdict yet."""
+        return bool(self.report["verdict"] == Comparison.RUNNING)
 
     def offer(self, seen: Sequence[Observation]) -> None:
-        """Queue rows of a request, if more disputes are needed. They are drawn at random, as a batch may be sorted."""
-        request, places = seen[0].request, WAITING_MAX - len(self._waiting)
-        if not self._room or not self.candidate.is_ready:
+        """Queue rows of a request, if more are needed. They are drawn at random, as a batch may be sorted."""
+        if not (self.is_running and self.candidate.is_ready and (self._room or len(self._live) < ROWS_ENOUGH)):
             return
-        size = sum({one.request.id: len(one.request.body) for one in self._waiting}.values())
-        if size < WAITING_BYTES_MAX and seen[0].at >= self._begun_s and self._is_due(request.source):
-            self._waiting += self._random.sample(seen, min(len(seen), places))
+        places, source = WAITING_MAX - sum(map(len, self._waiting)), seen[0].request.source
+        size = sum(len(rows[0].request.body) for rows in self._waiting)
+        is_queued = source and any(rows[0].request.source == source for rows in self._waiting)
+        if (
+            places
+            and size < WAITING_BYTES_MAX
+            and not is_queued
+            and monotonic_s() >= self._next_frame_at.get(source, 0)
+        ):
+            self._waiting.append(self._random.sample(seen, min(len(seen), places)))
 
     async def compare_next(self) -> bool:
-        """Run the candidate on one input; False if there is none, or the site is busy."""
-        if not self.candidate.is_ready or self.report["verdict"] != Comparison.RUNNING:
+        """Replay one request; False if there is none, or the site is busy."""
+        if not (self.is_running and self.candidate.is_ready and (self._backlog or self._waiting)):
             return False
-        if not self._fed_back and (found := self._store.fed_back(self._begun_s, self._fed_back_s)):
-            self._fed_back_s = max(found.values())
-            self._fed_back += self._random.sample([*found], len(found))
         try:
-            if self._fed_back:
-                await self._compare_labelled(self._store.sample(self._fed_back.popleft()))
-            elif self._waiting:
-                await self._compare_new(self._waiting.popleft())
+            if self._backlog:
+                await self._compare_stored(self._backlog.popleft())
             else:
-                return False
-        except (*_NOT_NOW, FileNotFoundError):
+                await self._compare_new(self._waiting.popleft())
+        except BrokenContract as broken:
+            self._end(Decision(Comparison.NOT_BETTER, str(broken)))
+        except NOT_NOW:
             self._obstacle = "this site is too busy to run both versions, or does not serve them itself"
-            return False
-        except AtollError:  # whose text may quote the sample
-            self._obstacle = "the served version fails on the samples as they are kept; see docs/train/learning.md"
             return False
         return True
 
-    def count(self) -> None:
-        """Score the labels that have come, and renew ``report``."""
-        self._store.give_turns()
-        disputes, obstacle = self._store.disputes(self.candidate.holder), self._obstacle
-        labelled = [one for one in disputes if one[0].label is not None]
-        trusted = [one for one in labelled if one[0].labeller != "application"]
-        if len(trusted) < len(labelled) and self._collector.task == "class" and not self._store.has_confirmation():
-            # The served version would lose every dispute, however bad the candidate is.
-            labelled, obstacle = trusted, "feedback counts only once applications also confirm right answers"
-        score = Score().after(gain(*answers, one.label) for one, answers in labelled if one.label is not None)
-        verdict, unlabelled = score.verdict, [one for one, _ in disputes if one.label is None]
-        if verdict is Comparison.RUNNING and wall_s() > self._begun_s + DAYS_MAX * DAY_S:
-            verdict = Comparison.NOT_BETTER
-        room = min(UNLABELLED_MAX - sum(not one.teacher for one in unlabelled), DISPUTES_MAX - len(disputes))
-        self._room = max(0, room) if verdict is Comparison.RUNNING else 0
-        self.report = asdict(score) | {
-            "model": self.candidate.model,
-            "version": self.candidate.version,
-            "served": self.candidate.served,
-            "holder": self.candidate.holder,
-            "begun_s": int(self._begun_s),
-            "verdict": verdict,
-            "unlabelled": len(unlabelled),
-            "obstacle": obstacle,
-        }
-
-    def _is_due(self, source: str) -> bool:
-        return monotonic_s() >= self._next_frame_at.get(source, 0.0)
-
-    async def _compare_new(self, seen: Observation) -> None:
-        source, collector = seen.request.source, self._collector
-        if not (self._room and self._is_due(source)):
+    def count(self, now_s: float) -> None:
+        """Take the labels that have come, decide, and renew ``report``."""
+        if not self.is_running:
             return
-        identity = _identity(seen.input, seen.digest, seen.row)
-        answers = await self._dispute(seen.input, identity, source, label_of(seen.result, collector.classes))
-        if answers is not None and (sample := await collector.keep(seen, self.candidate.holder)) is not None:
-            self._store.set_dispute(sample, self.candidate.holder, answers)
-            self._room = max(0, self._room - 1)
-            if source:  # the next frames show the same people
+        collector, is_previous = self._collector, self.candidate.is_previous
+        if self._revision != collector.revision:
+            self._read_labels(now_s)
+            self._revision = collector.revision
+        labelled = self._lacking([sample for sample, _ in self._labelled.values()])
+        stored = self._lacking([*self._stored.values()])
+        self._backlog = deque(labelled + stored)
+        if (metric := metric_for(collector.task, self.candidate.metric)) is None:
+            self._obstacle = (
+                f"the rollout's metric does not fit these labels; use {' or '.join(METRICS[collector.task])}"
+            )
+        elif (
+            state := (metric, self._revision, *map(len, (self._cases, self._live, self._is_new)))
+        ) != self._decided_by:
+            self._decide(metric, now_s)
+            self._decided_by = state
+        held = [*map(self._store.sample, self._store.held(self.candidate.holder))]
+        unlabelled = [sample for sample in held if sample.label is None]
+        room = min(UNLABELLED_MAX - sum(not sample.teacher for sample in unlabelled), PICKS_MAX - len(self._picked))
+        self._room = 0 if is_previous else max(0, room)
+        verdict, doubt = self._decision
+        if verdict is Comparison.BETTER and not self._knows_contract:
+            doubt = "it waits for a new request, to check that the candidate takes it as it is"
+        obstacle = self._obstacle or collector.bias() or doubt
+        self.report = self.report | {"unlabelled": len(unlabelled), "obstacle": obstacle}
+        is_settled = now_s >= self._decided_s + STANDING_S or (not labelled and now_s >= self._labelled_s + QUIET_S)
+        days = (PREVIOUS_DAYS_MAX if is_previous else DAYS_MAX) + collector.terms.feedback_days
+        is_accepted = verdict is Comparison.BETTER and not (stored or doubt)
+        if is_settled and (is_accepted or (verdict is Comparison.NOT_BETTER and not is_previous)):
+            self._end(self._decision)
+        elif now_s > self._begun_s + days * DAY_S:
+            self._end(Decision(Comparison.NOT_BETTER, f"it has not proved better within {days:g} days"))
+        elif verdict is Comparison.BETTER:  # labels that keep coming must not delay the last check
+            self._backlog = deque(stored + labelled)
+
+    def _end(self, decision: Decision) -> None:
+        if self.is_running:
+            self.report = self.report | decision._asdict() | {"obstacle": ""}
+        self._waiting.clear()
+
+    def _is_unread(self, sample: Sample) -> bool:
+        is_reserved = sample.held_for == RESERVE and not self.candidate.is_previous
+        return sample.labelled_at is None or sample.labelled_at > self._begun_s or is_reserved
+
+    def _read_labels(self, now_s: float) -> None:
+        found: dict[int, tuple[Sample, float]] = {}
+        for sample, weight in self._collector.counted():
+            # What another pair of versions disputed says little about the disputes of this pair.
+            is_fair = sample.reason != "disputed" or sample.id in self._picked or sample.labeller == "application"
+            if is_fair and self._is_unread(sample):
+                found.setdefault(_identity(sample.cells, _row(sample)), (_light(sample), weight))
+        counted = [pair for identity, pair in found.items() if identity not in self._trained][-LABELS_MAX:]
+        if sum(sample.labeller == "application" for sample, _ in counted) < FEEDBACK_MIN:
+            counted = [pair for pair in counted if pair[0].labeller != "application"]
+        if any(sample.labeller != "model" and _row(sample) not in self._labelled for sample, _ in counted):
+            self._labelled_s = now_s
+        before, self._labelled = self._labelled, {_row(pair[0]): pair for pair in counted}
+        for row in before.keys() - self._labelled.keys() - self._stored.keys() - self._live:
+            self._cases.pop(row, None)
+            self._is_new.pop(row, None)
+
+    def _lacking(self, samples: Sequence[Sample]) -> list[list[Sample]]:
+        """Return the samples that are still to be replayed, by request and in random order."""
+        requests = defaultdict(list)
+        for sample in samples:
+            if (row := _row(sample)) not in self._cases or (self._may_repeat(sample) and row not in self._is_new):
+                requests[row[:2]].append(sample)
+        return self._random.sample([*requests.values()], len(requests))
+
+    def _may_repeat(self, sample: Sample) -> bool:
+        return bool(sample.file) and (_row(sample) in self._labelled or sample.id in self._picked)
+
+    def _decide(self, metric: str, now_s: float) -> None:
+        labelled, gains, by_model = [], Counter[int](), 0
+        fair = self._live | {
+            row for row, one in self._stored.items() if one.reason == "random" and self._is_unread(one)
+        }
+        for row, (sample, weight) in self._labelled.items():
+            if sample.reason in ("random", "feedback") and sample.id not in self._picked:
+                fair.add(row)
+            if (case := self._cases.get(row)) and sample.label is not None and self._is_new.get(row, not sample.file):
+                group = sample.request if sample.rows > 1 else f"{sample.source} {sample.at // 3600}"
+                labelled.append(case_of(case.served, case.candidate, sample.label, weight, group))
+                gains[gain(case.served, case.candidate, sample.label)] += case.is_disputed
+                by_model += sample.labeller == "model"
+        parts = (filter(None, map(self._cases.get, rows)) for rows in (fair, self._cases.keys() - fair))
+        evidence = Evidence(labelled, *parts)
+        before, self._decision = self._decision, decide(metric, evidence, self._collector.classes)
+        if self._decision.verdict is not before.verdict:
+            self._decided_s = now_s
+        old, new = (
+            value(metric, side) if evidence.assumed_share <= ASSUMED_SHARE_MAX else None for side in evidence.known
+        )
+        counts = {"wins": gains[1], "losses": gains[-1], "ties": gains[0], "labels": len(labelled)}
+        values = {"metric": metric, "served_value": old, "candidate_value": new, "model_labelled": by_model}
+        self.report = self.report | counts | values
+
+    async def _compare_stored(self, samples: Sequence[Sample]) -> None:
+        answers = None
+        for sample in samples:
+            row, given = _row(sample), None
+            with suppress(NotFound, FileNotFoundError):  # forgotten meanwhile
+                given = self._collector.input_of(self._store.sample(sample.id))
+            if given is not None and row not in self._cases:
+                if answers is None and (request := self._store.request_of(sample)) is not None:
+                    answers = await self._replay(request)
+                pair = (await self._replay(given)).get(0) if answers is None else answers.get(sample.row)
+                self._cases[row] = case_of(*pair) if pair else None
+                self._knows_contract |= bool(pair and sample.source)
+            case = self._cases.setdefault(row, None)
+            if self._may_repeat(sample) and row not in self._is_new:
+                self._is_new[row] = case is not None and await self._admit(given, sample.source, case)
+
+    async def _compare_new(self, rows: Sequence[Observation]) -> None:
+        request, collector = rows[0].request, self._collector
+        known = {seen.row: case for seen in rows if (case := self._cases.get((request.id, request.digest, seen.row)))}
+        if len(known) < len(rows):  # a stream fits its frames to each version, so their requests are not replayed
+            answers = await self._replay(rows[0].input if request.source else request)
+            numbers = {rows[0].row: 0} if request.source else {seen.row: seen.row for seen in rows}
+            known = {row: case_of(*answers[number]) for row, number in numbers.items() if number in answers}
+            self._knows_contract |= bool(known)
+        apart_s = 0.0
+        for seen in (seen for seen in rows if seen.row in known):
+            row, case = (request.id, request.digest, seen.row), known[seen.row]
+            if len(self._live) < ROWS_ENOUGH:
+                self._live.add(row)
+                self._cases[row] = case
+            if self._room and await self._pick(seen, row, case):  # the next frames show the same people
                 apart_s = DAY_S / max(1, BOOST * collector.terms.samples_per_day)
-                self._next_frame_at[source] = monotonic_s() + max(FRAMES_APART_S_MIN, apart_s)
+        if request.source:
+            self._next_frame_at[request.source] = monotonic_s() + max(FRAMES_APART_S_MIN, apart_s)
 
-    async def _compare_labelled(self, sample: Sample) -> None:
-        """An application labels what it likes, which is seldom what was held for it."""
-        identity = _identity(sample.cells, sample.digest, sample.row)
-        if answers := await self._dispute(self._collector.input_of(sample), identity, "", sample.answer):
-            self._store.set_dispute(sample.id, self.candidate.holder, answers)
+    async def _pick(self, seen: Observation, row: _Row, case: Case) -> bool:
+        """Put an input first in the queue for labels, if it can tell something new."""
+        identity, holder = _identity(seen.input, row), self.candidate.holder
+        is_labelled = any(sample.label is not None for sample in self._store.with_digest(seen.digest, seen.row, row[0]))
+        if is_labelled or identity in self._trained or identity in self._asked:
+            return False
+        if not (
+            self._picks.wants(case.served, case.candidate) and await self._admit(seen.input, seen.request.source, case)
+        ):
+            return False
+        if (sample := await self._collector.keep(seen, holder)) is None:
+            return False
+        self._cases[row], self._is_new[row], self._room = case, True, max(0, self._room - 1)
+        self._asked.add(identity)
+        self._picked.add(sample)
+        self._store.set_fact("picked", {holder: [*self._picked]})
+        return True
 
-    async def _dispute(self, given: Input, identity: int, source: str, answered: Label | None) -> _Answers | None:
-        """Return the answers of the served version and the candidate, if they differ on an input that is new."""
-        if identity in self._used:
-            return None
-        if answered is None:
-            self._obstacle = "the model's answers are neither classes, boxes nor single numbers"
-            return None
+    async def _replay(self, given: TappedRequest | Input) -> dict[int, Answers]:
         try:
-            new = await self._ask(given, self.candidate.version)
-        except _NOT_NOW:
+            answers = await replay(given, self.candidate, self._collector, self._models)
+        except NOT_NOW:
             raise
-        except AtollError:
-            new = None  # loses against any answer
-        self._obstacle = ""
-        # The application may have named another version, or scaled its picture in another way.
-        old = await self._ask(given, self.candidate.served) if error(new, answered) else None
-        if old is None or not error(new, old):
-            return None
-        if isinstance(given, Picture) and not await self._is_new_picture(given, source, (old, new)):
-            return None
-        self._used.add(identity)
-        return old, new
+        except AtollError:  # whose text may quote the sample
+            self._obstacle = "the served version fails on the samples as they are kept; see docs/train/learning.md"
+            return {}
+        self._obstacle = (
+            "" if answers else "the model's answers cannot be read as labels; set the data set's answer_field"
+        )
+        self._knows_contract |= bool(answers) and isinstance(given, TappedRequest)
+        return answers
 
-    async def _ask(self, given: Input, version: str) -> Label | None:
-        result = await self._models.ask(self._collector.terms.model, given, (f"{self.candidate.model}:{version}",))
-        return label_of(result, self._collector.classes)
-
-    async def _is_new_picture(self, picture: Picture, source: str, answers: _Answers) -> bool:
-        if self._repeats is None:
-            self._repeats = Repeats()
-            for sample, earlier in self._store.disputes(self.candidate.holder):
-                if isinstance(kept := self._collector.input_of(sample), Picture):
-                    await self._is_new_picture(kept, sample.source, earlier)
-        return self._repeats.admit(await asyncio.to_thread(_thumbnail, picture), source, *answers)
+    async def _admit(self, given: Input | None, source: str, case: Case) -> bool:
+        """Whether an input counts: a disputed picture does not if it repeats an earlier one."""
+        if not (isinstance(given, Picture) and case.is_disputed):
+            return True
+        return self._repeats.admit(await asyncio.to_thread(_thumbnail, given), source, case.served, case.candidate)
 
 
-def _identity(given: Input | None, digest: str, row: int) -> int:
+def _row(sample: Sample) -> _Row:
+    return sample.request, sample.digest, sample.row
+
+
+def _light(sample: Sample) -> Sample:
+    return replace(sample, cells=None, answer=None)
+
+
+def _identity(given: Input | None, row: _Row) -> int:
     """A row is the same in whichever request it comes."""
-    return hash(orjson.dumps(given, option=orjson.OPT_SORT_KEYS) if isinstance(given, dict) else (digest, row))
+    return hash(orjson.dumps(given, option=orjson.OPT_SORT_KEYS) if isinstance(given, dict) else row[1:])
 
 
 def _thumbnail(picture: Picture) -> bytes:

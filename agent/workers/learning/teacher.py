@@ -23,7 +23,9 @@ class Teacher:
     async def label_next(self) -> bool:
         """Ask about one sample; False if there is none, or the teacher has failed."""
         collector, name = self._collector, self._collector.terms.teacher
-        if (terms := (name, collector.classes, collector.terms.teacher_score)) != self._terms:
+        if (
+            terms := (name, collector.classes, collector.terms.teacher_score, collector.terms.answer_field)
+        ) != self._terms:
             collector.store.reset_teacher()  # after a correction or a restart, it may label what it could not
             self._terms = terms
         if not name:
@@ -31,7 +33,8 @@ class Teacher:
         if not name or (sample := collector.store.untaught(name)) is None:
             return False
         try:
-            result = await self._models.ask(name, collector.input_of(sample))
+            field, classes = collector.terms.answer_field, collector.terms.classes
+            result = await self._models.ask(name, collector.input_of(sample), (), field, classes)
         except (Busy, NotFound, Refused):
             self._report(f"this site does not serve it, or is too busy; see atoll model show {name}")
             return False

@@ -1,11 +1,12 @@
 """Asks a stream's model about one input, whichever version serves it at the moment."""
 
 from collections.abc import Callable
+from functools import partial
 
 from agent.drivers.processes.gateway_client import Answer, GatewayClient
 from agent.foundation.errors import AtollError, Busy, NotFound, Refused
 from agent.serving.model_signature import Signature, signature_of_metadata
-from agent.streams.answers import Result
+from agent.streams.answers import Result, read_answer
 from agent.streams.model_requests import ModelRequest
 from agent.wire.internal.calls import Caller
 
@@ -20,8 +21,8 @@ class InputRejected(AtollError):
 class StreamModel:
     """Keeps the model's signature until another version answers, or a request fails."""
 
-    def __init__(self, client: GatewayClient, name: str) -> None:
-        self._client, self.name = client, name
+    def __init__(self, client: GatewayClient, name: str, field: str = "") -> None:
+        self._client, self.name, self.field = client, name, field
         self._signature: Signature | None = None
 
     async def signature(self, caller: Caller) -> Signature:
@@ -57,4 +58,4 @@ class StreamModel:
             raise InputRejected(str(error)) from None
         if answer.version != signature.version:
             raise Busy(f"model {self.name!r} is changing its version")
-        return request.result(answer.body, answer.json_bytes), answer
+        return request.result(answer.body, answer.json_bytes, partial(read_answer, field=self.field)), answer

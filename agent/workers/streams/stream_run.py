@@ -57,7 +57,7 @@ class StreamRun:
     ) -> None:
         self._stream, self._part, self.spec, self._client, self._delivery = stream, part, spec, client, delivery
         self.source: Source | None = None
-        self._model = StreamModel(client, stream.model)
+        self._model = StreamModel(client, stream.model, stream.answer_field)
         self._machine, self._windows = _machine(stream, part), Windows(stream.window, stream.every)
         self._fps, self._may_run = stream.fps, asyncio.Event()
         self._counts: Counter[str] = Counter()
@@ -73,8 +73,9 @@ class StreamRun:
             self._machine = _machine(stream, part)
         if any(getattr(stream, key) != getattr(self._stream, key) for key in ("window", "every", "fields")):
             self._windows, self._window_lost_at = Windows(stream.window, stream.every), -math.inf
-        if stream.model != self._model.name:
-            self._model, self._version, self._problem = StreamModel(self._client, stream.model), "", None
+        if (stream.model, stream.answer_field) != (self._model.name, self._model.field):
+            self._model = StreamModel(self._client, stream.model, stream.answer_field)
+            self._version, self._problem = "", None
         self._stream, self._part = stream, part
         if rate_share:
             self._fps = stream.fps * rate_share

@@ -29,7 +29,8 @@ async def _try(order: dict[str, Any], stack: ExitStack) -> dict[str, Any]:
     from agent.workers.streams.annotated_video import AnnotatedVideo  # noqa: PLC0415 - ``main`` names what is missing
 
     stream, caller = Stream(**order["stream"]), Caller("stream-try", "low", tuple(order["residency"]))
-    model = StreamModel(stack.enter_context(closing(GatewayClient(Path(order["socket"])))), stream.model)
+    client = stack.enter_context(closing(GatewayClient(Path(order["socket"]))))
+    model = StreamModel(client, stream.model, stream.answer_field)
     signature = await model.signature(caller)
     machine = event_machine(
         stream.events, lines=order["lines"], zones=order["zones"], classes=stream.classes, score_min=stream.score_min

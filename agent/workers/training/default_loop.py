@@ -18,7 +18,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.modules.batchnorm import _BatchNorm
 
-from agent.training.code_report_filter import MISSING_VALUES, NOT_PAIRS
+from agent.training.code_report_filter import DIVERGED, MISSING_VALUES, NOT_PAIRS
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
 from agent.workers.data.images.image_dataset import ImageDataset
@@ -203,6 +203,9 @@ def _gradients(
     is_half = job.precision == "bf16"
     with torch.autocast(batch.device.type, torch.bfloat16) if is_half else nullcontext():
         loss = _loss(prediction(model(batch)), answers)
+    # A huge label can leave finite parameters, from which no later cycle would recover.
+    if job.repeat and not job.privacy.epsilon and factor and loss.isinf():
+        raise AttemptFailed("training diverged", why="a loss is infinite", summary=DIVERGED)
     loss = loss if factor == 1.0 else loss * factor
     return torch.autograd.grad(loss, trained, allow_unused=True, materialize_grads=True)
 

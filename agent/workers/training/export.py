@@ -11,6 +11,7 @@ import inspect
 import itertools
 import logging
 import math
+import mmap
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeAlias
@@ -18,6 +19,8 @@ from typing import Any, NamedTuple, TypeAlias
 import torch
 from torch import Tensor, nn
 
+from agent.serving.inheritance.tensors import INHERITED_NOTE
+from agent.serving.onnx.metadata_props import read_notes
 from agent.training.code_report_filter import NOT_EQUAL, NOT_EXPORTED
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.sandbox.out_of_memory import is_out_of_memory
@@ -35,13 +38,23 @@ Inputs: TypeAlias = Mapping[str, Tensor]
 """A batch for each of the model's inputs, by name. The file has none of their values."""
 
 
+def as_trained(file: bytes | mmap.mmap) -> bytes | mmap.mmap:
+    """Return a published file with the inputs, outputs and note that the job's code knows."""
+    if INHERITED_NOTE not in read_notes(file):
+        return file
+    from agent.workers.training.inherited_file import unwrapped  # noqa: PLC0415 - it loads ONNX
+
+    return unwrapped(bytes(file))
+
+
 class OnnxModel:
     """An exported model in ONNX Runtime, on the CPU."""
 
     def __init__(self, content: bytes, threads: int = 1) -> None:
-        """``content``: the file."""
+        """``content``: the file. It is run without the tensors that it may have inherited."""
         import onnxruntime  # noqa: PLC0415 - only exports need it
 
+        content = bytes(as_trained(content))
         options = onnxruntime.SessionOptions()
         options.intra_op_num_threads, options.inter_op_num_threads = threads, 1
         options.add_session_config_entry("session.intra_op.allow_spinning", "0")  # PyTorch is next

@@ -12,8 +12,8 @@ from torch import Tensor, nn
 
 from agent.bundles.answer_checks import NAMES, OUTPUTS, PREDICT, TENSORS
 from agent.bundles.code_bundle import CodeBundle
-from agent.serving.named.model_names import NOTE, ModelNames
-from agent.serving.onnx.metadata_props import encoded_notes
+from agent.serving.inheritance.contract import read_contract
+from agent.serving.named.model_names import ModelNames
 from agent.training.code_report_filter import NO_EXAMPLE, NOT_SERVED
 from agent.training.trainer_messages import AttemptFailed, Written
 from agent.workers.data.samples import first_inputs
@@ -51,15 +51,22 @@ class Exporter:
     inputs: Inputs
     """Without data: made-up inputs with the shapes that a site's rows give; empty if those are not known."""
 
-    def write(self, file: Path, fallback: str) -> Written:
-        """Write the ONNX file; ``fallback``: as in ``ExportRequest``.
+    def write(self, file: Path, fallback: str, contract_text: str = "") -> Written:
+        """Write the ONNX file; ``fallback``: as in ``ExportRequest``. ``contract_text``: ``Job.contract``.
 
         Raises:
             AttemptFailed, MemoryError: as ``to_onnx``, or the code fails.
         """
+        from agent.workers.training.inherited_file import published_parts  # noqa: PLC0415 - it loads ONNX
+
+        contract = read_contract(contract_text)
         if self.bundle.has_predict:
             anew = partial(as_served, self.bundle, self.source)
-            made, names = export_with_predict(self.model, *self.described(), anew)
+            names, inputs = self.described()
+            # Samples have their columns in another order than the table that the served version was trained on.
+            places = {name: at for at, name in enumerate(contract.columns)}
+            columns = tuple(sorted(names.columns, key=lambda column: places.get(column.name, len(places))))
+            made, names = export_with_predict(self.model, replace(names, columns=columns), inputs, anew)
         else:
             inputs = self.example()
             made, names = (export_checked(self.model, inputs, "output"), ModelNames(tensors_only=DIFFERS))
@@ -68,8 +75,7 @@ class Exporter:
                 names = find_names(self.model, inputs, self.code, self.bundle, self.source, sample, self.digest)
             names = replace(names, prediction=None) if fallback else names
         with file.open("wb") as out:
-            out.write(made.content)
-            out.write(encoded_notes({NOTE: names.written()}))
+            out.writelines(published_parts(made.content, names, contract))
         return Written(made.error_max, made.mixes_rows, _form(names))
 
     def write_fine_tuned(self, model: FineTuned, kind: str, file: Path, fallback: str) -> Written:

@@ -12,11 +12,11 @@ from agent.workers.training.state_dicts import is_shared
 NAMES_SHOWN = 3
 
 
-def start_from(content: bytes, model: nn.Module, share: Sequence[str]) -> None:
+def start_from(content: bytes, model: nn.Module, share: Sequence[str], class_counts: Collection[int] = ()) -> None:
     """Copy the tensors of a safetensors file into the model.
 
     The file must have exactly the tensors that the job shares. Others would not reach the sites, and missing ones would
-    be random.
+    be random. Only a tensor with a row for each class, by ``class_counts``, may lack the rows of the last classes.
 
     Raises:
         AttemptFailed: names or shapes differ; the text says which.
@@ -33,6 +33,11 @@ def start_from(content: bytes, model: nn.Module, share: Sequence[str]) -> None:
     # Files have a tied weight under one of its names only.
     places = {one.data_ptr() for name, one in shared.items() if name in given}
     missing = [name for name, one in shared.items() if one.data_ptr() not in places]
+    for name in sorted(given.keys() & shared.keys()):
+        old, new = given[name].shape, shared[name].shape
+        if old and new and old[1:] == new[1:] and old[0] < new[0] and new[0] in class_counts:
+            shared[name] = shared[name][: old[0]]
+            print(f"start has {name} for the first {old[0]} of {new[0]} classes; the others begin untrained")  # noqa: T201 - into the job's log
     shapes = [
         f"{name} has {list(one.shape)} instead of {list(shared[name].shape)}"
         for name, one in sorted(given.items())

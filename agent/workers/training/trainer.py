@@ -64,6 +64,7 @@ from agent.training.trainer_messages import (
     PrepareReply,
     PrepareRequest,
     Rank,
+    RowCheckRequest,
     ServeRequest,
     ShardRequest,
     TrainerReady,
@@ -93,6 +94,7 @@ from agent.workers.training import checkpoints, gpu_start, scaffold
 from agent.workers.training.answers.answer_numbers import unpacked
 from agent.workers.training.answers.predict_evaluation import Predictor, evaluate_with_predict
 from agent.workers.training.answers.verdict import Judge, names_to_check
+from agent.workers.training.bad_rows import require_good_rows
 from agent.workers.training.base_model import BaseModel
 from agent.workers.training.data_parallel import Processes
 from agent.workers.training.dataloader_patch import load_without_workers
@@ -234,6 +236,8 @@ class Trainer:
                 return self._inputs()
             case LoadCheckRequest(is_made_up), []:
                 return self._check_load(is_made_up=is_made_up)
+            case RowCheckRequest(), []:
+                return self._check_rows()
             case ShardRequest(number, key, file), []:
                 return self._write_shard(number, key, file)
             case InitialiseRequest(file, needs_example), [*start]:
@@ -444,6 +448,19 @@ class Trainer:
         table = made_up_tables(table, self._bundle)[0] if is_made_up else table
         return check_load(self._bundle, self._source, table)
 
+    def _check_rows(self) -> Written:
+        if self._bundle is None or self._tables is None:
+            raise UsageError("this trainer was given no data")
+        self._seal(self._linked_images())
+        torch.set_num_threads(self._threads)
+        code = JobCode(self._bundle, self._source)
+        model = code.model(self._tables[0])
+        if self._base is not None:
+            self._base.load(model, self._share)
+        for table in self._tables:
+            require_good_rows(code, model, table, self._prepared_job().batch)
+        return Written()
+
     def _linked_images(self) -> Sequence[Path]:
         images = self._tables[0].lazy_images if self._tables else None
         return images.outside if images else ()
@@ -499,7 +516,8 @@ class Trainer:
     def _initialise(self, file: str, start: Sequence[int]) -> Written:
         def first(model: nn.Module) -> Parameters:
             if start:
-                start_from(bytes(mapped(start[0])), model, self._share)
+                classes = self._bundle.classes if self._bundle and not self._prepared_job().evaluate_only else ()
+                start_from(bytes(mapped(start[0])), model, self._share, {len(column.names) for column in classes})
             return parameters_of(model, label, self._share)
 
         model, label = self._initial()
@@ -713,7 +731,7 @@ class Trainer:
             kind = "" if request.as_folder else job.publish_as
             return exporter.write_fine_tuned(self._fine_tuned(model), kind, file, request.fallback)
         if job.code:
-            return exporter.write(file, request.fallback)
+            return exporter.write(file, request.fallback, job.contract)
         table, load = (recipes.table_for(parameters.label, job.recipe, None), self._loaded_code().function("load"))
         assert load is not None, "every recipe has one"
         made = export_checked(model, {"image": load(table)[0].float()}, "logits")
@@ -794,7 +812,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
     """Confine the process, then serve ``channel`` until it closes; called after the fork."""
     os.nice(NICENESS)
     os.environ |= dict.fromkeys(("OMP_NUM_THREADS", *POOL_VARIABLES), str(wanted.threads))
-    folder, dataset = Path(wanted.folder), Path(wanted.dataset) if wanted.dataset else None
+    folder, datasets = Path(wanted.folder), [Path(path) for path in (wanted.dataset, wanted.samples) if path]
     rank, gpu_files = _join_others(wanted, channel.fileno())
     opened, device = OpenDevices(gpu_start.__name__, wanted.device), f"cuda:{rank.local}"
     if gpu_files is not None:
@@ -820,7 +838,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
         writable += [SHARED_MEMORY] * SHARED_MEMORY.exists()
         devices += character_devices([INFINIBAND])
     sandbox = confine(
-        read=(*(() if dataset is None else paths_read(dataset)), *readable),
+        read=(*(path for dataset in datasets for path in paths_read(dataset)), *readable),
         write=writable,
         devices=devices,
         memory_bytes=with_stacks(wanted.memory_bytes, wanted.threads),
@@ -840,7 +858,7 @@ def run(channel: BlockingChannel, wanted: ForkRequest) -> None:
 
     def seal(images: Sequence[Path]) -> None:
         """Close a data file to the job's code, which then sees only the table."""
-        folders = (dataset,) if dataset is not None and dataset.is_dir() else ()
+        folders = [dataset for dataset in datasets if dataset.is_dir()]
         gap = confine_further(
             read=(*folders, *images, *readable),
             write=writable,

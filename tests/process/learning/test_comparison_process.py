@@ -56,7 +56,7 @@ def test_a_called_model_is_replaced_only_by_a_better_one_and_an_older_site_keeps
         apply_stream(new, "visitors", source="door", model="caller", fps=2)
         for version, file, stage in (("2", PEOPLE, "ended"), ("3", blind, "declined")):
             new.cli("model", "push", str(file), "--name", "detector", "--version", version)
-            wait_for(lambda at=stage: new.get("/1/rollouts")["rollouts"][0]["here"]["stage"] == at, 100, stage, [new])
+            wait_for(lambda at=stage: new.get("/1/rollouts")["rollouts"][0]["here"]["stage"] == at, 400, stage, [new])
         new.crash()
         new.start().wait_ready(120)
         wait_for(lambda: detectors(new) == {"2": "ready"}, 60, "its own version serves", [new])

@@ -295,6 +295,38 @@ def test_a_teacher_labels_texts_and_its_own_calls_are_not_kept(shop):
     assert samples(shop, "texts") == samples(shop, "texts", "model") == []
 
 
+def test_requests_wait_through_a_kill_for_labels_from_a_file_and_then_silence_counts(shop, tmp_path):
+    def counts():
+        return shop.get("/1/samples")["datasets"]["texts"]
+
+    def labels():
+        found = samples(shop, "texts", "application")
+        return {row["request"]: row["label"] for row in found if row["request"].startswith("late")}
+
+    configure(shop, samples_per_day=0, feedback_days=30, silence="good")
+    shop.cli("reload")
+    wait_for(lambda: ask(shop, "mood", b"first") and counts()["waiting"])
+    for number in range(5):
+        ask(shop, "mood", b"parcel %d" % number, request_id=f"late-{number}")
+    assert feedback(shop, "mood", "late-0", "bad")[0] == 200
+    os.kill(shop.pid_of("learning worker"), signal.SIGKILL)
+    wait_for(lambda: feedback(shop, "mood", "unknown", "bad")[0] == 404)
+    assert shop.json("dataset", "forget", "texts", "--request", "late-4")["waiting"] == 1
+    assert files_with(shop, b"parcel 4") == []
+
+    command = ("dataset", "import", "texts", str(file := tmp_path / "labels.csv"))
+    file.write_text("id,label\nlate-3,bad\nlate-1,baad\n")
+    assert "line 3: unknown class" in shop.cli(*command, ok=False).stderr
+    file.write_text("Request ID;Label\nlate-1;bad\nlate-3;\nlate-4;bad\n")
+    assert shop.json(*command) == {"labelled": 1, "unlabelled": 1, "unknown": 1}
+    file.write_text("text,outcome\nparcel 2,bad\n")
+    shop.cli(*command, "--key", "text", "--label", "outcome")
+    assert labels() == {}
+    configure(shop, samples_per_day=0, feedback_days=0.000001, silence="good")
+    shop.cli("reload")
+    assert wait_for(labels) == {"late-0": "bad", "late-1": "bad", "late-2": "bad", "late-3": "good"}
+
+
 def test_a_reload_withdraws_the_consent_and_the_samples_can_still_be_forgotten(shop):
     assert "collects the inputs of mood" in shop.cli("doctor", ok=False).stdout
     configure(shop, collect="")

@@ -6,9 +6,11 @@ The first version calls patients over 80 ill. That is right only in Rome, whose 
 import json
 import urllib.error
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import asdict
 from random import Random
+from threading import Event
 
 import aiohttp
 import pytest
@@ -54,7 +56,11 @@ repeat = { labels_new = 400, hours_min = 0 }
 [privacy]
 secure_sum = true
 """
-ROLLOUT = '[deployment.risk]\nversion = "1"\n[deployment.risk.rollout]\nobserve_s = 1\nbetter_on = "visits"\n'
+ROLLOUT = """
+[deployment.risk]
+version = "1"
+rollout = { observe_s = 1, better_on = "visits", metric = "accuracy" }
+"""
 rng = Random(0)
 
 
@@ -89,8 +95,7 @@ def post(site, route, body):
 
 
 def says(site, age):
-    found = post(site, "ask", {"age": age})[0]
-    return found.get("class") or found["label"]
+    return post(site, "ask", {"age": age})[0]["label"]
 
 
 def visits(site, count, ill_from, *, is_batch=False):
@@ -138,7 +143,7 @@ def test_feedback_trains_a_candidate_that_answers_no_application(sites, job):
 
 def test_only_the_sites_where_it_is_better_take_it(sites, job):
     for site, ill_from in zip(sites, (50, 50, 80), strict=True):
-        visits(site, 80, ill_from)
+        visits(site, 130, ill_from)  # too few for the next cycle
     wait_until_served(sites, f"{job}.1", f"{job}.1", "1")
     wait_for(lambda: "declined" in json.dumps(sites[0].get("/1/rollouts")), 60, "rome declines", sites)
     assert [says(site, 75) for site in sites] == ["ill", "ill", "well"]
@@ -156,9 +161,10 @@ def test_the_next_cycle_runs_after_the_aggregator_was_killed(sites, job):
     wait_until_served(sites, f"{job}.1", f"{job}.1", "1")
     visits(berlin, 900, 15, is_batch=True)
     wait_for_candidate(sites, f"{job}.2")
-    visits(berlin, 100, 15, is_batch=True)
-    visits(paris, 150, 60, is_batch=True)
-    visits(rome, 50, 80)
+    berlin.cli("job", "pause", job)
+    visits(berlin, 400, 15, is_batch=True)
+    visits(paris, 200, 60)  # version 1 takes no batches, so the site could not return to it after one
+    visits(rome, 100, 80)
     wait_for(lambda: all(learning(one)["comparisons"][0]["verdict"] != "comparing" for one in sites), 120, of=sites)
     wait_until_served(sites, f"{job}.2", f"{job}.1", "1")
     assert [(says(site, 45), says(site, 75)) for site in sites] == [("ill", "ill"), ("well", "ill"), ("well", "well")]
@@ -168,12 +174,16 @@ def test_the_next_cycle_runs_after_the_aggregator_was_killed(sites, job):
 
 def test_figures_of_a_data_set_with_a_floor_stay_at_its_site(sites):
     rows = {one["site"]: one for one in sites[0].json("learning", "status", "--fleet")["datasets"]}
-    latest = {name: [one["comparisons"][0][key] for key in ("verdict", "wins", "losses")] for name, one in rows.items()}
-    assert latest["berlin"] == ["better", 7, 0]
-    assert latest["rome"] == ["not better", None, None]
-    assert rows["paris"]["labelled"] == 390
+    berlin, rome = (rows[name]["comparisons"][0] for name in ("berlin", "rome"))
+    assert (berlin["verdict"], berlin["metric"], rome["verdict"]) == ("better", "accuracy", "not better")
+    assert berlin["candidate_value"] > berlin["served_value"]
+    assert {rome[key] for key in ("wins", "losses", "served_value", "candidate_value", "reason")} == {None}
+    assert rows["paris"]["labelled"] == 160 + 130 + 200
     assert rows["rome"]["labelled"] is rows["rome"]["drift"] is None
-    assert learning(sites[2])["comparisons"][0]["losses"] == 7
+    wait_for(lambda: all(site.get("/1/rollouts")["rollouts"][0]["here"]["stage"] == "declined" for site in sites[1:]))
+    for site, is_told in ((sites[1], True), (sites[2], False)):
+        assert (reason := learning(site)["comparisons"][0]["reason"])
+        assert (reason in site.cli("rollout", "status").stdout) == is_told
     assert sites[0].cli("learning", "status", "risk", "--fleet").stdout.count("not better") == 2
 
 
@@ -204,10 +214,15 @@ async def test_the_web_ui_shows_each_sites_versions_comparisons_and_drift(sites,
                 await shows(browser, text)
             await browser.run(f"{AXE['OUT'].read_text()}; 0")
             await check_layout(browser, tmp_path / "all.png")
-            await browser.click("tbody tr:has(.badge.warning) button")
+            await browser.run(
+                "[...document.querySelectorAll('tbody tr')].find((row) => row.textContent.includes('drifting'))"
+                ".querySelector('button').click()"
+            )
             await shows(browser, "visits at paris")
-            await browser.until("document.querySelector('.plot path.series')?.getAttribute('d').length > 500")
-            assert await browser.run("document.querySelectorAll('tbody .badge').length") == 2
+            await browser.until(
+                "document.querySelector('svg[aria-label^=Drift] path.series')?.getAttribute('d').length > 500"
+            )
+            assert await browser.run("document.querySelectorAll('tbody .badge').length") == 3  # one looked back
             await check_layout(browser, tmp_path / "one.png")
             await browser.show(390, 800, is_dark=True)
             await check_layout(browser, tmp_path / "phone.png")
@@ -229,3 +244,36 @@ def test_sites_compare_again_on_request_but_not_with_a_privacy_budget(sites, job
     wait_for_candidate([paris], f"{job}.2")
     wait_for(lambda: "has a privacy budget" in json.dumps(rome.get("/1/rollouts")), 60, "rome says why", [rome])
     wait_until_served(sites, f"{job}.2", "1", "1")
+
+
+def test_a_site_returns_alone_after_a_restart_and_fails_no_request(sites, job):
+    berlin, paris, _ = sites
+    visits(paris, 200, 15)
+    wait_until_served(sites, f"{job}.2", f"{job}.2", "1")
+    paris.stop()
+    paris.start().wait_ready(120)
+    wait_until_served([paris], f"{job}.2")
+    wait_for(
+        lambda: any(one["is_previous"] and one["verdict"] == "comparing" for one in learning(paris)["comparisons"]),
+        60,
+        "paris looks back",
+        [paris],
+    )
+    assert says(paris, 60) == "ill"
+    has_returned = Event()
+
+    def keep_asking():
+        while not has_returned.wait(0.02):
+            post(paris, "ask", {"age": rng.uniform(0, 100)})
+
+    visits(paris, 200, 80)
+    with ThreadPoolExecutor(1) as pool:
+        asking = pool.submit(keep_asking)
+        try:
+            wait_until_served(sites, f"{job}.2", "1", "1")
+            wait_for(lambda: [one["version"] for one in paris.get("/1/status")["models"]] == ["1"], 60, of=[paris])
+        finally:
+            has_returned.set()
+    asking.result()
+    assert (says(paris, 60), says(berlin, 60)) == ("well", "ill")
+    assert "declined - it keeps version 1: it has returned" in paris.cli("rollout", "status").stdout

@@ -138,6 +138,11 @@ def test_an_ultralytics_file_finds_people_in_a_stream(streamed):
     assert_walkers(boxes_of(streamed("yolo", "street", classes=["person"])))
 
 
+def test_a_stream_reads_the_field_that_it_names(site, streamed):
+    push_code(site, "check", 'def answer(image: bytes) -> dict:\n    return {"state": "dry", "ms": 3}', "--no-check")
+    assert streamed("check", "street", answer_field="state")[0]["class"] == "dry"
+
+
 def test_a_python_model_finds_people_in_a_stream(site, streamed):
     push_code(site, "wrapper", WRAPPER)
     assert_walkers(boxes_of(streamed("wrapper", "street")))

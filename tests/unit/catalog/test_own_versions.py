@@ -5,14 +5,16 @@ from dataclasses import replace
 import msgpack
 import pytest
 
+from agent.catalog.own_versions import OwnVersion
 from agent.catalog.rollout import continued
 from agent.daemon.models.rollout_status import AdminRollouts
 from agent.site.gateway_view import view_of
-from agent.site.site_events_and_effects import CollectRequested, Compared, ModelFailed
+from agent.site.site_events_and_effects import CollectRequested, Compared, LookedBack, ModelFailed
 from agent.wire.catalog_documents import Rollout
 from agent.wire.documents.kinds import BODIES
 from agent.wire.gateway_control_messages import model_key
 from agent.wire.membership_records import Comparison
+from agent.wire.messagepack_codec import pack, unpack
 from tests.unit.site.models.test_rollouts import default
 from tests.unit.site.sites_of_one_cluster import World, deployment, model, remembered
 
@@ -38,11 +40,23 @@ class Three:
             self.world.feed(node, Compared("m", node.site.site_blobs.rollouts.parts["m"].id, result, "because"))
         self.world.run(15)
 
+    def own(self):
+        return self.nodes[0].site.site_blobs.rollouts.own.by_model["m"]
+
+    def look_back(self, *, is_better=True):
+        self.world.feed(self.nodes[0], LookedBack("m", self.own().switch.rollout, is_better))
+
+    def loaded(self):
+        """The first site's ready versions; those that answer no application are in brackets."""
+        local = sorted((one.version, one.is_candidate) for one in view_of(self.nodes[0].site).local if one.is_ready)
+        return "".join(f"({version})" if is_candidate else version for version, is_candidate in local)
+
     def restart(self):
         self.world.down = {node.site.me for node in self.nodes}
         for at, node in enumerate(self.nodes):
             self.world.down.remove(node.site.me)
             self.nodes[at] = self.world.add(stored=remembered(node), again=node)
+            self.nodes[at].persisted[:0] = node.persisted
         self.world.run(10)
 
     def serving(self):
@@ -160,3 +174,93 @@ def test_older_sites_read_the_rollout_as_paused(is_paused):
     tag, fields = msgpack.unpackb(BODIES.pack(body))
     del fields[10][15:]  # the fields that they ignore
     assert BODIES.unpack(msgpack.packb([tag, fields])).rollout == replace(TERMS, better_on="", is_paused=True)
+
+
+def test_sites_that_know_no_metrics_find_no_data_set_and_pass_the_metric_on():
+    body = replace(deployment("2"), rollout=replace(TERMS, metric="f1"))
+    tag, fields = msgpack.unpackb(BODIES.pack(body))
+    del fields[10][17:]  # the fields that they ignore
+    assert fields[10][15] == "door by f1"
+    assert BODIES.unpack(msgpack.packb([tag, fields])) == body
+
+
+def test_an_entry_of_a_release_that_did_not_look_back_opens(three):
+    three.find(BETTER)
+    earlier = msgpack.packb(msgpack.unpackb(pack(three.own()))[:6])
+    assert unpack(OwnVersion, earlier) == replace(three.own(), switch=None)
+
+
+@pytest.mark.parametrize(("others", "serving"), [(BETTER, "122"), (NOT_BETTER, "111")])
+def test_a_site_returns_alone_at_once_and_for_good(three, others, serving):
+    three.find(BETTER, others, others)
+    three.restart()
+    assert three.loaded() == "(1)2"
+    three.look_back()
+    assert (three.serving(), three.loaded()) == (serving, "1")
+    three.restart()
+    three.find(BETTER)
+    assert (three.serving(), three.stages()[0]) == (serving, "declined")
+    three.publish("3")
+    assert three.serving() == serving
+
+
+def test_a_previous_version_that_the_catalog_has_forgotten_is_kept_for_the_return(three):
+    for version in "34":
+        three.find(BETTER)
+        three.publish(version)
+    for node in three.nodes:
+        node.persisted = [one for one in node.persisted if one.row.get("name") != "m:2"]
+    three.restart()
+    three.world.feed(three.nodes[0], CollectRequested(1))
+    three.look_back()
+    assert (three.serving(), three.loaded()) == ("211", "2(4)")
+
+
+@pytest.mark.parametrize(
+    ("found", "before", "after"), [(RUNNING, "(1)2(3)", "1(3)"), (BETTER, "(1)23", "1(3)"), (NOT_BETTER, "(1)2", "1")]
+)
+def test_after_a_return_a_newer_candidate_has_to_beat_the_previous_version(three, found, before, after):
+    three.find(BETTER)
+    three.publish("3", replace(TERMS, observe_s=100.0))
+    three.find(found)
+    assert three.loaded() == before
+    three.look_back()
+    three.world.run(5)
+    assert (three.serving(), three.loaded()) == ("111", after)
+
+
+def test_a_verdict_on_an_earlier_switch_does_not_count(three):
+    three.find(BETTER)
+    earlier = three.own().switch.rollout
+    three.publish("3")
+    three.find(BETTER)
+    three.world.feed(three.nodes[0], LookedBack("m", earlier, is_previous_better=True))
+    assert three.loaded() == "(2)3"
+
+
+def test_another_attempt_for_the_other_sites_does_not_end_the_look_back(three):
+    three.find(BETTER)
+    three.publish("2", replace(TERMS, attempt=2))
+    three.look_back()
+    three.world.run(5)
+    assert (three.loaded(), three.stages()[0]) == ("1", "declined")
+
+
+@pytest.mark.parametrize(
+    "end",
+    [
+        lambda three: three.look_back(is_better=False),
+        lambda three: three.world.submit(three.nodes[0], replace(model("2"), is_retired=True)),
+        lambda three: three.world.feed(three.nodes[0], ModelFailed(model_key("m", "2"), "it crashed", is_crash=True)),
+        lambda three: three.world.feed(three.nodes[0], ModelFailed(model_key("m", "2"), "it does not load")),
+        lambda three: three.publish("3", replace(TERMS, better_on="")),
+    ],
+    ids=["not better", "retired", "crashed", "refused", "no better_on"],
+)
+def test_the_previous_version_is_unloaded_when_the_look_back_ends(three, end):
+    three.find(BETTER)
+    three.publish("3")
+    three.find(BETTER)
+    end(three)
+    three.world.run(5)
+    assert (three.loaded(), three.nodes[0].stage("2"), three.own().switch) == ("3", "", None)

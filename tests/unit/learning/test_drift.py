@@ -42,3 +42,13 @@ def test_hours_with_few_answers_are_joined():
     drift = Drift()
     alarms(drift, [0.8] * 20, answers=2)
     assert len(drift.reference) == 2
+
+
+def test_a_model_that_changes_every_day_or_every_six_days_is_watched():
+    for hours in (24, 144):
+        drift = Drift()
+        for version in range(300 // hours):
+            drift.serves(str(version))
+            assert not any(alarms(drift, [0.7 + version % 2 / 5] * hours))
+        drift.serves("last")
+        assert alarms(drift, [0.8] * 5 + [0.6] * 3) == [False] * 7 + [True]

@@ -34,3 +34,12 @@ def test_a_busy_camera_leaves_samples_for_another():
     frames = ((now, "yard" if now % 50 == 0 else "door") for now in range(0, DAY_S, 2))
     kept = Counter(source for now, source in frames if sampler.choose(NOBODY, now, 200, source))
     assert kept["yard"] > 60
+
+
+def test_weights_undo_the_preference_for_doubt():
+    sampler, random, weights = Sampler(Random(1)), Random(2), Counter()
+    for now in range(0, DAY_S, 10):
+        confidence = 0.5 if random.random() < 0.1 else 0.9
+        if sampler.choose(Result(None, "a", confidence), now, 200):
+            weights[confidence] += sampler.weight
+    assert 0.07 < weights[0.5] / weights.total() < 0.15

@@ -53,6 +53,11 @@ def test_other_answers_are_values(value):
     assert read_answer(value) == Result(value=value)
 
 
+def test_a_stream_reads_a_part_of_the_answer_only_if_it_names_it():
+    assert read_answer({"ill": "yes"}) == Result(value={"ill": "yes"})
+    assert read_answer({"ill": "yes", "cost": 3}, field="ill") == Result(label="yes", value="yes")
+
+
 KEYS = st.sampled_from(["boxes", "box", "scores", "score", "label", "labels", "class", "probabilities"])
 
 

@@ -3,6 +3,7 @@
 Their answers are compared with those of transformers.
 """
 
+import json
 import string
 import warnings
 from pathlib import Path
@@ -15,10 +16,13 @@ import transformers
 from PIL import Image
 from sklearn.datasets import load_sample_image
 
+from agent.learning.labels import label_of
 from agent.serving.model_signature import signature_of_metadata
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.python_function_signature import with_lists
 from agent.serving.request import parse_request
+from agent.wire.internal.learning_messages import TappedRequest
+from agent.workers.learning.observations import read_observations
 from agent.workers.pipelines.export.conversion import compare, convert, load_converted
 from agent.workers.pipelines.pipeline import Pipeline
 from agent.workers.pipelines.request_loop import PipelineRequests
@@ -93,6 +97,14 @@ def asked(pipeline: Pipeline, **request: Any) -> Any:
     signature = signature_of_metadata(model.signature.metadata().decode())
     body, json_bytes = infer_request(sent.read(), sent.headers["Content-Type"], signature)
     return model.result(parse_request(body, json_bytes, with_lists(model.signature)), memoryview(body))
+
+
+def collected(pipeline: Pipeline, field: str = "", **request: Any) -> list[tuple[Any, Any]]:
+    """Return each input of such a request with the model's label, as a data set that collects reads them."""
+    sent, answer = httpx.Request("POST", "/", **request), json.dumps(asked(pipeline, **request)).encode()
+    signature = signature_of_metadata(PipelineRequests(pipeline, "m", "1", "site").signature.metadata())
+    tapped = TappedRequest("r", "app", "m", "1", sent.read(), answer, sent.headers["Content-Type"])
+    return [(seen.input, label_of(seen.result)) for seen in read_observations(tapped, signature, 0, field)]
 
 
 def photograph(name: str = "china.jpg") -> Image.Image:

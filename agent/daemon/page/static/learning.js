@@ -1,9 +1,12 @@
-// Learning: for each model and site its version, samples, labels, wins and losses, and drift.
+// Learning: for each model and site its version, samples, labels, quality, comparisons and drift.
+// Older sites send no quality, and no metric of a comparison.
 
-import { badge, element, explanation, instant, mountItems, number, plural, searchField, setFacts, setText, table, withQuery } from "./elements.js";
+import { badge, byName, element, explanation, instant, mountItems, number, percent, plural, searchField, setChildren, setFacts, setText, table, withQuery } from "./elements.js";
 import { lineChart } from "./plots.js";
 
 const READ_EVERY_MS = 10_000; // each reading asks the sites
+const LINES_MAX = 8; // a chart has so many colours
+const CLASSES_MAX = 20; // as many as other sites send
 const VERDICTS = { better: "good", comparing: "warning" };
 const WITHHELD = "A site whose data set has a privacy floor shows its figures only in its own web UI.";
 
@@ -17,6 +20,84 @@ function driftBadge(drift) {
   if (!drift) return "–";
   if (drift.hours_lacking) return badge("off", `needs ${plural(drift.hours_lacking, "more hour")}`);
   return drift.since_s ? badge("warning", "drifting") : badge("good", "steady");
+}
+
+const source = (figures) => (figures.is_model_labelled ? " (model-labelled)" : "");
+const metricName = (metric) => metric?.replace("_", " ") ?? "";
+const compared = (comparison) => (comparison?.metric ? `${number(comparison.candidate_value)} against ${number(comparison.served_value)}` : "–");
+
+function latestQuality({ quality }) {
+  const latest = quality?.versions[0];
+  return latest ? `${metricName(quality.metric)} ${number(latest.value)}${source(latest)}` : "–";
+}
+
+function qualityBadge({ quality, bias }) {
+  if (!quality) return "–";
+  if (quality.alerts.some((alert) => alert.kind !== "share")) return badge("bad", "worse");
+  if (quality.alerts.length) return badge("warning", "answers moved");
+  if (bias) return badge("warning", "one-sided labels");
+  return quality.versions.length ? badge("good", "no alert") : badge("off", "no labels");
+}
+
+function alertText(alert, metric) {
+  const [what, show] = alert.kind === "metric" ? [metricName(metric), number] : [`${alert.kind} of ${alert.name}`, percent];
+  return `The ${what} went from ${show(alert.before)} to ${show(alert.now)} since ${instant(alert.since_s)}${source(alert)}.`;
+}
+
+/** A line for each source of labels that has figures. */
+function lines(history, name, value) {
+  return [false, true]
+    .map((byModel) => history.filter((figures) => figures.is_model_labelled === byModel && (value(figures) ?? null) !== null))
+    .filter((periods) => periods.length)
+    .map((periods) => ({ name: name + source(periods[0]), points: periods.map((figures) => [figures.at, value(figures)]) }));
+}
+
+/** The metric and the recalls by version and over time, and the shares of answers: `{element, update(quality)}`. */
+function qualityPanel() {
+  const chart = (title, y, more) => lineChart({ title, x: "Time", y, low: 0, isTime: true, ...more });
+  const metric = chart("The metric, by the time of the request", "Value");
+  const recall = chart("Recall of each class, %", "Recall", { high: 100 });
+  const shares = chart("Shares of the answers, %", "Share", { empty: "No whole day yet" });
+  const note = element("p", { class: "hint" });
+  const list = table({
+    caption: "Quality by version",
+    key: (row) => row.version + source(row),
+    empty: "No labels count yet.",
+    sortBy: 1,
+    columns: [
+      { title: "Version", value: (row) => row.version + source(row) },
+      { title: "Last labelled request", value: (row) => -row.until_s, show: (row) => instant(row.until_s) },
+      count("Labels", (row) => row.labels),
+      count("Metric", (row) => row.value),
+      { title: "Recall", value: (row) => row.recall || "–" },
+    ],
+  });
+  const parts = [list, metric, recall, shares].map((part) => part.element);
+  const panel = element("section", { class: "panel stack", hidden: true }, element("h3", {}, "Quality"), parts, note);
+  function update(quality) {
+    panel.hidden = !quality;
+    if (!quality) return;
+    const history = quality.history ?? [];
+    // An object loses the order of keys that are numbers, as classes often are.
+    const latest = new Map([...quality.versions].reverse().flatMap((row) => Object.entries(row.recalls)));
+    const weakest = [...latest.keys()].sort((a, b) => latest.get(a) - latest.get(b));
+    const alerted = (kind) => quality.alerts.filter((alert) => alert.kind === kind).map((alert) => alert.name);
+    const first = (kind, names) => [...new Set([...alerted(kind), ...names])].filter((name) => names.includes(name));
+    const classes = first("recall", weakest).slice(0, CLASSES_MAX);
+    const recallOf = (row, name) => (Object.hasOwn(row.recalls, name) ? 100 * row.recalls[name] : null);
+    list.update(quality.versions.map((row) => ({ ...row, recall: classes.map((name) => `${name}: ${number(recallOf(row, name), "%")}`).join(", ") })));
+    metric.update(lines(history, metricName(quality.metric), (figures) => figures.value));
+    recall.element.hidden = !classes.length;
+    recall.update(classes.flatMap((name) => lines(history, name, (figures) => recallOf(figures, name))).slice(0, LINES_MAX).sort((a, b) => byName(a.name, b.name)));
+    const answers = first("share", Object.keys(quality.shares ?? {})).slice(0, LINES_MAX).sort(byName); // the colours of the recalls
+    shares.update(answers.map((name) => ({ name, points: quality.shares[name].map(([at, share]) => [at, 100 * share]) })));
+    const notes = [
+      quality.classes > LINES_MAX && `The weakest of ${number(quality.classes)} classes are shown. At that site, atoll learning status --json has all.`,
+      quality.share_days_lacking && `The shares are watched after ${plural(quality.share_days_lacking, "more day")} with answers.`,
+    ];
+    setText(note, notes.filter(Boolean).join(" "));
+  }
+  return { element: panel, update };
 }
 
 /** Calls `show(rows, answer)` now and then, and writes a failure into `note`: `{read, end}`. */
@@ -52,9 +133,9 @@ function showAll(place, site) {
       { title: "Serves", value: versions },
       count("Samples", (row) => row.samples),
       count("Labels", (row) => row.labelled),
+      { title: "Metric", value: latestQuality },
+      { title: "Quality", value: (row) => row.quality?.alerts.length ?? -1, show: qualityBadge },
       { title: "Candidate", value: (row) => row.comparisons[0]?.version ?? "–" },
-      count("Wins", (row) => row.comparisons[0]?.wins),
-      count("Losses", (row) => row.comparisons[0]?.losses),
       { title: "Verdict", value: (row) => row.comparisons[0]?.verdict ?? "", show: (row) => verdict(row.comparisons[0]) },
       { title: "Drift", value: (row) => row.drift?.level ?? -1, show: (row) => driftBadge(row.drift) },
     ],
@@ -80,6 +161,8 @@ function showOne(place, site, item) {
   const [name, dataset] = item.split(":");
   const note = element("p", { class: "hint" });
   const facts = element("dl", { class: "facts" });
+  const [alerts, reasons, quality] = [element("div"), element("div"), qualityPanel()];
+  const say = (target, sentences) => setChildren(target, [...new Set(sentences)].filter(Boolean).map((text) => element("p", {}, text)));
   const chart = lineChart({ title: "Drift of the model's confidence", x: "Time", y: "Level", low: 0, high: 1.5, isTime: true });
   const list = table({
     caption: "Comparisons",
@@ -87,8 +170,10 @@ function showOne(place, site, item) {
     empty: "No candidate has been compared here.",
     columns: [
       { title: "Begun", value: (row) => -row.begun_s, show: (row) => instant(row.begun_s) },
-      { title: "Candidate", value: (row) => `${row.model}:${row.version}` },
+      { title: "Candidate", value: (row) => `${row.model}:${row.version}${row.is_previous ? " (previous)" : ""}` },
       { title: "Against", value: (row) => row.served },
+      { title: "Metric", value: (row) => `${metricName(row.metric)} ${compared(row)}${row.model_labelled ? ` (${number(row.model_labelled)} model-labelled)` : ""}` },
+      count("Labels", (row) => row.labels),
       count("Wins", (row) => row.wins),
       count("Losses", (row) => row.losses),
       count("To label", (row) => row.unlabelled),
@@ -98,19 +183,26 @@ function showOne(place, site, item) {
   place.append(
     element("p", {}, element("a", { href: "#/learning" }, "All sites")),
     element("div", { class: "bar" }, element("h2", { class: "item" }, `${dataset} at ${name}`)),
-    element("section", { class: "panel" }, facts, note),
-    element("section", { class: "panel" }, element("h3", {}, "Comparisons"), list.element),
+    element("section", { class: "panel" }, facts, alerts, note),
+    quality.element,
+    element("section", { class: "panel" }, element("h3", {}, "Comparisons"), list.element, reasons),
     element("section", { class: "panel" }, chart.element),
   );
   return reader(site, { site: name, history: dataset }, note, (rows) => {
     const row = rows.find((one) => one.dataset === dataset);
     if (!row) return setText(note, `${name} does not answer, or has no such data set.`);
-    setText(note, row.samples === null ? WITHHELD : (row.comparisons[0]?.obstacle ?? ""));
+    setText(note, row.samples === null ? WITHHELD : "");
+    say(alerts, [row.bias && `${dataset}: ${row.bias}`, ...(row.quality?.alerts ?? []).map((alert) => alertText(alert, row.quality.metric))]);
+    say(reasons, row.comparisons.map(({ model, version, reason, obstacle }) => (reason || obstacle) && `${model}:${version}: ${reason || obstacle}`));
+    quality.update(row.quality);
     setFacts(facts, [
       ["Serves", row.serving.join(", ")],
       ["Samples", number(row.samples)],
       ["Labels", number(row.labelled)],
       ["Model-labelled", number(row.model_labelled)],
+      ["Waiting for feedback", number(row.waiting)],
+      ["Metric", latestQuality(row)],
+      ["Quality", qualityBadge(row)],
       ["Drift", driftBadge(row.drift)],
     ]);
     list.update(row.comparisons);

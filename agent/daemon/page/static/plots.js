@@ -18,7 +18,7 @@ export function ticks(low, high, count = 4) {
   return found;
 }
 
-const TIME_STEPS_S = [60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 172_800, 432_000, 864_000];
+const TIME_STEPS_S = [60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400, 172_800, 432_000, 864_000, 2_592_000, 5_184_000, 10_368_000];
 
 /** Round local times between two Unix times, at most `count` of them, each with its label. */
 function timeTicks(low, high, count) {

@@ -165,7 +165,7 @@ function conditions(terms) {
   if (terms.p99_ms_max) told.push(`p99 at most ${number(terms.p99_ms_max, "ms")}`);
   if (terms.p99_ratio_max) told.push(`p99 at most ${number(terms.p99_ratio_max)} times the previous version's`);
   if (terms.accuracy_min) told.push(`accuracy at least ${percent(terms.accuracy_min)} on ${terms.holdout}${terms.target ? `, column ${terms.target}` : ""}`);
-  if (terms.better_on) told.push(`better than the site's own version on ${terms.better_on}`);
+  if (terms.better_on) told.push(`better than the site's own version on ${terms.better_on}${terms.metric ? ` by ${terms.metric}` : ""}`);
   if (terms.requests_min) told.push(`${terms.requests_min} requests in each wave`);
   return told.join(", ");
 }

@@ -76,13 +76,13 @@ def predicted_difference(
         for row, wanted in zip(rows, _flat(predictor, rounding.watching, names, table, rows), strict=True):
             one = served[row]
             found = None if one.numbers is None else (one.form, one.numbers)
-            if _is_among(found, [wanted]) or (found is None and (may_refuse or _lacks_cell(names, table, row))):
+            if _is_among(found, [wanted]) or (found is None and may_refuse):
                 continue
             # A threshold or an exp can turn a rounding error into a large difference.
             near = [_flat(predictor, call, names, table, [row])[0] for call in rounding.nudging()]
             if not _is_among(wanted, near):
                 return f"predict answers row {row + 1} differently alone than among others, or each time"
-            if not _is_among(found, near):
+            if not _is_among(found, near) and not (found is None and _lacks_cell(names, table, row)):
                 return f"row {row + 1} gets {f'no answer: {one.refusal}' if one.refusal else 'another answer'}"
     return ""
 

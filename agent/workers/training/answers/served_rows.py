@@ -9,6 +9,7 @@ import mmap
 from base64 import b64encode
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from datetime import timedelta
 from functools import partial
 from io import BytesIO
@@ -37,6 +38,7 @@ from agent.workers.runtime.tensors import array_of, write_answer
 from agent.workers.training.answers import served_code
 from agent.workers.training.answers.answer_numbers import Numbers, Served, flattened, outputs_by_row, packed, shortened
 from agent.workers.training.answers.verdict import generated_tables, names_to_check
+from agent.workers.training.export import as_trained
 from agent.workers.training.job_code import JobCode, as_served
 
 JSON_BYTES_A_NUMBER = 32
@@ -127,7 +129,8 @@ class _Model:
     """An ONNX model with its note, and the job's code if that needs it."""
 
     def __init__(self, file: mmap.mmap, names: ModelNames, imported: Callable[[], JobCode]) -> None:
-        self._session, self._names = ModelSession(bytes(file), "new", "1", ()), names
+        self._session, self._names = ModelSession(bytes(as_trained(file)), "new", "1", ()), names
+        self._trained = names.as_trained()
         self.shape = self._session.signature.inputs[0].shape
         self._code, self._import_error = None, ""
         self._outputs: Numbers | None = None
@@ -143,7 +146,7 @@ class _Model:
         if question is None:
             return Served(refusal="the row was taken for tensors")
         try:
-            answer = question.answer(self._ask_code, self._ask_model)
+            answer = replace(question, names=self._trained).answer(self._ask_code, self._ask_model)
         except _OnlyOutputs:
             return Served(outputs=self._outputs)
         except AtollError as error:

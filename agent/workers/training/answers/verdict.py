@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from torch import nn
 
-from agent.bundles.answer_checks import GENERATED, HELD_OUT, OUTPUTS, TENSORS
+from agent.bundles.answer_checks import GENERATED, HELD_OUT, OUTPUTS, SOME_HELD_OUT, TENSORS
 from agent.bundles.code_bundle import CodeBundle
 from agent.serving.named.model_names import NOTE, ModelNames, read_names
 from agent.serving.onnx.joined_files import split
@@ -16,6 +16,7 @@ from agent.workers.data.column_table import ColumnTable
 from agent.workers.training.answers.answer_numbers import Served
 from agent.workers.training.answers.comparison import Evaluated, predicted_difference, quietly
 from agent.workers.training.answers.predict_evaluation import Predictor
+from agent.workers.training.export import as_trained
 from agent.workers.training.job_code import JobCode
 from agent.workers.training.naming.row_tables import made_up_rows, table_of
 
@@ -29,7 +30,7 @@ table.
 
 def names_to_check(file: mmap.mmap, *, is_pipeline: bool) -> ModelNames | None:
     """Return the names in an exported file; None if it takes only tensors."""
-    notes = read_notes(bytes(split(file)[0]) if is_pipeline else file)
+    notes = read_notes(bytes(split(file)[0]) if is_pipeline else as_trained(file))
     names = read_names(notes.get(CLASSIFIER_NOTE if is_pipeline else NOTE, ""))
     return names if names is not None and names.columns else None
 
@@ -45,6 +46,12 @@ def generated_tables(names: ModelNames, shape: Sequence[int]) -> list[ColumnTabl
     columns = (*names.columns, *(one for one, _ in unused))
     fillers = {one.name: cell for one, cell in unused}
     return [table_of(columns, [fillers | row for row in made_up_rows(varied, shape, largest)]) for largest in LARGEST]
+
+
+def checked_rows(held_out: Sequence[Served]) -> str:
+    """Return ``CheckedRows``. A row that is refused as a request confirms nothing."""
+    refused = sum(bool(row.refusal) for row in held_out)
+    return GENERATED if refused == len(held_out) else SOME_HELD_OUT if refused else HELD_OUT
 
 
 class Judge:
@@ -63,7 +70,7 @@ class Judge:
         self._model, self._code, self._names, self._batch = model.eval().cpu(), code, names, batch
         self._held_out, self._shape = served[0], shape
         self._generated = [*zip(generated_tables(names, shape), served[1:], strict=True)]
-        self._rows = HELD_OUT if served[0] else GENERATED
+        self._rows = checked_rows(served[0])
         self._load: Callable[[ColumnTable], Any] = code.function("load") or (lambda table: table)
 
     def load_as_in_training(self) -> None:
@@ -89,7 +96,7 @@ class Judge:
         if table is not None and table.count:
             found[HELD_OUT] = difference(table, self._held_out, may_refuse=False)
         for rows, served in self._generated:
-            is_any_answered = bool(self._held_out) or any(one.numbers is not None for one in served)
+            is_any_answered = self._rows != GENERATED or any(one.numbers is not None for one in served)
             with quietly():
                 found[GENERATED] = found.get(GENERATED) or difference(rows, served, may_refuse=is_any_answered)
         for kind, text in found.items():

@@ -236,6 +236,24 @@ def test_an_accuracy_without_a_hold_out_is_refused(run: Run, file: Callable[[str
     assert "only one of accuracy_min and holdout" in found.err
 
 
+@pytest.mark.parametrize(
+    ("lines", "refusal"),
+    [
+        ('better_on = "door"\nmetric = "auc"', "use one of accuracy, balanced_accuracy"),
+        ('metric = "f1"', "add better_on"),
+        (f'better_on = "{"d" * 59}"\nmetric = "f1"', "at most 58 characters"),
+        (f'better_on = "{"d" * 58}"\nmetric = "f1"', ""),
+        ('better_on = "door"\nanswer_field = "risk"', "in the data set instead"),
+    ],
+)
+def test_a_metric_or_answer_field_that_cannot_work_is_refused(run, file, lines, refusal):
+    path = file("3")
+    path.write_text(path.read_text() + lines)
+    found = run("apply", path)
+    assert found.code == bool(refusal)
+    assert refusal in found.err
+
+
 def test_of_many_sites_the_stages_are_counted_and_late_ones_named(capsys: pytest.CaptureFixture[str]) -> None:
     site = row()["waves"][0][0] | {"presence": "alive", "stage": "passed"}
     wave = [site | {"name": f"shop-{number}"} for number in range(101)]

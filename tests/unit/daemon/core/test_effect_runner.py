@@ -92,6 +92,7 @@ class Rig:
             blobs=self.blobs,
             trainers=cast("Any", self.trainers),
             datasets={"d": DatasetPart(folder)},
+            samples_dir=folder / "samples",
             ledgers=played_ledgers({}, self.store),
         )
         self.held: set[Digest] = set()

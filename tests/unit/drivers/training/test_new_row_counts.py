@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from agent.drivers.training.new_row_counts import EMPTY, NewRowCounts
+from agent.training.code_report_filter import BAD_ROW
 from agent.training.trainer_messages import AttemptFailed, LocalData
 from agent.wire.catalog_documents import Privacy, Repeat
 from tests.unit.site.sites_of_one_cluster import a_job
@@ -51,3 +52,16 @@ async def test_a_failed_count_is_repeated_at_the_next_poll_and_then_more_and_mor
     for poll in range(40):  # noqa: B007 - ``read`` uses it
         await counts.count(JOB, LocalData(__file__), read)
     assert read_at == [0, 1, 3, 7, 15, 25, 35]
+
+
+async def test_a_bad_sample_keeps_the_site_out_and_only_its_operator_learns_the_request(tmp_path):
+    async def read():
+        raise AttemptFailed("cannot use labelled line 2", summary=BAD_ROW)
+
+    (tmp_path / "labelled").write_text("{}\n{}\n")
+    (tmp_path / "labelled.origins").write_text('"request a"\n"request b"\n')
+    counts, data = NewRowCounts(), LocalData(__file__, cycle=1, samples=str(tmp_path / "labelled"))
+    with pytest.raises(AttemptFailed):
+        await counts.failed(JOB, data, read)
+    assert await counts.count(JOB, data, read) == (0, BAD_ROW)
+    assert counts.fault(JOB) == (BAD_ROW, "cannot use labelled line 2 (request b)")

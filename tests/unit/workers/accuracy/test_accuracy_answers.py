@@ -4,8 +4,10 @@ import math
 
 import pytest
 
-from agent.workers.accuracy.answers import count_right, prediction_in
+from agent.workers.accuracy.answers import count_right, prediction_reader
 from agent.workers.accuracy.errors import Unmeasurable
+
+prediction_in = prediction_reader(["cat", "dog"])
 
 
 @pytest.mark.parametrize(
@@ -19,6 +21,11 @@ from agent.workers.accuracy.errors import Unmeasurable
         ({"class": "benign", "probabilities": {"benign": 0.6, "malignant": 0.4}}, "benign", ()),
         ([{"label": "cat", "score": 0.2}, {"label": "dog", "score": 0.8}], "dog", ()),
         ({"cat": 0.2, "dog": 0.8}, "dog", ()),
+        ({"cat": -2, "Dog": 3.5}, "dog", ()),
+        ({"ill": "yes"}, "yes", ()),
+        ({"class": 1, "label": "cat"}, "b", ("a", "b")),
+        ([{"class": "cat", "score": 0.2}, {"class": "dog", "score": 0.8}], "dog", ()),
+        ({"sequence": "woof", "labels": ["dog", "cat"], "scores": [0.8, 0.2]}, "dog", ()),
         ("b", "b", ("a", "b")),
     ],
 )
@@ -49,12 +56,19 @@ def test_what_is_not_the_expected_class_is_wrong(answer, expected):
     assert count_right([prediction_in(answer)], [expected], classes) == 0
 
 
+def test_of_several_fields_the_named_one_counts():
+    answer = {"label": "visit", "result": {"ill": "yes", "ward": "b"}}
+    assert prediction_reader(["yes"], "result.ill")(answer) == "yes"
+    with pytest.raises(Unmeasurable, match="answer_field"):
+        prediction_reader(["yes"], "result")(answer)
+
+
 def test_numbers_are_not_compared_with_names():
     with pytest.raises(Unmeasurable, match="classes ="):
         count_right([0, 1], ["no", "yes"], ())
 
 
-@pytest.mark.parametrize("answer", [[], {"price": 3.5}, [[1, 2], [3, 4]], ["a", "b"]])
+@pytest.mark.parametrize("answer", [[], {"price": 3.5}, {"risk": 0.9, "age": 40}, [[1, 2], [3, 4]], ["a", "b"]])
 def test_an_answer_without_a_class_is_refused(answer):
     with pytest.raises(Unmeasurable, match="names no class"):
         prediction_in(answer)

@@ -107,6 +107,7 @@ def test_rows_that_fail_are_wrong_and_only_the_log_says_why(data: LocalData, cap
         (Rollout(target="ill", inputs=("size",)), ["x"], "no column 'size'"),
         (Rollout(target="ill"), ["dose", "size"], "it takes size"),
         (Rollout(target="ill"), ["dose", "ill"], "it takes ill"),
+        (Rollout(target="ill", answer_field="risk"), ["dose"], "no field 'risk'"),
         (Rollout(target="city"), ["dose"], "the data have names"),
     ],
 )

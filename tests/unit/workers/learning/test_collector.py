@@ -85,6 +85,13 @@ async def test_rows_of_a_trained_model_keep_their_names_and_its_target_column(co
     assert written(collector) == [{"day": "2026-03-01T10:20:30+00:00", "shop": "b", "n": None, "risk": "high"}]
 
 
+async def test_jobs_get_one_column_however_versions_spell_it_and_each_row_has_its_origin(collector, tmp_path):
+    for name in ("Amount", "amount"):
+        await label(collector, [replace(rows(1, name=name)[0], input={name: 1})], "no")
+    assert written(collector) == [{"amount": 1, "label": "no"}] * 2
+    assert (tmp_path / "labelled.origins").read_text() == '"request Amount"\n"request amount"\n'
+
+
 async def test_a_full_data_set_keeps_its_best_labels_and_room_for_late_feedback(collector):
     collector.terms = replace(collector.terms, samples_max=8)
     await label(collector, rows(*range(6)), *["no"] * 6)
@@ -125,16 +132,17 @@ async def test_nothing_is_kept_on_a_nearly_full_disk(collector, tmp_path):
     assert collector.store.count == 0
 
 
-async def test_a_disputed_sample_is_labelled_first_and_reaches_jobs_after_its_release(collector, tmp_path):
+async def test_a_disputed_sample_is_labelled_first_and_reaches_jobs_when_the_reserve_is_released(collector, tmp_path):
     await collector.observe(rows(1, name="before"), TENSORS)
     held = await collector.keep(rows(2)[0], "m:2")
     await label(collector, rows(3, 4, name="after"), "no", None)
     assert collector.store.queue(None, 1)[0].id == collector.store.untaught("big").id == held
     assert await collector.keep(rows(2, name="again")[0], "m:2") is None
+    collector.store.reserved_share = 0.999
     await label(collector, rows(2), "yes")
     assert (collector.store.sample(held).label, len(written(collector))) == ("yes", 1)
     with (tmp_path / "labelled").open() as opened_by_trainer:
-        collector.store.release("m:2")
+        collector.store.release("reserve")
         assert len(written(collector)) == len(opened_by_trainer.readlines()) == 2
 
 
@@ -165,7 +173,7 @@ async def test_a_teacher_with_other_class_names_does_not_call_scenes_empty(colle
     assert problems == [True, False, False]
 
 
-@pytest.mark.parametrize("keys", ['collect="m"\npath="/a"', 'collect="m"\nteacher="m"', 'path="/a"\nteacher="m"'])
+@pytest.mark.parametrize("keys", ['collect="m"\nquery="a"', 'collect="m"\nteacher="m"', 'path="/a"\nteacher="m"'])
 def test_settings_that_do_not_fit_together_are_refused(keys):
     with pytest.raises(ConfigError, match="collect"):
         parse(f"[datasets.d]\n{keys}")

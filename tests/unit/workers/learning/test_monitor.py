@@ -1,12 +1,13 @@
 """Comparisons and drift with a real store. Version N of the model calls numbers above N high."""
 
-from itertools import count
+from dataclasses import replace
 
 import numpy as np
 import pytest
 
 from agent.drivers.system.clock import wall_s
-from agent.foundation.errors import Busy, UsageError
+from agent.foundation.errors import AtollError, Busy, UsageError
+from agent.learning.sampling import DAY_S
 from agent.streams.answers import Result
 from agent.wire.internal.learning_messages import Candidate, CollectionTerms, TappedRequest, Watched
 from agent.wire.membership_records import Comparison
@@ -14,10 +15,10 @@ from agent.workers.learning.collector import Collector
 from agent.workers.learning.monitor import Monitor
 from agent.workers.learning.observations import Observation
 from agent.workers.learning.pictures import Picture
-from agent.workers.learning.shadow import UNLABELLED_MAX
+from agent.workers.learning.shadow import QUIET_S, UNLABELLED_MAX
 
 COMPARING, IDLE = Watched("d", "m:200", Candidate("m", "100", "200", "holder")), Watched("d", "m:200")
-NUMBERS = count()
+INPUTS = {}
 
 
 def result(given, version, confidence=0.9):
@@ -26,84 +27,189 @@ def result(given, version, confidence=0.9):
 
 
 def seen(given, source="", at=None, confidence=0.9):
-    given, name = given if isinstance(given, Picture) else {"x": given}, str(next(NUMBERS))
+    given, name = given if isinstance(given, Picture) else {"x": given}, str(len(INPUTS))
+    INPUTS[name] = given
     request = TappedRequest(name, "app", "m", "200", name.encode(), b"", source=source)
     return Observation(request, 0, given, result(given, 200, confidence), at=at or wall_s())
 
 
 class Rig:
     def __init__(self, folder):
-        self.folder, self.store, self.failure = folder, None, None
+        self.folder, self.store, self.failure, self.later_s = folder, None, None, 0
         self.restart(IDLE)
 
     def restart(self, watched=COMPARING):
         if self.store:
             self.store.close()
-        self.collector = Collector(CollectionTerms("d", "m"), self.folder)
+        self.collector = Collector(CollectionTerms("d", "m", classes=("low", "high")), self.folder)
         self.store, self.monitor = self.collector.store, Monitor(self.collector, self)
-        self.monitor.follow(watched, wall_s())
+        self.store._db.execute("pragma synchronous = off")
+        self.follow(watched)
 
-    async def ask(self, _, given, pins):
-        if self.failure and pins == ("m:100",):
-            raise self.failure
+    def follow(self, watched=None, after_s=0):
+        self.watched, self.later_s = watched or self.watched, self.later_s + after_s
+        self.monitor.follow(self.watched, wall_s() + self.later_s)
+        return next(iter(self.monitor.status()["comparisons"]), None)
+
+    async def ask(self, _, given, pins, *__):
         return result(given, int(pins[0].removeprefix("m:")))
 
-    async def send(self, *inputs, source=""):
+    async def replay(self, request, pins, *_):
+        if self.failure and pins == ("m:100",):
+            if isinstance(self.failure, Result):
+                return [self.failure]
+            raise self.failure
+        return [await self.ask("m", INPUTS[request.id], pins)]
+
+    async def refusal(self, *_):
+        return "it takes y"
+
+    async def send(self, *inputs, source="", pause_s=QUIET_S):
         for one in inputs:
             self.monitor.observe([seen(one, source)])
+        self.follow()
         while await self.monitor.compare_next():
             pass
-        self.monitor.follow(COMPARING, wall_s())
-        return self.monitor.status()["comparisons"][0]
+        return self.follow(after_s=pause_s)
 
-    async def feed_back(self, values, label):
-        for one in self.collector.add([await self.collector.prepared(seen(x), "feedback") for x in values]):
-            self.store.set_label(one.id, label, "application", wall_s())
+    async def feed_back(self, values, high_from=100, at=None):
+        drafts = [await self.collector.prepared(seen(x, at=at), "feedback") for x in values]
+        self.label(high_from, self.collector.add(drafts), "application")
 
-    def label(self, label):
-        for one in self.store.queue(None, 100):
-            self.store.set_label(one.id, label, "person", wall_s())
+    def label(self, high_from=100, samples=None, labeller="person"):
+        for sample in samples or self.store.queue(None, 100):
+            self.store.set_label(sample.id, result(sample.cells, high_from).label, labeller, wall_s())
+
+    def for_jobs(self):
+        return sum(not sample.held_for for sample in self.store.labelled())
 
 
 @pytest.fixture
 def rig(tmp_path):
+    INPUTS.clear()  # the ids of requests choose the reserve
     made = Rig(tmp_path)
     made.restart()
     yield made
     made.store.close()
 
 
-async def test_disputes_are_held_out_until_the_verdict_also_across_a_restart(rig):
-    assert (await rig.send(1, 101, 102, 103, 104, 201))["unlabelled"] == 4
-    rig.label("high")
+def traffic(size, seed=0):
+    return np.random.default_rng(seed).uniform(0, 300, size).tolist()
+
+
+def comparing(**changes):
+    return replace(COMPARING, candidate=replace(COMPARING.candidate, **changes))
+
+
+async def test_a_person_labels_disputes_across_a_restart_and_jobs_get_them_at_once(rig):
+    assert (await rig.send(1, 101, 102, 103, 201))["unlabelled"] == 3
+    rig.label()
+    assert rig.for_jobs() == 3
     rig.restart()
-    assert (await rig.send(104, 105, 106, 107)).items() >= {"wins": 4, "unlabelled": 3}.items()
-    rig.label("high")
-    assert (await rig.send())["verdict"] == Comparison.BETTER
-    assert not [*rig.store.for_training()]
+    assert (await rig.send(103, 105)).items() >= {"wins": 3, "unlabelled": 1}.items()
+    assert (await rig.send(*traffic(200)))["unlabelled"] == UNLABELLED_MAX
+    rig.label()
+    await rig.send()
+    await rig.send(*traffic(100, 1))
+    rig.label()
+    assert (report := await rig.send())["verdict"] == Comparison.BETTER
+    rig.restart()
+    assert await rig.send() == report
+
+
+async def test_late_labels_count_for_requests_from_before_the_candidate(rig):
+    await rig.feed_back(traffic(100), at=wall_s() - 7 * DAY_S)
+    assert (await rig.send()).items() >= {"verdict": Comparison.BETTER, "labels": 100, "candidate_value": 1}.items()
+
+
+async def test_rows_that_the_candidate_may_have_been_trained_on_do_not_count_and_others_count_once(rig):
+    await rig.feed_back(traffic(20))
+    rig.follow(comparing(holder="next"))
+    await rig.feed_back(traffic(70) * 2)
+    assert (await rig.send(*traffic(20))).items() >= {"labels": 50, "unlabelled": 0}.items()
+
+
+async def test_disputes_of_an_earlier_candidate_do_not_count(rig):
+    await rig.send(101, 102)
+    rig.follow(comparing(holder="next"))
+    rig.label()
+    assert (await rig.send())["labels"] == 0
+
+
+async def test_evidence_adds_up_over_candidates_that_follow_each_other_quickly(rig):
+    for cycle in range(1, 13):
+        rig.follow(comparing(holder=str(cycle)))
+        await rig.feed_back(traffic(20, cycle))
+        if (report := await rig.send())["verdict"] != Comparison.RUNNING:
+            break
+        assert rig.for_jobs() >= 8 * cycle
+    assert report["verdict"] == Comparison.BETTER
+    assert rig.for_jobs() == 20 * cycle
+
+
+async def test_the_reserve_is_limited_and_goes_to_jobs_when_no_candidate_comes(rig):
+    for holder in "abcd":
+        rig.follow(comparing(holder=holder))
+    await rig.feed_back(traffic(100))
+    rig.collector.terms = replace(rig.collector.terms, samples_max=100)
+    rig.follow(comparing(holder="e"))
     rig.restart(IDLE)
-    assert len([*rig.store.for_training()]) == rig.monitor.status()["comparisons"][0]["wins"] == 7
+    assert rig.for_jobs() == 80
+    rig.follow(after_s=2 * DAY_S)
+    assert rig.for_jobs() == 100
 
 
-async def test_rows_that_the_candidate_may_have_been_trained_on_do_not_count(rig):
-    rig.monitor.follow(Watched("d", "m:200", Candidate("m", "0", "200", "earlier")), wall_s())
-    await rig.feed_back([*range(101, 120), 300], "high")
-    rig.restart()
-    await rig.feed_back(range(101, 121), "high")
-    assert (await rig.send(*range(101, 120))).items() >= {"wins": 1, "unlabelled": 0}.items()
+async def test_sorted_labels_do_not_decide_by_their_first_part(rig):
+    await rig.feed_back(traffic(100))
+    assert (await rig.send(pause_s=0))["verdict"] == Comparison.RUNNING
+    await rig.feed_back(traffic(400, 1), high_from=200)
+    assert (await rig.send())["verdict"] == Comparison.NOT_BETTER
 
 
 async def test_feedback_that_only_corrects_decides_nothing(rig):
-    await rig.feed_back(range(101, 120), "high")
-    assert (await rig.send())["wins"] == 0
-    await rig.feed_back([1], "low")
-    assert (await rig.send())["wins"] == 7
+    rows = [seen(x) for x in traffic(240)]
+    rig.collector._counts.answered([row.result.label for row in rows], rows[0].at)
+    drafts = [await rig.collector.prepared(row, "feedback") for row in rows if 100 < row.input["x"] <= 200]
+    corrected = {"label": "high", "labeller": "application"}
+    rig.collector.add([draft._replace(sample=replace(draft.sample, **corrected)) for draft in drafts])
+    assert (report := await rig.send())["wins"] == 0
+    assert "one-sided" in report["obstacle"]
 
 
 async def test_feedback_counts_while_the_held_samples_get_no_labels(rig):
     assert (await rig.send(*range(101, 160)))["unlabelled"] == UNLABELLED_MAX
-    await rig.feed_back(range(160, 170), "low")
+    await rig.feed_back(traffic(100), high_from=200)
     assert (await rig.send())["verdict"] == Comparison.NOT_BETTER
+
+
+@pytest.mark.parametrize(("high_from", "verdict"), [(200, Comparison.BETTER), (100, Comparison.NOT_BETTER)])
+async def test_the_previous_version_is_judged_by_later_labels_beside_a_new_candidate(rig, high_from, verdict):
+    await rig.feed_back(traffic(100))
+    await rig.send()
+    previous = Candidate("m", "200", "100", "back", is_previous=True)
+    rig.restart(Watched("d", "m:100", Candidate("m", "99", "100", "next"), previous=previous))
+    await rig.feed_back(traffic(100, 1), high_from)
+    rig.restart(rig.watched)
+    await rig.send()
+    assert rig.follow(after_s=15 * DAY_S).items() >= {"verdict": Comparison.RUNNING, "labels": 100}.items()
+    assert rig.monitor.status()["comparisons"][-1].items() >= {"verdict": verdict, "labels": 100}.items()
+
+
+async def test_a_comparison_of_an_earlier_release_goes_on_and_waits_for_a_whole_request(rig):
+    await rig.feed_back(traffic(100))
+    rig.store._db.execute("delete from requests")
+    keys = ("model", "version", "served", "holder", "begun_s", "verdict", "wins", "losses", "unlabelled", "obstacle")
+    rig.store.set_fact("comparisons", [{key: rig.follow()[key] for key in keys}])
+    rig.restart()
+    assert "waits for a new request" in (await rig.send())["obstacle"]
+    assert (await rig.send(1))["verdict"] == Comparison.BETTER
+
+
+async def test_a_metric_that_does_not_fit_decides_nothing(rig):
+    rig.follow(comparing(metric="mae"))
+    await rig.feed_back(traffic(100))
+    assert "use balanced_accuracy" in (await rig.send())["obstacle"]
+    assert "30 days" in rig.follow(after_s=31 * DAY_S)["reason"]
 
 
 async def test_similar_pictures_and_neighbouring_frames_count_once(rig):
@@ -114,18 +220,28 @@ async def test_similar_pictures_and_neighbouring_frames_count_once(rig):
     assert (await rig.send(*map(Picture, others), source="door"))["unlabelled"] == 2
 
 
-@pytest.mark.parametrize(("failure", "losses"), [(UsageError("no"), 1), (Busy("later"), 0)])
-async def test_a_candidate_loses_by_its_errors_but_not_by_a_busy_site(rig, failure, losses):
+@pytest.mark.parametrize(
+    ("failure", "reason"),
+    [
+        (UsageError("secret"), "it takes y"),
+        (AtollError("secret"), "it fails on an input that the served version answers"),
+        (Result(value=0.5), "it answers with a number instead of a class"),
+        (Result(), "it gives no usable answer for a row that the served version answers"),
+        (Busy("later"), ""),
+    ],
+)
+async def test_a_candidate_is_declined_for_a_broken_contract_but_not_for_a_busy_site(rig, failure, reason):
     rig.failure = failure
-    await rig.send(1)
-    rig.label("low")
-    assert (await rig.send())["losses"] == losses
+    report = await rig.send(1)
+    assert (report["verdict"], report["reason"]) == (Comparison.NOT_BETTER if reason else Comparison.RUNNING, reason)
 
 
-async def test_forgetting_a_sample_forgets_its_dispute(rig):
+async def test_a_forgotten_sample_no_longer_counts(rig):
     await rig.send(150)
+    rig.label()
+    assert (await rig.send())["wins"] == 1
     rig.collector.forget(rig.store.samples())
-    assert b'"high"' not in (rig.folder / "samples.db").read_bytes()
+    assert (await rig.send())["wins"] == 0
 
 
 def test_drift_raises_the_sampling_rate_until_another_version_serves(rig):

@@ -5,6 +5,12 @@ from base64 import b64encode
 from dataclasses import replace
 from typing import Any
 
+import numpy as np
+import pytest
+
+from agent.foundation.errors import UsageError
+from agent.serving.language.model_interface import language_signature
+from agent.serving.model_signature import PYTHON, Signature, signature_of_metadata
 from agent.serving.plain_input_conversion import infer_request
 from agent.serving.python_function_signature import LISTS, read_signature
 from agent.wire.internal.learning_messages import TappedRequest
@@ -37,3 +43,23 @@ def test_each_file_of_a_list_is_a_picture() -> None:
     answers = [[{"label": one, "score": 0.9}] for one in ("cat", "dog")]
     found = observed(answer, answers, image=[b64encode(one).decode() for one in (b"a", b"b")])
     assert [(type(one), label) for one, label in found] == [(Picture, "cat"), (Picture, "dog")]
+
+
+def test_an_array_of_any_shape_is_one_row() -> None:
+    def answer(x: np.ndarray, top_k: int = 1) -> None: ...
+
+    signature = signature_of_metadata(read_signature(answer, "m", "1").signature.metadata())
+    (seen,) = read_observations(TappedRequest("r", "app", "m", "1", b"[[1, 2]]", b"3", ""), signature, 0)
+    assert (seen.input, seen.result.value) == ({"x_0": 1, "x_1": 2}, 3)
+
+
+@pytest.mark.parametrize(
+    "signature",
+    [
+        language_signature("m", "1", ()),
+        Signature("m", "1", (), (), notes=(("task", "automatic-speech-recognition"),), platform=PYTHON),
+    ],
+)
+def test_no_label_fits_generated_text(signature) -> None:
+    with pytest.raises(UsageError, match="no label fits"):
+        read_observations(TappedRequest("r", "app", "m", "1", b"{}", b"{}", ""), signature, 0)

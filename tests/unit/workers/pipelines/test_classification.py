@@ -11,7 +11,7 @@ from agent.foundation.errors import UsageError
 from agent.workers.pipelines.classification import best_labels
 from agent.workers.pipelines.export.original import label_settings
 from agent.workers.pipelines.texts import TEXT_CHARS_MAX
-from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, converted, labels, like, text_folder
+from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, collected, converted, labels, like, text_folder
 
 pytestmark = pytest.mark.slow
 
@@ -92,3 +92,12 @@ def test_scores_are_those_that_the_model_was_trained_for(problem: str | None, sc
     settings = label_settings(transformers.BertConfig(problem_type=problem))
     found = best_labels(np.array([1.0, 2.0]), settings, 1, "")
     assert found == like([{"label": "LABEL_1", "score": score}])
+
+
+def test_texts_are_collected_without_their_options(both: Any) -> None:
+    ours, theirs = both
+    row = {"text": TEXT}, theirs(TEXT)[0]["label"]
+    assert collected(ours, json={"text": TEXT}) == collected(ours, json={"text": [TEXT]}) == [row]
+    assert collected(ours, json={"text": [TEXT, TEXT], "top_k": 2}) == [row, row]
+    pair = {"text": "who", "text_pair": "the truck"}
+    assert collected(ours, json=pair) == [(pair, theirs(pair)["label"])]

@@ -14,7 +14,16 @@ from agent.workers.pipelines.export.image_models import PROCESSORS, image_settin
 from agent.workers.pipelines.export.original import Unsupported
 from agent.workers.pipelines.images import pixel_values
 from tests.effort import only_first
-from tests.unit.workers.small_pipelines import SIZES, asked, converted, image_folder, labels, like, photograph
+from tests.unit.workers.small_pipelines import (
+    SIZES,
+    asked,
+    collected,
+    converted,
+    image_folder,
+    labels,
+    like,
+    photograph,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -104,6 +113,8 @@ def test_an_image_is_classified_as_by_transformers(tmp_path: Path) -> None:
         assert ours.answer(image, **options) == like(theirs(image, **options))
     files = [("image", one.read_bytes()) for one in PATHS]
     assert asked(ours, files=files) == like(theirs([*map(str, PATHS)]))
+    ((picture, label),) = collected(ours, files=files[:1])
+    assert (picture.content, label) == (files[0][1], theirs(str(PATHS[0]))[0]["label"])
     with pytest.raises(UsageError, match="at index 2 of the list: input 'image' is not an image"):
         asked(ours, files=[*files, ("image", files[0][1][:50])])
 
@@ -121,3 +132,5 @@ def test_objects_are_found_as_by_transformers(tmp_path: Path, name: str) -> None
         assert ours.answer(image, threshold=threshold) == like(theirs(image, threshold=threshold))
     found = asked(ours, files=[("image", one.read_bytes()) for one in PATHS], data={"threshold": "0"})
     assert found == like(theirs([*map(str, PATHS)], threshold=0.0))
+    kept = collected(ours, files=[("image", one.read_bytes()) for one in PATHS], data={"threshold": "0"})
+    assert [type(label) for _, label in kept] == [list, list]

@@ -7,7 +7,7 @@ import transformers
 
 from agent.foundation.errors import UsageError
 from agent.workers.pipelines.named_entities import STRATEGIES
-from tests.unit.workers.small_pipelines import TEXT, asked, converted, labels, like, text_folder
+from tests.unit.workers.small_pipelines import TEXT, asked, collected, converted, labels, like, text_folder
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:Tokenizer does not support real words")]
 
@@ -52,3 +52,8 @@ def test_a_list_gets_the_entities_of_transformers(both: Any) -> None:
     ours, theirs = both
     texts, options = [TEXT, f"{TEXT} " * 20, "to Zoe"], {"aggregation_strategy": "simple", "stride": 9}
     assert asked(ours, json={"text": texts, **options}) == like(theirs(texts, **options))
+
+
+def test_entities_are_not_collected(both: Any) -> None:
+    with pytest.raises(UsageError, match="no label fits"):
+        collected(both[0], json={"text": "who"})

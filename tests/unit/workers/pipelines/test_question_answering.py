@@ -14,7 +14,7 @@ from transformers.pipelines.document_question_answering import select_starts_end
 
 from agent.foundation.errors import UsageError
 from agent.workers.pipelines.question_answering import ANSWERS_MAX
-from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, converted, like, text_folder
+from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, collected, converted, like, text_folder
 
 pytestmark = pytest.mark.slow
 
@@ -84,3 +84,9 @@ def test_several_questions_share_a_context(ours: Any) -> None:
     questions, context = ["Who?", "The truck?"], f"{TEXT} " * 4
     wanted = [ours.answer(one, context) for one in questions]
     assert asked(ours, json={"question": questions, "context": context}) == wanted
+
+
+def test_a_question_is_collected_with_the_named_field(ours: Any) -> None:
+    cells = {"question": "Who?", "context": TEXT}
+    assert collected(ours, json=cells) == [(cells, None)]
+    assert collected(ours, "answer", json=cells) == [(cells, ours.answer(**cells)["answer"])]

@@ -10,7 +10,7 @@ from agent.foundation.errors import UsageError
 from agent.workers.pipelines.pipeline import SETTINGS, TOKENIZER
 from agent.workers.pipelines.zero_shot import LABELS_MAX, ZeroShotClassification
 from agent.workers.runtime.exceptions import Terminated
-from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, converted, labels, like, text_folder
+from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, collected, converted, labels, like, text_folder
 
 pytestmark = pytest.mark.slow
 
@@ -95,3 +95,9 @@ def test_a_list_is_rated_as_by_transformers(both: Any) -> None:
     ours, theirs = both
     texts = [TEXT[at:] for at in range(0, 40, 5)]
     assert asked(ours, json={"text": texts, "candidate_labels": LABELS}) == like(theirs(texts, LABELS))
+
+
+def test_a_text_is_collected_with_its_best_label(both: Any) -> None:
+    ours, theirs = both
+    cells = {"text": TEXT, "candidate_labels": LABELS}
+    assert collected(ours, json=cells) == [(cells, theirs(TEXT, LABELS)["labels"][0])]

@@ -43,3 +43,9 @@ def test_what_does_not_fit_is_named(changes, share, saying):
     with pytest.raises(AttemptFailed) as caught:
         start_from(save(given), network(), share)
     assert (caught.value.why, caught.value.summary) == (saying, START_DIFFERS)
+
+
+def test_a_model_with_a_further_class_takes_what_was_learned_for_the_others():
+    old, new = nn.Linear(4, 2), nn.Linear(4, 3)
+    start_from(save(old.state_dict()), new, (), {3})
+    assert torch.allclose(new(torch.ones(4))[:2], old(torch.ones(4)))

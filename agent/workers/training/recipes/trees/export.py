@@ -8,7 +8,9 @@ from typing import Any, Final
 import numpy as np
 from onnx import TensorProto, helper, numpy_helper
 
-from agent.serving.named.model_names import CLASS, DATE, NOTE, NUMBER, Column, ModelNames, Prediction, Term
+from agent.serving.inheritance.contract import read_contract
+from agent.serving.named.model_names import CLASS, DATE, NUMBER, Column, ModelNames, Prediction, Term
+from agent.workers.training.inherited_file import published_parts
 from agent.workers.trees.forest import Forest
 
 INPUT: Final = "features"
@@ -17,8 +19,8 @@ AT_MOST, MEMBER = 0, 6
 IR_VERSION, OPSET, ML_OPSET = 10, 21, 5
 
 
-def to_onnx(forest: Forest) -> bytes:
-    """Return the file.
+def to_onnx(forest: Forest, contract: str = "") -> bytes:
+    """Return the file; ``contract``: ``Job.contract``.
 
     It takes a row of features, where a class is its number, and gives logits or the target's value.
     """
@@ -41,9 +43,8 @@ def to_onnx(forest: Forest) -> bytes:
     )
     opsets = [helper.make_opsetid("", OPSET), helper.make_opsetid("ai.onnx.ml", ML_OPSET)]
     model = helper.make_model(graph, ir_version=IR_VERSION, opset_imports=opsets)
-    helper.set_model_props(model, {NOTE: _names(forest).written()})
     content: bytes = model.SerializeToString(deterministic=True)
-    return content
+    return b"".join(published_parts(content, _names(forest), read_contract(contract)))
 
 
 def _names(forest: Forest) -> ModelNames:

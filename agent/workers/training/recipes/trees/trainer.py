@@ -10,7 +10,7 @@ import numpy as np
 import torch
 from torch.nn.functional import cross_entropy
 
-from agent.bundles.answer_checks import HELD_OUT, NAMES
+from agent.bundles.answer_checks import HELD_OUT, NAMES, SOME_HELD_OUT
 from agent.foundation.errors import Malformed, UsageError
 from agent.training.code_report_filter import NOT_EQUAL, NOT_RUN, START_DIFFERS
 from agent.training.trainer_messages import (
@@ -70,10 +70,11 @@ class TreesTrainer:
             case LoadRequest(), []:
                 self._rows = [rows_of(one, self._trees) for one in self._tables]
                 return LoadReply()
-            case InitialiseRequest(file=file), [*start]:
-                return self._write(self._first(start), file)
+            case InitialiseRequest(file=file, cycle=cycle), [*start]:
+                # The cycles' parameters must differ, because a site joins only one secure sum from the same ones.
+                return self._write(self._first(start), file, f"{TREES}/{cycle}" if cycle else TREES)
             case TrainRequest(file=file), [base]:
-                return self._train(self._forest(base), file)
+                return self._train(read(base), file)
             case EvaluateRequest(), [parameters]:
                 return self._evaluate(self._forest(parameters))
             case CheckRequest(), [parameters, exported]:
@@ -99,14 +100,18 @@ class TreesTrainer:
                 mend="name the result of a job with the same [trees] and classes",
             ) from None
 
-    def _train(self, forest: Forest, file: str) -> TrainReply:
-        found, began = self._evaluate(forest), time.monotonic()
+    def _train(self, base: Parameters, file: str) -> TrainReply:
+        forest = Forest(self._trees, base.tensors)
+        is_first = forest.room - forest.count == self._job.rounds and (forest.count or not forest.rounds)
+        # The metrics of a cycle's first parameters would be shown as those of the previous cycle's last round.
+        found = EvaluateReply(()) if self._job.repeat and is_first else self._evaluate(forest)
+        began = time.monotonic()
         if not self._job.evaluate_only:
             table = self._tables[0]
             dates = dates_of(table, self._trees)
             sums = self._rows[0].sums(forest, dates, table.count, self._advanced)
             forest = Forest(self._trees, {**forest.tensors, SUMS: sums})
-        self._write(forest, file)
+        self._write(forest, file, base.label)
         return TrainReply(found.metrics, time.monotonic() - began, found.counts)
 
     def _evaluate(self, forest: Forest) -> EvaluateReply:
@@ -147,7 +152,8 @@ class TreesTrainer:
             is_left_out or (one.numbers is not None and np.allclose(one.numbers, right, 0, room))
             for one, right, is_left_out in answers
         )
-        return CheckReply(agrees, rows=HELD_OUT if agrees else "")
+        rows = SOME_HELD_OUT if is_infinite.any() else HELD_OUT
+        return CheckReply(agrees, rows=rows if agrees else "")
 
     def _held_out(self) -> Rows:
         if not self._rows:
@@ -157,16 +163,16 @@ class TreesTrainer:
     def _export(self, forest: Forest, file: str) -> Written:
         from agent.workers.training.recipes.trees.export import to_onnx  # noqa: PLC0415 - it loads ONNX
 
-        content = to_onnx(forest)
+        content = to_onnx(forest, self._job.contract)
         if (error := _error(content, forest, _made_up_rows(forest))) > ERROR_MAX:
             what = f"the exported trees differ by {error:.3g} of their largest output"
             raise AttemptFailed(what, why=f"the limit is {ERROR_MAX}", summary=NOT_EQUAL)
         self._place(file).write_bytes(content)
         return Written(error, answers=NAMES)
 
-    def _write(self, forest: Forest, file: str) -> Written:
+    def _write(self, forest: Forest, file: str, label: str) -> Written:
         with self._place(file).open("wb") as out:
-            write(Parameters(TREES, forest.tensors), out)
+            write(Parameters(label, forest.tensors), out)
         return Written()
 
 

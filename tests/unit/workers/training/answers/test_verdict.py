@@ -6,7 +6,16 @@ import random
 import pytest
 import torch
 
-from agent.bundles.answer_checks import GENERATED, HELD_OUT, NAMES, OUTPUTS, PREDICT, TENSORS
+from agent.bundles.answer_checks import (
+    GENERATED,
+    HELD_OUT,
+    NAMES,
+    OUTPUTS,
+    PREDICT,
+    SOME_HELD_OUT,
+    TENSORS,
+    checked_together,
+)
 from agent.foundation.errors import UsageError
 from agent.serving.named.model_names import NOTE
 from agent.serving.onnx.metadata_props import read_notes
@@ -186,3 +195,36 @@ def test_a_predict_that_requests_would_not_get_is_not_published(tmp_path, data, 
 def test_without_data_predict_is_checked_on_generated_rows(tmp_path, data) -> None:
     job = Published(tmp_path, WITH_PREDICT.format("model(features(inputs)).exp()"), data, CLASSES)
     assert (job.publish(has_data=False), job.written.answers) == (("", "", GENERATED), PREDICT)
+
+
+@pytest.fixture
+def gaps(tmp_path):
+    rows = [row | {"last": None} if at % 4 == 1 else row for at, row in enumerate(made_rows(120, 1))]
+    return write_csv(tmp_path / "gaps.csv", rows)
+
+
+WITH_GAPS = """
+def model():
+    return nn.Linear(1, 1)
+def load(t):
+    rows = t['last'].isfinite()
+    return t['last'][rows, None] / 500, t['sales'][rows, None] / 500
+"""
+
+
+@pytest.mark.parametrize(
+    ("last", "is_published", "rows"),
+    [
+        ("t['last'].nan_to_num(t['last'].nanmedian().item())", False, HELD_OUT),
+        ("t['last']", True, SOME_HELD_OUT),
+        (None, True, SOME_HELD_OUT),
+    ],
+)
+def test_a_refused_row_does_not_count_as_answered(tmp_path, gaps, last, is_published, rows) -> None:
+    predict = f"def predict(model, t): return {{'sales': model({last}[:, None] / 500)}}" if last else ""
+    verdict = Published(tmp_path, WITH_GAPS + predict, gaps).publish()
+    assert (not verdict.difference, verdict.rows) == (is_published, rows)
+
+
+def test_refused_rows_at_one_site_show_for_the_whole_job() -> None:
+    assert checked_together([HELD_OUT, SOME_HELD_OUT, GENERATED, ""]) == (SOME_HELD_OUT, 2)

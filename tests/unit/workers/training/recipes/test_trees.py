@@ -7,6 +7,7 @@ import lightgbm
 import numpy as np
 import pytest
 from sklearn.datasets import load_breast_cancer, load_diabetes, load_wine
+from sklearn.ensemble import HistGradientBoostingRegressor
 from sklearn.metrics import roc_auc_score
 
 from agent.cli.jobs.model_use import names_in
@@ -68,6 +69,17 @@ def test_sites_with_different_targets_do_as_well_as_lightgbm_on_all_rows(load, c
         assert (ours.argmax(1) == wanted).mean() > (theirs.argmax(1) == wanted).mean() - 0.035
     else:
         assert np.square(ours[:, 0] - wanted).mean() < 1.05 * np.square(theirs - wanted).mean()
+
+
+def test_a_cycle_of_a_standing_job_does_as_well_as_scikit_learn_on_all_rows(tmp_path):
+    inputs, targets = load_diabetes(return_X_y=True)
+    columns = {f"c{at}": column for at, column in enumerate(inputs[:300].T)} | {"y": targets[:300]}
+    sites = sites_of(tmp_path, columns, rounds=14, repeat={})
+    ours = outputs_of(sites.export(sites.train()), inputs[300:])[:, 0]
+    other = HistGradientBoostingRegressor(max_iter=12, max_depth=3, learning_rate=0.2, min_samples_leaf=5)
+    theirs = other.fit(inputs[:300], targets[:300]).predict(inputs[300:])
+    errors = [np.square(answers - targets[300:]).mean() for answers in (ours, theirs)]
+    assert errors[0] < 1.05 * errors[1]
 
 
 def test_one_split_separates_any_set_of_classes(tmp_path: Path) -> None:

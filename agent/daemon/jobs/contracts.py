@@ -1,0 +1,105 @@
+"""Finds the contract of the version that a job's model is to replace, for ``atoll job submit`` and ``job try``."""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
+from typing import Any, Final
+
+import orjson
+from aiohttp import web
+
+from agent.daemon.api.json_bodies import Json, answer, read_object
+from agent.daemon.core.feature_interface import Core
+from agent.drivers.processes.gateway_client import GatewayClient
+from agent.federation.job_spec import JobSpec, parse_job_spec
+from agent.foundation.errors import AtollError
+from agent.serving.inheritance.probing import PATTERNS, Probe
+from agent.serving.json_with_nan import read_json
+from agent.serving.model_signature import signature_of_metadata
+from agent.serving.plain_output_conversion import JSON
+from agent.wire.catalog_documents import CONTRACT_BYTES_MAX, Deployment
+from agent.wire.internal.calls import Caller
+from agent.wire.membership_records import Feature
+
+WITHIN_S: Final = 25.0
+"""Less than a command waits for the agent."""
+JURISDICTIONS_MAX: Final = 64
+"""As many as a request may name."""
+
+
+async def answer_contract(core: Core, request: web.Request) -> web.Response:
+    """Take a job file as JSON. Keys: as ``find_contract``, target and has_older_sites; none outside a learning loop."""
+    return answer(await _served(core, parse_job_spec(dict(await read_object(request)))))
+
+
+async def _served(core: Core, spec: JobSpec) -> Json:
+    site, dataset = core.site, core.settings.datasets.get(spec.dataset)
+    deployments = [known for known in site.catalog.of_kind(Deployment) if known.model == spec.publish]
+    is_compared = any(known.is_active and known.rollout and known.rollout.better_on for known in deployments)
+    is_collected = dataset is not None and dataset.collect == spec.publish
+    if not (is_compared or is_collected):
+        return {}
+    members = [member for member in site.swim.members().values() if member.state == "alive"]
+    # The requests are made up, so any site may answer them if this one cannot.
+    identities = filter(None, (site.identities.get(member.site) for member in members))
+    anywhere = sorted({identity.claims.jurisdiction for identity in identities})
+    callers = Caller("learning"), Caller("learning", residency=tuple(anywhere[:JURISDICTIONS_MAX]))
+    with closing(GatewayClient(core.settings.calls_socket)) as client:
+        if not any(known.is_active for known in deployments):  # the job may be the first to publish this model
+            try:
+                await client.metadata(spec.publish, callers[1])
+            except AtollError:
+                return {}
+        found = await find_contract(client, spec.publish, callers, spec.classes)
+    has_older_sites = any(not member.record.features & Feature.CONTRACTS for member in members)
+    return {**found, "target": dataset.label_column if dataset else "", "has_older_sites": has_older_sites}
+
+
+async def find_contract(
+    client: GatewayClient, model: str, callers: Sequence[Caller], classes: Mapping[str, Sequence[str]]
+) -> Json:
+    """Ask the served version. Keys: metadata, contract, and problem if that is incomplete."""
+    found: Json = {}
+    answers, refusal = list[Any](), ""
+    try:
+        async with asyncio.timeout(WITHIN_S):
+            metadata = await _metadata(client, model, callers)
+            found["metadata"], signature = metadata.decode(), signature_of_metadata(metadata)
+            probe = Probe(signature, classes)
+            for caller in callers:
+                answers, refusal = await _answers(client, f"{model}:{signature.version}", caller, probe)
+                if answers:
+                    break
+    except TimeoutError:
+        return found | {"problem": "it does not answer in time; submit the job when `atoll model list` shows it ready"}
+    except AtollError as error:
+        return found | {"problem": str(error)}
+    if len((contract := probe.contract(answers).written()).encode()) > CONTRACT_BYTES_MAX:
+        return found | {"problem": "the names of its inputs and answers are too long for a job's document"}
+    problem = f"it refuses made-up requests ({refusal}), so make sure that predict returns the same keys"
+    return found | {"contract": contract, "problem": "" if answers else problem}
+
+
+async def _metadata(client: GatewayClient, model: str, callers: Sequence[Caller]) -> bytes:
+    """Wait for a version that is still loading; ``find_contract`` limits the time."""
+    while True:
+        for caller in callers:
+            with suppress(AtollError):
+                return (await client.metadata(model, caller)).body
+        await asyncio.sleep(1)
+
+
+async def _answers(client: GatewayClient, version: str, caller: Caller, probe: Probe) -> tuple[list[Any], str]:
+    """Return the answers, and the last refusal."""
+    answers, refusal, booleans, patterns = [], "", set[str](), [*PATTERNS]
+    while patterns:
+        body = probe.request(pattern := patterns.pop(0), booleans)
+        try:
+            answers.append(read_json((await client.ask(version, caller, orjson.dumps(body), JSON)).body))
+        except AtollError as error:
+            refusal = str(error)
+            # Metadata does not tell an argument of type bool from a number.
+            if named := {name for name in body if repr(name) in refusal and "true or false" in refusal} - booleans:
+                booleans |= named
+                patterns.append(pattern)
+    return answers, refusal

@@ -1,0 +1,106 @@
+"""Decides whether a candidate is better than the served version.
+
+The gain in the metric is a sum with one term for each labelled dispute. As in McNemar's test, its standard error is
+the root of the terms' squares, so that a few huge terms prove nothing. That alone would overlook a loss which no label
+has shown yet. The squares therefore include the worst loss that any replayed input could still bring.
+"""
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable
+from typing import Final, NamedTuple
+
+from agent.learning.class_veto import objections
+from agent.learning.evidence import Case, Evidence, boundary
+from agent.learning.metrics import Totals, by_class, is_error, ratios
+from agent.wire.membership_records import Comparison
+
+ROWS_MIN: Final = 300
+"""Inputs before an acceptance: they miss what happens on 2 % of the traffic in 1 of 400 comparisons."""
+ROWS_MIN_OF_KNOWN_CLASSES: Final = 100
+"""The veto waits for each declared class by itself, and a picture has several boxes."""
+DISPUTES_MAX: Final = 5000
+"""Labelled disputes after which any gain that they have not shown is too small to wait for."""
+UNSEEN_SHARE_MAX: Final = 0.1
+"""What a rare class may lose although the versions have agreed on all of it. More would let it block every switch."""
+FEEDBACK_MIN: Final = 50
+"""Fewer labels from applications do not count, because it cannot be told yet whether they are one-sided."""
+
+
+class Decision(NamedTuple):
+    """The result of one look."""
+
+    verdict: Comparison
+    reason: str = ""
+    """Why the candidate is declined, or what keeps one that leads from being accepted."""
+
+
+def decide(metric: str, evidence: Evidence, classes: Collection[str] = ()) -> Decision:
+    """Return the verdict so far. Its reason names only the declared ``classes``, as others come from samples."""
+    if 2 * evidence.traffic < min(evidence.labelled.total(), ROWS_MIN):
+        return Decision(Comparison.RUNNING, "it waits for requests, which tell how much each label weighs")
+    doubt = ""
+    for name, measure, is_proved in () if is_error(metric) else objections(evidence, classes):
+        subject = f"the {measure} of " + (f"class {name!r}" if name in classes else "a class")
+        if is_proved:
+            return Decision(Comparison.NOT_BETTER, f"{subject} collapses")
+        doubt = f"more requests and labels must show that {subject} holds"
+    low, high = _gain_bounds(metric, evidence)
+    if high < 0:
+        return Decision(Comparison.NOT_BETTER, f"its {metric} is worse")
+    has_boxes = "pictures" in evidence.known[0]
+    if (lacking := (ROWS_MIN_OF_KNOWN_CLASSES if classes or has_boxes else ROWS_MIN) - evidence.rows.total()) > 0:
+        doubt = f"{lacking} more inputs must show that it makes no rare, large errors"
+    elif not (has_boxes or is_error(metric) or len(by_class(evidence.known[0])) > 1):
+        doubt = "all labels so far are of one class"
+    if low > 0 and not doubt:
+        return Decision(Comparison.BETTER)
+    if evidence.disputes >= DISPUTES_MAX:
+        return Decision(Comparison.NOT_BETTER, f"{DISPUTES_MAX} labelled disputes have not shown that it is better")
+    return Decision(Comparison.RUNNING, doubt if low > 0 else "")
+
+
+def _gain_bounds(metric: str, evidence: Evidence) -> tuple[float, float]:
+    """Return bounds of the gain, summed over the metric's ratios."""
+    slopes = _slopes(metric, evidence)
+
+    def term(case: Case) -> float:
+        return sum(slopes.get(key, 0) * step for key, step in case.change.items())
+
+    def unseen(cases: Iterable[Case]) -> float:
+        loss = evidence.dispute_weight * max((abs(term(case)) for case in cases), default=0)
+        rarest = max(by_class(slopes, "hits").values(), default=0)
+        return loss if is_error(metric) else max(min(1, loss), min(UNSEEN_SHARE_MAX, rarest))
+
+    squares, gains, counts = 0.0, defaultdict[str, float](float), Counter[str]()
+    for case, count in evidence.labelled.items():
+        if case.is_disputed:
+            step = evidence.weights[case] * term(case)
+            squares += count * step**2
+            gains[case.group] += count * step
+            counts[case.group] += count
+    gain = sum(gains.values())
+    if len(gains) > 1:  # the cluster-robust variance, with Bell and McCaffrey's allowance for few and unequal groups
+        shares = {group: count / evidence.disputes for group, count in counts.items()}
+        squares = max(squares, sum((gains[group] - share * gain) ** 2 / (1 - share) for group, share in shares.items()))
+    disputes, errors = [case for case in evidence.rows if case.is_disputed], boundary(evidence.disputes)
+    return (
+        gain - errors * math.sqrt(squares + unseen(disputes) ** 2),
+        gain + errors * math.sqrt(squares + unseen(case.swapped for case in disputes) ** 2),
+    )
+
+
+def _slopes(metric: str, evidence: Evidence) -> Totals:
+    """Return the gain by a unit of each total. Taken midway between the versions, the terms add up to it exactly."""
+    slopes, (before, _) = defaultdict[str, float](float), evidence.totals
+    for above, below in ratios(metric, before):
+        sides = [(totals[above], sum(totals[key] for key in below) / len(below)) for totals in evidence.totals]
+        if divisor := sum(size for _, size in sides) / 2:
+            slopes[above] += (-1 if is_error(metric) else 1) / divisor
+            for key in below:
+                slopes[key] -= sum(amount / size for amount, size in sides if size) / 2 / divisor / len(below)
+    if metric in ("balanced_accuracy", "f1") and "pictures" not in before:
+        for name in {name for case in evidence.rows for name in case.classes}:
+            if not evidence.is_absent(name):
+                slopes.setdefault(f"hits:{name}", 1.0)  # a class's first label decides its whole ratio
+    return slopes

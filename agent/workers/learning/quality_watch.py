@@ -1,0 +1,240 @@
+"""Measures the served answers of one collecting data set, by the time of the request and the version that answered.
+
+The figures are counted anew from the labelled samples, so they follow late, corrected and forgotten labels. Only what
+the samples cannot tell is stored: the totals of evicted ones, the counts of all answers, and when versions changed.
+"""
+
+import math
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any, Final, NamedTuple
+
+from agent.drivers.database.sample_store import Sample
+from agent.learning.changes import pooled
+from agent.learning.labels import label_of
+from agent.learning.metrics import METRICS, Totals, metric_for, recalls, value
+from agent.learning.quality_alerts import WEEK, Alert, falls, moves, quality_of, settled, share_keys, shares
+from agent.learning.sampling import DAY_S
+from agent.wire.internal.learning_messages import Watched
+from agent.workers.learning.collector import Collector
+from agent.workers.learning.observations import Observation
+
+DAYS_MAX, SHARE_DAYS = 365, 42
+STORED_TOTALS_MAX: Final = 50_000
+"""Of evicted samples: about 1 MiB, which is a year of 45 classes. The oldest days give way."""
+CLASSES_MAX, KEY_CHARS_MAX = 2000, 208
+"""Different answers that are counted in a day, and recalls in the details: a model may answer with any text."""
+VERSIONS_SHOWN, CLASSES_SHOWN, POINTS_SHOWN = 10, 20, 60
+"""The status is sent every second, and the history must fit into an answer to another site."""
+PERIODS_S: Final = (1, 10, 60, 600, 3600, DAY_S, WEEK * DAY_S)
+SAVE_EVERY_S: Final = 600
+"""A restart loses this much of the counts, which only makes them less exact."""
+SAMPLES_PER_S: Final = 200
+"""The pause after counting is a second for so many samples, so that counting takes about 1 % of the time."""
+FRAME_EVERY_S: Final = 60
+"""Neighbouring frames show the same objects."""
+
+
+class _Cell(NamedTuple):
+    at: int
+    version: str
+    is_model_labelled: bool
+
+
+class QualityWatch:
+    """Its methods raise the errors of the data set's store."""
+
+    def __init__(self, collector: Collector) -> None:
+        self._collector, self._store = collector, collector.store
+        self._load()
+        collector.on_evict, collector.on_forget = self._keep_totals, self._forget
+
+    def _load(self) -> None:
+        stored = self._store.fact("quality") or {}
+        self._evicted = {_Cell(*cell): totals for *cell, totals in stored.get("evicted", ())}
+        self._answers: dict[int, Totals] = dict(stored.get("answers", ()))
+        self._called: list[tuple[float, str]] = stored.get("called", [])
+        self._task = self._collector.task
+        self._frames: dict[str, float] = {}
+        self._falls: dict[bool, list[Alert]] = {False: [], True: []}
+        self._moves: list[Alert] = []
+        self._versions: list[dict[str, Any]] = []
+        self._history: list[dict[str, Any]] = []
+        self._classes: list[str] = []
+        """Those that have fallen come first, and then the weakest."""
+        self._counted: object = None
+        self._saved: float | None = None
+        self._metric, self._today, self._has_feedback, self._counted_at = "", 0, False, -math.inf
+        self._open_until = 0.0
+        """When the newest period stops waiting for labels."""
+
+    def observe(self, seen: Sequence[Observation]) -> None:
+        """Count the answers to one request."""
+        at, source = seen[0].at, seen[0].request.source
+        if source:
+            if self._frames.get(source) == at // FRAME_EVERY_S:
+                return
+            self._frames[source] = at // FRAME_EVERY_S
+        for row in seen:
+            if (answer := label_of(row.result, self._collector.classes)) is not None:
+                counts = self._answers.setdefault(_start(at, DAY_S), {})
+                keys = (key[:KEY_CHARS_MAX] for key in share_keys(answer))
+                _add(counts, {key: 1 for key in keys if key in counts or len(counts) < CLASSES_MAX})
+
+    def follow(self, watched: Watched, now_s: float) -> None:
+        """Bring the figures and the alerts up to date, if that is due."""
+        collector, today = self._collector, _start(now_s, DAY_S)
+        if collector.task != self._task:  # classes and numbers do not add up
+            self._task, self._evicted, self._answers = collector.task, {}, {}
+        called = " ".join(key for key in watched.serving.split() if key.partition(":")[0] != collector.terms.model)
+        if watched.serving and called != self._called_at(now_s):
+            self._called, self._saved = [*self._called[-DAYS_MAX:], (now_s, called)], None
+        if today != self._today:
+            self._today, self._frames = today, {}
+            self._answers = dict(sorted(day for day in self._answers.items() if day[0] <= today)[-SHARE_DAYS:])
+            self._moves = [*moves(self._whole_days(), {alert["name"] for alert in self._moves})]
+        if (turn := now_s // SAVE_EVERY_S) != self._saved:
+            self._save(now_s)
+            self._saved = turn
+        metric = metric_for(collector.task, watched.metric) or METRICS[collector.task][0]
+        state = (collector.revision, metric, turn, now_s < self._open_until)
+        if state != self._counted and abs(now_s - self._counted_at) >= self._store.count / SAMPLES_PER_S:
+            self._count(metric, now_s)
+            self._counted, self._counted_at = (*state[:-1], now_s < self._open_until), now_s
+
+    def status(self) -> dict[str, Any]:
+        """Return the latest versions' figures, the newest first, and the alerts."""
+        found = ((False, self._falls[False]), (True, self._falls[True]), (False, self._moves))
+        alerts = [
+            {**alert, "is_model_labelled": by_model} for by_model, some in found for alert in some[:CLASSES_SHOWN]
+        ]
+        names = {*self._classes[:CLASSES_SHOWN], *(alert["name"] for alert in alerts)}
+        return {
+            "metric": self._metric,
+            "versions": _with_classes(self._versions, self._classes[:CLASSES_SHOWN]),
+            "classes": len(self._classes),
+            "alerts": alerts,
+            "share_days_lacking": max(0, WEEK + 1 - len(self._whole_days())),
+            "public": self._public(names),
+        }
+
+    def details(self) -> dict[str, Any]:
+        """Return the status with the figures over time, and with ``all_classes``: its versions with every recall."""
+        days, status, moved = self._whole_days(), self.status(), {alert["name"] for alert in self._moves}
+        series = shares(days)
+        names = sorted(series, key=lambda name: (name not in moved, -pooled(series[name]).total))[:CLASSES_SHOWN]
+        return status | {
+            "history": self._history,
+            "shares": {name: [(at, day.mean) for at, day in zip(days, series[name], strict=True)] for name in names},
+            "all_classes": _with_classes(self._versions, self._classes[:CLASSES_MAX]),
+            "public": self._public({*names, *status["public"]}),
+        }
+
+    def _count(self, metric: str, now_s: float) -> None:
+        oldest, labelled = now_s - DAYS_MAX * DAY_S, self._collector.counted()
+        counted = [(replace(sample, cells=None), weight) for sample, weight in labelled if sample.at >= oldest]
+        self._has_feedback = any(sample.reason == "feedback" for sample, _ in counted)
+        times = [sample.at for sample, _ in counted] + [cell.at for cell in self._evicted] or [now_s]
+        shown_s = next((step for step in PERIODS_S if max(times) - min(times) < step * POINTS_SHOWN), PERIODS_S[-1])
+        period_s = min(shown_s, DAY_S)
+        latest = {(cell.version, cell.is_model_labelled): float(cell.at) for cell in sorted(self._evicted)}
+        cells = _grouped([*self._evicted.items(), *_grouped(self._cells(counted, period_s)).items()])
+        for sample, _ in counted:
+            key = self._version(sample), sample.labeller == "model"
+            latest[key] = max(sample.at, latest.get(key, 0))
+        for by_model, raised in self._falls.items():
+            periods = _grouped((cell.at, part) for cell, part in cells.items() if cell.is_model_labelled == by_model)
+            delay_s = _usual_delay(sample for sample, _ in counted if (sample.labeller == "model") == by_model)
+            raised[:] = falls(metric, settled(periods, now_s - period_s - delay_s), {alert["name"] for alert in raised})
+        self._open_until = max(times) + period_s + _usual_delay(sample for sample, _ in counted)
+        versions = _grouped((cell[1:], totals) for cell, totals in cells.items())
+        self._metric, self._versions = (
+            metric,
+            [
+                {"version": key[0], "until_s": int(latest[key]), **_figures(metric, versions[key], key[1])}
+                for key in sorted(versions, key=lambda key: -latest[key])[:VERSIONS_SHOWN]
+            ],
+        )
+        fallen = {alert["name"] for raised in self._falls.values() for alert in raised}
+        newest = {name: recall for row in reversed(self._versions) for name, recall in row["recalls"].items()}
+        self._classes = sorted(newest, key=lambda name: (name not in fallen, newest[name], name))
+        points = _grouped(((_start(cell.at, shown_s), cell.is_model_labelled), part) for cell, part in cells.items())
+        history = [{"at": key[0], **_figures(metric, points[key], key[1])} for key in sorted(points)]
+        self._history = _with_classes(history[-2 * POINTS_SHOWN :], self._classes[:CLASSES_SHOWN])
+
+    def _cells(self, counted: Iterable[tuple[Sample, float]], period_s: int) -> Iterator[tuple[_Cell, Totals]]:
+        for sample, weight in counted:
+            # A disputed input is a hard one. It counts only if it would have got its label without being kept.
+            is_fair = sample.reason != "disputed" or (sample.labeller == "application" and self._has_feedback)
+            if is_fair and weight and sample.label is not None and sample.answer is not None:
+                cell = _Cell(_start(sample.at, period_s), self._version(sample), sample.labeller == "model")
+                yield cell, quality_of(sample.answer, sample.label, weight) | {"samples": 1}
+
+    def _version(self, sample: Sample) -> str:
+        return f"{sample.version} {self._called_at(sample.at)}".strip()
+
+    def _called_at(self, at: float) -> str:
+        """The versions of the models that the collected one called at that time."""
+        index = bisect_right(self._called, at, key=lambda change: change[0])
+        return self._called[index - 1][1] if index else ""
+
+    def _whole_days(self) -> dict[int, Totals]:
+        return {at: counts for at, counts in self._answers.items() if at < self._today}
+
+    def _public(self, names: set[Any]) -> list[str]:
+        """Those classes that the model itself names, which every member can read there."""
+        return sorted(names.intersection((self._store.fact("model") or {}).get("classes", ())))
+
+    def _keep_totals(self, evicted: Sequence[Sample]) -> None:
+        for cell, totals in self._cells(((sample, self._collector.weight(sample)) for sample in evicted), DAY_S):
+            _add(self._evicted.setdefault(cell, {}), totals)
+
+    def _forget(self) -> None:
+        self._counted_at = -math.inf
+        if not self._store.count:
+            self._store.set_fact("quality", None)
+            self._load()
+
+    def _save(self, now_s: float) -> None:
+        oldest, room = now_s - DAY_S * (1 + min(DAYS_MAX, self._collector.terms.labelled_days)), STORED_TOTALS_MAX
+        for cell in sorted(self._evicted, reverse=True):
+            room -= len(self._evicted[cell])
+            if room < 0 or cell.at < oldest:
+                del self._evicted[cell]
+        evicted = [(*cell, totals) for cell, totals in self._evicted.items()]
+        self._store.set_fact(
+            "quality", {"evicted": evicted, "answers": [*self._answers.items()], "called": self._called}
+        )
+
+
+def _start(at: float, period_s: int) -> int:
+    return int(at // period_s) * period_s
+
+
+def _usual_delay(samples: Iterable[Sample]) -> float:
+    """The time within which nine of ten labels came."""
+    delays = sorted(max(0.0, (sample.labelled_at or 0) - sample.at) for sample in samples) or [0.0]
+    return delays[len(delays) * 9 // 10]
+
+
+def _add(totals: Totals, more: Totals) -> None:
+    for key, amount in more.items():
+        totals[key] = totals.get(key, 0) + amount
+
+
+def _grouped(parts: Iterable[tuple[Any, Totals]]) -> dict[Any, Totals]:
+    groups = defaultdict[Any, Totals](dict)
+    for key, totals in parts:
+        _add(groups[key], totals)
+    return groups
+
+
+def _figures(metric: str, totals: Totals, is_model_labelled: bool) -> dict[str, Any]:  # noqa: FBT001 - part of a key
+    found = {"labels": int(totals["samples"]), "value": value(metric, totals), "recalls": recalls(totals)}
+    return found | {"is_model_labelled": is_model_labelled}
+
+
+def _with_classes(rows: list[dict[str, Any]], names: list[str]) -> list[dict[str, Any]]:
+    return [row | {"recalls": {name: row["recalls"][name] for name in names if name in row["recalls"]}} for row in rows]

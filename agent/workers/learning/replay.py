@@ -1,0 +1,60 @@
+"""Asks two versions the same, and checks that the candidate keeps the served version's contract."""
+
+from contextlib import suppress
+from typing import Final, TypeAlias
+
+from agent.foundation.errors import AtollError, Busy, NotFound, Refused, Unreachable, UsageError
+from agent.learning.contract import difference
+from agent.learning.labels import Label, label_of
+from agent.serving.error_responses import DeadlineExceeded
+from agent.streams.answers import Result
+from agent.wire.internal.learning_messages import Candidate, TappedRequest
+from agent.workers.learning.collector import Collector
+from agent.workers.learning.local_models import LocalModels
+from agent.workers.learning.observations import Input
+
+NOT_NOW: Final = (Busy, NotFound, Refused, Unreachable, DeadlineExceeded)
+Answers: TypeAlias = tuple[Label, Label]
+
+
+class BrokenContract(Exception):
+    """An application could not use the candidate. The text says why, without values of the request."""
+
+
+async def replay(
+    given: TappedRequest | Input, candidate: Candidate, collector: Collector, models: LocalModels
+) -> dict[int, Answers]:
+    """Return both versions' answers by row, as far as those of the served version can be read as labels.
+
+    Raises:
+        BrokenContract: the candidate fails, or answers in another form.
+        AtollError: the served version fails, or the error is one of ``NOT_NOW``.
+    """
+    terms = collector.terms
+    old, new = ((f"{candidate.model}:{version}",) for version in (candidate.served, candidate.version))
+
+    async def ask(pins: tuple[str, ...]) -> list[Result]:
+        if isinstance(given, TappedRequest):
+            return await models.replay(given, pins, terms.answer_field, terms.classes)
+        return [await models.ask(terms.model, given, pins, terms.answer_field, terms.classes)]
+
+    served, results = await ask(old), None
+    with suppress(AtollError):  # a worker that happens to restart must not cost the candidate its chance
+        results = await ask(new)
+    try:
+        results = results or await ask(new)
+    except NOT_NOW:
+        raise
+    except AtollError as error:  # whose text may quote the request
+        if isinstance(error, UsageError) and isinstance(given, TappedRequest):
+            raise BrokenContract(await models.refusal(given, new)) from None
+        raise BrokenContract("it fails on an input that the served version answers") from None
+    answers = {}
+    for row, (first, second) in enumerate(zip(served, results, strict=False)):
+        if not candidate.is_previous and (why := difference(first, second)):
+            raise BrokenContract(why)
+        if (before := label_of(first, collector.classes)) is not None:
+            if (after := label_of(second, collector.classes)) is None or len(served) != len(results):
+                raise BrokenContract("it gives no usable answer for a row that the served version answers")
+            answers[row] = before, after
+    return answers

@@ -1,0 +1,115 @@
+"""Requests that wait for feedback: for an hour in memory, or with ``feedback_days`` in a sample store of their own.
+
+With ``silence``, a report stays beside its waiting request until the time is up. Reported and silent requests then
+become samples together, so the samples never have more than their share of reports.
+"""
+
+import shutil
+from collections import OrderedDict
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+import orjson
+
+from agent.drivers.database.sample_store import Draft
+from agent.foundation.errors import UsageError
+from agent.learning.sampling import DAY_S
+from agent.workers.learning.collector import WAITING, Collector
+from agent.workers.learning.observations import Observation
+
+RECENT_S: Final = 3600.0
+RECENT_BYTES_MAX: Final = 64 << 20
+ROW_BYTES, CELL_BYTES = 2048, 160
+"""About what Python needs for a row with its answer, and for each of its cells."""
+SETTLED_ROWS_MAX, SETTLED_BYTES_MAX = 2000, 32 << 20
+"""In one step, during which new requests wait."""
+
+
+class RecentRequests:
+    """The latest requests of applications, only in memory. Feedback makes a sample of one that was not chosen."""
+
+    def __init__(self) -> None:
+        self._rows: OrderedDict[Observation, int] = OrderedDict()
+        self._by_id: dict[str, set[Observation]] = {}
+        self._bytes = 0
+
+    def add(self, seen: Sequence[Observation]) -> None:
+        """Remember the rows of one request."""
+        first = seen[0]
+        cells = len(first.input) if isinstance(first.input, dict) else 0
+        size = 2 * (len(first.request.body) + len(first.request.answer)) // len(seen) + ROW_BYTES + cells * CELL_BYTES
+        self._rows.update(dict.fromkeys(seen, size))
+        for name in {first.request.id, first.body_id} - {""}:
+            self._by_id.setdefault(name, set()).update(seen)
+        self._bytes += size * len(seen)
+        self.drop(first.at - RECENT_S)
+
+    def drop(self, before: float) -> None:
+        """Forget the requests before this time, and the oldest that exceed the memory."""
+        request = None
+        while (row := next(iter(self._rows), None)) and (
+            self._bytes > RECENT_BYTES_MAX or row.at < before or row.request is request
+        ):
+            request = row.request
+            self.remove([row])
+
+    def remove(self, rows: Collection[Observation]) -> None:
+        """Forget these rows."""
+        for row in filter(self._rows.__contains__, rows):
+            self._bytes -= self._rows.pop(row)
+            for name in {row.request.id, row.body_id} - {""}:
+                self._by_id[name].remove(row)
+                if not self._by_id[name]:
+                    del self._by_id[name]
+
+    def rows(self, model: str, request_id: str | None = None) -> Iterator[Observation]:
+        """Yield the rows of all requests to a model, or of those with this id."""
+        rows = self._rows if request_id is None else self._by_id.get(request_id, ())
+        return (row for row in rows if row.request.model == model)
+
+
+def wait_on_disk(collector: Collector, drafts: Sequence[Draft]) -> None:
+    """Store rows until their feedback comes. If the oldest gave way, none would last until then, so lots are drawn."""
+    if (waiting := collector.waiting) is None:
+        return
+    if drafts and collector.is_disk_full:
+        collector.dropped += len(drafts)
+        return
+    with waiting.transaction():
+        for draft in drafts:
+            waiting.add(*draft)
+        waiting.remove(gone := waiting.surplus(waiting.by_lot(), waiting.count, (collector.terms.disk_mib << 20) // 2))
+        collector.dropped += len(gone)
+
+
+def settle(collector: Collector, unix_s: float) -> bool:
+    """End the wait of the rows whose time is up, and return whether there may be more."""
+    terms, due, drafts = collector.terms, [], []
+    collector.problems.pop("silence", None)
+    if (waiting := collector.waiting) is None:
+        with suppress(FileNotFoundError):
+            shutil.rmtree(collector.store.folder / WAITING)
+        return False
+    wait_on_disk(collector, [])  # the limit may have been lowered
+    silence, size = None, 0
+    try:
+        for row in waiting.oldest(unix_s, 1) if terms.silence else ():
+            given = terms.silence if collector.task == "class" else orjson.loads(terms.silence)
+            silence = collector.checked(row, given)
+    except (UsageError, ValueError):
+        collector.problems["silence"] = (
+            f"data set {terms.name} loses its waiting requests, because `silence` is no label of its model;"
+            ' set it to one of its classes, a number, or "[]" for no boxes'
+        )
+    for row in waiting.oldest(unix_s - terms.feedback_days * DAY_S, SETTLED_ROWS_MAX):
+        due.append(row)
+        if (size := size + row.bytes) > SETTLED_BYTES_MAX:
+            break
+    for draft in waiting.drafts(due) if silence is not None else ():
+        label = silence if draft.sample.label is None else draft.sample.label
+        drafts.append(draft._replace(sample=replace(draft.sample, label=label, is_settled=True)))
+    collector.add(drafts)  # first: after a kill, adding them again changes nothing
+    waiting.remove(due)
+    return len(due) == SETTLED_ROWS_MAX or size > SETTLED_BYTES_MAX

@@ -1,0 +1,190 @@
+"""Late and one-sided feedback, and the requests that are kept for it."""
+
+import io
+import sqlite3
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
+from PIL import Image
+
+from agent.drivers.system.clock import wall_s
+from agent.foundation.errors import NotFound, UsageError
+from agent.learning.sampling import DAY_S
+from agent.wire.internal.learning_messages import CollectionTerms
+from agent.workers.learning.collector import Collector
+from agent.workers.learning.feedback import take_feedback
+from agent.workers.learning.pictures import Picture
+from agent.workers.learning.sample_routes import SampleRoutes
+from agent.workers.learning.waiting import RecentRequests, settle, wait_on_disk
+from tests.unit.workers.learning.test_collector import TENSORS, picture, rows, written
+
+
+class Site:
+    def __init__(self, folder, **terms):
+        self.collector = Collector(CollectionTerms("d", "m", **{"samples_per_day": 0} | terms), folder)
+        self.store, self.recent = self.collector.store, RecentRequests()
+
+    async def ask(self, name, *numbers, day=0):
+        seen = [replace(row, at=row.at + day * DAY_S) for row in rows(*numbers, name=name)]
+        await self.collector.observe(seen, TENSORS)
+        if self.collector.waiting:
+            wait_on_disk(self.collector, [await self.collector.prepared(row, "feedback") for row in seen])
+        else:
+            self.recent.add(seen)
+        return seen[0].request
+
+    async def report(self, name, *labels):
+        return await take_feedback(self.collector, self.recent, "app", {"id": name, "labels": [*labels]})
+
+    async def forget(self, **conditions):
+        application = web.Application()
+        application.add_routes(SampleRoutes({"d": self.collector}, self.recent).routes())
+        async with TestClient(TestServer(application)) as client:
+            assert (await client.post("/1/samples/d/forget", json=conditions)).status == 200
+
+    def labels(self, day=0):
+        settle(self.collector, wall_s() + day * DAY_S)
+        return {row["x_0"]: row["label"] for row in written(self.collector)}
+
+    def has(self, content):
+        return any(content in file.read_bytes() for file in self.store.folder.rglob("*") if file.is_file())
+
+
+async def test_a_request_waits_through_a_restart_until_its_time_is_up(tmp_path):
+    request = await Site(tmp_path, feedback_days=7).ask("a", 1, 2)
+    site = Site(tmp_path, feedback_days=7)
+    assert site.labels(6) == {}
+    await site.report("a", "no", None)
+    assert site.labels(8) == {1: "no"}
+    assert [*map(site.store.request_of, site.store.samples())] == [replace(request, answer=b"")]
+    assert site.collector.waiting.bytes == 0
+    with pytest.raises(NotFound, match="7 days"):
+        await site.report("a", None, "no")
+
+
+async def test_reports_count_only_together_with_the_silent_requests_of_their_time(tmp_path):
+    site = Site(tmp_path, feedback_days=30, silence="yes", samples_per_day=100_000)
+    await site.ask("a", 1, 2, 3, 4)
+    for sample in site.store.samples():
+        if sample.row > 1:
+            site.store.set_label(sample.id, "no", "person" if sample.row == 2 else "model", wall_s())
+    await site.report("a", "no", None, None, None)
+    assert site.labels(29) == {3: "no", 4: "no"}
+    assert site.labels(31) == {1: "no", 2: "yes", 3: "no", 4: "yes"}
+    await site.report("a", None, "no", None, None)
+    assert site.labels(32)[2] == "no"
+
+
+async def test_a_misspelt_silence_is_reported_at_once_and_withdrawn_consent_deletes_the_requests(tmp_path):
+    site = Site(tmp_path, feedback_days=30, silence="yess")
+    await site.ask("a", 7_000_001)
+    assert (site.labels(1), [*site.collector.problems], site.has(b"7000001")) == ({}, ["silence"], True)
+    Site(tmp_path).labels()
+    assert not site.has(b"7000001")
+
+
+async def test_a_random_part_of_each_day_waits_if_there_is_no_room_for_all(tmp_path):
+    site = Site(tmp_path, feedback_days=30, silence="yes", disk_mib=1)
+    for day in range(3):
+        await site.ask(str(day), *range(400 * day, 400 * day + 400), day=day)
+        await site.report(str(day), *["no", None] * 200)
+    assert (tmp_path / "waiting/samples.db").stat().st_size < 1 << 19
+    labels = site.labels(33)
+    assert {number // 400 for number in labels} == {0, 1, 2}
+    assert 0.35 < [*labels.values()].count("no") / len(labels) < 0.65
+
+
+async def test_the_order_in_which_labels_arrive_does_not_decide_which_give_way(tmp_path):
+    site = Site(tmp_path, samples_max=4)
+    for number in range(8):
+        await site.ask(str(number), number, day=number / DAY_S)
+    for number in (0, 2, 4, 6, 1, 3, 5, 7):
+        assert await site.report(str(number), "yes" if number % 2 else "no") == 1
+    assert sorted(site.labels()) == [4, 5, 6, 7]
+
+
+async def test_jobs_get_no_one_sided_labels_until_the_operator_declares_something(tmp_path):
+    site = Site(tmp_path, feedback_days=30)
+    await site.ask("a", *range(100))
+    await site.report("a", *["no"] * 20, *[None] * 80)
+    site = Site(tmp_path, feedback_days=30)
+    assert (site.labels(), "`silence`" in site.collector.bias()) == ({}, True)
+    assert len(Site(tmp_path, feedback_days=30, random_feedback=True).labels()) == 20
+    site = Site(tmp_path, feedback_days=30, silence="yes")
+    assert site.labels(29) == {}
+    assert sorted(site.labels(31).values()) == ["no"] * 20 + ["yes"] * 80
+
+
+@pytest.mark.parametrize(("confirmation", "count"), [(None, 0), ("yes", 60)])
+async def test_the_labels_of_an_earlier_release_are_judged_by_its_random_samples(tmp_path, confirmation, count):
+    site = Site(tmp_path, samples_per_day=100_000)
+    await site.ask("a", *range(60))
+    await site.report("a", *["no", confirmation, confirmation] * 20)
+    with closing(sqlite3.connect(tmp_path / "samples.db")) as old:
+        old.executescript("drop trigger forget_request; drop table periods; drop table origins; drop table requests")
+    assert len(Site(tmp_path).labels()) == count
+
+
+async def test_an_earlier_release_erases_the_request_of_a_sample_that_it_deletes(tmp_path):
+    site = Site(tmp_path, samples_per_day=100_000)
+    await site.ask("a", 7_000_001, 2)
+    with closing(sqlite3.connect(tmp_path / "samples.db")) as old:
+        old.executescript("delete from samples where row = 0; vacuum")
+    assert not site.has(b"7000001")
+
+
+@pytest.mark.parametrize("days", [0, 30])
+async def test_forgetting_a_row_of_a_batch_erases_the_request_and_loses_no_other_row(tmp_path, days):
+    site = Site(tmp_path, feedback_days=days)
+    await site.ask("a", 1, 7_000_001, 3)
+    await site.ask("b", 4)
+    await site.report("a", "no", None, None)
+    assert site.has(b"7000001")
+    await site.forget(where=["x_0", ["7000001"]])
+    assert (await site.report("a", "no", "no", "no"), await site.report("b", "no")) == (2, 1)
+    assert (sorted(site.labels()), site.has(b"7000001")) == ([1, 3, 4], False)
+    await site.forget(id=site.store.of_request("b")[0].id)
+    with pytest.raises(NotFound):
+        await site.report("b", "no")
+
+
+async def test_a_row_that_is_only_in_a_kept_request_is_forgotten_too(tmp_path):
+    site = Site(tmp_path)
+    await site.ask("a", 1, 7_000_001)
+    await site.report("a", "no", None)
+    await Site(tmp_path).forget(where=["x_0", ["7000001"]])
+    assert not site.has(b"7000001")
+
+
+@pytest.mark.parametrize("kind", ["jpeg", "png"])
+@pytest.mark.parametrize("has_exif", [False, True])
+async def test_the_request_of_a_picture_is_kept_only_without_exif_data(tmp_path, kind, has_exif):
+    exif, file = Image.Exif(), io.BytesIO()
+    exif[0x013B] = "Ada"
+    Image.new("RGB", (8, 8)).save(file, kind, **({"exif": exif} if has_exif else {}))
+    seen = replace(picture(0)[0], input=Picture(file.getvalue(), is_trusted=True))
+    assert ((await Site(tmp_path).collector.prepared(seen, "random")).request is None) == has_exif
+
+
+async def test_a_new_class_is_reported_and_then_taken_once_it_is_listed(tmp_path):
+    site = Site(tmp_path)
+    await site.ask("a", 1)
+    for _ in range(10):
+        with pytest.raises(UsageError, match="classes"):
+            await site.report("a", "maybe")
+    assert (site.labels(), [*site.collector.problems]) == ({}, ["refusals"])
+    site.collector.terms = replace(site.collector.terms, classes=("no", "yes", "maybe"))
+    await site.report("a", "maybe")
+    assert (site.labels(), site.collector.problems) == ({1: "maybe"}, {})
+
+
+async def test_traffic_without_labels_does_not_make_upkeep_read_them(tmp_path):
+    site = Site(tmp_path, samples_per_day=100_000)
+    before = site.collector.revision
+    await site.ask("a", 1)
+    assert site.collector.revision == before
+    await site.report("a", "no")
+    assert site.collector.revision != before
