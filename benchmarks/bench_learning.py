@@ -15,11 +15,11 @@ a small network in numpy, not an Atoll job.
 
 **Labels.** Of six sites, two get a camera turned by 20 degrees and two a dark, noisy one. Each site has 2,000 old
 labelled images, and half of each batch comes from them. It labels 50 new images, or all 2,000, and the job runs for 40
-rounds in both cases. With 50, a site serves the result only if its comparison accepts it, which takes further labels.
-Accuracy is measured on 10,000 other images. Five seeds.
+rounds in both cases. With 50, a site serves the result only if its comparison accepts it, which takes further labels
+among up to 10,000 later images. Accuracy is measured on 10,000 others. Five seeds.
 
-**Comparison.** Each pair of versions from those runs is compared in each direction, at each kind of site, on up to
-2,000 independent images. The truth is the accuracy on all 10,000.
+**Comparison.** Each pair of versions from those runs is compared in each direction, at each kind of site, on those
+10,000 images in random order. The truth is the accuracy on all of them.
 
 **Drift.** 50 sites run for a year after their first week. An hour has 100 objects of five frames each, the mix of
 classes changes by the hour, and the light follows the day. There are no seasons, and no weather.
@@ -126,7 +126,7 @@ def sampled(net, images, labels):
 
 
 def compared(served, candidate, labels, rng):
-    drawn = rng.permutation(len(labels))[:POOL]
+    drawn = rng.permutation(len(labels))
     rows = [[*map(str, answers)] for answers in np.stack([served, candidate, labels], 1)[drawn].tolist()]
     cases, traffic = [case_of(*answers) for answers in rows], [case_of(*answers[:2]) for answers in rows]
     return by_person("balanced_accuracy", [*"0123456789"], cases, traffic)
@@ -141,13 +141,14 @@ def one_fleet(train, test, rng, figures, verdicts):
         cuts = (slice(start + at * POOL, start + (at + 1) * POOL) for at in range(len(kinds)))
         return [(as_seen(kind, images[cut], rng), labels[cut]) for kind, cut in zip(kinds, cuts, strict=True)]
 
-    old, new, later = of_sites(0, ["unchanged"] * 6), of_sites(20_000, KINDS * 2), of_sites(40_000, KINDS * 2)
+    old, new = of_sites(0, ["unchanged"] * 6), of_sites(20_000, KINDS * 2)
     few, many = federated(base, [sampled(base, *one) for one in new], old, rng), federated(base, new, old, rng)
-    for at, kind in enumerate(KINDS):
+    for kind in KINDS:
         seen = as_seen(kind, test[0], rng)
         answers = [forward(net, seen)[1].argmax(1) for net in (base, few[-1], many[-1], few[3], many[3], many[15])]
         accuracy = [100 * float(np.mean(one == test[1])) for one in answers]
-        for x, y in later[at :: len(KINDS)]:
+        for cut in (slice(40_000, 50_000), slice(50_000, 60_000)):  # what its two sites see later
+            x, y = as_seen(kind, images[cut], rng), labels[cut]
             is_accepted, spent = compared(*(forward(net, x)[1].argmax(1) for net in (base, few[-1])), y, rng)
             served = accuracy[is_accepted]
             figures[kind].append((accuracy[0], served, accuracy[2], spent))

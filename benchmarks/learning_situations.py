@@ -11,15 +11,15 @@ import numpy as np
 from report import Row, row
 
 from agent.learning.class_veto import ROWS_ENOUGH
-from agent.learning.decision import FEEDBACK_MIN, decide
-from agent.learning.disputes import PICKS_MAX, Picks, gain
+from agent.learning.decision import FEEDBACK_MIN, PICKS_MAX, decide
+from agent.learning.disputes import Picks, gain
 from agent.learning.evidence import Evidence, case_of
 from agent.learning.feedback_bias import FeedbackCounts
 from agent.learning.metrics import added, is_error, recalls, totals_of, value
 from agent.wire.membership_records import Comparison
 
-SEEDS = range(1000, 1200)
-"""The decision's constants were chosen on seeds below 1000."""
+SEEDS = range(2000, 2200)
+"""The decision's constants were chosen on seeds below 2000."""
 GROWTH = 1.2
 KINDS = {
     "worse": "A slightly worse candidate is accepted",
@@ -104,6 +104,7 @@ def wrong(_, truth):
 EVEN = classes([0.5, 0.5], [0.8, 0.8], [0.82, 0.77], [0.99, 0.4], [0.9, 0.9])
 RARE = classes([0.98, 0.02], [0.94, 0.7], [0.98, 0.64], [0.995, 0.35], [0.96, 0.9])
 EAGER = classes([0.9, 0.1], [0.95, 0.6], [0.73, 0.8], [0.475, 0.95], [0.97, 0.85])
+ALARMED = classes([0.98, 0.02], [0.85, 0.9], [0.87, 0.74], [0.99, 0.45], [0.95, 0.9])
 THIRD = classes([0.49, 0.49, 0.02], [0.7, 1, 0.8], [0.8, 1, 0.68], [0.95, 1, 0.4], [0.95, 1, 0.85])
 TEN = classes([0.1] * 10, [0.7] * 10, [0.695] * 10, [0.85] * 9 + [0.35], [0.85] * 10)
 HUNDRED = classes([0.01] * 100, [0.7] * 100, [0.69] * 100, [0.35] * 100, [0.85] * 100)
@@ -113,6 +114,7 @@ SITUATIONS = {
     "a hundred classes": Situation(HUNDRED, requests=400, earlier=2000),
     "2 % fraud": Situation(RARE, requests=10_000),
     "2 % fraud, by F1": Situation([classes([0.98, 0.02], [0.94, 0.7], [0.95, 0.58])[0], *RARE[1:]], "f1", 10_000),
+    "the same with 15 % false alarms": Situation(ALARMED, "f1", 10_000),
     "a third class of 2 %": Situation(THIRD, requests=5000),
     "even classes, 5 % wrong labels": Situation(EVEN, reported=wrong),
     "2 % fraud, 5 % wrong labels": Situation(RARE, requests=20_000, reported=wrong),
@@ -168,11 +170,12 @@ def looks(end):
 def by_person(metric, names, cases, traffic, stored=()) -> tuple[bool, int]:
     """Return whether the candidate is accepted, and with how many labels, if only what the site asks for gets one."""
     picks, labelled, stored = Picks(), [], Counter(stored)
+    picks_max = PICKS_MAX
     for before, now in looks(len(cases)):
-        labelled += [case for case in cases[before:now] if picks.wants(case.served, case.candidate)]
-        del labelled[PICKS_MAX:]
-        verdict = decide(metric, Evidence(labelled, traffic[: min(now, ROWS_ENOUGH)], stored), names).verdict
-        if verdict is not Comparison.RUNNING or (len(labelled) == PICKS_MAX and now >= ROWS_ENOUGH):
+        wanted = [case for case in cases[before:now] if picks.wants(case.served, case.candidate)]
+        labelled += wanted[: max(0, picks_max - len(labelled))]
+        verdict, _, picks_max = decide(metric, Evidence(labelled, traffic[: min(now, ROWS_ENOUGH)], stored), names)
+        if verdict is not Comparison.RUNNING or (len(labelled) >= picks_max and now >= ROWS_ENOUGH):
             break
     return verdict is Comparison.BETTER, len(labelled)
 

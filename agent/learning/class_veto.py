@@ -7,14 +7,14 @@ the candidate keeps its answers, or labels show that it keeps the right ones.
 import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from agent.learning.evidence import RISK, Evidence, boundary
 
 RECALL_KEPT: Final = 0.6
 """A smaller share of the served version's recall is a collapse. It is above a half, so that a half is clearly below."""
-ERRORS: Final = 2.2
+ERRORS: Final = 2.7
 """Standard errors above ``RECALL_KEPT`` that clear a class. A half falls further below with each look."""
 PRECISION_KEPT: Final = 0.5
 SHRUNK: Final = 0.8
@@ -23,6 +23,9 @@ ROWS_ENOUGH: Final = 2000
 """Inputs after which a class is no longer in doubt merely because it is rare; a quarter if none of it has changed."""
 CLASSES_FEW: Final = 20
 """With more, there are not labels enough to check each class's new answers."""
+GUESSED_RATE_MIN: Final = 0.1
+GUESSED_SHARE_MIN: Final = 0.25
+"""A class is guessed if its rate of false alarms exceeds both that rate and this share of its recall."""
 
 
 class Objection(NamedTuple):
@@ -41,88 +44,135 @@ class _Tally:
     lost: float = 0.0
     won: float = 0.0
     count: int = 0
-    variance: float = 0.0
-    """Of ``margin``."""
-    change_variance: float = 0.0
+    # Sums of squares by input, because the boxes of one picture vary together.
+    served_squares: float = 0.0
+    lost_squares: float = 0.0
+    won_squares: float = 0.0
 
     def add(self, before: float, after: float, count: int, weight: float = 1.0, square: float = 1.0) -> None:
         if before or after:
-            kept, lost, won = min(before, after), max(0, before - after), max(0, after - before)
-            self.kept += count * weight * kept
+            lost, won = max(0, before - after), max(0, after - before)
+            self.kept += count * weight * min(before, after)
             self.lost += count * weight * lost
             self.won += count * weight * won
             self.count += count
-            # Binomial variances at the very border of a collapse; the boxes of one picture vary together.
-            self.variance += count * square * RECALL_KEPT * ((1 - RECALL_KEPT) * before**2 + won**2)
-            self.change_variance += count * square * (after - before) ** 2
+            self.served_squares += count * square * before**2
+            self.lost_squares += count * square * lost**2
+            self.won_squares += count * square * won**2
 
-    def margin(self, share: float = RECALL_KEPT) -> float:
+    def margin(self, share: float) -> float:
+        """By how much the candidate exceeds this share of what the served version has."""
         return self.kept + self.won - share * (self.kept + self.lost)
 
-    def holds(self, unseen: float = 0.0) -> bool:
-        return self.margin() > ERRORS * math.sqrt(self.variance + (RECALL_KEPT * unseen) ** 2)
+    def variance(self, share: float) -> float:
+        """The binomial variance of ``margin``, if the candidate has exactly this share."""
+        return share * ((1 - share) * self.served_squares + self.won_squares)
+
+    def holds(self, share: float, unseen: float = 0.0) -> bool:
+        """Whether the candidate surely has this share, although one more label might show a loss of ``unseen``."""
+        return self.margin(share) > ERRORS * math.sqrt(self.variance(share) + (RECALL_KEPT * unseen) ** 2)
+
+    def has_changed(self, classes: int) -> bool:
+        """Whether the versions differ by more than the unluckiest of so many classes would by chance."""
+        return (self.lost - self.won) ** 2 > 2 * math.log(classes) * (self.lost_squares + self.won_squares)
 
     def shrinks(self, classes: int) -> bool:
-        """Whether it falls by more than the unluckiest of so many classes would by chance."""
-        return self.margin(SHRUNK) < 0 and (self.lost - self.won) ** 2 > 2 * math.log(classes) * self.change_variance
+        return self.margin(SHRUNK) < 0 and self.has_changed(classes)
+
+    def grows(self, classes: int) -> bool:
+        return RECALL_KEPT * (self.kept + self.won) > self.kept + self.lost > 0 and self.has_changed(classes)
 
 
-def objections(evidence: Evidence, classes: Collection[str]) -> Iterator[Objection]:
-    """Yield the classes that collapse or still may; ``classes`` are the declared ones."""
-    answers, hits, squares = _tallies(evidence)
-    names, rows = sorted({*classes, *answers, *hits}), evidence.rows.total()
-    for name in names:
-        said, right = answers[name], hits[name]
-        strict = boundary(right.count, RISK / len(names))
-        grows = RECALL_KEPT * (said.kept + said.won) > said.kept + said.lost > 0
-        grows &= (said.won - said.lost) ** 2 > 2 * math.log(len(names)) * said.change_variance
-        if len(names) <= CLASSES_FEW and right.won <= right.lost:
-            said.won = 0  # they may all be wrong, as when two classes are swapped
-        is_unseen = rows < (ROWS_ENOUGH if said.lost else ROWS_ENOUGH // 4) and not said.holds()
-        if is_unseen or said.shrinks(len(names)) or right.shrinks(len(names)):
-            # Agreed answers without labels may be hits of both versions.
-            margin = right.margin() + evidence.totals[0][f"hits:{name}"] - evidence.known[0][f"hits:{name}"]
-            if not right.holds(evidence.dispute_weight) and not evidence.is_absent(name):
-                yield Objection(name, "recall", right.lost > 0 and margin < -strict * math.sqrt(right.variance))
-        if (grows or _precision_falls(evidence, name)) and not evidence.is_absent(name):
-            before, after = (
-                (totals[f"hits:{name}"], totals[f"answers:{name}"], square)
-                for totals, square in zip(evidence.known, squares[name], strict=True)
-            )
-            if _wilson(*after, strict / math.sqrt(2)) < PRECISION_KEPT * _wilson(*before, -strict / math.sqrt(2)):
-                yield Objection(name, "precision", is_proved=True)
-            elif grows and _wilson(*after, -1) < PRECISION_KEPT * _wilson(*before, 1):
-                yield Objection(name, "precision", is_proved=False)
+@dataclass(slots=True)
+class _Class:
+    """What is known of one class."""
+
+    answers: _Tally = field(default_factory=_Tally)
+    hits: _Tally = field(default_factory=_Tally)
+    answer_squares: list[float] = field(default_factory=lambda: [0.0, 0.0])
+    """The squared weights of each version's labelled answers."""
 
 
-def _precision_falls(evidence: Evidence, name: str) -> bool:
-    (before, after), hits, answers = evidence.known, f"hits:{name}", f"answers:{name}"
-    return after[hits] * before[answers] < PRECISION_KEPT * before[hits] * after[answers]
+def objections(evidence: Evidence, declared: Collection[str]) -> Iterator[Objection]:
+    """Yield the classes that collapse or still may."""
+    classes = _count_classes(evidence, declared)
+    for name, counts in sorted(classes.items()):
+        if not evidence.is_absent(name):
+            yield from _check_recall(evidence, name, counts, len(classes))
+            yield from _check_precision(evidence, name, counts, len(classes))
 
 
-def _tallies(evidence: Evidence) -> tuple[dict[str, _Tally], dict[str, _Tally], dict[str, list[float]]]:
-    """Return each class's answers, its hits, and the squared weights of each version's labelled answers."""
-    answers, hits = defaultdict[str, _Tally](_Tally), defaultdict[str, _Tally](_Tally)
-    squares, known = defaultdict[str, list[float]](lambda: [0.0, 0.0]), evidence.known[0]
+def _check_recall(evidence: Evidence, name: str, counts: _Class, classes: int) -> Iterator[Objection]:
+    answers, hits = counts.answers, counts.hits
+    if classes <= CLASSES_FEW and hits.won <= hits.lost:
+        answers = replace(answers, won=0)  # they may all be wrong, as when two classes are swapped
+    rows_needed = ROWS_ENOUGH if answers.lost else ROWS_ENOUGH // 4
+    is_unseen = evidence.rows.total() < rows_needed and not answers.holds(RECALL_KEPT)
+    share = RECALL_KEPT * (1 - _guessed_share(evidence, name))
+    needs_proof = is_unseen or answers.shrinks(classes) or hits.shrinks(classes)
+    if needs_proof and not hits.holds(share, evidence.dispute_weight):
+        unlabelled = evidence.totals[0][f"hits:{name}"] - evidence.known[0][f"hits:{name}"]  # may be hits of both
+        chance = boundary(hits.count, RISK / classes) * math.sqrt(hits.variance(share))
+        yield Objection(name, "recall", is_proved=hits.lost > 0 and hits.margin(share) + unlabelled < -chance)
+
+
+def _guessed_share(evidence: Evidence, name: str) -> float:
+    """Return the share of a class's hits that the served version owes to guesses which the candidate does not make.
+
+    A version that gives a class to a third of all inputs has a recall of a third without knowing anything. So a guessed
+    class, most of whose answers are wrong, has its rate of false alarms taken off its recall, as in Youden's index.
+    """
+    served, hits = evidence.known[0], evidence.known[0][f"hits:{name}"]
+    false, still_false = (totals[f"answers:{name}"] - totals[f"hits:{name}"] for totals in evidence.known)
+    if "pictures" in served or not 0 < hits < false or still_false >= false:
+        return 0.0
+    recall, others = hits / served[f"labels:{name}"], served["labels"] - served[f"labels:{name}"]
+    if false / others <= max(GUESSED_RATE_MIN, GUESSED_SHARE_MIN * recall):
+        return 0.0
+    return min(1, (false - still_false) / others / recall)
+
+
+def _check_precision(evidence: Evidence, name: str, counts: _Class, classes: int) -> Iterator[Objection]:
+    before, after = (
+        _Precision(totals[f"hits:{name}"], totals[f"answers:{name}"], squares)
+        for totals, squares in zip(evidence.known, counts.answer_squares, strict=True)
+    )
+    grows = counts.answers.grows(classes)
+    if grows or after.hits * before.answers < PRECISION_KEPT * before.hits * after.answers:
+        errors = boundary(counts.hits.count, RISK / classes) / math.sqrt(2)
+        if after.bound(errors) < PRECISION_KEPT * before.bound(-errors):
+            yield Objection(name, "precision", is_proved=True)
+        elif grows and after.bound(-1) < PRECISION_KEPT * before.bound(1):
+            yield Objection(name, "precision", is_proved=False)
+
+
+class _Precision(NamedTuple):
+    hits: float
+    answers: float
+    squares: float
+
+    def bound(self, errors: float) -> float:
+        """Return Wilson's bound, so many standard errors above or below the precision."""
+        if not self.answers:
+            return float(errors > 0)
+        share, step = min(1, self.hits / self.answers), errors**2 * self.squares / self.answers**2
+        width = math.sqrt(step * share * (1 - share) + step**2 / 4)
+        return (share + step / 2 + math.copysign(width, errors)) / (1 + step)
+
+
+def _count_classes(evidence: Evidence, declared: Collection[str]) -> dict[str, _Class]:
+    classes, known = defaultdict(_Class, {name: _Class() for name in declared}), evidence.known[0]
     for case, count in evidence.rows.items():
         before, after = case.totals
         for name in case.classes:
-            answers[name].add(before.get(f"answers:{name}", 0), after.get(f"answers:{name}", 0), count)
+            classes[name].answers.add(before.get(f"answers:{name}", 0), after.get(f"answers:{name}", 0), count)
     for case, count in evidence.labelled.items():
         (before, after), weight = case.totals, evidence.weights[case]
         for name in case.classes:
-            square = weight**2
+            counts, square = classes[name], weight**2
             if case.stratum and weight > 1:  # the traffic has counted these, so only their share of hits is uncertain
                 square -= weight * (weight - 1) * known[f"hits:{name}"] / (known[f"answers:{name}"] + weight)
-            hits[name].add(before.get(f"hits:{name}", 0), after.get(f"hits:{name}", 0), count, weight, square)
+            counts.hits.add(before.get(f"hits:{name}", 0), after.get(f"hits:{name}", 0), count, weight, square)
             for side, totals in enumerate(case.totals):
-                squares[name][side] += count * (weight * totals.get(f"answers:{name}", 0)) ** 2
-    return answers, hits, squares
-
-
-def _wilson(hits: float, answers: float, squares: float, errors: float) -> float:
-    """Return Wilson's bound of a precision, so many standard errors above or below it."""
-    if not answers:
-        return float(errors > 0)
-    share, step = min(1, hits / answers), errors**2 * squares / answers**2
-    return (share + step / 2 + math.copysign(math.sqrt(step * share * (1 - share) + step**2 / 4), errors)) / (1 + step)
+                counts.answer_squares[side] += count * (weight * totals.get(f"answers:{name}", 0)) ** 2
+    return classes

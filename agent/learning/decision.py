@@ -12,17 +12,23 @@ from typing import Final, NamedTuple
 
 from agent.learning.class_veto import objections
 from agent.learning.evidence import Case, Evidence, boundary
-from agent.learning.metrics import Totals, by_class, is_error, ratios
+from agent.learning.metrics import Totals, by_class, is_error, ratios, value
 from agent.wire.membership_records import Comparison
 
 ROWS_MIN: Final = 300
 """Inputs before an acceptance: they miss what happens on 2 % of the traffic in 1 of 400 comparisons."""
 ROWS_MIN_OF_KNOWN_CLASSES: Final = 100
 """The veto waits for each declared class by itself, and a picture has several boxes."""
+ROWS_MIN_OF_NUMBERS: Final = 600
+"""The same for 1 % of the traffic, because a number can be wrong by any amount."""
 DISPUTES_MAX: Final = 5000
 """Labelled disputes after which any gain that they have not shown is too small to wait for."""
 UNSEEN_SHARE_MAX: Final = 0.1
 """What a rare class may lose although the versions have agreed on all of it. More would let it block every switch."""
+PICKS_MAX: Final = 500
+"""Bounds a labeller's work for one comparison."""
+PICKS_MAX_IF_LEADING: Final = 2000
+"""A candidate that is better by the metric is worth more work: a class in doubt takes about a hundred labels."""
 FEEDBACK_MIN: Final = 50
 """Fewer labels from applications do not count, because it cannot be told yet whether they are one-sided."""
 
@@ -33,6 +39,8 @@ class Decision(NamedTuple):
     verdict: Comparison
     reason: str = ""
     """Why the candidate is declined, or what keeps one that leads from being accepted."""
+    picks_max: int = PICKS_MAX
+    """How many labels the site may ask for in all."""
 
 
 def decide(metric: str, evidence: Evidence, classes: Collection[str] = ()) -> Decision:
@@ -49,7 +57,9 @@ def decide(metric: str, evidence: Evidence, classes: Collection[str] = ()) -> De
     if high < 0:
         return Decision(Comparison.NOT_BETTER, f"its {metric} is worse")
     has_boxes = "pictures" in evidence.known[0]
-    if (lacking := (ROWS_MIN_OF_KNOWN_CLASSES if classes or has_boxes else ROWS_MIN) - evidence.rows.total()) > 0:
+    if (
+        lacking := _rows_needed(metric, evidence, knows_classes=bool(classes) or has_boxes) - evidence.rows.total()
+    ) > 0:
         doubt = f"{lacking} more inputs must show that it makes no rare, large errors"
     elif not (has_boxes or is_error(metric) or len(by_class(evidence.known[0])) > 1):
         doubt = "all labels so far are of one class"
@@ -57,7 +67,15 @@ def decide(metric: str, evidence: Evidence, classes: Collection[str] = ()) -> De
         return Decision(Comparison.BETTER)
     if evidence.disputes >= DISPUTES_MAX:
         return Decision(Comparison.NOT_BETTER, f"{DISPUTES_MAX} labelled disputes have not shown that it is better")
-    return Decision(Comparison.RUNNING, doubt if low > 0 else "")
+    return Decision(Comparison.RUNNING, doubt, PICKS_MAX_IF_LEADING) if low > 0 else Decision(Comparison.RUNNING)
+
+
+def _rows_needed(metric: str, evidence: Evidence, *, knows_classes: bool) -> int:
+    if not is_error(metric):
+        return ROWS_MIN_OF_KNOWN_CLASSES if knows_classes else ROWS_MIN
+    served, candidate = (value(metric, totals) or 0 for totals in evidence.totals)
+    # To keep a candidate with half the error waiting costs more than a rare fault is likely to.
+    return ROWS_MIN if 2 * candidate < served else ROWS_MIN_OF_NUMBERS
 
 
 def _gain_bounds(metric: str, evidence: Evidence) -> tuple[float, float]:

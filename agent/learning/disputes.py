@@ -24,8 +24,6 @@ NOISE = 2
 THUMBNAILS_MAX = 256
 """More than most comparisons have; each new picture is compared with all of them."""
 DISPUTES_PER_AGREED = 2
-PICKS_MAX = 500
-"""Bounds a labeller's work for one comparison."""
 FRAMES_REMEMBERED = 5
 """After so many other disputes at a camera, an object in the same place counts as a new one."""
 

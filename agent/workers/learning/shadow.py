@@ -19,7 +19,7 @@ from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import AtollError, NotFound
 from agent.learning.class_veto import ROWS_ENOUGH
 from agent.learning.decision import FEEDBACK_MIN, ROWS_MIN, Decision, decide
-from agent.learning.disputes import PICKS_MAX, THUMBNAIL_SIDE, Picks, Repeats, gain
+from agent.learning.disputes import THUMBNAIL_SIDE, Picks, Repeats, gain
 from agent.learning.evidence import Case, Evidence, case_of
 from agent.learning.metrics import METRICS, metric_for, value
 from agent.learning.sampling import DAY_S
@@ -156,9 +156,9 @@ class Shadow:
             self._decided_by = state
         held = [*map(self._store.sample, self._store.held(self.candidate.holder))]
         unlabelled = [sample for sample in held if sample.label is None]
-        room = min(UNLABELLED_MAX - sum(not sample.teacher for sample in unlabelled), PICKS_MAX - len(self._picked))
+        verdict, doubt, picks_max = self._decision
+        room = min(UNLABELLED_MAX - sum(not sample.teacher for sample in unlabelled), picks_max - len(self._picked))
         self._room = 0 if is_previous else max(0, room)
-        verdict, doubt = self._decision
         if verdict is Comparison.BETTER and not self._knows_contract:
             doubt = "it waits for a new request, to check that the candidate takes it as it is"
         obstacle = self._obstacle or collector.bias() or doubt
@@ -175,7 +175,7 @@ class Shadow:
 
     def _end(self, decision: Decision) -> None:
         if self.is_running:
-            self.report = self.report | decision._asdict() | {"obstacle": ""}
+            self.report = self.report | {"verdict": decision.verdict, "reason": decision.reason, "obstacle": ""}
         self._waiting.clear()
 
     def _is_unread(self, sample: Sample) -> bool:

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from agent.learning.decision import DISPUTES_MAX, decide
+from agent.learning.decision import DISPUTES_MAX, PICKS_MAX, PICKS_MAX_IF_LEADING, decide
 from agent.learning.evidence import RISK, Evidence, boundary, case_of
 from agent.learning.metrics import value
 from agent.wire.membership_records import Comparison
@@ -54,6 +54,19 @@ def test_classes(metric, counts, verdict, reason):
     assert reason in decision.reason
 
 
+def test_a_class_that_the_served_version_only_guesses_may_lose_half_its_recall():
+    others = {"aaa": 900, "bbb": 900, "ccc": 300, "cac": 300, "aac": 400}
+    guessed = evidence(cases(caa=700, cbb=700, **others))
+    known = evidence(cases(baa=700, abb=700, caa=100, **others))
+    assert decide("balanced_accuracy", guessed).verdict is BETTER
+    assert decide("balanced_accuracy", known, "abc").reason == "the recall of class 'c' collapses"
+
+
+def test_only_a_leading_candidate_may_ask_for_more_labels():
+    in_doubt, level = evidence(cases(aaa=300, baa=30, aab=1)), evidence(cases(aaa=300, bbb=300, baa=30, aba=30))
+    assert [decide("accuracy", rows, "ab").picks_max for rows in (in_doubt, level)] == [PICKS_MAX_IF_LEADING, PICKS_MAX]
+
+
 def test_the_metric_decides_a_trade_between_classes():
     rows = evidence(cases(aaa=5000, baa=200, bbb=300, bab=80))
     assert [decide(metric, rows).verdict for metric in ("accuracy", "balanced_accuracy")] == [BETTER, DECLINED]
@@ -73,11 +86,12 @@ def test_labels_of_disputes_are_weighted_by_their_share_of_the_traffic():
 
 
 def test_a_huge_disagreement_without_a_label_keeps_a_nearer_forecast_waiting():
-    nearer = [case_of(11.0, 10.8, 10.0)] * 300
+    nearer = [case_of(11.0, 10.8, 10.0)] * 600
     assert decide("mae", evidence(nearer)).verdict is BETTER
-    assert "200 more inputs" in decide("mae", evidence(nearer[:100])).reason
+    assert "500 more inputs" in decide("mae", evidence(nearer[:100])).reason
+    assert "200 more inputs" in decide("mae", evidence([case_of(11.0, 10.2, 10.0)] * 100)).reason
     assert decide("mae", evidence([*nearer, case_of(11.0, 500.0)])).verdict is RUNNING
-    assert decide("mae", evidence(nearer + [case_of(11.0, 500.0, 10.0)] * 20)).verdict is DECLINED
+    assert decide("mae", evidence(nearer + [case_of(11.0, 500.0, 10.0)] * 30)).verdict is DECLINED
 
 
 def test_batches_that_contradict_each_other_count_as_few_cases():
