@@ -1,16 +1,20 @@
 """Calls the learning worker at its Unix socket."""
 
+import asyncio
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 import orjson
 
+from agent.drivers.system.clock import monotonic_s
 from agent.foundation.errors import Unreachable
 from agent.serving.error_responses import OK, error_of
 
 TIMEOUT_S = 120.0
 """Forgetting rewrites a data set's database."""
+START_S, RETRY_S = 10.0, 0.1
+"""A site answers requests before its worker has started, and none of them may be lost for that."""
 
 
 class LearningClient:
@@ -19,6 +23,7 @@ class LearningClient:
     def __init__(self, path: Path) -> None:
         self._path = path
         self._session: aiohttp.ClientSession | None = None
+        self._gives_up_at: float | None = None
 
     async def call(self, method: str, path: str, value: Any = None) -> Any:
         """As ``exchange``, with JSON in both directions."""
@@ -35,7 +40,7 @@ class LearningClient:
             connector = aiohttp.UnixConnector(str(self._path))
             self._session = aiohttp.ClientSession(connector=connector, timeout=aiohttp.ClientTimeout(TIMEOUT_S))
         try:
-            async with self._session.request(method, f"http://localhost{path}", data=body) as response:
+            async with await self._request(self._session, method, path, body) as response:
                 content = await response.read()
         except (aiohttp.ClientError, TimeoutError):
             raise Unreachable("the learning worker does not answer", mend="try again, or see atoll status") from None
@@ -43,6 +48,22 @@ class LearningClient:
             told = orjson.loads(content)["error"]
             raise type(error_of(response.status, ""))(told["what"], why=told["why"], mend=told["mend"])
         return content, response.content_type
+
+    async def _request(
+        self, session: aiohttp.ClientSession, method: str, path: str, body: bytes
+    ) -> aiohttp.ClientResponse:
+        """Wait for a worker that is starting, but only once for one that stays away."""
+        while True:
+            try:
+                response = await session.request(method, f"http://localhost{path}", data=body)
+            except aiohttp.ClientConnectorError:  # nothing was sent
+                self._gives_up_at = self._gives_up_at or monotonic_s() + START_S
+                if monotonic_s() >= self._gives_up_at:
+                    raise
+                await asyncio.sleep(RETRY_S)
+            else:
+                self._gives_up_at = None
+                return response
 
     async def close(self) -> None:
         """Close the connections."""

@@ -1,0 +1,33 @@
+"""Calls to a learning worker that is not there yet."""
+
+import asyncio
+import time
+
+import pytest
+from aiohttp import web
+
+from agent.daemon.api.http_server import AdminServer
+from agent.drivers.processes.learning_client import START_S, LearningClient
+from agent.foundation.errors import Unreachable
+
+
+async def test_a_call_waits_for_a_worker_that_is_starting(tmp_path):
+    async def echo(request):
+        return web.json_response(await request.json())
+
+    client = LearningClient(path := tmp_path / "socket")
+    call = asyncio.create_task(client.call("POST", "/", [1]))
+    await asyncio.sleep(START_S / 2)
+    server = await AdminServer.start(path, [web.post("/", echo)])
+    assert await call == [1]
+    await client.close()
+    await server.close()
+
+
+async def test_only_the_first_call_waits_for_a_worker_that_stays_away(tmp_path):
+    client, begun = LearningClient(tmp_path / "socket"), time.monotonic()
+    for _ in range(3):
+        with pytest.raises(Unreachable):
+            await client.call("GET", "/")
+    assert time.monotonic() - begun == pytest.approx(START_S, abs=1)
+    await client.close()
