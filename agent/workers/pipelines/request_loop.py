@@ -15,6 +15,7 @@ from agent.workers.pipelines.pipeline import Pipeline
 from agent.workers.python_models.function_model import FunctionModel
 from agent.workers.runtime.exceptions import RunFailed, Terminated
 from agent.workers.runtime.request_state import GatewayConnection, Work
+from agent.workers.runtime.session import NOTES_CHARS_MAX
 from agent.workers.runtime.tensors import all_elements, send_answer
 
 
@@ -25,7 +26,9 @@ class PipelineRequests(FunctionModel):
         """``site``: this site's name, for answers."""
         declared = read_signature(pipeline.declaration, name, version)
         notes = (*declared.signature.notes, ("task", pipeline.settings["task"]), (LISTS, json.dumps(pipeline.lists)))
-        super().__init__(replace(declared, signature=replace(declared.signature, notes=notes)))
+        super().__init__(
+            replace(declared, signature=replace(declared.signature, notes=notes + _classes_note(pipeline)))
+        )
         self._pipeline, self._site = pipeline, site
 
     def answers(self, arguments: Mapping[str, Any]) -> Generator[Any]:
@@ -96,3 +99,11 @@ def _check(work: Work) -> None:
     if work.ring.takes_several and work.needs_keepalive:
         work.send_keepalive()
         work.wait_until_taken()
+
+
+def _classes_note(pipeline: Pipeline) -> tuple[tuple[str, str], ...]:
+    """Name a classifier's classes as an ONNX file does, so that a misspelt label can be refused."""
+    classes = pipeline.settings.get("labels", ())
+    is_classifier = pipeline.settings["task"] in ("text-classification", "image-classification") and len(classes) > 1
+    text = json.dumps(classes, ensure_ascii=False)
+    return (("labels", text),) if is_classifier and len(text) <= NOTES_CHARS_MAX else ()

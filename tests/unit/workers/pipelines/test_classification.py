@@ -8,8 +8,10 @@ import pytest
 import transformers
 
 from agent.foundation.errors import UsageError
+from agent.streams.answers import class_names
 from agent.workers.pipelines.classification import best_labels
 from agent.workers.pipelines.export.original import label_settings
+from agent.workers.pipelines.request_loop import PipelineRequests
 from agent.workers.pipelines.texts import TEXT_CHARS_MAX
 from tests.unit.workers.small_pipelines import CONTEXT, TEXT, asked, collected, converted, labels, like, text_folder
 
@@ -101,3 +103,8 @@ def test_texts_are_collected_without_their_options(both: Any) -> None:
     assert collected(ours, json={"text": [TEXT, TEXT], "top_k": 2}) == [row, row]
     pair = {"text": "who", "text_pair": "the truck"}
     assert collected(ours, json=pair) == [(pair, theirs(pair)["label"])]
+
+
+def test_the_metadata_names_the_classes_that_labels_may_have(both: Any) -> None:
+    ours, theirs = both
+    assert class_names(PipelineRequests(ours, "m", "1", "site").signature.notes) == theirs.model.config.id2label
