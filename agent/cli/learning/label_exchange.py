@@ -103,7 +103,8 @@ def _import_table(args: argparse.Namespace, text: str, dataset: Mapping[str, Any
     if table.unlabelled:
         print(f"Left out {table.unlabelled} lines without a label.")
     if unknown:
-        print(f"Left out {unknown} lines whose {key or 'id'} no request has here. Requests wait for feedback_days.")
+        print(f"Left out {unknown} lines whose {key or 'id'} no request has here.")
+        print("It must be written as in the request, which waits only at its own site, and for feedback_days.")
     return int(not count)
 
 

@@ -72,10 +72,12 @@ class LabelTable:
         if _THOUSANDS.fullmatch(line.label) and marks != {mark := line.label[-4]} and (marks or mark in self._unclear):
             raise self._error(line, f"{line.label} may mean thousands", "leave out the mark, or add a fourth decimal")
         try:
-            return json.loads(line.label) if task == "boxes" else float(plain(line.label).replace(",", "."))
+            label = json.loads(line.label) if task == "boxes" else float(plain(line.label).replace(",", "."))
+            json.dumps(label, allow_nan=False)
         except (ValueError, RecursionError):
             mend = "write boxes as JSON, as in feedback" if task == "boxes" else "write a plain number such as 1234.5"
             raise self._error(line, f"{line.label!r:.60} is no label", mend) from None
+        return label
 
     def _error(self, line: Line, what: str, mend: str) -> UsageError:
         return UsageError(f"{self._path} line {line.number}: {what}", mend=mend)

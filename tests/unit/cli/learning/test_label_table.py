@@ -40,6 +40,7 @@ def test_a_row_of_a_batch_gets_a_class_that_looks_like_a_missing_value():
         ("id;label\n7;1.234", "", "thousands"),
         ('id,label\n7,"1,234"', "", "thousands"),
         ("id,label\n7,12 kg", "", "is no label"),
+        ("id,label\n7,1e999", "", "line 2: '1e999' is no label"),
         ("id,label\n1.2E+15,1", "", "rounded"),
         ("order,label\n7,1", "", "--key"),
     ],
