@@ -16,6 +16,7 @@ from agent.learning.disputes import Picks, gain
 from agent.learning.evidence import Evidence, case_of
 from agent.learning.feedback_bias import FeedbackCounts
 from agent.learning.metrics import added, is_error, recalls, totals_of, value
+from agent.learning.silence import outcome_of
 from agent.wire.membership_records import Comparison
 
 SEEDS = range(2000, 2200)
@@ -95,6 +96,7 @@ class Situation:
     """Requests before the candidate existed."""
     is_picked: bool = False
     can_show: bool = True
+    silence: str = ""
 
 
 def wrong(_, truth):
@@ -105,6 +107,7 @@ EVEN = classes([0.5, 0.5], [0.8, 0.8], [0.82, 0.77], [0.99, 0.4], [0.9, 0.9])
 RARE = classes([0.98, 0.02], [0.94, 0.7], [0.98, 0.64], [0.995, 0.35], [0.96, 0.9])
 EAGER = classes([0.9, 0.1], [0.95, 0.6], [0.73, 0.8], [0.475, 0.95], [0.97, 0.85])
 ALARMED = classes([0.98, 0.02], [0.85, 0.9], [0.87, 0.74], [0.99, 0.45], [0.95, 0.9])
+FORGETFUL = classes([0.9, 0.1], [0.9, 0.6], [0.99, 0.5], [0.999, 0.3], [0.97, 0.85])
 THIRD = classes([0.49, 0.49, 0.02], [0.7, 1, 0.8], [0.8, 1, 0.68], [0.95, 1, 0.4], [0.95, 1, 0.85])
 TEN = classes([0.1] * 10, [0.7] * 10, [0.695] * 10, [0.85] * 9 + [0.35], [0.85] * 10)
 HUNDRED = classes([0.01] * 100, [0.7] * 100, [0.69] * 100, [0.35] * 100, [0.85] * 100)
@@ -128,7 +131,10 @@ SITUATIONS = {
         EVEN, reported=lambda old, truth: {truth: 1} if old != truth else {truth: 0.02, None: 0.98}, can_show=False
     ),
     "80 % of fraud is reported, and silence is ok": Situation(
-        EAGER, reported=lambda _, truth: {"1": 0.8, "0": 0.2} if truth == "1" else {"0": 1}
+        EAGER, reported=lambda _, truth: {"1": 0.8, "0": 0.2} if truth == "1" else {"0": 1}, silence="0"
+    ),
+    "flagged payments are blocked, and silence is ok": Situation(
+        FORGETFUL, reported=lambda old, truth: {truth if old == "0" else "0": 1}, can_show=False, silence="0"
     ),
     "a person labels, ten classes": Situation(TEN, earlier=2000, is_picked=True),
     "a person labels, 2 % fraud": Situation(RARE, requests=20_000, earlier=2000, is_picked=True),
@@ -215,7 +221,7 @@ class Trial:
             evidence = Evidence(*(_counted(cases, drawn[chosen]) for cases, chosen in parts))
             return decide(self.situation.metric, evidence, self.names).verdict
 
-        counts, periods, told = FeedbackCounts(), asked // 100, -len(asked)
+        counts, periods, told, silence = FeedbackCounts(), asked // 100, -len(asked), self.situation.silence
         for _, now in looks(self.situation.requests):
             counted = (labelled_at >= 0) & (labelled_at < now)
             if (verdict := decided(counted)) is Comparison.RUNNING:
@@ -227,8 +233,12 @@ class Trial:
             for (case, period), count in Counter(
                 zip(self.cases[drawn[new]], periods[new].tolist(), strict=True)
             ).items():
-                counts.labelled(case.served, case.label, period, count)
-            biased = [period for period in np.unique(periods[counted]).tolist() if counts.bias_at(period)]
+                if silence:
+                    counts.settled(outcome_of(case.served, case.label, silence), period, count)
+                else:
+                    counts.labelled(case.served, case.label, period, count)
+            is_biased = counts.is_unconfirmed_at if silence else counts.bias_at
+            biased = [*filter(is_biased, np.unique(periods[counted]).tolist())]
             if (verdict := decided(counted & ~np.isin(periods, biased))) is not Comparison.RUNNING:
                 break
         return verdict is Comparison.BETTER, int(counted.sum())

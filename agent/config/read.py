@@ -4,10 +4,11 @@ from collections.abc import Iterator
 from operator import attrgetter
 from pathlib import Path
 
+from agent.bundles.cell_values import ClassNumbers
 from agent.config.delegation import problems_of_fleet
 from agent.config.field_validators import is_loopback, is_nobodys, program_name, split_host_port
 from agent.config.sandbox_paths import problems_of_sandbox
-from agent.config.sections.datasets import NO_PATH
+from agent.config.sections.datasets import NO_PATH, DatasetPart
 from agent.config.sections.monitoring import AlertsPart, ReceiverPart
 from agent.config.sections.streams import problems_of_endpoints
 from agent.config.settings import SiteSettings
@@ -189,14 +190,22 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
                 f"has data of datasets.{other}, whose permissions or privacy budget would not apply;"
                 f" add collect to datasets.{other} instead"
             )
-        elif part.teacher == part.collect:
-            told = "has the same model as collect and as teacher; a model learns nothing from its own answers"
-        elif part.silence and not part.feedback_days:
-            told = "has silence without feedback_days; say for how many days it is to collect reports on a request"
-        elif part.feedback_days >= part.labelled_days:
-            told = "would collect labels for samples that have expired; raise labelled_days above feedback_days"
+        else:
+            told = _problem_of_labels(part)
         if told:
             yield Problem(("datasets", name), f"datasets.{name} {told}")
+
+
+def _problem_of_labels(part: DatasetPart) -> str:
+    if part.teacher == part.collect:
+        return "has the same model as collect and as teacher; a model learns nothing from its own answers"
+    if part.silence and not part.feedback_days:
+        return "has silence without feedback_days; say for how many days it is to collect reports on a request"
+    if part.silence not in ("", "[]") and part.classes and ClassNumbers(part.classes).number(part.silence) < 0:
+        return f"has the silence {part.silence!r}, which is none of its classes; correct it, or add it to them"
+    if part.feedback_days >= part.labelled_days:
+        return "would collect labels for samples that have expired; raise labelled_days above feedback_days"
+    return ""
 
 
 def _guarded_elsewhere(name: str, settings: SiteSettings) -> str:

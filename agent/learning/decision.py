@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from agent.learning.class_veto import objections
 from agent.learning.evidence import Case, Evidence, boundary
-from agent.learning.metrics import Totals, by_class, is_error, ratios, value
+from agent.learning.metrics import Totals, by_class, is_error, ratios, recalls, value
 from agent.wire.membership_records import Comparison
 
 ROWS_MIN: Final = 300
@@ -63,6 +63,9 @@ def decide(metric: str, evidence: Evidence, classes: Collection[str] = ()) -> De
         doubt = f"{lacking} more inputs must show that it makes no rare, large errors"
     elif not (has_boxes or is_error(metric) or len(by_class(evidence.known[0])) > 1):
         doubt = "all labels so far are of one class"
+    elif not (has_boxes or is_error(metric)) and sum(recalls(evidence.totals[1]).values()) <= 1:
+        # If two classes are listed in the wrong order, the worse version leads.
+        doubt = doubt or "it is no better than guessing; check that `classes` are in the model's order and spelling"
     if low > 0 and not doubt:
         return Decision(Comparison.BETTER)
     if evidence.disputes >= DISPUTES_MAX:

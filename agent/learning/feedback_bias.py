@@ -13,6 +13,7 @@ from zlib import crc32
 
 from agent.learning.disputes import error
 from agent.learning.labels import Label, Task
+from agent.learning.silence import Outcome, unconfirmed
 
 PERIOD_ROWS: Final = 50
 PERIODS_MAX: Final = 256
@@ -34,7 +35,8 @@ SOME_ANSWERS: Final = "some answers get it far more often than others"
 CORRECTIONS: Final = "it corrects wrong answers, and seldom confirms right ones"
 
 Period: TypeAlias = dict[str, Counter[Any]]
-"""Histograms of all ``answers``, of those ``fed_back``, and of their ``labels`` and ``errors``."""
+"""Histograms of all ``answers``, of those ``fed_back``, of their ``labels`` and ``errors``, and of the ``outcomes`` of
+requests that have waited for ``silence``."""
 
 
 class FeedbackCounts:
@@ -42,17 +44,20 @@ class FeedbackCounts:
 
     def __init__(self, task: Task = "class", saved: Iterable[tuple[float, Mapping[str, Any]]] = ()) -> None:
         self._task = task
-        self._periods = {start: {name: Counter(dict(bins)) for name, bins in period.items()} for start, period in saved}
+        self._periods = {
+            start: _joined([{name: Counter(dict(bins)) for name, bins in period.items()}]) for start, period in saved
+        }
         self._starts = sorted(self._periods)
         self._changed: set[float] = set()
         self._verdicts: dict[float, str] | None = None
+        self._unconfirmed: dict[float, bool] | None = None
 
     def answered(self, answers: Sequence[Label | None], at: float) -> None:
         """Count the answers to one request."""
         starts = self._starts
         if not starts or (at > starts[-1] and max(self._count(starts[-1], "answers"), len(answers)) >= PERIOD_ROWS):
             starts.append(at)
-            self._periods[at], self._verdicts = _joined([]), None
+            self._periods[at], self._verdicts, self._unconfirmed = _joined([]), None, None
         if len(starts) > PERIODS_MAX:
             sizes = [self._count(start, "answers") for start in starts]
             place = min(range(PERIODS_MAX * 7 // 8), key=lambda place: sizes[place] + sizes[place + 1])
@@ -76,12 +81,19 @@ class FeedbackCounts:
         self._changed.add(start)
         self._verdicts = None
 
+    def settled(self, outcome: Outcome, at: float, count: int = 1) -> None:
+        """Count a request whose time for reports is up. A negative count takes it back."""
+        if self._starts:
+            self._periods[start := self._start_of(at)]["outcomes"] += Counter({int(outcome): count})
+            self._changed.add(start)
+            self._unconfirmed = None
+
     def expire(self, before: float) -> None:
         """Drop the periods that have ended by this time."""
         while self._starts and [*self._starts, math.inf][1] <= before:
             self._changed.add(start := self._starts.pop(0))
             del self._periods[start]
-            self._verdicts = None
+            self._verdicts = self._unconfirmed = None
 
     def unsaved(self) -> dict[float, dict[str, Any]]:
         """Return the periods that have changed since the last call, as JSON; a dropped one is empty."""
@@ -95,6 +107,17 @@ class FeedbackCounts:
     def bias(self) -> str:
         """As ``bias_at``, for the newest requests that have feedback."""
         return next(reversed(self.verdicts().values()), "")
+
+    def is_unconfirmed_at(self, at: float) -> bool:
+        """Whether the labels that silence has given to the requests of this time cannot be trusted."""
+        return bool(self._starts) and self.unconfirmed().get(self._start_of(at), False)
+
+    def unconfirmed(self) -> dict[float, bool]:
+        """Return ``silence.unconfirmed`` for each period with outcomes, by its start."""
+        if self._unconfirmed is None:
+            outcomes = {start: counts for start in self._starts if (counts := self._periods[start]["outcomes"])}
+            self._unconfirmed = dict(zip(outcomes, unconfirmed([*outcomes.values()]), strict=True))
+        return self._unconfirmed
 
     def verdicts(self) -> dict[float, str]:
         """Return the bias of each period with feedback, by its start."""
@@ -191,7 +214,7 @@ def _bin(value: Label | None) -> int:
 
 
 def _joined(periods: Iterable[Period]) -> Period:
-    total: Period = {name: Counter() for name in ("answers", "fed_back", "labels", "errors")}
+    total: Period = {name: Counter() for name in ("answers", "fed_back", "labels", "errors", "outcomes")}
     for period in periods:
         for name, bins in period.items():
             total[name].update(bins)

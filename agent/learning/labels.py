@@ -40,10 +40,10 @@ def label_of(result: Result, classes: Sequence[str] = (), score_min: float = SCO
         return [
             {"label": name, "box": [round(edge, 1) for edge in one.box]}
             for one in result.detections
-            if one.score >= score_min and (name := _declared(one.label, classes)) is not None
+            if one.score >= score_min and (name := declared_class(one.label, classes)) is not None
         ]
     if result.label is not None:
-        return _declared(result.label, classes) or result.label
+        return declared_class(result.label, classes) or result.label
     return result.value if _is_number(result.value) else None
 
 
@@ -58,10 +58,9 @@ def checked_label(given: Any, task: Task, classes: Sequence[str], size: tuple[in
             raise UsageError(f"the label is not a list of at most {DETECTIONS_MAX} boxes", mend=_BOXES)
         return [_box(one, classes, size) for one in given]
     if task == "value" and size is None and not classes:
-        if not _is_number(given):
-            raise UsageError(
-                f"the label {given!r:.60} is not a number", mend="for classes, set the data set's `classes`"
-            )
+        if isinstance(given, bool) or not _is_number(given):
+            mend = "send it without quotes, such as 15.4; if the model gives classes, set the data set's `classes`"
+            raise UsageError(f"the label {given!r:.60} is not a number", mend=mend)
         return float(given)
     name = _class(given, classes)
     if size is not None and ("/" in name or name.startswith(".")):
@@ -76,7 +75,7 @@ def _is_number(value: Any) -> bool:
 _numbers = lru_cache(16)(ClassNumbers)
 
 
-def _declared(name: str, classes: Sequence[str]) -> str | None:
+def declared_class(name: str, classes: Sequence[str]) -> str | None:
     """Return a class as ``classes`` spells it, matched as in a job's data; any class counts if there are none."""
     if not classes:
         return name
@@ -89,7 +88,7 @@ def _class(given: Any, classes: Sequence[str]) -> str:
     name = str(given).strip() if isinstance(given, str | int | float) else ""
     if not name.isprintable() or not 0 < len(name.encode()) <= CLASS_BYTES_MAX:
         raise UsageError(f"{given!r:.60} is not the name of a class")
-    if (found := _declared(name, classes)) is None:
+    if (found := declared_class(name, classes)) is None:
         raise UsageError(
             f"unknown class {name!r}",
             why=f"the classes are {', '.join(classes[:CLASSES_SHOWN])}{', ...' * (len(classes) > CLASSES_SHOWN)}",

@@ -100,6 +100,7 @@ def _comparison_cells(comparison: Json) -> tuple[object, ...]:
 
 
 def _notes(row: Json) -> Iterator[str]:
+    yield from row.get("problems") or ()
     if row.get("bias"):
         yield row["bias"]
     if row.get("waiting"):

@@ -122,7 +122,7 @@ def shown(status: Json, *, has_figures: bool) -> Json:
 
     return {
         "model": status["model"],
-        **figures(status, "samples", "labelled", "model_labelled", "drift", "quality", "bias", "waiting"),
+        **figures(status, "samples", "labelled", "model_labelled", "drift", "quality", "bias", "waiting", "problems"),
         "comparisons": [
             {key: one[key] for key in ("model", "version", "served", "begun_s")}
             | {"verdict": _VERDICTS.get(one["verdict"], "undecided"), "is_previous": bool(one.get("is_previous"))}

@@ -18,8 +18,9 @@ from agent.drivers.database.sample_store import Draft, Sample, SampleStore
 from agent.drivers.system.clock import monotonic_s, wall_s
 from agent.foundation.errors import UsageError
 from agent.learning.feedback_bias import FeedbackCounts
-from agent.learning.labels import Label, Task, checked_label, label_of, task_of
+from agent.learning.labels import Label, Task, checked_label, declared_class, label_of, task_of
 from agent.learning.sampling import DAY_S, Reason, Sampler
+from agent.learning.silence import outcome_of
 from agent.serving.model_signature import Signature
 from agent.serving.named.model_names import Prediction, names_of
 from agent.serving.onnx.class_labels import labels_in
@@ -38,6 +39,11 @@ DEFER_S_MAX: Final = DAY_S
 WAITING: Final = "waiting"
 REFUSALS_MAX: Final = 10
 """So many refused labels in a day are no slip, but rather a new class."""
+_UNCONFIRMED: Final = (
+    "the feedback is one-sided, so jobs and comparisons leave it out: hardly any report confirms an answer that differs"
+    " from `silence`, as when flagged requests are blocked; send feedback on all that the application acts on, or set"
+    " `random_feedback` if the model really is that poor"
+)
 _TAGS: Final = {b"\xff\xd8": rb"\xff[\xe1-\xed\xef\xfe]", b"\x89P": rb"eXIf|tEXt|[iz]TXt", b"P6": rb"\A.{0,20}#"}
 """What begins EXIF data or a comment in JPEG, PNG and PPM, by the first bytes of the file."""
 
@@ -62,6 +68,8 @@ class Collector:
         self._signature: Signature | None = None
         self.refusals: deque[float] = deque(maxlen=REFUSALS_MAX)
         """When feedback had a label that does not fit."""
+        self._unlisted_at = -math.inf
+        """When the model last answered with a class that no label can have."""
         self._waiting: SampleStore | None = None
         self._counts = FeedbackCounts(self.task, periods := self.store.periods())
         for sample in () if periods else self.store.oldest(math.inf, self.store.count):
@@ -106,11 +114,16 @@ class Collector:
     @property
     def revision(self) -> object:
         """Changes whenever ``counted`` may yield something else."""
-        return self.store.revision, self.terms, tuple(start for start, why in self._counts.verdicts().items() if why)
+        verdicts = (*self._counts.verdicts().items(), *self._counts.unconfirmed().items())
+        return self.store.revision, self.terms, tuple(start for start, is_left_out in verdicts if is_left_out)
 
     def bias(self) -> str:
         """Say why the newest feedback is left out, and what helps; empty if it counts."""
-        if self.terms.silence or self.terms.random_feedback or not (why := self._counts.bias()):
+        if self.terms.random_feedback:
+            return ""
+        if self.terms.silence:
+            return _UNCONFIRMED if next(reversed(self._counts.unconfirmed().values()), False) else ""
+        if not (why := self._counts.bias()):
             return ""
         return (
             f"the feedback is one-sided, so jobs and comparisons leave it out: {why}; send it for all requests, or set"
@@ -119,8 +132,9 @@ class Collector:
 
     def weight(self, sample: Sample) -> float:
         """Return how much a sample's label counts: 1 on average, and 0 if it has none or that is one-sided."""
-        is_judged = sample.labeller == "application" and not (sample.is_settled or self.terms.random_feedback)
-        return 0.0 if sample.label is None or (is_judged and self._counts.bias_at(sample.at)) else sample.weight
+        is_judged = sample.labeller == "application" and not self.terms.random_feedback
+        is_biased = self._counts.is_unconfirmed_at if sample.is_settled else self._counts.bias_at
+        return 0.0 if sample.label is None or (is_judged and is_biased(sample.at)) else sample.weight
 
     def counted(self) -> Iterator[tuple[Sample, float]]:
         """Yield the samples whose labels count, with their weights, in the order of labelling."""
@@ -135,8 +149,11 @@ class Collector:
         self._follow_model(seen[0], signature)
         request, per_day = seen[0].request, self.terms.samples_per_day * (BOOST if self.is_boosted else 1)
         moved = request.moved or not isinstance(seen[0].input, Picture)
+        answers = [label_of(row.result, self.classes) for row in seen]
         if not request.source:
-            self._counts.answered([label_of(row.result, self.classes) for row in seen], seen[0].at)
+            self._counts.answered(answers, seen[0].at)
+        if any(isinstance(answer, str) and declared_class(answer, self.classes) is None for answer in answers):
+            self._unlisted_at = seen[0].at
         chosen = []
         for one in Random().sample(seen, len(seen)) if seen[1:] else seen:  # noqa: S311 - a batch may be sorted
             reason = self._sampler.choose(
@@ -251,6 +268,7 @@ class Collector:
         terms, store, now = self.terms, self.store, monotonic_s()
         if terms != self._tidied_terms:
             self.refusals.clear()
+            self._unlisted_at = -math.inf
         if now >= self._expire_at or terms != self._tidied_terms:
             self._expire_at, self._tidied_terms = now + EXPIRE_EVERY_S, terms
             self._counts.expire(unix_s - DAY_S * terms.labelled_days)
@@ -260,15 +278,24 @@ class Collector:
                 )
                 self._evict()
         store.set_periods(self._counts.unsaved())
-        self.problems.pop("refusals", None)
-        if len(self.refusals) == REFUSALS_MAX and self.refusals[0] > unix_s - DAY_S:
-            self.problems["refusals"] = (
-                f"data set {self.name} keeps refusing labels that do not fit; if a class is new, add it to `classes`"
-            )
+        self._report_classes(unix_s - DAY_S)
         if self._written == (self.revision, self.label_column):
             self._written_at = now
         else:
             self._write(may_remove=not self.is_in_training or now > self._written_at + DEFER_S_MAX)
+
+    def _report_classes(self, since_s: float) -> None:
+        self.problems.pop("refusals", None)
+        if len(self.refusals) == REFUSALS_MAX and self.refusals[0] > since_s:
+            self.problems["refusals"] = (
+                f"data set {self.name} keeps refusing labels that do not fit; if a class is new, add it to `classes`"
+            )
+        self.problems.pop("unlisted", None)
+        if self._unlisted_at > since_s:
+            self.problems["unlisted"] = (
+                f"model {self.terms.model} answers with a class that is not among the `classes` of data set"
+                f" {self.name}, which counts as wrong; list the classes, and send labels, as the model writes them"
+            )
 
     def _label(self, sample: Sample, new: Sample, label: Label) -> Sample:
         """Give a kept sample the feedback in ``new``. Silence has no labeller, and replaces only a teacher's label."""
@@ -280,7 +307,14 @@ class Collector:
         if not changed.is_settled and new.reason != "disputed":  # else we have chosen it, and not the application
             self._count_feedback(sample, -1)
             self._count_feedback(changed, 1)
+        self._count_outcome(sample, -1)
+        self._count_outcome(changed, 1)
         return changed
+
+    def _count_outcome(self, sample: Sample, count: int) -> None:
+        if sample.is_settled and sample.labeller == "application" and self.task == "class" and self.terms.silence:
+            silence = declared_class(self.terms.silence, self.classes) or self.terms.silence
+            self._counts.settled(outcome_of(sample.answer, sample.label, silence), sample.at, count)
 
     def _count_feedback(self, sample: Sample, sign: int) -> None:
         if sample.labeller == "application" and sample.label is not None:

@@ -105,6 +105,7 @@ class LearningWorker:
                     **one.store.counts(),
                     "dropped": one.dropped,
                     "bias": one.bias(),
+                    "problems": [*one.problems.values()],
                     "waiting": one.waiting.count if one.waiting else 0,
                     **self._monitors[name].status(),
                 }

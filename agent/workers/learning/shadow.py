@@ -161,11 +161,13 @@ class Shadow:
         self._room = 0 if is_previous else max(0, room)
         if verdict is Comparison.BETTER and not self._knows_contract:
             doubt = "it waits for a new request, to check that the candidate takes it as it is"
+        elif verdict is Comparison.BETTER and stored:
+            doubt = f"it leads, and {len(stored)} more stored requests are replayed to look for rare faults"
         obstacle = self._obstacle or collector.bias() or doubt
         self.report = self.report | {"unlabelled": len(unlabelled), "obstacle": obstacle}
         is_settled = now_s >= self._decided_s + STANDING_S or (not labelled and now_s >= self._labelled_s + QUIET_S)
         days = (PREVIOUS_DAYS_MAX if is_previous else DAYS_MAX) + collector.terms.feedback_days
-        is_accepted = verdict is Comparison.BETTER and not (stored or doubt)
+        is_accepted = verdict is Comparison.BETTER and not doubt
         if is_settled and (is_accepted or (verdict is Comparison.NOT_BETTER and not is_previous)):
             self._end(self._decision)
         elif now_s > self._begun_s + days * DAY_S:

@@ -93,17 +93,18 @@ def settle(collector: Collector, unix_s: float) -> bool:
             shutil.rmtree(collector.store.folder / WAITING)
         return False
     wait_on_disk(collector, [])  # the limit may have been lowered
-    silence, size = None, 0
+    silence, size, days = None, 0, terms.feedback_days
     try:
         for row in waiting.oldest(unix_s, 1) if terms.silence else ():
             given = terms.silence if collector.task == "class" else orjson.loads(terms.silence)
             silence = collector.checked(row, given)
     except (UsageError, ValueError):
+        days = terms.labelled_days  # as long as they would have stayed with their labels
         collector.problems["silence"] = (
-            f"data set {terms.name} loses its waiting requests, because `silence` is no label of its model;"
+            f"the waiting requests of data set {terms.name} get no labels, because `silence` is no label of its model;"
             ' set it to one of its classes, a number, or "[]" for no boxes'
         )
-    for row in waiting.oldest(unix_s - terms.feedback_days * DAY_S, SETTLED_ROWS_MAX):
+    for row in waiting.oldest(unix_s - days * DAY_S, SETTLED_ROWS_MAX):
         due.append(row)
         if (size := size + row.bytes) > SETTLED_BYTES_MAX:
             break

@@ -44,6 +44,12 @@ def test_a_fair_coin_seldom_crosses_the_boundary_at_any_of_its_looks():
         ("accuracy", {"aaa": 90, "bbb": 90, "abb": 90, "cac": 20}, DECLINED, "recall of a class collapses"),
         ("accuracy", {"aaa": 90, "bbb": 90, "abb": 90, "cd": 20, "dc": 20}, RUNNING, "recall of a class holds"),
         ("accuracy", {"aaa": 300, "bbb": 300, "caa": 300}, BETTER, ""),
+        (
+            "balanced_accuracy",
+            {"bba": 900, "aab": 900, "aaa": 90, "bbb": 90, "baa": 90, "abb": 90},
+            RUNNING,
+            "no better than guessing",
+        ),
         ("accuracy", {"aaa": 900, "baa": 300}, RUNNING, "of one class"),
         ("accuracy", dict.fromkeys(("aba", "abb", "baa", "bab"), DISPUTES_MAX // 4), DECLINED, "have not shown"),
     ],

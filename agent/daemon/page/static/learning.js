@@ -26,15 +26,19 @@ const source = (figures) => (figures.is_model_labelled ? " (model-labelled)" : "
 const metricName = (metric) => metric?.replace("_", " ") ?? "";
 const compared = (comparison) => (comparison?.metric ? `${number(comparison.candidate_value)} against ${number(comparison.served_value)}` : "–");
 
-function latestQuality({ quality }) {
-  const latest = quality?.versions[0];
-  return latest ? `${metricName(quality.metric)} ${number(latest.value)}${source(latest)}` : "–";
+/** The served version's metric. While labels are late, it is an earlier version's, which is then named. */
+function latestQuality({ quality, model, serving }) {
+  const served = quality?.versions.find((figures) => serving.includes(`${model}:${figures.version.split(" ")[0]}`));
+  const latest = served ?? quality?.versions[0];
+  if (!latest) return "–";
+  return `${metricName(quality.metric)} ${number(latest.value)}${source(latest)}${served ? "" : ` of version ${latest.version}`}`;
 }
 
-function qualityBadge({ quality, bias }) {
+function qualityBadge({ quality, bias, problems }) {
   if (!quality) return "–";
   if (quality.alerts.some((alert) => alert.kind !== "share")) return badge("bad", "worse");
   if (quality.alerts.length) return badge("warning", "answers moved");
+  if (problems?.length) return badge("warning", "needs attention");
   if (bias) return badge("warning", "one-sided labels");
   return quality.versions.length ? badge("good", "no alert") : badge("off", "no labels");
 }
@@ -192,7 +196,7 @@ function showOne(place, site, item) {
     const row = rows.find((one) => one.dataset === dataset);
     if (!row) return setText(note, `${name} does not answer, or has no such data set.`);
     setText(note, row.samples === null ? WITHHELD : "");
-    say(alerts, [row.bias && `${dataset}: ${row.bias}`, ...(row.quality?.alerts ?? []).map((alert) => alertText(alert, row.quality.metric))]);
+    say(alerts, [...(row.problems ?? []), row.bias && `${dataset}: ${row.bias}`, ...(row.quality?.alerts ?? []).map((alert) => alertText(alert, row.quality.metric))]);
     say(reasons, row.comparisons.map(({ model, version, reason, obstacle }) => (reason || obstacle) && `${model}:${version}: ${reason || obstacle}`));
     quality.update(row.quality);
     setFacts(facts, [

@@ -179,6 +179,13 @@ def test_settings_that_do_not_fit_together_are_refused(keys):
         parse(f"[datasets.d]\n{keys}")
 
 
+def test_a_silence_must_be_one_of_the_classes():
+    keys = '[datasets.d]\ncollect = "m"\nfeedback_days = 30\nclasses = ["ok", "fraud"]\n'
+    assert parse(keys + 'silence = "OK"').datasets["d"].silence == "OK"
+    with pytest.raises(ConfigError, match="'okay', which is none of its classes"):
+        parse(keys + 'silence = "okay"')
+
+
 def test_the_fleet_cannot_consent_for_a_site():
     (problem,) = problems_of_document({"datasets": {"d": {"collect": "m"}}})
     assert problem.path == ("datasets", "d", "collect")

@@ -86,6 +86,37 @@ async def test_a_misspelt_silence_is_reported_at_once_and_withdrawn_consent_dele
     assert not site.has(b"7000001")
 
 
+async def test_requests_and_their_reports_wait_until_a_misspelt_silence_is_corrected(tmp_path):
+    site = Site(tmp_path, feedback_days=30, silence="yess")
+    await site.ask("a", 1, 2)
+    await site.report("a", "no", None)
+    assert (site.labels(40), [*site.collector.problems]) == ({}, ["silence"])
+    assert Site(tmp_path, feedback_days=30, silence="yes").labels(40) == {1: "no", 2: "yes"}
+
+
+async def test_silence_does_not_count_once_flagged_requests_are_blocked(tmp_path):
+    site = Site(tmp_path, feedback_days=30, silence="no")  # the model flags every request as "yes"
+    await site.ask("reviewed", *range(60))
+    await site.report("reviewed", *["yes", None] * 30)
+    await site.ask("blocked", *range(60, 120), day=1)
+    assert sorted(site.labels(32)) == [*range(60)]
+    site = Site(tmp_path, feedback_days=30, silence="no")
+    assert "blocked" in site.collector.bias()
+    assert len(Site(tmp_path, feedback_days=30, silence="no", random_feedback=True).labels()) == 120
+    await site.report("blocked", *["yes"] * 60)
+    assert (len(site.labels()), site.collector.bias()) == (120, "")
+
+
+async def test_answers_that_are_none_of_the_listed_classes_are_reported(tmp_path):
+    site = Site(tmp_path, classes=("ok", "fraud"))
+    await site.ask("a", 1)
+    assert (site.labels(), [*site.collector.problems]) == ({}, ["unlisted"])
+    site.collector.terms = replace(site.collector.terms, classes=("No", "Yes"))
+    site.labels()
+    await site.ask("b", 2)
+    assert (site.labels(), site.collector.problems) == ({}, {})
+
+
 async def test_a_random_part_of_each_day_waits_if_there_is_no_room_for_all(tmp_path):
     site = Site(tmp_path, feedback_days=30, silence="yes", disk_mib=1)
     for day in range(3):
