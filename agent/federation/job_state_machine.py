@@ -413,6 +413,11 @@ class JobMachine:
         return self.value is not None and self.value.state == "resting"
 
     @property
+    def has_failed_cycle(self) -> bool:
+        """Whether the last cycle of a standing job has failed, in a round or in its export."""
+        return bool(self.cycle.failed_in_row or (self.is_resting and self.value and self.value.reason))
+
+    @property
     def holders(self) -> tuple[SiteId, ...]:
         """The committee, and members that are about to join it or may still vote."""
         return self.register.voters().everyone

@@ -6,7 +6,7 @@ from random import Random
 import job_scenarios
 import pytest
 
-from agent.federation.state.events import AttemptEnded, BlobStored, ForgetBlob, RowsCounted
+from agent.federation.state.events import AttemptEnded, BlobStored, Export, ForgetBlob, RowsCounted, WorkFailed
 from agent.simulation.job_fleet import JobsUnderTest
 from agent.simulation.job_site_effects import SimulatedEffects
 from agent.simulation.job_world import JobWorld, simulate
@@ -36,7 +36,7 @@ class Standing:
     """Six sites without faults, whose counts a test sets; ``rows`` has each site's for a cycle."""
 
     def __init__(self, hours_min=0.0, cycles_max=99, **scenario):
-        self.failing_rounds = ()
+        self.failing_rounds = self.failing_exports = ()
         self.rows, self.spent, self.counts = {1: 10}, set(), 0
         outer = self
 
@@ -47,6 +47,13 @@ class Standing:
                     outer.world.later(site, outer.world.network.now + 0.1, ended)
                 else:
                     super().train(site, effect)
+
+            def work(self, site, effect):
+                if isinstance(effect, Export) and site.machine.cycle.number in outer.failing_exports:
+                    failed = WorkFailed(effect.token, "no number", (), "code")
+                    outer.world.later(site, outer.world.network.now + 0.1, failed)
+                else:
+                    super().work(site, effect)
 
             def new_rows(self, site, cycle):
                 outer.counts += 1
@@ -149,3 +156,27 @@ def test_cycles_that_keep_failing_need_changed_rows_and_become_rare():
     job.rows = dict.fromkeys(range(99), 1)
     job.after(2000)
     assert 4 < job.value.cycle.number < 10
+
+
+def test_a_cycle_that_cannot_export_does_not_count_as_the_last():
+    job = Standing(cycles_max=1)
+    job.failing_exports = {1}
+    assert job.after(300) == ("resting", 0)
+    assert job.world.sites[0].machine.has_failed_cycle
+    job.rows[2] = 10
+    assert job.after(300) == ("finished", 2)
+
+
+def test_a_failed_cycle_ends_a_long_job_only_if_another_does_not_fit():
+    job = Standing(cycles_max=1, rounds=6000)
+    job.failing_rounds = {1, 2}
+    assert job.after(200) == ("resting", 0)
+
+
+def test_a_job_with_secure_sums_keeps_its_last_result_but_never_trains_from_it_again():
+    job = Standing(hours_min=0.2, rounds=3, secure_sum=True, sites_min=3)
+    assert job.after(300) == ("resting", 1)
+    result, job.rows[2], job.failing_rounds = job.value.parameters, 10, {5}
+    assert job.after(900) == ("resting", 1)
+    assert job.value.cycle.fallback == result != job.value.parameters
+    assert job.after(900) == ("resting", 3)

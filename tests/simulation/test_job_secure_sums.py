@@ -10,6 +10,7 @@ import job_scenarios
 import pytest
 
 from agent.federation.committee_repair import CommitteeChange
+from agent.federation.inclusion_audit import _chain
 from agent.federation.rounds.aggregator import EMPTY_SAMPLED_ROUNDS_MAX, Aggregator
 from agent.federation.rounds.participant import Participant
 from agent.federation.rounds.participant_count import ParticipantCount
@@ -26,6 +27,7 @@ from agent.simulation.job_site import JobScenario, JobSite, Lie
 from agent.simulation.job_world import JobReport, JobWorld, simulate
 from agent.training.secure_sums import agreement
 from agent.training.secure_sums.agreement import SumMember
+from agent.wire.catalog_documents import Repeat
 from agent.wire.mesh_calls import Declined
 from agent.wire.secure_sum_messages import SumCohort
 from tests.effort import portion
@@ -243,6 +245,39 @@ def test_a_cohort_with_the_key_of_a_revoked_site_does_not_wait_for_ever() -> Non
     assert "revoked" in failed.reason
 
 
+def standing_job_that_loses(sites: int, step: str, rounds: int, **scenario_keys) -> JobRecording:
+    """Revoke so many sites at a step of the sum that follows ``rounds``; a cycle has one round."""
+
+    def revoke(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
+        if step_of(site, effect, rounds) == step and not world.revoked:
+            lose(world, [one for one in outsiders(world) if one is not site][:sites])
+
+    scenario = replace(SEVEN, rounds=1, repeat=Repeat(0, 0.0, 3), outer="momentum", patience_s=600.0)
+    evidence = Stepwise(replace(scenario, **scenario_keys), revoke).run().evidence
+    bases = [cohort.base for cohort in evidence.opened_for]
+    assert len(bases) == len(set(bases))
+    assert [*secrecy(evidence)] == []
+    assert _chain(last_value(evidence), evidence.blobs.get)[1] == []
+    return evidence
+
+
+@pytest.mark.parametrize("rounds", [0, 1])
+@pytest.mark.parametrize(("sites", "step"), [(1, "masking MaskWanted"), (3, "opening SignatureWanted")])
+def test_a_sum_that_cannot_be_completed_fails_only_the_cycle(sites: int, step: str, rounds: int) -> None:
+    evidence = standing_job_that_loses(sites, step, rounds)
+    end = last_value(evidence)
+    assert (end.state, end.cycle.number, end.cycle.failed, end.cycle.is_summed) == ("finished", 4, 1, False)
+    failed, following = (chain(evidence)[0][rounds + later][1] for later in (1, 2))
+    assert (len(failed.entries), len(failed.left_out), len(following.entries)) == (0, 7, 7 - sites)
+    may_have_been_opened = step.startswith("opening")
+    assert (following.base != failed.base) == following.is_fresh == may_have_been_opened
+
+
+def test_a_standing_job_with_fixed_first_parameters_never_replaces_a_sum_with_survivors() -> None:
+    end = last_value(standing_job_that_loses(3, "opening SignatureWanted", 1, has_code=True))  # and a base
+    assert (end.state, end.round) == ("failed", 1)
+
+
 def test_a_dropout_that_is_back_stands_in_for_revoked_sites() -> None:
     def replace_sites(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
         step = step_of(site, effect)
@@ -294,8 +329,9 @@ def test_a_recovery_finishes_a_sum_that_may_have_been_opened() -> None:
 
 @pytest.mark.parametrize("step", ["masking AddMasked", "opening Unmask"])
 @pytest.mark.parametrize("later_rounds", [0, 1])
-def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job(
-    monkeypatch: pytest.MonkeyPatch, step: str, later_rounds: int
+@pytest.mark.parametrize("repeat", [None, Repeat(0, 0.0, 1)])
+def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job_or_its_cycle(
+    monkeypatch: pytest.MonkeyPatch, step: str, later_rounds: int, repeat: Repeat | None
 ) -> None:
     def lose_the_majority(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
         if step_of(site, effect, later_rounds) == step and not world.revoked:
@@ -309,11 +345,15 @@ def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job(
         return max((one for one in known if one.sum is None), key=lambda one: one.progress)
 
     monkeypatch.setattr(CommitteeChange, "_best", without_its_files)
-    report = Stepwise(replace(SEVEN, rounds=3), lose_the_majority).run()
-    assert report.violations == []
-    failed = last_value(report.evidence)
-    assert (failed.state, failed.round, failed.recoveries) == ("failed", later_rounds, 1)
-    assert "a second one could be subtracted" in failed.reason
+    report = Stepwise(replace(SEVEN, rounds=3, repeat=repeat), lose_the_majority).run()
+    end = last_value(report.evidence)
+    if repeat:
+        assert [*secrecy(report.evidence)] == []
+        assert (end.state, end.cycle.failed, end.recoveries) == ("finished", 1, 1)
+    else:
+        assert report.violations == []
+        assert (end.state, end.round, end.recoveries) == ("failed", later_rounds, 1)
+        assert "a second one could be subtracted" in end.reason
     bases = [one.base for one in report.evidence.opened_for]
     assert len(bases) == len(set(bases))
 

@@ -108,7 +108,7 @@ def _checks(core: Core) -> Iterator[Finding]:
     unused = (f"job {job} cannot use this site's data: {why}" for job, why in faults if why)
     remedy = "atoll job show at this site names the row; see docs/train/standing-jobs.md#bad-labels and #a-new-class"
     yield from for_each("training-rows", "advice", unused, remedy)
-    failed = (f"the last cycle of job {machine.job.id} has failed" for machine in jobs if machine.cycle.failed_in_row)
+    failed = (f"the last cycle of job {machine.job.id} has failed" for machine in jobs if machine.has_failed_cycle)
     yield from for_each("training-cycles", "advice", failed, "atoll job show says why", scope="cluster")
     # After such a takeover, the rounds that only the lost members knew are lost.
     recovered = (

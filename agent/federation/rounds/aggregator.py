@@ -10,6 +10,7 @@ Phases, and what leads from one to the next:
     collecting   -- no more updates can come ---------------------------> securing | committing
     collecting, exporting -- enough keys of a secure sum are here ------> securing
     summing      -- a step of the sum is done (``sum_collection``) -----> securing | exporting
+    summing      -- the sum can never be completed ---------------------> securing | committing
     averaging    -- an update cannot be fetched or counted -------------> collecting
     averaging    -- the mean is made -----------------------------------> securing
     exporting    -- the result is evaluated, exported and checked -----> securing | committing
@@ -256,7 +257,7 @@ class Aggregator:
     @property
     def _is_fresh(self) -> bool:
         """``Contributions.is_fresh`` of the open round."""
-        return self._job.trees is not None and 0 < self._value.round == self._value.cycle.after
+        return self._value.cycle.begins_anew(self._job) and 0 < self._value.round == self._value.cycle.after
 
     # --- start of a phase ------------------------------------------------------------------------
     def begin(self, value: JobValue, now: float) -> None:
@@ -310,7 +311,7 @@ class Aggregator:
         if ends_because:
             self._fail_job(ends_because, now)
         else:
-            number, is_fresh = self._value.cycle.number + 1, self._job.trees is not None
+            number, is_fresh = self._value.cycle.number + 1, self._value.cycle.begins_anew(self._job)
             self._commit(begin_cycle(number, self.epoch, self._outbox.operation(), is_fresh=is_fresh), now)
 
     def _check_dates(self, now: float) -> None:
@@ -900,8 +901,7 @@ class Aggregator:
             metrics=metrics,
             best_by=self._job.best,
             coverage_by=self._job.coverage_by,
-            # A site joins only one secure sum from the same parameters, and trees fall back to their last forest.
-            may_fall_back=bool(self._job.repeat) and not (self._job.privacy.secure_sum or self._job.trees),
+            may_fall_back=bool(self._job.repeat) and not value.cycle.begins_anew(self._job),
         )
         by_site = None
         if self._job.evaluate_only:  # the sites have evaluated the result already
@@ -998,7 +998,7 @@ class Aggregator:
             self._secure_round(result.parameters, result.carried, self._outbox.operation(), now, outcome)
 
     def sum_stalled(self, stall: Stall, now: float) -> None:
-        """Commit an empty round, since its sites join no second cohort; else wait, or fail the job.
+        """Commit an empty round, since its sites join no second cohort; else wait, or fail the job or its cycle.
 
         Once survivors are named, some aggregator may have opened their sum, and the difference to a new one from the
         same parameters would be the updates of the missing sites. Many empty rounds in a row are no accident.
@@ -1011,9 +1011,20 @@ class Aggregator:
         if value.state == "exporting" or (is_accident and stall.is_unopened and not stall.is_repeated):
             self.sum_ended(stall.given_up, now)
         elif stall.is_hopeless and self._whole_job is None:
-            self._fail_job(f"round {value.round + 1}: {stall.reason}", now)
+            self._give_up_sum(stall, now)
         elif stall.is_hopeless:
             self.gave_up_because = stall.reason
+
+    def _give_up_sum(self, stall: Stall, now: float) -> None:
+        """Fail the cycle. After a sum that may have been opened, the next one needs other, random parameters."""
+        job, reason = self._job, f"round {self._value.round + 1}: {stall.reason}"
+        is_summed = stall.is_repeated or not stall.is_unopened
+        self.sum.stop()
+        if not job.repeat or (is_summed and (job.start or job.base or job.trees)):  # these always begin alike
+            self._fail_job(reason + "; submit the job again" * stall.is_repeated, now)
+        else:
+            reason += "; the next cycle begins with an untrained model" * is_summed
+            self._fail_cycle(reason, now, stall.given_up.left_out, is_summed=is_summed)
 
     # --- securing and committing -----------------------------------------------------------------
     def _secure(self, blobs: tuple[Digest, ...], then: Change, now: float) -> None:
@@ -1037,25 +1048,33 @@ class Aggregator:
     def _fail_job(self, reason: str, now: float) -> None:
         self._commit(fail(reason, self.epoch, self._outbox.operation()), now)
 
-    def _fail_cycle(self, reason: str, now: float) -> None:
-        """Let a standing job rest, without what the cycle has learned; any other job fails."""
+    def _fail_cycle(
+        self, reason: str, now: float, left_out: tuple[LeftOut, ...] = (), *, is_summed: bool = False
+    ) -> None:
+        """Let a standing job rest, without what the cycle has learned; any other job fails.
+
+        ``left_out``: the sites of a secure sum that is given up. ``is_summed``: as in ``Cycle``.
+        """
         job, value, cycle = self._job, self._value, self._value.cycle
         if not job.repeat:
             self._fail_job(reason, now)
             return
         unix_ms = max(0, int(1000 * self._context.unix_s(now)))
-        failed = partial(fail_cycle, job, value, reason, unix_ms, self._outbox.operation())
+        failed = partial(fail_cycle, job, value, reason, unix_ms, self._outbox.operation(), is_summed=is_summed)
         if (base := value.parameters) is None:
             self._commit(failed(None), now)
             return
         empty = Contributions(job.id, value.round + 1, self.epoch, self._me, base, base, (), value.contributions)
-        empty = replace(empty, carried=value.carried, left_out=self._cohort.left_out((), now), is_fresh=self._is_fresh)
+        left_out = left_out or self._cohort.left_out((), now)
+        empty = replace(empty, carried=value.carried, left_out=left_out, is_fresh=self._is_fresh)
         if last := self._history.content(value.round):
             empty = replace(empty, data=last.data)
         restored = []
-        # If even first rounds keep failing, the cycle before may have spoiled the parameters.
-        is_suspect = job.trees or value.round > cycle.after or cycle.failed_in_row
-        if is_suspect and cycle.fallback and self._context.is_held(cycle.fallback):
+        if job.privacy.secure_sum:  # the fallback was in a sum, so only a job that will not train from it goes back
+            goes_back = is_summed and value.round > cycle.after
+        else:  # if even first rounds keep failing, the cycle before may have spoiled the parameters
+            goes_back = value.round > cycle.after or cycle.failed_in_row > 0
+        if (goes_back or cycle.begins_anew(job)) and cycle.fallback and self._context.is_held(cycle.fallback):
             empty, restored = replace(empty, parameters=cycle.fallback, carried=None), [cycle.fallback]
             self._outbox.emit(Label(cycle.fallback, job.residency))
         self._made = (digest := self._store(pack(empty)), empty)

@@ -193,10 +193,17 @@ class Cycle:
     versions: Annotated[tuple[CycleVersion, ...], AtMost(VERSIONS_KEPT)] = ()
     """The newest come last."""
     failed: Counter = omitted(0)
-    """Cycles that have failed. An older site that changes the register drops this field and the next two."""
+    """Cycles that failed in a round or in the export. An older site that writes drops this field and later ones."""
     failed_in_row: Counter = omitted(0)
+    """Cycles since the last one that completed its rounds."""
     fallback: BlobDigest | None = omitted(None)
     """The parameters to which a failed cycle goes back."""
+    is_summed: bool = omitted(False)
+    """A secure sum from the last parameters may have been opened, so no cycle may start from them again."""
+
+    def begins_anew(self, job: Job) -> bool:
+        """Whether a cycle makes new first parameters, instead of going on from the last ones."""
+        return job.trees is not None or self.is_summed
 
     def is_last(self, job: Job) -> bool:
         """Whether no cycle may follow. Failed ones count only with ``epsilon``, whose total ``cycles_max`` limits."""
@@ -275,6 +282,12 @@ class JobValue:
     def is_between_rounds(self) -> bool:
         """Whether the next step changes neither epoch nor round, such as the initialisation or the final export."""
         return self.parameters is None or self.state != "running" or self.is_waiting
+
+    @property
+    def completed_cycle(self) -> int:
+        """The last cycle of a standing job that has completed its rounds and ended; 0 if there is none."""
+        is_open = self.state in ("running", "exporting")
+        return max(0, self.cycle.number - self.cycle.failed_in_row - is_open)
 
     @property
     def blobs(self) -> set[Digest]:
@@ -357,7 +370,7 @@ class Contributions:
     data: DataCheck | None = omitted(None)
     """What the comparison of the sites' columns has found so far."""
     is_fresh: bool = omitted(False)
-    """``base`` does not follow from the round before, because each cycle of trees begins anew."""
+    """``base`` does not follow from the round before, because the cycle has begun anew (``Cycle.begins_anew``)."""
 
 
 Change = Callable[[bytes | None], bytes | Refusal]
@@ -641,7 +654,7 @@ def begin_cycle(number: int, epoch: int, operation: bytes, *, is_fresh: bool = F
             return f"the job is {now.state} in cycle {now.cycle.number}"
         cycle = replace(now.cycle, number=number, after=now.round)
         if is_fresh:
-            cycle, now = replace(cycle, fallback=now.parameters), replace(now, parameters=None)
+            cycle, now = replace(cycle, fallback=now.parameters), replace(now, parameters=None, carried=None)
         return _with(now, operation, state="running", cycle=cycle, reason="", best=None, final=None)
 
     return _fenced(epoch, operation, apply)
@@ -659,7 +672,8 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
         if now.exported is not None:
             at_ms = max([unix_ms, *(one.published_ms + 1 for one in versions)])  # aggregators' clocks differ
             versions += (CycleVersion(now.cycle.number, now.round, now.exported, now.exported_bytes, at_ms),)
-        cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:], failed_in_row=0)
+        cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:])
+        cycle = replace(cycle, failed=cycle.failed + bool(now.reason), failed_in_row=0, is_summed=False)
         if versions:
             now = replace(now, exported=versions[-1].model, exported_bytes=versions[-1].bytes)
         if cycle.is_last(job) or (job.privacy.epsilon and now.reason and not versions):
@@ -670,12 +684,19 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
 
 
 def fail_cycle(
-    job: Job, seen: JobValue, reason: str, unix_ms: int, operation: bytes, empty: Contributions | None
+    job: Job,
+    seen: JobValue,
+    reason: str,
+    unix_ms: int,
+    operation: bytes,
+    empty: Contributions | None,
+    *,
+    is_summed: bool = False,
 ) -> Change:
     """Let a standing job rest after a cycle that cannot go on from ``seen``.
 
     ``empty`` closes the open round without updates, so that sites of every release drop their updates and failures.
-    None: the cycle has no parameters yet.
+    None: the cycle has no parameters yet. ``is_summed``: as in ``Cycle``.
     """
 
     def apply(now: JobValue) -> JobValue | str:
@@ -683,13 +704,16 @@ def fail_cycle(
             return "the job has moved on"
         before = now.cycle
         cycle = replace(before, ended_ms=unix_ms, failed=before.failed + 1, failed_in_row=before.failed_in_row + 1)
-        now = replace(now, cycle=cycle, parameters=before.fallback, best=None)
+        cycle = replace(cycle, is_summed=is_summed or before.is_summed)
+        now = replace(now, cycle=cycle, parameters=before.fallback, best=None, sum=None)
         if empty is not None:
             digest = blob_digest(pack(empty))
             now = replace(
                 now, round=empty.round, parameters=empty.parameters, contributions=digest, carried=empty.carried
             )
-        ends = cycle.is_last(job) or (job.privacy.epsilon and cycle.failed_in_row >= PAID_FAILURES_MAX)
+        ends = now.round + job.rounds > ROUNDS_MAX
+        if job.privacy.epsilon:
+            ends = cycle.is_last(job) or cycle.failed_in_row >= PAID_FAILURES_MAX
         told = f"cycle {cycle.number} has failed: {reason}"[:400]
         return _with(now, operation, state="failed" if ends else "resting", reason=told)
 
