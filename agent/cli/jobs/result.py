@@ -55,7 +55,11 @@ def result(args: argparse.Namespace) -> int:
     """Write the files and name them; 1 if a part of the result could not be had."""
     client = admin_client(args)
     answer = client.get(f"/1/jobs/{args.job}")
-    if answer["state"] in OPEN:
+    repeat = answer.get("repeat") or {}
+    if answer["state"] == "paused" and repeat.get("completed_cycle"):
+        if repeat["completed_cycle"] < repeat["cycle"]:
+            answer["best"] = None  # it belongs to the open cycle
+    elif answer["state"] in OPEN:
         raise UsageError(
             f"{args.job} is not over: {clean(answer['state'])}, {answer['round']} of"
             f" {answer['rounds']} rounds are done",

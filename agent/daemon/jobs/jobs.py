@@ -293,7 +293,8 @@ class AdminJobs:
         published (name:version, or None). Also trained and left_s, and of the job's file: patience (or None),
         evaluate_only, start (a job's id, ``a file``, or None), rule, bad_sites_max (or None), update_bits, and
         metrics_noise (rows by which each count of a site is typically off; 0: no metrics leave; None: no epsilon).
-        A standing job has repeat: its keys, cycle (how many have begun), and versions (the last ones).
+        A standing job has repeat: its keys, cycle (how many have begun), completed_cycle (the last that has completed
+        its rounds, or 0), and versions (the last ones).
 
         Raises:
             NotFound: no such job; raised by the first step.
@@ -412,6 +413,11 @@ class AdminJobs:
             )
         if job.repeat and job.privacy.epsilon:
             found.append("each cycle costs the job's epsilon anew, until cycles_max or a data set's epsilon_total")
+        if job.repeat and job.trees and job.privacy.secure_sum:
+            found.append(
+                "all cycles begin with the same forest, so an aggregator can subtract their sums; the difference is"
+                " the histograms of the new rows, and of any site that has joined or left (docs/train/trees.md)"
+            )
         if job.is_protected or job.repeat:
             if older := self._without(feature_for_job(job), job.residency):
                 found.append(

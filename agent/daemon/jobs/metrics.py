@@ -25,6 +25,9 @@ def outcome(machine: JobMachine) -> Json:
     """The evaluation of the job's parameters, and the name under which its model is published."""
     job, value = machine.job, machine.value
     versions = [version_name(job.id, one.cycle) for one in machine.cycle.versions] if job.repeat else []
+    cycles = (
+        {"cycle": machine.cycle.number, "completed_cycle": value.completed_cycle if value else 0} if job.repeat else {}
+    )
     settings = {
         "patience": job.patience or None,
         "evaluate_only": job.evaluate_only,
@@ -35,7 +38,7 @@ def outcome(machine: JobMachine) -> Json:
         "bad_sites_max": job.bad_sites_max or None,
         "update_bits": job.update_bits,
         "metrics_noise": _noise(job),
-        "repeat": job.repeat and {**asdict(job.repeat), "cycle": machine.cycle.number, "versions": versions},
+        "repeat": job.repeat and {**asdict(job.repeat), **cycles, "versions": versions},
     }
     if value is None:
         return {**settings, "final": None, "best": None, "best_unknown": "", "published": None, "mean_over_sites": []}

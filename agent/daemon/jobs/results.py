@@ -40,6 +40,18 @@ def export_id(job_id: str) -> JobId:
     return JobId(f"result-{job_id[-8:]}")
 
 
+def _before_open_cycle(job: Job, value: JobValue) -> JobValue:
+    """Return the value without what the open cycle has learned."""
+    is_unchanged = value.round == value.cycle.after and not value.cycle.begins_anew(job)
+    if (parameters := value.parameters if is_unchanged else value.cycle.fallback) is None:
+        raise NotFound(
+            f"the parameters of the last completed cycle of {job.id} are not known",
+            why="a site with an older Atoll has aggregated since",
+            mend=f"atoll job resume {job.id} lets the open cycle end",
+        )
+    return replace(value, parameters=parameters, best=None)
+
+
 class AdminJobResults:
     """Gets the parameters and models of jobs from this site or, if they are not here, from others."""
 
@@ -125,15 +137,20 @@ class AdminJobResults:
             return ()
 
     def _ended(self, machine: JobMachine) -> JobValue:
-        """The register's value, if the job is over or rests, has a result, and this site may hold it."""
+        """The register's value, if the job is over, rests or is a paused standing one, and its result may be here."""
         job, value = machine.job, machine.value
-        if not machine.is_over and not (job.repeat and machine.is_resting and machine.cycle.number):
+        is_resting = job.repeat and machine.is_resting and machine.cycle.number
+        if value is not None and value.completed_cycle and job.is_paused and not (machine.is_over or is_resting):
+            value = _before_open_cycle(job, value)
+        elif not (machine.is_over or is_resting):
             done = 0 if value is None else value.round - value.cycle.after
             raise Refused(
                 f"{job.id} is not over: {done} of {job.rounds} rounds are done",
                 mend=f"atoll job watch {job.id} follows it to its end",
             )
-        if value is None or not value.round or value.parameters is None or 0 < value.cycle.failed == value.cycle.number:
+        elif value is not None and value.cycle.failed_in_row and not value.completed_cycle:
+            raise NotFound(f"{job.id} has no result", why=value.reason or "none of its cycles was completed")
+        if value is None or not value.round or value.parameters is None:
             raise NotFound(
                 f"{job.id} has no result",
                 why="it ended before its first round"

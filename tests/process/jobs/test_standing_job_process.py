@@ -153,6 +153,7 @@ def test_trees_grow_again_on_the_original_rows_and_the_samples(sites):
     job = submit_file(berlin, TREES + "learning_rate = 1.0\n[privacy]\nsecure_sum = true\n")
     wait_until_served(sites, f"{job}.1", "risk")
     berlin.cli("job", "pause", job)
+    berlin.cli("job", "result", job, "--out", str(berlin.folder / "paused"))
     for number, age in enumerate([*range(20, 45), *range(55, 80), *range(200, 260)]):
         assert post(berlin, "ask", {"age": age}, f"visit-{number}")["class"] == str(int(age > 50))
         post(berlin, "feedback", {"id": f"visit-{number}", "label": str(int(50 < age < 200))})

@@ -96,6 +96,20 @@ def test_a_job_that_goes_on_has_no_result_yet(canned: "CannedSite", atoll: "Atol
     assert not (tmp_path / "out").exists()
 
 
+@pytest.mark.parametrize(
+    ("cycle", "completed", "files"),
+    [(2, 2, ["best.safetensors", "final.safetensors", "model.onnx"]), (3, 2, ["final.safetensors", "model.onnx"])],
+)
+def test_a_paused_standing_job_has_the_result_of_its_last_completed_cycle(
+    atoll: "Atoll", ended: "CannedSite", tmp_path: Path, cycle: int, completed: int, files: list[str]
+) -> None:
+    ended.job_troubles |= {"state": "paused", "repeat": {"cycle": cycle, "completed_cycle": completed}}
+    found = atoll("job", "result", ID, "--out", tmp_path / "out")
+    assert (found.code, names(tmp_path / "out")) == (0, sorted([*TABLES, *files]))
+    ended.job_troubles["repeat"]["completed_cycle"] = 0
+    assert "is not over: paused" in atoll("job", "result", ID, "--out", tmp_path / "out").err
+
+
 def test_a_job_that_failed_before_its_first_round_says_why(
     canned: "CannedSite", atoll: "Atoll", tmp_path: Path
 ) -> None:

@@ -1,7 +1,7 @@
 """The sources of a job's result files, and the errors where there are none."""
 
 import asyncio
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
@@ -16,10 +16,10 @@ from agent.drivers.blobs.blob_store import BlobStore
 from agent.drivers.mesh.client import MeshClient
 from agent.drivers.training.processes import Exported, Trainers
 from agent.federation.rounds.evaluation import SiteEvaluation, SiteEvaluations
-from agent.federation.state.job_register_transitions import Evaluation, JobValue
+from agent.federation.state.job_register_transitions import Cycle, Evaluation, JobValue
 from agent.foundation.errors import AtollError, NotFound, Refused, Unreachable
 from agent.foundation.ids import Digest, SiteId
-from agent.wire.catalog_documents import Job
+from agent.wire.catalog_documents import Job, Repeat
 from agent.wire.messagepack_codec import pack
 from tests.unit.daemon.sites_for_outside import JOB
 
@@ -33,6 +33,7 @@ class World:
     folder: Path
     blobs: BlobStore
     value: JobValue | None = None
+    job: Job = JOB
     is_over: bool = True
     may_hold: bool = True
     members: dict[SiteId, Any] = field(default_factory=dict)
@@ -51,7 +52,8 @@ class World:
 
     @property
     def machine(self) -> Any:
-        return SimpleNamespace(job=JOB, value=self.value, is_over=self.is_over, holders=())
+        state = {"is_resting": self.value and self.value.state == "resting", "cycle": self.value and self.value.cycle}
+        return SimpleNamespace(job=self.job, value=self.value, is_over=self.is_over, holders=(), **state)
 
     async def ask(self, part: Part) -> bytes:
         return (await self.results().result(JOB.id, part)).read_bytes()
@@ -119,6 +121,24 @@ def test_what_cannot_be_had_says_why(
         setattr(world, name, value)
     with pytest.raises(error, match=words):
         asyncio.run(world.ask("final"))
+
+
+async def test_a_paused_standing_job_gives_its_last_completed_cycle(world: World) -> None:
+    last, newer, model = [await world.blobs.put_bytes(data) for data in (b"last", b"newer", b"published")]
+    world.job, world.is_over = replace(JOB, repeat=Repeat(1, 0.0, 9), is_paused=True), False
+    for world.value in (
+        ended(last, state="resting", exported=model, cycle=Cycle(1, fallback=newer)),
+        ended(last, state="running", exported=model, cycle=Cycle(2, after=3, fallback=newer)),
+        ended(newer, state="running", exported=model, cycle=Cycle(2, after=2, fallback=last)),
+        ended(None, state="running", exported=model, cycle=Cycle(3, 3, failed_in_row=1, fallback=last, is_summed=True)),
+    ):
+        assert (await world.ask("final"), await world.ask("model")) == (b"last", b"published")
+    world.value = ended(newer, state="running", cycle=Cycle(2, after=2, failed_in_row=1, fallback=last))
+    with pytest.raises(Refused, match="is not over"):
+        await world.ask("final")
+    world.value = ended(last, state="resting", reason="cycle 1 has failed", cycle=Cycle(1, failed_in_row=1))
+    with pytest.raises(NotFound, match="has no result; cycle 1 has failed"):
+        await world.ask("final")
 
 
 def test_a_job_that_nobody_evaluated_has_no_best_round(world: World) -> None:
