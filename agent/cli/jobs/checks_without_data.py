@@ -82,7 +82,7 @@ def foreseen_differences(
             f"only `atoll job try` can tell whether the model will differ from {replaced.name}; without data, {why}"
         )
         return [*replaced.warnings(None), unknown]
-    return replaced.warnings(names) or [replaced.kept(names)]
+    return (replaced.warnings(names) or [replaced.kept(names)]) + replaced.route_warnings(names)
 
 
 async def _exported_names(

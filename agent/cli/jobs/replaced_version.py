@@ -59,11 +59,23 @@ class ReplacedVersion:
         found += [f"the model will differ from {self.name}, so sites may decline it: {text}" for text in differences]
         return [clean(f"{text} ({MANUAL})") for text in found]
 
+    def route_warnings(self, names: ModelNames | None) -> list[str]:
+        """Warn if the model takes the served version's requests only over ``ask``; ``names``: as for ``warnings``."""
+        is_python = self.signature is not None and self.signature.platform == PYTHON
+        if names is None or not is_python or not self.contract or read_contract(self.contract).inputs:
+            return []
+        return [
+            clean(
+                f"the model will not take the requests of {self.name} over infer or gRPC, so move such applications to"
+                " ask first. With better_on, a site that compares such a request declines the model; without, these"
+                f" applications get errors ({MANUAL})"
+            )
+        ]
+
     def kept(self, names: ModelNames | None) -> str:
         """Say what a model without ``warnings`` inherits."""
         text = f"the model takes the requests of {self.name}, and answers in the same form"
-        if names is not None and self.signature is not None and self.signature.platform == PYTHON:
-            text += ", over ask but not over infer or gRPC"
+        text += ", over ask" * bool(self.route_warnings(names))
         unread = [name for name in names.unread if name != ANY_COLUMN] if names else []
         return clean(f"{text}; it ignores {listed_columns(unread)}" if unread else text)
 

@@ -247,7 +247,7 @@ async def _export(trial: JobTrial, results: _Results, *, publish: str, as_json: 
         return
     names = None if trial.kind else names_in(made.path)
     results.warnings += (differences := results.replaced.warnings(names, trial.kind))
-    results.warnings += [MIXES_ROWS] if made.mixes_rows else []
+    results.warnings += results.replaced.route_warnings(names) + [MIXES_ROWS] * made.mixes_rows
     if trial.kind and not as_json:
         print(f"{SERVED[trial.kind]}: {size(made.path.stat().st_size)}, and agrees with the trained one at each site")
     elif not as_json:

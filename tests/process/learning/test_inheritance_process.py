@@ -30,6 +30,7 @@ features = ["x_10", "x_2"]
 
 def settings(site):
     collecting = table("datasets.next", collect="function-next", classes=["good", "bad"])
+    collecting += table("datasets.function", collect="function", classes=["good", "bad"])
     site.configure(table("serving.code", allowed="signers", processes=1) + collecting)
 
 
@@ -57,7 +58,7 @@ def retrain(berlin, paris, model):
     data, out = write_csv(paris.folder / "rows.csv", rows), paris.folder / model
     done = paris.cli("job", "try", job_file(paris, model), "--data", str(data), "--out", str(out), timeout_s=600)
     berlin.cli("model", "push", str(out / "model.onnx"), "--name", f"{model}-next")
-    return done.stdout
+    return done.stdout + done.stderr
 
 
 def post(site, path, body):
@@ -76,13 +77,33 @@ def test_infer_takes_and_gives_the_same_tensors(sites):
 
 
 def test_ask_takes_all_arguments_and_they_are_still_collected(sites):
-    assert "it ignores columns 'shop', 'is_new'" in retrain(*sites, "function")
+    printed = retrain(*sites, "function")
+    assert "it ignores columns 'shop', 'is_new'" in printed
+    assert "will not take the requests of function:1 over infer or gRPC" in printed
     berlin, row = sites[0], {"x_2": 2, "x_10": 0, "shop": "harbour", "is_new": True}
     answer, headers = post(berlin, "function-next/ask", row)
     assert (answer, headers["Content-Type"]) == (b"bad", post(berlin, "function/ask", row)[1]["Content-Type"])
     post(berlin, "function-next/feedback", {"id": headers["Atoll-Request-Id"], "label": "bad"})
     (sample,) = berlin.get("/1/samples/next", labeller="application")["samples"]
     assert sample["cells"] == row
+
+
+def test_an_application_on_infer_keeps_the_python_model_and_the_site_says_why(sites):
+    berlin, paris = sites
+    submitted = berlin.cli("job", "submit", job_file(berlin, "function"), timeout_s=600)
+    assert "over infer or gRPC" in submitted.stderr
+    if not (model := paris.folder / "function" / "model.onnx").exists():
+        retrain(berlin, paris, "function")
+    berlin.cli("model", "push", str(model), "--name", "function", "--version", "2")
+    cells = {"x_2": "2", "x_10": "0", "shop": "harbour", "is_new": "true"}
+    inputs = [{"name": name, "datatype": "BYTES", "shape": [1], "data": [cell]} for name, cell in cells.items()]
+
+    def is_declined():
+        answer = json.loads(post(berlin, "function/infer", {"inputs": inputs})[0])
+        assert (answer["model_version"], answer["outputs"][0]["data"]) == ("1", ["good"])
+        return "refuses a request that the served version answers" in berlin.cli("rollout", "status").stdout
+
+    wait_for(is_declined, 120, "Berlin declines version 2", sites)
 
 
 def test_submit_says_what_will_differ(sites):
