@@ -21,6 +21,14 @@ def terms_digest(job: Job) -> bytes:
     return sha256(b"atoll job terms 1\0" + pack(terms)).digest()
 
 
+def sum_terms_digest(job: Job) -> bytes:
+    """Return the digest that a key of a secure sum names.
+
+    ``contract`` is left out: it changes no update, and older sites, which do not know it, must get the same digest.
+    """
+    return terms_digest(replace(job, contract=""))
+
+
 def with_terms(job: Job, first: Job) -> Job:
     """``job`` with the terms of its ``first`` document."""
     return replace(first, is_paused=job.is_paused, is_cancelled=job.is_cancelled, begin_by_s=job.begin_by_s)

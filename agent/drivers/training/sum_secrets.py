@@ -15,7 +15,7 @@ from typing import Annotated, Final, Literal
 from agent.drivers.processes.files_passed_to_workers import created
 from agent.drivers.system.directory_fsync_and_listing import synced
 from agent.foundation.errors import Malformed
-from agent.training.job_terms import terms_digest
+from agent.training.job_terms import sum_terms_digest
 from agent.training.secure_sums.figures import round_key
 from agent.training.secure_sums.site_secret import SECRET_BYTES, public_key
 from agent.training.trainer_messages import AttemptFailed, Metrics
@@ -59,7 +59,7 @@ class SumSecrets:
     ) -> bytes:
         """Draw a secret, and return the key to offer. ``update`` is moved here; None: only metrics are summed."""
         kept = Kept(os.urandom(SECRET_BYTES), base, metrics, counts, update is not None)
-        key = pack(round_key(public_key(kept.secret), metrics, counts, terms_digest(job)))
+        key = pack(round_key(public_key(kept.secret), metrics, counts, sum_terms_digest(job)))
         path = self.path(job.id, round_, key, "secret")
         if not path.parent.exists():
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)  # a region's trainer has another folder

@@ -29,7 +29,7 @@ from agent.federation.state.events import (
 from agent.federation.state.job_register_transitions import JobValue
 from agent.foundation.database_write_requests import Put
 from agent.foundation.ids import BOOT_EPOCH_JUMP, Digest, SiteId
-from agent.training.job_terms import terms_digest
+from agent.training.job_terms import sum_terms_digest
 from agent.training.secure_sums.agreement import OwnVector, SumMember, SumMemory, Terms
 from agent.wire.catalog_documents import Job
 from agent.wire.membership_records import Counter
@@ -79,7 +79,7 @@ def terms_of(job: Job) -> Terms:
         privacy.colluders,
         job.region_sites_min if job.regions else job.sites_min,
         has_equal_weights=bool(privacy.epsilon) and privacy.unit != "record",
-        digest=terms_digest(job) if privacy.secure_sum else b"",
+        digest=sum_terms_digest(job) if privacy.secure_sum else b"",
     )
 
 

@@ -38,7 +38,7 @@ class RoundKey:
     classes: Annotated[int, Range(-1, 10_000)] = -1
     """The number of classes in the built-in metrics; 0: a regression; -1: the site has no counts."""
     terms: Annotated[bytes, AtMost(32)] = omitted(b"")
-    """``terms_digest`` of the job as the site has run it; empty: an older site."""
+    """``sum_terms_digest`` of the job as the site has run it; empty: an older site."""
 
 
 def round_key(public: bytes, metrics: Metrics, counts: MetricCounts | None, terms: bytes = b"") -> RoundKey:

@@ -190,3 +190,8 @@ def test_an_aggregator_leaves_out_a_site_that_runs_the_job_on_other_terms() -> N
         cohort.collect(signer.me, offer, value(aggregator=ME), 0.0, is_open=True)
     cohort.drop_unusable_keys()
     assert (cohort.status().fetched, cohort.entries[BERT].reason) == ((ANNA,), OTHER_TERMS)
+
+
+def test_a_site_that_knows_no_contracts_is_in_the_same_sum() -> None:
+    of_older_site = SumKey(ANNA, pack(RoundKey(bytes(32), terms=terms_digest(SECURE))), 7, b"")
+    assert terms_of(replace(SECURE, contract="{}")).are_those_of(of_older_site)
