@@ -129,7 +129,10 @@ def check_answers(job, part, inputs):
 @pytest.mark.parametrize(("part", "inputs", "order"), ALL if PROVES else SOME)
 def test_requests_get_what_was_evaluated_or_raw_outputs(tmp_path, data, part, inputs, order) -> None:
     job = Published(tmp_path, program(part, inputs, order), data, CLASSES)
-    assert job.publish() == ("", "", HELD_OUT)
+    assert job.publish() == ("", "", SOME_HELD_OUT if order == "filtered" else HELD_OUT)
+    if order == "filtered":  # load drops this row
+        with pytest.raises(UsageError):
+            job.ask([{"age": 75, "last": 500}])
     assert job.written.answers == (NAMES if (VALUES | SCORES)[part][3] else OUTPUTS), job.names
     check_answers(job, part, inputs)
 
