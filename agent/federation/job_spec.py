@@ -38,6 +38,7 @@ from agent.foundation.toml_reading import (
 from agent.foundation.valid_name_patterns import JURISDICTION, MODEL, NAME
 from agent.training.budget.noise_shares import range_problem
 from agent.training.data_statistics.request import Columns
+from agent.training.trees_permission import SUBTRACTED
 from agent.wire import messagepack_codec
 from agent.wire.boosted_trees import Trees
 from agent.wire.catalog_documents import (
@@ -386,6 +387,7 @@ def _problems_of_repeat(spec: JobSpec) -> Iterator[Problem]:
     misfits = {
         "evaluate_only, which makes no model; remove one of them": spec.evaluate_only,
         "regions, which count rounds of their own; leave regions out": spec.regions,
+        f"secure sums of trees: {SUBTRACTED}; remove one of them": spec.trees and spec.privacy.secure_sum,
     }
     yield from (Problem(("repeat",), f"repeat does not go with {why}") for why, is_set in misfits.items() if is_set)
     if spec.repeat.labels_new and spec.privacy.document().is_enforced:

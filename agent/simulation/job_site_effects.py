@@ -329,7 +329,7 @@ class SimulatedEffects:
 
     def work(self, site: JobSite, effect: Work) -> None:
         """Do a piece of work; the result names exactly what went into it."""
-        data, culprits = self._result(site, effect)
+        data, culprits = self._result(effect)
         if isinstance(effect, (job_events.Initialise, job_events.Export)):
             self._check_code(site, effect.job)
         unheld = [digest for digest in _inputs(effect) if digest not in site.blobs]
@@ -365,11 +365,10 @@ class SimulatedEffects:
         """How long it takes."""
         return self._fleet.rng.uniform(*self._fleet.scenario.work_s)
 
-    def _result(self, site: JobSite, effect: Work) -> tuple[bytes, tuple[Digest, ...]]:
+    def _result(self, effect: Work) -> tuple[bytes, tuple[Digest, ...]]:
         match effect:
             case job_events.Initialise(_, job):
-                cycle = site.machine.cycle.number if site.machine and job.privacy.secure_sum else 0
-                return b"initial\0%d" % (job.seed + max(0, cycle - 1)), ()
+                return b"initial\0%d" % job.seed, ()
             case job_events.Aggregate():
                 bad = set(self._poisoned.values())
                 culprits = tuple(one.part for one in effect.updates if one.part in bad)

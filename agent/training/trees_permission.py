@@ -6,6 +6,8 @@ from agent.bundles.column_kinds import column_name, listed_columns
 from agent.training.data_statistics.request import ALL
 from agent.wire.catalog_documents import Job
 
+SUBTRACTED = "all cycles begin with the same forest, so the difference of two sums would show one site's rows"
+
 
 def trees_refusal(job: Job, allowed: Collection[str]) -> str:
     """Return why a job with trees may not use the data set; empty if it may, or if it has no trees.
@@ -19,6 +21,8 @@ def trees_refusal(job: Job, allowed: Collection[str]) -> str:
         return ""
     if job.privacy.epsilon:  # no job file can say so, but a floor must not rely on that
         return "no noise is added to the histograms of trees, so the job cannot keep its epsilon"
+    if job.repeat and job.privacy.secure_sum:  # nor this
+        return SUBTRACTED
     names = set(map(column_name, allowed))
     used = (trees.target, *trees.features, *filter(None, [trees.time_column]))
     closed = [name for name in used if column_name(name) not in names]

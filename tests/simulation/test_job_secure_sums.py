@@ -245,7 +245,7 @@ def test_a_cohort_with_the_key_of_a_revoked_site_does_not_wait_for_ever() -> Non
     assert "revoked" in failed.reason
 
 
-def standing_job_that_loses(sites: int, step: str, rounds: int, **scenario_keys) -> JobRecording:
+def standing_job_that_loses(sites: int, step: str, rounds: int) -> JobRecording:
     """Revoke so many sites at a step of the sum that follows ``rounds``; a cycle has one round."""
 
     def revoke(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
@@ -253,7 +253,7 @@ def standing_job_that_loses(sites: int, step: str, rounds: int, **scenario_keys)
             lose(world, [one for one in outsiders(world) if one is not site][:sites])
 
     scenario = replace(SEVEN, rounds=1, repeat=Repeat(0, 0.0, 3), outer="momentum", patience_s=600.0)
-    evidence = Stepwise(replace(scenario, **scenario_keys), revoke).run().evidence
+    evidence = Stepwise(scenario, revoke).run().evidence
     bases = [cohort.base for cohort in evidence.opened_for]
     assert len(bases) == len(set(bases))
     assert [*secrecy(evidence)] == []
@@ -262,19 +262,17 @@ def standing_job_that_loses(sites: int, step: str, rounds: int, **scenario_keys)
 
 
 @pytest.mark.parametrize("rounds", [0, 1])
-@pytest.mark.parametrize(("sites", "step"), [(1, "masking MaskWanted"), (3, "opening SignatureWanted")])
-def test_a_sum_that_cannot_be_completed_fails_only_the_cycle(sites: int, step: str, rounds: int) -> None:
-    evidence = standing_job_that_loses(sites, step, rounds)
+def test_a_sum_without_survivors_that_cannot_be_completed_fails_only_the_cycle(rounds: int) -> None:
+    evidence = standing_job_that_loses(1, "masking MaskWanted", rounds)
     end = last_value(evidence)
-    assert (end.state, end.cycle.number, end.cycle.failed, end.cycle.is_summed) == ("finished", 4, 1, False)
+    assert (end.state, end.cycle.number, end.cycle.failed) == ("finished", 4, 1)
     failed, following = (chain(evidence)[0][rounds + later][1] for later in (1, 2))
-    assert (len(failed.entries), len(failed.left_out), len(following.entries)) == (0, 7, 7 - sites)
-    may_have_been_opened = step.startswith("opening")
-    assert (following.base != failed.base) == following.is_fresh == may_have_been_opened
+    assert (len(failed.entries), len(failed.left_out), len(following.entries)) == (0, 7, 6)
+    assert following.base == failed.base
 
 
-def test_a_standing_job_with_fixed_first_parameters_never_replaces_a_sum_with_survivors() -> None:
-    end = last_value(standing_job_that_loses(3, "opening SignatureWanted", 1, has_code=True))  # and a base
+def test_a_standing_job_never_replaces_a_sum_with_survivors() -> None:
+    end = last_value(standing_job_that_loses(3, "opening SignatureWanted", 1))
     assert (end.state, end.round) == ("failed", 1)
 
 
@@ -330,7 +328,7 @@ def test_a_recovery_finishes_a_sum_that_may_have_been_opened() -> None:
 @pytest.mark.parametrize("step", ["masking AddMasked", "opening Unmask"])
 @pytest.mark.parametrize("later_rounds", [0, 1])
 @pytest.mark.parametrize("repeat", [None, Repeat(0, 0.0, 1)])
-def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job_or_its_cycle(
+def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job(
     monkeypatch: pytest.MonkeyPatch, step: str, later_rounds: int, repeat: Repeat | None
 ) -> None:
     def lose_the_majority(world: Stepwise, site: JobSite, effect: JobEffect) -> None:
@@ -346,14 +344,10 @@ def test_a_recovery_that_goes_back_to_summed_parameters_ends_the_job_or_its_cycl
 
     monkeypatch.setattr(CommitteeChange, "_best", without_its_files)
     report = Stepwise(replace(SEVEN, rounds=3, repeat=repeat), lose_the_majority).run()
-    end = last_value(report.evidence)
-    if repeat:
-        assert [*secrecy(report.evidence)] == []
-        assert (end.state, end.cycle.failed, end.recoveries) == ("finished", 1, 1)
-    else:
-        assert report.violations == []
-        assert (end.state, end.round, end.recoveries) == ("failed", later_rounds, 1)
-        assert "a second one could be subtracted" in end.reason
+    assert report.violations == []
+    failed = last_value(report.evidence)
+    assert (failed.state, failed.round, failed.recoveries) == ("failed", later_rounds, 1)
+    assert "a second one could be subtracted" in failed.reason
     bases = [one.base for one in report.evidence.opened_for]
     assert len(bases) == len(set(bases))
 

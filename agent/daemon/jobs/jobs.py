@@ -413,11 +413,6 @@ class AdminJobs:
             )
         if job.repeat and job.privacy.epsilon:
             found.append("each cycle costs the job's epsilon anew, until cycles_max or a data set's epsilon_total")
-        if job.repeat and job.trees and job.privacy.secure_sum:
-            found.append(
-                "all cycles begin with the same forest, so an aggregator can subtract their sums; the difference is"
-                " the histograms of the new rows, and of any site that has joined or left (docs/train/trees.md)"
-            )
         if job.is_protected or job.repeat:
             if older := self._without(feature_for_job(job), job.residency):
                 found.append(

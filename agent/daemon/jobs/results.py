@@ -42,7 +42,7 @@ def export_id(job_id: str) -> JobId:
 
 def _before_open_cycle(job: Job, value: JobValue) -> JobValue:
     """Return the value without what the open cycle has learned."""
-    is_unchanged = value.round == value.cycle.after and not value.cycle.begins_anew(job)
+    is_unchanged = value.round == value.cycle.after and not job.trees
     if (parameters := value.parameters if is_unchanged else value.cycle.fallback) is None:
         raise NotFound(
             f"the parameters of the last completed cycle of {job.id} are not known",

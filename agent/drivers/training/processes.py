@@ -455,12 +455,7 @@ class Trainers:
             return trainer.loaded
 
     async def initialise(
-        self,
-        job: Job,
-        data: LocalData | None = None,
-        code: JobFiles | None = None,
-        start: Path | None = None,
-        cycle: int = 0,
+        self, job: Job, data: LocalData | None = None, code: JobFiles | None = None, start: Path | None = None
     ) -> Path:
         """Create the job's initial parameters.
 
@@ -469,7 +464,6 @@ class Trainers:
             data: may define the model's shape; None = 28 x 28 for recipes.
             code: as for ``warm``.
             start: a safetensors file with their values; None: they are random.
-            cycle: that of a standing job.
 
         Raises:
             AttemptFailed: the recipe is unknown, ``start`` does not fit, or the process failed.
@@ -483,7 +477,7 @@ class Trainers:
             else self._warm_trainer(job, data, code)
         )
         async with holder as trainer:
-            request = InitialiseRequest("initial.safetensors", needs_example, cycle)
+            request = InitialiseRequest("initial.safetensors", needs_example)
             with contextlib.ExitStack() as files:
                 given = [] if start is None else [files.enter_context(opened(start))]
                 try:

@@ -257,7 +257,7 @@ class Aggregator:
     @property
     def _is_fresh(self) -> bool:
         """``Contributions.is_fresh`` of the open round."""
-        return self._value.cycle.begins_anew(self._job) and 0 < self._value.round == self._value.cycle.after
+        return self._job.trees is not None and 0 < self._value.round == self._value.cycle.after
 
     # --- start of a phase ------------------------------------------------------------------------
     def begin(self, value: JobValue, now: float) -> None:
@@ -311,7 +311,7 @@ class Aggregator:
         if ends_because:
             self._fail_job(ends_because, now)
         else:
-            number, is_fresh = self._value.cycle.number + 1, self._value.cycle.begins_anew(self._job)
+            number, is_fresh = self._value.cycle.number + 1, self._job.trees is not None
             self._commit(begin_cycle(number, self.epoch, self._outbox.operation(), is_fresh=is_fresh), now)
 
     def _check_dates(self, now: float) -> None:
@@ -901,7 +901,7 @@ class Aggregator:
             metrics=metrics,
             best_by=self._job.best,
             coverage_by=self._job.coverage_by,
-            may_fall_back=bool(self._job.repeat) and not value.cycle.begins_anew(self._job),
+            may_fall_back=bool(self._job.repeat) and not self._job.trees,  # which fall back to their last forest
         )
         by_site = None
         if self._job.evaluate_only:  # the sites have evaluated the result already
@@ -1016,15 +1016,13 @@ class Aggregator:
             self.gave_up_because = stall.reason
 
     def _give_up_sum(self, stall: Stall, now: float) -> None:
-        """Fail the cycle. After a sum that may have been opened, the next one needs other, random parameters."""
-        job, reason = self._job, f"round {self._value.round + 1}: {stall.reason}"
-        is_summed = stall.is_repeated or not stall.is_unopened
-        self.sum.stop()
-        if not job.repeat or (is_summed and (job.start or job.base or job.trees)):  # these always begin alike
-            self._fail_job(reason + "; submit the job again" * stall.is_repeated, now)
+        """Fail the cycle, or else the job: no cycle may follow from parameters whose sum may have been opened."""
+        reason = f"round {self._value.round + 1}: {stall.reason}"
+        if self._job.repeat and stall.is_unopened and not stall.is_repeated:
+            self.sum.stop()
+            self._fail_cycle(reason, now, stall.given_up.left_out)
         else:
-            reason += "; the next cycle begins with an untrained model" * is_summed
-            self._fail_cycle(reason, now, stall.given_up.left_out, is_summed=is_summed)
+            self._fail_job(reason, now)
 
     # --- securing and committing -----------------------------------------------------------------
     def _secure(self, blobs: tuple[Digest, ...], then: Change, now: float) -> None:
@@ -1048,19 +1046,17 @@ class Aggregator:
     def _fail_job(self, reason: str, now: float) -> None:
         self._commit(fail(reason, self.epoch, self._outbox.operation()), now)
 
-    def _fail_cycle(
-        self, reason: str, now: float, left_out: tuple[LeftOut, ...] = (), *, is_summed: bool = False
-    ) -> None:
+    def _fail_cycle(self, reason: str, now: float, left_out: tuple[LeftOut, ...] = ()) -> None:
         """Let a standing job rest, without what the cycle has learned; any other job fails.
 
-        ``left_out``: the sites of a secure sum that is given up. ``is_summed``: as in ``Cycle``.
+        ``left_out``: the sites of a secure sum that is given up.
         """
         job, value, cycle = self._job, self._value, self._value.cycle
         if not job.repeat:
             self._fail_job(reason, now)
             return
         unix_ms = max(0, int(1000 * self._context.unix_s(now)))
-        failed = partial(fail_cycle, job, value, reason, unix_ms, self._outbox.operation(), is_summed=is_summed)
+        failed = partial(fail_cycle, job, value, reason, unix_ms, self._outbox.operation())
         if (base := value.parameters) is None:
             self._commit(failed(None), now)
             return
@@ -1070,11 +1066,10 @@ class Aggregator:
         if last := self._history.content(value.round):
             empty = replace(empty, data=last.data)
         restored = []
-        if job.privacy.secure_sum:  # the fallback was in a sum, so only a job that will not train from it goes back
-            goes_back = is_summed and value.round > cycle.after
-        else:  # if even first rounds keep failing, the cycle before may have spoiled the parameters
-            goes_back = value.round > cycle.after or cycle.failed_in_row > 0
-        if (goes_back or cycle.begins_anew(job)) and cycle.fallback and self._context.is_held(cycle.fallback):
+        # If even first rounds keep failing, the cycle before may have spoiled the parameters.
+        is_suspect = job.trees or value.round > cycle.after or cycle.failed_in_row
+        # A site joins only one secure sum from the same parameters.
+        if is_suspect and not job.privacy.secure_sum and cycle.fallback and self._context.is_held(cycle.fallback):
             empty, restored = replace(empty, parameters=cycle.fallback, carried=None), [cycle.fallback]
             self._outbox.emit(Label(cycle.fallback, job.residency))
         self._made = (digest := self._store(pack(empty)), empty)

@@ -122,7 +122,7 @@ class Evaluator:
         """Answer with the result, or start the evaluation and say that it is under way."""
         if reason := self._context.refusal(self._job):
             return NoticeReply(participates=False, reason=reason[:400])
-        if model is None and self._sums is not None and self._job.repeat and not self._job.trees:
+        if model is None and self._sums is not None and self._job.repeat:
             # The next cycle begins with a sum from these parameters, and a site joins only one.
             return NoticeReply(participates=True)
         if model is not None:

@@ -79,7 +79,7 @@ WORK_FAILURES_MAX = 3
 DROPPED_OUT = "it dropped out of the secure sum"
 REPEATED_BY_RECOVERY = (
     "the recovery of the committee has gone back to a secure sum that may have been opened, and a second one could be"
-    " subtracted from it"
+    " subtracted from it; submit the job again"
 )
 
 

@@ -198,12 +198,6 @@ class Cycle:
     """Cycles since the last one that completed its rounds."""
     fallback: BlobDigest | None = omitted(None)
     """The parameters to which a failed cycle goes back."""
-    is_summed: bool = omitted(False)
-    """A secure sum from the last parameters may have been opened, so no cycle may start from them again."""
-
-    def begins_anew(self, job: Job) -> bool:
-        """Whether a cycle makes new first parameters, instead of going on from the last ones."""
-        return job.trees is not None or self.is_summed
 
     def is_last(self, job: Job) -> bool:
         """Whether no cycle may follow. Failed ones count only with ``epsilon``, whose total ``cycles_max`` limits."""
@@ -370,7 +364,7 @@ class Contributions:
     data: DataCheck | None = omitted(None)
     """What the comparison of the sites' columns has found so far."""
     is_fresh: bool = omitted(False)
-    """``base`` does not follow from the round before, because the cycle has begun anew (``Cycle.begins_anew``)."""
+    """``base`` does not follow from the round before, because each cycle of trees begins anew."""
 
 
 Change = Callable[[bytes | None], bytes | Refusal]
@@ -673,7 +667,7 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
             at_ms = max([unix_ms, *(one.published_ms + 1 for one in versions)])  # aggregators' clocks differ
             versions += (CycleVersion(now.cycle.number, now.round, now.exported, now.exported_bytes, at_ms),)
         cycle = replace(now.cycle, ended_ms=unix_ms, versions=versions[-VERSIONS_KEPT:])
-        cycle = replace(cycle, failed=cycle.failed + bool(now.reason), failed_in_row=0, is_summed=False)
+        cycle = replace(cycle, failed=cycle.failed + bool(now.reason), failed_in_row=0)
         if versions:
             now = replace(now, exported=versions[-1].model, exported_bytes=versions[-1].bytes)
         if cycle.is_last(job) or (job.privacy.epsilon and now.reason and not versions):
@@ -684,19 +678,12 @@ def end_cycle(job: Job, unix_ms: int, epoch: int, operation: bytes) -> Change:
 
 
 def fail_cycle(
-    job: Job,
-    seen: JobValue,
-    reason: str,
-    unix_ms: int,
-    operation: bytes,
-    empty: Contributions | None,
-    *,
-    is_summed: bool = False,
+    job: Job, seen: JobValue, reason: str, unix_ms: int, operation: bytes, empty: Contributions | None
 ) -> Change:
     """Let a standing job rest after a cycle that cannot go on from ``seen``.
 
     ``empty`` closes the open round without updates, so that sites of every release drop their updates and failures.
-    None: the cycle has no parameters yet. ``is_summed``: as in ``Cycle``.
+    None: the cycle has no parameters yet.
     """
 
     def apply(now: JobValue) -> JobValue | str:
@@ -704,7 +691,6 @@ def fail_cycle(
             return "the job has moved on"
         before = now.cycle
         cycle = replace(before, ended_ms=unix_ms, failed=before.failed + 1, failed_in_row=before.failed_in_row + 1)
-        cycle = replace(cycle, is_summed=is_summed or before.is_summed)
         now = replace(now, cycle=cycle, parameters=before.fallback, best=None, sum=None)
         if empty is not None:
             digest = blob_digest(pack(empty))

@@ -240,10 +240,10 @@ class Trainer:
                 return self._check_rows()
             case ShardRequest(number, key, file), []:
                 return self._write_shard(number, key, file)
-            case InitialiseRequest(file, needs_example, cycle), [*start]:
+            case InitialiseRequest(file, needs_example), [*start]:
                 if needs_example and not self._loaded_code().function("example"):
                     raise AttemptFailed(NO_EXAMPLE_HERE, summary=NO_EXAMPLE_HERE)
-                return self._initialise(file, start, cycle)
+                return self._initialise(file, start)
             case TrainRequest() as train, [base, *carried]:
                 return self._train(train, base, carried)
             case EvaluateRequest(), [parameters]:
@@ -465,13 +465,13 @@ class Trainer:
         images = self._tables[0].lazy_images if self._tables else None
         return images.outside if images else ()
 
-    def _initial(self, draw: int = 0) -> tuple[nn.Module, str]:
-        """Build the model with its initial parameters; return it with their label. ``draw``: see ``_build``."""
+    def _initial(self) -> tuple[nn.Module, str]:
+        """Build the model with its initial parameters; return it with their label."""
         job, table = self._prepared_job(), self._tables and self._tables[0]
         if job.code:
-            return self._build(table, draw=draw), f"{job.recipe}/{job.code.hex()}"
+            return self._build(table), f"{job.recipe}/{job.code.hex()}"
         label = recipes.label_of(job.recipe, table)
-        return self._build(recipes.table_for(label, job.recipe, table), draw=draw), label
+        return self._build(recipes.table_for(label, job.recipe, table)), label
 
     def _model(self, parameters: Parameters, before: int = ROUNDS_MAX + 1) -> nn.Module:
         """Build the model with these parameters, and those that stayed here in the last round ``before``."""
@@ -486,10 +486,9 @@ class Trainer:
         set_parameters(model, parameters, label, self._share)  # last: a tied weight is in both
         return model
 
-    def _build(self, table: ColumnTable | None, *, is_other: bool = False, draw: int = 0) -> nn.Module:
-        """``is_other``: as for ``made_up_table``. Each ``draw`` gives other random parameters."""
-        seed = self._prepared_job().seed + draw
-        seed_everything("initial", seed)
+    def _build(self, table: ColumnTable | None, *, is_other: bool = False) -> nn.Module:
+        """``is_other``: as for ``made_up_table``."""
+        seed_everything("initial", self._prepared_job().seed)
         code = self._loaded_code()
         if table is None and self._outline and self._bundle and code.builder and takes_table(code.builder):
             table = made_up_table(self._outline, self._bundle, is_other=is_other)
@@ -498,36 +497,34 @@ class Trainer:
         if self._built_on.type == "cuda":  # the export and its checks compute on the CPU
             model.cpu()
         if any(map(is_lazy, (*model.parameters(), *model.buffers()))):
-            self._materialize_lazy_layers(model, seed)
+            self._materialize_lazy_layers(model)
         if self._base is not None:
             self._unused = self._base.load(model, self._share)
         return model
 
-    def _materialize_lazy_layers(self, model: nn.Module, seed: int) -> None:
+    def _materialize_lazy_layers(self, model: nn.Module) -> None:
         """Run a model with lazy layers once: the first input gives them their shape."""
         code = self._loaded_code()
         if not (self._tables or self._outline or code.function("example")):
             raise AttemptFailed(NEEDS_DATA, summary=NEEDS_DATA)
         inputs = self._exporter(model).example(NO_SHAPE)
-        seed_everything("initial", seed)
+        seed_everything("initial", self._prepared_job().seed)
         with code.reported(), torch.no_grad():
             call(model.eval(), inputs)  # BatchNorm does not count it
         model.train()
 
-    def _initialise(self, file: str, start: Sequence[int], cycle: int) -> Written:
+    def _initialise(self, file: str, start: Sequence[int]) -> Written:
         def first(model: nn.Module) -> Parameters:
             if start:
                 classes = self._bundle.classes if self._bundle and not self._prepared_job().evaluate_only else ()
                 start_from(bytes(mapped(start[0])), model, self._share, {len(column.names) for column in classes})
             return parameters_of(model, label, self._share)
 
-        # A later cycle begins anew because a site joins no second secure sum from the same parameters.
-        draw = max(0, cycle - 1) if self._prepared_job().privacy.secure_sum else 0
-        model, label = self._initial(draw)
+        model, label = self._initial()
         parameters, build = first(model), self._loaded_code().builder
         # The made-up cells would stay in the model, where its author expects real ones.
         if self._outline and build and takes_table(build):
-            check_same(parameters, first(self._build(None, is_other=True, draw=draw)))
+            check_same(parameters, first(self._build(None, is_other=True)))
         check_finite(parameters)
         return self._write(parameters, file)
 

@@ -150,7 +150,9 @@ def post(site, route, body, request_id=""):
 def test_trees_grow_again_on_the_original_rows_and_the_samples(sites):
     berlin = sites[0]
     append(sites, "c", 100)
-    job = submit_file(berlin, TREES + "learning_rate = 1.0\n[privacy]\nsecure_sum = true\n")
+    (masked := berlin.folder / "masked.toml").write_text(TREES + "[privacy]\nsecure_sum = true\n")
+    assert "does not go with secure sums of trees" in berlin.cli("job", "submit", str(masked), ok=False).stderr
+    job = submit_file(berlin, TREES + "learning_rate = 1.0\nsites_min = 3\n")
     wait_until_served(sites, f"{job}.1", "risk")
     berlin.cli("job", "pause", job)
     berlin.cli("job", "result", job, "--out", str(berlin.folder / "paused"))

@@ -8,7 +8,7 @@ from agent.federation.job_spec import parse_job_spec
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import JobId
 from agent.training.trees_permission import trees_refusal
-from agent.wire.catalog_documents import Job, Privacy
+from agent.wire.catalog_documents import Job, Privacy, Repeat
 from agent.wire.documents.kinds import BODIES
 
 TABLE = {"target": "Risk", "features": ["Age", "ward"]}
@@ -88,3 +88,9 @@ def test_a_site_sends_histograms_only_of_the_columns_that_its_operator_lists() -
 
 def test_a_site_refuses_trees_that_claim_to_add_noise() -> None:
     assert "no noise" in trees_refusal(replace(job(), privacy=Privacy(epsilon=1.0)), ("*",))
+
+
+def test_a_site_refuses_secure_sums_of_trees_that_repeat() -> None:
+    standing = replace(job(), repeat=Repeat(1, 0.0, 9))
+    assert trees_refusal(standing, ("*",)) == ""
+    assert "difference of two sums" in trees_refusal(replace(standing, privacy=Privacy(secure_sum=True)), ("*",))

@@ -130,7 +130,6 @@ async def test_a_paused_standing_job_gives_its_last_completed_cycle(world: World
         ended(last, state="resting", exported=model, cycle=Cycle(1, fallback=newer)),
         ended(last, state="running", exported=model, cycle=Cycle(2, after=3, fallback=newer)),
         ended(newer, state="running", exported=model, cycle=Cycle(2, after=2, fallback=last)),
-        ended(None, state="running", exported=model, cycle=Cycle(3, 3, failed_in_row=1, fallback=last, is_summed=True)),
     ):
         assert (await world.ask("final"), await world.ask("model")) == (b"last", b"published")
     world.value = ended(newer, state="running", cycle=Cycle(2, after=2, failed_in_row=1, fallback=last))

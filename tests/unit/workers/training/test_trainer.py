@@ -108,13 +108,3 @@ def test_the_log_says_which_columns_classes_should_have_named(capsys):
     missing, text = capsys.readouterr().out.splitlines()
     assert missing.endswith("this site lacks: Grapes")
     assert text.endswith("does not name it: grape")
-
-
-def test_a_later_cycle_with_secure_sums_begins_with_other_parameters(data: Path, tmp_path: Path) -> None:
-    trainer = loaded(tmp_path, data, replace(JOB, privacy=replace(JOB.privacy, secure_sum=True)))
-
-    def first(cycle: int) -> bytes:
-        trainer.answer(InitialiseRequest("initial", cycle=cycle), [])
-        return (tmp_path / "initial").read_bytes()
-
-    assert first(0) == first(1) != first(2) == first(2) != first(3)

@@ -70,11 +70,10 @@ class TreesTrainer:
             case LoadRequest(), []:
                 self._rows = [rows_of(one, self._trees) for one in self._tables]
                 return LoadReply()
-            case InitialiseRequest(file=file, cycle=cycle), [*start]:
-                # The cycles' parameters must differ, because a site joins only one secure sum from the same ones.
-                return self._write(self._first(start), file, f"{TREES}/{cycle}" if cycle else TREES)
+            case InitialiseRequest(file=file), [*start]:
+                return self._write(self._first(start), file)
             case TrainRequest(file=file), [base]:
-                return self._train(read(base), file)
+                return self._train(self._forest(base), file)
             case EvaluateRequest(), [parameters]:
                 return self._evaluate(self._forest(parameters))
             case CheckRequest(), [parameters, exported]:
@@ -100,8 +99,7 @@ class TreesTrainer:
                 mend="name the result of a job with the same [trees] and classes",
             ) from None
 
-    def _train(self, base: Parameters, file: str) -> TrainReply:
-        forest = Forest(self._trees, base.tensors)
+    def _train(self, forest: Forest, file: str) -> TrainReply:
         is_first = forest.room - forest.count == self._job.rounds and (forest.count or not forest.rounds)
         # The metrics of a cycle's first parameters would be shown as those of the previous cycle's last round.
         found = EvaluateReply(()) if self._job.repeat and is_first else self._evaluate(forest)
@@ -111,7 +109,7 @@ class TreesTrainer:
             dates = dates_of(table, self._trees)
             sums = self._rows[0].sums(forest, dates, table.count, self._advanced)
             forest = Forest(self._trees, {**forest.tensors, SUMS: sums})
-        self._write(forest, file, base.label)
+        self._write(forest, file)
         return TrainReply(found.metrics, time.monotonic() - began, found.counts)
 
     def _evaluate(self, forest: Forest) -> EvaluateReply:
@@ -170,9 +168,9 @@ class TreesTrainer:
         self._place(file).write_bytes(content)
         return Written(error, answers=NAMES)
 
-    def _write(self, forest: Forest, file: str, label: str) -> Written:
+    def _write(self, forest: Forest, file: str) -> Written:
         with self._place(file).open("wb") as out:
-            write(Parameters(label, forest.tensors), out)
+            write(Parameters(TREES, forest.tensors), out)
         return Written()
 
 
