@@ -56,7 +56,9 @@ DAYS = range(FIRST_DAYS + LABEL_DAYS, 365)
 TREES, DEPTH, BINS, LEAF_ROWS, RATE = 10, 4, 32, 20, 0.4
 LATE_WEIGHT = 3
 """About one flight in four is late, and the metric counts both classes alike."""
-POLL_S = 0.5
+POLL_S = 1.0
+WAIT_S = 900
+"""A site reads its labels in a twentieth of its time, so with 20,000 of them each step takes a minute."""
 QUIET_S = 4.0
 """A verdict is final when labels have paused for two seconds, and is reported within another."""
 SERVED, FIRST, POOLED = "served", "first model", "scikit-learn, pooled"
@@ -135,7 +137,7 @@ def run_cycle(sites: list[Daemon], job: str, cycle: int) -> None:
         return all(learning(site)["comparisons"][0]["version"] == f"{job}.{cycle}" for site in sites)
 
     sites[0].cli("job", "resume", job)
-    wait_for(is_compared, 120, f"the sites compare the version of cycle {cycle}", sites)
+    wait_for(is_compared, WAIT_S, f"the sites compare the version of cycle {cycle}", sites)
     sites[0].cli("job", "pause", job)
 
 
@@ -176,7 +178,7 @@ def wait_for_verdicts(sites: list[Daemon], sent: Counter[str]) -> None:
                 assert latest["verdict"] != "comparing" or latest["labels"] >= 0.95 * sent[site.name], latest
         return time.monotonic() > changed_at + QUIET_S
 
-    wait_for(is_settled, 120, "the comparisons rest", sites)
+    wait_for(is_settled, WAIT_S, "the comparisons rest", sites)
 
 
 def replay(flights: list[Flight]) -> dict[str, list[int]]:
