@@ -197,6 +197,7 @@ class InitialiseRequest:
     """Fail unless the code has ``example``: this site is to export the model in the end, and has no data to take an
     input from.
     """
+    cycle: Counter = omitted(0)
 
 
 @dataclass(frozen=True, slots=True)

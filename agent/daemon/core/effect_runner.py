@@ -370,7 +370,8 @@ class EffectRunner:
         code = await self._code(effect.job)
         start = await self._path(Digest(effect.job.start) or None)
         async with self._naming_bad_rows(effect.job):
-            first = await self._trainers.initialise(effect.job, self._sample(effect.job), code, start)
+            cycle = self.cycle_of(effect.job)
+            first = await self._trainers.initialise(effect.job, self._sample(effect.job), code, start, cycle)
         return _Output(first, is_temporary=False)
 
     async def _aggregate(self, effect: job.Aggregate) -> _Output:

@@ -455,7 +455,12 @@ class Trainers:
             return trainer.loaded
 
     async def initialise(
-        self, job: Job, data: LocalData | None = None, code: JobFiles | None = None, start: Path | None = None
+        self,
+        job: Job,
+        data: LocalData | None = None,
+        code: JobFiles | None = None,
+        start: Path | None = None,
+        cycle: int = 0,
     ) -> Path:
         """Create the job's initial parameters.
 
@@ -464,6 +469,7 @@ class Trainers:
             data: may define the model's shape; None = 28 x 28 for recipes.
             code: as for ``warm``.
             start: a safetensors file with their values; None: they are random.
+            cycle: that of a standing job.
 
         Raises:
             AttemptFailed: the recipe is unknown, ``start`` does not fit, or the process failed.
@@ -477,7 +483,7 @@ class Trainers:
             else self._warm_trainer(job, data, code)
         )
         async with holder as trainer:
-            request = InitialiseRequest("initial.safetensors", needs_example)
+            request = InitialiseRequest("initial.safetensors", needs_example, cycle)
             with contextlib.ExitStack() as files:
                 given = [] if start is None else [files.enter_context(opened(start))]
                 try:

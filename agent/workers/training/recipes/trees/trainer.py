@@ -70,10 +70,11 @@ class TreesTrainer:
             case LoadRequest(), []:
                 self._rows = [rows_of(one, self._trees) for one in self._tables]
                 return LoadReply()
-            case InitialiseRequest(file=file), [*start]:
-                return self._write(self._first(start), file)
+            case InitialiseRequest(file=file, cycle=cycle), [*start]:
+                # Else a site without new rows would repeat its updates, which an audit reports as counted twice.
+                return self._write(self._first(start), file, f"{TREES}/{cycle}" if cycle else TREES)
             case TrainRequest(file=file), [base]:
-                return self._train(self._forest(base), file)
+                return self._train(read(base), file)
             case EvaluateRequest(), [parameters]:
                 return self._evaluate(self._forest(parameters))
             case CheckRequest(), [parameters, exported]:
@@ -99,7 +100,8 @@ class TreesTrainer:
                 mend="name the result of a job with the same [trees] and classes",
             ) from None
 
-    def _train(self, forest: Forest, file: str) -> TrainReply:
+    def _train(self, base: Parameters, file: str) -> TrainReply:
+        forest = Forest(self._trees, base.tensors)
         is_first = forest.room - forest.count == self._job.rounds and (forest.count or not forest.rounds)
         # The metrics of a cycle's first parameters would be shown as those of the previous cycle's last round.
         found = EvaluateReply(()) if self._job.repeat and is_first else self._evaluate(forest)
@@ -109,7 +111,7 @@ class TreesTrainer:
             dates = dates_of(table, self._trees)
             sums = self._rows[0].sums(forest, dates, table.count, self._advanced)
             forest = Forest(self._trees, {**forest.tensors, SUMS: sums})
-        self._write(forest, file)
+        self._write(forest, file, base.label)
         return TrainReply(found.metrics, time.monotonic() - began, found.counts)
 
     def _evaluate(self, forest: Forest) -> EvaluateReply:
@@ -168,9 +170,9 @@ class TreesTrainer:
         self._place(file).write_bytes(content)
         return Written(error, answers=NAMES)
 
-    def _write(self, forest: Forest, file: str) -> Written:
+    def _write(self, forest: Forest, file: str, label: str) -> Written:
         with self._place(file).open("wb") as out:
-            write(Parameters(TREES, forest.tensors), out)
+            write(Parameters(label, forest.tensors), out)
         return Written()
 
 
