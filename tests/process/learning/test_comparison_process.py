@@ -59,8 +59,10 @@ def test_a_called_model_is_replaced_only_by_a_better_one_and_an_older_site_keeps
             wait_for(lambda at=stage: new.get("/1/rollouts")["rollouts"][0]["here"]["stage"] == at, 400, stage, [new])
         new.crash()
         new.start().wait_ready(120)
-        wait_for(lambda: detectors(new) == {"2": "ready"}, 60, "its own version serves", [new])
+        loaded = {"2": "ready", "1": "candidate"}
+        wait_for(lambda: detectors(new) == loaded, 60, "its own version serves, and it looks back", [new])
         assert old.get("/1/rollouts")["rollouts"][0]["version"] == "3"
         assert detectors(old) == {"1": "ready"}
         (row,) = wait_for(lambda: new.json("learning", "status", "detector")["datasets"], 60, "the worker", [new])
-        assert [(one["served"], one["verdict"]) for one in row["comparisons"]] == [("2", "not better"), ("1", "better")]
+        compared = [(found["version"], found["served"], found["verdict"]) for found in row["comparisons"]]
+        assert compared == [("3", "2", "not better"), ("2", "1", "better"), ("1", "2", "comparing")]
