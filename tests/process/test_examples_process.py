@@ -153,6 +153,7 @@ class Session:
             "/srv/clinic.sqlite": f"{self.folder}/clinic.sqlite",
             " .venv/": f" {ROOT}/.venv/",
             "/srv/patients.csv": f"{self.folder}/patients.csv",
+            "/srv/sales.csv": f"{self.folder}/sales.csv",
             " .cache/mnist": f" {self.folder}/digits",
             "(ls .venv/": f"(ls {ROOT}/.venv/",
         }.items():
@@ -207,6 +208,7 @@ class Session:
             clinic.execute("create table visits (age, bmi, target)")
             clinic.executemany("insert into visits values (?, 25, 1)", [[age] for age in range(50)])
         (self.folder / "patients.csv").write_text("age,ill\n" + "50,0\n60,1\n" * 10)
+        (self.folder / "sales.csv").write_text("area,price\n" + "50,200000\n60,240000\n" * 10)
         (self.folder / "passphrase").write_text("correct horse battery staple\n")
         shutil.copy(ROOT / "examples/double.onnx", self.work / "m.onnx")
         (self.work / "notes.txt").write_text("A parcel came.\n")
