@@ -20,7 +20,7 @@ ROWS_MIN: Final = 300
 ROWS_MIN_OF_KNOWN_CLASSES: Final = 100
 """The veto waits for each declared class by itself, and a picture has several boxes."""
 ROWS_MIN_OF_NUMBERS: Final = 600
-"""The same for 1 % of the traffic, because a number can be wrong by any amount."""
+"""A number can be wrong by any amount, so even a fault on 1 % of the traffic must show."""
 DISPUTES_MAX: Final = 5000
 """Labelled disputes after which any gain that they have not shown is too small to wait for."""
 UNSEEN_SHARE_MAX: Final = 0.1
@@ -57,9 +57,8 @@ def decide(metric: str, evidence: Evidence, classes: Collection[str] = ()) -> De
     if high < 0:
         return Decision(Comparison.NOT_BETTER, f"its {metric} is worse")
     has_boxes = "pictures" in evidence.known[0]
-    if (
-        lacking := _rows_needed(metric, evidence, knows_classes=bool(classes) or has_boxes) - evidence.rows.total()
-    ) > 0:
+    rows_needed = _rows_needed(metric, evidence, knows_classes=bool(classes) or has_boxes)
+    if (lacking := rows_needed - evidence.rows.total()) > 0:
         doubt = f"{lacking} more inputs must show that it makes no rare, large errors"
     elif not (has_boxes or is_error(metric) or len(by_class(evidence.known[0])) > 1):
         doubt = "all labels so far are of one class"
