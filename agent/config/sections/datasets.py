@@ -40,6 +40,10 @@ class DatasetPart:
     """SQL query for a SQLite database, such as `select age, bmi from visits`. Jobs see only its result. For a workbook,
     the name of a sheet. Empty: the only table or sheet."""
 
+    person: Annotated[str, LengthLimit(200)] = setting("", DELEGATED, stricter=operator.ne)
+    """The column, or field of collected requests, that identifies a person, such as `patient`. Jobs group rows by it,
+    and `atoll dataset forget --person` finds samples by it; see docs/compliance/erasure.md."""
+
     holdout: Annotated[float, Between(0.01, 0.9)] = setting(0.1, DELEGATED)
     """Share of the rows that models are evaluated on, and not trained on. IDX files of test images, or a subfolder
     `val` or `test` beside `train`, are used instead if there are some."""

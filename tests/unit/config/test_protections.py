@@ -57,7 +57,7 @@ def alone(text):
     return found.settings
 
 
-@pytest.mark.parametrize("rule", sorted(strictness_rules().keys() - {"datasets.*.query"}))
+@pytest.mark.parametrize("rule", sorted(strictness_rules().keys() - {"datasets.*.query", "datasets.*.person"}))
 def test_a_tighter_value_applies_at_once_and_a_looser_one_waits(rule):
     loose, tight = (
         text if " = " in LOOSE_AND_TIGHT[rule][0] else f"{SALES}{rule.replace('*', 'sales')} = {text}"
