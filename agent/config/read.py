@@ -149,6 +149,14 @@ def _problems_of_page(settings: SiteSettings) -> Iterator[Problem]:
     given = next((key for key in (*together, "proxy_account") if getattr(page, key)), None)
     if given and (missing := [f"page.{key}" for key in ("url", *together) if not getattr(page, key)]):
         yield Problem(("page", given), f"page.{given} needs {', '.join(missing)} as well")
+    # Earlier releases took a bar in any group's name, and a site with such a role must still start.
+    separator = page.groups_separator or ("" if page.known_groups_separator == "|" else ",")
+    if role := next((role for role in page.roles if separator and separator in role), None):
+        yield Problem(
+            ("page", "roles"),
+            f"page.roles has {role!r}, but {separator!r} separates groups;"
+            " rename the group, or set page.groups_separator if the proxy uses another character",
+        )
     if page.proxies and page.is_local and not page.proxy_account:
         yield Problem(
             ("page", "proxies"),

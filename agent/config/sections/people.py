@@ -1,7 +1,7 @@
 """The web UI and who signs in to it, and who reviews code."""
 
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, Literal
 
 from agent.config.field_validators import (
     IS_GROUP_ROLE,
@@ -61,8 +61,10 @@ class PagePart:
     """Header in which the proxy names the person, such as `X-Forwarded-User`."""
 
     groups_header: Annotated[str, IS_HEADER] = setting("", DELEGATED)
-    """Header in which the proxy lists the person's groups, separated by commas. The proxy must replace both headers in
-    every request."""
+    """Header in which the proxy lists the person's groups. The proxy must replace both headers in every request."""
+
+    groups_separator: Literal["", ",", ", ", "|", ";"] = setting("", DELEGATED)
+    """What the proxy puts between two groups. Empty: a vertical bar in authentik's headers, and otherwise a comma."""
 
     roles: Annotated[tuple[str, ...], LengthLimit(PEOPLE_MAX), Each(IS_GROUP_ROLE)] = setting(
         (), DELEGATED, is_live=True
@@ -73,6 +75,13 @@ class PagePart:
     def viewers_by_key(self) -> dict[bytes, str]:
         """``viewers``: names by raw public key."""
         return read_named_keys(self.viewers)
+
+    @property
+    def known_groups_separator(self) -> str:
+        """``groups_separator``, or else that of the only proxy that uses this header; empty if others use it too."""
+        header = self.groups_header.lower()
+        usual = "|" if header.startswith("x-authentik-") else "," if header == "x-auth-request-groups" else ""
+        return self.groups_separator or usual
 
     @property
     def is_local(self) -> bool:

@@ -1,6 +1,7 @@
 """What the web UI knows of a reverse proxy in front of it: its public address, and whom the proxy has signed in."""
 
 import pwd
+import re
 from collections.abc import Sequence
 from ipaddress import ip_address, ip_network
 from typing import get_args
@@ -49,15 +50,15 @@ class ReverseProxy:
                 why=f"it sent no {settings.user_header}",
                 mend="have the proxy set this header, or correct [page] user_header",
             )
-        groups = {one.strip(" \t") for one in listed.split(",")}  # other white space is part of a group's name
+        groups = _split_groups(listed, settings.known_groups_separator)
         role: Role
         for role in reversed(get_args(Role)):
             if any(f"{group}={role}" in self.roles for group in groups):
                 return name, role
         raise Refused(
             f"the account {name!r:.80} has no role here",
-            why=f"its groups in {settings.groups_header} are {listed!r:.200}",
-            mend="have one of them added to [page] roles",
+            why=f"its groups in {settings.groups_header} are {groups!r:.200}",
+            mend="have one of them added to [page] roles; if they are split wrongly, set [page] groups_separator",
         )
 
     def account(self, request: web.Request, address: str) -> str:
@@ -84,12 +85,24 @@ class ReverseProxy:
             raise Refused(what, why=why, mend=f"open {self._settings.url}")
 
 
+def _split_groups(listed: str, separator: str) -> list[str]:
+    """Split at one kind of separator only, because proxies do not escape the names.
+
+    A separator beside a blank or after a backslash belongs to a name, as in ``Sales | platform``. If the separator is
+    unknown, the commas of a list may have blanks, provided that all of them do.
+    """
+    groups = re.split(rf"(?<![ \t\\]){re.escape(separator or ',')}(?![ \t])", listed.strip(" \t"))
+    if separator or len(groups) > 1:
+        return groups
+    return [group.strip(" \t") for group in re.split(r"(?<!\\),", listed)]
+
+
 def _header(request: web.Request, name: str) -> str:
     first, *more = request.headers.getall(name, [""])
     if more:
         raise Refused(
             f"the proxy sent {name} more than once",
             why="one of them may be the browser's own",
-            mend="have the proxy replace this header, and separate groups with commas",
+            mend="have the proxy replace this header, and list all groups in it",
         )
     return first.encode(errors="surrogateescape").decode(errors="replace")

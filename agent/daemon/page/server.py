@@ -58,6 +58,8 @@ CONNECTIONS_MAX = 256
 """A browser opens up to six."""
 BODY_BYTES_MAX = 960 << 10
 """A signed document in base64 is the largest thing that the page sends in one piece."""
+HEADER_BYTES_MAX, PROXIED_HEADER_BYTES_MAX = 8 << 10, 32 << 10
+"""Of one header. Proxies pass on their session cookies and tokens, which grow with a person's groups."""
 IDLE_TIMEOUT_S = 30.0
 BACKLOG = 64
 STATIC = Path(__file__).parent / "static"
@@ -231,7 +233,12 @@ class PageServer:
         handlers = self._runner.server
         assert handlers is not None, "set up before the port was opened"
         return BrowserConnection(
-            self._connections, handlers, keepalive_timeout=IDLE_TIMEOUT_S, lingering_time=1.0, max_headers=64
+            self._connections,
+            handlers,
+            keepalive_timeout=IDLE_TIMEOUT_S,
+            lingering_time=1.0,
+            max_headers=64,
+            max_field_size=PROXIED_HEADER_BYTES_MAX if self._proxy.origin else HEADER_BYTES_MAX,
         )
 
     def _application(self, routes: Sequence[web.RouteDef]) -> web.Application:

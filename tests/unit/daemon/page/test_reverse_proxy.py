@@ -2,11 +2,13 @@
 
 import os
 from dataclasses import replace
+from types import SimpleNamespace
 
 import aiohttp
 import pytest
 
 from agent.config.field_validators import IS_GROUP_ROLE, page_url, trusted_network
+from agent.config.read import _problems_of_page
 from agent.config.sections.people import PagePart
 from agent.daemon.page.access import PageAuthentication
 from agent.daemon.page.server import PageServer
@@ -56,6 +58,41 @@ async def test_a_refused_account_is_told_why(changes, headers, told) -> None:
     assert (await ask(settings, headers, "GET /events"))["error"]["what"] == "nobody is signed in"
 
 
+@pytest.mark.parametrize(
+    ("header", "separator", "groups", "role"),
+    [
+        ("X-authentik-groups", "", "staff|security", "reviewer"),
+        ("X-Authentik-Entitlements", "", "staff|guests,security", "viewer"),
+        ("X-authentik-groups", "", "staff|security | guests", "viewer"),
+        ("X-authentik-groups", "", "staff|CN=ops,DC=org", "admin"),
+        ("X-authentik-groups", ",", "staff,security", "reviewer"),
+        ("X-Auth-Request-Groups", "", "security, guests", None),
+        ("Groups", "", "staff,guests|security", "viewer"),
+        ("Groups", "", "staff,guests, security", "viewer"),
+        ("Groups", "", r"guests\,security", None),
+        ("Groups", ",", "guests, security", None),
+        ("Groups", ", ", "staff, guests,security", "viewer"),
+        ("Groups", ";", "staff;security", "reviewer"),
+    ],
+)
+async def test_groups_are_split_only_at_the_separator_of_the_proxy(header, separator, groups, role) -> None:
+    roles = (*TRUSTING.roles, "CN=ops,DC=org=admin")
+    settings = replace(TRUSTING, groups_header=header, groups_separator=separator, roles=roles)
+    assert (await ask(settings, [DANA[0], (header, groups)])).get("role") == role
+
+
+def test_a_role_is_refused_if_its_group_contains_the_separator() -> None:
+    page = replace(TRUSTING, roles=("a,b=admin",))
+    assert "separates groups" in str([*_problems_of_page(SimpleNamespace(page=page))])
+    assert not [*_problems_of_page(SimpleNamespace(page=replace(page, groups_separator="|")))]
+
+
+async def test_large_session_cookies_and_long_lists_of_groups_are_accepted() -> None:
+    cookies = "; ".join(f"_oauth2_proxy_{number}={'x' * 4000}" for number in range(8))
+    groups = ",".join(f"{number:036}" for number in range(400))
+    assert (await ask(TRUSTING, [DANA[0], ("Groups", f"{groups},staff"), ("Cookie", cookies)]))["role"] == "viewer"
+
+
 async def test_changes_come_only_from_the_public_address() -> None:
     route, public = "POST /session/challenge", {"Origin": "https://ops.example.org"}
     assert "challenge" in await ask(TRUSTING, public, route)
@@ -71,4 +108,4 @@ async def test_a_proxy_that_keeps_its_sub_path_is_told_so() -> None:
 def test_wrong_settings_are_refused() -> None:
     assert all(map(page_url, ("/atoll", "https://a:b@example.org", "https://example.org/a;b")))
     assert all(map(trusted_network, ("0.0.0.0/0", "::/0", "proxy.example.org")))
-    assert all(map(IS_GROUP_ROLE, ("=admin", "staff", "staff=admins", "a,b=admin", "staff =admin")))
+    assert all(map(IS_GROUP_ROLE, ("=admin", "staff", "staff=admins", "staff =admin")))
