@@ -137,7 +137,9 @@ def explain(
     if text is not None:
         found = _with_best_for_text(found)
     here = next((at for at, one in enumerate(found) if one.eligibility.is_local), None)
-    if here and not _is_forwarded(found[here], found[0]):
+    if view.is_draining:  # as ``Forwarding.is_better``
+        found.sort(key=lambda site: (not _relieves_drained_site(site), not site.eligibility.is_local))
+    elif here and not _is_forwarded(found[here], found[0]):
         found.insert(0, found.pop(here))
     return Explanation(
         model=known,
@@ -177,6 +179,11 @@ def _candidate(
     if peer is None:
         return SiteExplanation(site, prediction)
     return SiteExplanation(site, prediction, peer.breaker, peer.rest_s)
+
+
+def _relieves_drained_site(site: SiteExplanation) -> bool:
+    remote = site.eligibility.remote
+    return remote is not None and not remote.is_metered and site.breaker == "closed" and not site.rest_s
 
 
 def _is_forwarded(home: SiteExplanation, best: SiteExplanation) -> bool:

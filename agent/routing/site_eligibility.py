@@ -209,7 +209,7 @@ def evaluate_local(view: View, request: RoutingRequest, *, is_worker_up: bool) -
             removed = Removal("unloaded", f"{request.model.unloaded}; atoll model load ends it")
         elif model is None or (model.is_candidate and not request.is_pinned):
             removed = Removal("absent", "does not serve the model")
-        elif view.is_draining:
+        elif view.is_draining and request.hops:
             removed = Removal("temporary", "is draining")
         elif view.refuses_all:
             removed = Removal("temporary", f"takes no requests: {view.throttled_because}")

@@ -139,6 +139,11 @@ class Forwarding:
         key, state = routing.model.key, self._state
         if routing.hops or routing.stays_here or not state.router.is_served_elsewhere(key):
             return False
+        if state.view.is_draining:  # any site is better then, unless it is failing or its link costs money
+            return any(
+                site.remote and not site.remote.is_metered and self._site_latency.is_trusted(site.site, monotonic_s())
+                for site, _ in self.candidates(routing)[:1]
+            )
         pool = state.code.pools.get(key) if routing.model.kind.passes_through else None
         if pool is not None and pool.awaits_measurement:
             # A model server's speed is only assumed, and would stay so if its requests went elsewhere.

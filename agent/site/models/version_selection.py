@@ -229,6 +229,9 @@ class ModelVersions:
             ):
                 outside[key] = version
                 missing[key] = [s for s in one.holders if s not in members or key not in members[s].ready]
+        if self._swim.record.status == "draining":  # its own streams and applications may have nowhere else to go
+            self._lingering.update({}, {}, now)
+            return [outside[key] for key in sorted(outside)]
         kept = self._lingering.update(outside, missing, now)
         return [outside[key] for key in sorted(kept)]
 

@@ -106,11 +106,11 @@ def test_good_answers_fit_their_schemas(site: ServingSite) -> None:
     for word, given in (("load", {}), ("unload", {"unload_dependents": True})):
         like = f"/v2/repository/models/{{model}}/{word}"
         check("POST", f"/v2/repository/models/cls/{word}", {"parameters": given}, like)
-    site.show(is_draining=True)
+    site.show(refuses_all=True, throttled_because="it is too hot")
     try:
         site.wait(lambda: site.get("/v2/health/ready")[0] == 400)
         check("GET", "/v2/health/ready", status=400)
         check("GET", "/v2/models/cls/ready", like="/v2/models/{model}/ready", status=400)
     finally:
-        site.show(is_draining=False)
+        site.show(refuses_all=False, throttled_because="")
         site.wait(lambda: site.get("/v2/health/ready")[0] == 200)

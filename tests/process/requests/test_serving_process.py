@@ -288,12 +288,9 @@ def test_slow_clients_do_not_hold_the_site(site: ServingSite) -> None:
             connection.close()
 
 
-def test_a_draining_site_says_not_ready_and_takes_nothing(site: ServingSite) -> None:
+def test_a_draining_site_says_not_ready_but_answers_what_cannot_go_elsewhere(site: ServingSite) -> None:
     site.show(is_draining=True)
     site.wait(lambda: site.get("/v2/health/ready")[0] == 400)
-    status, headers, content = site.infer("cls", json.loads(text()[0]))
-    assert status == 503
-    assert "draining" in content["error"]
-    assert headers["retry-after"]
+    assert site.infer("cls", json.loads(text()[0]))[0] == 200
     site.show(is_draining=False)
     site.wait(lambda: site.get("/v2/health/ready")[0] == 200)

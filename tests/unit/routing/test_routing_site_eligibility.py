@@ -86,7 +86,6 @@ def test_labels_come_first_so_that_nothing_else_can_hide_them() -> None:
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"is_draining": True}, "is draining"),
         ({"local": ()}, "does not serve the model"),
         ({"local": (replace(LOCAL, is_ready=False, reason="bad file"),)}, "model is not ready: bad file"),
         ({"local": (replace(LOCAL, is_ready=False),)}, "model is not ready: it is being loaded"),
@@ -94,6 +93,12 @@ def test_labels_come_first_so_that_nothing_else_can_hide_them() -> None:
 )
 def test_this_site_says_why_it_cannot(changes: dict[str, Any], reason: str) -> None:
     assert removed(replace(VIEW, **changes))["home"] == reason
+
+
+def test_a_drained_site_may_answer_its_own_requests_but_not_those_of_other_sites() -> None:
+    drained = replace(VIEW, is_draining=True)
+    assert removed(drained)["home"] == ""
+    assert removed(drained, hops=1)["home"] == "is draining"
 
 
 def test_a_hot_site_first_leaves_requests_to_other_sites_and_then_takes_none() -> None:

@@ -104,7 +104,7 @@ def test_a_site_that_refuses_is_passed_over_and_goes_on_saying_so() -> None:
     assert {node.site.me for node in six.nodes if node.stage("2") == "ready"} == ready
 
 
-def test_what_a_draining_site_holds_moves() -> None:
+def test_a_draining_site_hands_its_replica_over_and_keeps_the_model_for_itself() -> None:
     six = Six()
     before = six.serving()
     leaving = min(before)
@@ -112,7 +112,10 @@ def test_what_a_draining_site_holds_moves() -> None:
     six.world.run(SETTLE_S)
     assert len(six.serving() - {leaving}) == 2
     six.world.run(LINGER_S)
-    assert leaving not in six.serving()
+    assert leaving in six.serving()
+    six.world.feed(six.of(leaving), DrainRequested(is_draining=False))
+    six.world.run(SETTLE_S + LINGER_S)
+    assert six.serving() == before
 
 
 @pytest.mark.parametrize("inside", [1, 2, 4])
