@@ -15,6 +15,7 @@ Rules:
   failures in a row.
 - When all missing chunks are requested, an idle source gets a second request for the oldest one, so that the
   slowest source does not delay the end (endgame mode, same section).
+- A source that pays for its traffic is asked only for chunks that no other working source has.
 - Without progress for ``stall_s`` the fetch fails; stored chunks are kept for the next one.
 
 Sets of chunks are integers whose bit ``i`` is chunk ``i``, because the largest blob has 65,536 chunks and whole
@@ -58,6 +59,10 @@ SHARED_CHUNKS_MIN: Final = 17
 STARVED_S: Final = 1.0
 """Ten times the transfer time of a chunk on a slow network."""
 
+METERED_AFTER_FAILURES: Final = 2
+METERED_AFTER_S: Final = 20.0
+"""Metered sources take over from a source that has failed so often in a row, or when no chunk has come for so long."""
+
 BACK_OFF_S: Final = 0.25
 BACK_OFF_S_MAX: Final = 4.0
 
@@ -67,6 +72,7 @@ class SourceAdded:
     """A new source. Adding a known one again has no effect."""
 
     source: str
+    is_metered: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +159,7 @@ class _Source:
     """Known chunks; all until the source has answered."""
     ask_at: float
     """Time of the next question about its chunks; infinite while one is open."""
+    is_metered: bool = False
     is_known: bool = False
     is_whole: bool = False
     part: int = 0
@@ -223,7 +230,7 @@ class Fetch:
         match event:
             case SourceAdded():
                 if event.source not in self._sources and len(self._sources) < SOURCES_MAX:
-                    self._add(event.source, now)
+                    self._add(event, now)
             case AvailabilityReceived():
                 self._availability_received(event, now)
             case AvailabilityFailed():
@@ -255,11 +262,11 @@ class Fetch:
         return min(at)
 
     # --- what happened ---------------------------------------------------------------------------
-    def _add(self, name: str, now: float) -> None:
+    def _add(self, added: SourceAdded, now: float) -> None:
         is_small = self._chunks < SHARED_CHUNKS_MIN
         spare = len(self._sources) - (self.missing - 1) // CHUNKS_PER_SOURCE
         begin_at = self._began_at + spare * SPARE_SOURCE_S if spare > 0 and is_small else -inf
-        self._sources[name] = _Source(name, self._all, now, retry_at=begin_at)
+        self._sources[added.source] = _Source(added.source, self._all, now, added.is_metered, retry_at=begin_at)
 
     def _availability_received(self, event: AvailabilityReceived, now: float) -> None:
         source = self._sources.get(event.source)
@@ -345,6 +352,8 @@ class Fetch:
         effects: list[FetchEffect] = []
         # Partial sources first, to spare those with the complete blob; among equals the least busy.
         for source in sorted(usable, key=lambda one: (one.is_whole, len(one.in_flight))):
+            if source.retry_at <= now and not self._missing & self._allowed(source, now):
+                source.retry_at = now + BACK_OFF_S  # even the question about its chunks costs money
             if source.retry_at <= now:
                 source.retry_at = -inf
                 if source.ask_at <= now:
@@ -352,6 +361,15 @@ class Fetch:
                     effects.append(RequestAvailability(source.name))
                 self._ask(source, effects, now)
         return effects
+
+    def _allowed(self, source: _Source, now: float) -> int:
+        """Return the chunks for which a source may be asked."""
+        chunks = self._all
+        if source.is_metered and now < self._arrived_at + METERED_AFTER_S:
+            for other in self._sources.values():
+                if not (other.is_metered or other.dropped or other.failures >= METERED_AFTER_FAILURES):
+                    chunks &= ~other.chunks
+        return chunks
 
     def _ask(self, source: _Source, effects: list[FetchEffect], now: float) -> None:
         while len(source.in_flight) < source.in_flight_max:
@@ -364,7 +382,8 @@ class Fetch:
             effects.append(RequestChunk(source.name, index))
 
     def _next(self, source: _Source, now: float) -> int | None:
-        wanted = self._unasked & source.chunks
+        offered = source.chunks & self._allowed(source, now)
+        wanted = self._unasked & offered
         is_starved = now >= self._fed_at + STARVED_S
         is_shared = source.is_whole and source.part != self._all and not is_starved
         if is_shared:
@@ -375,7 +394,7 @@ class Fetch:
         if source.in_flight or is_shared:
             return None  # the endgame uses idle sources only, and no shared ones
         for index, copies in self._asked.items():
-            if copies < COPIES_MAX and (source.chunks & self._missing) >> index & 1:
+            if copies < COPIES_MAX and (offered & self._missing) >> index & 1:
                 return index
         return None
 
@@ -384,7 +403,7 @@ class Fetch:
         if self._held_by is None:
             counted: list[int] = []
             for source in self._sources.values():
-                if not source.is_partial:
+                if not source.is_partial or source.is_metered:
                     continue
                 carried = source.chunks
                 for level, chunks in enumerate(counted):

@@ -409,6 +409,15 @@ class FetchBlob:
     digest: Digest
     sources: tuple[tuple[SiteId, Endpoint], ...]
     bytes_max: int = BLOB_BYTES_MAX
+    metered: frozenset[SiteId] = frozenset()
+    """The sources that pay for their traffic."""
+
+
+@dataclass(frozen=True, slots=True)
+class PauseFetch:
+    """Stop fetching a blob, and keep its chunks for the next fetch; ``BlobFailed`` follows."""
+
+    digest: Digest
 
 
 @dataclass(frozen=True, slots=True)
@@ -534,6 +543,7 @@ SiteEffect = (
     | Ask
     | SendReply
     | FetchBlob
+    | PauseFetch
     | LoadModel
     | UnloadModel
     | GatewayChanged

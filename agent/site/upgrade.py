@@ -383,7 +383,9 @@ class SiteUpgrade:
         origins = [SiteId(release.source)] if release.source else []
         fetchers = [site for wave in self.planned_waves(release, self._peers) for site in wave]
         leads = Leads((), origins, lambda: have, fetchers)
-        self._site_blobs.search.find(Digest(build.manifest), leads, build.bytes)
+        self._site_blobs.search.find(
+            Digest(build.manifest), leads, build.bytes, lambda at: self._waits_for_hours(release, at)
+        )
 
     def _report_trial(self, now: float) -> None:
         """Tell the installer how the version is that it tries, whatever was published since."""

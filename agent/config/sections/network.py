@@ -171,5 +171,9 @@ class MembershipPart:
     """If `link` is `metered`: the hours, in local time, in which this site trains and fetches models and upgrades.
     `atoll model load NAME` fetches one at once. Empty: at any time."""
 
+    monthly_allowance_mb: Annotated[int, Between(0, 1_000_000_000)] = setting(0, ANY_ADMIN, is_live=True)
+    """Traffic with other sites that this site can afford in a calendar month, sent plus received, MB. It sends an
+    alert at 80 % and at 100 %, and goes on working. 0: no allowance."""
+
     expected_sites: Annotated[int, Between(1, 10_000)] = setting(16, ANY_ADMIN)
     """Has no effect: timeouts follow the number of members."""

@@ -22,7 +22,7 @@ from agent.drivers.training.processes import Trainers, TrainingResult
 from agent.drivers.training.trainer_client import JobFiles
 from agent.federation.state import events as job
 from agent.foundation.errors import AtollError, Corruption, DiskFull, OutcomeUnknown, Unreachable
-from agent.foundation.ids import Digest, SiteId
+from agent.foundation.ids import Digest, SiteId, short
 from agent.membership.events import SendGossip
 from agent.site.code_permission import NOT_ALLOWED
 from agent.site.site_events_and_effects import (
@@ -42,6 +42,7 @@ from agent.site.site_events_and_effects import (
     MeshLeft,
     Noted,
     OrderInstaller,
+    PauseFetch,
     Persist,
     ReportHealth,
     Resolved,
@@ -134,6 +135,8 @@ class EffectRunner:
         """``Site.permissions``, set later."""
         self.cycle_of: Callable[[Job], int] = lambda _: 0
         """``SiteJobs.cycle_of``, set later."""
+        self._fetches: dict[asyncio.Timeout, Digest] = {}
+        """The running fetches; each is paused by letting its timeout expire."""
         self._new_rows = NewRowCounts()
         self.tell_installer: Callable[[OrderInstaller | ReportHealth], None] = lambda _: None
         """``InstallerLink.tell``, set later."""
@@ -177,6 +180,8 @@ class EffectRunner:
                 self._resolve(effect)
             case FetchBlob():
                 self._run(self._fetch(effect))
+            case PauseFetch(digest):
+                self._run(self._pause_fetch(digest))
             case job.ReadBlob(digest, is_start):
                 self._run(self._read(digest, is_start=is_start))
             case job.ForgetBlob(digest):
@@ -323,14 +328,26 @@ class EffectRunner:
     async def _fetch(self, effect: FetchBlob) -> None:
         """Fetch a blob; ends in ``BlobStored`` or ``BlobFailed``."""
         sources = [RemoteBlobs(self._mesh, site, endpoint) for site, endpoint in effect.sources]
+        pause = asyncio.timeout(None)
         try:
             if not sources and not self._blobs.is_held(effect.digest):
                 raise Unreachable("no living site is known to have it")
-            await self._blobs.fetch(effect.digest, sources, effect.bytes_max)
+            async with pause:
+                self._fetches[pause] = effect.digest
+                await self._blobs.fetch(effect.digest, sources, effect.bytes_max, set(map(short, effect.metered)))
         except (AtollError, OSError) as error:  # a disk error with one blob must not stop the site
-            self._feed(BlobFailed(effect.digest, str(error)))
+            if not pause.expired():
+                self._feed(BlobFailed(effect.digest, str(error)))
         else:
             self._feed(BlobStored(effect.digest))
+        finally:
+            self._fetches.pop(pause, None)
+
+    async def _pause_fetch(self, digest: Digest) -> None:
+        for pause, fetched in self._fetches.items():
+            if fetched == digest and not pause.expired():
+                pause.reschedule(0.0)
+        self._feed(BlobFailed(digest, "the hours for transfers have ended"))
 
     async def _read(self, digest: Digest, *, is_start: bool) -> None:
         """Read a small blob; ends in ``BlobLoaded`` or ``BlobFailed``."""

@@ -98,13 +98,16 @@ async def wire_mesh(
     return MeshFeature(
         views=VIEWS,
         routes=members.routes(),
-        checks=[lambda: [identity_check(site, monotonic_s()), status.inbound_check()]],
+        checks=[
+            lambda: [identity_check(site, monotonic_s()), status.inbound_check()],
+            lambda: traffic.allowance_check(core.settings.membership.monthly_allowance_mb),
+        ],
         slow_checks=[
             lambda: [members_check(site, certificate), outbound_check(site, core.obstacles())],
             lambda: status.checks(monotonic_s()),
         ],
         status=summary,
-        tasks=[lambda: traffic.keep(core.store)],
+        tasks=[lambda: traffic.keep(core.store, is_metered=site.swim.is_metered)],
         metrics=[status.metrics, traffic.metrics],
         server=server,
         members=members,
@@ -120,7 +123,9 @@ async def _open_traffic(core: Core, network: MeshNetwork, seeds: Sequence[tuple[
         ports.add(network.proxy.port)
     counted = MeshTraffic(frozenset(ports), lambda: TrafficBytes(gossip.sent_bytes, gossip.received_bytes))
     core.lifecycle.close_later(counted.close)
-    return await MonthlyTraffic.open(core.store, counted.read)
+    traffic = await MonthlyTraffic.open(core.store, counted.read)
+    core.lifecycle.close_later(lambda: traffic.save(core.store))
+    return traffic
 
 
 def _mdns(core: Core) -> Mdns:

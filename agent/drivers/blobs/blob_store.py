@@ -22,7 +22,7 @@ import errno
 import hashlib
 import os
 import secrets
-from collections.abc import AsyncIterator, Iterable, Sequence
+from collections.abc import AsyncIterator, Container, Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -311,7 +311,13 @@ class BlobStore:
             return writer.publish()
 
     # --- fetching --------------------------------------------------------------------------------
-    async def fetch(self, digest: Digest, sources: Sequence[ChunkSource], bytes_max: int = BLOB_BYTES_MAX) -> Path:
+    async def fetch(
+        self,
+        digest: Digest,
+        sources: Sequence[ChunkSource],
+        bytes_max: int = BLOB_BYTES_MAX,
+        metered: Container[str] = (),
+    ) -> Path:
         """Fetch the blob from several sources in parallel; return its path when it is complete and durable.
 
         A second call for the same blob joins the first and adds its sources. When the last caller is cancelled
@@ -321,6 +327,7 @@ class BlobStore:
             digest: the blob's name.
             sources: sites that may have it, at least in part; names must be unique.
             bytes_max: a larger blob is refused before its data is fetched.
+            metered: names of the sources that pay for their traffic.
 
         Raises:
             Unreachable: the sources lack it or do not answer; the text gives each reason.
@@ -338,7 +345,7 @@ class BlobStore:
             fetch = BlobFetch(PartialFile(self._files, digest), digest, bytes_max, self._rng)
             self._fetches[digest] = fetch
             fetch.start(partial(self._forget, digest, fetch))
-        fetch.add(sources)
+        fetch.add(sources, metered)
         await fetch.wait()
         self._note_verified(digest, self._status(digest))
         return self.path(digest)

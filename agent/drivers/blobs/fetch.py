@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Container, Sequence
 from functools import partial
 from typing import Any, Final, Protocol, assert_never
 
@@ -99,6 +99,7 @@ class BlobFetch:
         self._bytes_max = bytes_max
         self._rng = rng
         self._sources: dict[str, ChunkSource] = {}
+        self._metered: set[str] = set()
         self._events: asyncio.Queue[FetchEvent | Exception] = asyncio.Queue()
         """Bounded by the running requests and ``SOURCES_MAX``."""
         self._requests: dict[asyncio.Task[None], str] = {}
@@ -122,13 +123,15 @@ class BlobFetch:
         self._task = asyncio.create_task(self._run(), name=f"fetch-{short(self._digest)}")
         self._task.add_done_callback(ended)
 
-    def add(self, sources: Sequence[ChunkSource]) -> None:
-        """Add sources."""
+    def add(self, sources: Sequence[ChunkSource], metered: Container[str] = ()) -> None:
+        """Add sources; ``metered``: the names of those that pay for their traffic."""
         for source in sources:
             if source.name not in self._sources and len(self._sources) < SOURCES_MAX:
                 self._sources[source.name] = source
+                if source.name in metered:
+                    self._metered.add(source.name)
                 if self._has_manifest:
-                    self._events.put_nowait(SourceAdded(source.name))
+                    self._events.put_nowait(SourceAdded(source.name, source.name in metered))
 
     async def wait(self) -> None:
         """Wait until the blob is complete. When the last waiter is cancelled, the fetch ends."""
@@ -156,8 +159,8 @@ class BlobFetch:
                 )
             held = await asyncio.to_thread(self._sink.open, encoded, manifest)
             self._has_manifest = True
-            for name in sorted(self._sources, key=lambda one: one != self._answered):
-                self._events.put_nowait(SourceAdded(name))
+            for name in sorted(self._sources, key=lambda name: (name in self._metered, name != self._answered)):
+                self._events.put_nowait(SourceAdded(name, name in self._metered))
             await self._chunks(manifest, held)
             await asyncio.to_thread(self._sink.publish)
         finally:

@@ -13,8 +13,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
 NETLINK_SOCK_DIAG: Final = 4
-ENDED_GROUP: Final = 1
-"""SKNLGRP_INET_TCP_DESTROY"""
+ENDED_GROUPS: Final = 0b101
+"""The bits of SKNLGRP_INET_TCP_DESTROY and SKNLGRP_INET6_TCP_DESTROY."""
 _SOCK_DIAG_BY_FAMILY, _DUMP, _DONE, _INFO = 20, 0x301, 3, 2
 _HEADER, _SOCKET_BYTES, _ATTRIBUTE = struct.Struct("=IHHII"), 72, struct.Struct("=HH")
 _ESTABLISHED = 1 << 1
@@ -54,7 +54,7 @@ class MeshTraffic:
         self._ended = self._latest = NOTHING
         self._events: socket.socket | None = None
         with contextlib.suppress(OSError):  # a kernel without inet_diag: only gossip is counted
-            self._events = _diagnostics(ENDED_GROUP)
+            self._events = _diagnostics(ENDED_GROUPS)
             self._events.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, BUFFER_BYTES)
             _attach_filter(self._events, ports)
 

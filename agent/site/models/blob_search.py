@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice
+from itertools import filterfalse, islice
 from random import Random
 
 from agent.foundation.ids import Digest, SiteId
@@ -22,7 +22,7 @@ from agent.identity.known_identities import KnownIdentities
 from agent.membership.member import REACHABLE
 from agent.membership.member_addresses import is_hidden
 from agent.membership.swim import Swim
-from agent.site.site_events_and_effects import AskSite, CallEnded, FetchBlob, SiteEffect
+from agent.site.site_events_and_effects import AskSite, CallEnded, FetchBlob, PauseFetch, SiteEffect
 from agent.wire.mesh_calls import Have, HaveReply
 from agent.wire.residency_matching import is_within
 
@@ -35,6 +35,8 @@ RETRY_S = 1.0
 ASKED_AT_ONCE_MAX = 16
 """Open ``Have`` calls of one search; each may need a handshake."""
 ASK_TIMEOUT_S = 5.0
+PAUSE_CHECK_S = 2.0
+"""How often a metered site checks whether its fetches must pause. A timer would miss changes of the local time."""
 RESUMED_MAX = 1000
 """Missing blobs for which the last asked member is remembered; the search for any other blob starts over."""
 
@@ -69,6 +71,7 @@ class _Asked:
 class _Search:
     leads: Leads
     bytes_max: int
+    must_pause: Callable[[float], bool]
     tries: int = 0
     retry_at: float = NEVER
     sources: Sequence[SiteId] = ()
@@ -90,17 +93,23 @@ class BlobSearch:
         self._emit, self._ask = emit, ask
         self._searches: dict[Digest, _Search] = {}
         self._asked: dict[Digest, _Asked] = {}
+        self._pause_check_at = NEVER
 
     def fetch(self, digest: Digest, sites: Iterable[SiteId], bytes_max: int) -> None:
-        """Fetch a blob from those of ``sites`` that are members, in this order, without a search."""
+        """Fetch a blob from those of ``sites`` that are members, in this order but metered ones last."""
         members = self._swim.members()
-        known = ((one, members[one].record.endpoint) for one in sites if one in members)
-        self._emit(FetchBlob(digest, tuple(islice(known, SOURCES_MAX)), bytes_max))
+        chosen = sorted(islice((site for site in sites if site in members), SOURCES_MAX), key=self._is_metered)
+        sources = tuple((site, members[site].record.endpoint) for site in chosen)
+        self._emit(FetchBlob(digest, sources, bytes_max, frozenset(filter(self._is_metered, chosen))))
 
-    def find(self, digest: Digest, leads: Leads, bytes_max: int) -> None:
-        """Fetch a blob from wherever it is."""
+    def find(
+        self, digest: Digest, leads: Leads, bytes_max: int, must_pause: Callable[[float], bool] = lambda _: False
+    ) -> None:
+        """Fetch a blob from wherever it is. At a metered site, the search fails as soon as ``must_pause(now)``."""
         if digest not in self._searches:
-            search = self._searches[digest] = _Search(leads, bytes_max)
+            search = self._searches[digest] = _Search(leads, bytes_max, must_pause)
+            if self._swim.is_metered:
+                self._pause_check_at = 0.0
             self._try(digest, search)
 
     def likely_holders(self, leads: Leads) -> list[SiteId]:
@@ -141,11 +150,16 @@ class BlobSearch:
         return True
 
     def wake_at(self) -> float:
-        """When the next try is due."""
-        return min((one.retry_at for one in self._searches.values()), default=NEVER)
+        """When the next try or check is due."""
+        return min([self._pause_check_at, *(search.retry_at for search in self._searches.values())])
 
     def woke(self, now: float) -> None:
-        """Begin the tries that are due."""
+        """Pause the fetches whose hours have ended, and begin the tries that are due."""
+        if now >= self._pause_check_at:
+            for digest in [digest for digest, search in self._searches.items() if search.must_pause(now)]:
+                del self._searches[digest]
+                self._emit(PauseFetch(digest))
+            self._pause_check_at = now + PAUSE_CHECK_S if self._searches else NEVER
         for digest, search in self._searches.items():
             if now >= search.retry_at:
                 search.retry_at, search.tries = NEVER, search.tries + 1
@@ -174,6 +188,8 @@ class BlobSearch:
             else:
                 beside = self._living(line[:SOURCES_MAX]) if rank < SOURCES_MAX else sources
                 sources = [*holders, *origins, *beside]
+        if any(map(self._is_metered, sources)):  # offer the fetch a way to spare them
+            sources = [*self._best(list(dict.fromkeys((*holders, *origins))), PARENTS), *sources]
         search.sources = list(dict.fromkeys(sources))
         self.fetch(digest, search.sources, search.bytes_max)
 
@@ -190,7 +206,13 @@ class BlobSearch:
             return record.is_metered, is_hidden(record), NEVER if distance_s is None else distance_s
 
         living = self._living(sites)
-        return sorted(self._rng.sample(living, min(len(living), 2 * count)), key=cost)[:count]
+        sample = []
+        for group in (list(filterfalse(self._is_metered, living)), list(filter(self._is_metered, living))):
+            sample += self._rng.sample(group, min(len(group), 2 * count))
+        return sorted(sample, key=cost)[:count]
+
+    def _is_metered(self, site: SiteId) -> bool:
+        return self._swim.members()[site].record.is_metered
 
     # --- asking members --------------------------------------------------------------------------
     def _ask_around(self, digest: Digest, search: _Search) -> None:

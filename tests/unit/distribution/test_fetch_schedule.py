@@ -314,3 +314,22 @@ def test_a_small_blob_costs_connections_to_further_sources_only_if_it_is_slow() 
     assert {one.source for one in effects} == {"a"}
     at, effects = woken(fetch)
     assert (at, looks(effects)) == (1.0, ["b"])
+
+
+def test_a_metered_source_sends_only_the_chunks_that_no_other_has():
+    fetch = make(3)
+    fetch.step(SourceAdded("wired"), 0.0)
+    assert fetch.step(SourceAdded("mobile", is_metered=True), 0.0) == []
+    assert fetch.step(Woke(), 2.0) == []
+    asked = requests(fetch.step(AvailabilityReceived("wired", mask(0, 1)), 3.0))
+    assert asked == [("mobile", 2)]
+    assert requests(fetch.step(ChunkArrived("mobile", 2), 3.1)) == []
+
+
+def test_a_metered_source_takes_over_from_one_that_hangs():
+    fetch = make(3)
+    fetch.step(SourceAdded("wired"), 0.0)
+    fetch.step(SourceAdded("mobile", is_metered=True), 0.0)
+    now, effects = woken(fetch)
+    assert now >= 20
+    assert [source for source, _ in requests(effects)] == ["mobile"]

@@ -2,6 +2,7 @@
 
 import asyncio
 from datetime import UTC, datetime
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -44,7 +45,28 @@ def test_a_full_disk_stops_neither_the_sums_nor_the_site(monkeypatch):
             raise asyncio.CancelledError  # as the end of the site
 
     monkeypatch.setattr(monthly_traffic, "KEEP_S", 0.0)
+    monkeypatch.setattr(monthly_traffic, "CHECK_S", 0.0)
     traffic, store = MonthlyTraffic("", lambda: TrafficBytes(1, 2), lambda: DECEMBER), Store()
     with pytest.raises(asyncio.CancelledError):
         asyncio.run(traffic.keep(store))
     assert store.commits == 2
+
+
+async def test_a_download_is_on_disk_within_seconds_and_an_idle_site_writes_nothing():
+    read, store = [TrafficBytes(10, 20)], AsyncMock()
+    keeping = asyncio.create_task(MonthlyTraffic("", lambda: read[0], lambda: DECEMBER).keep(store, is_metered=True))
+    await asyncio.sleep(5)
+    store.commit.assert_not_called()
+    read[0] = TrafficBytes(10, 500_000)
+    await asyncio.sleep(3)
+    keeping.cancel()
+    (write,) = store.commit.call_args_list
+    assert "2026-12 10 500000" in str(write)
+
+
+def test_the_allowance_has_one_alert_before_it_is_used_up_and_another_after():
+    traffic = MonthlyTraffic("2026-12 30000000 60000000", lambda: TrafficBytes(0, 0), lambda: DECEMBER)
+    assert traffic.allowance_check(0) == []
+    ample, scarce, spent = (traffic.allowance_check(allowance_mb)[0] for allowance_mb in (200, 100, 90))
+    assert (ample.severity, scarce.severity, spent.severity) == ("ok", "advice", "problem")
+    assert scarce.alert_key != spent.alert_key

@@ -12,7 +12,7 @@ import pytest
 
 from agent.foundation.ids import Digest, SiteId
 from agent.site.models.blob_search import SOURCES_MAX, BlobSearch, Leads
-from agent.site.site_events_and_effects import BlobStored, CallEnded, Submitted
+from agent.site.site_events_and_effects import BlobStored, CallEnded, PauseFetch, Submitted
 from agent.wire.catalog_documents import Body
 from agent.wire.mesh_calls import Have, HaveReply
 from tests.unit.site.sites_of_one_cluster import Node, World, a_job, deployment, model
@@ -39,7 +39,10 @@ class Crowd:
     def find(self, site: SiteId, leads: Leads, after_s: float = 0.0) -> None:
         if site not in self._searches:
             swim = SimpleNamespace(
-                members=lambda: self.members, record=SimpleNamespace(site=site), distance_s=lambda _: None
+                members=lambda: self.members,
+                record=SimpleNamespace(site=site),
+                distance_s=lambda _: None,
+                is_metered=False,
             )
             self._searches[site] = BlobSearch(
                 swim, SimpleNamespace(issuer_sites=list), self.rng, partial(self._fetch, site), partial(self._ask, site)
@@ -185,3 +188,21 @@ def test_whole_sites_fetch_from_the_named_origin_or_search_within_the_label() ->
     tell(world, [target], job)
     world.run(3.0)
     assert code in target.site.held
+
+
+def test_a_fetch_finds_the_wired_origin_among_metered_holders_and_pauses_when_its_hours_end():
+    crowd, effects = Crowd(40), []
+    me, origin, *holders = crowd.ids
+    for site in holders:
+        crowd.members[site].record = SimpleNamespace(endpoint=None, is_metered=True, closed=0)
+    swim = SimpleNamespace(
+        members=lambda: crowd.members, record=SimpleNamespace(site=me), distance_s=lambda _: None, is_metered=True
+    )
+    search = BlobSearch(swim, SimpleNamespace(issuer_sites=list), crowd.rng, effects.append, None)
+    search.find(BLOB, Leads((), [origin], lambda: holders), 1, must_pause=lambda now: now >= 60)
+    fetch = effects.pop()
+    assert [site for site, _ in fetch.sources if site not in fetch.metered] == [origin]
+    while not effects:
+        search.woke(now := search.wake_at())
+    assert (now, effects) == (60, [PauseFetch(BLOB)])
+    assert not search.goes_on(BLOB, now)
