@@ -125,6 +125,10 @@ def explain(
     if known.key in own_queues:
         is_worker_up, local_wait_ms = True, dict(own_waits).get(known.key, 0) / 1000
     sites = evaluate_sites(view, request, is_worker_up=is_worker_up, obstacles=obstacles)
+    if version is None and (stand_in := view.stand_in(model)) and all(site.removed for site in sites):
+        known, is_worker_up = stand_in, is_worker_up or stand_in.key in own_queues
+        request = RoutingRequest(known, label, bounds=bounds, text=text)
+        sites = evaluate_sites(view, request, is_worker_up=is_worker_up, obstacles=obstacles)
     late = {pair.site: pair for pair in pairs if pair.key == known.key}
     heard = {one.site: one for one in loads if not one.key}
     heard |= {one.site: one for one in loads if one.key == known.key}

@@ -17,6 +17,8 @@ class View:
         """Start with what ``first`` adds."""
         self.local: dict[bytes, LocalModel] = {}
         self.known: dict[bytes, KnownModel] = {}
+        self.stand_ins: dict[str, bytes] = {}
+        """The keys of the local models with ``is_stand_in``, by name."""
         self.sites: dict[SiteId, RemoteSite] = {}
         self.moved: dict[SiteId, str] = {}
         """The jurisdictions of sites that have moved, whether they run or not."""
@@ -56,6 +58,8 @@ class View:
         for key in change.local_gone:
             self.local.pop(key, None)
         self.local.update((model.key, model) for model in change.local)
+        keys = (*self.stand_ins.values(), *(model.key for model in change.local))
+        self.stand_ins = {model.name: model.key for model in map(self.local.get, keys) if model and model.is_stand_in}
         self._apply_known(change.known, change.known_gone)
         self._apply_sites(change.sites, change.sites_gone)
         for digest in change.blobs_gone:
@@ -93,6 +97,10 @@ class View:
     def versions(self, name: str) -> tuple[KnownModel, ...]:
         """Return the published versions of a model, sorted."""
         return self._versions.get(name, ())
+
+    def stand_in(self, name: str) -> KnownModel | None:
+        """Return the version that this site still has of a model whose default version is not ready here."""
+        return self.known.get(self.stand_ins.get(name, b""))
 
     def all_versions(self) -> Iterator[KnownModel]:
         """Yield the versions of all models, sorted; the view may change meanwhile."""

@@ -16,7 +16,7 @@ from agent.foundation.ids import Digest, JobId
 from agent.site.model_load_overrides import ModelOverride
 from agent.site.transfer_hours import DAY_S
 from agent.training.privacy_floor import PrivacyFloor
-from agent.wire.catalog_documents import Document, Key, Stamp
+from agent.wire.catalog_documents import Document, Key, ModelVersion, Stamp
 from agent.wire.mesh_calls import Introduction
 
 JOBS_KEPT = 500
@@ -56,6 +56,8 @@ class StoredState:
     rollouts: dict[str, tuple[bytes, RolloutState]] = field(default_factory=dict)
     """This site's part in rollouts, by model: id of the rollout and state."""
     own_versions: tuple[OwnVersion, ...] = ()
+    last_served: tuple[ModelVersion, ...] = ()
+    """The version of each model that has last answered here."""
     blobs: frozenset[Digest] = frozenset()
     """Blobs that are complete on disk."""
     parts: frozenset[Digest] = frozenset()

@@ -269,6 +269,7 @@ class Site:
             overrides=ModelOverrides(stored.overrides),
             rollouts=stored.rollouts,
             own_versions=stored.own_versions,
+            last_served=stored.last_served,
             abilities=settings.abilities,
             permission=self.code_permission,
             transfers=transfers,

@@ -65,6 +65,8 @@ class LocalModel:
     """As in ``membership_records.Served``."""
     is_candidate: bool = False
     """Loaded only to be compared with the served version, so it answers only requests that pin it."""
+    is_stand_in: bool = False
+    """It answers for the default version, which is not ready here, if a request cannot go to another site."""
 
     @property
     def is_about_to_be_ready(self) -> bool:

@@ -37,9 +37,10 @@ from agent.site.code_permission import APPROVED_KEY, REFUSED_KEY
 from agent.site.jobs import TERMS_KEY
 from agent.site.mesh.duplicate_identities import COPIED, DUPLICATE, MEND
 from agent.site.model_load_overrides import ModelOverride
+from agent.site.models.stand_ins import LAST_SERVED_KEY
 from agent.site.restored_state import COORDINATE_KEY, LOST_AT_KEY, VOTING_BARRED_KEY, StoredState, lost_at
 from agent.site.upgrade import MEMORY_KEY as UPGRADE_KEY
-from agent.wire.catalog_documents import RANGES_MAX, Document, Job, Key, Stamp
+from agent.wire.catalog_documents import RANGES_MAX, Document, Job, Key, ModelVersion, Stamp
 from agent.wire.data_report import DataReport
 from agent.wire.membership_records import Gate, Passport, Signed, Stage
 from agent.wire.mesh_calls import Introduction, MetricCounts, UpdateParts
@@ -161,6 +162,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
     rows["sums"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{SUM_KEY}%")
     rows["terms"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{TERMS_KEY}%")
     rows["own"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{OWN_VERSION_KEY}%")
+    rows["served"] = await read_rows(store, "SELECT * FROM meta WHERE key LIKE ?", f"{LAST_SERVED_KEY}%")
     rows["rollouts"] = await read_rows(
         store, "SELECT rollouts.*, value AS counts FROM rollouts LEFT JOIN meta ON key = ? || model", FAILED_COUNTS_KEY
     )
@@ -180,6 +182,7 @@ async def restore(store: Store, blobs: BlobStore, me: SiteId) -> StoredState:
         overrides=tuple(map(_override, rows["overrides"])),
         rollouts=dict(_decoded(rows["rollouts"], _rollout_state)),
         own_versions=tuple(_decoded(rows["own"], lambda row: unpack(OwnVersion, row["value"]))),
+        last_served=tuple(_decoded(rows["served"], lambda row: unpack(ModelVersion, row["value"]))),
         blobs=held,
         parts=frozenset(blobs.list_partial()),
         coordinate=await _coordinate(store),

@@ -95,6 +95,8 @@ def read_routing(
     routing = RoutingRequest(model, residency, hops, excluded, bounds, origin)
     if caller is not None:
         check_received(view, routing, caller)
+    elif view.stand_ins and version is None:
+        return state.router.with_stand_in(routing, monotonic_s())
     return routing
 
 

@@ -175,8 +175,10 @@ class InferenceHandler:
         if local.removed:
             try:
                 return await self.forwarding.run(request)
-            except Unreachable:
-                # This site may have taken the model over while the request waited for a restarting one.
+            except (Unreachable, Busy):
+                if request.is_default and (stand_in := self._state.view.stand_in(request.model.name)):
+                    request = replace(request, routing=replace(request.routing, model=stand_in))
+                # This site may also have taken the model over while the request waited for a restarting one.
                 if (local := self._local(request.routing)).removed:
                     raise
         # The code of a model may send a larger body to another model, but only at this site.

@@ -127,7 +127,7 @@ class InternalCallServer:
     def _routing(self, call: InternalCall) -> RoutingRequest:
         view, caller = self._state.view, call.caller
         routing = routing_of_call(
-            view,
+            self._state,
             caller.pinned(call.model),
             RequestOrigin(view.jurisdiction, caller.application),
             caller.residency,

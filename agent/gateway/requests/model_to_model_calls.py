@@ -30,7 +30,6 @@ from agent.routing.policy_residency_labels import (
     require_label,
 )
 from agent.routing.site_eligibility import RoutingRequest, resolve
-from agent.routing.view import View
 from agent.serving.fair_queue import Priority
 from agent.serving.token_authentication import LOCAL
 from agent.serving.trace_context import SPAN_BYTES, Trace
@@ -87,7 +86,7 @@ class ModelCallServer:
         name, _, version = model.partition(":")
         stays_here = call.request is not None and call.request.routing.stays_here
         routing = routing_of_call(
-            self._state.view, model, caller.origin, caller.residency, is_data=bool(call.body), stays_here=stays_here
+            self._state, model, caller.origin, caller.residency, is_data=bool(call.body), stays_here=stays_here
         )
         if model != call.model:
             routing = replace(routing, is_pinned=True)
@@ -165,14 +164,18 @@ class ModelCallServer:
 
 
 def routing_of_call(
-    view: View, model: str, origin: RequestOrigin, residency: tuple[str, ...], *, is_data: bool, stays_here: bool
+    state: SiteState, model: str, origin: RequestOrigin, residency: tuple[str, ...], *, is_data: bool, stays_here: bool
 ) -> RoutingRequest:
     """Find the model ``NAME`` or ``NAME:VERSION``, and the limits on where a call of it may be answered."""
     name, _, version = model.partition(":")
+    view = state.view
     known = resolve(view, name, version or None)
-    if is_data and stays_here and known.kind.needs_upstream:
-        raise Refused(f"model {name!r} runs on an upstream server", why="this request may not leave the site")
     policies = applicable_policies(view.policies, view.groups, name, origin)
+    routing = RoutingRequest(known, residency, bounds=policy_labels(policies), origin=origin, stays_here=stays_here)
+    if view.stand_ins and not version:
+        routing = state.router.with_stand_in(routing, monotonic_s())
+    if is_data and stays_here and routing.model.kind.needs_upstream:
+        raise Refused(f"model {name!r} runs on an upstream server", why="this request may not leave the site")
     if is_data and not stays_here:
         require_label(policies, residency)
-    return RoutingRequest(known, residency, bounds=policy_labels(policies), origin=origin, stays_here=stays_here)
+    return routing

@@ -139,10 +139,10 @@ class SiteModels:
         """Move every model on as far as possible."""
         effects: list[SiteEffect] = []
         for key, item in self.items.items():
-            if item.stage == "held" and not self._is_complete(item.version):
+            if item.stage == "held" and not self.is_complete(item.version):
                 self._fetch_rest(item)
             if item.needs_fetch:
-                if self._is_complete(item.version):
+                if self.is_complete(item.version):
                     if item.stage == "ready":
                         # Some workers may lack it, or have the damaged file open.
                         effects.append(LoadModel(key, item.version, self._accuracy_required(item.version)))
@@ -268,7 +268,8 @@ class SiteModels:
         wanted = self._accuracy_required(item.version)
         return wanted is not None and not wanted.is_approved
 
-    def _is_complete(self, version: ModelVersion) -> bool:
+    def is_complete(self, version: ModelVersion) -> bool:
+        """Whether all files that the version needs are here."""
         return all(map(self._is_held, self.needed(version)))
 
     def needed(self, version: ModelVersion) -> tuple[Digest, ...]:

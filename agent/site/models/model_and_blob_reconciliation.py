@@ -37,6 +37,7 @@ from agent.site.models.blob_search import BlobSearch
 from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.rollouts import Rollouts
+from agent.site.models.stand_ins import StandIns
 from agent.site.models.trained_versions import DeployedCatalog, Published, load_versions
 from agent.site.models.version_selection import ModelVersions
 from agent.site.restored_state import SiteCapabilities
@@ -83,6 +84,7 @@ class SiteBlobs:
         overrides: ModelOverrides,
         rollouts: Mapping[str, tuple[bytes, RolloutState]],
         own_versions: Collection[OwnVersion],
+        last_served: Collection[ModelVersion],
         abilities: Abilities,
         permission: CodePermission,
         transfers: TransferHours,
@@ -135,6 +137,7 @@ class SiteBlobs:
             abilities,
             self.rollouts,
             self.index,
+            StandIns(last_served, self.site_models, abilities.memory_bytes),
         )
         self.search = BlobSearch(swim, identities, rng, emit, ask)
         self.leads = BlobLeads(catalog, swim, identities, site_jobs, self.versions)
@@ -222,6 +225,9 @@ class SiteBlobs:
 
     def serving_changed(self, now: float) -> None:
         """Announce which models are ready and which are refused here, and how far its rollouts are."""
+        self.versions.stand_ins.note_ready()
+        if writes := self.versions.stand_ins.take_writes():
+            self._emit(Persist(tuple(writes)))
         self._update_record(LocalChanged(serving=self._serving(), trials=self.rollouts.trials()), now)
         self._emit(GatewayChanged())
 
@@ -359,6 +365,8 @@ class SiteBlobs:
             self._tell_label(digest)
         for effect in self.site_models.advance(now):
             self._emit(effect)
+        if self.versions.stand_ins.versions:  # one of them may have to make room
+            self.schedule_update(now)
         self._emit(GatewayChanged())
 
     def damaged(self, digest: Digest, now: float) -> None:

@@ -2,7 +2,7 @@
 
 A deployment names the version; without one, the newest job that publishes the model does. Until a
 site serves that version, the former one stays loaded, so a broken new version never takes a working
-one away.
+one away. After that it stays as a stand-in until this site has the new one ready too.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,6 +21,7 @@ from agent.site.models.lifecycle import SiteModels
 from agent.site.models.member_index import MemberIndex
 from agent.site.models.replica_shortlists import ReplicaShortlists
 from agent.site.models.rollouts import RolloutCatalog, Rollouts
+from agent.site.models.stand_ins import StandIns
 from agent.site.models.trained_versions import Published, load_versions, newest, published, served_cycles, stamp_of
 from agent.wire.catalog_documents import Deployment, Key, ModelVersion, Stamp
 from agent.wire.gateway_control_messages import model_key
@@ -42,6 +43,7 @@ class ModelVersions:
         abilities: Abilities,
         rollouts: Rollouts,
         index: MemberIndex,
+        stand_ins: StandIns,
     ) -> None:
         """``claims`` are those of this site's certificate."""
         self._claims, self._catalog, self._site_jobs = claims, catalog, site_jobs
@@ -50,7 +52,7 @@ class ModelVersions:
         self._index, self._shortlists = index, ReplicaShortlists(swim, identities, index)
         self.abilities = abilities
         """What this machine can do now."""
-        self._lingering = Lingering()
+        self._lingering, self.stand_ins = Lingering(), stand_ins
         self.candidates: set[bytes] = set()
         """Keys of the versions that are loaded only for a comparison; they answer no application and no other site."""
         self.is_awaiting_successor = False
@@ -78,7 +80,7 @@ class ModelVersions:
 
     def loadable(self) -> dict[tuple[str, str], ModelVersion]:
         """The versions whose files are known; an admin's document takes precedence over a job's result."""
-        found = {(v.name, v.version): v for v in self._rollouts.own.versions()}
+        found = {(v.name, v.version): v for v in (*self.stand_ins.versions.values(), *self._rollouts.own.versions())}
         found.update({(v.name, v.version): v for v, _ in self.published()})
         found.update({(v.name, v.version): v for v in self._loads_in_use()})
         found.update({(v.name, v.version): v for v in self._catalog.of_kind(ModelVersion)})
@@ -111,11 +113,14 @@ class ModelVersions:
         chosen = self._overrides.apply(self._planned(placed), self.loadable(), place, self._identities.groups)
         chosen += self._kept_by_rollouts(chosen)
         self.candidates -= {model_key(v.name, v.version) for v in chosen}  # they are ready as successors
+        self._choose_stand_ins(chosen, now)
         former = self._former(chosen)
         chosen += former
         kept = self._kept_for_successor(chosen)
-        self.is_awaiting_successor = bool(kept or former)
+        self.is_awaiting_successor = bool(kept or former or self.stand_ins.versions)
         found = [*chosen, *self._kept_for_replicas(chosen, placed, now), *kept]
+        keys = {model_key(v.name, v.version) for v in found} if self.stand_ins.versions else set()
+        found += [version for key, version in self.stand_ins.versions.items() if key not in keys]
         present = {(v.name, v.version) for v in found}
         compared = [*self._rollouts.candidates(), *filter(self._may_stay, self._rollouts.looked_back_at())]
         compared = [v for v in compared if (v.name, v.version) not in present]
@@ -147,7 +152,7 @@ class ModelVersions:
 
     def wake_at(self) -> float:
         """When to check versions again that are kept until other replicas are ready."""
-        return self._lingering.wake_at()
+        return min(self._lingering.wake_at(), self.stand_ins.wake_at())
 
     def _planned(self, placed: Sequence[Placement]) -> list[ModelVersion]:
         versions = [one.model for one in placed if one.model is not None]
@@ -176,6 +181,20 @@ class ModelVersions:
         is_unloaded = self._overrides.is_unloaded(version.name, version.version)
         place, groups = self._claims.jurisdiction, self._identities.groups
         return not is_unloaded and is_within(place, version.residency, groups)
+
+    def _choose_stand_ins(self, chosen: Sequence[ModelVersion], now: float) -> None:
+        def usable(remembered: ModelVersion) -> ModelVersion | None:
+            version = self._catalog.model(remembered.name, remembered.version) or remembered
+            is_allowed = self._may_stay(version) and not version.is_retired
+            return version if is_allowed and self._site_models.is_complete(version) else None
+
+        numbers = self.deployed()
+        deployed = {version.name: version for version in chosen if numbers.get(version.name) == version.version}
+        items = self._site_models.items
+        lacking_code = {
+            load.name for load in self._loads_for(chosen) if model_key(load.name, load.version) not in items
+        }
+        self.stand_ins.update(deployed, usable, self._index.ready, lacking_code, now)
 
     def _former(self, chosen: Sequence[ModelVersion]) -> list[ModelVersion]:
         """The predecessor of each version that is broken or not approved here and that no site serves.
@@ -250,10 +269,16 @@ class ModelVersions:
                 and successor != version
                 and model_key(name, version) not in self.candidates
                 and model_key(name, successor) not in ready
-                and self._may_stay(self._catalog.model(name, version) or item.version)
+                and self._may_stay(current := self._catalog.model(name, version) or item.version)
+                and not (current.is_retired and self._is_held_up(name, successor))
             ):
                 kept.append(item.version)
         return kept
+
+    def _is_held_up(self, name: str, version: str) -> bool:
+        """Whether a version needs more here than the moment of loading, which a removed version may bridge."""
+        found, models = self._rollouts.model(name, version), self._site_models
+        return found is None or not models.is_complete(found) or models.is_refused(found)
 
     def deployed(self) -> dict[str, str]:
         """The version of each model that is to answer here, whether or not it is ready."""
@@ -281,8 +306,8 @@ class ModelVersions:
 
     def basis(self) -> tuple[object, ...]:
         """All that ``all_versions`` and ``defaults`` depend on; much quicker than they are in a large catalog."""
-        loads = self._loads_in_use()
-        return self._catalog.digest8, self.published(), self.deployed(), self._ready(), loads, self._own_choices()
+        kept = self._loads_in_use(), self.stand_ins.versions, self._own_choices()
+        return self._catalog.digest8, self.published(), self.deployed(), self._ready(), *kept
 
     def defaults(self, versions: Iterable[ModelVersion]) -> dict[str, str]:
         """The version that answers by default, by model: the deployed one, else the newest that is served."""

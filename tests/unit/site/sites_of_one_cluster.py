@@ -24,6 +24,7 @@ from agent.identity.known_identities import KnownIdentities, SiteSigner
 from agent.identity.trust_log import TrustLog
 from agent.membership.events import Heard, SendGossip
 from agent.membership.settings import Settings
+from agent.site.models.stand_ins import LAST_SERVED_KEY
 from agent.site.restored_state import Program, SiteCapabilities, StoredState
 from agent.site.site import Site
 from agent.site.site_events_and_effects import (
@@ -317,7 +318,7 @@ class World:
 
 def remembered(node: Node) -> StoredState:
     """Rows that a restart of ``node`` reads: the last one persisted for each key."""
-    peers, documents, own = {}, {}, {}
+    peers, documents, own, last_served = {}, {}, {}, {}
     rollouts: dict[str, tuple[bytes, RolloutState]] = {}
     registers: dict[str, Put] = {}
     upgrade = b""
@@ -335,6 +336,8 @@ def remembered(node: Node) -> StoredState:
             upgrade = bytes(put.row["value"])
         elif str(put.row.get("key")).startswith(OWN_VERSION_KEY):
             own[put.row["key"]] = unpack(OwnVersion, put.row["value"])
+        elif str(put.row.get("key")).startswith(LAST_SERVED_KEY):
+            last_served[put.row["key"]] = unpack(ModelVersion, put.row["value"])
         elif put.table == "register":
             registers[str(put.row["job"])] = put
     return StoredState(
@@ -346,6 +349,7 @@ def remembered(node: Node) -> StoredState:
         jobs={JobId(name): Restored(register=put.row) for name, put in registers.items()},
         rollouts=rollouts,
         own_versions=tuple(own.values()),
+        last_served=tuple(last_served.values()),
         upgrade=upgrade,
         blobs=frozenset(node.site.held),
     )
