@@ -29,6 +29,7 @@ from agent.wire.messagepack_codec import AtMost
 
 ORDER, PHASE, STATE, LOG, WORK = "order", "phase", "state-{}", "log-{}", "work"
 CODE, BASE, ROWS, PARAMETERS, CARRIED, PACKAGES = "code", "base", "rows", "parameters", "carried", "packages"
+SAMPLES = "labelled"
 """Names in the folder of an attempt."""
 WAIT, GO, DONE, ENDED = "wait", "go", "done", "ended"
 """The first word of ``PHASE``. A counter follows, or after ``ENDED`` the exit status of the launcher."""

@@ -69,6 +69,8 @@ class LocalData:
     """The cycle of a standing job; each takes the rows that have been added (``agent.workers.data.job_rows``)."""
     samples: PathText = omitted("")
     """The labelled samples of a data set that collects beside its ``path``; jobs read both."""
+    samples_origin: PathText = omitted("")
+    """If ``samples`` is a launcher's copy, the path of the original; the keys of its pictures depend on that path."""
 
     @property
     def paths(self) -> tuple[str, ...]:

@@ -53,7 +53,8 @@ def _start_ranks(attempt: Attempt, launcher: Launcher, settings: SiteSettings) -
     rank = Rank(0, launcher.processes, network="sealed")
     device = settings.hardware.device_settings()
     fork = ForkRequest("trainer", str(attempt.folder.path / WORK), rank=rank, has_code=True, device=device)
-    attempt.launch(Order(__version__, fork, tuple(str(one.path) for one in settings.datasets.values())), QUEUE_S_MAX)
+    paths = launcher.shared_paths(str(dataset.path) for dataset in settings.datasets.values())
+    attempt.launch(Order(__version__, fork, paths), QUEUE_S_MAX)
     while not attempt.has_started():
         time.sleep(LOOK_S)
     states = attempt.states.values()

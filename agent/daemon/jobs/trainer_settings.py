@@ -43,7 +43,9 @@ def launcher_of(settings: SiteSettings) -> Launcher | None:
         if name not in secret and not name.startswith(SYSTEMD_VARIABLES)
     }
     is_open, wait_s = part.network == "open", 60.0 * part.wait_minutes
-    return Launcher(part.command, part.folder, part.processes, part.threads, wait_s, is_open, kept)
+    return Launcher(
+        part.command, part.folder, part.processes, part.threads, wait_s, is_open, kept, settings.samples_dir
+    )
 
 
 def limit_trainers(trainers: Trainers, part: TrainingPart) -> None:

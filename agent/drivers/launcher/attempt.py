@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -51,6 +51,12 @@ class Launcher:
     is_open: bool
     """Approved code keeps the network."""
     environment: Mapping[str, str] = field(repr=False)
+    samples_dir: Path
+    """Where the site keeps collected samples. The hosts do not share that folder, so each attempt gets a copy."""
+
+    def shared_paths(self, paths: Iterable[str]) -> tuple[str, ...]:
+        """Return those paths of data sets that the hosts must have themselves."""
+        return tuple(path for path in paths if not Path(path).is_relative_to(self.samples_dir))
 
 
 class Attempt:

@@ -9,6 +9,7 @@ import asyncio
 import shutil
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -138,10 +139,10 @@ class LaunchedRound:
             folder.put(Path(source), str(Path(target).relative_to(folder.path)))
 
         for name, source in files.items():
-            if source is not None:
+            if source is not None and source.is_dir():
+                shutil.copytree(source, folder.path / name, copy_function=put)
+            elif source is not None:
                 folder.put(source, name)
-        if self._code.packages is not None:
-            shutil.copytree(self._code.packages, folder.path / names.PACKAGES, copy_function=put)
         for one in work.iterdir():
             if _is_kept(one.name) and one.is_dir():
                 shutil.copytree(one, folder.path / names.WORK / one.name, copy_function=put)
@@ -198,8 +199,13 @@ async def launched_round(
     code, data = trainer.code, trainer.data
     assert code is not None, "recipes train on the agent's machine"
     assert data is not None, "it trains"
+    assert trainer.prepared is not None, "it has counted the rows"
     attempt = await asyncio.to_thread(Attempt, launcher, prefix, trainer.folder.with_suffix(".log"))
     shared, count = attempt.folder.path, min(code.bundle.processes, launcher.processes)
+    at_hosts, copy = launcher.shared_paths(data.paths), str(shared / names.SAMPLES)
+    collected = None if data.paths[-1] in at_hosts else Path(data.paths[-1])
+    if collected is not None:
+        data = replace(data, samples=copy, samples_origin=data.samples) if data.samples else replace(data, path=copy)
     fork = ForkRequest(
         "trainer",
         str(shared / names.WORK),
@@ -217,10 +223,12 @@ async def launched_round(
         names.CODE: code.files.code,
         names.BASE: code.files.base,
         names.ROWS: trainer.rows.newest if trainer.rows else None,
+        names.PACKAGES: code.packages,
+        names.SAMPLES: collected,
         names.PARAMETERS: parameters[0],
         names.CARRIED: parameters[1],
     }
-    order = Order(__version__, fork, data.paths, trainer.prepared, request, trainer.samples)
+    order = Order(__version__, fork, at_hosts, replace(trainer.prepared, data=data), request, trainer.samples)
     try:
         launched = LaunchedRound(attempt, trainer, advanced)
         await launched.queue(order, files, launcher.wait_s)

@@ -93,12 +93,14 @@ class Folder:
         has_paths: bool = False,
         is_lenient: bool = False,
         collected: Path | None = None,
+        collected_origin: Path | None = None,
     ) -> None:
         """``form``: one of a folder. ``types``: may name the channels of ``image``. ``advanced``: gets the share read.
 
         ``select``: tells by their keys which files are rows. ``is_paired``: see ``are_paths_wanted``. ``has_paths``:
         images and texts get the column ``path`` too. ``is_lenient``: images with other bits than most are left out.
         ``collected``: the folder of the data set's labelled samples, which follow its own files.
+        ``collected_origin``: the folder of which that is a copy; its rows get the keys that they have there.
 
         Raises:
             ClassUndeclared: a subfolder or a box has no class of the job.
@@ -106,6 +108,7 @@ class Folder:
             DatasetUnreadable: most files are damaged, or a link leads to a file that jobs may not see.
         """
         self._folder, self._advanced, self._is_lenient = folder, advanced, is_lenient
+        self._collected, self._collected_origin = collected, collected_origin
         files, links = list(files_in(folder)), dict(links_out_of(folder))
         _check_links(folder, links, form)
         listing = _paired(files) if is_paired else _listing(folder, files, form, classes)
@@ -153,7 +156,10 @@ class Folder:
         with suppress(OSError), (self._folder / sample.file).open("rb") as file:  # a damaged one
             size, head = os.fstat(file.fileno()).st_size, file.read(KEY_BYTES)
         boxes = b"" if sample.boxes is None else sample.boxes.tobytes()
-        return key_of((os.fsencode(sample.file), sample.split, sample.classes, boxes, size, head))
+        name = sample.file
+        if self._collected and self._collected_origin and name.is_relative_to(self._collected):
+            name = self._collected_origin / name.relative_to(self._collected)
+        return key_of((os.fsencode(name), sample.split, sample.classes, boxes, size, head))
 
     def table(self, rows: torch.Tensor) -> ColumnTable:
         """Return the rows with these numbers."""

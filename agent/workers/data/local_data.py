@@ -133,6 +133,7 @@ def read_local_data(
                 has_paths=may_want_paths,
                 is_lenient=is_lenient,
                 collected=Path(data.samples) if data.samples else None,
+                collected_origin=Path(data.samples_origin) if data.samples_origin else None,
             )
             first = partial(_folder_rows, data, folder.samples, group_column)
             groups = [one.group if group_column else one.pair or str(one.file) for one in folder.samples]

@@ -1,6 +1,7 @@
 """A data set's original rows or pictures, read together with its samples."""
 
 import json
+from dataclasses import replace
 
 import pytest
 from PIL import Image
@@ -75,3 +76,16 @@ def test_a_second_name_for_the_original_data_cannot_drop_their_terms(terms):
     parse(settings)
     with pytest.raises(ConfigError, match=r"add collect to datasets\.old"):
         parse(settings + terms)
+
+
+def test_a_launcher_s_copy_of_collected_pictures_has_the_same_rows_on_the_same_sides(tmp_path):
+    for shade in range(20):
+        picture(tmp_path / ("original/cat", "labelled/dog")[shade % 2] / f"{shade}.png", shade)
+
+    def shades(data, rows):
+        tables = read_local_data(data, {"label": ["cat", "dog"]}, rows=rows)
+        return [table["image"][:, 0, 0, 0].tolist() for table in tables]
+
+    at_agent = shades(data := both(tmp_path), rows := JobRows(data))
+    copy = replace(data, samples=str((tmp_path / "labelled").rename(tmp_path / "copy")), samples_origin=data.samples)
+    assert shades(copy, JobRows(copy, rows.packed())) == at_agent
