@@ -38,7 +38,7 @@ from agent.foundation.errors import ConfigError, Malformed
 from agent.foundation.ids import Digest
 from agent.foundation.toml_reading import Keys, LengthLimit, Problem, counted, keys_of, listed, parse_toml, read_table
 from agent.wire.catalog_documents import Body, FleetSettings, Job, Key, ModelVersion, Privacy, Rollout
-from agent.wire.documents.file_tables import SettingsRolloutTable, SettingsTable
+from agent.wire.documents.file_tables import IS_NAME_OR_EMPTY, SettingsRolloutTable, SettingsTable
 from agent.wire.documents.kinds import KINDS, DocumentKind, key_of, kind_of
 from agent.wire.limits import DOCUMENTS_MAX, SETTINGS_CHARS_MAX
 
@@ -89,11 +89,17 @@ def _section(kind: DocumentKind[Any]) -> tuple[str, Any, Any]:
     return kind.name, checked, field(default_factory=dict)
 
 
-_FILE: type[Any] = make_dataclass("CatalogFile", map(_section, _TABLES.values()))
+_NAME: Any = ("name", Annotated[str, IS_NAME_OR_EMPTY], field(default=""))
+_FILE: type[Any] = make_dataclass("CatalogFile", [_NAME, *map(_section, _TABLES.values())])
 
 
 def read(text: str, source: str, check: CheckSettings = lambda _: ()) -> dict[Key, Body]:
-    """Parse a file into documents' bodies, models first.
+    """As ``read_named``, without the name."""
+    return read_named(text, source, check)[1]
+
+
+def read_named(text: str, source: str, check: CheckSettings) -> tuple[str, dict[Key, Body]]:
+    """Parse a file into its name, which may be empty, and documents' bodies, models first.
 
     Args:
         text: TOML.
@@ -114,7 +120,7 @@ def read(text: str, source: str, check: CheckSettings = lambda _: ()) -> dict[Ke
         for name, table in getattr(file, kind.name).items():
             is_settings = isinstance(table, SettingsTable)
             bodies.append(_settings(name, table, sections[name]) if is_settings else _body(kind, name, table))
-    return {key_of(body): body for body in bodies}
+    return file.name, {key_of(body): body for body in bodies}
 
 
 def _body(kind: DocumentKind[Any], name: str, table: object) -> Any:

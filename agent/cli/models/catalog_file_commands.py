@@ -6,14 +6,16 @@ import secrets
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
 from agent.catalog.immutable_versions import content_differs
+from agent.catalog.pruning import Pruning
 from agent.catalog.rollout import at_once
 from agent.catalog.settings_documents import continued, with_attempt
-from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read, table_of, write
+from agent.catalog.toml_format import DOCUMENTS_PER_FILE_MAX, changes, read_named, table_of, write
+from agent.cli.models.prune import confirm_pruning, plan_pruning
 from agent.cli.models.push_documents import blobs_in
 from agent.cli.models.removal_confirmation import confirm_losses
 from agent.cli.models.retire import find_version
@@ -38,6 +40,7 @@ from agent.wire.catalog_documents import (
     Rollout,
     Stamp,
 )
+from agent.wire.documents.applied_file import FILE_ENTRIES_MAX
 from agent.wire.documents.kinds import key_of, kind_of
 from agent.wire.limits import NAME_CHARS_MAX
 
@@ -49,53 +52,62 @@ FILE_BYTES_MAX = 64 << 20
 
 def apply(args: argparse.Namespace) -> int:
     """Sign and submit the documents of the file that differ from the catalog."""
-    wanted = _read(args.file)
+    name, wanted = _read(args.file)
     client = admin_client(args)
     present = _present(client)
     trained = _trained_versions(client, wanted, present)
     _check_versions(wanted, present | trained)
     _check_contents(client, wanted)
     wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
-    wanted = trained | _with_attempts(client, wanted, present)
+    wanted = _with_attempts(client, wanted, present)
+    pruning = plan_pruning(client, args, name, wanted, present)
+    wanted = trained | wanted
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
-    if differing:
+    bodies = sorted((differing | pruning.pruned).values(), key=_submit_order)
+    if bodies or pruning.records:
         signer = load_signer(args)
-        confirm_losses(client, args, list(differing.values()))
-        submit_bodies(client, signer, sorted(differing.values(), key=_submit_order))
+        confirm_pruning(args, pruning.pruned, confirm_losses(client, args, bodies))
+        # The records come last, so that a command that was interrupted prunes the rest when it is repeated.
+        submit_bodies(client, signer, [*bodies, *pruning.records])
     _warn_of_unmatched_sites(client, wanted.values())
     if args.json:
-        _print_changed_as_json(differing)
+        _print_changed_as_json(differing | pruning.pruned, **(_pruning_keys(pruning) if name else {}))
         return 0
     for key, body in wanted.items():
         if key in differing:
             _print_change(key, present.get(key), body)
-        else:
+        elif key not in pruning.adopted:
             print(f"{key.kind} {key.name} is unchanged")
-    if any(isinstance(body, FleetSettings) for body in differing.values()):
+    _print_pruning(pruning)
+    if any(isinstance(body, FleetSettings) for body in bodies):
         print("`atoll settings status` shows which sites take the settings, and which refuse them")
     return 0
 
 
 def diff(args: argparse.Namespace) -> int:
     """Print what ``apply`` would change; ``DIFFERS`` if it would change anything."""
-    wanted, client = _read(args.file), admin_client(args)
+    (name, wanted), client = _read(args.file), admin_client(args)
     present = _present(client)
     wanted = continue_rollouts(client, _with_publish_times(client, wanted, present), present)
-    wanted = _trained_versions(client, wanted, present) | _with_attempts(client, wanted, present)
+    wanted = _with_attempts(client, wanted, present)
+    pruning = plan_pruning(client, args, name, wanted, present)
+    wanted = _trained_versions(client, wanted, present) | wanted
     differing = {key: body for key, body in wanted.items() if present.get(key) != body}
     if args.json:
         print_json(
             {
                 "differs": [
                     {"kind": key.kind, "name": key.name, "changes": changes(present.get(key), body)}
-                    for key, body in differing.items()
-                ]
+                    for key, body in (differing | pruning.pruned).items()
+                ],
+                **(_pruning_keys(pruning) if name else {}),
             }
         )
     else:
         for key, body in differing.items():
             _print_change(key, present.get(key), body)
-    return DIFFERS if differing else 0
+        _print_pruning(pruning)
+    return DIFFERS if differing or pruning.pruned or pruning.adopted else 0
 
 
 def get(args: argparse.Namespace) -> int:
@@ -221,21 +233,22 @@ def _to_sign_again(former: Body) -> Body:
 
 
 # --- reading ------------------------------------------------------------------------------------------
-def _read(path: Path) -> dict[Key, Body]:
-    """The bodies that the file asks for.
+def _read(path: Path) -> tuple[str, dict[Key, Body]]:
+    """The file's name, and the bodies that it asks for.
 
     Raises:
         UsageError: it cannot be read, or asks for nothing or too much.
         ConfigError: with every problem and its line.
     """
-    found = read(read_text(path, FILE_BYTES_MAX), str(path), problems_of_document)
-    if not 0 < len(found) <= DOCUMENTS_PER_FILE_MAX:
+    name, found = read_named(read_text(path, FILE_BYTES_MAX), str(path), problems_of_document)
+    most = FILE_ENTRIES_MAX if name else DOCUMENTS_PER_FILE_MAX
+    if len(found) > most or not (found or name):
         raise UsageError(
             f"{path} has {len(found)} documents",
-            why=f"it must have 1 to {DOCUMENTS_PER_FILE_MAX}",
+            why=f"it must have 1 to {most}",
             mend='write [deployment.MODEL], [policy.NAME] and [model."NAME:VERSION"]; atoll get shows the format',
         )
-    return found
+    return name, found
 
 
 def _submit_order(body: Body) -> int:
@@ -250,7 +263,7 @@ def _submit_order(body: Body) -> int:
         case Deployment():
             return 3
         case Policy():
-            return 0
+            return 0 if body.is_active else 5
         case _:
             return 1
 
@@ -428,8 +441,22 @@ def _warn_of_settings(name: str, warning: str) -> None:
     print(f"atoll: WARNING: settings.{clean(name)}: {clean(warning)}", file=sys.stderr)
 
 
-def _print_changed_as_json(keys: Iterable[Key]) -> None:
-    print_json({"changed": [{"kind": key.kind, "name": key.name} for key in keys]})
+def _print_changed_as_json(keys: Iterable[Key], **more: Any) -> None:
+    print_json({"changed": [*map(asdict, keys)], **more})
+
+
+def _pruning_keys(pruning: Pruning) -> dict[str, Any]:
+    kept = [{**asdict(key), "reason": why} for key, why in pruning.kept.items()]
+    return {"pruned": [*map(asdict, pruning.pruned)], "kept": kept, "adopted": [*map(asdict, pruning.adopted)]}
+
+
+def _print_pruning(pruning: Pruning) -> None:
+    for key in pruning.adopted:
+        print(f"{key.kind} {key.name} is unchanged, and is recorded as an entry of this file")
+    for key in pruning.pruned:
+        print(f"{key.kind} {key.name} is pruned")
+    for key, why in pruning.kept.items():
+        print(f"{key.kind} {key.name} is not pruned: {why}")
 
 
 def _print_change(key: Key, former: Body | None, body: Body) -> None:

@@ -10,6 +10,7 @@ from agent.foundation.toml_reading import Rule
 from agent.wire import catalog_documents as bodies
 from agent.wire.catalog_documents import Body, Job, Key, ProtectedJob, StandingJob, StandingTrees, UnknownDocument
 from agent.wire.documents import file_tables as tables
+from agent.wire.documents.applied_file import FILE, AppliedFile
 from agent.wire.documents.retired_issuer import RETIREMENT, RetiredIssuer
 from agent.wire.documents.site_move import MOVE, SiteMove
 from agent.wire.documents.stream import Stream, StreamTable
@@ -210,6 +211,16 @@ _ROWS: Final[tuple[DocumentKind[Any], ...]] = (
         jurisdictions=lambda one: (one.jurisdiction,),
         is_in_use=lambda _: False,  # there is at most one for each site
         summary=lambda one: f"site {one.name[:8]} as {one.site_name} ({one.region}, {one.tier}, {one.jurisdiction})",
+    ),
+    DocumentKind[AppliedFile](
+        16,
+        FILE,
+        AppliedFile,
+        names=lambda file: (file.name,),
+        ending={"entries": ()},
+        is_in_use=lambda file: bool(file.entries),
+        effect="other",
+        summary=lambda file: f"file {file.name} was applied from {file.path!r}: atoll diff --prune",
     ),
 )
 PROTECTED_JOB_TAG: Final = 12

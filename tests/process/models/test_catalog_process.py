@@ -73,3 +73,15 @@ def test_without_the_admins_key_nothing_is_changed(sites: tuple[Daemon, Daemon])
     assert done.returncode == 1
     assert "there is no admin key" in done.stderr
     assert paris.cli("get", "deployment", "magika").returncode == 0
+
+
+def test_a_file_that_was_applied_at_one_site_is_pruned_at_another(sites: tuple[Daemon, Daemon]) -> None:
+    berlin, paris = sites
+    name, key = 'name = "shops"\n', ("--admin-key", str(next(berlin.folder.rglob("admin.key"))))
+    berlin.cli("apply", "-", text=name + CHANGED + "[settings.slots]\nserving.slots = 32\nrollout.is_paused = true\n")
+    wait_for(lambda: "file shops" in paris.cli("get").stdout, 10, "paris has the record", sites)
+    assert "would lose magika" in paris.cli("apply", "--prune", "-", *key, text=name, ok=False).stderr
+    done = paris.cli("apply", "--prune", "-", "--yes", *key, text=name)
+    assert done.stdout.splitlines()[:2] == ["deployment magika is pruned", "settings slots is pruned"]
+    wait_for(lambda: berlin.cli("get").stdout.count("is_active = false") == 2, 10, "berlin follows", sites)
+    assert "is_retired" not in berlin.cli("get").stdout, "the version came from a push"

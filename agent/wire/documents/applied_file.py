@@ -1,0 +1,35 @@
+"""The document that records which entries of the catalog have come from one named file."""
+
+from dataclasses import dataclass
+from typing import Annotated, Final, Literal
+
+from agent.wire.catalog_documents import Body
+from agent.wire.membership_records import Name
+from agent.wire.messagepack_codec import AtMost, Length
+
+FILE: Final = "file"
+HASH_BYTES = 8
+FILE_ENTRIES_MAX = 30_000
+"""As many as fit into one document."""
+
+
+@dataclass(frozen=True, slots=True)
+class AppliedEntry:
+    """Hashes of an entry's key, and of the content that the file gave it."""
+
+    key: Annotated[bytes, Length(HASH_BYTES)]
+    content: Annotated[bytes, Length(HASH_BYTES)]
+    is_listed: bool = True
+    """False: it has left the file, and was not pruned yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class AppliedFile(Body):
+    """Only ``atoll apply`` and ``diff`` read it (``catalog/pruning.py``); the entries themselves have no mark."""
+
+    kind: Literal["file"]
+    name: Name
+    """The file's key ``name``."""
+    path: str
+    """Relative to its Git checkout, or else absolute; ``-`` for stdin. It reveals a copy that has kept the name."""
+    entries: Annotated[tuple[AppliedEntry, ...], AtMost(FILE_ENTRIES_MAX)] = ()
