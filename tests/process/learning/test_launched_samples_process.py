@@ -29,7 +29,7 @@ def model():
 
 def load(table):
     print(os.uname().nodename, "has", len(table["label"]), "rows", flush=True)
-    return table["image"].flatten(1) / 255, table["label"]
+    return table["image"][:, 0].flatten(1) / 255, table["label"]
 """
 JOB = 'name="shade"\ncode="shade.py"\ndataset="d"\nrounds=1\nsites_min=1\nclasses={label=["dark", "light"]}'
 
