@@ -1,0 +1,59 @@
+"""Decides from the origins of a thing who gets it. ``egress_policy`` adds the rules for what a job sends.
+
+==============================================  ==========================================  =======  ======
+recipient                                       figures                                     samples  quotes
+==============================================  ==========================================  =======  ======
+the operator, with a command at the site        yes                                         yes      yes
+an admin in the site's own web UI               yes                                         yes      no
+the site's own receivers of alerts              yes                                         no       no
+viewers of the site's web UI, and its metrics   without a floor                             no       no
+another site                                    without a floor, and within the residency   no       no
+anyone: support bundles, relayed alerts         without a floor or a residency              no       no
+==============================================  ==========================================  =======  ======
+
+A site that moves may keep what the residency allows at its new place (``may_be_in``).
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from typing import Final, Literal, TypeAlias
+
+from agent.wire.origin import Origin
+from agent.wire.residency_matching import Group, is_within
+
+Detail: TypeAlias = Literal["figures", "samples", "quotes"]
+"""``figures``: counts, times, and whether a warning is on. ``samples``: what a data set has collected, with its labels.
+``quotes``: any other text that may repeat data, such as an error or the name of a file."""
+
+
+@dataclass(frozen=True, slots=True)
+class Recipient:
+    """Who is about to get something from this site."""
+
+    kind: Literal["operator", "admin", "alert receiver", "viewer", "elsewhere"]
+    jurisdiction: str = ""
+    """For another site, the one in its certificate; empty if the place is unknown."""
+    groups: tuple[Group, ...] = ()
+
+    def may_get(self, origins: Iterable[Origin], detail: Detail = "figures") -> bool:
+        """Whether this recipient may get something that derives from all of ``origins``."""
+        if detail != "figures":
+            return self.kind == "operator" or (self.kind, detail) == ("admin", "samples")
+        if self.kind in ("operator", "admin", "alert receiver"):
+            return True
+        return all(
+            not origin.has_floor and (self.kind == "viewer" or may_be_in(self.jurisdiction, [origin], self.groups))
+            for origin in origins
+        )
+
+
+OPERATOR: Final = Recipient("operator")
+PAGE_ADMIN: Final = Recipient("admin")
+ALERT_RECEIVER: Final = Recipient("alert receiver")
+VIEWER: Final = Recipient("viewer")
+ANYONE: Final = Recipient("elsewhere")
+
+
+def may_be_in(jurisdiction: str, origins: Iterable[Origin], groups: Sequence[Group]) -> bool:
+    """Whether the residency of every origin allows ``jurisdiction``."""
+    return all(is_within(jurisdiction, origin.residency, groups) for origin in origins)

@@ -1,0 +1,19 @@
+"""What a sample, figure, finding or log line derives from. ``agent.training.origin_policy`` says who gets it."""
+
+from dataclasses import dataclass
+from typing import Annotated, Literal
+
+from agent.wire.messagepack_codec import AtMost
+from agent.wire.residency_matching import MEMBERS_MAX
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Origin:
+    """A data set, a source or a request, with its restrictions. What has several origins must satisfy them all."""
+
+    kind: Literal["dataset", "source", "request"]
+    name: str = ""
+    """The name of the data set or source, or of the application that sent the request."""
+    residency: Annotated[tuple[str, ...], AtMost(MEMBERS_MAX)] = ()
+    """Jurisdictions and groups; empty: any."""
+    has_floor: bool = False
