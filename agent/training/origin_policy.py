@@ -8,7 +8,7 @@ an admin in the site's own web UI               yes                             
 the site's own receivers of alerts              yes                                         no       no
 viewers of the site's web UI, and its metrics   without a floor                             no       no
 another site                                    without a floor, and within the residency   no       no
-anyone: support bundles, relayed alerts         without a floor or a residency              no       no
+anyone, as with a support bundle                without a floor or a residency              no       no
 ==============================================  ==========================================  =======  ======
 
 A site that moves may keep what the residency allows at its new place (``may_be_in``).
@@ -21,9 +21,11 @@ from typing import Final, Literal, TypeAlias
 from agent.wire.origin import Origin
 from agent.wire.residency_matching import Group, is_within
 
-Detail: TypeAlias = Literal["figures", "samples", "quotes"]
+Detail: TypeAlias = Literal["figures", "load", "samples", "quotes"]
 """``figures``: counts, times, and whether a warning is on. ``samples``: what a data set has collected, with its labels.
-``quotes``: any other text that may repeat data, such as an error or the name of a file."""
+``quotes``: any other text that may repeat data, such as an error or the name of a file. ``load``: figures about
+requests to models. Viewers get them under a floor too, as the site's applications do."""
+WITHHELD: Final = "withheld because of a residency or a privacy floor"
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,9 +39,9 @@ class Recipient:
 
     def may_get(self, origins: Iterable[Origin], detail: Detail = "figures") -> bool:
         """Whether this recipient may get something that derives from all of ``origins``."""
-        if detail != "figures":
+        if detail in ("samples", "quotes"):
             return self.kind == "operator" or (self.kind, detail) == ("admin", "samples")
-        if self.kind in ("operator", "admin", "alert receiver"):
+        if self.kind in ("operator", "admin", "alert receiver") or (self.kind, detail) == ("viewer", "load"):
             return True
         return all(
             not origin.has_floor and (self.kind == "viewer" or may_be_in(self.jurisdiction, [origin], self.groups))

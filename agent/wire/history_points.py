@@ -10,6 +10,7 @@ from operator import add
 from typing import Annotated, Final
 
 from agent.wire.messagepack_codec import AtMost, Range
+from agent.wire.origin import ORIGINS_MAX, Origin
 
 BOUNDS_S: Final = tuple(2 ** (step / 4) / 8000 for step in range(93))
 """Bounds of the latency histogram, from 0.125 ms to 17 minutes, each 19 % above the one before.
@@ -99,6 +100,8 @@ class Point:
     """The highest reading."""
     temperature_c: float | None = None
     """The highest reading."""
+    origins: Annotated[tuple[Origin, ...], AtMost(ORIGINS_MAX)] = ()
+    """The restrictions on the requests, which outlive the settings that made them. Only stored, never sent."""
 
     def plus(self, more: "Point") -> "Point":
         """Return the point that covers the times of both points."""
@@ -113,6 +116,7 @@ class Point:
             self.received_bytes + more.received_bytes,
             highest(self.memory_percent, more.memory_percent),
             highest(self.temperature_c, more.temperature_c),
+            tuple(dict.fromkeys(self.origins + more.origins))[:ORIGINS_MAX],
         )
 
 

@@ -6,6 +6,9 @@ from typing import Annotated, Literal
 from agent.wire.messagepack_codec import AtMost
 from agent.wire.residency_matching import MEMBERS_MAX
 
+ORIGINS_MAX = 1024
+"""Origins of one thing: more than the sources and data sets that a site can have."""
+
 
 @dataclass(frozen=True, slots=True, order=True)
 class Origin:

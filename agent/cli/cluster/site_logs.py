@@ -12,6 +12,7 @@ from agent.cli.shared.output import clean_lines, print_json
 from agent.cli.shared.site_questions import SiteAsker
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import AtollError, Busy, OutcomeUnknown, Unreachable
+from agent.training.origin_policy import OPERATOR, WITHHELD
 
 FOLLOW_S = 1.0
 """Pause between two questions for newer records."""
@@ -33,6 +34,8 @@ def logs(args: argparse.Namespace) -> int:
     if args.json and not args.follow:
         print_json(answer)
         return 0
+    if answer.get("is_withheld"):
+        print(f"atoll: records about inputs and alerts are {WITHHELD}; read them at that site", file=sys.stderr)
     _show(args, answer["records"])
     last_error = ""
     while args.follow:
@@ -54,7 +57,7 @@ def _read_here(args: argparse.Namespace, since: float, error: AtollError) -> dic
     """The records of this site, whose agent does not run, from the file."""
     from agent.drivers.telemetry.recent_log import read_recent  # noqa: PLC0415 - for this case
 
-    records, mark = read_recent(settings(args).recent_log, args.lines, since=since)
+    records, mark = read_recent(settings(args).recent_log, args.lines, since=since, recipient=OPERATOR)
     if not records:
         raise error
     print("atoll: the agent is not running; these are its last records", file=sys.stderr)

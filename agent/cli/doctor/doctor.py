@@ -6,7 +6,7 @@ the agent up it adds what only the agent knows.
 
 import argparse
 import os
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 
 from agent import __version__
@@ -24,6 +24,10 @@ def doctor(args: argparse.Namespace) -> int:
         return _gpu(args)
     if args.report is not None:
         raise UsageError("--report does nothing without --gpu", mend="add --gpu, or run atoll support-bundle")
+    if args.shareable and args.site is not None:
+        raise UsageError("--shareable checks only this site", mend="run `atoll doctor --shareable` at that site")
+    if args.shareable:
+        return _print(shareable_checks(args), args)
     return _print(run_checks(args) if args.site is None else _of_other_site(args), args)
 
 
@@ -60,19 +64,34 @@ def _print(findings: list[Finding], args: argparse.Namespace, **more: str) -> in
     return 1 if problems else 0
 
 
-def run_checks(args: argparse.Namespace) -> list[Finding]:
+def shareable_checks(args: argparse.Namespace) -> list[Finding]:
+    """The findings that anyone may read."""
+    return [*map(_without_data, run_checks(args, is_for_anyone=True))]
+
+
+def _without_data(finding: Finding) -> Finding:
+    """Remove the journal's last lines, and what the check of a data set quotes: cells, columns and files."""
+    if finding.check == "service":
+        return replace(finding, evidence=finding.evidence.partition(": ")[0])
+    if not finding.check.startswith("dataset "):
+        return finding
+    evidence = "it can be read" if finding.ok else "jobs cannot use it"
+    return replace(finding, evidence=evidence, mend=finding.mend and "run `atoll doctor` at the site")
+
+
+def run_checks(args: argparse.Namespace, *, is_for_anyone: bool = False) -> list[Finding]:
     """All findings, each check made independently of the others."""
     findings: list[Finding] = []
     try:
         from agent.cli.doctor.service import as_service_user  # noqa: PLC0415 - a package may be missing
 
-        findings, is_done = as_service_user(settings(args), config_path(args))
+        findings, is_done = as_service_user(settings(args), config_path(args), *["--shareable"] * is_for_anyone)
         if is_done:
             return findings
     except (AtollError, ImportError, OSError):
         pass  # the checks below find and report it
     findings += machine_findings(has_data=_has_data(args))
-    agent, answered = _agent(args)
+    agent, answered = _agent(args, "?for=anyone" * is_for_anyone)
     try:
         found = effective_settings(args)
         findings.append(Finding("settings", ok=True, evidence="all keys are valid"))
@@ -117,12 +136,12 @@ def _of_other_site(args: argparse.Namespace) -> list[Finding]:
     return read_findings(SiteAsker(args, args.site).ask("doctor"))
 
 
-def _agent(args: argparse.Namespace) -> tuple[list[Finding], bool]:
+def _agent(args: argparse.Namespace, query: str) -> tuple[list[Finding], bool]:
     """What the agent says of itself, and whether it answered."""
     try:
         client = admin_client(args)
-        status = client.get("/1/status")
-        checks = read_findings(client.get("/1/doctor"))
+        status = client.get(f"/1/status{query}")
+        checks = read_findings(client.get(f"/1/doctor{query}"))
     except Unreachable as error:
         # Advice, not a problem: the doctor is also for a machine that is not started yet.
         return [Finding("agent", ok=True, evidence=f"{error.what}: {error.why}", mend=error.mend)], False

@@ -87,7 +87,7 @@ def _consent(settings: SiteSettings, floors: list[str]) -> Finding:
     )
 
 
-def as_service_user(settings: SiteSettings, config: Path) -> tuple[list[Finding], bool]:
+def as_service_user(settings: SiteSettings, config: Path, *options: str) -> tuple[list[Finding], bool]:
     """As root, run the doctor as the agent's user; return the findings, and whether they are complete.
 
     The list is empty if this is the agent's user. If that user cannot run the doctor, this is the only
@@ -100,7 +100,7 @@ def as_service_user(settings: SiteSettings, config: Path) -> tuple[list[Finding]
     unit = _unit()
     program = unit.program if unit is not None else None
     start = module_command("agent.cli") if program is None else (str(program),)
-    command = [*start, "doctor", "--json", "--config", str(config.absolute())]
+    command = [*start, "doctor", *options, "--json", "--config", str(config.absolute())]
     done = run_process(command, DOCTOR_TIMEOUT_S, user=uid, group=gid, extra_groups=groups, cwd="/")
     try:
         found = read_findings(json.loads(done.output))

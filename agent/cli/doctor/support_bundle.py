@@ -12,7 +12,6 @@ import os
 import platform
 import tarfile
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from importlib.metadata import distributions
 from pathlib import Path
 from typing import Any
@@ -20,16 +19,17 @@ from typing import Any
 from agent import __version__
 from agent.cli.cluster.site_logs import line_of
 from agent.cli.doctor import doctor
-from agent.cli.doctor.findings import Finding
 from agent.cli.shared.config_lookup import admin_client, effective_settings
 from agent.cli.shared.output import print_json, size
 from agent.cli.shared.text_files import create_private, read_text, unwritable
+from agent.config.data_origins import live_origins
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import keys_with_values, shown_settings
 from agent.drivers.system.clock import wall
 from agent.drivers.telemetry.recent_log import READ_MAX, read_recent
 from agent.foundation.errors import AtollError
 from agent.foundation.secret_redaction import redacted
+from agent.training.origin_policy import ANYONE
 
 SECRET_BYTES_MAX = 1 << 16
 """Of a file with a secret, such as the key of another server."""
@@ -81,27 +81,19 @@ def _collect(make: Part, args: argparse.Namespace, found: SiteSettings) -> Any:
 
 
 def _from_agent(path: str) -> Part:
-    return lambda args, _: admin_client(args).get(path)
+    return lambda args, _: admin_client(args).get(f"{path}?for=anyone")
 
 
 def _doctor(args: argparse.Namespace, _: SiteSettings) -> str:
     return "".join(
         f"{'ok' if one.ok else 'PROBLEM':7}  {one.check}: {one.evidence}\n"
         + (f"         try: {one.mend}\n" if one.mend else "")
-        for one in map(_without_data, doctor.run_checks(args))
+        for one in doctor.shareable_checks(args)
     )
 
 
-def _without_data(finding: Finding) -> Finding:
-    """Remove what the check of a data set quotes: cells, and the names of columns and files."""
-    if not finding.check.startswith("dataset "):
-        return finding
-    evidence = "it can be read" if finding.ok else "jobs cannot use it"
-    return replace(finding, evidence=evidence, mend=finding.mend and "run `atoll doctor` at the site")
-
-
 def _log(_: argparse.Namespace, found: SiteSettings) -> str:
-    records, _mark = read_recent(found.recent_log, READ_MAX)
+    records, _mark = read_recent(found.recent_log, READ_MAX, recipient=ANYONE, origins=live_origins(found))
     return "".join(f"{line_of(record)}\n" for record in records)
 
 
@@ -127,8 +119,9 @@ def _hardware(_: argparse.Namespace, found: SiteSettings) -> dict[str, Any]:
 
 def _sizes(_: argparse.Namespace, found: SiteSettings) -> dict[str, Any]:
     """Files and folders of the state folder. The database is not opened; see ``agent.cli.doctor.site_offline``."""
+    closed = () if ANYONE.may_get(live_origins(found)) else (found.samples_dir, found.streams_dir)
     return {
-        path.name: {"files": len(sizes), "bytes": sum(sizes)}
+        path.name: {"files": None, "bytes": None} if path in closed else {"files": len(sizes), "bytes": sum(sizes)}
         for path in sorted(found.state_dir.iterdir())
         for sizes in [[*_file_sizes(path)]]
     }

@@ -7,6 +7,7 @@ from agent.cli.shared.client import Json
 from agent.cli.shared.config_lookup import admin_client
 from agent.cli.shared.output import abridged, clean, print_json, print_table, utc
 from agent.foundation.errors import AtollError
+from agent.training.origin_policy import WITHHELD
 
 PERIODS_SHOWN, CLASSES_SHOWN = 14, 10
 """``--json`` has the others."""
@@ -100,6 +101,8 @@ def _comparison_cells(comparison: Json) -> tuple[object, ...]:
 
 
 def _notes(row: Json) -> Iterator[str]:
+    if row["samples"] is None:
+        yield f"its figures are {WITHHELD}"
     yield from row.get("problems") or ()
     if row.get("bias"):
         yield row["bias"]

@@ -92,9 +92,9 @@ class AdminClient:
                 if line != b"\n":
                     yield _decoded(line)
 
-    def ask_sites(self, names: list[str], question: str) -> dict[str, Json | AtollError]:
+    def ask_sites(self, names: list[str], question: str, **arguments: object) -> dict[str, Json | AtollError]:
         """The answer of each site to a question that every member may ask, or why it gave none."""
-        body = json.dumps({"sites": names}).encode()
+        body = json.dumps({"sites": names, "arguments": arguments}).encode()
         found: dict[str, Json | AtollError] = {}
         with self._response("POST", f"/1/questions/{question}", STREAM_TIMEOUT_S, body, is_read=True) as response:
             while line := response.readline(LINE_BYTES_MAX):

@@ -15,7 +15,7 @@ def list_streams(args: argparse.Namespace) -> int:
     silent: dict[str, str] = {}
     if args.fleet:
         names = sorted(one["name"] for one in client.get("/1/members")["members"] if one["status"] != "left")
-        answers = client.ask_sites(names, "streams")
+        answers = client.ask_sites(names, "streams", takes_null=True)
         sites = [one | {"site": name} for name, one in answers.items() if not isinstance(one, AtollError)]
         silent = {name: str(one) for name, one in answers.items() if isinstance(one, AtollError)}
     else:
@@ -29,6 +29,8 @@ def list_streams(args: argparse.Namespace) -> int:
     for site in sites:
         texts = [row["problem"] for row in (*site["streams"], *site["sinks"]) if row["problem"]]
         texts += [f"{site['dropped']} events were dropped"] if site["dropped"] else []
+        closed = (row["source"] for row in site["streams"] if row["state"] == "withheld")
+        texts += [f"the state and figures of {source} are shown only within its residency" for source in closed]
         notes += [f"{site['site']}: {text}" for text in texts]
         where = "at any site that answered" if args.fleet else "at this site"
         unmatched = ((name, pattern) for name, pattern in site["unmatched"].items() if name not in matched)
@@ -46,7 +48,9 @@ def _print_tables(sites: Sequence[Json]) -> None:
         optional=("skipped", "model"),
     )
     if sinks := [
-        (site["site"], row["sink"], row["delivered"], row["waiting"]) for site in sites for row in site["sinks"]
+        (site["site"], row["sink"], *("withheld" if row[key] is None else row[key] for key in ("delivered", "waiting")))
+        for site in sites
+        for row in site["sinks"]
     ]:
         print()
         print_table(("site", "sink", "delivered", "waiting"), sinks, nothing="")
@@ -55,4 +59,5 @@ def _print_tables(sites: Sequence[Json]) -> None:
 def _cells(row: Json) -> tuple[object, ...]:
     model = f"{row['model'].partition(':')[0]}:{row['version']}" if row["version"] else row["model"]
     lag = f"{row['lag_s'] * 1000:.0f} ms" if row["fps"] else None
-    return row["stream"], row["source"], model, row["state"], f"{row['fps']:.1f}", lag, row["skipped"], row["events"]
+    rate = None if row["fps"] is None else f"{row['fps']:.1f}"
+    return row["stream"], row["source"], model, row["state"], rate, lag, row["skipped"], row["events"]

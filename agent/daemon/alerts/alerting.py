@@ -3,7 +3,7 @@
 What to tell is decided by ``agent.site.alerts.alerts``. Each message is sent by a process of its own, so that no server
 can hold up this one. What was told and what still waits is stored before anything is sent.
 
-A site without ``[alerts]`` gives its messages to one that has them, if there is any.
+A site without ``[alerts]`` gives its messages to one that has them, and that may get what they tell of.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from agent.daemon.alerts.delivery import as_event, as_json, channels, failed, re
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.core.findings import Finding, Reader, problem_if
 from agent.daemon.core.site_names import name_of
-from agent.daemon.core.site_questions import QuestionHandler, SiteQuestions
+from agent.daemon.core.site_questions import QuestionHandler, SiteQuestions, recipient_at
 from agent.daemon.core.store_queries import read_meta
 from agent.drivers.database.store import Store
 from agent.drivers.network.http_proxy import Proxy
@@ -37,6 +37,7 @@ from agent.site.alerts.messages import CAUSES_SHOWN, KEPT_S, MESSAGES_MAX, Alert
 from agent.site.site import Site
 from agent.wire.limits import QUESTION_BYTES_MAX
 from agent.wire.messagepack_codec import AtMost, pack, unpack
+from agent.wire.origin import Origin
 
 EVERY_S: Final = 10.0
 """Between two looks at what is wrong."""
@@ -103,8 +104,8 @@ class Alerting:
         self._repeat_at: dict[str, float] = {}
         """When the open alerts are next sent again to each Alertmanager."""
         self._repeat_problems: dict[str, str] = {}
-        self._confirmed: tuple[SiteId | None, float] = None, 0.0
-        """To which site this one has last confirmed its open alerts, and when."""
+        self._confirmed: tuple[set[SiteId], float] = set(), 0.0
+        """To which sites this one has last confirmed its open alerts, and when."""
 
     @property
     def _is_sender(self) -> bool:
@@ -164,6 +165,8 @@ class Alerting:
         causes = await self._causes()
         if self._are_all_told():
             causes = [one for one in causes if one.key != MEMBERS]
+        if not self._is_sender:
+            causes = [cause for cause in causes if self._deliverer(cause.origins)]
         self._latest = causes
         self._alerts.observe(causes, monotonic_s())
         self._is_first = is_first = (
@@ -189,6 +192,11 @@ class Alerting:
         self._wake()
         if is_shared and others:
             await self._exchange(others)
+
+    def _deliverer(self, origins: Sequence[Origin]) -> SiteId | None:
+        """The first other site that sends alerts and may get figures of these origins."""
+        others = senders(self._site.swim.members().values())
+        return next((site for site in others if not origins or recipient_at(self._site, site).may_get(origins)), None)
 
     def _are_all_told(self) -> bool:
         """Whether the operator knows of each other site that it is gone, so that "none is heard" is no news."""
@@ -315,19 +323,26 @@ class Alerting:
         self._repeat_problems.pop(channel, None)
 
     async def _confirm(self) -> None:
-        """Send this site's open alerts to the site that delivers its messages."""
-        lasting = [one for one in self._alerts.told if one.is_open and one.cause.group not in SHARED]
-        others = senders(self._site.swim.members().values()) if lasting else ()
+        """Send this site's open alerts to the sites that deliver them."""
+        by_site: dict[SiteId, list[Alert]] = {}
+        for alert in self._alerts.told:
+            if alert.is_open and alert.cause.group not in SHARED and (site := self._deliverer(alert.cause.origins)):
+                by_site.setdefault(site, []).append(replace(alert, cause=replace(alert.cause, origins=())))
         last_to, last_at = self._confirmed
-        if not others or (others[0] == last_to and monotonic_s() < last_at + CONFIRM_S):
+        if not by_site or (by_site.keys() == last_to and monotonic_s() < last_at + CONFIRM_S):
             return
-        self._confirmed, body = (others[0], monotonic_s()), ""
+        self._confirmed = {*by_site}, monotonic_s()
+        for site, lasting in by_site.items():
+            await self._confirm_to(site, lasting)
+
+    async def _confirm_to(self, site: SiteId, lasting: Sequence[Alert]) -> None:
+        body = ""
         for count in range(min(len(lasting), CAUSES_SHOWN), 0, -1):  # as many as fit
             body = json.dumps({"alerts": pack(_StillWrong(tuple(lasting[:count]))).hex()})
             if len(body) <= QUESTION_BYTES_MAX:
                 break
         with contextlib.suppress(AtollError):  # sites of earlier releases do not know the question
-            await self._questions.ask(name_of(self._site, others[0]), CONFIRM, body.encode())
+            await self._questions.ask(name_of(self._site, site), CONFIRM, body.encode())
 
     async def _answer_confirmation(self, arguments: Mapping[str, Any], by: str) -> Json:
         self._require_sender()
@@ -346,14 +361,19 @@ class Alerting:
         """Let the first site that sends alerts tell the operator."""
         if message.site != self._site.identity.claims.name:
             # It was taken while this site sent alerts itself; the next one would count it as this site's.
-            _log.warning("an alert is dropped, as this site has no receivers any more: %s", message.title)
+            _log.warning("an alert is dropped, as this site has no receivers any more: it came from %s", message.site)
             return {"is_delivered": True}
         others = senders(self._site.swim.members().values())
         if not others:
             return failed("no site that sends alerts is heard")
+        if (site := self._deliverer([origin for cause in message.causes for origin in cause.origins])) is None:
+            # Waiting would hold up all later messages.
+            _log.warning("an alert is dropped, as no site that sends alerts may get it: %s", message.title)
+            return {"is_delivered": True}
+        message = replace(message, causes=tuple(replace(cause, origins=()) for cause in message.causes))
         body = json.dumps({"message": pack(message).hex()}).encode()
         try:
-            await self._questions.ask(name_of(self._site, others[0]), TELL, body)
+            await self._questions.ask(name_of(self._site, site), TELL, body)
         except AtollError as error:
             return failed(str(error))
         return {"is_delivered": True}
@@ -427,6 +447,17 @@ class Alerting:
             evidence = f"open alerts cannot be repeated: {'; '.join(problems.values())}"
         remedy = "atoll alert test says what helps"
         return Finding("alerts", problem_if(problems), evidence, remedy, readers=Reader.DOCTOR)
+
+    def check_reach(self, origins: Sequence[Origin]) -> list[Finding]:
+        """Warn if another site delivers this site's alerts, but may not get those about some of ``origins``."""
+        if self._is_sender or not self._deliverer(()):
+            return []
+        names = ", ".join(sorted({origin.name for origin in origins if not self._deliverer([origin])}))
+        evidence = (
+            f"alerts about {names} reach nobody: a residency or a privacy floor keeps them from the sending sites"
+        )
+        remedy = "give this site its own [alerts]"
+        return [Finding("alerts-withheld", "advice", evidence, remedy, readers=Reader.DOCTOR)] if names else []
 
     def routes(self) -> list[web.RouteDef]:
         """Routes of the admin API, for ``AdminServer.start``."""

@@ -6,6 +6,7 @@ Most causes are findings of the features. The rest need the disk or the GPU's dr
 import asyncio
 import shutil
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
 from cryptography import x509
@@ -117,7 +118,8 @@ class Causes:
 def cause_of(finding: Finding) -> Cause:
     """The cause of an alert about this finding."""
     text = finding.evidence if finding.alert_key else f"{finding.name}: {finding.evidence}"
-    return Cause.of(finding.alert_key or finding.name, text, finding.remedy, GROUPS[finding.scope])
+    cause = Cause.of(finding.alert_key or finding.name, text, finding.remedy, GROUPS[finding.scope])
+    return replace(cause, origins=finding.origins)
 
 
 def gone_sites(site: Site, away: Sequence[Any], now: float) -> list[Cause]:

@@ -26,9 +26,11 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from agent.daemon.api import unix_socket
+from agent.daemon.api.derived import answering
 from agent.daemon.api.error_responses import failure
 from agent.daemon.api.json_bodies import Json, answer
 from agent.foundation.errors import AtollError, Busy, Refused, UsageError
+from agent.training.origin_policy import ANYONE, OPERATOR
 from agent.wire.limits import DOCUMENTS_PER_REQUEST_MAX, REQUEST_DOCUMENTS_BYTES_MAX
 
 BODY_BYTES_MAX = (REQUEST_DOCUMENTS_BYTES_MAX + DOCUMENTS_PER_REQUEST_MAX * 1024) * 4 // 3 + 4096
@@ -102,7 +104,8 @@ def _application(routes: Sequence[web.RouteDef], allowed_uids: frozenset[int]) -
 async def _guard(request: web.Request, handler: Handler) -> web.StreamResponse:
     try:
         _check_peer(request)
-        return await handler(request)
+        with answering(ANYONE if request.query.get("for") == "anyone" else OPERATOR):
+            return await handler(request)
     except AtollError as error:
         return failure(error)
     except web.HTTPRequestEntityTooLarge:

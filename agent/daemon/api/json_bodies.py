@@ -6,6 +6,7 @@ from typing import Any
 import orjson
 from aiohttp import web
 
+from agent.daemon.api.derived import encode
 from agent.foundation.errors import UsageError
 from agent.foundation.ids import ID_BYTES, Digest
 
@@ -53,4 +54,4 @@ def read_digest(given: object) -> Digest:
 
 def answer(value: Json, status: int = 200) -> web.Response:
     """The answer with a JSON body."""
-    return web.Response(body=orjson.dumps(value), status=status, content_type="application/json")
+    return web.Response(body=encode(value), status=status, content_type="application/json")

@@ -11,6 +11,7 @@ from agent.daemon.audit.routes import routes
 from agent.daemon.audit.witnessing import AuditWitnessing
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
+from agent.daemon.core.outlets import NO_DATA
 from agent.drivers.database.audit_log import AuditLog
 from agent.drivers.system.clock import wall_s
 from agent.drivers.system.keystore import SiteKeys
@@ -51,6 +52,7 @@ async def wire_audit(core: Core, keys: Callable[[], SiteKeys]) -> AuditFeature:
         " from a backup, `atoll audit accept NAME` ends this"
     )
     return AuditFeature(
+        derives_from=NO_DATA,  # the log is about what has left the site, and admins anywhere must be able to check that
         views=VIEWS,
         routes=routes(egress),
         questions={"data-flows": egress.answer, "accept-audit-log": witnessing.accept},

@@ -6,13 +6,16 @@ Each feature's folder has a ``feature.py`` with one function that takes the ``Co
 
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from pathlib import Path
 from typing import Any, TypeVar
 
 from aiohttp import web
 
 from agent.config.announced_addresses import Location
+from agent.config.data_origins import live_origins
 from agent.config.settings import SiteSettings
+from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.addresses import Addresses
@@ -20,6 +23,16 @@ from agent.daemon.core.capabilities import capabilities_after
 from agent.daemon.core.effect_runner import EffectRunner
 from agent.daemon.core.findings import Check, Finding, Reader
 from agent.daemon.core.lifecycle import Lifecycle
+from agent.daemon.core.outlets import (
+    NO_DATA,
+    Itemized,
+    Origins,
+    guarded,
+    guarded_route,
+    told_findings,
+    told_metrics,
+    withheld_notice,
+)
 from agent.daemon.core.reachability import obstacles
 from agent.daemon.core.reloading import Reconfigure, Reloading
 from agent.daemon.core.site_questions import QuestionHandler, SiteQuestions
@@ -40,9 +53,11 @@ from agent.identity.known_identities import KnownIdentities, SiteSigner
 from agent.membership.member import Member
 from agent.site.site import Site
 from agent.site.site_events_and_effects import Reconfigured
+from agent.training.origin_policy import ALERT_RECEIVER
 from agent.wire.catalog_documents import Body
 from agent.wire.membership_records import Endpoint
 from agent.wire.mesh_calls import Call, Reply
+from agent.wire.origin import Origin
 
 Task = Callable[[], Coroutine[Any, Any, None]]
 
@@ -51,6 +66,9 @@ Task = Callable[[], Coroutine[Any, Any, None]]
 class Feature:
     """What a feature adds to the site. A subclass also has the parts that later features use."""
 
+    derives_from: Origins
+    """Returns the origins of the data on which the feature's answers, findings, status and metrics depend, or is
+    ``NO_DATA``. ``agent.daemon.core.outlets`` withholds them from those who may not get them."""
     routes: Sequence[web.RouteDef] = ()
     """The feature's routes of the admin API. The web UI also serves each ``PageRoute`` among them."""
     views: Sequence[View] = ()
@@ -119,6 +137,8 @@ class Core:
         self.reloading = Reloading(self.settings, self.config, self._reconfigure)
         self.away: Callable[[], list[tuple[Identity, Endpoint]]] = list
         """Sites that are no longer members because their certificates have expired; set by the feature ``trust``."""
+        self.sample_origins: Origins = NO_DATA
+        """Where the collected samples have come from; set by the feature ``learning``."""
         self.questions = SiteQuestions(
             self.site, self.mesh, lambda: (identity.claims.name for identity, _ in self.away())
         )
@@ -128,9 +148,9 @@ class Core:
         """Answer the feature's questions and calls from now on, and keep its routes, tasks and checks for later."""
         self.features.append(feature)
         for name, answer in feature.questions.items():
-            self.questions.register(name, answer)
+            self.questions.register(name, guarded(answer, feature.derives_from))
         for name, answer in feature.member_questions.items():
-            self.questions.register(name, answer, is_for_members=True)
+            self.questions.register(name, guarded(answer, feature.derives_from), is_for_members=True)
         self.effect_runner.on_documents += feature.documents.items()
         for wrap in feature.calls:
             self._handle = wrap(self._handle)
@@ -152,18 +172,38 @@ class Core:
 
     def routes(self) -> list[web.RouteDef]:
         """The routes of the features added so far."""
-        return [route for feature in self.features for route in feature.routes]
+        return [guarded_route(route, feature.derives_from) for feature in self.features for route in feature.routes]
+
+    def live_origins(self) -> list[Origin]:
+        """The origins of all that streams read and data sets collect."""
+        return [*live_origins(self.settings), *self.sample_origins()]
 
     def findings(self, reader: Reader) -> list[Finding]:
-        """What the checks of all features find now for this reader."""
-        checks = [check for feature in self.features for check in feature.checks]
+        """What the checks of all features find now for this reader, as far as the present recipient may get it."""
+        recipient = ALERT_RECEIVER if reader is Reader.ALERTS else RECIPIENT.get()
+        checks = [(check, feature.derives_from) for feature in self.features for check in feature.checks]
         if Reader.STATUS not in reader:
-            checks += [check for feature in self.features for check in feature.slow_checks]
-        return [finding for check in checks for finding in check() if finding.readers & reader]
+            checks += [(check, feature.derives_from) for feature in self.features for check in feature.slow_checks]
+        found = [finding for check, origins in checks for finding in told_findings(check, origins, recipient)]
+        if reader is Reader.DOCTOR:
+            found += withheld_notice(chain(*(feature.derives_from() for feature in self.features)), recipient)
+        return [finding for finding in found if finding.readers & reader]
+
+    async def status(self) -> Json:
+        """The features' keys of the status. Those that the present recipient may not get are None."""
+        found: Json = {}
+        for feature in self.features:
+            if feature.status:
+                is_told = isinstance(feature.status, Itemized) or RECIPIENT.get().may_get(feature.derives_from())
+                keys = await feature.status()
+                found |= keys if is_told else dict.fromkeys(keys)
+        return found
 
     def metrics(self) -> str:
         """The metrics of all features."""
-        return "".join(render() for feature in self.features for render in feature.metrics)
+        return "".join(
+            told_metrics(render, feature.derives_from) for feature in self.features for render in feature.metrics
+        )
 
     def start_tasks(self) -> None:
         """Start the tasks of all features."""

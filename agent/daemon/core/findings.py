@@ -6,6 +6,8 @@ from dataclasses import dataclass
 from enum import Flag, auto
 from typing import Any, Literal, TypeAlias
 
+from agent.wire.origin import Origin
+
 Severity: TypeAlias = Literal["ok", "advice", "problem"]
 """Advice is about something that works, but not as the operator intended."""
 Scope: TypeAlias = Literal["site", "models", "cluster", "elsewhere"]
@@ -51,6 +53,10 @@ class Finding:
     """
     fleet_problem: str = ""
     """If the problem is the fleet's, a sentence that is the same at all sites. The web UI shows it once."""
+    origins: tuple[Origin, ...] = ()
+    """The data on which the finding depends, if not all that its feature derives from."""
+    quote: str = ""
+    """Follows the evidence for the site's operator alone, because it may repeat data."""
 
     @property
     def name(self) -> str:

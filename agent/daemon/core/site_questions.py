@@ -13,6 +13,7 @@ from typing import Any
 
 import orjson
 
+from agent.daemon.api.derived import answering, encode
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.remote_admin import REMOTE_ADMIN
 from agent.drivers.mesh.client import MeshClient
@@ -25,6 +26,7 @@ from agent.identity.admin_names import admin_title
 from agent.membership.member import Member
 from agent.membership.roster import LOST
 from agent.site.site import Site
+from agent.training.origin_policy import ANYONE, Recipient
 from agent.wire.limits import ANSWER_BYTES_MAX
 from agent.wire.mesh_calls import AdminProof, Call, Declined, Reply, SiteAnswered, SiteAsked
 
@@ -81,7 +83,8 @@ class SiteQuestions:
                 return Declined("too many questions are being answered; ask again")
             self._under_way += 1
             try:
-                body = orjson.dumps(await self._answered(sender, message))
+                with answering(recipient_at(self._site, sender)):
+                    body = encode(await self._answered(sender, message))
             except AtollError as error:
                 return Declined(str(error)[:REASON_CHARS_MAX])
             finally:
@@ -129,7 +132,7 @@ class SiteQuestions:
         if name in (HERE, self._site.identity.claims.name):
             if question == CHALLENGE:
                 return {"site": self._site.me.hex(), "challenge": ""}  # no proof is needed
-            return await self._ask_here(question, _object(arguments))
+            return _object(encode(await self._ask_here(question, _object(arguments))))
         member = self._member(name)
         if member.state in LOST:
             has_left = member.state == "left"
@@ -174,6 +177,12 @@ class SiteQuestions:
         if name in self._away():
             raise _offline(name, "its certificate has expired")
         raise NotFound(f"no site is called {name!r:.80}", mend="atoll members lists them")
+
+
+def recipient_at(site: Site, other: SiteId) -> Recipient:
+    """Return another site as a recipient, in the jurisdiction that its certificate names."""
+    identity = site.identities.get(other)
+    return ANYONE if identity is None else Recipient("elsewhere", identity.claims.jurisdiction, site.identities.groups)
 
 
 def _offline(name: str, why: str) -> Unreachable:

@@ -4,6 +4,7 @@ from agent.config.stored_documents import StoredDocuments
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
+from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.fleet_settings.health import SiteHealth
 from agent.daemon.fleet_settings.status import LABELS_QUESTION, AdminSettings
 from agent.daemon.fleet_settings.trials import SettingsTrials
@@ -22,6 +23,7 @@ def wire_fleet_settings(core: Core, stored: StoredDocuments, inference: GatewayP
     trials.protect()
     remedy = "an admin changes the document, or the operator here [fleet]: atoll settings status"
     return Feature(
+        derives_from=NO_DATA,
         views=VIEWS,
         routes=admin.routes(),
         questions={"settings-origins": admin.origins},

@@ -7,6 +7,7 @@ from agent.config.sections.site import HardwarePart
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding
+from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.daemon.hardware.power_headroom import follow_power
 from agent.drivers.hardware.detect import detect_hardware
@@ -37,6 +38,7 @@ def wire_hardware(core: Core) -> HardwareFeature:
         return {"hardware": core.hardware.summary(), **sensors.summary()}
 
     return HardwareFeature(
+        derives_from=NO_DATA,
         checks=[checks],
         status=status,
         tasks=[

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.health import limit_usage
 from agent.daemon.health.commands import AdminCommands
 from agent.daemon.health.doctor import AdminDoctor
@@ -28,9 +29,10 @@ def wire_health(core: Core, audit: AuditLog, models: ModelsFeature) -> HealthFea
     commands, doctor = AdminCommands(core), AdminDoctor(core.findings)
     status = AdminStatus(core, models.inference, commands)
     report = SiteReport(status.status, lambda: site.swim.load, settings.state_dir)
-    asked = AdminQuestions(settings, core.driver, status, doctor)
+    asked = AdminQuestions(settings, core.driver, status, doctor, core.live_origins)
     restarting = ReloadAndRestart(site, core.reloading, core.lifecycle)
     return HealthFeature(
+        derives_from=NO_DATA,  # findings and log records come with their own origins
         routes=[*status.routes(), *commands.routes(), *doctor.routes()],
         questions={**asked.questions(), **restarting.questions()},
         audited=["drain", "undrain", "reload", "restart"],

@@ -8,7 +8,9 @@ from typing import Any
 
 from agent.config.settings import SiteSettings
 from agent.config.shown_settings import shown_settings
+from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.api.json_bodies import Json
+from agent.daemon.core.outlets import Origins
 from agent.daemon.core.site_questions import QuestionHandler
 from agent.daemon.core.state_machine_driver import Driver
 from agent.daemon.health.doctor import AdminDoctor
@@ -29,7 +31,11 @@ _log = logging.getLogger("atoll.questions")
 class AdminQuestions:
     """Reads and changes this site for an admin."""
 
-    def __init__(self, settings: SiteSettings, driver: Driver, status: AdminStatus, doctor: AdminDoctor) -> None:
+    def __init__(
+        self, settings: SiteSettings, driver: Driver, status: AdminStatus, doctor: AdminDoctor, origins: Origins
+    ) -> None:
+        """``origins``: of the inputs that the log tells of."""
+        self._origins = origins
         self._settings, self._driver, self._status, self._doctor = settings, driver, status, doctor
 
     def reconfigure(self, settings: SiteSettings) -> None:
@@ -68,8 +74,10 @@ class AdminQuestions:
             since=since,
             after=after,
             bytes_max=round(ANSWER_SHARE * ANSWER_BYTES_MAX),
+            recipient=RECIPIENT.get(),
+            origins=self._origins(),
         )
-        return {"records": records, "after": mark}
+        return {"records": records, "after": mark, "is_withheld": not RECIPIENT.get().may_get(self._origins())}
 
     async def _show_settings(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the same for all
         return {"settings": shown_settings(self._settings)}

@@ -9,12 +9,14 @@ from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 from typing import Any
 
+from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.api.json_bodies import Json
 from agent.drivers.system.clock import monotonic_s
 from agent.foundation.secret_redaction import redacted
+from agent.training.origin_policy import Recipient
 
 FRESH_S = 1.0
-"""All callers within this time get the same report, since pages at many sites may ask."""
+"""Callers in one jurisdiction get the same report within this time, since pages at many sites may ask."""
 STATUS_KEYS = (
     "site",
     "name",
@@ -43,17 +45,19 @@ class SiteReport:
     def __init__(self, status: Callable[[], Awaitable[Json]], load: Callable[[], float], disk: Path) -> None:
         """``status``: see ``AdminStatus.status``; ``disk``: a folder on the disk of the site's state."""
         self._status, self._load, self._disk = status, load, disk
-        self._latest: Json = {}
+        self._latest: dict[Recipient, Json] = {}
         self._made_at = float("-inf")
         self._lock = asyncio.Lock()
 
-    async def answer(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - all get the same
+    async def answer(self, _: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - the core knows who asks
         """Answer the question."""
         async with self._lock:
             now = monotonic_s()
             if now - self._made_at >= FRESH_S:
-                self._latest, self._made_at = await self._collect(), now
-            return self._latest
+                self._latest, self._made_at = {}, now
+            if (recipient := RECIPIENT.get()) not in self._latest:
+                self._latest[recipient] = await self._collect()
+            return self._latest[recipient]
 
     async def _collect(self) -> Json:
         status = await self._status()

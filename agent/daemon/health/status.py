@@ -57,7 +57,7 @@ class AdminStatus:
         members that send too many), malformed, forged} (datagrams; the last two are statements).
         """
         core, site = self._core, self._core.site
-        of_features = [await feature.status() for feature in core.features if feature.status]
+        of_features = await core.status()
         claims = site.identity.claims
         states = [member.state for member in site.swim.members().values()]
         state, why = self._state()
@@ -82,7 +82,7 @@ class AdminStatus:
                 "alive": states.count("alive") + 1,
             },
             "processes": self._processes(),
-            **{key: value for keys in of_features for key, value in keys.items()},
+            **of_features,
             "loop_lag": core.driver.lag.summary(),
             **self._commands.clock(),
         }

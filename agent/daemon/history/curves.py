@@ -62,8 +62,8 @@ class Curves:
         self._recording: Counter[int] = Counter()
         self._totals: list[Json] = []
 
-    def add(self, name: str, curve: Curve, now: float) -> None:
-        """Add a site's answer, which arrived at ``now``.
+    def add(self, name: str, curve: Curve, now: float, *, is_withheld: bool = False) -> None:
+        """Add a site's answer, which arrived at ``now``; ``is_withheld``: it lacks the requests.
 
         If its clock is wrong, its points are moved to this site's time.
         """
@@ -82,7 +82,8 @@ class Curves:
                 self._figures[key][at] = highest(self._figures[key].get(at), figure(point))
         own = reduce(Requests.plus, (one.own for one in points.values()), NO_REQUESTS)
         received = sum(one.received.count for one in points.values())
-        self._totals.append({"name": name, "clock_ahead_s": ahead_s, "received": received} | _sums(own))
+        sums = {"received": received} | _sums(own)
+        self._totals.append({"name": name, "clock_ahead_s": ahead_s} | (dict.fromkeys(sums) if is_withheld else sums))
 
     def result(self) -> Json:
         """The curves, with None where nothing is known.

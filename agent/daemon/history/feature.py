@@ -2,6 +2,7 @@
 
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.outlets import Itemized
 from agent.daemon.hardware.machine_sensors import MachineSensors
 from agent.daemon.history.machine_readings import Reading, read_machine
 from agent.daemon.history.site_history import QUESTION, SiteHistory
@@ -14,7 +15,7 @@ VIEWS = [View("history", "History", "history.js", "viewer", position=30)]
 
 def wire_history(core: Core, inference: GatewayProcess, traffic: MonthlyTraffic, sensors: MachineSensors) -> Feature:
     """Record the requests, the traffic and the machine's readings."""
-    history = SiteHistory(HistoryFile(core.settings.history_path, core.site.me))
+    history = SiteHistory(HistoryFile(core.settings.history_path, core.site.me), origins=core.live_origins)
     core.lifecycle.close_later(history.close)
     inference.on_requests = history.requests_ended
 
@@ -22,8 +23,9 @@ def wire_history(core: Core, inference: GatewayProcess, traffic: MonthlyTraffic,
         return read_machine(traffic.read, core.site.swim.load, sensors.temperature_c)
 
     return Feature(
+        derives_from=core.live_origins,
         views=VIEWS,
-        member_questions={QUESTION: history.answer},
-        checks=[lambda: [history.check()]],
+        member_questions={QUESTION: Itemized(history.answer)},
+        checks=[Itemized(lambda: [history.check()])],
         tasks=[lambda: history.follow_machine(read), history.keep_writing],
     )

@@ -5,17 +5,21 @@ import base64
 import logging
 from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from typing import Any, TypeVar
 
+from agent.daemon.api.derived import RECIPIENT
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.outlets import NO_DATA, Origins
 from agent.daemon.history.machine_readings import Reading
 from agent.drivers.database.history_file import PERIODS, HistoryFile, Period, Steps
 from agent.drivers.system.clock import wall_s
 from agent.foundation.errors import Busy, StoreFault, UsageError
 from agent.foundation.valid_name_patterns import MODEL
+from agent.training.origin_policy import ANYONE
 from agent.wire.gateway_control_messages import RequestsEnded
-from agent.wire.history_points import NO_POINT, WHOLE_SITE, Curve, Point
+from agent.wire.history_points import NO_POINT, NO_REQUESTS, WHOLE_SITE, Curve, Point
 from agent.wire.messagepack_codec import pack
 
 T = TypeVar("T")
@@ -58,9 +62,9 @@ class SiteHistory:
     One thread uses the file, in the order of the calls, so a read finds each point either in the file or in memory.
     """
 
-    def __init__(self, file: HistoryFile, now: Callable[[], float] = wall_s) -> None:
-        """``now``: the wall clock."""
-        self._file, self._now = file, now
+    def __init__(self, file: HistoryFile, now: Callable[[], float] = wall_s, origins: Origins = NO_DATA) -> None:
+        """``now``: the wall clock. ``origins``: of the data that the site's requests may carry."""
+        self._file, self._now, self._origins = file, now, origins
         self._thread = ThreadPoolExecutor(1, "history")
         self._waiting: set[asyncio.Future[Any]] = set()
         self._unwritten: dict[int, dict[str, Point]] = {}
@@ -70,7 +74,10 @@ class SiteHistory:
     def requests_ended(self, report: RequestsEnded) -> None:
         """Add a report of the gateway."""
         points = {model: Point(own, received) for model, own, received in report.models}
-        points[WHOLE_SITE] = Point(counted_ms=report.took_ms).plus(points.get(WHOLE_SITE, NO_POINT))
+        restricted = {replace(origin, name="") for origin in self._origins() if not ANYONE.may_get([origin])}
+        points[WHOLE_SITE] = Point(counted_ms=report.took_ms, origins=tuple(sorted(restricted))).plus(
+            points.get(WHOLE_SITE, NO_POINT)
+        )
         self.add(points, report.took_ms)
 
     def add(self, points: Mapping[str, Point], took_ms: int) -> None:
@@ -129,12 +136,17 @@ class SiteHistory:
         if len(self._waiting) >= WAITING_MAX:
             raise Busy("the history's disk is busy", mend="try again later")
         now, unwritten = self._now(), {at: {**one} for at, one in self._unwritten.items()}
+        recipient, origins = RECIPIENT.get(), {*self._origins()}
 
-        def read() -> bytes:
+        def read() -> Json:
             points = self._file.read(period, model, now, unwritten)
-            return pack(Curve(int(now), tuple(points.items())))
+            is_withheld = not recipient.may_get(origins.union(*(point.origins for point in points.values())), "load")
+            # All steps lose their requests, since gaps would tell when there were some.
+            blanks: Json = {"own": NO_REQUESTS, "received": NO_REQUESTS, "counted_ms": 0} if is_withheld else {}
+            curve = Curve(int(now), tuple((at, replace(point, origins=(), **blanks)) for at, point in points.items()))
+            return {"curve": base64.b64encode(pack(curve)).decode(), "is_withheld": is_withheld}
 
-        return {"curve": base64.b64encode(await self._in_thread(read)).decode()}
+        return await self._in_thread(read)
 
     async def _in_thread(self, work: Callable[[], T]) -> T:
         """Run ``work`` in the file's thread. If the caller gives up, the work goes on and still counts as waiting."""

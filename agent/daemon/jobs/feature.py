@@ -5,11 +5,13 @@ from dataclasses import dataclass
 
 from aiohttp import web
 
+from agent.config.data_origins import dataset_origin
 from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
+from agent.daemon.core.outlets import Itemized, itemized_routes
 from agent.daemon.jobs import result_routes
 from agent.daemon.jobs.code_approval import AdminCode
 from agent.daemon.jobs.code_reviews import QUESTION, AdminReviews
@@ -71,8 +73,10 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
         return {"names": sorted(datasets)}
 
     return JobsFeature(
+        derives_from=lambda: [dataset_origin(core.settings, name) for name in datasets],
+        # What a job shows has passed agent.training.egress_policy already, and every member may know the ledgers.
         views=VIEWS,
-        routes=[
+        routes=itemized_routes(
             *jobs.routes(),
             _contract_route(core),
             *code.routes(),
@@ -83,11 +87,15 @@ async def wire_jobs(core: Core, audit: AuditLog) -> JobsFeature:
             *result_routes.routes(results),
             *statistics.routes(),
             *privacy.routes(),
-        ],
-        member_questions={QUESTION: reviews.answer, ACCOUNT_QUESTION: privacy.answer, "dataset-names": dataset_names},
-        checks=[lambda: _checks(core)],
-        slow_checks=[lambda: [privacy.check()]],
-        status=status,
+        ),
+        member_questions={
+            QUESTION: Itemized(reviews.answer),
+            ACCOUNT_QUESTION: Itemized(privacy.answer),
+            "dataset-names": Itemized(dataset_names),
+        },
+        checks=[Itemized(_checks, core)],
+        slow_checks=[Itemized(lambda: [privacy.check()])],
+        status=Itemized(status),
         tasks=[review_log.run],
         calls=[sums.wrap],
         reconfigure=[reconfigure, sums.reconfigure],
@@ -104,10 +112,14 @@ def _checks(core: Core) -> Iterator[Finding]:
         remedy = "atoll doctor --gpu at this site tests its GPU; docs/operate/gpus.md explains the causes"
         yield Finding("training-fallback", "advice", f"jobs train on the CPU instead of the GPU: {fault}", remedy)
     jobs = [machine for machine in core.site.site_jobs.machines.values() if not machine.is_over]
-    faults = ((machine.job.id, core.effect_runner.data_fault(machine.job)) for machine in jobs)
-    unused = (f"job {job} cannot use this site's data: {why}" for job, why in faults if why)
     remedy = "atoll job show at this site names the row; see docs/train/standing-jobs.md#bad-labels and #a-new-class"
-    yield from for_each("training-rows", "advice", unused, remedy)
+    for job in (machine.job for machine in jobs):
+        if why := core.effect_runner.data_fault(job):
+            unused, origin = (
+                f"job {job.id} cannot use this site's data: {why}",
+                dataset_origin(core.settings, job.dataset),
+            )
+            yield from for_each("training-rows", "advice", [unused], remedy, origins=(origin,))
     failed = (f"the last cycle of job {machine.job.id} has failed" for machine in jobs if machine.has_failed_cycle)
     yield from for_each("training-cycles", "advice", failed, "atoll job show says why", scope="cluster")
     # After such a takeover, the rounds that only the lost members knew are lost.

@@ -5,12 +5,15 @@ from dataclasses import replace
 from fnmatch import fnmatchcase
 
 from agent.catalog.own_versions import DECIDED, OwnVersion
+from agent.config.data_origins import dataset_origin
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core
 from agent.site.site_events_and_effects import Compared, LookedBack
+from agent.training.origin_policy import ANYONE
 from agent.wire.catalog_documents import ModelVersion, Rollout
 from agent.wire.internal.learning_messages import Candidate, Watched
 from agent.wire.membership_records import Comparison
+from agent.wire.origin import Origin
 
 _NOT_LOADED = "the new one is not loaded yet; atoll status says why"
 _REASONS = {
@@ -37,7 +40,11 @@ def follow_comparisons(core: Core, status: Json) -> tuple[Watched, ...]:
             candidate = candidates[dataset] = _candidate(core, terms, own.candidate, own.served, own.rollout)
             comparison, details = _verdict(status, dataset, candidate)
             reason = _REASONS[comparison] if candidate.is_ready or comparison in DECIDED else _NOT_LOADED
-            if comparison is Comparison.NOT_BETTER and details and not core.settings.datasets[dataset].privacy.is_set:
+            if (
+                comparison is Comparison.NOT_BETTER
+                and details
+                and ANYONE.may_get(sample_origins(core, status, dataset))
+            ):
                 reason = f"{reason}: {details}"
         if (comparison, reason) != (own.comparison, own.reason):
             core.driver.feed(Compared(own.candidate.name, own.rollout, comparison, reason))
@@ -45,6 +52,13 @@ def follow_comparisons(core: Core, status: Json) -> tuple[Watched, ...]:
         Watched(name, " ".join(versions), candidates.get(name), _metric(core, name), previous.get(name))
         for name, versions in serving(core).items()
     )
+
+
+def sample_origins(core: Core, status: Json, dataset: str) -> tuple[Origin, ...]:
+    """Return the origin of a data set, and those that the worker's ``status`` reports for its samples."""
+    stored = status["datasets"].get(dataset, {}).get("origins", ())
+    others = (Origin(**fields | {"residency": tuple(fields["residency"])}) for fields in stored)
+    return dataset_origin(core.settings, dataset), *others
 
 
 def may_look_back(core: Core) -> bool:

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, for_each
+from agent.daemon.core.outlets import Itemized, itemized_routes
 from agent.daemon.learning.admin_samples import LABEL_VIEW, AdminSamples
 from agent.daemon.learning.overview import QUESTION, VIEW, LearningOverview
 from agent.daemon.learning.supervisor import LearningSupervisor
@@ -14,13 +15,15 @@ def wire_learning(core: Core) -> Feature:
     supervisor = LearningSupervisor(core)
     core.lifecycle.close_later(supervisor.close)
     overview = LearningOverview(core, supervisor)
+    core.sample_origins = overview.origins
 
     return Feature(
-        routes=[*AdminSamples(core, supervisor).routes(), *overview.routes()],
+        derives_from=overview.origins,
+        routes=[*AdminSamples(core, supervisor).routes(), *itemized_routes(*overview.routes())],
         views=[VIEW, LABEL_VIEW],
-        member_questions={QUESTION: overview.answer},
-        metrics=[overview.metrics],
-        checks=[supervisor.worker.checks, lambda: _checks(supervisor), overview.checks],
+        member_questions={QUESTION: Itemized(overview.answer)},
+        metrics=[Itemized(overview.metrics)],
+        checks=[Itemized(supervisor.worker.checks), Itemized(_checks, supervisor), overview.checks],
         processes=supervisor.worker.processes,
         tasks=[supervisor.worker.run],
         reconfigure=[supervisor.worker.follow],
@@ -28,7 +31,6 @@ def wire_learning(core: Core) -> Feature:
 
 
 def _checks(supervisor: LearningSupervisor) -> Iterator[Finding]:
-    yield from for_each("samples", "advice", supervisor.status["problems"], "see docs/train/learning.md")
     for name in supervisor.abandoned:
         evidence = f"data set {name} no longer collects, but its samples are still here and do not expire"
         yield from for_each("old-samples", "advice", [evidence], f"atoll dataset forget {name} --all")

@@ -1,6 +1,6 @@
 """How learning goes at each site: versions, samples, labels, comparisons, quality and drift.
 
-Every member may ask for these counts. Of a data set with a privacy floor, it learns only versions and verdicts.
+Every member may ask. Where the origins of the samples forbid more, it learns only versions and verdicts.
 """
 
 import asyncio
@@ -11,19 +11,21 @@ from typing import Any
 import orjson
 from aiohttp import web
 
+from agent.daemon.api.derived import Derived
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.many_sites import ask_sites
 from agent.daemon.api.roles import PageRoute, View
 from agent.daemon.api.site_listing import LISTED_MAX
 from agent.daemon.core.feature_interface import Core
-from agent.daemon.core.findings import Finding, Reader, for_each
+from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.core.site_names import living_names
-from agent.daemon.learning.comparisons import serving
+from agent.daemon.learning.comparisons import sample_origins, serving
 from agent.daemon.learning.supervisor import LearningSupervisor
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.foundation.errors import AtollError
 from agent.wire.internal.learning_messages import QUARTERS
 from agent.wire.membership_records import Comparison
+from agent.wire.origin import Origin
 
 QUESTION = "learning"
 VIEW = View("learning", "Learning", "learning.js", "viewer", position=52, group="Train")
@@ -42,31 +44,50 @@ class LearningOverview:
     def routes(self) -> list[web.RouteDef]:
         """``/1/learning`` takes ``find``, a part of the sites' names, or ``site`` and ``history``, a data set.
 
-        ``/1/own-learning`` takes ``history`` too, where ``*`` is every data set.
+        ``/1/own-learning`` takes ``history`` too, where ``*`` is every data set. ``/1/admin-learning`` is
+        ``/1/learning`` with what only admins may see of this site.
         """
 
         async def own(request: web.Request) -> web.Response:
-            report = await self._report(request.query.get("history"), is_here=True)
+            report = await self._report(request.query.get("history"), may_ask_all=True)
             return answer({"site": self._core.site.identity.claims.name} | report)
 
-        return [web.get("/1/own-learning", own), PageRoute("viewer", web.get("/1/learning", self._of_sites))]
+        return [
+            web.get("/1/own-learning", own),
+            PageRoute("viewer", web.get("/1/learning", self._of_sites)),
+            PageRoute("admin", web.get("/1/admin-learning", self._of_sites)),
+        ]
 
     async def answer(self, arguments: Mapping[str, Any], by: str) -> Json:  # noqa: ARG002 - all members may know
-        """Return what may leave this site."""
-        return await self._report(arguments.get("history"), is_here=False)
+        """Answer another site."""
+        return await self._report(arguments.get("history"))
+
+    def origins(self) -> list[Origin]:
+        """Return the origins of the samples of all data sets."""
+        status, settings = self._worker.status, self._core.settings
+        names = {*status["datasets"], *(name for name, dataset in settings.datasets.items() if dataset.collect)}
+        return sorted({origin for name in names for origin in self._origins_of(name)})
 
     def checks(self) -> Iterator[Finding]:
-        """Yield the findings about drift, quality, the shares of answers, and one-sided labels."""
+        """Yield the worker's problems, and the findings about drift, quality, answers and one-sided labels."""
+        origins_by_problem = {}
         for name, status in self._worker.status["datasets"].items():
-            readers = ~Reader.STATUS if self._has_floor(name) else Reader.ALL
+            origins = self._origins_of(name)
+            origins_by_problem |= dict.fromkeys(status.get("problems", ()), origins)
             for code, evidence, remedy in _troubles(name, status):
-                yield from for_each(code, "advice", [evidence], remedy, readers=readers)
+                yield from for_each(code, "advice", [evidence], remedy, origins=origins)
+        remedy = "see `atoll doctor` at that site, and docs/train/learning.md"
+        for problem in self._worker.status["problems"]:
+            what, _, why = problem.partition(": ")
+            yield from for_each(
+                "samples", "advice", [what], remedy, quote=why, origins=origins_by_problem.get(problem, ())
+            )
 
     def metrics(self) -> str:
         """Return the drift levels and the numbers of quality alerts in the Prometheus text format."""
         levels, alerts = dict[str, float](), dict[str, float]()
         for name, status in self._worker.status["datasets"].items():
-            if "drift" in status and not self._has_floor(name):
+            if "drift" in status:
                 labels = f'dataset="{name}",model="{status["model"]}"'
                 levels[labels], kinds = (
                     status["drift"]["level"],
@@ -76,20 +97,24 @@ class LearningOverview:
         drift = metric_family("atoll_drift_level", "gauge", "Drift of confidence; 1 raises the alert", levels)
         return drift + metric_family("atoll_quality_alerts", "gauge", "Figures that have fallen or moved", alerts)
 
-    def _has_floor(self, name: str) -> bool:
-        part = self._core.settings.datasets.get(name)
-        return part is None or part.privacy.is_set
+    def _origins_of(self, name: str) -> tuple[Origin, ...]:
+        return sample_origins(self._core, self._worker.status, name)
 
-    async def _report(self, history: object, *, is_here: bool) -> Json:
+    async def _report(self, history: object, *, may_ask_all: bool = False) -> Json:
         rows, versions = [], serving(self._core)
         for name, status in self._worker.status["datasets"].items():
-            row = shown(status, has_figures=is_here or not self._has_floor(name))
-            if row["drift"] and (history == name or (is_here and history == "*")):
+            row, origins = shown(status, has_figures=True), self._origins_of(name)
+            if row["drift"] and (history == name or (may_ask_all and history == "*")):
                 with suppress(AtollError):  # the last status is still worth showing while the worker restarts
                     details = await self._worker.call("GET", f"/drift/{name}")
                     row |= {"drift": row["drift"] | {"history": details["history"]}, "quality": details["quality"]}
-            row["quality"] = row["quality"] and shown_quality(row["quality"], is_here=is_here)
-            rows.append({"dataset": name, "serving": versions.get(name, []), **row})
+            if quality := row["quality"]:
+                numbered = shown_quality(quality, is_here=False)
+                row["quality"] = Derived(shown_quality(quality, is_here=True), origins, numbered, "samples")
+            if problems := row["problems"]:  # the reason of a problem may repeat a part of a request
+                row["problems"] = [Derived(text, origins, text.partition(": ")[0], "samples") for text in problems]
+            names = {"dataset": name, "serving": versions.get(name, [])}
+            rows.append(Derived(names | row, origins, names | shown(status, has_figures=False)))
         return {"datasets": rows}
 
     async def _of_sites(self, request: web.Request) -> web.Response:
@@ -100,7 +125,7 @@ class LearningOverview:
 
         async def ask(name: str) -> Json:
             if name == own:
-                return await self._report(history, is_here=True)
+                return await self._report(history)
             return await self._core.questions.ask(name, QUESTION, orjson.dumps({"history": history}))
 
         async def heard(name: str, reply: Json | AtollError) -> None:

@@ -10,6 +10,7 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check
+from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.core.startup_state_loading import token_seeds
 from agent.daemon.mesh.dial_back_server import DialBackServer
 from agent.daemon.mesh.health import identity_check, members_check, outbound_check
@@ -96,6 +97,7 @@ async def wire_mesh(
         return {"network": status.summary(), **traffic.summary(), "gossip": gossip, "discovery": counters(site, mdns)}
 
     return MeshFeature(
+        derives_from=NO_DATA,
         views=VIEWS,
         routes=members.routes(),
         checks=[

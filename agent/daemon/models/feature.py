@@ -12,6 +12,7 @@ from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.gateway_connections import GatewayConnections
 from agent.daemon.core.lifecycle import Lifecycle
 from agent.daemon.core.listen_checks import host_port
+from agent.daemon.core.outlets import NO_DATA, guarded
 from agent.daemon.models import health
 from agent.daemon.models.application_tokens import AdminApplications
 from agent.daemon.models.cluster_request_stats import QUESTION, ClusterModelRequests
@@ -98,9 +99,10 @@ async def wire_models(core: Core, audit: AuditLog, connections: GatewayConnectio
         }
 
     return ModelsFeature(
+        derives_from=NO_DATA,  # except for the counts of requests
         views=VIEWS,
         routes=[route for part in with_routes for route in part.routes()],
-        member_questions={QUESTION: requests.answer},
+        member_questions={QUESTION: guarded(requests.answer, core.live_origins, "load")},
         checks=[
             lambda: [tokens.check(), health.process_check("gateway", inference.gateway, monotonic_s())],
             lambda: health.worker_checks(inference.workers, monotonic_s()),

@@ -126,7 +126,7 @@ class PageHistory:
                 async with self._computing:
                     began_s = thread_cpu_s()
                     try:
-                        curves.add(name, _curve(reply[0]), reply[1])
+                        curves.add(name, _curve(reply[0]), reply[1], is_withheld=bool(reply[0].get("is_withheld")))
                     except Malformed:
                         missing[name] = "its answer cannot be read"
                     await asyncio.sleep(PAUSE * (thread_cpu_s() - began_s))

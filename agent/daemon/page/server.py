@@ -41,6 +41,7 @@ from agent.config.sections.people import PagePart
 from agent.daemon.api.error_responses import error_body, failure
 from agent.daemon.api.json_bodies import Json, answer, read_object
 from agent.daemon.api.roles import PageRoute, Role, View, may_use
+from agent.daemon.core.outlets import for_its_role
 from agent.daemon.core.remote_admin import REMOTE_ADMIN, RemoteAdmin
 from agent.daemon.page.access import SESSION_S, PageAuthentication, Session
 from agent.daemon.page.compression import packed
@@ -258,7 +259,7 @@ class PageServer:
             *routes,
         ]
         self._roles = {f"{one.method} {one.path}": one.role for one in routes if isinstance(one, PageRoute)}
-        application.add_routes(routes)
+        application.add_routes(map(for_its_role, routes))
         return application
 
     # --- requests --------------------------------------------------------------------------------

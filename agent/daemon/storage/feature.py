@@ -7,6 +7,7 @@ from agent.config.settings import SiteSettings
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Finding, Reader, for_each, problem_if
+from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.storage.blob_maintenance import AdminBlobs
 from agent.daemon.storage.blob_scrubbing import BlobScrubbing
 from agent.daemon.storage.catalog_listing import AdminCatalog, orphan_routes
@@ -28,6 +29,7 @@ def wire_storage(core: Core, audit: AuditLog) -> Feature:
         return {"store": _store_troubles(core)}
 
     return Feature(
+        derives_from=NO_DATA,
         routes=[
             *AdminCatalog(site.catalog, core.store, site.trust.admin_names).routes(),
             *orphan_routes(site.removed_keys),

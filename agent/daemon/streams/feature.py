@@ -1,11 +1,15 @@
 """Wires streams."""
 
+from collections.abc import Mapping
+from typing import Any
+
 from aiohttp import web
 
 from agent.config.drawn_shapes import DrawnShapes
 from agent.daemon.api.json_bodies import Json, answer
 from agent.daemon.api.roles import PageRoute
 from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.outlets import Itemized
 from agent.daemon.streams.page import VIEW, PageStreams
 from agent.daemon.streams.status import StreamStatus
 from agent.daemon.streams.supervisor import StreamSupervisor
@@ -21,28 +25,23 @@ def wire_streams(core: Core, audit: AuditLog) -> Feature:
     page = PageStreams(core, shapes, worker.follow)
     core.lifecycle.close_later(worker.close)
 
-    async def listing(*_: object, is_private: bool = False) -> Json:
+    async def listing(arguments: Mapping[str, Any], _: str = "") -> Json:
         streams = core.site.catalog.of_kind(Stream)
         unmatched = {
             one.name: one.source for one in streams if one.is_active and not any(map(one.reads, core.settings.sources))
         }
-        return {"site": core.site.identity.claims.name, **status.listing(is_private=is_private), "unmatched": unmatched}
+        rows = status.listing(takes_null=bool(arguments.get("takes_null")))
+        return {"site": core.site.identity.claims.name, **rows, "unmatched": unmatched}
 
     async def show(_: web.Request) -> web.Response:
-        return answer(await listing())
-
-    async def show_private(_: web.Request) -> web.Response:
-        return answer(await listing(is_private=True))
+        return answer(await listing({"takes_null": True}))
 
     return Feature(
+        derives_from=status.origins,
         views=[VIEW],
-        routes=[
-            *page.routes(),
-            PageRoute("viewer", web.get("/1/streams", show)),
-            web.get("/1/own-streams", show_private),
-        ],
-        member_questions={"streams": listing},
-        checks=[worker.checks, status.findings],
+        routes=[*page.routes(), PageRoute("viewer", web.get("/1/streams", show)), web.get("/1/own-streams", show)],
+        member_questions={"streams": Itemized(listing)},
+        checks=[Itemized(worker.checks), Itemized(status.findings)],
         processes=worker.processes,
         documents={Stream: worker.follow},
         tasks=[worker.run],

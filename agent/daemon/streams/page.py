@@ -85,7 +85,7 @@ class PageStreams:
         async def ask(name: str) -> list[Json]:
             try:
                 async with asyncio.timeout(ANSWER_S):
-                    reply = await self._core.questions.ask(name, "streams", b"{}")
+                    reply = await self._core.questions.ask(name, "streams", b'{"takes_null": true}')
             except TimeoutError:
                 raise Unreachable(name) from None
             sinks, first = {one["sink"]: one for one in reply["sinks"]}, 0 if only else -RECENT_POINTS

@@ -7,11 +7,13 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, replace
 from typing import Final
 
+from agent.daemon.api.derived import Derived
 from agent.daemon.api.json_bodies import Json
 from agent.daemon.core.findings import Finding, for_each
 from agent.daemon.streams.plan import PlannedRun
 from agent.drivers.telemetry.prometheus_format import metric_family
 from agent.wire.internal.stream_messages import RunStatus, StreamProblem, StreamReport
+from agent.wire.origin import Origin
 
 POINT_S: Final = 30
 POINTS_MAX: Final = 120
@@ -40,10 +42,16 @@ class StreamStatus:
         self._history: dict[tuple[str, str], deque[tuple[int, float, float, int]]] = {}
         """For each ``POINT_S``: its start in Unix time, the last rate, the longest lag, and the number of events."""
         self._delivery = _NO_DELIVERY
+        self._origins: dict[str, Origin] = {}
+
+    def origins(self) -> tuple[Origin, ...]:
+        """Return the sources of all runs since the worker's start, because the outbox and the sinks count them all."""
+        return tuple(self._origins.values())
 
     def follow(self, plan: Sequence[PlannedRun]) -> None:
         """Take the runs that this site should have."""
         self._plan = {(one.stream.name, one.source): one for one in plan}
+        self._origins |= {run.source: run.origin for run in plan}
         self._history = {key: self._history.get(key, deque(maxlen=POINTS_MAX)) for key in self._plan}
 
     def take(self, report: StreamReport, unix_s: float) -> None:
@@ -63,35 +71,55 @@ class StreamStatus:
     def forget(self, _: str = "") -> None:
         """Drop the last report, because the worker has ended."""
         self._reported, self._delivery = {}, _NO_DELIVERY
+        self._origins = {run.source: run.origin for run in self._plan.values()}
 
     @property
     def has_waiting_events(self) -> bool:
         """Whether any sink has yet to get events."""
         return any(one["waiting"] for one in self._delivery["sinks"].values())
 
-    def listing(self, *, is_private: bool = False) -> Json:
-        """Return the streams and sinks, as every member may see them; ``is_private``: for the operator here."""
-        streams = []
-        for run in self._runs():
-            key, row = (run.stream, run.source), asdict(run)
-            del row["problems"]
-            stream = self._plan[key].stream
-            told = [(one.evidence, (is_private and one.private) or one.remedy) for one in run.problems]
-            problem = "; ".join(text for texts in told for text in texts if text)
-            more = {"model": stream.model, "sink": stream.sink, "problem": problem, "history": [*self._history[key]]}
-            streams.append(row | more)
-        sinks = [{"sink": name, **row} for name, row in sorted(self._delivery["sinks"].items())]
-        return {"streams": streams, "sinks": sinks, "dropped": self._delivery["dropped"]}
+    def listing(self, *, takes_null: bool = True) -> Json:
+        """Return the streams and sinks. Without ``takes_null`` a withheld rate is 0, as older sites need a number."""
+        sinks = [
+            Derived({"sink": name, **row}, self.origins(), dict.fromkeys(row) | {"sink": name, "problem": ""})
+            for name, row in sorted(self._delivery["sinks"].items())
+        ]
+        streams = [self._row(run, None if takes_null else 0.0) for run in self._runs()]
+        return {"streams": streams, "sinks": sinks, "dropped": Derived(self._delivery["dropped"], self.origins())}
+
+    def _row(self, run: RunStatus, withheld_fps: float | None) -> Derived:
+        key, row = (run.stream, run.source), asdict(run)
+        del row["problems"]
+        planned = self._plan[key]
+        names = {"stream": run.stream, "source": run.source, "model": planned.stream.model, "sink": planned.stream.sink}
+        problem = Derived(_in_words(run.problems, has_quotes=True), [planned.origin], _in_words(run.problems), "quotes")
+        withheld = {
+            "state": "withheld",
+            "version": "",
+            "served_by": "",
+            "fps": withheld_fps,
+            "history": [],
+            "problem": _in_words([planned.problem] if planned.problem else []),
+        }
+        shown = row | names | {"problem": problem, "history": [*self._history[key]]}
+        return Derived(shown, [planned.origin], dict.fromkeys(row) | names | withheld)
 
     def findings(self) -> Iterator[Finding]:
         """Yield each problem once, also if several streams have it; nothing at a site without streams."""
         runs = list(self._runs())
-        problems = [problem for run in runs for problem in run.problems]
-        problems += [StreamProblem(**row) for row in self._delivery["problems"]]
-        for one in dict.fromkeys(problems):
-            yield from for_each(one.code, "problem", [one.evidence], one.remedy)
+        problems: dict[StreamProblem, tuple[Origin, ...]] = {}
+        for run in runs:
+            planned = self._plan[run.stream, run.source]
+            for problem in run.problems:  # that of the plan follows from the settings alone
+                problems.setdefault(
+                    replace(problem, private=""), () if problem is planned.problem else (planned.origin,)
+                )
+        problems |= {StreamProblem(**row): self.origins() for row in self._delivery["problems"]}
+        for problem, origins in problems.items():
+            yield from for_each(problem.code, "problem", [problem.evidence], problem.remedy, origins=origins)
         if runs and not problems:
-            yield Finding("streams", "ok", f"{sum(one.state == 'running' for one in runs)} of {len(runs)} are running")
+            running = sum(run.state == "running" for run in runs)
+            yield Finding("streams", "ok", f"{running} of {len(runs)} are running", origins=self.origins())
 
     def metrics(self) -> str:
         """Return Prometheus text; empty at a site without streams."""
@@ -118,3 +146,8 @@ class StreamStatus:
         for key, planned in self._plan.items():
             run = self._reported.get(key) or RunStatus(*key)
             yield replace(run, state="failing", problems=(planned.problem, *run.problems)) if planned.problem else run
+
+
+def _in_words(problems: Sequence[StreamProblem], *, has_quotes: bool = False) -> str:
+    parts = ((problem.evidence, (has_quotes and problem.private) or problem.remedy) for problem in problems)
+    return "; ".join(text for texts in parts for text in texts if text)

@@ -10,6 +10,7 @@ from agent.daemon.api.json_bodies import Json
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import Check, Finding
+from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.trust import only_admin_key, people, removed_key_checks
 from agent.daemon.trust.certificate_renewal import CertificateRenewal, CertificateUsers
 from agent.daemon.trust.issuer_promotion import IssuerSetup
@@ -85,6 +86,7 @@ def wire_trust(core: Core, book: Sequence[Introduction]) -> TrustFeature:
         return {"certificate": renewing.summary(), "trust": admin.summary()}
 
     return TrustFeature(
+        derives_from=NO_DATA,
         views=VIEWS,
         routes=[
             *joining.routes(),

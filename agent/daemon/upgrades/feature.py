@@ -3,6 +3,7 @@
 from agent.daemon.api.roles import View
 from agent.daemon.core.feature_interface import Core, Feature
 from agent.daemon.core.findings import for_each
+from agent.daemon.core.outlets import NO_DATA
 from agent.daemon.upgrades.installer_link import InstallerLink
 from agent.daemon.upgrades.status import AdminUpgrade
 
@@ -14,6 +15,7 @@ def wire_upgrades(core: Core) -> Feature:
     installer = InstallerLink(core.settings.runtime_dir, core.blobs, core.site.trust)
     remedy = "atoll upgrade status; atoll upgrade resume --again tries once more"
     return Feature(
+        derives_from=NO_DATA,
         views=VIEWS,
         routes=AdminUpgrade(core.site).routes(),
         checks=[lambda: for_each("upgrade", "advice", core.site.upgrade.reasons(), remedy)],

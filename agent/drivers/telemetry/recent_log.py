@@ -4,6 +4,9 @@ Control process and gateway append to the same file, each with a thread, so that
 a line with a JSON object: ``at`` (Unix seconds), ``process``, ``level``, ``name``, ``text``. Secrets are removed before
 it is written. When the file is full it replaces the former one. What the disk refuses is left out: everything is also
 written to standard error. What model workers print there is not kept, because it may quote requests.
+
+The workers of streams and samples handle data all the time, so every value in their records counts as a quote. Their
+``text`` and their standard error have only our own fixed words. ``quote`` has the whole line, for the operator.
 """
 
 import fcntl
@@ -12,12 +15,13 @@ import os
 import queue
 import re
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
 from logging.handlers import QueueHandler, QueueListener
 from pathlib import Path
+from traceback import format_tb
 from typing import Any
 from zlib import crc32
 
@@ -25,6 +29,8 @@ import orjson
 
 from agent.foundation.errors import AtollError
 from agent.foundation.secret_redaction import HIDDEN, redacted
+from agent.training.origin_policy import ANYONE, Recipient
+from agent.wire.origin import Origin
 
 FILE_BYTES_MAX = 2 << 20
 """About 15,000 records; there are two such files."""
@@ -38,6 +44,22 @@ READ_MAX = 5000
 """Records read at once."""
 _OLD_JOB_ERROR = re.compile(r"job \S+: (no update for round \d+|the [a-z ]+ was not evaluated here|\w+ failed): ")
 """Earlier releases have logged the errors of jobs' code in full, as ``atoll.site``. The file outlives an upgrade."""
+_DATA_PROCESSES = ("streams", "learning")
+_DATA_LOGGERS = ("atoll.streams", "gateway.requests")
+"""Each of their records in other processes tells that an input has come."""
+_PLACEHOLDER = re.compile(r"%[-#+.\d]*[a-z]")
+
+
+class _WithoutValues(logging.Formatter):
+    """Keeps the fixed words of our own messages, and the type and place of an exception."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        is_ours = record.name.startswith(("atoll.", "agent.")) and isinstance(record.msg, str)
+        bare = copy(record)
+        bare.message = _PLACEHOLDER.sub(HIDDEN, record.msg) if is_ours else HIDDEN
+        if record.exc_info and (kind := record.exc_info[0]):
+            bare.message += f"\n{''.join(format_tb(record.exc_info[2]))}{kind.__name__}"
+        return self.formatMessage(bare)
 
 
 class _Formatter(logging.Formatter):
@@ -74,6 +96,16 @@ class _Enqueuer(QueueHandler):
             self.queue.put_nowait(record)
 
 
+class _QuoteEnqueuer(_Enqueuer):
+    """Passes on the records of a worker that handles data."""
+
+    def prepare(self, record: logging.LogRecord) -> logging.LogRecord:
+        """Keep the whole line beside the text."""
+        found = super().prepare(record)
+        found.quote = logging.Formatter().format(record)
+        return found
+
+
 class _Writer(logging.Handler):
     """Appends records to the file."""
 
@@ -89,6 +121,8 @@ class _Writer(logging.Handler):
             "name": record.name,
             "text": redacted(record.getMessage())[:TEXT_CHARS_MAX],
         }
+        if quote := getattr(record, "quote", ""):
+            line["quote"] = redacted(quote)[:TEXT_CHARS_MAX].encode(errors="replace").decode()
         with suppress(OSError):
             _append(self._path, orjson.dumps(line) + b"\n")
 
@@ -96,8 +130,12 @@ class _Writer(logging.Handler):
 def keep_recent(path: Path, process: str) -> Callable[[], None]:
     """Keep this process's log records from now on; returns a function that stops this and flushes the rest."""
     waiting: queue.Queue[logging.LogRecord] = queue.Queue(WAITING_MAX)
-    handler = _Enqueuer(waiting)
-    handler.setFormatter(_Formatter())
+    handles_data = process in _DATA_PROCESSES
+    handler = _QuoteEnqueuer(waiting) if handles_data else _Enqueuer(waiting)
+    handler.setFormatter(_WithoutValues() if handles_data else _Formatter())
+    if handles_data:  # nothing can be erased from the journal
+        for other in logging.getLogger().handlers:
+            other.setFormatter(_WithoutValues(f"{process}: %(levelname)s: %(message)s"))
     listener = QueueListener(waiting, _Writer(path, process))
     logging.getLogger().addHandler(handler)
     listener.start()
@@ -113,7 +151,14 @@ def keep_recent(path: Path, process: str) -> Callable[[], None]:
 
 
 def read_recent(
-    path: Path, records_max: int, *, since: float = 0.0, after: str = "", bytes_max: int = 1 << 30
+    path: Path,
+    records_max: int,
+    *,
+    since: float = 0.0,
+    after: str = "",
+    bytes_max: int = 1 << 30,
+    recipient: Recipient = ANYONE,
+    origins: Sequence[Origin] = (),
 ) -> tuple[list[dict[str, Any]], str]:
     """Return the latest records, oldest first, and a mark; pass it as ``after`` to read only newer ones next time.
 
@@ -123,7 +168,10 @@ def read_recent(
         since: Unix seconds of the oldest record.
         after: a mark from an earlier call; an unknown mark is ignored.
         bytes_max: limit of their total size.
+        recipient: who gets the records.
+        origins: of the site's streams and samples. Records about inputs and alerts are figures of them all.
     """
+    has_figures, has_quotes = recipient.may_get(origins), recipient.may_get(origins, "quotes")
     lines: deque[bytes] = deque()
     mark = after
     for part in (_former(path), path):
@@ -149,9 +197,40 @@ def read_recent(
             record = orjson.loads(line)
             if record.get("name") == "atoll.site" and (old := _OLD_JOB_ERROR.match(record["text"])):
                 record["text"] = old[0] + HIDDEN
-            if record["at"] >= since:
+            if quote := record.pop("quote", ""):
+                record["text"] = quote if has_quotes else record["text"]
+            elif record.get("process") in _DATA_PROCESSES and not has_quotes:
+                record["text"] = HIDDEN  # an earlier release has written it
+            is_figure = _is_about_input(record) or record.get("name") == "atoll.alerts"
+            if record["at"] >= since and (has_figures or not is_figure):
                 found.append(record)
     return found[::-1], mark
+
+
+def forget_quotes(path: Path) -> None:
+    """Erase all records about inputs, since nobody can tell whom they concern.
+
+    They are overwritten with blanks, so that other processes can go on appending.
+
+    Raises:
+        OSError: a file cannot be changed.
+    """
+    for part in (path, _former(path)):
+        with suppress(FileNotFoundError), part.open("r+b", buffering=0) as file:
+            start = 0
+            for line in file.readall().split(b"\n"):
+                try:
+                    is_erased = _is_about_input(orjson.loads(line))
+                except ValueError:  # cut off by a full disk or a power cut
+                    is_erased = bool(line.strip())
+                if is_erased:
+                    os.pwrite(file.fileno(), b" " * len(line), start)
+                start += len(line) + 1
+            os.fsync(file.fileno())
+
+
+def _is_about_input(record: dict[str, Any]) -> bool:
+    return record.get("process") in _DATA_PROCESSES or record.get("name") in _DATA_LOGGERS
 
 
 def _append(path: Path, line: bytes) -> None:

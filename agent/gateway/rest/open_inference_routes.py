@@ -13,6 +13,8 @@ from agent.gateway.rest.openapi import BODY_ERRORS, ERROR, TEXT, Schema, as_json
 from agent.gateway.rest.routes import Ports, Route
 
 _PORTS = Ports.APPLICATIONS | Ports.SITES
+_get_counters = partial(Route, "GET", ports=Ports.APPLICATIONS)
+"""Counters tell when data came, so other sites must ask the control process, which knows the origins."""
 _get, _post = partial(Route, "GET", ports=_PORTS), partial(Route, "POST", ports=_PORTS)
 
 
@@ -37,8 +39,8 @@ def _server_routes(gateway: Gateway) -> list[Route]:
         _get("/v2/openapi.json", openapi, READ_SITE, operation("This document", as_json(schemas.DOCUMENT))),
         _get("/v2/health/live", endpoints.live, ANYONE, live),
         _get("/v2/health/ready", endpoints.ready, ANYONE, ready),
-        _get("/v2/models/stats", endpoints.statistics, READ_SITE, statistics),
-        _get("/metrics", endpoints.metrics, READ_SITE, metrics, ports=_PORTS | Ports.METRICS),
+        _get_counters("/v2/models/stats", endpoints.statistics, READ_SITE, statistics),
+        _get_counters("/metrics", endpoints.metrics, READ_SITE, metrics, ports=Ports.APPLICATIONS | Ports.METRICS),
     ]
 
 
@@ -73,7 +75,7 @@ def _model_routes(endpoints: Endpoints) -> list[Route]:
         (_get, "/ready", endpoints.model_ready, READ_MODEL, _or_not_ready(ready, schemas.MODEL_READY)),
         (_get, "/config", endpoints.model_config, READ_MODEL, config),
         (_get, "/openapi.json", endpoints.model_openapi, READ_MODEL, openapi),
-        (_get, "/stats", endpoints.statistics, READ_SITE, entry("Counters of a model", schemas.STATISTICS)),
+        (_get_counters, "/stats", endpoints.statistics, READ_SITE, entry("Counters of a model", schemas.STATISTICS)),
     )
     return [
         route(base + path, handler, scope, described)

@@ -15,6 +15,7 @@ from agent.foundation.ids import SiteId
 from agent.foundation.secret_redaction import redacted
 from agent.membership.member import Member
 from agent.wire.messagepack_codec import AtMost
+from agent.wire.origin import ORIGINS_MAX, Origin
 
 ALERTS_MAX: Final = 1000
 """Causes that are remembered; more at once are told when others are over."""
@@ -50,6 +51,8 @@ class Cause:
     fix: Text
     group: Key = ""
     """Causes of one group that begin or end together share a message; empty: it has its own."""
+    origins: Annotated[tuple[Origin, ...], AtMost(ORIGINS_MAX)] = ()
+    """The data that it tells of. Another site delivers it only if that site may get their figures."""
 
     @classmethod
     def of(cls, key: str, text: str, fix: str, group: str = "") -> Self:

@@ -32,7 +32,7 @@ class ReportRequest:
 
 @dataclass(frozen=True, slots=True)
 class StreamProblem:
-    """Becomes a health finding. Every member may read evidence and remedy, so they hold no address and no data."""
+    """Becomes a health finding. Other sites may read evidence and remedy, so they hold no address and no data."""
 
     code: str
     evidence: str

@@ -49,6 +49,9 @@ def source_spec(stream: str, source: str, settings: SiteSettings) -> SourceSpec:
     return part.spec(source, state_file=str(settings.streams_dir / f"folder-{identity}.db"))
 
 
+_SEE_LIST = "`atoll stream list` at that site shows the error"
+
+
 class StreamRun:
     """One stream on one source. It is paused until ``configure``."""
 
@@ -152,7 +155,7 @@ class StreamRun:
                 if isinstance(error, InputRejected) or not isinstance(error, lasting):
                     self._problem = self._input_problem(error)
                     break
-                self._problem = self._model_problem(error)
+                self._problem = self._model_problem(error, may_quote=not isinstance(error, ImportError))
                 await asyncio.sleep(RETRY_S)
                 if not must_wait:
                     break
@@ -211,21 +214,23 @@ class StreamRun:
             new_track=self._machine.has_new_track,
         )
 
-    def _model_problem(self, error: Exception) -> StreamProblem:
+    def _model_problem(self, error: Exception, *, may_quote: bool = False) -> StreamProblem:
         why, remedy = str(error), ""
         if isinstance(error, ImportError):
             why, remedy = f"the Python package {error.name} is missing", site_advice("video")
         elif isinstance(error, NotFound | Refused):
             remedy = "deploy the model at this site"
             remedy += "" if self._part.residency else "; other sites get only inputs whose source has a residency label"
-        evidence = f"stream {self._stream.name} cannot use its model: {why[:ERROR_CHARS_MAX]}"
-        return StreamProblem("stream-model", evidence, remedy)
+        evidence, why = f"stream {self._stream.name} cannot use its model", why[:ERROR_CHARS_MAX]
+        if may_quote:  # the model has seen the input
+            return StreamProblem("stream-model", evidence, remedy or _SEE_LIST, "; ".join(filter(None, (why, remedy))))
+        return StreamProblem("stream-model", f"{evidence}: {why}", remedy)
 
     def _input_problem(self, error: Exception) -> StreamProblem:
         return StreamProblem(
             "stream-input",
             f"stream {self._stream.name} fails on the input from {self.spec.name}",
-            "`atoll stream list` at that site shows the error",
+            _SEE_LIST,
             private=(str(error) if isinstance(error, AtollError) else repr(error))[:ERROR_CHARS_MAX],
         )
 

@@ -225,7 +225,7 @@ class ServerRequests:
                 self._try(attempt, dict(content))
             except (Unreachable, Refused) as error:
                 if not isinstance(error, _NotTaken | _TooLarge):
-                    attempt.failure = str(error)
+                    attempt.failure = error.what  # other sites read this, and ``why`` may repeat the prompt
                 if attempt.is_final or isinstance(error, _TooLarge):
                     raise
                 cut_offs, last = cut_offs + attempt.is_cut_off, error

@@ -98,11 +98,11 @@ export function mount(root, site) {
   return () => stop();
 }
 
-function inWords({ total, first_at, step_s, asked, site_count }, begin, model) {
+function inWords({ total, by_site, first_at, step_s, asked, site_count }, begin, model) {
   const at = first_at + begin * step_s;
   const latency = total.p50_ms === null ? "" : `, median ${number(total.p50_ms, "ms")}, p99 ${number(total.p99_ms, "ms")}`;
   return [
-    `${plural(total.requests, "request")} from applications, ${number(total.failed + total.rejected)} with errors${latency}.`,
+    by_site.some((row) => row.requests !== null) && `${plural(total.requests, "request")} from applications, ${number(total.failed + total.rejected)} with errors${latency}.`,
     `One point for ${duration(step_s)}${begin ? `; none before ${day(at)}, ${clock(at)}` : ""}.`,
     asked < site_count && `These are the figures of a sample of ${asked} of ${plural(site_count, "site")}.`,
     model && "Load, memory, temperature and traffic are those of whole machines.",
@@ -113,6 +113,8 @@ function inWords({ total, first_at, step_s, asked, site_count }, begin, model) {
 function notesOf({ missing, by_site }) {
   const named = (rows) => rows.slice(0, NAMED_MAX).map((one) => one.name).join(", ") + (rows.length > NAMED_MAX ? ` and ${rows.length - NAMED_MAX} more` : "");
   const notes = [...Map.groupBy(missing, (one) => one.why)].map(([why, rows]) => `No figures from ${named(rows)} (${why}).`);
+  const closed = by_site.filter((row) => row.requests === null);
+  if (closed.length) notes.push(`The requests of ${named(closed)} are withheld because of a residency or a privacy floor.`);
   const wrong = by_site.filter((one) => one.clock_ahead_s);
   return wrong.length ? [...notes, `The clock differs from this site's at ${named(wrong)}; the curves follow this site's.`] : notes;
 }

@@ -8,7 +8,7 @@ const READ_EVERY_MS = 10_000; // each reading asks the sites
 const LINES_MAX = 8; // a chart has so many colours
 const CLASSES_MAX = 20; // as many as other sites send
 const VERDICTS = { better: "good", comparing: "warning" };
-const WITHHELD = "A site whose data set has a privacy floor shows its figures only in its own web UI.";
+const WITHHELD = "Figures are withheld under a privacy floor, and outside the residency of the samples. Admins see them in that site's own web UI.";
 
 export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 
@@ -110,7 +110,7 @@ function reader(site, query, note, show) {
   async function read() {
     const mine = ++latest;
     try {
-      const found = await site.get(withQuery("/1/learning", query));
+      const found = await site.get(withQuery(site.isAdmin() ? "/1/admin-learning" : "/1/learning", query));
       if (mine === latest) show(found.sites.flatMap((one) => one.datasets.map((row) => ({ ...row, site: one.site }))), found);
     } catch (error) {
       setText(note, explanation(error));

@@ -18,6 +18,8 @@ export const mount = (root, site) => mountItems(root, site, showAll, showOne);
 const key = (row) => [row.stream, row.site, row.source].join(":");
 const problemOf = (row) => [row.problem, row.delivery?.problem && `sink ${row.sink}: ${row.delivery.problem}`].filter(Boolean).join(". ");
 const state = (row) => (row.state === "running" && problemOf(row) ? badge("warning", "not delivering") : badge(KINDS[row.state] ?? "off", row.state));
+const isWithheld = (row) => row.state === "withheld";
+const WITHHELD = "A source with a residency shows its state and figures only at sites within it.";
 const recent = (row) => row.history.reduce((sum, point) => sum + point[3], 0);
 
 function summary({ streams, missing, asked, site_count: count }) {
@@ -26,6 +28,7 @@ function summary({ streams, missing, asked, site_count: count }) {
   return [
     `${plural(distinct("stream"), "stream")} at ${plural(distinct("site"), "site")}.`,
     asked < count && `Only ${asked} of ${count} sites are shown; atoll stream list --fleet asks all.`,
+    streams.some(isWithheld) && WITHHELD,
     named && `Offline, or too old for streams: ${named}.`,
   ].filter(Boolean).join(" ");
 }
@@ -46,7 +49,7 @@ function showAll(place, site) {
       { title: "Rate", numeric: true, value: (row) => row.fps, show: (row) => number(row.fps, "/s") },
       { title: "Lag", numeric: true, value: (row) => row.lag_s, show: (row) => number(row.fps ? 1000 * row.lag_s : null, "ms") },
       { title: "Events", numeric: true, value: (row) => row.events, show: (row) => number(row.events) },
-      { title: "Last 10 min", value: recent, show: (row) => sparkline(row.history.map((point) => point[3]), plural(recent(row), "event")) },
+      { title: "Last 10 min", value: recent, show: (row) => (isWithheld(row) ? "–" : sparkline(row.history.map((point) => point[3]), plural(recent(row), "event"))) },
       { title: "Problem", value: problemOf },
     ],
   });
@@ -78,13 +81,15 @@ function showOne(place, site, item) {
     const row = answer.streams.find((one) => key(one) === item);
     setText(problem, row ? problemOf(row) : `${at} ${answer.missing.length ? "does not answer" : "does not run this stream"}.`);
     if (!row) return setFacts(facts, []);
+    for (const plot of plots) plot.element.hidden = isWithheld(row);
+    if (isWithheld(row)) return setFacts(facts, [["State", state(row)], ["Model", row.model], ["Figures", WITHHELD]]);
     setFacts(facts, [
       ["State", state(row)],
       ["Model", row.version ? `${row.model.split(":")[0]}:${row.version}` : row.model],
       ["Analysed", `${number(row.analysed)}, and ${number(row.skipped)} skipped`],
       ["Events", number(row.events)],
       ["Sink", row.delivery ? `${row.sink}: ${number(row.delivery.delivered)} delivered, ${number(row.delivery.waiting)} waiting` : row.sink || "none"],
-      ["Dropped", `${plural(row.dropped, "event")} at this site`],
+      ["Dropped", row.dropped === null ? "withheld" : `${plural(row.dropped, "event")} at this site`],
     ]);
     CURVES.forEach(({ value }, index) => plots[index].update([{ name: source, points: row.history.map((point) => [point[0], value(point)]) }]));
   });

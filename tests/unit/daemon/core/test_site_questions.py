@@ -23,7 +23,7 @@ KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)
 
 
 def named(name: str) -> Any:
-    return SimpleNamespace(claims=SimpleNamespace(name=name))
+    return SimpleNamespace(claims=SimpleNamespace(name=name, jurisdiction="IT" if name == "rome" else "FR"))
 
 
 def made(me=ROME, name="rome", state="alive", call=None) -> SiteQuestions:
@@ -33,7 +33,7 @@ def made(me=ROME, name="rome", state="alive", call=None) -> SiteQuestions:
     site: Any = SimpleNamespace(
         me=me,
         identity=named(name),
-        identities={other: named(its_name)},
+        identities=SimpleNamespace(get={other: named(its_name)}.get, groups=()),
         swim=SimpleNamespace(members=lambda: {other: member}),
         trust=SimpleNamespace(admin_names=dict, admins=lambda: {key_id(KEY.public_key()): KEY.public_key()}),
     )

@@ -19,7 +19,7 @@ def site(tmp_path):
     feed = Mock()
     settings = parse(f'[site]\nstate_dir = "{tmp_path}"')
     operations = SimpleNamespace(status=AsyncMock(return_value={"state": "ready"}), doctor=AsyncMock(return_value=[]))
-    answers = AdminQuestions(settings, SimpleNamespace(feed=feed), operations, operations).questions()
+    answers = AdminQuestions(settings, SimpleNamespace(feed=feed), operations, operations, tuple).questions()
     return SimpleNamespace(answers=answers, feed=feed)
 
 

@@ -6,8 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from agent.cli.learning import status as command
-from agent.daemon.core.findings import Reader
+from agent.config.read import parse
+from agent.daemon.core.outlets import Itemized, told_findings, told_metrics
 from agent.daemon.learning.overview import LearningOverview, shown, shown_quality
+from agent.training.origin_policy import ALERT_RECEIVER, OPERATOR, Recipient
 from tests.unit.workers.learning.test_quality_watch import Rig
 
 OLD = {"model": "m", "version": "2", "served": "1", "begun_s": 0, "verdict": "better", "wins": 7, "obstacle": ""}
@@ -25,16 +27,31 @@ def status(tmp_path_factory):
     return {"model": "m", "quality": quality, "bias": "only corrections", "drift": drift, "comparisons": comparisons}
 
 
-@pytest.mark.parametrize("has_floor", [False, True])
-def test_findings_name_no_class_and_stay_at_a_site_with_a_floor(status, has_floor):
-    settings = SimpleNamespace(datasets={"d": SimpleNamespace(privacy=SimpleNamespace(is_set=has_floor))})
-    overview = LearningOverview(SimpleNamespace(settings=settings), SimpleNamespace(status={"datasets": {"d": status}}))
-    findings = {finding.code: finding for finding in overview.checks()}
-    assert findings.keys() == {"quality", "answer-shares", "label-bias"}
+@pytest.mark.parametrize(
+    ("keys", "stored", "places"),
+    [
+        ("", [], {"DE", "US"}),
+        ("privacy.secure_sum = true", [], set()),
+        ('residency = ["DE"]', [], {"DE"}),
+        ("", [{"kind": "source", "name": "bed", "residency": ["DE"], "has_floor": False}], {"DE"}),
+    ],
+)
+def test_findings_name_no_class_and_go_only_where_the_samples_origins_allow(status, keys, stored, places):
+    core = SimpleNamespace(settings=parse(f'[datasets.d]\ncollect = "m"\n{keys}'))
+    problems = ["data set d cannot keep a request: no class fraud"]
+    worker = SimpleNamespace(status={"datasets": {"d": status | {"origins": stored}}, "problems": problems})
+    overview = LearningOverview(core, worker)
+
+    def told(recipient):
+        return {finding.code: finding for finding in told_findings(overview.checks, overview.origins, recipient)}
+
+    findings = told(ALERT_RECEIVER)
+    assert findings.keys() == {"quality", "answer-shares", "label-bias", "samples"}
     assert findings["quality"].evidence.endswith("from 1 to 0.5 (model-labelled)")
     assert "fraud" not in str(findings)
-    assert {Reader.STATUS in finding.readers for finding in findings.values()} == {not has_floor}
-    assert ('kind="recall"} 1' in overview.metrics()) != has_floor
+    assert [told(OPERATOR)["samples"].evidence] == problems
+    assert {place for place in ("DE", "US") if told(Recipient("elsewhere", place))} == places
+    assert ('kind="recall"} 1' in told_metrics(Itemized(overview.metrics), overview.origins)) == bool(places)
 
 
 def test_members_get_only_the_models_own_class_names_and_nothing_under_a_floor(status):

@@ -3,6 +3,7 @@
 import json
 
 from agent.config.read import parse
+from agent.daemon.api.derived import encode
 from agent.daemon.streams.plan import RUNS_MAX, plan_runs
 from agent.daemon.streams.status import POINT_S, POINTS_MAX, StreamStatus
 from agent.wire.documents.stream import Stream
@@ -43,7 +44,7 @@ def test_the_history_is_bounded_and_counts_events_across_a_restart_of_the_worker
 
     def report(unix_s, events):
         status.take(StreamReport((RunStatus("a", "door", events=events),), DELIVERY), unix_s)
-        return [point[3] for point in status.listing()["streams"][0]["history"]]
+        return [point[3] for point in json.loads(encode(status.listing()))["streams"][0]["history"]]
 
     assert (report(0, 2), report(1, 5), report(POINT_S, 6)) == ([2], [5], [5, 1])
     status.forget()

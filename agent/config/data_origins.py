@@ -1,0 +1,22 @@
+"""The origins that a site's settings define."""
+
+from agent.config.settings import SiteSettings
+from agent.wire.origin import Origin
+
+
+def source_origins(settings: SiteSettings) -> list[Origin]:
+    """Return the origin of each source."""
+    return [Origin("source", name, source.residency) for name, source in settings.sources.items()]
+
+
+def dataset_origin(settings: SiteSettings, name: str) -> Origin:
+    """Return the origin of a data set. One that the settings no longer have may have had a floor."""
+    if (dataset := settings.datasets.get(name)) is None:
+        return Origin("dataset", name, has_floor=True)
+    return Origin("dataset", name, dataset.residency, dataset.privacy.is_set)
+
+
+def live_origins(settings: SiteSettings) -> list[Origin]:
+    """Return the sources and the data sets that collect. A count of the site's requests tells when their data came."""
+    collecting = (dataset_origin(settings, name) for name, dataset in settings.datasets.items() if dataset.collect)
+    return [*source_origins(settings), *collecting]

@@ -1,0 +1,71 @@
+"""A feature that only names its origins gives nothing to those who may not get their figures."""
+
+from types import SimpleNamespace
+from unittest.mock import AsyncMock
+
+import orjson
+import pytest
+from aiohttp import web
+
+from agent.daemon.api.derived import Derived, answering, encode
+from agent.daemon.api.roles import PageRoute
+from agent.daemon.core.feature_interface import Core, Feature
+from agent.daemon.core.findings import Finding, Reader
+from agent.daemon.core.outlets import for_its_role
+from agent.foundation.errors import Refused
+from agent.training.origin_policy import OPERATOR
+from agent.wire.mesh_calls import SiteAnswered, SiteAsked
+from agent.wire.origin import Origin
+from tests.unit.daemon.core.test_site_questions import PARIS, made
+
+FLOOR = Origin("dataset", "visits", has_floor=True)
+FALL = Finding("falls", "problem", "somebody has fallen")
+
+
+def core_with(origin, **outlets):
+    core = SimpleNamespace(features=[], questions=made(), effect_runner=SimpleNamespace(on_documents=[]))
+    Core.add(core, Feature(derives_from=lambda: [origin], **outlets))
+    return core
+
+
+def test_a_feature_must_say_what_it_derives_from():
+    with pytest.raises(TypeError, match="derives_from"):
+        Feature(checks=[list])
+
+
+@pytest.mark.parametrize(("residency", "is_answered"), [("FR", True), ("IT", False)])
+async def test_the_askers_certificate_decides_whether_a_question_is_answered(residency, is_answered):
+    core = core_with(Origin("source", "bed", (residency,)), member_questions={"falls": AsyncMock(return_value={})})
+    reply = await core.questions.wrap(None)(PARIS, SiteAsked("falls", b'{"jurisdiction": "IT"}'))
+    assert isinstance(reply, SiteAnswered) == is_answered
+
+
+def test_others_cannot_tell_whether_a_warning_is_on():
+    on, off = (core_with(FLOOR, checks=[check]) for check in (lambda: [FALL], list))
+    assert Core.findings(on, Reader.STATUS) == []
+    assert Core.findings(on, Reader.DOCTOR) == Core.findings(off, Reader.DOCTOR) != []
+    with answering(OPERATOR):
+        assert [finding.code for finding in Core.findings(on, Reader.DOCTOR)] == ["falls"]
+
+
+async def test_status_and_metrics_are_withheld():
+    core = core_with(FLOOR, status=AsyncMock(return_value={"falls": 3}), metrics=[lambda: "falls 3\n"])
+    assert (await Core.status(core), Core.metrics(core)) == ({"falls": None}, "")
+    with answering(OPERATOR):
+        assert await Core.status(core) == {"falls": 3}
+
+
+async def test_a_route_of_the_web_ui_answers_as_for_its_lowest_role():
+    route = web.get("/1/falls", AsyncMock(return_value=3))
+    core = core_with(FLOOR, routes=[PageRoute("admin", route), PageRoute("viewer", route)])
+    for_admins, for_viewers = map(for_its_role, Core.routes(core))
+    assert await for_admins.handler(None) == 3
+    with answering(OPERATOR), pytest.raises(Refused, match="withheld"):
+        await for_viewers.handler(None)
+
+
+def test_a_derived_part_cannot_be_encoded_without_the_policy():
+    answer = {"falls": Derived(3, [FLOOR])}
+    assert encode(answer) == b'{"falls":null}'
+    with pytest.raises(TypeError):
+        orjson.dumps(answer)
