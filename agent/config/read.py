@@ -188,6 +188,10 @@ def _problems_of_datasets(settings: SiteSettings) -> Iterator[Problem]:
         told = ""
         if part.path == NO_PATH:
             told = "has no path; it needs one, or collect if it is to fill itself"
+        elif not part.person and (part.privacy.unit == "person" or part.privacy.persons_min):
+            told = 'has a floor for persons; name their column beside the path, as in person = "patient"'
+        elif part.privacy.unit == "person" and not part.privacy.epsilon_total:
+            told = 'has privacy.unit = "person", which does nothing without privacy.epsilon_total'
         elif not part.collect:
             has_terms = part.collection_terms(name) != CollectionTerms(name, "")
             told = "has settings for collecting, which do nothing without collect" if has_terms else ""

@@ -212,6 +212,11 @@ class JobSpec:
         return self.with_code(Digest(bytes(32))).job(identifier=JobId(""), committee=()).is_protected
 
     @property
+    def protected_column(self) -> str:
+        """See ``Privacy.group_column``. The noise for a whole site needs none."""
+        return self.group_column if self.privacy.epsilon and self.privacy.unit != "site" else ""
+
+    @property
     def controls_rounds(self) -> bool:
         """Whether it has keys that sites of 0.1 would ignore, with a wrong result."""
         return bool(self.patience or self.start or self.evaluate_only)
@@ -227,7 +232,7 @@ class JobSpec:
         values["trees"] = trees = self.trees_document
         if trees and trees.target_classes and not self.best:
             values["best"] = "-loss"  # with a rare class, accuracy stands still for many trees
-        values["privacy"] = self.privacy.document()
+        values["privacy"] = replace(self.privacy.document(), group_column=self.protected_column)
         if repeat := self.repeat:
             cycles_max = min(repeat.cycles_max, ROUNDS_MAX // self.rounds)
             values["repeat"] = Repeat(repeat.labels_new, float(repeat.hours_min), cycles_max)
@@ -260,7 +265,7 @@ class JobSpec:
             share=(),
             processes=1,
             time_column="",
-            group_column="",
+            group_column=self.protected_column,
             predict=None,
         )
 

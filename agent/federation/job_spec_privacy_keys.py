@@ -115,10 +115,7 @@ def _conflicts(raw: Mapping[str, Any]) -> Iterator[tuple[str, dict[str, str]]]:
         if (unit := privacy.get("unit", "record")) != "site":
             yield (
                 f'epsilon with unit = "{unit}"',
-                {
-                    "group_column": "it protects single rows, and one row can move a whole group",
-                    "time_column": "it protects single rows, and a row of a series is part of several samples",
-                },
+                {"time_column": "it protects single rows, and a row of a series is part of several samples"},
             )
         if unit == "record":
             yield "epsilon", {"precision": "the norms of gradients need float32"}
@@ -148,7 +145,6 @@ _WITHOUT_EFFECT: Mapping[str, object] = {
     "processes": 1,
     "ranges": 1,
     "local_rounds_max": 0,
-    "group_column": "",
     "time_column": "",
     "precision": "float32",
 }

@@ -193,7 +193,8 @@ class SiteJobContext:
             return "this site is in none of the job's regions, so its update would be in no secure sum"
         floor = self.settings.dataset_floors.get(job.dataset, PrivacyFloor())
         columns = self.settings.dataset_trees.get(job.dataset, ())
-        return trees_refusal(job, columns) or floor_refusal(job, floor)
+        person = self.settings.dataset_persons.get(job.dataset, "")
+        return trees_refusal(job, columns) or floor_refusal(job, floor, person)
 
     def _loss_refusal(self, job: Job) -> str:
         at_s = submitted_s(self._catalog, job.id) or job.submitted_ms / 1000  # a draft
@@ -270,7 +271,7 @@ class SiteJobContext:
         if job.is_protected and self.is_older(site):
             return False
         member = self._swim.members().get(site)
-        if job.repeat and member and not member.record.features & feature_for_job(job):
+        if (job.repeat or job.privacy.group_column) and member and not member.record.features & feature_for_job(job):
             return False
         if job.trees and job.trees.has_fine_bins and member and not member.record.features & Feature.FINE_TREES:
             return False

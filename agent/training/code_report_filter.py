@@ -43,6 +43,9 @@ NOTHING_SHARED: Final = "share matches no parameter of the model"
 DIVERGED: Final = "training diverged: lower learning_rate"
 BAD_ROW: Final = "the job's code cannot use a row of the site's data; atoll job show at that site names it"
 TOO_FEW_ROWS: Final = "the site's data set is too small to hold some of it out"
+BELOW_MINIMUM: Final = (
+    "the job would train or be evaluated on less data than the site's privacy.rows_min or privacy.persons_min allows"
+)
 NO_LOSS: Final = "the round's parameters give no finite loss on the hold-out"
 MISSING_VALUES: Final = "the data that load returns have missing values (NaN)"
 NOT_PAIRS: Final = "the default training takes (inputs, targets): two tensors of one length, or a Dataset of such pairs"
@@ -109,7 +112,9 @@ ACROSS_ROWS: Final = (
     "with epsilon, load and evaluate must convert each row by itself, and this code computes across rows: use "
     "constants instead of statistics, and class_weights instead of resampling"
 )
-ROWS_TOGETHER: Final = 'group_column and time_column go with epsilon only if unit = "site"'
+ROWS_TOGETHER: Final = (
+    'with epsilon, time_column needs unit = "site", and the job must have the same group_column as its code'
+)
 OF_PRIVACY: Final = frozenset(
     {
         KEEPS_STATISTICS,
@@ -139,6 +144,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
         CANNOT_TRAVEL,
         DIVERGED,
         BAD_ROW,
+        BELOW_MINIMUM,
         NO_LOSS,
         MISSING_VALUES,
         NOT_PAIRS,
@@ -166,7 +172,7 @@ SUMMARIES: Final = OF_PRIVACY | frozenset(
 def is_of_code(error: AttemptFailed) -> bool:
     """Whether only the code's author can correct the error, so that another attempt would fail in the same way."""
     if error.fault is None:
-        return error.summary in SUMMARIES - {COLUMN_UNCLEAR, NEEDS_DATA, EXCEEDED, NO_EXAMPLE_HERE}
+        return error.summary in SUMMARIES - {COLUMN_UNCLEAR, NEEDS_DATA, EXCEEDED, NO_EXAMPLE_HERE, BELOW_MINIMUM}
     kind = getattr(builtins, error.fault.kind, None)
     return not (isinstance(kind, type) and issubclass(kind, OSError))  # such as a full disk
 

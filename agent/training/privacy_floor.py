@@ -1,8 +1,9 @@
 """The least protection that a job must have to use a data set: ``[datasets.NAME.privacy]``."""
 
 from dataclasses import dataclass
-from typing import Annotated
+from typing import Annotated, Literal
 
+from agent.bundles.column_kinds import column_name
 from agent.foundation.setting_declaration import DELEGATED, setting
 from agent.foundation.toml_reading import Between
 from agent.wire.catalog_documents import SUM_SITES_MAX, Job
@@ -56,16 +57,41 @@ class PrivacyFloor:
     """Secure sums must withstand at least this many colluding sites. Above 0, it also lets this site add only its share
     of a job's noise, which `epsilon_total` and `against_code` otherwise forbid."""
 
+    unit: Literal["record", "person"] = setting("record", DELEGATED, stricter=lambda old, new: old != new == "person")
+    """What `epsilon_total` protects. With `person`, jobs and statistics need the data set's `person` as their
+    `group_column`, unless they protect the whole site."""
+
+    rows_min: Annotated[int, Between(0, 1_000_000_000)] = setting(0, DELEGATED, stricter=_demands_more)
+    """The fewest rows that an update, exact metrics or statistics may come from. A job without noise needs that many
+    both to train on and held out."""
+
+    persons_min: Annotated[int, Between(0, 1_000_000_000)] = setting(0, DELEGATED, stricter=_demands_more)
+    """As `rows_min`, for persons. It needs the data set's `person`."""
+
     @property
     def is_set(self) -> bool:
         """Whether it demands anything."""
         return self != PrivacyFloor(delta=self.delta)
 
 
-def floor_refusal(job: Job, floor: PrivacyFloor) -> str:
+def grouping_refusal(column: str, person: str, floor: PrivacyFloor, option: str, *, is_reviewed: bool = False) -> str:
+    """Why noise may not protect the groups of ``column``, or single rows if it is empty; empty if it may.
+
+    The number of groups leaves without noise, and their keys decide which rows are held out. An author who may choose
+    any column could learn about it that way, so a budget needs the operator's ``person``, or a review of the code.
+    ``option`` is how the author names a column, with ``{}`` for its name.
+    """
+    if person and (column or floor.unit == "person") and column_name(column) != column_name(person):
+        return f"its data set identifies a person by {person!r:.80}; use {option.format(person[:80])}"
+    if column and not person and (floor.epsilon_total or floor.against_code) and not is_reviewed:
+        return f'its operator has not said what a person is; that takes person = "{column:.80}" beside the path'
+    return ""
+
+
+def floor_refusal(job: Job, floor: PrivacyFloor, person: str = "") -> str:
     """Why the job is below the floor, with the keys that it needs; empty if it is not.
 
-    Whether enough of the budget is left is for the data set's ledger to say.
+    ``person``: the data set's setting. Whether enough of the budget is left is for the ledger to say.
     """
     needed = []
     if floor.secure_sum and not job.privacy.secure_sum:
@@ -85,7 +111,9 @@ def floor_refusal(job: Job, floor: PrivacyFloor) -> str:
     if job.privacy.secure_sum and job.privacy.colluders < floor.colluders:
         needed.append(f"[privacy] colluders = {floor.colluders}")
     if not needed:
-        return _sharing_refusal(job, floor)
+        privacy = job.privacy
+        why = grouping_refusal(privacy.group_column, person, floor, 'group_column = "{}"', is_reviewed=privacy.is_dp_sgd)
+        return why if why and privacy.unit != "site" else _sharing_refusal(job, floor)
     return f"the operator allows data set '{job.dataset}' only to jobs with {' and '.join(needed)}"
 
 

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Annotated
 
 from agent.wire.catalog_documents import Rollout
+from agent.wire.data_minimum import NO_MINIMUM, Minimum
 from agent.wire.membership_records import Counter
 from agent.wire.messagepack_codec import AtMost
 from agent.wire.worker_messages import ModelLoaded
@@ -29,6 +30,7 @@ class AccuracyRequest:
     memory_bytes: Counter
     terms: Rollout
     workers: tuple[AskedWorker, ...]
+    minimum: Minimum = NO_MINIMUM
 
 
 @dataclass(frozen=True, slots=True)

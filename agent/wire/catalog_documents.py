@@ -274,6 +274,8 @@ class Privacy:
     """Largest change of one value in a round with secure sums, which counts in steps of 2^-30 of it."""
     rounds: Annotated[int, Range(0, 10_000)] = omitted(0)
     """The rounds that ``epsilon`` covers, in a region's job, which has no end of its own; 0: the job's."""
+    group_column: Annotated[str, AtMost(200)] = omitted("")
+    """With ``record`` and ``shard``: all rows with one value in this column are protected together (``PersonJob``)."""
 
     @property
     def is_dp_sgd(self) -> bool:
@@ -474,6 +476,13 @@ class StandingJob:
 @dataclass(frozen=True, slots=True)
 class StandingTrees:
     """As ``StandingJob``, for trees: older sites would not begin each cycle with a new forest."""
+
+    job: Job
+
+
+@dataclass(frozen=True, slots=True)
+class PersonJob:
+    """As ``ProtectedJob``, for any job with ``Privacy.group_column``: older sites would protect only single rows."""
 
     job: Job
 

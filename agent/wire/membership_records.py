@@ -215,6 +215,8 @@ class Feature(IntFlag):
     """It reads ``StandingTrees``."""
     CONTRACTS = STANDING_TREES
     """It exports, checks and serves a model with ``Job.contract``. The same release brought both."""
+    PERSONS = STANDING_TREES
+    """It reads a ``PersonJob``."""
 
 
 @dataclass(frozen=True, slots=True)

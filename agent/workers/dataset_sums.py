@@ -29,11 +29,14 @@ from agent.training.data_statistics.sums import CELL_ROWS_MIN, UNCLEAR, VALUE_MA
 from agent.training.data_statistics.worker_messages import FROM_SUMS, SumsFailed, SumsRequest
 from agent.training.egress_policy import EgressPolicy
 from agent.training.trainer_messages import LocalData
+from agent.wire.data_minimum import NO_MINIMUM, Minimum
+from agent.wire.data_report import ColumnInfo
 from agent.wire.messagepack_codec import unpack
 from agent.wire.statistics_messages import COLUMN_CHARS_MAX, DESCRIBED_COLUMNS_MAX, ColumnSums, DataSums
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.label_encoding import LabelEncoder
 from agent.workers.data.local_data import read_local_data
+from agent.workers.data.persons import counted_rows, is_enough
 from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
 
@@ -106,13 +109,21 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
         data,
         {name: [*some, *NO_CLASSES] for name, some in declared.items()},
         types=types,
+        group_column=request.group_column,
         is_lenient=bool(request.epsilon),
+        is_by_person=bool(request.group_column),
     )
+    if request.group_column:
+        tables = _one_row_each(tables[0]), _one_row_each(tables[1])
     if (rows := sum(one.count for one in tables)) < CELL_ROWS_MIN:
-        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} rows")
+        raise Unsuitable(f"its data set has fewer than {CELL_ROWS_MIN} {'persons' if request.group_column else 'rows'}")
+    if not is_enough(data.minimum, range(rows), [*tables[0].persons, *tables[1].persons]):
+        raise Unsuitable("its data set is smaller than its privacy.rows_min or privacy.persons_min")
     infos = tables[0].infos
     if len(wanted := [one for one in infos if is_wanted(one.name)]) > DESCRIBED_COLUMNS_MAX:
         raise Unsuitable(f"it has more than {DESCRIBED_COLUMNS_MAX:,} columns; ask for some by name")
+    if data.minimum != NO_MINIMUM and not request.epsilon:  # with noise, no cell may decide which columns leave
+        wanted = [info for info in wanted if _has_enough_values(tables, info, classes.get(info.name, ()), data.minimum)]
     form = format_of(path)
     policy = EgressPolicy(is_guarded=data.has_floor or bool(request.epsilon) or request.sites_min > 1)
     told = policy.told_names(infos, {*lists[0], *lists[1], *classes}, are_all_allowed=True)
@@ -135,6 +146,23 @@ def sums_of(data: LocalData, allowed: Collection[str], request: StatisticsReques
             column = replace(column, name=f"number {at + 1}")
         columns.append(column)
     return DataSums(rows, tuple(columns))
+
+
+def _one_row_each(table: ColumnTable) -> ColumnTable:
+    rows = counted_rows(table)
+    taken = table.take(rows)
+    taken.persons = [table.persons[row] for row in rows]
+    return taken
+
+
+def _has_enough_values(tables: Sequence[ColumnTable], info: ColumnInfo, classes: Sequence[str], least: Minimum) -> bool:
+    """Whether enough rows and persons have a value in a column whose values would be described."""
+    with suppress(ColumnUnclear):
+        if info.kind in (NUMBERS, DATES, CLASSES):
+            cells = _joined(tables, info.name)
+            has_value = cells != len(classes) if info.kind == CLASSES else np.isfinite(cells)
+            return is_enough(least, np.flatnonzero(has_value).tolist(), [*tables[0].persons, *tables[1].persons])
+    return True
 
 
 def _column(tables: Sequence[ColumnTable], name: str, kind: str, listed: int) -> ColumnSums:

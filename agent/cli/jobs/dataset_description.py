@@ -43,6 +43,8 @@ def describe(args: argparse.Namespace) -> int:
         raise UsageError("--epsilon must be above 0", mend="leave it out for exact statistics")
     if args.epsilon or ranges:  # older sites refuse these keys
         asked |= {"epsilon": args.epsilon or 0.0, "ranges": ranges}
+    if args.group_column:
+        asked["group_column"] = args.group_column
     found = ask_statistics(args, asked)
     if args.json:
         print_json(found)
@@ -107,6 +109,10 @@ def _print(found: Json, *, is_detailed: bool) -> None:
     print(f"\nWhat would tell of fewer than {CELL_ROWS_MIN} rows is hidden (? in a histogram).")
     if epsilon := found.get("epsilon"):
         print(f"All but the rows have noise; each site has charged its ledger epsilon {epsilon:g}.")
+        if column := found.get("group_column"):
+            print(f"It protects all rows of one {clean(column)}: only a random one of them is counted.")
+        else:
+            print("It protects single rows; --group-column protects all rows of a person.")
         if any(one["kind"] == TEXT for one in columns.values()):
             print("With noise, a column counts as text unless it has --range COLUMN=LOW,HIGH.")
     if not is_detailed:

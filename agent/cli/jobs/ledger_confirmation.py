@@ -9,7 +9,7 @@ from agent.cli.shared.privacy_tables import budget_lines
 
 def confirm(args: argparse.Namespace) -> int:
     """Correct the ledger, and print the budget."""
-    body = {"dataset": args.dataset, "spent": args.spent}
+    body = {"dataset": args.dataset, "spent": args.spent} | ({"unit": "person"} if args.for_person else {})
     ledger = admin_client(args).post("/1/privacy/confirm", body)
     if args.json:
         print_json(ledger)

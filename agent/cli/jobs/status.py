@@ -235,9 +235,10 @@ def _about_metrics(answer: dict[str, Any]) -> Iterator[str]:
     """Say that the metrics have noise, or why the result has no metrics."""
     noise = answer.get("metrics_noise")
     if noise and (answer.get("final") or answer.get("best")):
+        units = "persons" if (answer.get("privacy") or {}).get("group_column") else "rows"
         yield (
             f"NOISE: the metrics and their samples are estimates; with epsilon, each count of each site"
-            f" is off by about {max(1, round(noise))} of its held-out rows"
+            f" is off by about {max(1, round(noise))} of its held-out {units}"
         )
     if answer["state"] != "finished" or answer.get("final", ...) is not None:
         return

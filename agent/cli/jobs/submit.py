@@ -61,6 +61,8 @@ def _submit(args: argparse.Namespace, temporary: ExitStack) -> int:
     raw |= uploaded_start(spec, Path(args.file), client, code, base)
     if code is not None:
         raw = {key: value for key, value in raw.items() if key not in (*BUNDLED, "wheels")}
+        if spec.protected_column:  # floors and ledgers read it from the job's document
+            raw["group_column"] = spec.protected_column
         with locked_wheels(spec.needs, wheels_folder(spec, Path(args.file))) as wheels:
             bundle = replace(code, wheels=wheels.lock).packed()
             raw["code"] = client.upload("/1/blobs", BytesIO(bundle), len(bundle))["digest"]

@@ -180,7 +180,8 @@ async def _train(trial: JobTrial, results: _Results, job: Job, *, as_json: bool)
     if not as_json and job.evaluate_only:
         print(f"{len(results.samples)} sites evaluate on their held-out samples")
     elif not as_json:
-        print(f"{len(results.samples)} sites train on {', '.join(map(str, results.samples))} samples")
+        units = "persons" if job.privacy.group_column else "samples"
+        print(f"{len(results.samples)} sites train on {', '.join(map(str, results.samples))} {units}")
         if sampled := _sampling(job.sites_per_round, len(results.samples)):
             print(sampled)
         if too_few := _too_few_sites(job, len(results.samples)):

@@ -19,7 +19,7 @@ def print_ledgers(ledgers: Sequence[Json]) -> None:
                 row["updates"],
                 row["evaluations"],
                 row["answers"],
-                _epsilon(row["epsilon"]),
+                _epsilon_with_unit(row),
                 utc(row["last_at"]),
             )
             for row in one["accounts"]
@@ -34,7 +34,7 @@ def budget_lines(ledger: Json) -> Iterator[str]:
     parts = [] if total else ["no budget"]
     if total or ledger["with_reserved"]:
         of = f" of {total:g}" if total else ""
-        parts.append(f"epsilon {ledger['spent']:.2f}{of} spent (delta {ledger['delta']:g})")
+        parts.append(f"epsilon {ledger['spent']:.2f}{of} spent (delta {ledger['delta']:g}) {_for(ledger, 'spent_unit')}")
     if ledger["with_reserved"] > ledger["spent"]:
         parts.append(f"{ledger['with_reserved']:.2f} once the open jobs are done")
     if total:
@@ -42,6 +42,8 @@ def budget_lines(ledger: Json) -> Iterator[str]:
     yield f"Data set {name}: {'; '.join(parts)}"
     if ledger["has_exact"] and (total or ledger["spent"]):
         yield "NOT COVERED: something has also left it without noise, and no epsilon bounds that"
+    if ledger.get("person") and ledger["spent"] and ledger["spent_unit"] != "person":
+        yield f"NOT FOR A PERSON: some releases protect single rows, and not all rows of one {clean(ledger['person'])}"
     if ledger["is_in_doubt"]:
         yield (
             "NOT CONFIRMED: this site was restored, copied or damaged, or has joined again, "
@@ -68,7 +70,7 @@ def print_accounts_of_job(privacy: Json | None) -> None:
             one["name"],
             one["updates"],
             one["evaluations"],
-            _epsilon(one["epsilon"]) if privacy["epsilon"] else "no noise",
+            _epsilon_with_unit(one) if privacy["epsilon"] else "no noise",
             *_budget(one),
         )
         for one in privacy["sites"]
@@ -76,13 +78,21 @@ def print_accounts_of_job(privacy: Json | None) -> None:
     columns = ("sent by", "updates", "evaluations", "epsilon", "data set's budget", "room for")
     print_table(columns, rows, nothing="No site with the data set has told of its ledger.")
     if rows and privacy["epsilon"] and privacy["unit"] == "site":
-        print("These epsilons are for one row, which costs more than the job's epsilon for a whole site.")
+        print("These epsilons are for one row or person, which costs more than the job's epsilon for a whole site.")
 
 
 def _budget(site: Json) -> tuple[str, str]:
     total = site["epsilon_total"]
-    spent = f"{_epsilon(site['spent'])} of {total:g} spent" if total else "none"
+    spent = f"{_epsilon(site['spent'])} of {total:g} spent {_for(site, 'spent_unit')}" if total else "none"
     return spent, "not confirmed" if site["is_in_doubt"] else _epsilon(site["room"]) if total else "-"
+
+
+def _for(row: Json, key: str) -> str:
+    return "for a person" if row.get(key) == "person" else "for a record"
+
+
+def _epsilon_with_unit(row: Json) -> str:
+    return _epsilon(row["epsilon"]) + (f" {_for(row, 'unit')}" if row["epsilon"] else "")
 
 
 def _epsilon(value: float | None) -> str:

@@ -18,6 +18,7 @@ from agent.foundation.toml_reading import Between, Each, LengthLimit
 from agent.training.data_statistics.request import Columns
 from agent.training.privacy_floor import PrivacyFloor
 from agent.training.trainer_messages import LocalData
+from agent.wire.data_minimum import Minimum
 from agent.wire.internal.learning_messages import CollectionTerms
 
 NO_PATH = Path()
@@ -141,4 +142,5 @@ class DatasetPart:
     def local_data(self) -> LocalData:
         """Return what a trainer reads."""
         has_floor, needs_approval = self.privacy.is_set, self.code == "approved"
-        return LocalData(str(self.path), self.query, self.holdout, has_floor=has_floor, needs_approval=needs_approval)
+        minimum = Minimum(self.privacy.rows_min, self.privacy.persons_min, self.person if self.privacy.persons_min else "")
+        return LocalData(str(self.path), self.query, self.holdout, has_floor=has_floor, needs_approval=needs_approval, minimum=minimum)

@@ -51,6 +51,7 @@ def capabilities(settings: SiteSettings, hardware: Hardware, program: Program) -
         dataset_trees={
             name: ("*",) if part.code == "signers" else part.trees for name, part in settings.datasets.items()
         },
+        dataset_persons={name: part.person for name, part in settings.datasets.items()},
         dataset_floors={name: part.privacy for name, part in settings.datasets.items()},
         can_train=not why_not,
         why_not=why_not,

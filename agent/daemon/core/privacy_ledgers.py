@@ -116,7 +116,8 @@ class PrivacyLedgers:
         # Only with a budget, so that a reinstalled site without an operator still takes part in other jobs.
         is_renewed = self._has_joined_again and floor.epsilon_total and dataset not in self._confirmed
         is_in_doubt = bool(is_renewed) or self._confirmed.get(dataset, "") != self._loss
-        return Ledger(dataset, self._accounts.get(dataset, {}), floor, self._is_open, wall_s(), is_in_doubt)
+        person = "" if bound is None else bound.person
+        return Ledger(dataset, self._accounts.get(dataset, {}), floor, self._is_open, wall_s(), is_in_doubt, person)
 
     def unconfirmed(self) -> list[str]:
         """The data sets with a budget that release nothing until the operator confirms their ledgers."""
@@ -237,16 +238,16 @@ class PrivacyLedgers:
             return sums
         noise = noise_for(request.epsilon, self.ledger(request.dataset).floor.delta)
         noisy = await asyncio.to_thread(noisy_sums, sums, request, noise, self._rng)
-        await self._change(request.dataset, lambda one: [one.charge_statistics(gaussian(noise))])
+        await self._change(request.dataset, lambda one: [one.charge_statistics(gaussian(noise), request.group_column)])
         return noisy
 
-    async def confirm(self, dataset: str, spent: float) -> None:
+    async def confirm(self, dataset: str, spent: float, *, is_for_person: bool = False) -> None:
         """Take the operator's word for the epsilon that was ``spent``; see ``Ledger.confirm``."""
         loss, is_in_doubt, now_s = self._loss, self.ledger(dataset).is_in_doubt, wall_s()
 
         def confirmed(ledger: Ledger) -> list[Account]:
             known = self.cycles_with_epsilon(dataset) if is_in_doubt else []
-            return ledger.confirm(spent, [one for one in known if self._is_open(one.id)])
+            return ledger.confirm(spent, [one for one in known if self._is_open(one.id)], is_for_person=is_for_person)
 
         rows = [Put("meta", {"key": CONFIRMED_KEY + dataset, "value": loss})]
         if is_in_doubt:

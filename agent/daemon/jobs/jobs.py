@@ -404,7 +404,8 @@ class AdminJobs:
             found.append(f"this site takes no part: {self._site.settings.why_not}")
         found.append(await self._privacy.warning(job))
         bound = self._site.settings.dataset_floors.get(job.dataset)
-        if bound is not None and (why := floor_refusal(job, bound)):
+        person = self._site.settings.dataset_persons.get(job.dataset, "")
+        if bound is not None and (why := floor_refusal(job, bound, person)):
             found.append(f"this site takes no part: {why}")
         if job.trees and (older := self._with_older_trees(job)):
             found.append(
@@ -442,6 +443,7 @@ class AdminJobs:
             and (member.record.features & Feature.PRIVACY or not is_protected)
             and (member.record.features & Feature.STANDING_JOBS or not spec.repeat)
             and (member.record.features & Feature.STANDING_TREES or not (spec.repeat and spec.trees))
+            and (member.record.features & Feature.PERSONS or not spec.protected_column)
         ]
         if not (site.is_draining or site.site_jobs.barred_because):
             candidates.insert(0, (site.identity, site.swim.record))

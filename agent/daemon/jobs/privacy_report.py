@@ -2,7 +2,7 @@
 
 ======  ====================  ==========================================================================
 GET     /1/privacy            ``{"datasets": [...]}``: this site's ledgers, as ``ledgers`` describes them
-POST    /1/privacy/confirm    ``{"dataset", "spent"}`` -> that data set's ledger
+POST    /1/privacy/confirm    ``{"dataset", "spent", "unit"}`` -> that data set's ledger
 ======  ====================  ==========================================================================
 
 Every member may ask a site for one job's account and that data set's budget. They follow from the jobs and the numbers
@@ -47,6 +47,7 @@ FRESH_S = 10.0
 NAMED_MAX = 3
 SPENT_MAX = 100 * EPSILON_MAX
 _NUMBERS = ("updates", "evaluations", "epsilon", "epsilon_total", "spent", "room")
+_UNITS = ("unit", "spent_unit")
 
 
 class AdminPrivacy:
@@ -65,7 +66,8 @@ class AdminPrivacy:
         budget), has_exact (something has left without noise), is_in_doubt, unknown_jobs [{job, protection, epsilon}]
         (while in doubt: jobs that may have had more than their accounts say, with the most that each costs), spent_max
         (``spent`` and all of these), accounts [{name, protection, updates, evaluations, answers, epsilon (None: no
-        noise), first_at, last_at}].
+        noise), unit, first_at, last_at}], person (the data set's column; None: it names none), budget_unit (what the
+        floor demands), spent_unit (what ``spent`` holds for). A unit is ``record`` or ``person``.
         """
         return [self._described(self._ledgers.ledger(one)) for one in self._ledgers.names()]
 
@@ -104,13 +106,14 @@ class AdminPrivacy:
         spent, is_exact = add(*(one.spent for one in cycles)), any(one.is_exact for one in cycles)
         account = Account("", "", 0.0, 0.0, updates, evaluations, spent=spent, is_exact=is_exact)
         known = _budget(ledger) | _account(account, ledger)
-        return {key: known[key] for key in (*_NUMBERS, "is_in_doubt")}
+        known["unit"] = ledger.unit_of(cycles) if any(spent) else None
+        return {key: known[key] for key in (*_NUMBERS, *_UNITS, "is_in_doubt")}
 
     async def of_job(self, machine: JobMachine) -> Json:
         """What ``atoll job show`` says.
 
-        Keys: those of ``[privacy]``, protection, and sites [{name, updates, evaluations, epsilon, and of the data set
-        epsilon_total, spent, room, is_in_doubt}]. Only for a job with a protection are other sites asked.
+        Keys: those of ``[privacy]``, protection, and sites [{name, updates, evaluations, epsilon, unit, and of the data
+        set epsilon_total, spent, spent_unit, room, is_in_doubt}]. Only for a protected job are other sites asked.
         """
         job, value = machine.job, machine.value
         progress = job.id, value and (value.round, value.state)
@@ -140,7 +143,8 @@ class AdminPrivacy:
         ]
         more = f" and {len(short) - NAMED_MAX} more" if len(short) > NAMED_MAX else ""
         where = f"{', '.join(short[:NAMED_MAX])}{more}"
-        what = f"the job costs a record epsilon {wanted:.2f}, and data set '{job.dataset}' may lack the budget"
+        unit = "person" if job.privacy.group_column else "record"
+        what = f"the job costs a {unit} epsilon {wanted:.2f}, and data set '{job.dataset}' may lack the budget"
         return f"{what} at {where}; a site takes part only if the exact cost fits" if short else ""
 
     async def _sites(self, job: Job, first: Container[SiteId] = ()) -> list[Json]:
@@ -162,7 +166,9 @@ class AdminPrivacy:
         async def heard(name: str, told: Json | AtollError) -> None:
             if isinstance(told, dict) and told:
                 numbers = {key: _number(told.get(key)) for key in _NUMBERS}
-                found.append({"name": name, **numbers, "is_in_doubt": told.get("is_in_doubt") is True})
+                # Older sites name no unit.
+                units = {key: "person" if told.get(key) == "person" else "record" for key in _UNITS}
+                found.append({"name": name, **numbers, **units, "is_in_doubt": told.get("is_in_doubt") is True})
 
         await ask_sites([name_of(site, site.me), *islice(others, ASKED_MAX - 1)], ask, heard, ASKED_MAX)
         return sorted(found, key=lambda one: one["name"])
@@ -174,7 +180,7 @@ class AdminPrivacy:
             return answer({"datasets": self.ledgers()})
 
         async def confirm(request: web.Request) -> web.Response:
-            body = await read_object(request, ("dataset", "spent"))
+            body = await read_object(request, ("dataset", "spent", "unit"))
             dataset, spent = str(body.get("dataset")), _number(body.get("spent"))
             if dataset not in self._ledgers.names():
                 raise NotFound(
@@ -183,7 +189,9 @@ class AdminPrivacy:
                 )
             if spent is None or not 0 <= spent <= SPENT_MAX:
                 raise UsageError(f"spent: expected an epsilon from 0 to {SPENT_MAX:g}")
-            await self._ledgers.confirm(dataset, spent)
+            if (unit := body.get("unit", "record")) not in ("record", "person"):
+                raise UsageError("unit: expected record or person")
+            await self._ledgers.confirm(dataset, spent, is_for_person=unit == "person")
             return answer(self._described(self._ledgers.ledger(dataset)))
 
         return [PageRoute("viewer", web.get("/1/privacy", ledgers)), web.post("/1/privacy/confirm", confirm)]
@@ -207,6 +215,9 @@ def _budget(ledger: Ledger) -> Json:
         "epsilon_total": total or None,
         "delta": delta,
         "spent": round(epsilon_of(ledger.spent(), delta), 2),
+        "spent_unit": ledger.unit_of(ledger.accounts.values()),
+        "budget_unit": ledger.floor.unit,
+        "person": ledger.person or None,
         "with_reserved": round(epsilon_of(ledger.committed(), delta), 2),
         "room": round(ledger.room(), 2) if total else None,
         "is_in_doubt": ledger.is_in_doubt,
@@ -222,6 +233,7 @@ def _account(account: Account, ledger: Ledger) -> Json:
         "evaluations": account.evaluations,
         "answers": account.answers,
         "epsilon": None if account.is_exact else round(epsilon_of(account.spent, ledger.floor.delta), 2),
+        "unit": None if account.is_exact else "person" if ledger.protects_person(account) else "record",
         "first_at": account.first_s,
         "last_at": account.last_s,
     }

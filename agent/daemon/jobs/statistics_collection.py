@@ -116,6 +116,7 @@ class AdminStatistics:
             "left_out": [{"site": name, "why": why} for name, why in reasons],
             "labels": sorted({one.label for one in counted.values()} - {()}),
             "epsilon": request.epsilon or None,
+            "group_column": request.group_column or None,
             **await asyncio.to_thread(describe, totals),
         }
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from agent.audit.egress_report import STATISTICS_OF
 from agent.audit.hash_chain import Decision
 from agent.audit.refusals import TEXT_CHARS_MAX, RefusedRequests, decision_about
+from agent.bundles.column_kinds import column_name
 from agent.config.sections.datasets import DatasetPart
 from agent.config.settings import SiteSettings
 from agent.daemon.core.privacy_ledgers import PrivacyLedgers
@@ -23,8 +24,9 @@ from agent.identity.admin_names import admin_title
 from agent.identity.certificates import is_signed_with
 from agent.identity.submitters import author_of, key_of_submitter
 from agent.training.data_statistics.masked_sums import SECURE_SITES_MIN, SPANS, OwnSums, request_digest
-from agent.training.data_statistics.request import StatisticsRequest, parse_request, signed_text
+from agent.training.data_statistics.request import ALL, StatisticsRequest, parse_request, signed_text
 from agent.training.data_statistics.worker_messages import SumsFailed, SumsRequest
+from agent.training.privacy_floor import grouping_refusal
 from agent.training.secure_sums.site_secret import SECRET_BYTES
 from agent.wire.catalog_documents import Submitter
 from agent.wire.mesh_calls import REPLIES, Call, Declined, Reply
@@ -166,6 +168,7 @@ class StatisticsContribution:
         names = ", ".join(one.name for one in sums.columns)
         purpose = " for a job" if request.is_for_job else ""
         purpose += f" with epsilon {request.epsilon:g}" if request.epsilon else ""
+        purpose += f" for each {request.group_column!r:.80}" if request.group_column else ""
         offered = _Offered(wanted, bound, own, f"asked by {who}{purpose}")
         told = f"{sums.rows} rows, {len(sums.columns)} columns: {names}"
         await self._record(sender, request, offered, told, own.offer)
@@ -224,6 +227,8 @@ class StatisticsContribution:
             return f'its operator can allow it with statistics = ["*"] in [datasets.{request.dataset}]'
         if bound.privacy.epsilon_total and not request.epsilon:
             return "its data set has a privacy budget; ask with atoll dataset describe --epsilon"
+        if why := _grouping_refusal(request.group_column, bound):
+            return why
         identities, label = self._site.identities, bound.residency
         identity = self._site.identity if sender == self._site.me else identities.get(sender)
         place = "" if identity is None else identity.claims.jurisdiction
@@ -262,3 +267,10 @@ class StatisticsContribution:
     def _forget(self, request: str, reading: object) -> None:
         if self._sums.get(request) is reading:
             del self._sums[request]
+
+
+def _grouping_refusal(column: str, bound: DatasetPart) -> str:
+    allowed = {*map(column_name, (bound.person, *bound.statistics))}
+    if column and allowed.isdisjoint((ALL, column_name(column))):
+        return f"its data set's settings person and statistics do not name the column {column!r:.80}"
+    return grouping_refusal(column, bound.person, bound.privacy, "--group-column {}")

@@ -290,6 +290,7 @@ def worker_plan(settings: SiteSettings, hardware: Hardware, site_name: str) -> W
                 one.code,
                 settings.training.code.memory_mib << 20,
                 one.privacy.is_set,
+                one.local_data().minimum,
             )
             for name, one in settings.datasets.items()
         },

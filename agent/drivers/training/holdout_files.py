@@ -6,6 +6,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 from agent.training.idx_file_names import HELD_OUT, Kind, find, usual_name
+from agent.wire.data_minimum import NO_MINIMUM, Minimum
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,6 +24,7 @@ class Holdout:
     """Limit of the process that reads the data; 0: none."""
     has_floor: bool = False
     """The data set demands some protection, so only the verdict leaves, without figures."""
+    minimum: Minimum = NO_MINIMUM
 
     def may_run(self, *, is_approved: bool) -> bool:
         """Whether the operator lets a model's code see the data."""

@@ -13,7 +13,7 @@ from itertools import islice
 from pathlib import Path
 
 from agent.bundles.error_summary import summary_of
-from agent.training.code_report_filter import BAD_ROW, COLUMN_UNCLEAR, TOO_FEW_ROWS
+from agent.training.code_report_filter import BAD_ROW, BELOW_MINIMUM, COLUMN_UNCLEAR, TOO_FEW_ROWS
 from agent.training.data_format_detection import files_in
 from agent.training.egress_policy import EgressPolicy, full_text
 from agent.training.trainer_messages import AttemptFailed, LocalData
@@ -98,7 +98,7 @@ class NewRowCounts:
                 known.rows = await read() if fingerprint else 0
             except AttemptFailed as error:
                 known.reason = UNREADABLE if policy.has_noise else summary_of(error)
-                if error.summary != TOO_FEW_ROWS or policy.has_noise:
+                if error.summary not in (TOO_FEW_ROWS, BELOW_MINIMUM) or policy.has_noise:
                     known.text = await asyncio.to_thread(_with_origin, full_text(error), data)
             self._counts[job.id] = known
         known.reuses += bool(known.reason)

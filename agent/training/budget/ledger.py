@@ -1,8 +1,11 @@
 """A data set's ledger: what each job has taken out of it, and whether more may leave.
 
-All costs are those of one record. A job first *reserves* what its remaining rounds will cost, so that it is refused
-before its first round and not halfway. Each attempt at an update is *charged* before it begins, and nothing is ever
-refunded. The attempt is *settled* before its outcome leaves, be that an update or an error; until then its payment also
+All costs hold for one record, and those of an account with ``group_column`` also for all rows with one value in it.
+Only the data set's own setting ``person`` makes such a group a person.
+
+A job first *reserves* what its remaining rounds will cost, so that it is refused before its first round and not
+halfway. Each attempt at an update is *charged* before it begins, and nothing is ever refunded.
+The attempt is *settled* before its outcome leaves, be that an update or an error; until then its payment also
 covers a repetition. What a job has reserved is free again when the job is over.
 
 The methods return the changed account and change nothing, because it counts only once it is on disk.
@@ -13,6 +16,7 @@ from dataclasses import dataclass, replace
 from math import log, log1p
 from typing import Annotated, Final
 
+from agent.bundles.column_kinds import column_name
 from agent.foundation.errors import UsageError
 from agent.training.budget.accountant import NOTHING, ORDERS, Curve, add, epsilon_of, gaussian, noise_for, times
 from agent.training.budget.plan import Plan, evaluations_of, metrics_cost, rounds_of
@@ -30,6 +34,8 @@ CYCLE: Final = " cycle "
 """Each cycle of a standing job has an account: the job's id, this word, and the cycle's number."""
 ACCOUNTS_MAX: Final = 500
 """As many as the jobs that a site keeps by default; older ones are merged."""
+COLUMN_CHARS_MAX: Final = 160
+"""A column with a longer name does not fit into an account's, and is charged as rows."""
 TOLERANCE: Final = 1 + 1e-9
 """A sum of rounds may differ from their product in the last bits."""
 
@@ -70,13 +76,22 @@ class Account:
     """Whether further releases are forbidden, because this account may lack some earlier releases."""
     unsettled: Costs = omitted(())
     """The part of ``spent`` that has paid for an attempt whose outcome has not left."""
+    group_column: Text = omitted("")
+    """As in ``Privacy``; empty in all accounts of releases that protected only rows."""
+    covers_site: bool = omitted(False)
+    """Whether the cost holds for any change of the site's rows, and so for any person."""
+
+
+def _protected(group_column: str) -> str:
+    return f"all rows of one {group_column:.80}" if group_column else "a record"
 
 
 def protection_of(privacy: Privacy) -> str:
     """A job's protection in words."""
     parts = ["secure sums"] if privacy.secure_sum else []
     if privacy.epsilon:
-        whose = {"record": "a record", "shard": "a record, against any code", "site": "a whole site"}
+        rows = _protected(privacy.group_column)
+        whose = {"record": rows, "shard": f"{rows}, against any code", "site": "a whole site"}
         parts.append(f"epsilon {privacy.epsilon:g} (delta {privacy.delta:g}) for {whose[privacy.unit]}")
     return ", ".join(parts) or "none"
 
@@ -93,6 +108,19 @@ class Ledger:
     now_s: float
     is_in_doubt: bool = False
     """Releases may be missing, and the operator has not yet said what was spent."""
+    person: str = ""
+    """The data set's setting."""
+
+    def protects_person(self, account: Account) -> bool:
+        """Whether the account's cost holds for a person, as the data set defines one now."""
+        is_covered = account.covers_site or column_name(account.group_column) == column_name(self.person)
+        return bool(self.person) and is_covered and not account.is_exact
+
+    def unit_of(self, accounts: Iterable[Account]) -> str:
+        """What the total cost of these accounts holds for: ``person`` or ``record``."""
+        if not (charged := [account for account in accounts if any(account.spent)]):
+            return self.floor.unit
+        return "person" if all(map(self.protects_person, charged)) else "record"
 
     def spent(self) -> Curve:
         """The cost of everything that has left the site."""
@@ -181,9 +209,9 @@ class Ledger:
         self._check(account, cost)
         return replace(self._paid(account, cost), evaluations=account.evaluations + 1)
 
-    def charge_statistics(self, cost: Curve) -> Account:
+    def charge_statistics(self, cost: Curve, group_column: str = "") -> Account:
         """Pay for an answer with noise. Raises as ``reserve``."""
-        account = self._account(STATISTICS, "noise for a record")
+        account = self._shared_account(STATISTICS, f"noise for {_protected(group_column)}", group_column)
         self._check(account, cost)
         return replace(self._paid(account, cost), answers=account.answers + 1)
 
@@ -199,12 +227,16 @@ class Ledger:
             answers=account.answers + (job is None),
         )
 
-    def confirm(self, spent: float, under_way: Iterable[Job]) -> list[Account]:
+    def confirm(self, spent: float, under_way: Iterable[Job], *, is_for_person: bool = False) -> list[Account]:
         """Raise the total to ``spent``, the epsilon that the operator states, and close the jobs ``under_way``.
 
+        ``is_for_person``: the operator also states that the missing releases have protected persons.
+
         Raises:
-            UsageError: the ledger has recorded more than ``spent``.
+            UsageError: the ledger has recorded more than ``spent``, or the data set names no person.
         """
+        if is_for_person and not self.person:
+            raise UsageError(f"data set '{self.dataset}' names no person", mend="set person beside its path")
         known, delta = self.spent(), self.floor.delta
         least = epsilon_of(known, delta)
         if spent < round(least, 2):  # as it is shown
@@ -216,7 +248,8 @@ class Ledger:
         changed = [self.close(one) for one in under_way]
         if spent > round(least, 2):
             missing = gaussian(noise_for(spent, delta, beside=known))
-            changed.append(self._paid(self._account(CORRECTION, "not known"), missing))
+            account = self._shared_account(CORRECTION, "not known", self.person if is_for_person else "")
+            changed.append(self._paid(account, missing))
         return changed
 
     def close(self, job: Job) -> Account:
@@ -236,7 +269,8 @@ class Ledger:
         over = (one for one in self.accounts.values() if is_job(one) and not self.is_open(one.name))
         if (old := min(over, key=lambda one: one.last_s, default=None)) is None:
             return None
-        into = self._account(EARLIER_EXACT if old.is_exact else EARLIER, "various")
+        column = self.person if self.protects_person(old) else ""
+        into = self._shared_account(EARLIER_EXACT if old.is_exact else EARLIER, "various", column)
         return old.name, replace(
             into,
             first_s=min(into.first_s, old.first_s),
@@ -248,7 +282,18 @@ class Ledger:
         )
 
     def _of_job(self, job: Job) -> Account:
-        return self._account(job.id, protection_of(job.privacy))
+        privacy = job.privacy
+        account = self._account(job.id, protection_of(privacy))
+        column, covers_site = privacy.group_column, privacy.unit == "site"
+        if any(account.spent):  # it claims only what holds for all its charges
+            column, covers_site = column if column == account.group_column else "", covers_site and account.covers_site
+        return replace(account, group_column=column, covers_site=covers_site)
+
+    def _shared_account(self, name: str, protection: str, group_column: str) -> Account:
+        """Return an account that belongs to no job. Each column has its own, so that units are never mixed."""
+        column = column_name(group_column)
+        column = column if len(column) <= COLUMN_CHARS_MAX else ""
+        return replace(self._account(f"{name} by {column}" if column else name, protection), group_column=column)
 
     def _account(self, name: str, protection: str) -> Account:
         return self.accounts.get(name) or Account(name, protection, self.now_s, self.now_s)
@@ -265,6 +310,8 @@ class Ledger:
             )
         if account.is_closed:
             raise OverBudget("the job was under way when this site's ledger was restored; submit it again")
+        if self.floor.unit == "person" and not self.protects_person(account):  # set while the work was under way
+            raise OverBudget(f"the budget of data set '{self.dataset}' is for a person, and this protects only rows")
         total, delta = self.floor.epsilon_total, self.floor.delta
         if not total:
             return

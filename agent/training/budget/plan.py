@@ -29,7 +29,7 @@ class Plan:
     deviation: float
     """The standard deviation of the noise on each value of a sum of clipped parts."""
     cost: Annotated[Curve, AtMost(len(ORDERS))]
-    """What a round's update costs one record."""
+    """What a round's update costs one record, or one person in a job with ``group_column``."""
 
 
 def rounds_of(job: Job) -> int:
@@ -60,7 +60,7 @@ def metrics_cost(job: Job) -> Curve:
 
 
 def plan_for(job: Job, rows: int) -> Plan:
-    """The plan of a job with ``epsilon``, at a site with this many ``rows`` to train on.
+    """The plan of a job with ``epsilon``, at a site with this many ``rows``, or persons, to train on.
 
     Raises:
         UsageError: no noise is enough for its epsilon.

@@ -59,6 +59,8 @@ class StatisticsRequest:
     """For noise: the lowest and the highest value that counts, by column; dates are days since 1970."""
     sites_min: Annotated[int, Between(1, SUM_SITES_MAX)] = 1
     """No site joins a smaller sum, whatever its floor allows; a job with secure sums sets it."""
+    group_column: Annotated[str, LengthLimit(COLUMN_CHARS_MAX)] = ""
+    """For noise that protects persons: only one random row counts of all that have one value in this column."""
 
     def listed_classes(self) -> dict[str, list[str]]:
         """The classes to count, by the name that the table has for their column."""
@@ -113,6 +115,8 @@ def _problems(request: StatisticsRequest) -> Iterator[str]:
 def _problems_of_noise(request: StatisticsRequest) -> Iterator[str]:
     if request.ranges and not request.epsilon:
         yield "ranges do nothing without epsilon"
+    if request.group_column and not request.epsilon:
+        yield "group_column does nothing without epsilon"
     if request.epsilon and (ALL in request.columns or len(request.columns) > NOISY_COLUMNS_MAX):
         yield (
             f"with epsilon it must name 1 to {NOISY_COLUMNS_MAX} columns, because each adds to the noise of all; use "

@@ -39,7 +39,7 @@ class HeldOutRows:
         classes = found_classes(Path(data.path))
         self._labels = classes.get(LABEL, [])
         self._table = table = read_local_data(data, classes)[1]
-        self.target = target.casefold()
+        self.target, self.persons = target.casefold(), table.persons
         if not Path(data.path).is_dir() and target in table:
             types = {one.name: _TYPES[one.kind] for one in table.infos if one.kind in _TYPES}
             types |= {one.casefold(): "text" for one in (target, *texts) if one in table}

@@ -25,6 +25,7 @@ from agent.workers.accuracy.errors import RowFailed, Unmeasurable
 from agent.workers.accuracy.held_out_rows import HeldOutRows
 from agent.workers.accuracy.model_link import ModelLink
 from agent.workers.accuracy.questions import answer_keys, question_for, text_columns
+from agent.workers.data.persons import is_enough
 from agent.workers.sandbox.library_aborts import report_aborts_with
 from agent.workers.sandbox.sandbox import confine
 
@@ -50,6 +51,8 @@ def measure(data: LocalData, terms: Rollout, models: Sequence[ModelLink]) -> Acc
     chosen = rows.chosen(TEXTS_MAX if models[0].signature.platform == LANGUAGE else ROWS_MAX)
     if not chosen:
         raise Unmeasurable(f"no held-out row has a value in {terms.target!r}")
+    if not is_enough(data.minimum, chosen, rows.persons):
+        raise Unmeasurable("it would be measured on less data than privacy.rows_min or privacy.persons_min allows")
     expected = [*map(rows.expected, chosen)]
     read = prediction_reader(expected, terms.answer_field, answer_keys(models[0], rows.target))
     predictions: list[Prediction] = []
@@ -77,7 +80,7 @@ def main() -> None:
     report_aborts_with(lambda error: _write(_unreadable(error)))
     try:
         confine(read=paths_read(Path(request.path)), memory_bytes=request.memory_bytes or None)
-        data = LocalData(request.path, request.query, request.holdout)
+        data = LocalData(request.path, request.query, request.holdout, minimum=request.minimum)
         reply = measure(data, request.terms, models)
     except Unmeasurable as error:
         reply = AccuracyReply(problem=str(error))

@@ -86,6 +86,10 @@ class ColumnTable(Mapping[str, Column]):
         """These rows are trained on, so that ``load`` may augment them."""
         self.place: Callable[[int], str] = "row {}".format
         """Tells this site's operator where a row is."""
+        self.persons: Sequence[str] = ()
+        """The key of each row's person, where the job or the floor needs it; empty for a row that names nobody."""
+        self.is_by_person = False
+        """Noise protects all rows of a person together. Every row then names one."""
         self.new_rows = 0
         """As in ``PrepareReply``."""
         self.rows_change = ""

@@ -15,6 +15,7 @@ from agent.wire.data_report import NAME_CHARS_MAX, ColumnInfo
 from agent.workers.data.column_table import ColumnTable, ColumnUnclear
 from agent.workers.data.job_rows import read_rows, write_rows
 from agent.workers.data.local_data import read_local_data
+from agent.workers.data.persons import require_minimum
 
 DIGEST_CHARS = 8
 SKIPPED_SHOWN = 20
@@ -28,6 +29,7 @@ def read_for_job(
     is_recipe: bool,
     advanced: Callable[[float], object] = lambda _: None,
     is_lenient: bool = False,
+    is_by_person: bool = False,
     row_files: Sequence[int] = (),
 ) -> tuple[ColumnTable, ColumnTable]:
     """As ``read_local_data``, with what the job says about the data.
@@ -54,10 +56,15 @@ def read_for_job(
         may_want_paths=names_paths,
         is_for_recipe=is_recipe,
         is_lenient=is_lenient,
+        is_by_person=is_by_person,
         advanced=advanced,
         rows=rows,
         wants_samples=not wants_paths or "dataset" in source,
     )
+    for table in tables[:1] if is_lenient else tables:  # with epsilon, no exact metrics leave
+        require_minimum(data.minimum, table)
+    if is_by_person:
+        rows.count_added_persons([*tables[0].persons, *tables[1].persons])
     write_rows(rows, row_files)
     tables[0].rows_change, tables[0].new_rows = rows.change, rows.added if data.cycle else 0
     if rows.change:

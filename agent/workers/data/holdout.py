@@ -54,6 +54,14 @@ def split_by_group(data: LocalData, groups: Sequence[str]) -> tuple[torch.Tensor
     return own[places[own] >= held], own[places[own] < held]
 
 
+def split_by_person(data: LocalData, persons: Sequence[str]) -> tuple[torch.Tensor, torch.Tensor]:
+    """As ``split_by_group``, but nobody's number of rows decides another person's side. Rows of nobody are left out."""
+    known = sorted(set(persons) - {""})
+    sides = ({known[at] for at in side.tolist()} for side in split_by_group(data, known))
+    trained, held = (torch.tensor([row for row, person in enumerate(persons) if person in side]) for side in sides)
+    return trained, held
+
+
 def split_as_given(data: LocalData, trained: Sequence[int], held: Sequence[int]) -> tuple[torch.Tensor, torch.Tensor]:
     """Return this site's share of rows that the data set has divided itself.
 

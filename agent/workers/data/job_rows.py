@@ -126,6 +126,12 @@ class JobRows:
         trained, held = (torch.from_numpy(order[keys[order].searchsorted(one)]) for one in left)
         return trained, held
 
+    def count_added_persons(self, persons: Sequence[str]) -> None:
+        """Make ``added`` the number of persons with a new row. ``persons``: of the rows that ``split`` has returned."""
+        if self.added:
+            is_known = np.isin(np.concatenate(self._sides[:2]), np.concatenate([self._present[:0], *self._earlier]))
+            self.added = len({persons[row] for row in np.flatnonzero(~is_known)})
+
     def _continued(self, fresh: Rows, keys: Keys, groups: Sequence[str] | None, *, is_by_time: bool) -> Rows:
         """Correct a division of all rows, so that known rows and groups stay on their side.
 

@@ -1,10 +1,13 @@
 """Takes batches from a PyTorch ``Dataset`` that a job's ``load`` has returned."""
 
-from collections.abc import Iterable, Sized
+from collections.abc import Iterable, Mapping, Sized
+from contextlib import suppress
 from typing import Any, TypeGuard
 
-from torch import Tensor
-from torch.utils.data import Dataset, IterableDataset, default_collate
+from torch import Tensor, is_tensor
+from torch.utils.data import DataLoader, Dataset, IterableDataset, default_collate
+
+from agent.workers.data.column_table import ColumnTable
 
 UNEQUAL = "the samples of a batch must have one shape: resize the images in the transform"
 
@@ -35,3 +38,18 @@ def first_inputs(data: object, rows: int) -> Any:
                 return None
     found = collated(inputs)
     return tuple(found) if isinstance(found, list) else found
+
+
+def count_samples(data: Any) -> int | None:
+    """Return how many samples ``load`` has returned; None if their form does not tell."""
+    if isinstance(data, ColumnTable):
+        return data.count
+    data = data.dataset if isinstance(data, DataLoader) else data
+    if isinstance(data, tuple | Mapping):  # columns, perhaps beside something shorter, such as the classes' weights
+        counts = [count_samples(part) for part in (data.values() if isinstance(data, Mapping) else data)]
+        return max((count for count in counts if count is not None), default=None)
+    if isinstance(data, list) and len(data) == len(("inputs", "targets")) and all(map(is_tensor, data)):
+        return count_samples(tuple(data))
+    with suppress(TypeError):
+        return len(data)
+    return None

@@ -13,7 +13,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -75,6 +75,7 @@ from agent.training.trainer_messages import (
     Written,
 )
 from agent.wire.catalog_documents import Job
+from agent.wire.data_minimum import NO_MINIMUM
 from agent.wire.data_report import COLUMNS_MAX, ColumnInfo
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.aggregation.parameter_files import FILE_BYTES_MAX, Parameters, check_finite, mapped, read, write
@@ -82,6 +83,8 @@ from agent.workers.aggregation.training_request_loop import serve_requests
 from agent.workers.bundles.package_path import add_packages
 from agent.workers.data.column_table import ColumnTable
 from agent.workers.data.data_use import DataUse, read_for_job
+from agent.workers.data.persons import count_units, require_minimum, rows_by_person
+from agent.workers.data.samples import count_samples
 from agent.workers.runtime.control_channel import TEXT_CHARS_MAX
 from agent.workers.sandbox.device_opening import OpenDevices
 from agent.workers.sandbox.freed_memory_wiping import overwritten
@@ -119,6 +122,7 @@ from agent.workers.training.private.row_samples import RowSamples
 from agent.workers.training.private.shard_files import read_shard, rows_of_shard, write_shard
 from agent.workers.training.recipes import shipped as recipes
 from agent.workers.training.recipes.trees.columns import bundle_of as bundle_of_trees
+from agent.workers.training.recipes.trees.columns import rows_of as rows_of_trees
 from agent.workers.training.recipes.trees.trainer import TreesTrainer
 from agent.workers.training.seeding import seed_everything, seed_secretly
 from agent.workers.training.start_parameters import start_from
@@ -267,7 +271,8 @@ class Trainer:
         else:
             self._bundle = _bundle(files[0]) if files else recipes.bundle_of(prepare.job.recipe)
         privacy, bundle = prepare.job.privacy, self._bundle
-        if privacy.epsilon and privacy.unit != "site" and (bundle.group_column or bundle.time_column):
+        is_unfit = bundle.time_column or bundle.group_column != privacy.group_column
+        if privacy.epsilon and privacy.unit != "site" and is_unfit:
             # The site that drafts a job sees only the bundle's digest.
             raise AttemptFailed(ROWS_TOGETHER, summary=ROWS_TOGETHER)
         if files[1:]:
@@ -283,6 +288,7 @@ class Trainer:
                     self._bundle,
                     is_recipe=not prepare.job.code,
                     is_lenient=bool(privacy.epsilon),
+                    is_by_person=bool(privacy.group_column),
                     advanced=self._report_progress,
                     row_files=row_files,
                 )
@@ -291,16 +297,26 @@ class Trainer:
             if self._bundle.has_predict:
                 self._held_out = self._tables[1].take(range(self._tables[1].count))
                 self._held_out.reads = self._tables[1].reads
+                self._held_out.persons = self._tables[1].persons
+                self._held_out.is_by_person = self._tables[1].is_by_person
         self._make_up_rows(prepare.outline, self._bundle)
         self._job, self._share, self._secret = prepare.job, self._bundle.share, prepare.secret
         if trees:
             tables = self._tables or ()
+            self._require_minimum(len(rows_of_trees(table, trees).targets) for table in tables)
             self._trees = TreesTrainer(self._job, trees, tables, self._place, self._report_progress)
         if self._tables is None:
             return PrepareReply(0, 0)
         trained, held_out = self._tables
         size = image_size(trained) if prepare.job.code else ()
-        return PrepareReply(trained.count, held_out.count, self._use.columns, self._use.rows, size, trained.new_rows)
+        counts = count_units(trained), count_units(held_out)
+        return PrepareReply(*counts, self._use.columns, self._use.rows, size, trained.new_rows)
+
+    def _require_minimum(self, kept: Iterable[int | None]) -> None:
+        """Check how many rows of each table the job uses. With noise, the outcome itself would tell of the rows."""
+        if self._data and self._data.minimum != NO_MINIMUM and not self._prepared_job().privacy.epsilon:
+            for table, count in zip(self._tables or (), kept, strict=True):
+                require_minimum(self._data.minimum, table, count)
 
     def _make_up_rows(self, outline: DataOutline | None, bundle: CodeBundle) -> None:
         self._outline = outline
@@ -336,6 +352,7 @@ class Trainer:
                 except AttemptFailed:
                     _explain_classes(self._tables[0], [one.column for one in self._bundle.classes])
                     raise
+                self._require_minimum(map(count_samples, self._loaded))
         self._code = code
         model = self._initial_for_privacy() if job.privacy.epsilon else self._initial()[0]
         reply = self._described(model)
@@ -380,7 +397,10 @@ class Trainer:
         if self._tables is None:
             raise UsageError("this trainer was given no data")
         table = self._tables[0]
-        rows = rows_of_shard(table.count, self._prepared_job().privacy.shards, number, key)
+        rows = rows_of_shard(count_units(table), self._prepared_job().privacy.shards, number, key)
+        if table.is_by_person:
+            persons = rows_by_person(table)
+            rows = sorted(row for drawn in rows for row in persons[drawn])
         write_shard(table.take(rows), self._place(file))
         return PrepareReply(len(rows), 0)
 

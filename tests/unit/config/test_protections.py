@@ -11,6 +11,7 @@ from tests.settings_documents import document, settings
 OWN = parse_own('[fleet]\ndelegate = ["*"]\npaths = ["/srv"]\n')
 SALES = 'datasets.sales.path = "/srv/sales.csv"\n'
 ALICE, BOB = (f'"{name}={digit * 64}"' for name, digit in (("alice", "1"), ("bob", "2")))
+PERSONS = f'{SALES}datasets.sales.person = "id"\ndatasets.sales.privacy.epsilon_total = 3.0\ndatasets.sales.privacy.'
 LOOSE_AND_TIGHT = {
     "datasets.*": (SALES, ""),
     "datasets.*.code": ('"signers"', '"approved"'),
@@ -25,6 +26,9 @@ LOOSE_AND_TIGHT = {
     "datasets.*.privacy.delta": ("1e-4", "1e-6"),
     "datasets.*.privacy.epsilon_total": ("8.0", "2.0"),
     "datasets.*.privacy.colluders": ("1", "2"),
+    "datasets.*.privacy.rows_min": ("10", "20"),
+    "datasets.*.privacy.persons_min": tuple(f"{PERSONS}persons_min = {least}" for least in (10, 20)),
+    "datasets.*.privacy.unit": tuple(f'{PERSONS}unit = "{unit}"' for unit in ("record", "person")),
     "sources.*": ('sources.door.url = "rtsp://camera/1"', ""),
     "sinks.*": ('sinks.shop.url = "mqtt://broker/a"', ""),
     "sinks.*.public": (

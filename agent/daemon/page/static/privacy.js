@@ -6,6 +6,7 @@ import { shareBar } from "./plots.js";
 const epsilon = (value) => (value === null ? "no noise" : value.toFixed(2));
 const count = (title, key) => ({ title, value: (row) => row[key], numeric: true });
 const COUNTS = [count("Updates", "updates"), count("Evaluations", "evaluations")];
+const UNIT = { title: "Holds for", value: (row) => (row.epsilon ? `a ${row.unit}` : "–") };
 const BUDGET = [
   { title: "Budget", value: (row) => (row.epsilon_total ? row.spent / row.epsilon_total : -1), show: (row) => budget(row) },
   { title: "Room for a job with", value: (row) => row.room, show: (row) => room(row) },
@@ -13,7 +14,7 @@ const BUDGET = [
 
 function budget(row) {
   if (!row.epsilon_total) return "none";
-  return element("span", { class: "with-line" }, shareBar(Math.min(1, row.spent / row.epsilon_total)), `epsilon ${epsilon(row.spent)} of ${row.epsilon_total} spent`);
+  return element("span", { class: "with-line" }, shareBar(Math.min(1, row.spent / row.epsilon_total)), `epsilon ${epsilon(row.spent)} of ${row.epsilon_total} spent for a ${row.spent_unit}`);
 }
 
 function room(row) {
@@ -32,6 +33,7 @@ export function accountsPanel() {
       { title: "Site", value: (row) => row.name },
       ...COUNTS,
       { title: "Epsilon", value: (row) => row.epsilon, show: (row) => epsilon(hasNoise ? row.epsilon : null), numeric: true },
+      UNIT,
       ...BUDGET,
     ],
   });
@@ -69,6 +71,7 @@ export function ledgerPanel(name) {
       ...COUNTS,
       count("Statistics", "answers"),
       { title: "Epsilon", value: (row) => row.epsilon, show: (row) => epsilon(row.epsilon), numeric: true },
+      UNIT,
     ],
   });
   const panel = element("section", { class: "panel long stack ledgers", hidden: true }, element("h2", {}, `Privacy ledgers of ${name}`), budgets.element, accounts.element);

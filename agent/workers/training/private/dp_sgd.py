@@ -1,12 +1,17 @@
 """DP-SGD (Abadi et al. 2016): each step draws rows by chance, clips the gradient of each, and adds noise to their sum.
 
+With ``group_column``, a step draws persons, and each adds the mean of their rows' clipped gradients. Neither a person
+nor one of their rows then changes the sum by more than ``clip``; if only the mean were clipped, a row could reverse it.
+
 The job's own ``train`` gets ``PrivateData`` in place of its rows. It runs in the same process that holds the rows, so
 this guards against mistakes and not against the code's author.
 """
 
 import math
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
+from random import SystemRandom
 from typing import NoReturn
 
 import torch
@@ -16,6 +21,7 @@ from agent.training.budget.plan import Plan
 from agent.training.code_report_filter import NO_ROWS, NOT_WEIGHTS, STEPS_SPENT
 from agent.training.trainer_messages import AttemptFailed
 from agent.wire.catalog_documents import Job
+from agent.workers.data.persons import rows_by_person
 from agent.workers.system_noise import add_noise, poisson_sample
 from agent.workers.training.default_loop import device_of, scaled
 from agent.workers.training.model_outputs import prediction
@@ -25,7 +31,7 @@ from agent.workers.training.private.row_samples import Pair, RowSamples
 Loss = Callable[[Tensor, Tensor], Tensor]
 
 ROWS_AT_ONCE = 256
-"""A larger batch is computed in parts, to limit the memory for its samples."""
+"""A larger batch is computed in parts, to limit the memory for its samples. A step takes no more of a person."""
 
 
 class PrivateData:
@@ -44,6 +50,7 @@ class PrivateData:
         """``advanced``: gets the completed share of the steps. ``is_strict``: as for ``ClippedGradients``."""
         self._model, self._samples, self._job, self._plan = model, samples, job, plan
         self._advanced, self._is_used, self._is_strict = advanced, False, is_strict
+        self._persons = rows_by_person(samples.table) if samples.table.is_by_person else None
         # Neither the size of a batch nor the number of rows that ``load`` keeps may show in a gradient.
         self._expected_rows = plan.rate * max(1, samples.count)
         self.steps = plan.steps
@@ -81,8 +88,8 @@ class PrivateData:
         starts = [one.detach().clone() for one in trained] if job.proximal else []
         for step in range(plan.steps):
             totals = [torch.zeros(one.shape) for one in trained]
-            for inputs, targets in self._batches(poisson_sample(samples.count, plan.rate).tolist()):
-                weights = self._weights(targets, shares) if shares else None
+            for (inputs, targets), parts in self._batches(poisson_sample(samples.count, plan.rate).tolist()):
+                weights = parts * self._weights(targets, shares) if shares else parts
                 for total, one in zip(totals, clipped.of(inputs, targets, weights), strict=True):
                     total.add_(one.cpu())
             for parameter, total in zip(trained, totals, strict=True):
@@ -93,16 +100,30 @@ class PrivateData:
             yield step
             self._advanced((step + 1) / plan.steps)
 
-    def _batches(self, rows: list[int]) -> Iterator[Pair]:
-        """Yield the rows' samples in batches.
+    def _batches(self, drawn: list[int]) -> Iterator[tuple[Pair, Tensor]]:
+        """Yield the samples of the drawn rows or persons in batches, with each sample's part of ``clip``.
 
         Only samples of one shape and type are joined, because padding would make one row depend on another.
         """
-        for at in range(0, len(rows), ROWS_AT_ONCE):
-            alike: dict[object, list[Pair]] = {}
-            for pair in self._samples.of(rows[at : at + ROWS_AT_ONCE], is_strict=self._is_strict):
-                alike.setdefault(tuple((one.shape, one.dtype) for one in pair), []).append(pair)
-            yield from map(self._joined, alike.values())
+        for owners in self._owners(drawn):
+            pairs = dict(self._samples.with_rows(owners, is_strict=self._is_strict))
+            kept = Counter(owners[row] for row in pairs)
+            alike: dict[object, list[int]] = {}
+            for row, pair in pairs.items():
+                alike.setdefault(tuple((tensor.shape, tensor.dtype) for tensor in pair), []).append(row)
+            for rows in alike.values():
+                yield self._joined([pairs[row] for row in rows]), torch.tensor([1 / kept[owners[row]] for row in rows])
+
+    def _owners(self, drawn: list[int]) -> Iterator[dict[int, int]]:
+        """Yield the rows to compute at once, each with its entry of ``drawn``. A person's rows are never divided."""
+        owners: dict[int, int] = {}
+        for unit in drawn:
+            rows = [unit] if self._persons is None else self._persons[unit]
+            if len(owners) + len(rows) > ROWS_AT_ONCE:
+                yield owners
+                owners = {}
+            owners |= dict.fromkeys(SystemRandom().sample(rows, ROWS_AT_ONCE) if rows[ROWS_AT_ONCE:] else rows, unit)
+        yield owners
 
     def _joined(self, pairs: Sequence[Pair]) -> Pair:
         inputs, targets = (torch.cat(some).to(device_of(self._model)) for some in zip(*pairs, strict=True))

@@ -2,7 +2,7 @@
 
 The model gets one row at a time, and what the code remembers of it is undone. Nothing about a row may decide whether
 this fails or gives counts: the aggregator chooses the parameters, and could make them overflow for a single person. A
-row that fails is in no count.
+row that fails is in no count. If the job protects persons, one random row of each is counted.
 """
 
 from collections.abc import Callable, Iterable
@@ -17,6 +17,7 @@ from torch.utils.data import TensorDataset
 from agent.bundles.code_bundle import CLASSES_MAX
 from agent.wire.mesh_calls import MetricCounts
 from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.persons import counted_rows
 from agent.workers.training.answers.model_call import calling
 from agent.workers.training.answers.predict_evaluation import Predictor
 from agent.workers.training.default_loop import device_of, scaled
@@ -59,8 +60,8 @@ def count_rows(
     state.restore()
     if not (classes and samples.count):
         return None
-    rows = range(samples.count)
-    pairs = (pair for at in rows[::ROWS_AT_ONCE] for pair in samples.of(rows[at : at + ROWS_AT_ONCE]))
+    rows = counted_rows(samples.table)
+    pairs = (pair for at in range(0, len(rows), ROWS_AT_ONCE) for pair in samples.of(rows[at : at + ROWS_AT_ONCE]))
     return _counted((partial(answer, *pair) for pair in pairs), classes, state)
 
 
@@ -85,7 +86,7 @@ def count_predicted_rows(
     with suppress(*ROW_ERRORS):
         answer(first)
     state.restore()
-    answers = (partial(answer, table.row(row)) for row in range(table.count))
+    answers = (partial(answer, table.row(row)) for row in counted_rows(table))
     return _counted(answers, len(entry.classes), state)
 
 

@@ -15,6 +15,7 @@ from agent.foundation.errors import AtollError
 from agent.training.code_report_filter import ACROSS_ROWS, KEEPS_ITERATOR, MORE_SAMPLES, ONE_ROW
 from agent.training.trainer_messages import AttemptFailed
 from agent.workers.data.column_table import ColumnTable
+from agent.workers.data.persons import count_units
 from agent.workers.data.samples import is_dataset
 from agent.workers.training.default_loop import count_of, pairs_of
 from agent.workers.training.private.saved_state import SavedState
@@ -42,9 +43,9 @@ class RowSamples:
             AttemptFailed: it cannot convert each row by itself.
             Exception: an error of ``load`` that no cell has caused.
         """
-        self._load, self._table, self._has_told = load, table, False
-        self.count = table.count
-        """The number of rows."""
+        self._load, self.table, self._has_told = load, table, False
+        self.count = count_units(table)
+        """The number of rows, or of persons if the job protects them."""
         self.trial: Pair | None = None
         """The sample of a made-up row, if any has one."""
         self.is_dataset = False
@@ -59,15 +60,19 @@ class RowSamples:
 
         ``is_strict``: raise the errors of rows.
         """
+        return [pair for _, pair in self.with_rows(rows, is_strict=is_strict)]
+
+    def with_rows(self, rows: Iterable[int], *, is_strict: bool = False) -> list[tuple[int, Pair]]:
+        """As ``of``, with the row of each sample."""
         state, found = SavedState(self._load), []
         for row in rows:
             try:
-                data = self._load(self._table.row(row))
+                data = self._load(self.table.row(row))
                 if (count := count_of(data)) > 1 and is_strict:
                     raise _more_samples()
                 if count:
                     inputs, targets = pairs_of(data, slice(1))
-                    found.append((inputs.detach().clone(), targets.detach().clone()))
+                    found.append((row, (inputs.detach().clone(), targets.detach().clone())))
             except ROW_ERRORS as error:
                 if is_strict:
                     raise

@@ -1,0 +1,20 @@
+"""The least data that a result may come from, as a data set's floor demands it."""
+
+from dataclasses import dataclass
+from typing import Annotated
+
+from agent.wire.membership_records import Counter
+from agent.wire.messagepack_codec import AtMost
+
+
+@dataclass(frozen=True, slots=True)
+class Minimum:
+    """``rows_min`` and ``persons_min``, for the processes that read the data."""
+
+    rows: Counter = 0
+    persons: Counter = 0
+    person: Annotated[str, AtMost(200)] = ""
+    """The column by which persons are counted; empty if they need not be."""
+
+
+NO_MINIMUM = Minimum()
